@@ -1,4 +1,4 @@
-//! What the deck costs: one draw, one reading worked into rows, one key, with 10,000 servers.
+//! Dashboard benchmarks: drawing, key handling and status updates with up to 10,000 servers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,12 +6,12 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use divan::{Bencher, black_box};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use pooldeck::{
-    deck::{Look, Model, Msg, Theme, World, update, view},
+    deck::{Appearance, Model, Msg, Theme, FleetStatus, update, view},
     fleet::{
-        Access, Bytes, Capacity, Expect, Facts, Fleet, FleetId, MachineId, Observed, Place, Server,
-        ServerName, ServerSeen, Sources, Usage,
+        SshAccess, Bytes, Capacity, ExpectedHardware, Facts, Fleet, FleetId, MachineId, Observed, FileLocation, Server,
+        ServerName, ServerStatus, Repos, Usage,
     },
-    store::{record::Listed, snapshot::Snapshot},
+    store::{record::InventoryRecord, snapshot::Snapshot},
 };
 use ratatui::{Terminal, backend::TestBackend};
 
@@ -22,27 +22,27 @@ fn main() {
 fn server(name: &ServerName) -> Server {
     Server {
         name: name.clone(),
-        access: Access {
+        access: SshAccess {
             host: name.to_string(),
             port: None,
             user: None,
             key_file: None,
             sudo: true,
         },
-        offered: true,
+        enabled: true,
         zone: Some("a".to_owned()),
         labels: BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place::default(),
+        repos: Repos::default(),
+        location: FileLocation::default(),
     }
 }
 
-fn seen(name: &ServerName, now: Timestamp) -> ServerSeen {
-    ServerSeen {
-        tried: Some(now),
-        seen: Some(now),
+fn server_status(name: &ServerName, now: Timestamp) -> ServerStatus {
+    ServerStatus {
+        last_attempt: Some(now),
+        last_seen: Some(now),
         facts: Some(Facts {
             machine: Some(MachineId(name.to_string())),
             capacity: Capacity::new(16, Bytes::gib(63)),
@@ -55,11 +55,11 @@ fn seen(name: &ServerName, now: Timestamp) -> ServerSeen {
             memory: Some(Bytes::gib(3)),
             uptime: 9000,
         }),
-        ..ServerSeen::default()
+        ..ServerStatus::default()
     }
 }
 
-fn room(servers: u32, now: Timestamp) -> Snapshot {
+fn snapshot(servers: u32, now: Timestamp) -> Snapshot {
     let names: Vec<ServerName> = (0..servers)
         .filter_map(|n| format!("rack{:03}-{:02}", n / 40, n % 40).parse().ok())
         .collect();
@@ -73,37 +73,37 @@ fn room(servers: u32, now: Timestamp) -> Snapshot {
         observed: Observed {
             servers: names
                 .iter()
-                .map(|name| (name.clone(), seen(name, now)))
+                .map(|name| (name.clone(), server_status(name, now)))
                 .collect(),
             pools: BTreeMap::new(),
         },
-        listed: Listed {
+        inventory: InventoryRecord {
             servers: fleet.servers.clone(),
-            ..Listed::default()
+            ..InventoryRecord::default()
         },
         fleet,
         runs: BTreeMap::new(),
-        asks: BTreeMap::new(),
+        commands: BTreeMap::new(),
         acknowledged: BTreeMap::new(),
-        said: BTreeMap::new(),
+        audit_log: BTreeMap::new(),
         records: BTreeMap::new(),
         captain: None,
         lease: None,
         stop: None,
         recovered: None,
-        place: "memory".to_owned(),
+        location: "memory".to_owned(),
         revisions: BTreeMap::new(),
     }
 }
 
 fn model(servers: u32) -> Model {
     let now = Timestamp::UNIX_EPOCH + SignedDuration::from_hours(9);
-    let world = Arc::new(World::of(room(servers, now), now));
-    let look = Look {
+    let status = Arc::new(FleetStatus::new(snapshot(servers, now), now));
+    let look = Appearance {
         theme: Theme::PALETTE,
         ascii: false,
     };
-    Model::new(world, now, TimeZone::UTC, false, look)
+    Model::new(status, now, TimeZone::UTC, false, look)
 }
 
 fn press(model: &mut Model, code: KeyCode) {
@@ -138,25 +138,25 @@ fn draw_pools_80x24(bencher: Bencher, servers: u32) {
 }
 
 #[divan::bench(args = [60, 10_000])]
-fn a_key_moves_the_cursor(bencher: Bencher, servers: u32) {
+fn move_cursor(bencher: Bencher, servers: u32) {
     let mut model = model(servers);
     press(&mut model, KeyCode::Char('2'));
     bencher.bench_local(|| press(&mut model, KeyCode::Char('j')));
 }
 
 #[divan::bench(args = [60, 10_000], sample_count = 20)]
-fn a_reading_is_worked_into_rows(bencher: Bencher, servers: u32) {
+fn derive_status(bencher: Bencher, servers: u32) {
     let now = Timestamp::UNIX_EPOCH + SignedDuration::from_hours(9);
-    let room = room(servers, now);
+    let snapshot = snapshot(servers, now);
     bencher
-        .with_inputs(|| room.clone())
-        .bench_values(|room| World::of(room, now));
+        .with_inputs(|| snapshot.clone())
+        .bench_values(|snapshot| FleetStatus::new(snapshot, now));
 }
 
 #[divan::bench(args = [60, 10_000], sample_count = 20)]
-fn a_reading_arrives_at_the_deck(bencher: Bencher, servers: u32) {
+fn apply_status_update(bencher: Bencher, servers: u32) {
     let mut model = model(servers);
     press(&mut model, KeyCode::Char('2'));
-    let world = Arc::clone(&model.world);
-    bencher.bench_local(|| update(&mut model, Msg::World(Arc::clone(&world))));
+    let status = Arc::clone(&model.status);
+    bencher.bench_local(|| update(&mut model, Msg::Status(Arc::clone(&status))));
 }

@@ -1,8 +1,8 @@
-//! How long an inventory takes to load. Ten thousand servers are to load in under 0.3 s.
+//! Inventory load time. The target is under 0.3 s for 10,000 servers.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test or a benchmark stops where it cannot go on"
+    reason = "benchmarks panic on errors"
 )]
 
 use std::{fmt::Write as _, fs};
@@ -14,7 +14,7 @@ fn main() {
     divan::main();
 }
 
-/// Each server written out, in racks of forty, with variables on every level.
+/// Lists every server explicitly, in racks of 40, with variables at every level.
 #[divan::bench(args = [1_000, 10_000], sample_count = 20)]
 fn load(bencher: Bencher<'_, '_>, servers: usize) {
     let mut text =
@@ -35,10 +35,10 @@ fn load(bencher: Bencher<'_, '_>, servers: usize) {
         )
         .unwrap();
     }
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("hosts.yaml"), text).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("hosts.yaml"), text).unwrap();
     bencher.counter(ItemsCount::new(servers)).bench(|| {
-        let read = inventory::read(folder.path()).unwrap();
+        let read = inventory::read(dir.path()).unwrap();
         assert_eq!(read.servers.len(), servers);
         read
     });

@@ -1,34 +1,34 @@
-//! How long a plan takes for a fleet of a thousand servers: it is made with every preview, and again at every confirmation.
+//! Planning time for a fleet of 1,000 servers. Planning runs at every preview and confirmation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use pooldeck::{
     fleet::{
-        Access, Bytes, Capacity, Expect, Facts, Fleet, FleetId, MachineId, Observed, Place, Server,
-        ServerSeen, Sources,
+        SshAccess, Bytes, Capacity, ExpectedHardware, Facts, Fleet, FleetId, MachineId, Observed, FileLocation, Server,
+        ServerStatus, Repos,
     },
     plan::{Create, Plan, Request, Site, plan},
 };
 
-/// Sizes that a room collects in ten years.
+/// CPUs and GiB of several hardware generations.
 const SIZES: [(u32, u64); 5] = [(8, 31), (16, 62), (24, 94), (32, 125), (64, 251)];
 
 fn main() {
     divan::main();
 }
 
-/// A thousand spare servers in eight zones. `odd`: no two have the same amount of memory.
-fn fleet(odd: bool) -> (Fleet, Observed) {
+/// Builds 1,000 spare servers in eight zones. With `distinct`, each has a different memory size.
+fn fleet(distinct: bool) -> (Fleet, Observed) {
     let mut fleet = Fleet::empty(FleetId("00".to_owned()));
     let mut observed = Observed::default();
     for n in 0..1000_u32 {
         let (name, server) = server(n);
         let (cores, gib) = SIZES[n as usize * 7 % SIZES.len()];
-        let memory = Bytes::gib(gib).0 - if odd { u64::from(n) * 4096 } else { 0 };
+        let memory = Bytes::gib(gib).0 - if distinct { u64::from(n) * 4096 } else { 0 };
         let address = format!("10.8.{}.{}", n / 250, n % 250 + 1);
-        let seen = ServerSeen {
-            seen: Some(Timestamp::UNIX_EPOCH),
+        let status = ServerStatus {
+            last_seen: Some(Timestamp::UNIX_EPOCH),
             facts: Some(Facts {
                 machine: Some(MachineId(format!("{n:032x}"))),
                 capacity: Capacity::new(cores, Bytes(memory)),
@@ -39,9 +39,9 @@ fn fleet(odd: bool) -> (Fleet, Observed) {
                 root: true,
                 ..Facts::default()
             }),
-            ..ServerSeen::default()
+            ..ServerStatus::default()
         };
-        observed.servers.insert(name.clone(), seen);
+        observed.servers.insert(name.clone(), status);
         fleet.servers.insert(name, server);
     }
     (fleet, observed)
@@ -53,31 +53,31 @@ fn server(n: u32) -> (pooldeck::fleet::ServerName, Server) {
     };
     let server = Server {
         name: name.clone(),
-        access: Access {
+        access: SshAccess {
             host: name.to_string(),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
         },
-        offered: true,
+        enabled: true,
         zone: Some(format!("z{}", n % 8)),
         labels: BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place::default(),
+        repos: Repos::default(),
+        location: FileLocation::default(),
     };
     (name, server)
 }
 
-fn make(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan {
+fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan {
     let Ok(pool) = "web".parse() else {
         unreachable!("it is a label")
     };
     let request = Request::Create(Create {
         pool,
-        asked: Capacity::new(cores, Bytes::gib(gib)),
+        desired: Capacity::new(cores, Bytes::gib(gib)),
         control_planes: 1,
         version: None,
         servers: BTreeSet::new(),
@@ -93,16 +93,16 @@ fn make(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan {
     }
 }
 
-/// Five sizes, as machines bought in lots have.
+/// The typical case: servers bought in batches.
 #[divan::bench(args = [(96, 370), (500, 2000), (3000, 12_000)])]
-fn create_from_a_thousand_alike(bencher: divan::Bencher, (cores, gib): (u32, u64)) {
+fn create_from_five_sizes(bencher: divan::Bencher, (cores, gib): (u32, u64)) {
     let (fleet, observed) = fleet(false);
-    bencher.bench(|| make(&fleet, &observed, cores, gib));
+    bencher.bench(|| plan_create(&fleet, &observed, cores, gib));
 }
 
-/// No two servers alike: the search cannot take one for another.
+/// The worst case: no servers are interchangeable, so the search cannot skip any.
 #[divan::bench(args = [(96, 370), (500, 2000), (3000, 12_000)])]
-fn create_from_a_thousand_odd(bencher: divan::Bencher, (cores, gib): (u32, u64)) {
+fn create_from_distinct_sizes(bencher: divan::Bencher, (cores, gib): (u32, u64)) {
     let (fleet, observed) = fleet(true);
-    bencher.bench(|| make(&fleet, &observed, cores, gib));
+    bencher.bench(|| plan_create(&fleet, &observed, cores, gib));
 }

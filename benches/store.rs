@@ -1,8 +1,8 @@
-//! What the store costs: a commit waits for the disk; polling for news must cost next to nothing.
+//! Store benchmarks: commits, change polling, cache access and export.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a benchmark stops where it cannot go on"
+    reason = "benchmarks panic on errors"
 )]
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use divan::Bencher;
 use pooldeck::{
     fleet::Epoch,
-    store::{Commit, Store, sqlite::Sqlite},
+    store::{Commit, Store, sqlite::SqliteStore},
 };
 use tempfile::TempDir;
 
@@ -18,21 +18,21 @@ fn main() {
     divan::main();
 }
 
-fn store() -> (TempDir, Sqlite) {
+fn store() -> (TempDir, SqliteStore) {
     let dir = tempfile::tempdir().unwrap();
-    let store = Sqlite::open(&dir.path().join("pooldeck.db")).unwrap();
+    let store = SqliteStore::open(&dir.path().join("pooldeck.db")).unwrap();
     (dir, store)
 }
 
-/// What a probe tells of a server, about as long as in the field.
-fn seen(servers: usize) -> BTreeMap<String, Option<String>> {
+/// Returns probe results of a realistic size.
+fn cache_entries(servers: usize) -> BTreeMap<String, Option<String>> {
     let value = "{\"cores\":64}".repeat(50);
     (0..servers)
         .map(|n| (format!("server/s{n:05}"), Some(value.clone())))
         .collect()
 }
 
-/// One event of a run: the run's record and the event, fenced, synced.
+/// A fenced, synced commit of one run event.
 #[divan::bench(sample_count = 200, sample_size = 1)]
 fn commit(bencher: Bencher<'_, '_>) {
     let (_dir, store) = store();
@@ -56,37 +56,36 @@ fn commit(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// Asking whether there is news, every 100 ms.
+/// The change poll that clients make every 100 ms.
 #[divan::bench]
 fn version(bencher: Bencher<'_, '_>) {
     let (_dir, store) = store();
     bencher.bench_local(|| store.version().unwrap());
 }
 
-/// Writing down what a second of probes has told.
+/// Writes one second's worth of probe results.
 #[divan::bench(args = [24, 500], sample_count = 50, sample_size = 1)]
-fn see(bencher: Bencher<'_, '_>, servers: usize) {
+fn write_cache(bencher: Bencher<'_, '_>, servers: usize) {
     let (_dir, store) = store();
-    let seen = seen(servers);
-    bencher.bench_local(|| store.see(&seen).unwrap());
+    let cache_entries = cache_entries(servers);
+    bencher.bench_local(|| store.write_cache(&cache_entries).unwrap());
 }
 
-/// Reading all that was seen, after news.
 #[divan::bench(args = [1_000, 10_000], sample_count = 20, sample_size = 1)]
-fn list_seen(bencher: Bencher<'_, '_>, servers: usize) {
+fn read_cache(bencher: Bencher<'_, '_>, servers: usize) {
     let (_dir, store) = store();
-    store.see(&seen(servers)).unwrap();
-    bencher.bench_local(|| store.seen("server/").unwrap());
+    store.write_cache(&cache_entries(servers)).unwrap();
+    bencher.bench_local(|| store.read_cache("server/").unwrap());
 }
 
-/// A copy of a store with two thousand facts.
+/// Exports a store with 2,000 records.
 #[divan::bench(sample_count = 10, sample_size = 1)]
-fn copy(bencher: Bencher<'_, '_>) {
+fn export(bencher: Bencher<'_, '_>) {
     let (_dir, store) = store();
     let commit = Commit {
-        writes: seen(2_000),
+        writes: cache_entries(2_000),
         ..Commit::default()
     };
     store.commit(&commit).unwrap();
-    bencher.bench_local(|| store.copy().unwrap());
+    bencher.bench_local(|| store.export().unwrap());
 }

@@ -1,5 +1,4 @@
-//! pooldeck: reads the command line, runs the verb, ends with its exit code.
-//! Must never decide anything: the verbs do, and the rooms behind them.
+//! The `pooldeck` binary: parses the command line and runs the command.
 
 use std::{
     io::{self, Write},
@@ -7,36 +6,35 @@ use std::{
 };
 
 use clap::Parser;
-use pooldeck::cli::{self, Cli, Exit, Shell};
+use pooldeck::cli::{self, Cli, CliExit, CliContext};
 
 mod start;
 
 fn main() -> ExitCode {
     let Cli {
-        verb,
+        command: verb,
         common,
-        drawn,
+        display: drawn,
     } = Cli::parse();
     let (mut out, mut notes) = (io::stdout().lock(), io::stderr());
     let mut input = io::stdin().lock();
-    let mut shell = Shell {
+    let mut ctx = CliContext {
         common,
-        out: &mut out,
-        notes: &mut notes,
-        input: &mut input,
-        terminal: cli::is_terminal(),
+        stdout: &mut out,
+        stderr: &mut notes,
+        stdin: &mut input,
+        interactive: cli::is_terminal(),
     };
-    let answer = match &verb {
-        None => start::deck(&mut shell, &drawn),
+    let result = match &verb {
+        None => start::dashboard(&mut ctx, &drawn),
         Some(verb) => {
-            cli::run(&mut shell, verb).unwrap_or_else(|| start::process(&mut shell, verb, &drawn))
+            cli::dispatch(&mut ctx, verb).unwrap_or_else(|| start::process(&mut ctx, verb, &drawn))
         }
     };
-    let exit = answer.unwrap_or_else(|failure| {
-        let exit = failure.exit();
-        if exit != Exit::Done {
-            // Nobody is left to tell when this cannot be printed.
-            let text = cli::harmless(&shell.common.on_this_fleet(&failure.to_string()));
+    let exit = result.unwrap_or_else(|error| {
+        let exit = error.exit();
+        if exit != CliExit::Success {
+            let text = cli::sanitize(&ctx.common.qualify_commands(&error.to_string()));
             drop(writeln!(io::stderr(), "error: {text}"));
         }
         exit

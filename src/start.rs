@@ -1,13 +1,13 @@
-//! The processes that a verb can be: the deck, the wall, the demo, the captain.
-//! Must never hold what a room behind it should hold.
+//! Wires up the commands that need a terminal or a transport: dashboard, wall, demo, captain and
+//! recovery.
 
 use std::{ffi::OsString, io, path::PathBuf, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
-    captain::{self, Ending, Options, Source},
+    captain::{self, ExitReason, ControllerOptions, InventoryProvider},
     cli::{
-        self, Answer, Drawn, Exit, Failure, HangArgs, Ready, RecoverArgs, Shell, Verb, WallArgs,
+        self, CliResult, DisplayArgs, CliExit, CliError, PublishArgs, DashboardSession, RecoverArgs, CliContext, CliCommand, WallArgs,
     },
     cluster::kube::KubeApi,
     deck, sim,
@@ -15,224 +15,213 @@ use pooldeck::{
     store::{
         Store,
         actor::actor,
-        place::{Around, Place},
+        place::{DefaultLocations, StoreLocation},
         snapshot::Snapshot,
     },
     wall::{
         self,
-        place::{Wanted, hang_for},
+        place::{PublishOptions, start},
         source,
     },
 };
 
-/// Opens the deck on the store, with a captain where there is none. Without an inventory and a store it says what one is.
-///
-/// # Errors
-/// [`Failure`].
-pub fn deck(shell: &mut Shell<'_>, drawn: &Drawn) -> Answer {
-    let Some(Ready { store, summons }) = cli::ready(shell)? else {
-        return shell.say_all([cli::no_inventory().to_string()]);
+/// Opens the dashboard, starting a captain if necessary.
+pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayArgs) -> CliResult {
+    let Some(DashboardSession { store, summons }) = cli::ready(ctx)? else {
+        return ctx.print_all([cli::no_inventory().to_string()]);
     };
-    let mut options = options_of(shell, drawn);
-    options.summon = summons.map(|it| -> deck::Summon {
+    let mut options = dashboard_options(ctx, display);
+    options.autostart = summons.map(|it| -> deck::AutostartFn {
         Arc::new(move || it.call().map_err(|failure| failure.to_string()))
     });
-    options.kubeconfig = kubeconfig(shell);
-    look(&store, options)?;
-    let left = Snapshot::read(&*store)?;
-    for run in left.runs.values().filter(|run| run.is_open()) {
-        let (id, title, how) = (run.id(), &run.plan().effects.title, left.unattended(run));
-        shell.note(format!(
-            "run {id} {how}: {title}; `pooldeck run show {id}` follows it"
+    options.kubeconfig = kubeconfig_command(ctx);
+    run_dashboard(&store, options)?;
+    let snapshot = Snapshot::read(&*store)?;
+    for run in snapshot.runs.values().filter(|run| run.is_open()) {
+        let (id, title, state) = (run.id(), &run.plan().summary.title, snapshot.detached_status(run));
+        ctx.note(format!(
+            "run {id} {state}: {title}; `pooldeck run show {id}` follows it"
         ))?;
     }
-    Ok(Exit::Done)
+    Ok(CliExit::Success)
 }
 
-fn options_of(shell: &Shell<'_>, drawn: &Drawn) -> deck::Options {
-    let mut options = deck::Options::new(actor());
-    options.theme.clone_from(&drawn.theme);
-    options.look.ascii |= drawn.ascii;
-    options.slow_link = drawn.slow_link;
-    options.read_only = shell.common.read_only;
-    options.program = shell.common.program();
+fn dashboard_options(ctx: &CliContext<'_>, display: &DisplayArgs) -> deck::DashboardOptions {
+    let mut options = deck::DashboardOptions::new(actor());
+    options.theme.clone_from(&display.theme);
+    options.appearance.ascii |= display.ascii;
+    options.slow_link = display.slow_link;
+    options.read_only = ctx.common.read_only;
+    options.program = ctx.common.program();
     options
 }
 
-fn look(store: &Arc<dyn Store>, options: deck::Options) -> Answer {
-    deck::deck(Arc::clone(store), options)
-        .map_err(|report| Failure::Refused(format!("{report:#}")))?;
-    Ok(Exit::Done)
+fn run_dashboard(store: &Arc<dyn Store>, options: deck::DashboardOptions) -> CliResult {
+    deck::dashboard(Arc::clone(store), options)
+        .map_err(|report| CliError::Failed(format!("{report:#}")))?;
+    Ok(CliExit::Success)
 }
 
-/// This program again, as the verb that prints a pool's kubeconfig: the deck itself opens no connection.
-fn kubeconfig(shell: &Shell<'_>) -> Vec<OsString> {
+/// Returns the command that the dashboard runs to get a kubeconfig; it opens no connections itself.
+fn kubeconfig_command(ctx: &CliContext<'_>) -> Vec<OsString> {
     let Ok(program) = std::env::current_exe() else {
         return Vec::new();
     };
     let mut command = vec![program.into_os_string()];
-    command.extend(shell.common.which_fleet());
+    command.extend(ctx.common.fleet_flags());
     command.extend(["pool", "kubeconfig"].map(OsString::from));
     command
 }
 
-/// Becomes one of the other processes.
-///
-/// # Errors
-/// [`Failure`].
-pub fn process(shell: &mut Shell<'_>, verb: &Verb, drawn: &Drawn) -> Answer {
-    match verb {
-        Verb::Captain {
+pub fn process(ctx: &mut CliContext<'_>, command: &CliCommand, display: &DisplayArgs) -> CliResult {
+    match command {
+        CliCommand::Captain {
             until_idle,
-            away,
+            away: unreachable_timeout,
             detached,
-            hang,
+            publish,
         } => {
             if *detached {
                 leave_session();
             }
-            captain(shell, *until_idle, Duration::from_secs(*away), hang)
+            captain(ctx, *until_idle, Duration::from_secs(*unreachable_timeout), publish)
         }
-        Verb::Recover(args) => recover(shell, args),
-        Verb::Wall(args) => wall(shell, args),
-        Verb::Demo {
+        CliCommand::Recover(args) => recover(ctx, args),
+        CliCommand::Wall(args) => wall(ctx, args),
+        CliCommand::Demo {
             servers,
             seed,
             headless,
-        } => demo(shell, drawn, *servers, *seed, *headless),
-        // Every other verb was done before; there is no further process.
-        _ => Ok(Exit::Done),
+        } => demo(ctx, display, *servers, *seed, *headless),
+        _ => Ok(CliExit::Success),
     }
 }
 
-/// What a person has to know who looks at a demo.
-const DEMO: &str = "a demo: no server is real, and beside you a simulated operator resizes batch; its runs bear that name";
+const DEMO_NOTICE: &str = "a demo: no server is real, and beside you a simulated operator resizes batch; its runs bear that name";
 
-/// Becomes a demo: a simulated room with its captain, and a deck on it unless it is headless.
-fn demo(shell: &mut Shell<'_>, drawn: &Drawn, servers: u32, seed: u64, headless: bool) -> Answer {
-    shell.may_change()?;
-    let options = sim::demo::Options {
+/// Runs a simulated fleet with its captain and, unless `headless`, a dashboard.
+fn demo(ctx: &mut CliContext<'_>, display: &DisplayArgs, servers: u32, seed: u64, headless: bool) -> CliResult {
+    ctx.require_writable()?;
+    let options = sim::demo::DemoOptions {
         servers: servers as usize,
         seed,
     };
-    let mut demo = sim::demo::demo(options, shell.common.store.as_deref())?;
-    let place = Place::choose(Some(&demo.place), &Around::here()?)?;
-    // Dropped before the demo: its folder may be a temporary one.
-    let _hanging = hang_for(&demo.store, &place, Wanted::default())?;
-    // Commands that are said name the store, as if it had been asked for.
-    shell.common.store = Some(demo.place.clone());
+    let mut demo = sim::demo::demo(options, ctx.common.store.as_deref())?;
+    let location = StoreLocation::resolve(Some(&demo.location), &DefaultLocations::detect()?)?;
+    // Must be dropped before `demo`, which may delete the directory.
+    let _publisher = start(&demo.store, &location, PublishOptions::default())?;
+    // Makes printed commands refer to the demo's store.
+    ctx.common.store = Some(demo.location.clone());
     if headless {
-        shell.note(format!(
-            "a simulated fleet lives in {}; try `pooldeck pool list`\n{DEMO}",
-            demo.place
+        ctx.note(format!(
+            "a simulated fleet lives in {}; try `pooldeck pool list`\n{DEMO_NOTICE}",
+            demo.location
         ))?;
         demo.wait()?;
-        return Ok(Exit::Done);
+        return Ok(CliExit::Success);
     }
-    let mut options = options_of(shell, drawn);
-    options.greeting = Some(DEMO.to_owned());
-    look(&demo.store, options)
+    let mut options = dashboard_options(ctx, display);
+    options.greeting = Some(DEMO_NOTICE.to_owned());
+    run_dashboard(&demo.store, options)
 }
 
-/// Looks at the servers as the captain does, and lets the verb say what is to be made of it.
-fn recover(shell: &mut Shell<'_>, args: &RecoverArgs) -> Answer {
-    cli::recover(shell, args, |servers, fleet| {
+fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
+    cli::recover(ctx, args, |servers, fleet| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
             .map_err(|error| error.to_string())?;
         runtime.block_on(async {
-            let ssh = OpenSsh::new(ssh::openssh::Options::from_env());
+            let ssh = OpenSsh::new(ssh::openssh::SshOptions::from_env());
             let ssh = ssh.map_err(|error| error.to_string())?;
-            captain::recover::look(&ssh, servers, fleet, Timestamp::now).await
+            captain::recover::collect_evidence(&ssh, servers, fleet, Timestamp::now).await
         })
     })
 }
 
-/// Becomes the wall, or prints the view for one elsewhere.
-fn wall(shell: &mut Shell<'_>, args: &WallArgs) -> Answer {
+fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
     let source = if let Some(via) = &args.via {
         let via = via.parse();
-        wall::Source::Via(via.map_err(|why| Failure::Usage(format!("`--via`: {why}")))?)
+        wall::ViewSource::Via(via.map_err(|reason| CliError::Usage(format!("`--via`: {reason}")))?)
     } else {
-        let store = shell.common.store.as_deref();
-        let places = wall::place::find(args.view.clone(), store)?;
+        let store = ctx.common.store.as_deref();
+        let paths = wall::place::view_paths(args.view.clone(), store)?;
         if args.feed {
-            return feed(shell, places);
+            return feed(ctx, paths);
         }
-        wall::Source::File(places)
+        wall::ViewSource::File(paths)
     };
-    let options = wall::Options {
+    let options = wall::WallOptions {
         source,
         page_seconds: args.page_seconds,
         dim: args.dim,
         ignore_keys: args.ignore_keys,
-        look: deck::Look::of(|name| std::env::var(name).ok()),
+        appearance: deck::Appearance::of(|name| std::env::var(name).ok()),
         now: Timestamp::now,
     };
-    wall::wall(options).map_err(|report| Failure::Refused(format!("{report:#}")))?;
-    Ok(Exit::Done)
+    wall::wall(options).map_err(|report| CliError::Failed(format!("{report:#}")))?;
+    Ok(CliExit::Success)
 }
 
-/// Prints what the wall would hear, until nobody reads it any more.
-fn feed(shell: &mut Shell<'_>, places: Vec<PathBuf>) -> Answer {
-    let mut said = Ok(());
-    source::follow(places, Timestamp::now, |feed| {
+/// Prints the wall's view as JSON lines until stdout closes.
+fn feed(ctx: &mut CliContext<'_>, paths: Vec<PathBuf>) -> CliResult {
+    let mut written = Ok(());
+    source::follow(paths, Timestamp::now, |feed| {
         let line = serde_json::to_string(&feed).map_err(io::Error::from);
-        said = line.and_then(|line| {
-            writeln!(shell.out, "{line}")?;
-            shell.out.flush()
+        written = line.and_then(|line| {
+            writeln!(ctx.stdout, "{line}")?;
+            ctx.stdout.flush()
         });
-        said.is_ok()
+        written.is_ok()
     });
-    said.map_err(Failure::from)?;
-    Ok(Exit::Done)
+    written.map_err(CliError::from)?;
+    Ok(CliExit::Success)
 }
 
-/// Becomes the captain of the store, until there is a reason to end.
-fn captain(shell: &mut Shell<'_>, until_idle: bool, away: Duration, hang: &HangArgs) -> Answer {
-    let folder = cli::inventory_place(shell).ok_or_else(cli::no_inventory)?;
-    let opened = cli::store(shell)?;
-    let wanted = Wanted {
-        file: hang.view.clone(),
-        group: hang.view_group.clone(),
-        room: hang.room.clone(),
+/// Runs the captain until it is idle, terminated or fenced.
+fn captain(ctx: &mut CliContext<'_>, until_idle: bool, unreachable_timeout: Duration, publish: &PublishArgs) -> CliResult {
+    let inventory = cli::inventory_place(ctx).ok_or_else(cli::no_inventory)?;
+    let opened = cli::store(ctx)?;
+    let view_options = PublishOptions {
+        file: publish.view.clone(),
+        group: publish.view_group.clone(),
+        title: publish.room.clone(),
     };
-    let _hanging = hang_for(&opened.store, &opened.place, wanted)?;
+    let _publisher = start(&opened.store, &opened.place, view_options)?;
     let store = opened.store;
-    let options = Options {
-        away,
-        ..Options::here(Source::Folder(folder), until_idle)
+    let options = ControllerOptions {
+        unreachable_timeout,
+        ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), until_idle)
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(refused)?;
-    let ending = runtime.block_on(async {
-        let ssh = Arc::new(OpenSsh::new(ssh::openssh::Options::from_env()).map_err(refused)?);
-        let ending = captain::captain(
+        .map_err(failed)?;
+    let exit = runtime.block_on(async {
+        let ssh = Arc::new(OpenSsh::new(ssh::openssh::SshOptions::from_env()).map_err(failed)?);
+        let exit = captain::captain(
             store,
             Arc::clone(&ssh),
             Arc::new(KubeApi::new(ssh)),
             options,
         )
         .await;
-        ending.map_err(Failure::from)
+        exit.map_err(CliError::from)
     })?;
-    match ending {
-        Ending::NotNeeded => {
-            shell.note("another captain holds the lease: this one is not needed")?;
+    match exit {
+        ExitReason::AlreadyRunning => {
+            ctx.note("another captain holds the lease: this one is not needed")?;
         }
-        Ending::Idle => shell.note("nobody looks and nothing runs: the captain ends")?,
-        Ending::Terminated => {
-            shell.note("the captain was told to end; what runs on servers goes on there")?;
+        ExitReason::Idle => ctx.note("nobody looks and nothing runs: the captain ends")?,
+        ExitReason::Terminated => {
+            ctx.note("the captain was told to end; what runs on servers goes on there")?;
         }
-        Ending::Fenced(why) => return Err(Failure::Refused(why)),
+        ExitReason::Fenced(reason) => return Err(CliError::Failed(reason)),
     }
-    Ok(Exit::Done)
+    Ok(CliExit::Success)
 }
 
-/// Leaves the terminal's session, so that a log-out ends nothing.
+/// Detaches from the terminal so that the captain survives a logout.
 #[expect(
     unsafe_code,
     reason = "setsid has no safe form; it only fails for a group leader, which stays where it is"
@@ -242,6 +231,6 @@ fn leave_session() {
     unsafe { libc::setsid() };
 }
 
-fn refused(error: impl std::fmt::Display) -> Failure {
-    Failure::Refused(error.to_string())
+fn failed(error: impl std::fmt::Display) -> CliError {
+    CliError::Failed(error.to_string())
 }

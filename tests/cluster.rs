@@ -1,4 +1,4 @@
-//! The window into a cluster, on a connection of a real sshd. Real clusters are met in the lab.
+//! Tests the Kubernetes watch over a tunnel through a real sshd. The lab covers real clusters.
 
 #[path = "ssh/bench.rs"]
 #[expect(
@@ -10,48 +10,48 @@ mod bench;
 
 use std::{sync::Arc, time::Duration};
 
-use bench::Bench;
+use bench::TestSshd;
 use pooldeck::{
     cluster::{ClusterApi, kube::KubeApi},
-    fleet::{Capacity, Pool, Sources},
+    fleet::{Capacity, Pool, Repos},
     ssh::Transport,
 };
 use secrecy::SecretString;
 
 #[tokio::test]
-async fn a_watch_ends_with_its_connection_and_says_so() {
-    let bench = Bench::start();
+async fn watch_reports_closed_ssh_connection() {
+    let bench = TestSshd::start();
     let (ssh, server) = (
         Arc::new(bench.transport(|name| (name == "probe").then_some("true"))),
         bench.server(),
     );
-    let nothing = "apiVersion: v1\nkind: Config\nclusters: [{name: c, cluster: {server: 'https://x:1'}}]\n\
+    let kubeconfig = "apiVersion: v1\nkind: Config\nclusters: [{name: c, cluster: {server: 'https://x:1'}}]\n\
                    users: [{name: u, user: {exec: {command: touch, args: [/nowhere/x]}}}]\n\
                    contexts: [{name: x, context: {cluster: c, user: u}}]\ncurrent-context: x\n";
-    // A warm connection, so that what follows takes no time.
+    // Connect first, so that the tunnel opens immediately.
     ssh.probe(&server).await.unwrap();
     let api = KubeApi::new(Arc::clone(&ssh));
     let pool = Pool {
-        given_up: std::collections::BTreeSet::new(),
+        retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: "web".parse().unwrap(),
-        asked: Capacity::default(),
+        desired: Capacity::default(),
         version: "v1.33.13".to_owned(),
         pod_cidr: "10.1.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
-        sources: Sources::default(),
+        repos: Repos::default(),
         env: None,
         protected: true,
         generation: 1,
         members: std::collections::BTreeMap::new(),
     };
-    let mut pictures = 0;
-    let mut count = |_| pictures += 1;
-    let watch = api.watch(&pool, &server, SecretString::from(nothing), &mut count);
-    let cut = async {
+    let mut snapshots = 0;
+    let mut count = |_| snapshots += 1;
+    let watch = api.watch(&pool, &server, SecretString::from(kubeconfig), &mut count);
+    let disconnect = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        bench.cut();
+        bench.kill_connections();
     };
-    let (why, ()) = tokio::join!(watch, cut);
-    assert!(why.contains("the connection to its server ended"), "{why}");
-    assert_eq!(pictures, 0);
+    let (reason, ()) = tokio::join!(watch, disconnect);
+    assert!(reason.contains("the connection to its server ended"), "{reason}");
+    assert_eq!(snapshots, 0);
 }

@@ -1,6 +1,6 @@
-//! The demo lives: other processes see its servers and pools through the store, and it is gone when it ends.
+//! The demo's store: contents, reuse and cleanup.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails by it says so")]
+#![expect(clippy::unwrap_used, reason = "panics are test failures")]
 
 use std::{
     path::Path,
@@ -9,66 +9,66 @@ use std::{
 };
 
 use pooldeck::{
-    sim::demo::{Demo, Options, demo},
-    store::{Store, StoreError, place::Place, snapshot::Snapshot, sqlite::Sqlite},
+    sim::demo::{Demo, DemoOptions, demo},
+    store::{Store, StoreError, place::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore},
 };
 
-fn small() -> Options {
-    Options {
+fn small() -> DemoOptions {
+    DemoOptions {
         servers: 24,
         seed: 7,
     }
 }
 
-/// What another process sees once every server was tried and every pool was heard.
-fn seen(demo: &Demo) -> Snapshot {
-    let file = Path::new(demo.place.strip_prefix("sqlite:").unwrap());
-    let other: Arc<dyn Store> = Place::Named(file.to_owned()).open().unwrap();
-    let limit = Instant::now() + Duration::from_secs(30);
+/// Waits until every server and pool has been observed, reading through a second connection.
+fn observed_snapshot(demo: &Demo) -> Snapshot {
+    let file = Path::new(demo.location.strip_prefix("sqlite:").unwrap());
+    let other: Arc<dyn Store> = StoreLocation::Explicit(file.to_owned()).open().unwrap();
+    let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let snapshot = Snapshot::read(other.as_ref()).unwrap();
-        let heard = snapshot
+        let reachable = snapshot
             .observed
             .pools
             .values()
-            .filter(|pool| pool.trouble.is_none());
+            .filter(|pool| pool.error.is_none());
         let all = snapshot.observed.servers.len() == snapshot.fleet.servers.len();
-        if all && !snapshot.fleet.servers.is_empty() && heard.count() == 3 {
+        if all && !snapshot.fleet.servers.is_empty() && reachable.count() == 3 {
             return snapshot;
         }
-        assert!(Instant::now() < limit, "{:?}", snapshot.observed.pools);
+        assert!(Instant::now() < deadline, "{:?}", snapshot.observed.pools);
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 #[test]
-fn a_demo_shows_a_living_room_to_other_processes_and_leaves_nothing_behind() {
+fn demo_populates_and_removes_its_temporary_store() {
     let demo = demo(small(), None).unwrap();
-    let it = seen(&demo);
-    assert_eq!(it.fleet.servers.len(), 24);
-    let pools: Vec<&str> = it
+    let snapshot = observed_snapshot(&demo);
+    assert_eq!(snapshot.fleet.servers.len(), 24);
+    let pools: Vec<&str> = snapshot
         .fleet
         .pools
         .keys()
         .map(pooldeck::fleet::PoolName::as_str)
         .collect();
     assert_eq!(pools, ["batch", "lab", "web"]);
-    for pool in it.fleet.pools.values() {
-        let nodes = &it.observed.pools[&pool.name].nodes;
+    for pool in snapshot.fleet.pools.values() {
+        let nodes = &snapshot.observed.pools[&pool.name].nodes;
         assert_eq!(nodes.len(), pool.members.len(), "{}", pool.name);
         assert!(
             nodes
                 .values()
-                .all(|node| node.ready && node.req_millicores > 0),
+                .all(|node| node.ready && node.requested_millicores > 0),
             "{nodes:?}"
         );
     }
-    let words = it.fleet.servers.keys().map(|name| {
+    let states = snapshot.fleet.servers.keys().map(|name| {
         let now = jiff::Timestamp::now();
-        pooldeck::fleet::standing(&it.fleet, it.observed.servers.get(name), name, now).word()
+        pooldeck::fleet::server_state(&snapshot.fleet, snapshot.observed.servers.get(name), name, now).label()
     });
-    let words: std::collections::BTreeSet<&str> = words.collect();
-    for word in [
+    let states: std::collections::BTreeSet<&str> = states.collect();
+    for state in [
         "ok",
         "spare",
         "in use",
@@ -76,40 +76,40 @@ fn a_demo_shows_a_living_room_to_other_processes_and_leaves_nothing_behind() {
         "unknown",
         "not offered",
     ] {
-        assert!(words.contains(word), "{word} is missing: {words:?}");
+        assert!(states.contains(state), "{state} is missing: {states:?}");
     }
-    let file = Path::new(demo.place.strip_prefix("sqlite:").unwrap()).to_owned();
+    let file = Path::new(demo.location.strip_prefix("sqlite:").unwrap()).to_owned();
     drop(demo);
     assert!(!file.exists(), "{} is left", file.display());
 }
 
 #[test]
-fn a_demo_goes_on_in_a_store_that_was_named_and_refuses_one_that_is_not_its_own() {
+fn demo_reuses_its_store_and_rejects_a_real_one() {
     let dir = tempfile::tempdir().unwrap();
-    let place = format!("sqlite:{}", dir.path().join("demo.db").display());
-    let first = demo(small(), Some(&place)).unwrap();
-    let before = seen(&first).fleet;
+    let url = format!("sqlite:{}", dir.path().join("demo.db").display());
+    let first = demo(small(), Some(&url)).unwrap();
+    let before = observed_snapshot(&first).fleet;
     drop(first);
-    let other = Options {
+    let other = DemoOptions {
         servers: 100,
         seed: 9,
     };
-    let again = demo(other, Some(&place)).unwrap();
-    let after = seen(&again).fleet;
+    let again = demo(other, Some(&url)).unwrap();
+    let after = observed_snapshot(&again).fleet;
     assert_eq!(after.pools, before.pools);
     assert_eq!(after.machines, before.machines);
     drop(again);
 
     let real = dir.path().join("real.db");
-    let store = Sqlite::open(&real).unwrap();
+    let store = SqliteStore::open(&real).unwrap();
     let mut commit = pooldeck::store::Commit::default();
     commit
         .writes
         .insert("inventory".to_owned(), Some("{}".to_owned()));
     store.commit(&commit).unwrap();
     let refused = demo(small(), Some(&format!("sqlite:{}", real.display())));
-    let Err(StoreError::Place(why)) = refused else {
-        panic!("a real store was taken for a demo's");
+    let Err(StoreError::InvalidLocation(reason)) = refused else {
+        panic!("the demo accepted a real store");
     };
-    assert!(why.contains("is not a demo's store"), "{why}");
+    assert!(reason.contains("is not a demo's store"), "{reason}");
 }

@@ -1,16 +1,16 @@
-//! The drain script against a kubectl of a few lines: what it says of budgets, and whom it deletes where one was overridden.
+//! Tests `drain.sh` against a fake kubectl: PDB reporting, PDB overrides and consent to data loss.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails by it says so")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use std::{
     io::Write,
     process::{Command, Stdio},
 };
 
-use pooldeck::run::Kept;
+use pooldeck::run::BlockedPod;
 
-/// An API in which db/pg and db/all keep pg-1, db/pg keeps pg-2, and nobody keeps shop-1.
-const API: &str = r#"
+/// The PDBs db/pg and db/all block pg-1, db/pg blocks pg-2, and nothing blocks shop-1.
+const FAKE_KUBECTL: &str = r#"
 k() {
     case "$*" in
         "create --raw "*) body=$(cat)
@@ -28,22 +28,23 @@ k() {
 }
 "#;
 
-/// What the script says of these pods, and what it deletes.
+/// Evicts four pods with the given PDBs overridden.
 fn drain(overridden: &str) -> (String, String) {
     let pods = "printf '%s\\n' 'db pg-1 u1 evict StatefulSet pg' 'db pg-2 u2 evict StatefulSet pg' \
          'web shop-1 u3 evict ReplicaSet shop-5d9f' 'web busy-1 u4 evict ReplicaSet busy' | evict_all";
     run(pods, ("POOLDECK_OVERRIDE", overridden))
 }
 
-/// What the script's functions say, and what they delete.
+/// Runs `command` with the script's functions loaded. Returns its output and the logged kubectl
+/// calls.
 fn run(command: &str, (key, value): (&str, &str)) -> (String, String) {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("deleted");
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("deleted");
     let script = [
         include_str!("../assets/steps/lib.sh"),
         include_str!("../assets/steps/leave.sh"),
         include_str!("../assets/steps/drain.sh"),
-        API,
+        FAKE_KUBECTL,
         command,
     ];
     let mut shell = Command::new("sh")
@@ -58,17 +59,17 @@ fn run(command: &str, (key, value): (&str, &str)) -> (String, String) {
     input.write_all(script.join("\n").as_bytes()).unwrap();
     drop(input);
     let output = shell.wait_with_output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
+    let text = [output.stdout, output.stderr].concat();
     let deleted = std::fs::read_to_string(log).unwrap_or_default();
-    (String::from_utf8(said).unwrap(), deleted)
+    (String::from_utf8(text).unwrap(), deleted)
 }
 
 #[test]
-fn a_budgets_no_is_said_in_words_that_are_read_and_nothing_is_deleted() {
-    let (said, deleted) = drain("");
+fn blocked_pods_are_reported_and_not_deleted() {
+    let (text, deleted) = drain("");
     assert_eq!(deleted, "");
-    let kept = Kept::read(&said);
-    let all: Vec<(&str, &str, &str)> = kept
+    let blocked = BlockedPod::parse_all(&text);
+    let all: Vec<(&str, &str, &str)> = blocked
         .iter()
         .map(|it| (it.pod.as_str(), it.budget.as_str(), it.owner.as_str()))
         .collect();
@@ -80,49 +81,49 @@ fn a_budgets_no_is_said_in_words_that_are_read_and_nothing_is_deleted() {
             ("db/pg-1", "db/all", owner),
             ("db/pg-2", "db/pg", owner)
         ],
-        "{said}"
+        "{text}"
     );
-    assert_eq!((kept[0].ready, kept[0].all), (1, 2));
-    assert!(said.contains("web/shop-1 evicted"), "{said}");
+    assert_eq!((blocked[0].ready, blocked[0].all), (1, 2));
+    assert!(text.contains("web/shop-1 evicted"), "{text}");
     assert!(
-        said.contains("web/busy-1 not evicted: the API server is busy"),
-        "{said}"
+        text.contains("web/busy-1 not evicted: the API server is busy"),
+        "{text}"
     );
 }
 
 #[test]
-fn a_pod_is_deleted_only_where_every_budget_that_keeps_it_was_overridden() {
-    let (said, deleted) = drain("db/pg");
+fn pod_is_deleted_only_if_all_its_pdbs_are_overridden() {
+    let (text, deleted) = drain("db/pg");
     assert_eq!(
         deleted,
         "delete --raw /api/v1/namespaces/db/pods/pg-2 -f - \
          {\"apiVersion\":\"v1\",\"kind\":\"DeleteOptions\",\"preconditions\":{\"uid\":\"u2\"}}\n"
     );
     assert!(
-        said.contains("db/pg-2 deleted, for a person overrode"),
-        "{said}"
+        text.contains("db/pg-2 deleted, for a person overrode"),
+        "{text}"
     );
     assert!(
-        said.contains("db/pg-1 not evicted: budget=db/all"),
-        "{said}"
+        text.contains("db/pg-1 not evicted: budget=db/all"),
+        "{text}"
     );
     let (_, both) = drain("db/all db/pg");
     assert_eq!(both.lines().count(), 2, "{both}");
-    // A name that only looks like it, and a busy API server, override nothing.
+    // Similar names, wildcards and API throttling do not override a PDB.
     for other in ["db/pg2 db/p", "web/busy *"] {
         assert_eq!(drain(other).1, "", "{other}");
     }
 }
 
 #[test]
-fn only_pods_whose_loss_a_person_has_read_are_let_go() {
+fn data_loss_requires_consent_per_workload() {
     let pods = "printf '%s\\n' 'cache redis-0 u1 local StatefulSet redis' 'web shop-1 u2 local ReplicaSet shop-5d9f 5d9f' \
          'ops backup-1 u3 local Job backup-29391040' 'debug shell u4 bare Pod shell' 'web api-1 u5 evict ReplicaSet api-77 77' \
          | makers | refused_pods";
     let refused = |may_lose| {
-        let (said, _) = run(pods, ("POOLDECK_MAY_LOSE", may_lose));
+        let (text, _) = run(pods, ("POOLDECK_MAY_LOSE", may_lose));
         let name = |line: &str| line.split(" not evicted: ").next().unwrap().to_owned();
-        said.lines().map(name).collect::<Vec<_>>()
+        text.lines().map(name).collect::<Vec<_>>()
     };
     let all = ["cache/redis-0", "web/shop-1", "ops/backup-1", "debug/shell"];
     assert_eq!(refused(""), all);
@@ -142,7 +143,7 @@ fn only_pods_whose_loss_a_person_has_read_are_let_go() {
 }
 
 #[test]
-fn who_has_read_of_an_empty_dir_has_not_read_of_a_volume_that_only_this_node_has() {
+fn empty_dir_consent_does_not_cover_local_volumes() {
     let pods = "printf '%s\\n' 'db pg-0 u1 volume StatefulSet pg' 'db pg-1 u2 local StatefulSet pg' | makers | refused_pods";
     let refused = |may_lose| run(pods, ("POOLDECK_MAY_LOSE", may_lose)).0;
     let volume = "db/pg-0 not evicted: only this node has its PersistentVolume, and it cannot start without it\n";
@@ -156,16 +157,16 @@ fn who_has_read_of_an_empty_dir_has_not_read_of_a_volume_that_only_this_node_has
 }
 
 #[test]
-fn where_the_volumes_cannot_be_listed_nothing_is_evicted() {
+fn nothing_is_evicted_if_volumes_cannot_be_listed() {
     let api = "same_machine() { :; }; deadline() { say 9999999999; }; uptime_seconds() { say 1; }; \
          pods() { say 'web shop-1 u3 evict ReplicaSet shop'; }; k() { say \"$*\" >>\"$LOG\"; return 1; }; apply";
-    let (said, asked) = run(api, ("POOLDECK_NODE", "s09"));
+    let (text, calls) = run(api, ("POOLDECK_NODE", "s09"));
     assert!(
-        said.contains("does not say which volumes there are"),
-        "{said}"
+        text.contains("does not say which volumes there are"),
+        "{text}"
     );
     assert!(
-        asked.starts_with("get pv ") && !asked.contains("create"),
-        "{asked}"
+        calls.starts_with("get pv ") && !calls.contains("create"),
+        "{calls}"
     );
 }

@@ -1,4 +1,5 @@
-//! Every input that is kept in tests/fuzz/corpus, through every target: what once was wrong stays mended, without cargo-fuzz.
+//! Replays the fuzz corpus through every target, as a regression test that does not need
+//! cargo-fuzz.
 
 #[path = "fuzz/targets.rs"]
 mod targets;
@@ -8,39 +9,39 @@ use std::{collections::BTreeSet, fs, path::Path};
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/corpus");
 
 #[test]
-fn no_input_that_is_kept_breaks_any_target() {
+fn corpus_passes_every_target() {
     let mut inputs = 0;
-    for (own, _) in targets::TARGETS {
-        let folder = Path::new(CORPUS).join(own);
-        for entry in fs::read_dir(&folder).unwrap() {
+    for (corpus, _) in targets::TARGETS {
+        let dir = Path::new(CORPUS).join(corpus);
+        for entry in fs::read_dir(&dir).unwrap() {
             let file = entry.unwrap().path();
             let data = fs::read(&file).unwrap();
             inputs += 1;
             for (name, target) in targets::TARGETS {
-                let end = std::panic::catch_unwind(|| target(&data));
-                assert!(end.is_ok(), "{name} breaks at {}", file.display());
+                let result = std::panic::catch_unwind(|| target(&data));
+                assert!(result.is_ok(), "{name} panicked on {}", file.display());
             }
         }
     }
-    assert!(inputs >= 70, "{inputs} inputs are left");
+    assert!(inputs >= 70, "the corpus has only {inputs} inputs");
 }
 
 #[test]
-fn every_target_has_a_program_and_a_corpus_that_is_small() {
+fn every_target_has_a_binary_and_a_small_corpus() {
     let manifest = include_str!("fuzz/Cargo.toml");
-    let programs = manifest
+    let binaries = manifest
         .lines()
         .filter_map(|line| line.strip_prefix("path = \"bin/"));
-    let programs: BTreeSet<&str> = programs
+    let binaries: BTreeSet<&str> = binaries
         .filter_map(|rest| rest.strip_suffix(".rs\""))
         .collect();
     let names = targets::TARGETS.iter().map(|(name, _)| *name);
-    assert_eq!(programs, names.collect());
+    assert_eq!(binaries, names.collect());
     for (name, _) in targets::TARGETS {
-        let folder = Path::new(CORPUS).join(name);
-        let sizes = fs::read_dir(folder).unwrap();
+        let dir = Path::new(CORPUS).join(name);
+        let sizes = fs::read_dir(dir).unwrap();
         let sizes = sizes.map(|entry| entry.unwrap().metadata().unwrap().len());
-        let (count, size) = sizes.fold((0, 0), |(count, all), one| (count + 1, all + one));
+        let (count, size) = sizes.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes));
         assert!(
             (5..=99).contains(&count) && size < 300_000,
             "{name}: {count} files of {size} bytes"

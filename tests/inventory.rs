@@ -1,8 +1,9 @@
-//! The inventory's corpus: one file or folder in `tests/inventory/{valid,invalid}` is one case, its golden text beside it.
+//! Inventory loading. Each file or directory under `valid/` and `invalid/` is a case with a
+//! snapshot beside it.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test or a benchmark stops where it cannot go on"
+    reason = "test helpers may panic"
 )]
 
 use std::{
@@ -12,15 +13,14 @@ use std::{
     process::Command,
 };
 
-use pooldeck::fleet::{Server, Sources, inventory};
+use pooldeck::fleet::{Server, Repos, inventory};
 
-/// The cases of a folder, by name.
 fn cases(kind: &str) -> Vec<(String, PathBuf)> {
-    let folder = Path::new("tests/inventory").join(kind);
-    let mut cases: Vec<_> = fs::read_dir(&folder)
+    let dir = Path::new("tests/inventory").join(kind);
+    let mut cases: Vec<_> = fs::read_dir(&dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.is_dir() || path.extension().is_some_and(|ending| ending == "yaml"))
+        .filter(|path| path.is_dir() || path.extension().is_some_and(|extension| extension == "yaml"))
         .map(|path| {
             (
                 path.file_stem().unwrap().to_string_lossy().into_owned(),
@@ -29,24 +29,23 @@ fn cases(kind: &str) -> Vec<(String, PathBuf)> {
         })
         .collect();
     cases.sort();
-    assert!(cases.len() > 5, "the corpus is gone: {}", folder.display());
+    assert!(cases.len() > 5, "missing fixtures in {}", dir.display());
     cases
 }
 
-/// Compares with `tests/inventory/KIND/NAME.snap`.
-fn golden(kind: &str, name: &str, text: &str) {
-    let folder = std::env::current_dir()
+fn assert_snapshot(kind: &str, name: &str, text: &str) {
+    let dir = std::env::current_dir()
         .unwrap()
         .join("tests/inventory")
         .join(kind);
-    insta::with_settings!({snapshot_path => folder, prepend_module_to_snapshot => false, omit_expression => true}, {
+    insta::with_settings!({snapshot_path => dir, prepend_module_to_snapshot => false, omit_expression => true}, {
         insta::assert_snapshot!(name, text);
     });
 }
 
-fn shown(server: &Server) -> String {
+fn describe(server: &Server) -> String {
     let access = &server.access;
-    let mut text = format!("{} at {}", server.name, server.place);
+    let mut text = format!("{} at {}", server.name, server.location);
     let mut put = |key: &str, value: String| {
         if !["None", "false", "{}"].contains(&value.as_str()) {
             write!(text, "\n    {key} {value}").unwrap();
@@ -57,70 +56,70 @@ fn shown(server: &Server) -> String {
     put("user", format!("{:?}", access.user));
     put("key", format!("{:?}", access.key_file));
     put("sudo", access.sudo.to_string());
-    put("offered", server.offered.to_string());
+    put("offered", server.enabled.to_string());
     put("zone", format!("{:?}", server.zone));
     put("labels", format!("{:?}", server.labels));
-    put("cores", format!("{:?}", server.expect.cores));
-    put("memory", format!("{:?}", server.expect.memory));
+    put("cores", format!("{:?}", server.expected.cores));
+    put("memory", format!("{:?}", server.expected.memory));
     put("address", format!("{:?}", server.node_address));
-    if server.sources != Sources::default() {
-        put("sources", format!("{:?}", server.sources));
+    if server.repos != Repos::default() {
+        put("sources", format!("{:?}", server.repos));
     }
     text
 }
 
 #[test]
-fn every_valid_case_reads_as_its_golden_text_says() {
+fn valid_cases_match_snapshots() {
     for (name, path) in cases("valid") {
-        let read = inventory::read(&path).unwrap_or_else(|problems| {
+        let loaded = inventory::read(&path).unwrap_or_else(|errors| {
             panic!(
                 "{name}: {}",
-                problems
+                errors
                     .iter()
                     .map(ToString::to_string)
                     .collect::<Vec<_>>()
                     .join("\n")
             )
         });
-        let servers: Vec<_> = read.servers.values().map(shown).collect();
-        golden("valid", &name, &servers.join("\n"));
+        let servers: Vec<_> = loaded.servers.values().map(describe).collect();
+        assert_snapshot("valid", &name, &servers.join("\n"));
     }
 }
 
 #[test]
-fn every_invalid_case_reports_all_its_problems_at_once_with_place_and_hint() {
+fn invalid_cases_report_every_error() {
     for (name, path) in cases("invalid") {
-        let problems = inventory::read(&path).expect_err(&name);
-        let texts: Vec<_> = problems.iter().map(ToString::to_string).collect();
+        let errors = inventory::read(&path).expect_err(&name);
+        let texts: Vec<_> = errors.iter().map(ToString::to_string).collect();
         assert!(texts.iter().all(|text| text.contains("\nhint: ")), "{name}");
-        golden("invalid", &name, &texts.join("\n"));
+        assert_snapshot("invalid", &name, &texts.join("\n"));
     }
 }
 
 #[test]
-fn an_inventory_that_is_not_there_says_what_to_do() {
-    let problems = inventory::read(Path::new("tests/inventory/nowhere")).unwrap_err();
+fn missing_inventory_has_a_hint() {
+    let errors = inventory::read(Path::new("tests/inventory/nowhere")).unwrap_err();
     assert!(
-        problems[0].to_string().contains("pooldeck demo"),
+        errors[0].to_string().contains("pooldeck demo"),
         "{}",
-        problems[0]
+        errors[0]
     );
 }
 
 #[test]
-fn the_example_in_the_repository_is_read_without_a_problem() {
-    let read = inventory::read(Path::new("inventory")).unwrap();
-    assert!(read.servers.len() >= 6, "{}", read.servers.len());
-    assert!(read.servers.values().any(|server| server.offered));
-    assert!(read.servers.values().any(|server| !server.offered));
+fn example_inventory_loads() {
+    let loaded = inventory::read(Path::new("inventory")).unwrap();
+    assert!(loaded.servers.len() >= 6, "{}", loaded.servers.len());
+    assert!(loaded.servers.values().any(|server| server.enabled));
+    assert!(loaded.servers.values().any(|server| !server.enabled));
 }
 
 #[test]
-fn an_inventory_is_looked_for_in_the_order_that_the_help_says() {
+fn search_order_matches_documentation() {
     let home = tempfile::tempdir().unwrap();
-    let place = |name: &str| home.path().join(name);
-    fs::create_dir_all(place("cwd/inventory")).unwrap();
-    fs::create_dir_all(place(".config/pooldeck/inventory")).unwrap();
+    let path = |name: &str| home.path().join(name);
+    fs::create_dir_all(path("cwd/inventory")).unwrap();
+    fs::create_dir_all(path(".config/pooldeck/inventory")).unwrap();
     let env = |set: &'static [&str]| {
         let home = home.path().to_owned();
         move |name: &str| set.contains(&name).then(|| home.clone().into_os_string())
@@ -128,40 +127,40 @@ fn an_inventory_is_looked_for_in_the_order_that_the_help_says() {
     let all: &[&str] = &["POOLDECK_INVENTORY", "HOME"];
     let flag = Path::new("said");
     assert_eq!(
-        inventory::find(Some(flag), env(all), &place("cwd")),
+        inventory::find(Some(flag), env(all), &path("cwd")),
         Some(flag.into())
     );
     assert_eq!(
-        inventory::find(None, env(all), &place("cwd")),
-        Some(place(""))
+        inventory::find(None, env(all), &path("cwd")),
+        Some(path(""))
     );
     assert_eq!(
-        inventory::find(None, env(&["HOME"]), &place("cwd")),
-        Some(place("cwd/inventory"))
+        inventory::find(None, env(&["HOME"]), &path("cwd")),
+        Some(path("cwd/inventory"))
     );
     assert_eq!(
-        inventory::find(None, env(&["HOME"]), &place("")),
-        Some(place(".config/pooldeck/inventory"))
+        inventory::find(None, env(&["HOME"]), &path("")),
+        Some(path(".config/pooldeck/inventory"))
     );
-    assert_eq!(inventory::find(None, env(&[]), &place("")), None);
+    assert_eq!(inventory::find(None, env(&[]), &path("")), None);
 }
 
 #[test]
-fn a_pipe_in_the_place_of_a_file_is_refused_and_not_waited_for() {
-    let folder = tempfile::tempdir().unwrap();
-    let pipe = folder.path().join("hosts.yaml");
-    let made = Command::new("mkfifo").arg(&pipe).status().unwrap();
-    assert!(made.success());
-    let problems = inventory::read(folder.path()).unwrap_err();
-    let text = problems[0].to_string();
+fn fifo_is_rejected_without_blocking() {
+    let dir = tempfile::tempdir().unwrap();
+    let pipe = dir.path().join("hosts.yaml");
+    let status = Command::new("mkfifo").arg(&pipe).status().unwrap();
+    assert!(status.success());
+    let errors = inventory::read(dir.path()).unwrap_err();
+    let text = errors[0].to_string();
     assert!(text.contains("it is no file"), "{text}");
 }
 
 #[test]
-fn what_is_not_read_is_said_for_it_might_withdraw_a_server() {
-    let folder = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
-    fs::create_dir(folder.path().join("host_vars")).unwrap();
+fn ignored_files_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+    fs::create_dir(dir.path().join("host_vars")).unwrap();
     write(
         "hosts.yaml",
         "all:\n  hosts:\n    db1: {pooldeck_use: true}\n",
@@ -170,31 +169,31 @@ fn what_is_not_read_is_said_for_it_might_withdraw_a_server() {
     write("keep", "[all]\ndb1 pooldeck_use=false\n");
     write("README.md", "of no interest");
     write("host_vars/db1.yml", "$ANSIBLE_VAULT;1.1;AES256\n6162\n");
-    let read = inventory::read(folder.path()).unwrap();
-    assert_eq!(read.servers.len(), 2);
-    let unread = inventory::unread(folder.path(), &read.files);
-    let names = unread
+    let loaded = inventory::read(dir.path()).unwrap();
+    assert_eq!(loaded.servers.len(), 2);
+    let ignored = inventory::ignored_files(dir.path(), &loaded.files);
+    let names = ignored
         .iter()
-        .map(|file| file.strip_prefix(folder.path()).unwrap());
+        .map(|file| file.strip_prefix(dir.path()).unwrap());
     let names: Vec<&str> = names.map(|name| name.to_str().unwrap()).collect();
     assert_eq!(names, ["host_vars/db1.yml", "keep"]);
 }
 
 #[test]
-fn folders_that_lead_back_to_themselves_are_read_once_and_no_login_is_taken_into_the_store() {
-    let folder = tempfile::tempdir().unwrap();
+fn symlink_cycles_are_skipped_and_url_credentials_rejected() {
+    let dir = tempfile::tempdir().unwrap();
     let hosts = |packages: &str| {
         let text = format!(
             "all:\n  hosts:\n    s01: {{pooldeck_kubernetes: {{packages: \"{packages}\"}}}}\n"
         );
-        fs::write(folder.path().join("hosts.yaml"), text).unwrap();
-        inventory::read(folder.path())
+        fs::write(dir.path().join("hosts.yaml"), text).unwrap();
+        inventory::read(dir.path())
     };
     for link in ["a", "b"] {
-        std::os::unix::fs::symlink(".", folder.path().join(link)).unwrap();
+        std::os::unix::fs::symlink(".", dir.path().join(link)).unwrap();
     }
     assert_eq!(hosts("https://mirror/x").unwrap().files.len(), 1);
-    let refused = hosts("https://u:secret@mirror/x").unwrap_err();
-    assert!(refused[0].text.contains("has a login in it"), "{refused:?}");
-    assert!(!format!("{refused:?}").contains("secret"), "{refused:?}");
+    let errors = hosts("https://u:secret@mirror/x").unwrap_err();
+    assert!(errors[0].message.contains("has a login in it"), "{errors:?}");
+    assert!(!format!("{errors:?}").contains("secret"), "{errors:?}");
 }

@@ -1,14 +1,14 @@
-//! Properties of the inventory's reader: no text makes it panic, and what we write reads as what it was.
+//! Property tests: parsing never panics, and exported inventories round-trip.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test or a benchmark stops where it cannot go on"
+    reason = "test helpers may panic"
 )]
 
 use std::{collections::BTreeMap, fs, net::IpAddr};
 
 use pooldeck::fleet::{
-    Access, Bytes, Expect, Fleet, FleetId, Place, Server, ServerName, Sources, inventory,
+    SshAccess, Bytes, ExpectedHardware, Fleet, FleetId, FileLocation, Server, ServerName, Repos, inventory,
 };
 use proptest::{collection, option, prelude::*};
 
@@ -25,18 +25,18 @@ fn value() -> impl Strategy<Value = String> {
     "[A-Za-z0-9]([A-Za-z0-9_.-]{0,12}[A-Za-z0-9])?"
 }
 
-/// A word for ssh, in letters that YAML loves to misread.
-fn word() -> impl Strategy<Value = String> {
+/// A valid ssh argument made of YAML special characters.
+fn ssh_argument() -> impl Strategy<Value = String> {
     "[a-z0-9~#:'\"!&*?|>%@`\\\\äß][a-z0-9~#:'\"!&*?|>%@`\\\\,\\[\\]-]{0,8}"
 }
 
-fn sources() -> impl Strategy<Value = Sources> {
+fn sources() -> impl Strategy<Value = Repos> {
     (
         option::of((1_u8..9, 0_u8..99)),
         option::of(value()),
         any::<bool>(),
     )
-        .prop_map(|(version, images, plain_http)| Sources {
+        .prop_map(|(version, images, plain_http)| Repos {
             version: version.map(|(minor, patch)| format!("v1.{minor}.{patch}")),
             packages: plain_http.then(|| "http://mirror.example/apt".to_owned()),
             packages_key: plain_http.then(|| "https://mirror.example/key".to_owned()),
@@ -47,8 +47,8 @@ fn sources() -> impl Strategy<Value = Sources> {
 
 prop_compose! {
     fn server()(
-        user in option::of(word()),
-        key_file in option::of(word()),
+        user in option::of(ssh_argument()),
+        key_file in option::of(ssh_argument()),
         port in option::of(1_u16..),
         flags in any::<(bool, bool)>(),
         zone in option::of(value()),
@@ -59,19 +59,19 @@ prop_compose! {
     ) -> Server {
         Server {
             name: "x".parse().unwrap(),
-            access: Access { host: String::new(), port, user, key_file: key_file.map(Into::into), sudo: flags.0 },
-            offered: flags.1,
+            access: SshAccess { host: String::new(), port, user, key_file: key_file.map(Into::into), sudo: flags.0 },
+            enabled: flags.1,
             zone,
             labels,
-            expect: Expect { cores, memory: memory.map(Bytes) },
+            expected: ExpectedHardware { cores, memory: memory.map(Bytes) },
             node_address: None,
-            sources,
-            place: Place::default(),
+            repos: sources,
+            location: FileLocation::default(),
         }
     }
 }
 
-/// A fleet whose servers have names and addresses of their own.
+/// A fleet with unique server names and addresses.
 fn fleet() -> impl Strategy<Value = Fleet> {
     collection::btree_map(label(), server(), 0..12).prop_map(|servers| {
         let mut fleet = Fleet::empty(FleetId("91c2".to_owned()));
@@ -86,7 +86,7 @@ fn fleet() -> impl Strategy<Value = Fleet> {
     })
 }
 
-fn read(text: &str) -> Result<inventory::Inventory, Vec<inventory::Problem>> {
+fn read(text: &str) -> Result<inventory::Inventory, Vec<inventory::InventoryError>> {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     fs::write(file.path(), text).unwrap();
     inventory::read(file.path())
@@ -96,26 +96,26 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn what_we_export_is_read_as_the_same_servers(fleet in fleet()) {
+    fn export_round_trips(fleet in fleet()) {
         let text = inventory::export::yaml(&fleet, &fleet.servers.keys().take(1).cloned().collect());
-        let read = read(&text).map_err(|problems| {
-            TestCaseError::fail(format!("{}\n{text}", problems[0]))
+        let read = read(&text).map_err(|errors| {
+            TestCaseError::fail(format!("{}\n{text}", errors[0]))
         })?;
         let servers: BTreeMap<_, _> = read
             .servers
             .into_iter()
-            .map(|(name, server)| (name, Server { place: Place::default(), ..server }))
+            .map(|(name, server)| (name, Server { location: FileLocation::default(), ..server }))
             .collect();
         prop_assert_eq!(servers, fleet.servers);
     }
 
     #[test]
-    fn any_text_is_read_or_refused_and_never_a_panic(text in ".{0,200}") {
+    fn arbitrary_text_does_not_panic(text in ".{0,200}") {
         drop(read(&text));
     }
 
     #[test]
-    fn any_text_made_of_yaml_is_read_or_refused_and_never_a_panic(
+    fn arbitrary_yaml_tokens_do_not_panic(
         parts in collection::vec(
             prop::sample::select(vec![
                 "all:", "hosts:", "vars:", "children:", "\n", "\n  ", "\n    ", " ", "s[1:3]", "s01:",

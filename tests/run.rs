@@ -1,6 +1,6 @@
-//! The fold of a run's events, under every order and every failure that chance can think of.
+//! Tests of the run state machine under arbitrary event orders and failures.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails by it says so")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 #[path = "run/by_hand.rs"]
 mod by_hand;
@@ -20,21 +20,21 @@ use jiff::SignedDuration;
 use pooldeck::{
     fleet::{Epoch, RunId},
     plan::{Action, Plan, Request, StepId},
-    run::{Cause, Event, Fact, Outcome, Run, RunRecord, Span, State, Times},
+    run::{RollbackCause, Event, EventKind, Outcome, Run, RunRecord, Estimate, StepState, StepTimings},
 };
 use proptest::prelude::*;
-use room::{Room, create, destroy, name, resize, room, server};
-use world::{Next, World};
+use room::{CliFleet, create, destroy, name, resize, fleet_of, server};
+use world::{Next, RunDriver};
 
-fn spare() -> Room {
-    room((1..=8).map(|n| server(&format!("s{n:02}")).size(4, 16)))
+fn spare() -> CliFleet {
+    fleet_of((1..=8).map(|n| server(&format!("s{n:02}")).size(4, 16)))
 }
 
-fn web() -> Room {
+fn web() -> CliFleet {
     spare().pool("web", "s01", &["s02", "s03", "s04"])
 }
 
-/// A plan of each kind: create, grow, shrink, both at once, destroy.
+/// One plan of each kind: create, grow, shrink, replace, destroy.
 fn plans() -> Vec<Plan> {
     let mut down = resize("web", "4", "16GiB");
     down.shrink = true;
@@ -54,90 +54,90 @@ fn plans() -> Vec<Plan> {
 }
 
 #[test]
-fn a_run_in_which_all_goes_well_succeeds_with_every_step_proved() {
+fn run_without_faults_verifies_every_step() {
     for plan in plans() {
-        let title = plan.effects.title.clone();
-        let mut world = World::new(plan);
-        world.live(&[]);
-        assert_eq!(world.run.outcome, Some(Outcome::Succeeded), "{title}");
+        let title = plan.summary.title.clone();
+        let mut driver = RunDriver::new(plan);
+        driver.run_to_end(&[]);
+        assert_eq!(driver.run.outcome, Some(Outcome::Succeeded), "{title}");
         assert!(
-            world
+            driver
                 .run
                 .steps
                 .iter()
-                .all(|step| step.state == State::Proved),
+                .all(|step| step.state == StepState::Verified),
             "{title}"
         );
-        world.judge();
-        world.cut_everywhere();
+        driver.check_membership();
+        driver.check_replay();
     }
 }
 
 #[test]
-fn after_its_end_a_run_takes_no_event_and_names_the_case() {
-    let mut world = World::new(plans().remove(0));
-    world.live(&[]);
+fn ended_run_rejects_events() {
+    let mut driver = RunDriver::new(plans().remove(0));
+    driver.run_to_end(&[]);
     let late = Event {
-        at: world.now,
+        at: driver.now,
         epoch: Epoch(1),
-        fact: Fact::Proved { step: StepId(0) },
+        kind: EventKind::Verified { step: StepId(0) },
     };
-    let before = world.run.clone();
-    let error = world.run.apply(&late).unwrap_err();
+    let before = driver.run.clone();
+    let error = driver.run.apply(&late).unwrap_err();
     assert!(
         error.to_string().contains("the run has ended: succeeded"),
         "{error}"
     );
-    assert_eq!(world.run, before);
+    assert_eq!(driver.run, before);
 }
 
 #[test]
-fn taking_back_has_a_time_of_its_own_however_long_ago_the_step_was_proved() {
-    let mut world = World::new(plans().remove(0));
+fn undo_has_its_own_timeout() {
+    let mut driver = RunDriver::new(plans().remove(0));
     let step = StepId(0);
     let executor = None;
-    world.record(vec![
-        Fact::Started {
+    driver.record(vec![
+        EventKind::Started {
             step,
             attempt: 1,
             changes: true,
             executor: executor.clone(),
         },
-        Fact::Proved { step },
+        EventKind::Verified { step },
     ]);
-    world.now += SignedDuration::from_mins(10);
+    driver.now += SignedDuration::from_mins(10);
     let by = "ops1".to_owned();
-    let begun = Fact::UndoStarted {
+    let started = EventKind::UndoStarted {
         step,
         attempt: 1,
         executor,
     };
-    let cause = Cause::Cancel;
-    world.record(vec![Fact::Unwinding { by, cause }, begun]);
-    assert_eq!(world.run.of(step).unwrap().undo_began, Some(world.now));
+    let cause = RollbackCause::Cancel;
+    driver.record(vec![EventKind::RollingBack { by, cause }, started]);
+    assert_eq!(driver.run.progress_of(step).unwrap().undo_started_at, Some(driver.now));
 }
 
 #[test]
-fn the_first_failure_anywhere_ends_with_no_server_lost() {
+fn failure_at_any_step_loses_no_server() {
     for plan in plans() {
         for broken in 0..plan.steps.len() {
-            let mut world = World::new(plan.clone());
+            let mut driver = RunDriver::new(plan.clone());
             let step = StepId(u32::try_from(broken).unwrap());
-            while world.run.is_open() {
-                world.look();
-                let fails = world.run.of(step).unwrap().state == State::Running;
-                match world.options().swap_remove(0) {
-                    _ if fails => world.record(vec![Fact::Failed {
+            while driver.run.is_open() {
+                driver.check_invariants();
+                let fails = driver.run.progress_of(step).unwrap().state == StepState::Running;
+                match driver.options().swap_remove(0) {
+                    _ if fails => driver.record(vec![EventKind::Failed {
                         step,
-                        why: "broken".to_owned(),
+                        reason: "broken".to_owned(),
                     }]),
-                    Next::Facts(facts) => world.record(facts),
-                    Next::Wait(until) => world.now = until,
+                    Next::Events(events) => driver.record(events),
+                    Next::Wait(until) => driver.now = until,
                 }
             }
-            world.judge();
+            driver.check_membership();
             assert_ne!(
-                world.run.outcome,
+                driver.run.outcome,
                 Some(Outcome::Succeeded),
                 "step {broken} failed"
             );
@@ -147,58 +147,58 @@ fn the_first_failure_anywhere_ends_with_no_server_lost() {
 
 #[test]
 fn a_node_is_deleted_only_after_its_kubelet_has_stopped() {
-    let mut world = World::new(plans().remove(1));
-    let joined = |world: &World| {
-        let mut steps = world.run.progress();
+    let mut driver = RunDriver::new(plans().remove(1));
+    let joined = |driver: &RunDriver| {
+        let mut steps = driver.run.progress();
         steps.any(|(step, progress)| {
-            step.action == Action::AwaitReady && progress.state == State::Proved
+            step.action == Action::AwaitReady && progress.state == StepState::Verified
         })
     };
-    while !joined(&world) {
-        match world.options().swap_remove(0) {
-            Next::Facts(facts) => world.record(facts),
-            Next::Wait(until) => world.now = until,
+    while !joined(&driver) {
+        match driver.options().swap_remove(0) {
+            Next::Events(events) => driver.record(events),
+            Next::Wait(until) => driver.now = until,
         }
     }
-    world.record(vec![Fact::Unwinding {
+    driver.record(vec![EventKind::RollingBack {
         by: "ops1".to_owned(),
-        cause: Cause::Rollback,
+        cause: RollbackCause::Rollback,
     }]);
-    world.live(&[]);
+    driver.run_to_end(&[]);
     let undone = |action: Action| {
-        let is = |event: &Event| matches!(event.fact, Fact::Undone { step } if world.run.plan().step(step).unwrap().action == action);
-        world.events.iter().position(is)
+        let is = |event: &Event| matches!(event.kind, EventKind::Undone { step } if driver.run.plan().step(step).unwrap().action == action);
+        driver.events.iter().position(is)
     };
     assert!(undone(Action::Join).unwrap() < undone(Action::AwaitReady).unwrap());
-    assert_eq!(world.run.outcome, Some(Outcome::RolledBack));
-    world.judge();
+    assert_eq!(driver.run.outcome, Some(Outcome::RolledBack));
+    driver.check_membership();
 }
 
 #[test]
-fn a_pause_is_no_part_of_a_deadline() {
-    let mut world = World::new(plans().remove(0));
-    let begun = |world: &World| {
-        let mut steps = world.run.progress();
-        steps.find_map(|(step, it)| (it.state == State::Running).then_some(step.id))
+fn resume_restarts_timeouts() {
+    let mut driver = RunDriver::new(plans().remove(0));
+    let started = |driver: &RunDriver| {
+        let mut steps = driver.run.progress();
+        steps.find_map(|(step, it)| (it.state == StepState::Running).then_some(step.id))
     };
-    while begun(&world).is_none() {
-        match world.options().swap_remove(0) {
-            Next::Facts(facts) => world.record(facts),
-            Next::Wait(until) => world.now = until,
+    while started(&driver).is_none() {
+        match driver.options().swap_remove(0) {
+            Next::Events(events) => driver.record(events),
+            Next::Wait(until) => driver.now = until,
         }
     }
-    let step = begun(&world).unwrap();
-    let (by, why) = ("ops1".to_owned(), "lunch".to_owned());
-    world.record(vec![Fact::Paused {
+    let step = started(&driver).unwrap();
+    let (by, reason) = ("ops1".to_owned(), "lunch".to_owned());
+    driver.record(vec![EventKind::Paused {
         by: by.clone(),
-        why,
+        reason,
     }]);
-    world.now += SignedDuration::from_hours(2);
-    world.record(vec![Fact::Resumed { by }]);
-    let progress = world.run.of(step).unwrap();
-    let counts_from = progress.began.unwrap() + progress.grace;
-    assert_eq!(counts_from, world.now, "its whole time again");
-    let others = world.run.progress().filter(|(it, _)| it.id != step);
+    driver.now += SignedDuration::from_hours(2);
+    driver.record(vec![EventKind::Resumed { by }]);
+    let progress = driver.run.progress_of(step).unwrap();
+    let counts_from = progress.started_at.unwrap() + progress.grace;
+    assert_eq!(counts_from, driver.now, "the timeout restarts");
+    let others = driver.run.progress().filter(|(it, _)| it.id != step);
     assert!(others.into_iter().all(|(_, it)| it.grace.is_zero()));
 }
 
@@ -206,21 +206,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_a_run_ends_and_no_server_is_lost(plan in 0..5_usize, choices in prop::collection::vec(any::<u8>(), 0..120)) {
-        let mut world = World::new(plans().swap_remove(plan));
-        world.live(&choices);
-        world.judge();
-        world.cut_everywhere();
+    fn random_runs_end_and_lose_no_server(plan in 0..5_usize, choices in prop::collection::vec(any::<u8>(), 0..120)) {
+        let mut driver = RunDriver::new(plans().swap_remove(plan));
+        driver.run_to_end(&choices);
+        driver.check_membership();
+        driver.check_replay();
     }
 }
 
-/// The same plan as an earlier run in which each step took so many seconds, one after the other.
+/// Builds a finished run in which each step took `seconds`.
 fn history(plan: &Plan, id: u64, seconds: i64) -> Run {
-    played(plan, id, seconds, true)
+    finished_run(plan, id, seconds, true)
 }
 
-/// The same, where each had something to do or none had.
-fn played(plan: &Plan, id: u64, seconds: i64, changes: bool) -> Run {
+/// Like `history`; `changes` tells whether the steps had work to do.
+fn finished_run(plan: &Plan, id: u64, seconds: i64, changes: bool) -> Run {
     let mut run = Run::new(RunRecord {
         id: RunId(id),
         plan: plan.clone().into(),
@@ -229,15 +229,15 @@ fn played(plan: &Plan, id: u64, seconds: i64, changes: bool) -> Run {
     });
     let mut at = room::now();
     for step in &plan.steps {
-        let started = Fact::Started {
+        let started = EventKind::Started {
             step: step.id,
             attempt: 1,
             changes,
             executor: None,
         };
-        for (fact, later) in [(started, seconds), (Fact::Proved { step: step.id }, 0)] {
+        for (kind, later) in [(started, seconds), (EventKind::Verified { step: step.id }, 0)] {
             let epoch = Epoch(1);
-            run.apply(&Event { at, epoch, fact }).unwrap();
+            run.apply(&Event { at, epoch, kind }).unwrap();
             at += SignedDuration::from_secs(later);
         }
     }
@@ -245,7 +245,7 @@ fn played(plan: &Plan, id: u64, seconds: i64, changes: bool) -> Run {
 }
 
 #[test]
-fn a_run_is_foretold_by_its_longest_way_and_not_at_all_where_a_step_was_never_measured() {
+fn estimate_follows_critical_path_and_needs_samples() {
     let [create, grow, shrink, ..] = &plans()[..] else {
         panic!("plans of each kind");
     };
@@ -253,138 +253,138 @@ fn a_run_is_foretold_by_its_longest_way_and_not_at_all_where_a_step_was_never_me
         (RunId(1), history(grow, 1, 10)),
         (RunId(2), history(grow, 2, 30)),
     ]);
-    let times = Times::of(&runs, None);
-    assert_eq!(times.of_plan(create), None, "nobody ever ran an init here");
-    assert_eq!(times.of_plan(shrink), None, "nobody ever drained here");
-    let span = times.of_plan(grow).unwrap();
+    let times = StepTimings::from_runs(&runs, None);
+    assert_eq!(times.for_plan(create), None, "no init sample");
+    assert_eq!(times.for_plan(shrink), None, "no drain sample");
+    let span = times.for_plan(grow).unwrap();
     let subject = |name| {
         grow.steps
             .iter()
-            .filter(|step| step.subject == name)
+            .filter(|step| step.target == name)
             .count()
     };
     let longest = grow
         .steps
         .iter()
-        .map(|step| subject(step.subject.clone()))
+        .map(|step| subject(step.target.clone()))
         .max();
     let least = 10 * i64::try_from(longest.unwrap()).unwrap();
     let all = 10 * i64::try_from(grow.steps.len()).unwrap();
-    assert!((least..all).contains(&span.least.as_secs()), "{span:?}");
-    assert_eq!(span.most, span.least * 3);
-    // What was measured later foretells nothing of an earlier run.
-    let earlier = Times::of(&runs, Some(RunId(2)));
-    assert_eq!(earlier.of_plan(grow).unwrap().most, span.least);
+    assert!((least..all).contains(&span.min.as_secs()), "{span:?}");
+    assert_eq!(span.max, span.min * 3);
+    // Later runs do not affect the estimate of an earlier one.
+    let earlier = StepTimings::from_runs(&runs, Some(RunId(2)));
+    assert_eq!(earlier.for_plan(grow).unwrap().max, span.min);
 }
 
 #[test]
-fn what_is_left_of_a_run_shrinks_with_time_and_is_not_known_of_a_step_that_takes_too_long() {
+fn remaining_time_shrinks_and_is_unknown_when_overdue() {
     let plan = &plans()[1];
     let runs = BTreeMap::from([(RunId(1), history(plan, 1, 60))]);
-    let times = Times::of(&runs, None);
-    let mut world = World::new(plan.clone());
-    let whole = times.left(&world.run, world.now).unwrap();
-    assert_eq!(Some(whole), times.of_plan(plan));
+    let times = StepTimings::from_runs(&runs, None);
+    let mut driver = RunDriver::new(plan.clone());
+    let total = times.remaining(&driver.run, driver.now).unwrap();
+    assert_eq!(Some(total), times.for_plan(plan));
     let first = plan
         .steps
         .iter()
         .find(|step| step.needs.is_empty())
         .unwrap();
-    world.apply(Fact::Started {
+    driver.apply(EventKind::Started {
         step: first.id,
         attempt: 1,
         changes: true,
         executor: None,
     });
-    let later = |seconds| world.now + SignedDuration::from_secs(seconds);
-    let left = times.left(&world.run, later(20)).unwrap();
-    assert!(left.least <= whole.least && left.most <= whole.most);
-    assert_eq!(times.left(&world.run, later(61)), None);
-    let (by, why) = ("ops1@jump1".to_owned(), "paused by a person".to_owned());
-    let mut paused = world.run.clone();
-    let (at, epoch) = (world.now, Epoch(1));
+    let later = |seconds| driver.now + SignedDuration::from_secs(seconds);
+    let left = times.remaining(&driver.run, later(20)).unwrap();
+    assert!(left.min <= total.min && left.max <= total.max);
+    assert_eq!(times.remaining(&driver.run, later(61)), None);
+    let (by, reason) = ("ops1@jump1".to_owned(), "paused by a person".to_owned());
+    let mut paused = driver.run.clone();
+    let (at, epoch) = (driver.now, Epoch(1));
     paused
         .apply(&Event {
             at,
             epoch,
-            fact: Fact::Paused { by, why },
+            kind: EventKind::Paused { by, reason },
         })
         .unwrap();
-    assert_eq!(times.left(&paused, later(1)), None, "a person is no step");
+    assert_eq!(times.remaining(&paused, later(1)), None, "a paused run has no estimate");
 }
 
 #[test]
-fn a_step_that_found_its_work_done_does_not_teach_how_long_the_work_takes() {
+fn no_op_steps_are_not_sampled() {
     let plan = &plans()[1];
     let worked = BTreeMap::from([(RunId(1), history(plan, 1, 30))]);
     let mut both = worked.clone();
-    both.insert(RunId(2), played(plan, 2, 0, false));
-    let [worked, both] = [worked, both].map(|runs| Times::of(&runs, None));
+    both.insert(RunId(2), finished_run(plan, 2, 0, false));
+    let [worked, both] = [worked, both].map(|runs| StepTimings::from_runs(&runs, None));
     let claim = |plan: &Plan| {
         let mut plan = plan.clone();
         plan.steps.retain(|step| step.action == Action::Claim);
         plan
     };
-    let span = worked.of_plan(&claim(plan)).unwrap();
-    assert_eq!(both.of_plan(&claim(plan)), Some(span));
-    // What only looks or waits takes as long as it took, also where it was so at once.
-    let mut proof = plan.clone();
-    proof.steps.retain(|step| step.action == Action::VerifyPool);
-    assert!(both.of_plan(&proof).unwrap().least.is_zero());
-    let idle = BTreeMap::from([(RunId(1), played(plan, 1, 0, false))]);
+    let span = worked.for_plan(&claim(plan)).unwrap();
+    assert_eq!(both.for_plan(&claim(plan)), Some(span));
+    // A step that only checks is sampled even if it changed nothing.
+    let mut verification = plan.clone();
+    verification.steps.retain(|step| step.action == Action::VerifyPool);
+    assert!(both.for_plan(&verification).unwrap().min.is_zero());
+    let idle = BTreeMap::from([(RunId(1), finished_run(plan, 1, 0, false))]);
     assert_eq!(
-        Times::of(&idle, None).of_plan(plan),
+        StepTimings::from_runs(&idle, None).for_plan(plan),
         None,
-        "nothing was ever joined"
+        "no join sample"
     );
 }
 
 #[test]
-fn the_last_seconds_count_down_and_longer_times_are_rounded() {
-    let words = |least, most| {
+fn estimates_are_rounded_by_magnitude() {
+    let labels = |least, most| {
         let [least, most] = [least, most].map(SignedDuration::from_secs);
-        Span { least, most }.words()
+        Estimate { min: least, max: most }.describe()
     };
     assert_eq!(
-        [words(0, 0), words(3, 7), words(19, 19)],
+        [labels(0, 0), labels(3, 7), labels(19, 19)],
         ["1 s", "3-7 s", "19 s"]
     );
-    assert_eq!([words(3, 24), words(41, 52)], ["10-20 s", "40-50 s"]);
-    assert_eq!(words(360, 660), "6-11 min");
+    assert_eq!([labels(3, 24), labels(41, 52)], ["10-20 s", "40-50 s"]);
+    assert_eq!(labels(360, 660), "6-11 min");
 }
 
 #[test]
-fn nothing_is_retried_or_waits_in_a_run_that_was_cancelled() {
-    let mut world = World::new(plans().swap_remove(1));
-    let step = world.run.plan().steps[0].id;
-    let words = |world: &World| -> Vec<&str> {
-        let all = world.run.progress();
-        all.map(|(step, progress)| world.run.word(step, progress))
+fn cancelled_run_shows_no_pending_steps() {
+    let mut driver = RunDriver::new(plans().swap_remove(1));
+    let step = driver.run.plan().steps[0].id;
+    let labels = |driver: &RunDriver| -> Vec<&str> {
+        let all = driver.run.progress();
+        all.map(|(step, progress)| driver.run.step_label(step, progress))
             .collect()
     };
-    assert!(words(&world).iter().all(|word| *word == "waiting"));
-    let why = "no route".to_owned();
-    let after = world.now;
-    world.apply(Fact::Started {
+    assert!(labels(&driver).iter().all(|label| *label == "waiting"));
+    let reason = "no route".to_owned();
+    let after = driver.now;
+    driver.apply(EventKind::Started {
         step,
         attempt: 1,
         changes: false,
         executor: None,
     });
-    world.apply(Fact::retrying(step, why, after));
-    assert_eq!(words(&world)[0], "retrying");
+    driver.apply(EventKind::retrying(step, reason, after));
+    assert_eq!(labels(&driver)[0], "retrying");
     let by = "ops1@jump1".to_owned();
-    world.apply(Fact::Unwinding {
+    driver.apply(EventKind::RollingBack {
         by,
-        cause: Cause::Cancel,
+        cause: RollbackCause::Cancel,
     });
     for _ in 0..2 {
-        assert_eq!(words(&world)[0], "cancelled");
-        assert!(words(&world)[1..].iter().all(|word| *word == "not-begun"));
-        let outcome = world.run.settled();
-        if let Some(outcome) = outcome.filter(|_| world.run.is_open()) {
-            world.apply(Fact::Ended { outcome });
+        assert_eq!(labels(&driver)[0], "cancelled");
+        assert!(labels(&driver)[1..].iter().all(|label| *label == "not-begun"));
+        let outcome = driver.run.final_outcome();
+        if let Some(outcome) = outcome.filter(|_| driver.run.is_open()) {
+            driver.apply(EventKind::Ended { outcome });
         }
     }
-    assert!(!world.run.is_open());
+    assert!(!driver.run.is_open());
 }

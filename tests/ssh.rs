@@ -1,9 +1,9 @@
-//! The transport against a real sshd. Units run by a stand-in for systemd-run (`tests/ssh/fake-systemd`); the real one is met in the lab.
+//! Tests the transport against a real sshd. systemd is faked here; the lab tests use the real one.
 
 #[path = "ssh/bench.rs"]
 #[expect(
     clippy::unwrap_used,
-    reason = "a bench that cannot be set up fails its test"
+    reason = "test helpers may panic"
 )]
 mod bench;
 #[path = "ssh/trusted.rs"]
@@ -11,14 +11,14 @@ mod trusted;
 
 use std::{fs, sync::Arc, time::Duration};
 
-use bench::{Bench, until};
+use bench::{TestSshd, wait_until};
 use pooldeck::{
-    fleet::{Script, Trouble, TroubleKind, Verb},
+    fleet::{Script, ConnectError, ConnectErrorKind, ScriptVerb},
     ssh::{Transport, UnitName, UnitState},
 };
 use secrecy::{ExposeSecret, SecretString};
 
-/// Steps as small as can be, each about one thing that goes over the wire.
+/// Minimal scripts that each exercise one transport feature.
 fn scripts(name: &str) -> Option<&'static str> {
     Some(match name {
         "lib" => "main() { \"$1\"; }",
@@ -44,7 +44,7 @@ fn scripts(name: &str) -> Option<&'static str> {
     })
 }
 
-fn script(name: &'static str, verb: Verb) -> Script {
+fn script(name: &'static str, verb: ScriptVerb) -> Script {
     Script::new(name, verb)
 }
 
@@ -53,55 +53,55 @@ fn unit(name: &str) -> UnitName {
 }
 
 #[tokio::test]
-async fn a_check_answers_with_its_own_exit_code_whatever_it_is() {
-    let bench = Bench::start();
-    let ssh = bench.transport(scripts);
+async fn check_returns_any_exit_code() {
+    let sshd = TestSshd::start();
+    let ssh = sshd.transport(scripts);
     for code in [0, 1, 3, 75, 127, 255] {
-        let script = script("code", Verb::Check)
+        let script = script("code", ScriptVerb::Check)
             .with("POOLDECK_CODE", &code)
             .with("POOLDECK_WHO", &"it's `me`");
-        let answer = ssh.check(&bench.server(), &script).await.unwrap();
-        assert_eq!(answer.code, code);
-        assert_eq!(answer.output, "to it's `me`\nto stderr\n");
+        let result = ssh.check(&sshd.server(), &script).await.unwrap();
+        assert_eq!(result.code, code);
+        assert_eq!(result.output, "to it's `me`\nto stderr\n");
     }
-    assert_eq!(bench.masters().len(), 1, "one connection serves all");
+    assert_eq!(sshd.masters().len(), 1, "the connection should be reused");
 }
 
 #[tokio::test]
-async fn a_check_reads_its_secret_or_nothing_and_never_its_own_text() {
-    let bench = Bench::start();
-    let ssh = bench.transport(scripts);
-    let mut script = script("stdin", Verb::Check);
-    let answer = ssh.check(&bench.server(), &script).await.unwrap();
-    assert_eq!(answer.output, "[]\n");
+async fn stdin_contains_only_the_secret() {
+    let sshd = TestSshd::start();
+    let ssh = sshd.transport(scripts);
+    let mut script = script("stdin", ScriptVerb::Check);
+    let result = ssh.check(&sshd.server(), &script).await.unwrap();
+    assert_eq!(result.output, "[]\n");
     script.secret = Some(SecretString::from("s3cr3t it's\n"));
-    let answer = ssh.check(&bench.server(), &script).await.unwrap();
-    assert_eq!(answer.output, "s3cr3t it's\n[]\n");
+    let result = ssh.check(&sshd.server(), &script).await.unwrap();
+    assert_eq!(result.output, "s3cr3t it's\n[]\n");
 }
 
 #[tokio::test]
-async fn of_a_flood_the_end_is_kept() {
-    let bench = Bench::start();
-    let ssh = bench.transport(scripts);
-    let answer = ssh
-        .check(&bench.server(), &script("flood", Verb::Check))
+async fn long_output_keeps_the_tail() {
+    let sshd = TestSshd::start();
+    let ssh = sshd.transport(scripts);
+    let result = ssh
+        .check(&sshd.server(), &script("flood", ScriptVerb::Check))
         .await
         .unwrap();
-    assert!(answer.output.len() <= 64 * 1024, "{}", answer.output.len());
-    assert!(answer.output.ends_with("line 19999\n"));
+    assert!(result.output.len() <= 64 * 1024, "{}", result.output.len());
+    assert!(result.output.ends_with("line 19999\n"));
 }
 
 #[tokio::test]
-async fn a_fetched_secret_is_standard_output_alone_and_is_in_no_error() {
-    let bench = Bench::start();
-    let ssh = bench.transport(scripts);
+async fn fetch_returns_stdout_and_keeps_it_out_of_errors() {
+    let sshd = TestSshd::start();
+    let ssh = sshd.transport(scripts);
     let secret = ssh
-        .fetch(&bench.server(), &script("secret", Verb::Fetch))
+        .fetch(&sshd.server(), &script("secret", ScriptVerb::Fetch))
         .await
         .unwrap();
     assert_eq!(secret.expose_secret(), "the token\n");
-    let failing = script("secret", Verb::Fetch).with("POOLDECK_CODE", &3);
-    let error = ssh.fetch(&bench.server(), &failing).await.unwrap_err();
+    let failing = script("secret", ScriptVerb::Fetch).with("POOLDECK_CODE", &3);
+    let error = ssh.fetch(&sshd.server(), &failing).await.unwrap_err();
     assert!(
         error.text.contains("a hint") && !error.text.contains("the token"),
         "{}",
@@ -110,10 +110,10 @@ async fn a_fetched_secret_is_standard_output_alone_and_is_in_no_error() {
 }
 
 #[tokio::test]
-async fn a_unit_runs_once_hands_over_its_lines_and_leaves_its_result() {
-    let bench = Bench::start();
-    let (ssh, server, unit) = (bench.transport(scripts), bench.server(), unit("lines"));
-    let mut script = script("lines", Verb::Apply);
+async fn unit_runs_once_and_keeps_output_and_result() {
+    let sshd = TestSshd::start();
+    let (ssh, server, unit) = (sshd.transport(scripts), sshd.server(), unit("lines"));
+    let mut script = script("lines", ScriptVerb::Apply);
     script.secret = Some(SecretString::from("the secret\n"));
     let mut lines = Vec::new();
     let state = ssh
@@ -125,8 +125,8 @@ async fn a_unit_runs_once_hands_over_its_lines_and_leaves_its_result() {
         "{state:?}"
     );
     assert_eq!(lines, ["the secret", "one", "two", "half"]);
-    let files = bench.path("run").join(&unit.0);
-    assert!(!files.join("stdin").exists(), "the secret is gone");
+    let files = sshd.path("run").join(&unit.0);
+    assert!(!files.join("the secret must be deleted").exists(), "the secret is gone");
 
     ssh.start(&server, &unit, &script).await.unwrap();
     let mut rest = Vec::new();
@@ -136,10 +136,10 @@ async fn a_unit_runs_once_hands_over_its_lines_and_leaves_its_result() {
         .unwrap();
     assert_eq!(again, state);
     assert_eq!(rest, ["two", "half"]);
-    let started = fs::read_to_string(bench.path("bin/units/started")).unwrap();
-    assert_eq!(started.lines().count(), 1, "a second start starts nothing");
+    let started = fs::read_to_string(sshd.path("bin/units/started")).unwrap();
+    assert_eq!(started.lines().count(), 1, "start must be idempotent");
 
-    ssh.forget(&server, std::slice::from_ref(&unit))
+    ssh.remove_units(&server, std::slice::from_ref(&unit))
         .await
         .unwrap();
     assert!(!files.exists());
@@ -148,14 +148,14 @@ async fn a_unit_runs_once_hands_over_its_lines_and_leaves_its_result() {
 }
 
 #[tokio::test]
-async fn a_unit_outlives_its_connection_and_is_found_again() {
-    let bench = Bench::start();
-    let (ssh, server, unit) = (bench.transport(scripts), bench.server(), unit("slow"));
-    let script = script("slow", Verb::Apply);
+async fn unit_survives_disconnect() {
+    let sshd = TestSshd::start();
+    let (ssh, server, unit) = (sshd.transport(scripts), sshd.server(), unit("slow"));
+    let script = script("slow", ScriptVerb::Apply);
     let mut lines = Vec::new();
     let mut cut = |line: String| {
         if line == "begun" {
-            bench.cut();
+            sshd.kill_connections();
         }
         lines.push(line);
     };
@@ -163,7 +163,7 @@ async fn a_unit_outlives_its_connection_and_is_found_again() {
         .run(&server, &unit, &script, &mut cut)
         .await
         .unwrap_err();
-    assert_eq!(error.kind, TroubleKind::Disconnected, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Disconnected, "{}", error.text);
     assert_eq!(lines, ["begun"]);
     let mut rest = Vec::new();
     let state = ssh
@@ -178,10 +178,10 @@ async fn a_unit_outlives_its_connection_and_is_found_again() {
 }
 
 #[tokio::test]
-async fn a_follower_ends_with_the_one_who_listens() {
-    let bench = Bench::start();
-    let (ssh, server, unit) = (bench.transport(scripts), bench.server(), unit("left"));
-    let script = script("slow", Verb::Apply);
+async fn cancelling_follow_stops_the_remote_follower() {
+    let sshd = TestSshd::start();
+    let (ssh, server, unit) = (sshd.transport(scripts), sshd.server(), unit("left"));
+    let script = script("slow", ScriptVerb::Apply);
     ssh.start(&server, &unit, &script).await.unwrap();
     {
         let mut ignore = |_| {};
@@ -189,11 +189,11 @@ async fn a_follower_ends_with_the_one_who_listens() {
         let cut = tokio::time::timeout(Duration::from_millis(300), following).await;
         assert!(
             cut.is_err(),
-            "the unit was over before the follower was left"
+            "the unit exited before follow was cancelled"
         );
     }
-    until("no process is left of the follower", || {
-        bench.remote_processes().is_empty()
+    wait_until("the follower has exited", || {
+        sshd.remote_processes().is_empty()
     })
     .await;
     let state = ssh.follow(&server, &unit, 0, &mut |_| {}).await.unwrap();
@@ -204,188 +204,188 @@ async fn a_follower_ends_with_the_one_who_listens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn at_most_eight_commands_run_at_once_on_a_server() {
-    let bench = Bench::start();
-    let (ssh, server) = (Arc::new(bench.transport(scripts)), bench.server());
-    let crowd = bench.path("crowd");
+async fn sessions_are_limited_per_server() {
+    let sshd = TestSshd::start();
+    let (ssh, server) = (Arc::new(sshd.transport(scripts)), sshd.server());
+    let crowd = sshd.path("crowd");
     fs::create_dir(&crowd).unwrap();
-    let script = script("crowd", Verb::Check).with("POOLDECK_DIR", &crowd.display());
+    let script = script("crowd", ScriptVerb::Check).with("POOLDECK_DIR", &crowd.display());
     let all = (0..30).map(|_| {
         let (ssh, server, script) = (Arc::clone(&ssh), server.clone(), script.clone());
         tokio::spawn(async move { ssh.check(&server, &script).await.unwrap().output })
     });
     let counts = futures::future::join_all(all).await;
-    let most = counts
+    let peak = counts
         .into_iter()
         .map(|count| count.unwrap().trim().parse::<u32>().unwrap())
         .max();
-    assert!((2..=8).contains(&most.unwrap()), "{most:?}");
-    assert_eq!(bench.masters().len(), 1);
+    assert!((2..=8).contains(&peak.unwrap()), "{peak:?}");
+    assert_eq!(sshd.masters().len(), 1);
 }
 
 #[tokio::test]
-async fn an_unknown_host_key_is_refused() {
-    let bench = Bench::start();
-    let ssh = bench.transport(scripts);
-    fs::write(bench.path("known_hosts"), "").unwrap();
+async fn unknown_host_key_is_rejected() {
+    let sshd = TestSshd::start();
+    let ssh = sshd.transport(scripts);
+    fs::write(sshd.path("known_hosts"), "").unwrap();
     let error = ssh
-        .check(&bench.server(), &script("who", Verb::Check))
+        .check(&sshd.server(), &script("who", ScriptVerb::Check))
         .await
         .unwrap_err();
-    assert_eq!(error.kind, TroubleKind::HostKeyUnknown, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::HostKeyUnknown, "{}", error.text);
     assert!(
         error.text.contains("pooldeck server trust s01"),
         "{}",
         error.text
     );
-    // A probe names the key, so that somebody can compare it; it is no more trusted for that.
-    let error = ssh.probe(&bench.server()).await.unwrap_err();
-    let trouble = Trouble {
+    // A probe reports the key without trusting it.
+    let error = ssh.probe(&sshd.server()).await.unwrap_err();
+    let connect_error = ConnectError {
         kind: error.kind,
         text: error.text,
         since: jiff::Timestamp::UNIX_EPOCH,
     };
-    let shown = trouble.shown_key().unwrap_or_default();
-    assert!(shown.starts_with("ED25519 SHA256:"), "{}", trouble.text);
-    assert_eq!(fs::read(bench.path("known_hosts")).unwrap(), b"");
-    bench.know("host");
-    ssh.check(&bench.server(), &script("who", Verb::Check))
+    let key = connect_error.presented_key().unwrap_or_default();
+    assert!(key.starts_with("ED25519 SHA256:"), "{}", connect_error.text);
+    assert_eq!(fs::read(sshd.path("known_hosts")).unwrap(), b"");
+    sshd.trust_key("host");
+    ssh.check(&sshd.server(), &script("who", ScriptVerb::Check))
         .await
         .unwrap();
 }
 
 #[tokio::test]
-async fn a_changed_host_key_is_not_tried_again_until_it_is_trusted() {
-    let mut bench = Bench::start();
+async fn changed_host_key_is_not_retried_until_trusted() {
+    let mut sshd = TestSshd::start();
     let (ssh, server, who) = (
-        bench.transport(scripts),
-        bench.server(),
-        script("who", Verb::Check),
+        sshd.transport(scripts),
+        sshd.server(),
+        script("who", ScriptVerb::Check),
     );
-    bench.change_host_key();
+    sshd.change_host_key();
     let error = ssh.check(&server, &who).await.unwrap_err();
-    assert_eq!(error.kind, TroubleKind::HostKeyChanged, "{}", error.text);
-    bench.know("other");
+    assert_eq!(error.kind, ConnectErrorKind::HostKeyChanged, "{}", error.text);
+    sshd.trust_key("other");
     let error = ssh.check(&server, &who).await.unwrap_err();
     assert_eq!(
         error.kind,
-        TroubleKind::HostKeyChanged,
-        "it was tried again"
+        ConnectErrorKind::HostKeyChanged,
+        "must not reconnect automatically"
     );
-    ssh.retrust(&server.name);
+    ssh.clear_host_key_error(&server.name);
     ssh.check(&server, &who).await.unwrap();
 }
 
 #[tokio::test]
-async fn what_began_before_an_address_was_corrected_reaches_the_server_all_the_same() {
-    let bench = Bench::start();
-    let (ssh, who) = (bench.transport(scripts), script("who", Verb::Check));
-    let mut old = bench.server();
+async fn updated_access_overrides_stale_settings() {
+    let sshd = TestSshd::start();
+    let (ssh, who) = (sshd.transport(scripts), script("who", ScriptVerb::Check));
+    let mut old = sshd.server();
     old.access.port = Some(1);
     let error = ssh.check(&old, &who).await.unwrap_err();
-    assert_eq!(error.kind, TroubleKind::Refused, "{}", error.text);
-    ssh.readdress(&bench.server());
+    assert_eq!(error.kind, ConnectErrorKind::Refused, "{}", error.text);
+    ssh.update_access(&sshd.server());
     ssh.check(&old, &who).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_refused_login_a_refused_port_and_a_lost_key_are_told_apart() {
-    let bench = Bench::start();
-    let (ssh, who) = (bench.transport(scripts), script("who", Verb::Check));
-    let mut stranger = bench.server();
-    stranger.name = "s02".parse().unwrap();
-    stranger.access.user = Some("nobody-here".to_owned());
-    let error = ssh.check(&stranger, &who).await.unwrap_err();
-    assert_eq!(error.kind, TroubleKind::Authentication, "{}", error.text);
-    let mut closed = bench.server();
+async fn distinguishes_login_port_and_credential_failures() {
+    let sshd = TestSshd::start();
+    let (ssh, who) = (sshd.transport(scripts), script("who", ScriptVerb::Check));
+    let mut unknown_user = sshd.server();
+    unknown_user.name = "s02".parse().unwrap();
+    unknown_user.access.user = Some("nobody-here".to_owned());
+    let error = ssh.check(&unknown_user, &who).await.unwrap_err();
+    assert_eq!(error.kind, ConnectErrorKind::Authentication, "{}", error.text);
+    let mut closed = sshd.server();
     closed.name = "s03".parse().unwrap();
     closed.access.port = Some(1);
     let error = ssh.check(&closed, &who).await.unwrap_err();
-    assert_eq!(error.kind, TroubleKind::Refused, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Refused, "{}", error.text);
 
-    ssh.check(&bench.server(), &who).await.unwrap();
-    fs::write(bench.path("authorized_keys"), "").unwrap();
-    bench.cut();
-    until("the connection is gone", || bench.masters().is_empty()).await;
-    let error = ssh.check(&bench.server(), &who).await.unwrap_err();
-    assert_eq!(error.kind, TroubleKind::NeedsKey, "{}", error.text);
+    ssh.check(&sshd.server(), &who).await.unwrap();
+    fs::write(sshd.path("authorized_keys"), "").unwrap();
+    sshd.kill_connections();
+    wait_until("the connection is gone", || sshd.masters().is_empty()).await;
+    let error = ssh.check(&sshd.server(), &who).await.unwrap_err();
+    assert_eq!(error.kind, ConnectErrorKind::CredentialsLost, "{}", error.text);
 }
 
 #[tokio::test]
-async fn a_server_that_accepts_and_says_nothing_is_unreachable_after_seconds() {
-    let bench = Bench::start();
+async fn missing_banner_times_out() {
+    let sshd = TestSshd::start();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut server = bench.server();
+    let mut server = sshd.server();
     server.access.port = Some(silent.local_addr().unwrap().port());
-    let ssh = bench.transport(scripts);
+    let ssh = sshd.transport(scripts);
     let error = ssh
-        .check(&server, &script("who", Verb::Check))
+        .check(&server, &script("who", ScriptVerb::Check))
         .await
         .unwrap_err();
-    assert_eq!(error.kind, TroubleKind::Unreachable, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Unreachable, "{}", error.text);
 }
 
 #[tokio::test]
-async fn root_is_had_by_sudo_where_the_inventory_says_so_or_the_refusal_is_named() {
-    let bench = Bench::start();
-    let (ssh, mut server) = (bench.transport(scripts), bench.server());
+async fn become_uses_sudo_and_reports_denial() {
+    let sshd = TestSshd::start();
+    let (ssh, mut server) = (sshd.transport(scripts), sshd.server());
     server.access.sudo = true;
     let error = ssh
-        .check(&server, &script("who", Verb::Check))
+        .check(&server, &script("who", ScriptVerb::Check))
         .await
         .unwrap_err();
-    assert_eq!(error.kind, TroubleKind::SudoRefused, "{}", error.text);
-    fs::write(bench.path("bin/allow"), "").unwrap();
-    let answer = ssh
-        .check(&server, &script("who", Verb::Check))
+    assert_eq!(error.kind, ConnectErrorKind::SudoRefused, "{}", error.text);
+    fs::write(sshd.path("bin/allow"), "").unwrap();
+    let result = ssh
+        .check(&server, &script("who", ScriptVerb::Check))
         .await
         .unwrap();
-    assert_eq!(answer.output, "root: yes\n");
+    assert_eq!(result.output, "root: yes\n");
 }
 
 #[tokio::test]
-async fn a_connection_that_died_while_idle_is_replaced_unnoticed() {
-    let bench = Bench::start();
+async fn dead_idle_connection_is_replaced() {
+    let sshd = TestSshd::start();
     let (ssh, server, who) = (
-        bench.transport(scripts),
-        bench.server(),
-        script("who", Verb::Check),
+        sshd.transport(scripts),
+        sshd.server(),
+        script("who", ScriptVerb::Check),
     );
     ssh.check(&server, &who).await.unwrap();
-    let first = bench.masters();
-    bench.cut();
+    let first = sshd.masters();
+    sshd.kill_connections();
     ssh.check(&server, &who).await.unwrap();
-    until("the dead one is buried", || {
-        !bench.masters().contains(&first[0])
+    wait_until("the old ssh process is reaped", || {
+        !sshd.masters().contains(&first[0])
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_forward_leads_to_what_the_server_sees_and_ends_with_its_owner() {
+async fn port_forward_works_and_closes_on_drop() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let bench = Bench::start();
-    let beyond = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = beyond.local_addr().unwrap().port();
+    let sshd = TestSshd::start();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
-        let (mut visitor, _) = beyond.accept().await.unwrap();
-        visitor.write_all(b"hello").await.unwrap();
+        let (mut peer, _) = listener.accept().await.unwrap();
+        peer.write_all(b"hello").await.unwrap();
     });
-    let ssh = bench.transport(scripts);
+    let ssh = sshd.transport(scripts);
     let forward = ssh
-        .forward(&bench.server(), "127.0.0.1", port)
+        .forward(&sshd.server(), "127.0.0.1", port)
         .await
         .unwrap();
-    let here = forward.port;
-    let mut heard = String::new();
-    let mut way = tokio::net::TcpStream::connect(("127.0.0.1", here))
+    let local_port = forward.port;
+    let mut received = String::new();
+    let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", local_port))
         .await
         .unwrap();
-    way.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "hello");
-    drop((way, forward));
-    until("nobody listens here any more", || {
-        std::net::TcpStream::connect(("127.0.0.1", here)).is_err()
+    stream.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "hello");
+    drop((stream, forward));
+    wait_until("the local port is closed", || {
+        std::net::TcpStream::connect(("127.0.0.1", local_port)).is_err()
     })
     .await;
 }

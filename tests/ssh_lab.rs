@@ -1,9 +1,11 @@
-//! The transport on servers that boot: real systemd, real sudo, power that fails. Runs in the lab's network, on five servers
-//! of their own: `tests/lab/lab up 5 && tests/lab/lab inside cargo test --features lab --test ssh_lab`.
+//! Tests the transport on five lab servers with real systemd, sudo and power loss.
+//!
+//! Run `tests/lab/lab up 5`, then
+//! `tests/lab/lab inside cargo test --features lab --test ssh_lab`.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test whose servers cannot be set up fails"
+    reason = "test helpers may panic"
 )]
 
 use std::{
@@ -16,10 +18,10 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck::{
-    fleet::{Access, Expect, Place, Script, Server, Sources, TroubleKind, Verb},
+    fleet::{SshAccess, ExpectedHardware, FileLocation, Script, Server, Repos, ConnectErrorKind, ScriptVerb},
     ssh::{
         Transport, UnitName, UnitState,
-        openssh::{OpenSsh, Options},
+        openssh::{OpenSsh, SshOptions},
         probe, scripts,
     },
 };
@@ -45,10 +47,10 @@ fn ssh() -> OpenSsh {
     let config = env::var_os("POOLDECK_SSH_CONFIG");
     assert!(
         config.is_some(),
-        "not in a lab: run it by `tests/lab/lab inside`"
+        "run this test with `tests/lab/lab inside`"
     );
-    let options = Options::from_env();
-    OpenSsh::new(Options {
+    let options = SshOptions::from_env();
+    OpenSsh::new(SshOptions {
         scripts: steps,
         ..options
     })
@@ -58,51 +60,51 @@ fn ssh() -> OpenSsh {
 fn server(name: &str) -> Server {
     Server {
         name: name.parse().unwrap(),
-        access: Access {
+        access: SshAccess {
             host: name.to_owned(),
             port: None,
             user: None,
             key_file: None,
-            // The lab's s05 is reached as a user with sudo.
+            // s05 uses a non-root login.
             sudo: name == "s05",
         },
-        offered: true,
+        enabled: true,
         zone: None,
         labels: BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place::default(),
+        repos: Repos::default(),
+        location: FileLocation::default(),
     }
 }
 
-/// A name that no earlier run of this test has left on a server.
+/// Returns a unit name that is unique across test runs.
 fn unit(name: &str) -> UnitName {
     let at = Timestamp::now().as_millisecond();
     UnitName(format!("pooldeck-test-{name}-{at}"))
 }
 
 fn lab(arguments: &[&str]) -> String {
-    // The lab writes known_hosts and identities; two of its commands at once may meet there.
+    // Concurrent lab commands would race on `known_hosts` and identity files.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let lab = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/lab");
-    let done = Command::new(lab).args(arguments).output().unwrap();
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "lab {arguments:?}: {said}");
-    String::from_utf8_lossy(&done.stdout).into_owned()
+    let output = Command::new(lab).args(arguments).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "lab {arguments:?}: {stderr}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn script(name: &'static str, verb: Verb) -> Script {
+fn script(name: &'static str, verb: ScriptVerb) -> Script {
     Script::new(name, verb)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_server_says_what_it_is() {
+async fn probe_reports_host_facts() {
     let ssh = ssh();
     for (name, cores) in [("s01", 2), ("s02", 2), ("s05", 2)] {
-        let answer = ssh.probe(&server(name)).await.unwrap();
-        let (facts, usage) = probe::parse(&answer.text, Timestamp::now()).unwrap();
+        let result = ssh.probe(&server(name)).await.unwrap();
+        let (facts, usage) = probe::parse(&result.text, Timestamp::now()).unwrap();
         assert_eq!(
             (facts.hostname.as_str(), facts.capacity.cores),
             (name, cores)
@@ -114,29 +116,29 @@ async fn every_server_says_what_it_is() {
         assert!(facts.capacity.memory.as_gib() > 3.5 && facts.disk_free.0 > 0);
         assert!(facts.root && facts.machine.is_some() && facts.boot.is_some());
         assert!(facts.clock_ahead.abs() < 5.0, "{}", facts.clock_ahead);
-        assert!(facts.ssh_address.is_some(), "{}", answer.text);
+        assert!(facts.ssh_address.is_some(), "{}", result.text);
         assert!(usage.uptime > 0 && usage.memory.is_some_and(|it| it.0 > 0));
-        let key = answer.host_key.unwrap();
+        let key = result.host_key.unwrap();
         assert!(key.starts_with("SHA256:"), "{key}");
-        let shown = lab(&[
+        let output = lab(&[
             "exec",
             name,
             "sh",
             "-c",
             "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub",
         ]);
-        assert!(shown.contains(&key), "{shown} is not {key}");
+        assert!(output.contains(&key), "{output} is not {key}");
     }
 }
 
 #[tokio::test]
-async fn a_unit_outlives_a_cut_connection_and_a_second_start_starts_nothing() {
+async fn unit_survives_disconnect_and_runs_once() {
     let (ssh, server, unit) = (ssh(), server("s02"), unit("cut"));
-    let slow = script("slow", Verb::Apply);
+    let slow = script("slow", ScriptVerb::Apply);
     let mut lines = Vec::new();
     let mut cut = |line: String| {
         lines.push(line);
-        // The one connection of this test: its socket is the newest of this process.
+        // Matches only this process's connections to s02.
         let masters = format!("pooldeck-[0-9]+-{}-.*-- s02$", std::process::id());
         Command::new("pkill")
             .args(["-9", "-f", &masters])
@@ -144,7 +146,7 @@ async fn a_unit_outlives_a_cut_connection_and_a_second_start_starts_nothing() {
             .unwrap();
     };
     let error = ssh.run(&server, &unit, &slow, &mut cut).await.unwrap_err();
-    assert_eq!(error.kind, TroubleKind::Disconnected, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Disconnected, "{}", error.text);
     assert_eq!(lines, ["begun"], "{}", error.text);
     ssh.start(&server, &unit, &slow).await.unwrap();
     let state = ssh
@@ -157,7 +159,7 @@ async fn a_unit_outlives_a_cut_connection_and_a_second_start_starts_nothing() {
     );
     assert_eq!(lines, ["begun", "begun", "done"], "the unit ran once");
 
-    let shown = lab(&[
+    let output = lab(&[
         "exec",
         "s02",
         "systemctl",
@@ -167,14 +169,14 @@ async fn a_unit_outlives_a_cut_connection_and_a_second_start_starts_nothing() {
         &unit.0,
     ]);
     assert_eq!(
-        shown.trim(),
+        output.trim(),
         "active",
-        "the unit stays until it is forgotten"
+        "the unit must remain until it is removed"
     );
-    ssh.forget(&server, std::slice::from_ref(&unit))
+    ssh.remove_units(&server, std::slice::from_ref(&unit))
         .await
         .unwrap();
-    let shown = lab(&[
+    let output = lab(&[
         "exec",
         "s02",
         "systemctl",
@@ -183,15 +185,15 @@ async fn a_unit_outlives_a_cut_connection_and_a_second_start_starts_nothing() {
         "LoadState",
         &unit.0,
     ]);
-    assert_eq!(shown.trim(), "not-found");
+    assert_eq!(output.trim(), "not-found");
     let state = ssh.follow(&server, &unit, 0, &mut |_| {}).await.unwrap();
     assert_eq!(state, UnitState::Absent);
 }
 
 #[tokio::test]
-async fn a_unit_that_hangs_is_ended_by_being_forgotten() {
+async fn removing_a_hung_unit_kills_it() {
     let (ssh, server, unit) = (ssh(), server("s02"), unit("hang"));
-    ssh.start(&server, &unit, &script("hang", Verb::Apply))
+    ssh.start(&server, &unit, &script("hang", ScriptVerb::Apply))
         .await
         .unwrap();
     let mut ignore = |_| {};
@@ -201,7 +203,7 @@ async fn a_unit_that_hangs_is_ended_by_being_forgotten() {
             .await
             .is_err()
     );
-    ssh.forget(&server, std::slice::from_ref(&unit))
+    ssh.remove_units(&server, std::slice::from_ref(&unit))
         .await
         .unwrap();
     let state = ssh.follow(&server, &unit, 0, &mut |_| {}).await.unwrap();
@@ -217,70 +219,70 @@ async fn a_unit_that_hangs_is_ended_by_being_forgotten() {
 }
 
 #[tokio::test]
-async fn a_reboot_in_the_middle_leaves_nothing_and_a_dead_server_is_unreachable() {
+async fn reboot_loses_unit_and_power_off_is_unreachable() {
     let (ssh, server, unit) = (ssh(), server("s03"), unit("reboot"));
-    let hang = script("hang", Verb::Apply);
+    let hang = script("hang", ScriptVerb::Apply);
     ssh.start(&server, &unit, &hang).await.unwrap();
     lab(&["reboot", "s03"]);
-    // The connection does not know yet; whichever call meets it says so or makes a new one.
-    let end = Instant::now() + Duration::from_mins(1);
+    // The pooled connection is stale, so the first calls may fail.
+    let deadline = Instant::now() + Duration::from_mins(1);
     let state = loop {
         match ssh.follow(&server, &unit, 0, &mut |_| {}).await {
             Ok(state) => break state,
-            Err(error) => assert!(Instant::now() < end, "{}", error.text),
+            Err(error) => assert!(Instant::now() < deadline, "{}", error.text),
         }
     };
     assert_eq!(state, UnitState::Absent);
 
     lab(&["off", "s03"]);
-    let began = Instant::now();
+    let started = Instant::now();
     let error = loop {
         let error = ssh
-            .check(&server, &script("true", Verb::Check))
+            .check(&server, &script("true", ScriptVerb::Check))
             .await
             .unwrap_err();
-        // The open connection first has to notice (ServerAlive: 30 s).
-        if error.kind != TroubleKind::Disconnected {
+        // The open connection must first hit its keepalive timeout.
+        if error.kind != ConnectErrorKind::Disconnected {
             break error;
         }
     };
     lab(&["on", "s03"]);
-    assert_eq!(error.kind, TroubleKind::Unreachable, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Unreachable, "{}", error.text);
     assert!(
-        began.elapsed() < Duration::from_mins(1),
+        started.elapsed() < Duration::from_mins(1),
         "{:?}",
-        began.elapsed()
+        started.elapsed()
     );
 }
 
 #[tokio::test]
-async fn a_server_with_other_host_keys_is_named_and_left_alone() {
+async fn changed_host_key_is_not_retried_until_trusted() {
     let server = server("s04");
-    let (first, check) = (ssh(), script("true", Verb::Check));
+    let (first, check) = (ssh(), script("true", ScriptVerb::Check));
     first.check(&server, &check).await.unwrap();
     lab(&["rekey", "s04"]);
     let second = ssh();
     let error = second.check(&server, &check).await.unwrap_err();
-    assert_eq!(error.kind, TroubleKind::HostKeyChanged, "{}", error.text);
-    let folder = tempfile::tempdir().unwrap();
-    lab(&["inventory", folder.path().to_str().unwrap()]);
+    assert_eq!(error.kind, ConnectErrorKind::HostKeyChanged, "{}", error.text);
+    let dir = tempfile::tempdir().unwrap();
+    lab(&["inventory", dir.path().to_str().unwrap()]);
     assert!(
         second.check(&server, &check).await.is_err(),
-        "it was tried again by itself"
+        "must not reconnect automatically"
     );
-    second.retrust(&server.name);
+    second.clear_host_key_error(&server.name);
     second.check(&server, &check).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_user_with_sudo_acts_as_root_and_one_without_is_refused() {
+async fn become_uses_sudo_and_reports_denial() {
     let (ssh, server, unit) = (ssh(), server("s05"), unit("sudo"));
-    let answer = ssh
-        .check(&server, &script("who", Verb::Check))
+    let result = ssh
+        .check(&server, &script("who", ScriptVerb::Check))
         .await
         .unwrap();
-    assert_eq!((answer.code, answer.output.as_str()), (0, "root\n"));
-    let mut apply = script("who", Verb::Apply);
+    assert_eq!((result.code, result.output.as_str()), (0, "root\n"));
+    let mut apply = script("who", ScriptVerb::Apply);
     apply.secret = Some(SecretString::from("secret"));
     let mut lines = Vec::new();
     let state = ssh
@@ -292,24 +294,24 @@ async fn a_user_with_sudo_acts_as_root_and_one_without_is_refused() {
         "{state:?}"
     );
     assert_eq!(lines, ["root", "secret"]);
-    ssh.forget(&server, &[unit]).await.unwrap();
+    ssh.remove_units(&server, &[unit]).await.unwrap();
 
     lab(&["no-sudo", "s05"]);
-    let error = ssh.check(&server, &script("who", Verb::Check)).await;
+    let error = ssh.check(&server, &script("who", ScriptVerb::Check)).await;
     lab(&["sudo", "s05"]);
-    assert_eq!(error.unwrap_err().kind, TroubleKind::SudoRefused);
+    assert_eq!(error.unwrap_err().kind, ConnectErrorKind::SudoRefused);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn eight_commands_run_at_once_and_the_ninth_waits() {
+async fn sessions_are_limited_per_server() {
     let (ssh, server) = (Arc::new(ssh()), server("s01"));
-    ssh.check(&server, &script("true", Verb::Check))
+    ssh.check(&server, &script("true", ScriptVerb::Check))
         .await
         .unwrap();
     let all = (0..24).map(|_| {
         let (ssh, server) = (Arc::clone(&ssh), server.clone());
         tokio::spawn(async move {
-            ssh.check(&server, &script("crowd", Verb::Check))
+            ssh.check(&server, &script("crowd", ScriptVerb::Check))
                 .await
                 .unwrap()
                 .output
@@ -321,24 +323,24 @@ async fn eight_commands_run_at_once_and_the_ninth_waits() {
 }
 
 #[tokio::test]
-async fn a_check_and_a_unit_cost_little_more_than_the_bare_command() {
+async fn check_and_unit_overhead_is_low() {
     let (ssh, server) = (ssh(), server("s01"));
-    let (check, apply) = (script("true", Verb::Check), script("true", Verb::Apply));
-    let began = Instant::now();
+    let (check, apply) = (script("true", ScriptVerb::Check), script("true", ScriptVerb::Apply));
+    let started = Instant::now();
     ssh.check(&server, &check).await.unwrap();
-    let first = began.elapsed();
+    let first = started.elapsed();
     let (mut checks, mut applies, mut probes) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..15 {
-        let began = Instant::now();
+        let started = Instant::now();
         ssh.check(&server, &check).await.unwrap();
-        checks.push(began.elapsed());
-        let (unit, began) = (unit("cost"), Instant::now());
+        checks.push(started.elapsed());
+        let (unit, started) = (unit("cost"), Instant::now());
         ssh.run(&server, &unit, &apply, &mut |_| {}).await.unwrap();
-        applies.push(began.elapsed());
-        ssh.forget(&server, &[unit]).await.unwrap();
-        let began = Instant::now();
+        applies.push(started.elapsed());
+        ssh.remove_units(&server, &[unit]).await.unwrap();
+        let started = Instant::now();
         ssh.probe(&server).await.unwrap();
-        probes.push(began.elapsed());
+        probes.push(started.elapsed());
     }
     let median = |times: &mut Vec<Duration>| {
         times.sort();
@@ -353,6 +355,6 @@ async fn a_check_and_a_unit_cost_little_more_than_the_bare_command() {
         "first {first:?}, check {check:?}, unit {apply:?}, probe {probe:?}; least {:?} {:?} {:?}",
         checks[0], applies[0], probes[0]
     );
-    // Generous, because a machine that builds beside it is slow; printed above is what it is.
+    // The limits are loose to tolerate a busy machine.
     assert!(check < Duration::from_millis(250) && apply < Duration::from_millis(500));
 }

@@ -1,4 +1,4 @@
-//! What every store promises, whatever it is made of: one suite, run against each.
+//! Contract tests that run against every store backend.
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 
 #[path = "store/lost.rs"]
@@ -14,67 +14,67 @@ use std::{
 use pooldeck::{
     fleet::{BootId, Epoch},
     store::{
-        Commit, LEASE, Store, StoreError,
-        machine::{Clock, Moment, new_fleet},
-        memory::Memory,
-        sqlite::Sqlite,
+        Commit, LEASE_TTL, Store, StoreError,
+        machine::{Clock, BootTime, new_fleet_id},
+        memory::MemoryStore,
+        sqlite::SqliteStore,
     },
 };
 
 use lost::a_lost_fleets_store_is_made_again_whole_and_under_no_captains_hands;
 
-/// A store that can be opened again and again, and a clock that only the test moves.
-struct Bench {
+/// A store that can be opened repeatedly, with a manually advanced clock.
+struct Fixture {
     open: Box<dyn Fn(Clock) -> Arc<dyn Store>>,
-    moment: Arc<Mutex<Moment>>,
+    time_source: Arc<Mutex<BootTime>>,
 }
 
-impl Bench {
-    fn on(open: impl Fn(Clock) -> Arc<dyn Store> + 'static) -> Self {
-        let moment = Moment {
+impl Fixture {
+    fn new(open: impl Fn(Clock) -> Arc<dyn Store> + 'static) -> Self {
+        let time_source = BootTime {
             boot: BootId("first".to_owned()),
-            since: Duration::from_mins(1),
+            uptime: Duration::from_mins(1),
         };
         Self {
             open: Box::new(open),
-            moment: Arc::new(Mutex::new(moment)),
+            time_source: Arc::new(Mutex::new(time_source)),
         }
     }
 
     fn clock(&self) -> Clock {
-        let moment = Arc::clone(&self.moment);
-        Arc::new(move || moment.lock().unwrap().clone())
+        let time_source = Arc::clone(&self.time_source);
+        Arc::new(move || time_source.lock().unwrap().clone())
     }
 
     fn store(&self) -> Arc<dyn Store> {
         (self.open)(self.clock())
     }
 
-    fn wait(&self, time: Duration) {
-        self.moment.lock().unwrap().since += time;
+    fn advance(&self, time: Duration) {
+        self.time_source.lock().unwrap().uptime += time;
     }
 
     fn reboot(&self) {
-        *self.moment.lock().unwrap() = Moment {
+        *self.time_source.lock().unwrap() = BootTime {
             boot: BootId("second".to_owned()),
-            since: Duration::from_secs(61),
+            uptime: Duration::from_secs(61),
         };
     }
 }
 
-fn memory() -> Bench {
-    let held: Mutex<Option<Arc<Memory>>> = Mutex::new(None);
-    Bench::on(move |clock| {
-        let mut held = held.lock().unwrap();
-        let store = held.get_or_insert_with(|| Arc::new(Memory::with(new_fleet().unwrap(), clock)));
+fn memory() -> Fixture {
+    let shared: Mutex<Option<Arc<MemoryStore>>> = Mutex::new(None);
+    Fixture::new(move |clock| {
+        let mut shared = shared.lock().unwrap();
+        let store = shared.get_or_insert_with(|| Arc::new(MemoryStore::with(new_fleet_id().unwrap(), clock)));
         Arc::clone(store) as Arc<dyn Store>
     })
 }
 
-fn sqlite() -> Bench {
+fn sqlite() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
-    Bench::on(move |clock| {
-        Arc::new(Sqlite::open_with_clock(&dir.path().join("pooldeck.db"), clock).unwrap())
+    Fixture::new(move |clock| {
+        Arc::new(SqliteStore::open_with_clock(&dir.path().join("pooldeck.db"), clock).unwrap())
     })
 }
 
@@ -124,14 +124,14 @@ fn delete(key: &str) -> Commit {
     }
 }
 
-fn reading(key: &str, revision: u64, commit: Commit) -> Commit {
+fn with_precondition(key: &str, revision: u64, commit: Commit) -> Commit {
     Commit {
         reads: BTreeMap::from([(key.to_owned(), revision)]),
         ..commit
     }
 }
 
-fn under(epoch: Epoch, commit: Commit) -> Commit {
+fn with_epoch(epoch: Epoch, commit: Commit) -> Commit {
     Commit {
         epoch: Some(epoch),
         ..commit
@@ -139,29 +139,29 @@ fn under(epoch: Epoch, commit: Commit) -> Commit {
 }
 
 fn revision(store: &dyn Store, key: &str) -> u64 {
-    store.get(key).unwrap().map_or(0, |fact| fact.revision)
+    store.get(key).unwrap().map_or(0, |record| record.revision)
 }
 
-fn what_was_committed_is_read_by_everybody(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    one.commit(&put("pool/web", "{\"cores\":8}")).unwrap();
+fn what_was_committed_is_read_by_everybody(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    store.commit(&put("pool/web", "{\"cores\":8}")).unwrap();
     assert_eq!(
         other.get("pool/web").unwrap().unwrap().value,
         "{\"cores\":8}"
     );
     other.commit(&delete("pool/web")).unwrap();
-    assert_eq!(one.get("pool/web").unwrap(), None);
+    assert_eq!(store.get("pool/web").unwrap(), None);
 }
 
-fn a_key_that_is_not_there_has_revision_zero(bench: &Bench) {
-    let store = bench.store();
-    let make = reading("pool/web", 0, put("pool/web", "1"));
+fn a_key_that_is_not_there_has_revision_zero(fixture: &Fixture) {
+    let store = fixture.store();
+    let make = with_precondition("pool/web", 0, put("pool/web", "1"));
     store.commit(&make).unwrap();
     assert!(matches!(store.commit(&make), Err(StoreError::Conflict(key)) if key == "pool/web"));
 }
 
-fn each_commit_raises_the_revisions_of_the_keys_that_it_writes_and_of_no_other(bench: &Bench) {
-    let store = bench.store();
+fn each_commit_raises_the_revisions_of_the_keys_that_it_writes_and_of_no_other(fixture: &Fixture) {
+    let store = fixture.store();
     store.commit(&put("a", "1")).unwrap();
     store.commit(&put("b", "1")).unwrap();
     let (a, b) = (revision(&*store, "a"), revision(&*store, "b"));
@@ -170,31 +170,31 @@ fn each_commit_raises_the_revisions_of_the_keys_that_it_writes_and_of_no_other(b
     assert_eq!(revision(&*store, "b"), b);
 }
 
-fn a_commit_whose_reads_have_changed_writes_nothing(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    one.commit(&put("server/s01", "spare")).unwrap();
-    let read = revision(&*one, "server/s01");
+fn a_commit_whose_reads_have_changed_writes_nothing(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    store.commit(&put("server/s01", "spare")).unwrap();
+    let read = revision(&*store, "server/s01");
     other.commit(&put("server/s01", "in web")).unwrap();
-    let mut late = reading("server/s01", read, put("server/s01", "in lab"));
+    let mut late = with_precondition("server/s01", read, put("server/s01", "in lab"));
     late.writes
         .insert("aaa".to_owned(), Some("first".to_owned()));
-    assert!(matches!(one.commit(&late), Err(StoreError::Conflict(key)) if key == "server/s01"));
-    assert_eq!(one.get("server/s01").unwrap().unwrap().value, "in web");
-    assert_eq!(one.get("aaa").unwrap(), None);
+    assert!(matches!(store.commit(&late), Err(StoreError::Conflict(key)) if key == "server/s01"));
+    assert_eq!(store.get("server/s01").unwrap().unwrap().value, "in web");
+    assert_eq!(store.get("aaa").unwrap(), None);
 }
 
-fn a_key_that_was_deleted_and_made_again_is_not_the_one_that_was_read(bench: &Bench) {
-    let store = bench.store();
+fn a_key_that_was_deleted_and_made_again_is_not_the_one_that_was_read(fixture: &Fixture) {
+    let store = fixture.store();
     store.commit(&put("pool/web", "first")).unwrap();
     let read = revision(&*store, "pool/web");
     store.commit(&delete("pool/web")).unwrap();
     store.commit(&put("pool/web", "second")).unwrap();
-    let late = reading("pool/web", read, put("pool/web", "third"));
+    let late = with_precondition("pool/web", read, put("pool/web", "third"));
     assert!(matches!(store.commit(&late), Err(StoreError::Conflict(_))));
 }
 
-fn a_prefix_lists_its_keys_in_order_and_no_others(bench: &Bench) {
-    let store = bench.store();
+fn a_prefix_lists_its_keys_in_order_and_no_others(fixture: &Fixture) {
+    let store = fixture.store();
     for key in ["run/2", "run/10", "run", "runs/1", "run/é", "pool/web"] {
         store.commit(&put(key, "x")).unwrap();
     }
@@ -205,14 +205,14 @@ fn a_prefix_lists_its_keys_in_order_and_no_others(bench: &Bench) {
     assert!(keys("zzz").is_empty());
 }
 
-fn of_many_who_raise_one_number_nobody_is_lost(bench: &Bench) {
-    let raise = |store: Arc<dyn Store>| {
+fn of_many_who_raise_one_number_nobody_is_lost(fixture: &Fixture) {
+    let increment = |store: Arc<dyn Store>| {
         for _ in 0..25 {
             loop {
                 let now = store.get("n").unwrap();
-                let read = now.as_ref().map_or(0, |fact| fact.revision);
-                let next = now.map_or(0, |fact| fact.value.parse::<u32>().unwrap()) + 1;
-                match store.commit(&reading("n", read, put("n", &next.to_string()))) {
+                let read = now.as_ref().map_or(0, |record| record.revision);
+                let next = now.map_or(0, |record| record.value.parse::<u32>().unwrap()) + 1;
+                match store.commit(&with_precondition("n", read, put("n", &next.to_string()))) {
                     Ok(()) => break,
                     Err(StoreError::Conflict(_)) => {}
                     Err(other) => panic!("{other}"),
@@ -222,155 +222,155 @@ fn of_many_who_raise_one_number_nobody_is_lost(bench: &Bench) {
     };
     thread::scope(|scope| {
         for _ in 0..4 {
-            let store = bench.store();
-            scope.spawn(move || raise(store));
+            let store = fixture.store();
+            scope.spawn(move || increment(store));
         }
     });
-    assert_eq!(bench.store().get("n").unwrap().unwrap().value, "100");
+    assert_eq!(fixture.store().get("n").unwrap().unwrap().value, "100");
 }
 
-fn the_version_changes_with_every_commit_of_anybody_and_with_what_is_seen(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    let mut last = one.version().unwrap();
+fn the_version_changes_with_every_commit_of_anybody_and_with_what_is_seen(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    let mut last = store.version().unwrap();
     let mut changed = |by: &str| {
-        let now = one.version().unwrap();
+        let now = store.version().unwrap();
         assert_ne!(now, last, "{by}");
         last = now;
     };
-    one.commit(&put("a", "1")).unwrap();
+    store.commit(&put("a", "1")).unwrap();
     changed("own commit");
     other.commit(&put("a", "2")).unwrap();
     changed("another's commit");
     other
-        .see(&BTreeMap::from([("s".to_owned(), Some("1".to_owned()))]))
+        .write_cache(&BTreeMap::from([("s".to_owned(), Some("1".to_owned()))]))
         .unwrap();
     changed("what another saw");
-    one.see(&BTreeMap::from([("s".to_owned(), None)])).unwrap();
+    store.write_cache(&BTreeMap::from([("s".to_owned(), None)])).unwrap();
     changed("what was seen here");
     other.campaign("other").unwrap();
     changed("the lease");
 }
 
-fn reading_does_not_change_the_version(bench: &Bench) {
-    let store = bench.store();
+fn reading_does_not_change_the_version(fixture: &Fixture) {
+    let store = fixture.store();
     store.commit(&put("a", "1")).unwrap();
     let version = store.version().unwrap();
     store.get("a").unwrap();
     store.list("").unwrap();
-    store.seen("").unwrap();
+    store.read_cache("").unwrap();
     store.lease().unwrap();
     assert_eq!(store.version().unwrap(), version);
 }
 
-fn what_is_seen_is_read_by_everybody_and_is_apart_from_what_lasts(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    let saw = |key: &str, value: Option<&str>| (key.to_owned(), value.map(str::to_owned));
-    one.see(&BTreeMap::from([
-        saw("server/s01", Some("up")),
-        saw("server/s02", Some("up")),
+fn what_is_seen_is_read_by_everybody_and_is_apart_from_what_lasts(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    let entry = |key: &str, value: Option<&str>| (key.to_owned(), value.map(str::to_owned));
+    store.write_cache(&BTreeMap::from([
+        entry("server/s01", Some("up")),
+        entry("server/s02", Some("up")),
     ]))
     .unwrap();
-    one.see(&BTreeMap::from([
-        saw("server/s01", None),
-        saw("server/s03", None),
+    store.write_cache(&BTreeMap::from([
+        entry("server/s01", None),
+        entry("server/s03", None),
     ]))
     .unwrap();
-    let seen = other.seen("server/").unwrap();
+    let cache = other.read_cache("server/").unwrap();
     assert_eq!(
-        seen,
+        cache,
         BTreeMap::from([("server/s02".to_owned(), "up".to_owned())])
     );
     assert!(other.list("").unwrap().is_empty());
 }
 
-fn one_lease_at_a_time_and_each_with_a_higher_epoch(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    assert_eq!(one.lease().unwrap(), None);
-    let first = one.campaign("one").unwrap().unwrap();
+fn one_lease_at_a_time_and_each_with_a_higher_epoch(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    assert_eq!(store.lease().unwrap(), None);
+    let first = store.campaign("one").unwrap().unwrap();
     assert_eq!(other.campaign("other").unwrap(), None);
-    assert_eq!(one.campaign("one").unwrap(), None, "not even to itself");
-    bench.wait(LEASE + Duration::from_millis(1));
+    assert_eq!(store.campaign("one").unwrap(), None, "not even to itself");
+    fixture.advance(LEASE_TTL + Duration::from_millis(1));
     let second = other.campaign("other").unwrap().unwrap();
     assert!(second > first);
     assert!(
-        matches!(one.renew(first), Err(StoreError::Fenced { now, had }) if now == second && had == first)
+        matches!(store.renew(first), Err(StoreError::Fenced { current: now, stale: had }) if now == second && had == first)
     );
 }
 
-fn a_lease_that_is_not_renewed_lapses_after_ten_seconds(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    let epoch = one.campaign("one").unwrap().unwrap();
+fn a_lease_that_is_not_renewed_lapses_after_ten_seconds(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    let epoch = store.campaign("one").unwrap().unwrap();
     for _ in 0..5 {
-        bench.wait(Duration::from_secs(9));
-        one.renew(epoch).unwrap();
+        fixture.advance(Duration::from_secs(9));
+        store.renew(epoch).unwrap();
     }
-    bench.wait(LEASE);
+    fixture.advance(LEASE_TTL);
     assert_eq!(
         other.campaign("other").unwrap(),
         None,
         "at ten seconds it still holds"
     );
-    bench.wait(Duration::from_millis(1));
+    fixture.advance(Duration::from_millis(1));
     assert!(other.campaign("other").unwrap().is_some());
 }
 
-fn a_lease_from_before_a_reboot_is_nobodys(bench: &Bench) {
-    let epoch = bench.store().campaign("one").unwrap().unwrap();
-    bench.reboot();
-    let store = bench.store();
+fn a_lease_from_before_a_reboot_is_nobodys(fixture: &Fixture) {
+    let epoch = fixture.store().campaign("one").unwrap().unwrap();
+    fixture.reboot();
+    let store = fixture.store();
     assert_eq!(store.lease().unwrap().unwrap().age, Duration::MAX);
     assert!(store.campaign("other").unwrap().unwrap() > epoch);
 }
 
-fn a_lease_that_was_given_back_is_free_at_once(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    let first = one.campaign("one").unwrap().unwrap();
-    one.resign(first).unwrap();
-    assert!(matches!(one.renew(first), Err(StoreError::Fenced { .. })));
+fn a_lease_that_was_given_back_is_free_at_once(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    let first = store.campaign("one").unwrap().unwrap();
+    store.resign(first).unwrap();
+    assert!(matches!(store.renew(first), Err(StoreError::Fenced { .. })));
     let second = other.campaign("other").unwrap().unwrap();
     assert!(second > first);
-    one.resign(first).unwrap();
+    store.resign(first).unwrap();
     assert_eq!(
-        one.campaign("one").unwrap(),
+        store.campaign("one").unwrap(),
         None,
         "an old epoch gives nothing back"
     );
 }
 
-fn a_captain_whose_term_is_over_commits_nothing(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    let first = one.campaign("one").unwrap().unwrap();
-    one.commit(&under(first, put("run/1", "mine"))).unwrap();
-    bench.wait(LEASE * 2);
-    one.commit(&under(first, put("run/1", "late, and still alone")))
+fn a_captain_whose_term_is_over_commits_nothing(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    let first = store.campaign("one").unwrap().unwrap();
+    store.commit(&with_epoch(first, put("run/1", "mine"))).unwrap();
+    fixture.advance(LEASE_TTL * 2);
+    store.commit(&with_epoch(first, put("run/1", "late, and still alone")))
         .unwrap();
     let second = other.campaign("other").unwrap().unwrap();
     assert!(matches!(
-        one.commit(&under(first, put("run/1", "too late"))),
+        store.commit(&with_epoch(first, put("run/1", "too late"))),
         Err(StoreError::Fenced { .. })
     ));
     let future = Epoch(second.0 + 1);
     assert!(matches!(
-        one.commit(&under(future, put("run/1", "made up"))),
+        store.commit(&with_epoch(future, put("run/1", "made up"))),
         Err(StoreError::Fenced { .. })
     ));
     other.resign(second).unwrap();
     assert!(matches!(
-        other.commit(&under(second, put("run/1", "gone"))),
+        other.commit(&with_epoch(second, put("run/1", "gone"))),
         Err(StoreError::Fenced { .. })
     ));
     assert_eq!(
-        one.get("run/1").unwrap().unwrap().value,
+        store.get("run/1").unwrap().unwrap().value,
         "late, and still alone"
     );
-    one.commit(&put("request/1", "people need no term"))
+    store.commit(&put("request/1", "people need no term"))
         .unwrap();
 }
 
-fn the_lease_says_who_and_how_long_ago(bench: &Bench) {
-    let store = bench.store();
+fn the_lease_says_who_and_how_long_ago(fixture: &Fixture) {
+    let store = fixture.store();
     let epoch = store.campaign("ops1 on jump1, pid 812").unwrap().unwrap();
-    bench.wait(Duration::from_millis(2500));
+    fixture.advance(Duration::from_millis(2500));
     let lease = store.lease().unwrap().unwrap();
     assert_eq!(lease.holder, "ops1 on jump1, pid 812");
     assert_eq!(
@@ -381,7 +381,7 @@ fn the_lease_says_who_and_how_long_ago(bench: &Bench) {
     assert_eq!(store.lease().unwrap().unwrap().age, Duration::MAX);
 }
 
-fn every_opening_is_of_the_same_fleet(bench: &Bench) {
-    assert_eq!(bench.store().fleet(), bench.store().fleet());
-    assert_eq!(bench.store().fleet().0.len(), 16);
+fn every_opening_is_of_the_same_fleet(fixture: &Fixture) {
+    assert_eq!(fixture.store().fleet(), fixture.store().fleet());
+    assert_eq!(fixture.store().fleet().0.len(), 16);
 }

@@ -1,4 +1,4 @@
-//! What the store does with the files that it finds: old, new, foreign, damaged, laid as a trap.
+//! How the SQLite store handles old, foreign, corrupt and maliciously placed files.
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 
 #[path = "store_files/damage.rs"]
@@ -17,14 +17,14 @@ use pooldeck::{
     fleet::{BootId, Epoch},
     store::{
         Commit, Store, StoreError,
-        machine::{Clock, Moment},
-        sqlite::Sqlite,
+        machine::{Clock, BootTime},
+        sqlite::SqliteStore,
     },
 };
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-fn place() -> (TempDir, PathBuf) {
+fn temp_store() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("pooldeck.db");
     (dir, file)
@@ -37,15 +37,15 @@ fn put(store: &dyn Store, key: &str, value: &str) -> Result<(), StoreError> {
     })
 }
 
-fn see(store: &dyn Store, key: &str, value: &str) {
+fn cache_put(store: &dyn Store, key: &str, value: &str) {
     let values = BTreeMap::from([(key.to_owned(), Some(value.to_owned()))]);
-    store.see(&values).unwrap();
+    store.write_cache(&values).unwrap();
 }
 
-/// Why a store that must not be opened is not; the test fails when it is.
-fn refusal(opened: Result<Sqlite, StoreError>) -> String {
+/// Returns the error text of an open that must fail.
+fn open_error(opened: Result<SqliteStore, StoreError>) -> String {
     match opened {
-        Ok(_) => panic!("it was opened"),
+        Ok(_) => panic!("the open should have failed"),
         Err(error) => error.to_string(),
     }
 }
@@ -60,9 +60,9 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 fn boot(id: &'static str) -> Clock {
-    Arc::new(move || Moment {
+    Arc::new(move || BootTime {
         boot: BootId(id.to_owned()),
-        since: Duration::from_mins(1),
+        uptime: Duration::from_mins(1),
     })
 }
 
@@ -82,9 +82,9 @@ const VERSION_1: &str = "
     INSERT INTO facts VALUES ('server/s01', 3, '{}');";
 
 #[test]
-fn what_is_deleted_leaves_the_copies_at_once_and_its_room_is_used_again() {
-    let (_dir, file) = place();
-    let store = Sqlite::open(&file).unwrap();
+fn deleted_space_is_reused_and_not_exported() {
+    let (_dir, file) = temp_store();
+    let store = SqliteStore::open(&file).unwrap();
     let large = "x".repeat(2 << 20);
     let mut sizes = Vec::new();
     for _ in 0..4 {
@@ -94,23 +94,22 @@ fn what_is_deleted_leaves_the_copies_at_once_and_its_room_is_used_again() {
             ..Commit::default()
         };
         store.commit(&commit).unwrap();
-        assert!(store.copy().unwrap().unwrap().len() < 100_000);
-        // The log is taken into the file.
+        assert!(store.export().unwrap().unwrap().len() < 100_000);
         let wal = "PRAGMA wal_checkpoint(TRUNCATE)";
-        let taken = Connection::open(&file).unwrap();
-        taken.query_row(wal, (), |_| Ok(())).unwrap();
+        let connection = Connection::open(&file).unwrap();
+        connection.query_row(wal, (), |_| Ok(())).unwrap();
         sizes.push(fs::metadata(&file).unwrap().len());
     }
     assert!(sizes[3] <= sizes[0] + 100_000, "{sizes:?}");
 }
 
 #[test]
-fn a_store_whose_runs_would_be_misread_is_refused_and_left_as_it_is() {
-    let (_dir, file) = place();
+fn rejects_older_format_without_modifying_it() {
+    let (_dir, file) = temp_store();
     let older = Connection::open(&file).unwrap();
     older.execute_batch(VERSION_1).unwrap();
-    for opened in [Sqlite::open(&file), Sqlite::open_read_only(&file)] {
-        let reason = refusal(opened);
+    for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
+        let reason = open_error(opened);
         assert!(
             reason.contains("older pooldeck (store version 1)")
                 && reason.contains("recover --from-servers"),
@@ -123,13 +122,13 @@ fn a_store_whose_runs_would_be_misread_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn a_store_of_a_newer_pooldeck_is_refused_and_left_as_it_is() {
-    let (_dir, file) = place();
-    drop(Sqlite::open(&file).unwrap());
+fn rejects_newer_format_without_modifying_it() {
+    let (_dir, file) = temp_store();
+    drop(SqliteStore::open(&file).unwrap());
     let newer = Connection::open(&file).unwrap();
     newer.pragma_update(None, "user_version", 99).unwrap();
-    for opened in [Sqlite::open(&file), Sqlite::open_read_only(&file)] {
-        let reason = refusal(opened);
+    for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
+        let reason = open_error(opened);
         assert!(
             reason.contains("newer pooldeck (store version 99, this one knows 3)"),
             "{reason}"
@@ -142,9 +141,9 @@ fn a_store_of_a_newer_pooldeck_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn a_process_stops_writing_when_a_newer_pooldeck_migrates_the_store_under_it() {
-    let (_dir, file) = place();
-    let store = Sqlite::open(&file).unwrap();
+fn stops_writing_after_format_changes() {
+    let (_dir, file) = temp_store();
+    let store = SqliteStore::open(&file).unwrap();
     put(&store, "a", "1").unwrap();
     let newer = Connection::open(&file).unwrap();
     newer.pragma_update(None, "user_version", 4).unwrap();
@@ -154,61 +153,61 @@ fn a_process_stops_writing_when_a_newer_pooldeck_migrates_the_store_under_it() {
 }
 
 #[test]
-fn a_process_stops_writing_when_its_store_was_removed_or_replaced() {
-    let (dir, file) = place();
-    // Without its log the next process makes another one, and neither reads what the other says.
-    let (_other, logged) = place();
-    let store = Sqlite::open(&logged).unwrap();
+fn stops_writing_after_file_is_replaced() {
+    let (dir, file) = temp_store();
+    // Without the WAL, the next process would create its own and miss this one's commits.
+    let (_other, logged) = temp_store();
+    let store = SqliteStore::open(&logged).unwrap();
     put(&store, "a", "1").unwrap();
     put(&store, "a", "2").unwrap();
     fs::remove_file(logged.with_extension("db-wal")).unwrap();
     assert!(put(&store, "a", "3").is_err());
-    // Nor without the log's index, nor when it happens before the first change.
-    for what in ["db-wal", "db-shm"] {
-        let (_dir, file) = place();
-        put(&Sqlite::open(&file).unwrap(), "a", "1").unwrap();
-        let store = Sqlite::open(&file).unwrap();
-        fs::remove_file(file.with_extension(what)).unwrap();
-        assert!(put(&store, "a", "2").is_err(), "{what}");
+    // The same applies to the WAL index, and before the first write.
+    for extension in ["db-wal", "db-shm"] {
+        let (_dir, file) = temp_store();
+        put(&SqliteStore::open(&file).unwrap(), "a", "1").unwrap();
+        let store = SqliteStore::open(&file).unwrap();
+        fs::remove_file(file.with_extension(extension)).unwrap();
+        assert!(put(&store, "a", "2").is_err(), "{extension}");
     }
-    let store = Sqlite::open(&file).unwrap();
+    let store = SqliteStore::open(&file).unwrap();
     put(&store, "a", "1").unwrap();
     fs::rename(&file, dir.path().join("away.db")).unwrap();
     let gone = put(&store, "a", "2").unwrap_err().to_string();
     assert!(gone.contains("was removed or replaced"), "{gone}");
-    // A new one would take the old one's log for its own.
-    let beside = Sqlite::open(&file).err().unwrap().to_string();
+    // A new database would replay the old WAL.
+    let orphaned = SqliteStore::open(&file).err().unwrap().to_string();
     assert!(
-        beside.contains("-wal` is not") && beside.contains("hint: move"),
-        "{beside}"
+        orphaned.contains("-wal` is not") && orphaned.contains("hint: move"),
+        "{orphaned}"
     );
-    for what in ["db-wal", "db-shm"] {
+    for extension in ["db-wal", "db-shm"] {
         fs::rename(
-            file.with_extension(what),
-            dir.path().join(format!("away.{what}")),
+            file.with_extension(extension),
+            dir.path().join(format!("away.{extension}")),
         )
         .unwrap();
     }
-    drop(Sqlite::open(&file).unwrap());
+    drop(SqliteStore::open(&file).unwrap());
     let another = put(&store, "a", "3").unwrap_err().to_string();
     assert!(another.contains("was removed or replaced"), "{another}");
-    assert!(store.renew(Epoch(1)).is_err(), "nor is it a captain's");
+    assert!(store.renew(Epoch(1)).is_err(), "lease renewal must fail too");
 }
 
 #[test]
-fn another_programs_file_is_never_taken_for_a_store() {
-    let (dir, file) = place();
+fn rejects_foreign_files() {
+    let (dir, file) = temp_store();
     Connection::open(&file)
         .unwrap()
         .execute_batch("CREATE TABLE photos (id)")
         .unwrap();
-    let reason = refusal(Sqlite::open(&file));
+    let reason = open_error(SqliteStore::open(&file));
     assert!(reason.contains("is not a pooldeck store"), "{reason}");
     let mode: String = Connection::open(&file)
         .unwrap()
         .pragma_query_value(None, "journal_mode", |row| row.get(0))
         .unwrap();
-    assert_eq!(mode, "delete", "not even its log is another one");
+    assert_eq!(mode, "delete", "the journal mode must not change");
     let notes = dir.path().join("notes.txt");
     fs::write(
         &notes,
@@ -216,24 +215,24 @@ fn another_programs_file_is_never_taken_for_a_store() {
     )
     .unwrap();
     let before = fs::read(&notes).unwrap();
-    refusal(Sqlite::open(&notes));
+    open_error(SqliteStore::open(&notes));
     assert_eq!(fs::read(&notes).unwrap(), before);
     let empty = dir.path().join("empty.db");
     fs::write(&empty, "").unwrap();
-    refusal(Sqlite::open(&empty));
+    open_error(SqliteStore::open(&empty));
 }
 
 #[test]
-fn a_link_in_the_place_of_a_file_is_not_followed() {
-    let (dir, file) = place();
+fn rejects_symlinked_files() {
+    let (dir, file) = temp_store();
     let target = dir.path().join("target.db");
-    drop(Sqlite::open(&target).unwrap());
+    drop(SqliteStore::open(&target).unwrap());
     symlink(&target, &file).unwrap();
-    let reason = refusal(Sqlite::open(&file));
+    let reason = open_error(SqliteStore::open(&file));
     assert!(reason.contains("is not a plain file"), "{reason}");
     fs::remove_file(&file).unwrap();
     symlink("/nowhere/to/be/made", dir.path().join("seen.db")).unwrap();
-    let reason = refusal(Sqlite::open(&file));
+    let reason = open_error(SqliteStore::open(&file));
     assert!(
         reason.contains("seen.db") && reason.contains("is not a plain file"),
         "{reason}"
@@ -241,37 +240,37 @@ fn a_link_in_the_place_of_a_file_is_not_followed() {
 }
 
 #[test]
-fn a_link_to_the_directory_leads_to_one_and_the_same_store() {
-    let (dir, file) = place();
+fn follows_symlinked_directory() {
+    let (dir, file) = temp_store();
     let elsewhere = tempfile::tempdir().unwrap();
     let link = elsewhere.path().join("link");
     symlink(dir.path(), &link).unwrap();
-    let fleet = Sqlite::open(&file).unwrap().fleet();
+    let fleet = SqliteStore::open(&file).unwrap().fleet();
     assert_eq!(
-        Sqlite::open(&link.join("pooldeck.db")).unwrap().fleet(),
+        SqliteStore::open(&link.join("pooldeck.db")).unwrap().fleet(),
         fleet
     );
 }
 
 #[test]
-fn where_everybody_may_write_no_store_is_made_or_opened() {
-    let (dir, file) = place();
-    drop(Sqlite::open(&file).unwrap());
+fn rejects_world_writable_paths() {
+    let (dir, file) = temp_store();
+    drop(SqliteStore::open(&file).unwrap());
     fs::set_permissions(&file, Permissions::from_mode(0o666)).unwrap();
-    let reason = refusal(Sqlite::open(&file));
+    let reason = open_error(SqliteStore::open(&file));
     assert!(reason.contains("everybody may write to"), "{reason}");
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
-    let reason = refusal(Sqlite::open(&file));
+    let reason = open_error(SqliteStore::open(&file));
     assert!(reason.contains("everybody may write there"), "{reason}");
 }
 
 #[test]
-fn the_rights_that_an_operator_gave_to_a_file_stay() {
-    let (_dir, file) = place();
-    drop(Sqlite::open(&file).unwrap());
+fn preserves_file_permissions() {
+    let (_dir, file) = temp_store();
+    drop(SqliteStore::open(&file).unwrap());
     fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
-    put(&Sqlite::open(&file).unwrap(), "a", "1").unwrap();
+    put(&SqliteStore::open(&file).unwrap(), "a", "1").unwrap();
     assert_eq!(
         fs::metadata(&file).unwrap().permissions().mode() & 0o777,
         0o640
@@ -279,9 +278,9 @@ fn the_rights_that_an_operator_gave_to_a_file_stay() {
 }
 
 #[test]
-fn making_a_store_leaves_nothing_else_behind() {
-    let (dir, file) = place();
-    let _store = Sqlite::open(&file).unwrap();
+fn create_leaves_no_temporary_files() {
+    let (dir, file) = temp_store();
+    let _store = SqliteStore::open(&file).unwrap();
     let files = [
         "pooldeck.db",
         "pooldeck.db-shm",
@@ -294,22 +293,22 @@ fn making_a_store_leaves_nothing_else_behind() {
 }
 
 #[test]
-fn who_only_looks_sees_what_is_written_and_writes_nothing() {
-    let (dir, file) = place();
-    let reason = refusal(Sqlite::open_read_only(&file));
+fn read_only_store_sees_updates_and_rejects_writes() {
+    let (dir, file) = temp_store();
+    let reason = open_error(SqliteStore::open_read_only(&file));
     assert!(reason.contains("there is no store at"), "{reason}");
     assert!(names(dir.path()).is_empty());
-    let captain = Sqlite::open(&file).unwrap();
-    let wall = Sqlite::open_read_only(&file).unwrap();
+    let captain = SqliteStore::open(&file).unwrap();
+    let wall = SqliteStore::open_read_only(&file).unwrap();
     let before = wall.version().unwrap();
     put(&captain, "a", "1").unwrap();
-    see(&captain, "s", "up");
+    cache_put(&captain, "s", "up");
     assert_ne!(wall.version().unwrap(), before);
     assert_eq!(wall.get("a").unwrap().unwrap().value, "1");
-    assert_eq!(wall.seen("").unwrap().len(), 1);
+    assert_eq!(wall.read_cache("").unwrap().len(), 1);
     let refused = [
         put(&wall, "a", "2").unwrap_err(),
-        wall.see(&BTreeMap::new()).unwrap_err(),
+        wall.write_cache(&BTreeMap::new()).unwrap_err(),
         wall.campaign("wall").unwrap_err(),
     ];
     for error in refused {
@@ -321,49 +320,49 @@ fn who_only_looks_sees_what_is_written_and_writes_nothing() {
 }
 
 #[test]
-fn a_copy_is_a_store_of_the_same_fleet_with_the_same_facts() {
-    let (dir, file) = place();
-    let store = Sqlite::open(&file).unwrap();
+fn export_preserves_fleet_and_records() {
+    let (dir, file) = temp_store();
+    let store = SqliteStore::open(&file).unwrap();
     put(&store, "pool/web", "1").unwrap();
-    let bytes = store.copy().unwrap().unwrap();
+    let bytes = store.export().unwrap().unwrap();
     put(&store, "pool/web", "2").unwrap();
     let copy = dir.path().join("copy.db");
     fs::write(&copy, bytes).unwrap();
-    for copy in [Sqlite::open_read_only(&copy), Sqlite::open(&copy)] {
+    for copy in [SqliteStore::open_read_only(&copy), SqliteStore::open(&copy)] {
         let copy = copy.unwrap();
         assert_eq!(copy.fleet(), store.fleet());
         assert_eq!(copy.get("pool/web").unwrap().unwrap().value, "1");
-        assert!(copy.seen("").unwrap().is_empty());
+        assert!(copy.read_cache("").unwrap().is_empty());
     }
 }
 
 #[test]
 fn two_stores_in_one_directory_share_nothing() {
-    let (dir, _) = place();
-    let one = Sqlite::open(&dir.path().join("one.db")).unwrap();
-    let other = Sqlite::open(&dir.path().join("other.db")).unwrap();
+    let (dir, _) = temp_store();
+    let one = SqliteStore::open(&dir.path().join("one.db")).unwrap();
+    let other = SqliteStore::open(&dir.path().join("other.db")).unwrap();
     assert_ne!(one.fleet(), other.fleet());
-    see(&one, "s", "up");
+    cache_put(&one, "s", "up");
     put(&one, "a", "1").unwrap();
-    assert!(other.seen("").unwrap().is_empty() && other.list("").unwrap().is_empty());
+    assert!(other.read_cache("").unwrap().is_empty() && other.list("").unwrap().is_empty());
 }
 
 #[test]
-fn what_was_seen_outlasts_a_reboot_that_damaged_nothing() {
-    let (_dir, file) = place();
-    see(
-        &Sqlite::open_with_clock(&file, boot("one")).unwrap(),
+fn intact_cache_survives_reboot() {
+    let (_dir, file) = temp_store();
+    cache_put(
+        &SqliteStore::open_with_clock(&file, boot("one")).unwrap(),
         "s",
         "up",
     );
-    let store = Sqlite::open_with_clock(&file, boot("two")).unwrap();
-    assert_eq!(store.seen("").unwrap().len(), 1);
+    let store = SqliteStore::open_with_clock(&file, boot("two")).unwrap();
+    assert_eq!(store.read_cache("").unwrap().len(), 1);
 }
 
 #[test]
-fn a_store_that_another_process_holds_is_busy_and_not_broken() {
-    let (_dir, file) = place();
-    let store = Sqlite::open(&file).unwrap();
+fn locked_store_reports_busy() {
+    let (_dir, file) = temp_store();
+    let store = SqliteStore::open(&file).unwrap();
     let mut other = Connection::open(&file).unwrap();
     let held = other.transaction_with_behavior(rusqlite::TransactionBehavior::Immediate);
     let held = held.unwrap();

@@ -1,5 +1,5 @@
-//! Several processes on one store. Each test starts itself again as the other process: the same name, and
-//! `POOLDECK_TEST_STORE` for the file.
+//! Several processes sharing one store. Each test re-executes itself as the child, passing the
+//! store's path in `POOLDECK_TEST_STORE`.
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 
 use std::{
@@ -13,17 +13,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck::store::{Commit, Store, StoreError, sqlite::Sqlite};
+use pooldeck::store::{Commit, Store, StoreError, sqlite::SqliteStore};
 
 const STORE: &str = "POOLDECK_TEST_STORE";
 
-/// The store of the test that started us; none in the test itself.
-fn given() -> Option<PathBuf> {
+/// Returns the store's path in a child process, or `None` in the parent.
+fn child_store_path() -> Option<PathBuf> {
     env::var_os(STORE).map(PathBuf::from)
 }
 
-/// This test once more, as another process.
-fn again(program: &Path, test: &str, store: &Path) -> Command {
+fn child_command(program: &Path, test: &str, store: &Path) -> Command {
     let mut command = Command::new(program);
     command
         .args(["--exact", test, "--nocapture", "--test-threads=1"])
@@ -32,16 +31,16 @@ fn again(program: &Path, test: &str, store: &Path) -> Command {
     command
 }
 
-fn started(test: &str, store: &Path) -> Child {
-    again(&env::current_exe().unwrap(), test, store)
+fn spawn_child(test: &str, store: &Path) -> Child {
+    child_command(&env::current_exe().unwrap(), test, store)
         .spawn()
         .unwrap()
 }
 
-/// What the other process says in lines that begin so.
-fn said<'a>(child: &'a mut Child, word: &'a str) -> impl Iterator<Item = String> + 'a {
+/// Yields the text after `marker` in each line of the child's output.
+fn output_after<'a>(child: &'a mut Child, marker: &'a str) -> impl Iterator<Item = String> + 'a {
     let lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-    lines.filter_map(move |line| Some(line.unwrap().split_once(word)?.1.to_owned()))
+    lines.filter_map(move |line| Some(line.unwrap().split_once(marker)?.1.to_owned()))
 }
 
 fn put(store: &dyn Store, key: &str, value: &str) -> Result<(), StoreError> {
@@ -52,9 +51,9 @@ fn put(store: &dyn Store, key: &str, value: &str) -> Result<(), StoreError> {
 }
 
 #[test]
-fn a_writer_that_is_killed_loses_nothing_that_it_acknowledged() {
-    if let Some(file) = given() {
-        let store = Sqlite::open(&file).unwrap();
+fn acknowledged_commits_survive_sigkill() {
+    if let Some(file) = child_store_path() {
+        let store = SqliteStore::open(&file).unwrap();
         let epoch = store.campaign("writer").unwrap();
         for number in 0.. {
             let pair = |side| (format!("{side}/{number:06}"), Some("x".repeat(200)));
@@ -70,24 +69,24 @@ fn a_writer_that_is_killed_loses_nothing_that_it_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     for round in 1..=5 {
         let file = dir.path().join(format!("{round}.db"));
-        let mut writer = started(
-            "a_writer_that_is_killed_loses_nothing_that_it_acknowledged",
+        let mut writer = spawn_child(
+            "store::processes::acknowledged_commits_survive_sigkill",
             &file,
         );
         let mut acknowledged: Vec<String> =
-            said(&mut writer, "committed ").take(17 * round).collect();
+            output_after(&mut writer, "committed ").take(17 * round).collect();
         writer.kill().unwrap();
-        acknowledged.extend(said(&mut writer, "committed "));
+        acknowledged.extend(output_after(&mut writer, "committed "));
         writer.wait().unwrap();
         assert!(acknowledged.len() >= 17 * round);
 
-        let store = Sqlite::open(&file).unwrap();
+        let store = SqliteStore::open(&file).unwrap();
         let side = |side: &str| -> BTreeSet<String> {
             let keys = store.list(side).unwrap().into_keys();
             keys.map(|key| key[side.len()..].to_owned()).collect()
         };
         let kept = side("left/");
-        assert_eq!(kept, side("right/"), "a commit is whole or not there");
+        assert_eq!(kept, side("right/"), "commits are atomic");
         for number in acknowledged.iter().filter(|number| number.len() == 6) {
             assert!(kept.contains(number), "{number} was acknowledged");
         }
@@ -100,35 +99,35 @@ fn a_writer_that_is_killed_loses_nothing_that_it_acknowledged() {
 }
 
 #[test]
-fn all_who_make_the_same_store_at_the_same_time_get_the_same_fleet() {
-    const TEST: &str = "all_who_make_the_same_store_at_the_same_time_get_the_same_fleet";
-    if let Some(file) = given() {
-        let store = Sqlite::open(&file).unwrap();
+fn concurrent_creation_yields_one_fleet() {
+    const TEST: &str = "store::processes::concurrent_creation_yields_one_fleet";
+    if let Some(file) = child_store_path() {
+        let store = SqliteStore::open(&file).unwrap();
         put(&store, &format!("process/{}", std::process::id()), "here").unwrap();
         println!("fleet {}", store.fleet());
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("pooldeck.db");
-    let mut all: Vec<Child> = (0..6).map(|_| started(TEST, &file)).collect();
-    let fleets: BTreeSet<String> = all
+    let mut children: Vec<Child> = (0..6).map(|_| spawn_child(TEST, &file)).collect();
+    let fleets: BTreeSet<String> = children
         .iter_mut()
-        .flat_map(|child| said(child, "fleet ").collect::<Vec<_>>())
+        .flat_map(|child| output_after(child, "fleet ").collect::<Vec<_>>())
         .collect();
-    for child in &mut all {
+    for child in &mut children {
         assert!(child.wait().unwrap().success());
     }
     assert_eq!(fleets.len(), 1, "{fleets:?}");
     assert_eq!(
-        Sqlite::open(&file).unwrap().list("process/").unwrap().len(),
+        SqliteStore::open(&file).unwrap().list("process/").unwrap().len(),
         6
     );
 }
 
 #[test]
-fn one_process_acts_and_the_other_sees_it_at_once() {
-    if let Some(file) = given() {
-        let store = Sqlite::open(&file).unwrap();
+fn commits_are_visible_across_processes() {
+    if let Some(file) = child_store_path() {
+        let store = SqliteStore::open(&file).unwrap();
         let epoch = store.campaign("the other process").unwrap().unwrap();
         let mut version = store.version().unwrap();
         println!("captain {epoch}");
@@ -144,36 +143,36 @@ fn one_process_acts_and_the_other_sees_it_at_once() {
     }
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("pooldeck.db");
-    let store = Sqlite::open(&file).unwrap();
-    let mut other = started("one_process_acts_and_the_other_sees_it_at_once", &file);
-    assert_eq!(said(&mut other, "captain ").next().unwrap(), "1");
+    let store = SqliteStore::open(&file).unwrap();
+    let mut other = spawn_child("store::processes::commits_are_visible_across_processes", &file);
+    assert_eq!(output_after(&mut other, "captain ").next().unwrap(), "1");
     assert_eq!(store.campaign("this one").unwrap(), None);
     assert_eq!(store.lease().unwrap().unwrap().holder, "the other process");
     put(&store, "ask/1", "please").unwrap();
-    let asked = Instant::now();
+    let start = Instant::now();
     while store.get("answer/1").unwrap().is_none() {
-        assert!(asked.elapsed() < Duration::from_secs(5), "nobody answered");
+        assert!(start.elapsed() < Duration::from_secs(5), "timed out waiting for the child");
         thread::sleep(Duration::from_millis(5));
     }
     assert!(other.wait().unwrap().success());
 }
 
 #[test]
-fn somebody_without_the_right_to_write_can_look_also_when_no_captain_runs() {
-    const TEST: &str = "somebody_without_the_right_to_write_can_look_also_when_no_captain_runs";
+fn read_only_user_can_read_without_a_writer() {
+    const TEST: &str = "store::processes::read_only_user_can_read_without_a_writer";
     const NOBODY: u32 = 65534;
-    if let Some(file) = given() {
+    if let Some(file) = child_store_path() {
         assert!(
             fs::File::options().append(true).open(&file).is_err(),
-            "it cannot write"
+            "the file must be read-only"
         );
-        let store = Sqlite::open_read_only(&file).unwrap();
+        let store = SqliteStore::open_read_only(&file).unwrap();
         let version = store.version().unwrap();
         println!("reads {}", store.get("a").unwrap().unwrap().value);
-        assert_eq!(store.seen("").unwrap().len(), 1);
-        let asked = Instant::now();
+        assert_eq!(store.read_cache("").unwrap().len(), 1);
+        let start = Instant::now();
         while store.get("a").unwrap().unwrap().value == "1" {
-            assert!(asked.elapsed() < Duration::from_secs(5), "it never changed");
+            assert!(start.elapsed() < Duration::from_secs(5), "timed out waiting for the update");
             thread::sleep(Duration::from_millis(5));
         }
         assert_ne!(store.version().unwrap(), version);
@@ -182,14 +181,14 @@ fn somebody_without_the_right_to_write_can_look_also_when_no_captain_runs() {
     }
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("pooldeck.db");
-    let captain = Sqlite::open(&file).unwrap();
+    let captain = SqliteStore::open(&file).unwrap();
     put(&captain, "a", "1").unwrap();
     captain
-        .see(&BTreeMap::from([("s".to_owned(), Some("up".to_owned()))]))
+        .write_cache(&BTreeMap::from([("s".to_owned(), Some("up".to_owned()))]))
         .unwrap();
     drop(captain);
-    // The test's program may lie where another user cannot go. Not copied by this process: a child that
-    // another test forks meanwhile would hold the new file open for writing, and it could not be run.
+    // Copy the test binary to where another user can run it. Use `cp`: a child forked by a
+    // concurrent test would inherit our write descriptor and cause ETXTBSY.
     let program = dir.path().join("program");
     let copied = Command::new("cp")
         .arg(env::current_exe().unwrap())
@@ -197,7 +196,7 @@ fn somebody_without_the_right_to_write_can_look_also_when_no_captain_runs() {
         .status()
         .unwrap();
     assert!(copied.success());
-    let rights = |of_files, of_dir| {
+    let set_modes = |file_mode, dir_mode| {
         let files = [
             "pooldeck.db",
             "pooldeck.db-wal",
@@ -207,21 +206,21 @@ fn somebody_without_the_right_to_write_can_look_also_when_no_captain_runs() {
             "seen.db-shm",
         ];
         for file in files {
-            fs::set_permissions(dir.path().join(file), fs::Permissions::from_mode(of_files))
+            fs::set_permissions(dir.path().join(file), fs::Permissions::from_mode(file_mode))
                 .unwrap();
         }
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(of_dir)).unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(dir_mode)).unwrap();
     };
-    rights(0o444, 0o555);
-    let mut wall = again(&program, TEST, &file);
-    // Root may write everywhere, whatever the rights say.
+    set_modes(0o444, 0o555);
+    let mut wall = child_command(&program, TEST, &file);
+    // Root bypasses file permissions.
     if rustix::process::geteuid().is_root() {
         wall.uid(NOBODY).gid(NOBODY);
     }
     let mut wall = wall.spawn().unwrap();
-    assert_eq!(said(&mut wall, "reads ").next().unwrap(), "1");
-    rights(0o644, 0o755);
-    put(&Sqlite::open(&file).unwrap(), "a", "2").unwrap();
-    assert_eq!(said(&mut wall, "then ").next().unwrap(), "2");
+    assert_eq!(output_after(&mut wall, "reads ").next().unwrap(), "1");
+    set_modes(0o644, 0o755);
+    put(&SqliteStore::open(&file).unwrap(), "a", "2").unwrap();
+    assert_eq!(output_after(&mut wall, "then ").next().unwrap(), "2");
     assert!(wall.wait().unwrap().success());
 }

@@ -1,6 +1,7 @@
-//! Eight processes on one store for a while: a captain, a deck, a wall's feed and five that read and ask. What was said to be done is in
-//! the store at the end, what was refused is not, and a captain that is killed is replaced. `POOLDECK_STRESS` says for how many
-//! seconds (5), `POOLDECK_PROOF` names a file that the result is appended to.
+//! Runs a controller, a dashboard, a wall feed and several CLI clients against one store, kills the
+//! controller halfway, and checks that the store matches what the clients were told.
+//!
+//! `POOLDECK_STRESS` sets the duration in seconds (default 5).
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 
 #[path = "deck/pty.rs"]
@@ -23,52 +24,52 @@ use pooldeck::{
     fleet::ServerName,
     store::{
         Store,
-        record::{Answer, Ask},
+        record::{CommandResult, Command},
         snapshot::Snapshot,
-        sqlite::Sqlite,
+        sqlite::SqliteStore,
     },
 };
 use portable_pty::CommandBuilder;
-use writer::{Task, Told, last_words};
+use writer::{Task, Invocation, possible_final_reasons};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_pooldeck");
 
-/// A process that ends with the test, however that ends.
-struct Running(Child);
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-/// A folder with a store, and how to start the program on it.
-pub struct Place {
-    folder: tempfile::TempDir,
-    /// Somebody was refused because somebody else was faster.
+/// A temporary home directory with a store.
+pub struct Sandbox {
+    dir: tempfile::TempDir,
+    /// Set once a command has been rejected because of a concurrent one.
     pub conflict: AtomicBool,
 }
 
-impl Place {
+impl Sandbox {
     fn new() -> Self {
         Self {
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             conflict: AtomicBool::new(false),
         }
     }
 
     fn file(&self) -> PathBuf {
-        self.folder.path().join("demo.db")
+        self.dir.path().join("demo.db")
     }
 
     fn store(&self) -> String {
         format!("sqlite:{}", self.file().display())
     }
 
-    /// The program with the words of a line, as a user whose home is empty.
+    /// Builds a pooldeck command from whitespace-separated arguments.
     fn command(&self, line: &str) -> Command {
-        let home = self.folder.path();
+        let home = self.dir.path();
         let mut command = Command::new(PROGRAM);
         command
             .args(line.split_whitespace())
@@ -89,30 +90,30 @@ impl Place {
         command
     }
 
-    fn captain(&self) -> Running {
+    fn captain(&self) -> KillOnDrop {
         let mut child = self
             .command("demo --headless --servers 24 --seed 7")
             .spawn()
             .unwrap();
-        let mut said = String::new();
-        let mut notes = BufReader::new(child.stderr.take().unwrap());
-        notes.read_line(&mut said).unwrap();
-        assert!(said.contains("lives in"), "{said}");
-        // What it says later must not fill a pipe that nobody reads.
-        thread::spawn(move || notes.lines().for_each(drop));
-        Running(child)
+        let mut output = String::new();
+        let mut stderr = BufReader::new(child.stderr.take().unwrap());
+        stderr.read_line(&mut output).unwrap();
+        assert!(output.contains("lives in"), "{output}");
+        // Drain stderr so that the pipe never fills.
+        thread::spawn(move || stderr.lines().for_each(drop));
+        KillOnDrop(child)
     }
 
-    fn deck(&self) -> pty::Pty {
+    fn dashboard(&self) -> pty::Pty {
         let mut command = CommandBuilder::new(PROGRAM);
         command.args(["--store", &self.store()]);
-        command.cwd(self.folder.path());
-        let words = [
-            ("HOME", self.folder.path().as_os_str()),
+        command.cwd(self.dir.path());
+        let variables = [
+            ("HOME", self.dir.path().as_os_str()),
             ("LANG", "C.UTF-8".as_ref()),
             ("TERM", "xterm-256color".as_ref()),
         ];
-        for (name, value) in words {
+        for (name, value) in variables {
             command.env(name, value);
         }
         for name in [
@@ -129,14 +130,14 @@ impl Place {
     }
 
     fn snapshot(&self) -> Snapshot {
-        Snapshot::read(&Sqlite::open_read_only(&self.file()).unwrap()).unwrap()
+        Snapshot::read(&SqliteStore::open_read_only(&self.file()).unwrap()).unwrap()
     }
 
-    /// The captain's term, once one answers.
-    fn epoch(&self, above: u64) -> u64 {
-        let end = Instant::now() + Duration::from_mins(1);
+    /// Waits for a live controller with an epoch greater than `above`.
+    fn await_epoch(&self, above: u64) -> u64 {
+        let deadline = Instant::now() + Duration::from_mins(1);
         loop {
-            let store = Sqlite::open_read_only(&self.file()).unwrap();
+            let store = SqliteStore::open_read_only(&self.file()).unwrap();
             let lease = store
                 .lease()
                 .unwrap()
@@ -145,7 +146,7 @@ impl Place {
                 return lease.epoch.0;
             }
             assert!(
-                Instant::now() < end,
+                Instant::now() < deadline,
                 "no captain took over after epoch {above}"
             );
             thread::sleep(Duration::from_millis(100));
@@ -153,19 +154,19 @@ impl Place {
     }
 }
 
-/// Who asks in every demo, too (`sim::operator`): nobody here hears his answers.
+/// The demo's built-in operator, whose commands this test ignores.
 const OPERATOR: &str = "simulated operator";
 
-/// Offered servers in no pool that answer.
-fn spares(place: &Place) -> Vec<ServerName> {
-    let end = Instant::now() + Duration::from_mins(1);
+/// Waits for at least four spare servers.
+fn spares(sandbox: &Sandbox) -> Vec<ServerName> {
+    let deadline = Instant::now() + Duration::from_mins(1);
     loop {
-        let snapshot = place.snapshot();
+        let snapshot = sandbox.snapshot();
         let now = jiff::Timestamp::now();
         let spare = |name: &&ServerName| {
-            let seen = snapshot.observed.servers.get(*name);
-            pooldeck::fleet::standing(&snapshot.fleet, seen, name, now)
-                == pooldeck::fleet::Standing::Spare
+            let status = snapshot.observed.servers.get(*name);
+            pooldeck::fleet::server_state(&snapshot.fleet, status, name, now)
+                == pooldeck::fleet::ServerState::Spare
         };
         let found: Vec<ServerName> = snapshot
             .fleet
@@ -177,22 +178,22 @@ fn spares(place: &Place) -> Vec<ServerName> {
         if found.len() >= 4 {
             return found;
         }
-        assert!(Instant::now() < end, "{found:?}");
+        assert!(Instant::now() < deadline, "{found:?}");
         thread::sleep(Duration::from_millis(200));
     }
 }
 
 #[test]
-fn eight_processes_on_one_store_lose_nothing_and_always_answer() {
+fn concurrent_clients_lose_no_commands() {
     let seconds = env::var("POOLDECK_STRESS").ok();
     let seconds = seconds.and_then(|text| text.parse().ok()).unwrap_or(5_u64);
-    let place = Place::new();
-    let mut captain = place.captain();
-    let epoch = place.epoch(0);
-    let spare = spares(&place);
-    let mut deck = place.deck();
-    let feed = Running(
-        place
+    let sandbox = Sandbox::new();
+    let mut captain = sandbox.captain();
+    let epoch = sandbox.await_epoch(0);
+    let spare = spares(&sandbox);
+    let mut dashboard = sandbox.dashboard();
+    let feed = KillOnDrop(
+        sandbox
             .command("wall --feed")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -200,149 +201,149 @@ fn eight_processes_on_one_store_lose_nothing_and_always_answer() {
             .unwrap(),
     );
 
-    let begun = Instant::now();
-    let until = begun + Duration::from_secs(seconds);
+    let start = Instant::now();
+    let until = start + Duration::from_secs(seconds);
     let tasks = [
         Task::Read,
-        Task::SetAside(spare[0].clone(), spare[2].clone()),
-        Task::SetAside(spare[1].clone(), spare[2].clone()),
+        Task::Maintain(spare[0].clone(), spare[2].clone()),
+        Task::Maintain(spare[1].clone(), spare[2].clone()),
         Task::Acknowledge,
         Task::Resize,
     ];
-    let (mut told, after) = thread::scope(|scope| {
+    let (mut results, after) = thread::scope(|scope| {
         let tasks = tasks.iter().map(|task| {
-            let place = &place;
-            scope.spawn(move || writer::work(place, task, until))
+            let sandbox = &sandbox;
+            scope.spawn(move || writer::work(sandbox, task, until))
         });
-        let working: Vec<_> = tasks.collect();
-        // Two resize one pool at the same time: this thread is the other one.
-        let also = scope.spawn(|| writer::work(&place, &Task::Resize, until));
-        while begun.elapsed() < Duration::from_secs(seconds) / 2 {
-            deck.press("2jjk1");
+        let workers: Vec<_> = tasks.collect();
+        // A second resizer on the same pool provokes conflicts.
+        let second_resizer = scope.spawn(|| writer::work(&sandbox, &Task::Resize, until));
+        while start.elapsed() < Duration::from_secs(seconds) / 2 {
+            dashboard.press("2jjk1");
             thread::sleep(Duration::from_millis(200));
         }
         captain.0.kill().unwrap();
         captain.0.wait().unwrap();
-        let next = place.captain();
-        let after = place.epoch(epoch);
+        let next = sandbox.captain();
+        let after = sandbox.await_epoch(epoch);
         captain = next;
-        let mut told: Vec<Told> = working
+        let mut results: Vec<Invocation> = workers
             .into_iter()
             .flat_map(|it| it.join().unwrap())
             .collect();
-        told.extend(also.join().unwrap());
-        (told, after)
+        results.extend(second_resizer.join().unwrap());
+        (results, after)
     });
     assert!(epoch < after);
-    // The one that took over answers, too.
-    let last = writer::asking(&place, "server check r1-01");
+    // The replacement controller must process commands too.
+    let last = writer::submit(&sandbox, "server check r1-01");
     assert_eq!(last.code, 0, "{last:?}");
     assert!(
-        deck.screen().contents().contains("SERVER") || deck.screen().contents().contains("POOL")
+        dashboard.screen().contents().contains("SERVER") || dashboard.screen().contents().contains("POOL")
     );
-    drop((deck, feed, captain));
+    drop((dashboard, feed, captain));
 
-    told.push(last);
-    assert_eq!(lost(&place, &told), Vec::<String>::new());
-    let conflicts = told.iter().filter(|it| it.is_conflict()).count();
-    assert!(0 < conflicts, "nobody ever wanted what somebody else had");
-    let verbs = told.len();
-    proof(seconds, verbs, conflicts);
+    results.push(last);
+    assert_eq!(discrepancies(&sandbox, &results), Vec::<String>::new());
+    let conflicts = results.iter().filter(|it| it.is_conflict()).count();
+    assert!(0 < conflicts, "no conflict was exercised");
+    let commands = results.len();
+    report(seconds, commands, conflicts);
 }
 
 #[test]
-fn a_verb_that_says_done_and_has_left_nothing_in_the_store_is_found() {
-    let place = Place::new();
-    drop(Sqlite::open(&place.file()).unwrap());
-    let mut told = writer::verb(&place, "doctor");
-    assert_eq!(told.code, 1, "{told:?}");
+fn checker_detects_unrecorded_success() {
+    let sandbox = Sandbox::new();
+    drop(SqliteStore::open(&sandbox.file()).unwrap());
+    let mut results = writer::invoke(&sandbox, "doctor");
+    assert_eq!(results.code, 1, "{results:?}");
     assert_eq!(
-        lost(&place, std::slice::from_ref(&told)),
+        discrepancies(&sandbox, std::slice::from_ref(&results)),
         Vec::<String>::new()
     );
-    (told.asks, told.code) = (true, 0);
+    (results.submits, results.code) = (true, 0);
     assert_eq!(
-        lost(&place, std::slice::from_ref(&told)),
-        ["1 verbs said that it was done, 0 asks are"]
+        discrepancies(&sandbox, std::slice::from_ref(&results)),
+        ["1 commands reported success, 0 are stored"]
     );
-    told.said = "error: database is locked".to_owned();
-    assert_eq!(lost(&place, &[told]).len(), 2);
+    results.output = "error: database is locked".to_owned();
+    assert_eq!(discrepancies(&sandbox, &[results]).len(), 2);
 }
 
-/// What was said and is not so in the store, and the other way round.
-fn lost(place: &Place, told: &[Told]) -> Vec<String> {
-    let store = Sqlite::open(&place.file()).unwrap();
+/// Compares the clients' results with the store's contents.
+fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
+    let store = SqliteStore::open(&sandbox.file()).unwrap();
     assert_eq!(
-        store.examine().unwrap(),
+        store.check_integrity().unwrap(),
         Vec::<String>::new(),
         "the integrity check"
     );
     let snapshot = Snapshot::read(&store).unwrap();
-    let mut lost = Vec::new();
-    for it in told {
-        lost.extend(it.against());
+    let mut discrepancies = Vec::new();
+    for it in results {
+        discrepancies.extend(it.violation());
     }
-    let asks = snapshot.asks.values().filter(|ask| ask.by != OPERATOR);
-    let asks: Vec<&Ask> = asks.collect();
-    let is = |answered: fn(&Answer) -> bool| {
-        asks.iter()
-            .filter(|ask| ask.answer.as_ref().is_some_and(answered))
+    let commands = snapshot.commands.values().filter(|command| command.by != OPERATOR);
+    let commands: Vec<&Command> = commands.collect();
+    let count = |predicate: fn(&CommandResult) -> bool| {
+        commands.iter()
+            .filter(|command| command.result.as_ref().is_some_and(predicate))
             .count()
     };
-    let done = told.iter().filter(|it| it.asks && it.code == 0).count();
-    let stored = is(|answer| !matches!(answer, Answer::Refused(_)));
+    let done = results.iter().filter(|it| it.submits && it.code == 0).count();
+    let stored = count(|result| !matches!(result, CommandResult::Rejected(_)));
     if done != stored {
-        lost.push(format!(
-            "{done} verbs said that it was done, {stored} asks are"
+        discrepancies.push(format!(
+            "{done} commands reported success, {stored} are stored"
         ));
     }
-    for (run, by) in told.iter().filter_map(|it| Some((it.run?, &it.line))) {
+    for (run, by) in results.iter().filter_map(|it| Some((it.run?, &it.line))) {
         if !snapshot.runs.contains_key(&run) {
-            lost.push(format!("run {run} of `{by}`"));
+            discrepancies.push(format!("run {run} of `{by}`"));
         }
     }
-    let accepted = told.iter().filter(|it| it.run.is_some()).count();
+    let accepted = results.iter().filter(|it| it.run.is_some()).count();
     let runs = snapshot
         .runs
         .values()
         .filter(|run| run.record.by != OPERATOR)
         .count();
     if accepted != runs {
-        lost.push(format!("{accepted} runs were accepted, {runs} are there"));
+        discrepancies.push(format!("{accepted} runs were accepted, {runs} are stored"));
     }
-    for (server, allowed) in last_words(told) {
+    for (server, allowed) in possible_final_reasons(results) {
         let found = snapshot
             .fleet
-            .maintained
+            .maintenance_windows
             .get(&server)
-            .map(|it| it.note.why.clone());
+            .map(|it| it.note.reason.clone());
         if !allowed.contains(&found) {
-            lost.push(format!(
-                "{server} is {found:?}, and was said to be one of {allowed:?}"
+            discrepancies.push(format!(
+                "{server} is {found:?}, expected one of {allowed:?}"
             ));
         }
     }
-    lost
+    discrepancies
 }
 
 #[expect(
     clippy::print_stdout,
-    reason = "what was measured is for whoever runs it"
+    reason = "prints the measurements"
 )]
-fn proof(seconds: u64, verbs: usize, conflicts: usize) {
+fn report(seconds: u64, commands: usize, conflicts: usize) {
     println!(
-        "proof: stress_processes=8 seconds={seconds} verbs={verbs} conflicts={conflicts} lost=0"
+        "proof: stress_processes=8 seconds={seconds} verbs={commands} conflicts={conflicts} lost=0"
     );
     let Some(file) = env::var_os("POOLDECK_PROOF") else {
         return;
     };
-    let proof = serde_json::json!({
-        "proof": "stress", "processes": 8, "seconds": seconds, "verbs": verbs, "conflicts": conflicts, "lost": 0,
+    let report = serde_json::json!({
+        "proof": "stress", "processes": 8, "seconds": seconds, "verbs": commands, "conflicts": conflicts, "lost": 0,
     });
     let mut file = fs::OpenOptions::new()
         .create(true)
         .append(true)
         .open(Path::new(&file))
         .unwrap();
-    writeln!(file, "{proof}").unwrap();
+    writeln!(file, "{report}").unwrap();
 }

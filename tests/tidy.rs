@@ -1,5 +1,4 @@
-//! The house rules, read off the sources. Each rule is a function from texts to complaints, and is itself shown
-//! a sample that it must complain about.
+//! Structural checks on the source tree. Each rule is also run on a sample that violates it.
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 
 #[path = "tidy/planted.rs"]
@@ -9,34 +8,34 @@ mod rules;
 
 use std::fs;
 
-use planted::withered;
+use planted::stale_patches;
 use pooldeck::{cli, plan::Action, ssh::scripts};
 use rules::{
-    Files, arrows, commands, embedded, impure, introductions, lengths, read, switched_off, unwraps,
+    Files, forbidden_imports, commands, embedded, impure, missing_module_docs, lengths, read, ignored_tests, unwraps,
     words,
 };
 
 #[test]
-fn no_room_knows_a_room_that_it_must_not_know() {
+fn modules_import_only_allowed_layers() {
     let bad = sample(
         "src/plan/deep/step.rs",
         "use crate::{fleet::{Pool, ssh}, store};\nfn f() { crate::deck::draw() }",
     );
-    assert_eq!(arrows(&bad).len(), 2, "{:?}", arrows(&bad));
-    let roundabout = sample("src/plan/mod.rs", "use super::captain::Engine;");
+    assert_eq!(forbidden_imports(&bad).len(), 2, "{:?}", forbidden_imports(&bad));
+    let via_super = sample("src/plan/mod.rs", "use super::captain::Engine;");
     assert_eq!(
-        arrows(&roundabout),
+        forbidden_imports(&via_super),
         ["src/plan/mod.rs: `plan` knows `captain`"]
     );
-    let stranger = sample("src/kitchen/mod.rs", "");
+    let unlisted = sample("src/kitchen/mod.rs", "");
     assert_eq!(
-        arrows(&stranger),
+        forbidden_imports(&unlisted),
         ["src/kitchen/mod.rs: `kitchen` is no room of ARCHITECTURE.md"]
     );
     let good = "use super::deck;\nuse crate::{fleet, plan::{self, deck}}; // crate::ssh\n#[cfg(test)]\nmod tests { use crate::sim::Rack; }";
-    assert!(arrows(&sample("src/store/deep/x.rs", good)).is_empty());
+    assert!(forbidden_imports(&sample("src/store/deep/x.rs", good)).is_empty());
 
-    none(&arrows(&read("src", &["rs"])));
+    assert_none(&forbidden_imports(&read("src", &["rs"])));
 }
 
 #[test]
@@ -59,7 +58,7 @@ fn no_file_is_longer_than_one_can_keep_in_mind() {
     files.extend(read("assets", &["sh"]));
     files.extend(read("tests", &["rs", "sh", "py"]));
     files.extend(read("benches", &["rs", "sh", "py"]));
-    none(&lengths(&files));
+    assert_none(&lengths(&files));
 }
 
 #[test]
@@ -75,7 +74,7 @@ fn nothing_has_a_name_that_says_nothing() {
     );
     assert!(words(&sample("src/a.rs", good)).is_empty());
 
-    none(&words(&rust()));
+    assert_none(&words(&rust_sources()));
 }
 
 #[test]
@@ -98,22 +97,22 @@ fn nothing_outside_tests_panics_on_an_answer_that_it_did_not_expect() {
         ["src/ssh/work.rs:1: `.unwrap()` outside tests"]
     );
 
-    none(&unwraps(&read("src", &["rs"])));
+    assert_none(&unwraps(&read("src", &["rs"])));
 }
 
 #[test]
-fn no_test_is_switched_off() {
+fn no_test_is_ignored() {
     let bad = concat!("#[test]\n#[ign", "ore = \"flaky\"]\nfn x() {}");
     assert_eq!(
-        switched_off(&sample("tests/a.rs", bad)),
+        ignored_tests(&sample("tests/a.rs", bad)),
         ["tests/a.rs:2: a test is switched off"]
     );
 
-    none(&switched_off(&rust()));
+    assert_none(&ignored_tests(&rust_sources()));
 }
 
 #[test]
-fn what_is_pure_asks_neither_clock_nor_disk_nor_network() {
+fn pure_modules_do_no_io() {
     let bad =
         "use std::time::{Duration, Instant};\nuse jiff::Timestamp;\nfn f() { Timestamp::now(); }";
     assert_eq!(impure(&sample("src/plan/a.rs", bad)).len(), 2);
@@ -122,18 +121,18 @@ fn what_is_pure_asks_neither_clock_nor_disk_nor_network() {
     assert_eq!(impure(&sample("src/run/a.rs", file)).len(), 1);
     assert!(impure(&sample("src/fleet/inventory/a.rs", file)).is_empty());
 
-    none(&impure(&read("src", &["rs"])));
+    assert_none(&impure(&read("src", &["rs"])));
 }
 
 #[test]
-fn every_file_says_first_what_it_is() {
+fn every_file_has_a_module_doc() {
     let bad = sample("src/a.rs", "use std::fs;\n//! Late.");
     assert_eq!(
-        introductions(&bad),
+        missing_module_docs(&bad),
         ["src/a.rs: does not begin with `//! What it is.`"]
     );
 
-    none(&introductions(&rust()));
+    assert_none(&missing_module_docs(&rust_sources()));
 }
 
 #[test]
@@ -157,7 +156,7 @@ fn every_script_is_embedded_and_every_action_has_one() {
     );
     assert_eq!(stale, ["assets/steps/join.sh: is not embedded"]);
 
-    none(&embedded(
+    assert_none(&embedded(
         &read("assets/steps", &["sh"]),
         scripts::file,
         &Action::ALL,
@@ -180,30 +179,30 @@ fn the_readme_shows_the_commands_that_there_are() {
 
     let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let table = cli::help::table();
-    let complaints = commands(&readme, &table);
+    let violations = commands(&readme, &table);
     assert!(
-        complaints.is_empty(),
+        violations.is_empty(),
         "{}\n\nit should be\n{table}",
-        complaints.join("\n")
+        violations.join("\n")
     );
 }
 
 #[test]
-fn every_bug_that_the_simulation_is_tried_with_can_still_be_planted() {
+fn mutant_patches_still_apply() {
     let patch = "diff --git a/src/a.rs b/src/a.rs\n--- a/src/a.rs\n+++ b/src/a.rs\n@@ -1,3 +1,3 @@ fn f()\n one\n-two\n+2\n three\n";
     let patches = sample("tests/sim/planted/a.patch", patch);
-    assert!(withered(&patches, &sample("src/a.rs", "zero\none\ntwo\nthree")).is_empty());
+    assert!(stale_patches(&patches, &sample("src/a.rs", "zero\none\ntwo\nthree")).is_empty());
     assert_eq!(
-        withered(&patches, &sample("src/a.rs", "one\n2\nthree")),
+        stale_patches(&patches, &sample("src/a.rs", "one\n2\nthree")),
         ["tests/sim/planted/a.patch: no longer applies to src/a.rs"]
     );
 
     let patches = read("tests/sim/planted", &["patch"]);
     assert!(!patches.is_empty());
-    none(&withered(&patches, &read("src", &["rs"])));
+    assert_none(&stale_patches(&patches, &read("src", &["rs"])));
 }
 
-fn rust() -> Files {
+fn rust_sources() -> Files {
     let folders = ["src", "tests", "benches"];
     folders
         .iter()
@@ -215,6 +214,6 @@ fn sample(path: &str, text: &str) -> Files {
     Files::from([(path.to_owned(), text.to_owned())])
 }
 
-fn none(complaints: &[String]) {
-    assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
+fn assert_none(violations: &[String]) {
+    assert!(violations.is_empty(), "\n{}", violations.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! Captains beside the deck: the one that it started itself, and one that only writes as one does.
+//! Controller helpers for the benchmarks: stopping a real one and faking its writes.
 
 use std::{
     collections::BTreeMap,
@@ -15,69 +15,67 @@ use jiff::Timestamp;
 use pooldeck::{
     fleet::ServerName,
     store::{
-        LEASE, Store,
-        record::{CaptainSeen, seen_key},
-        sqlite::Sqlite,
+        LEASE_TTL, Store,
+        record::{ControllerStatus, seen_key},
+        sqlite::SqliteStore,
     },
 };
 
 use crate::room;
 
-/// A large fleet's captain sends so many probes a second (`captain::observe`).
-const PROBES: usize = 50;
+/// Probes per second in a large fleet.
+const PROBES_PER_SECOND: usize = 50;
 
-/// Waits for the captain that a deck has started, ends it and forgets its word: the next deck starts another one.
-pub fn end(store: &Sqlite) {
-    let begin = Instant::now();
+/// Waits for the automatically started controller, stops it and clears its heartbeat.
+pub fn stop(store: &SqliteStore) {
+    let start = Instant::now();
     let wait = || {
-        assert!(begin.elapsed() < Duration::from_secs(20), "no captain came");
+        assert!(start.elapsed() < Duration::from_secs(20), "the controller did not start");
         thread::sleep(Duration::from_millis(5));
     };
-    let seen: CaptainSeen = loop {
-        let said = store.seen(seen_key::CAPTAIN).unwrap();
-        if let Some(said) = said.get(seen_key::CAPTAIN) {
-            break serde_json::from_str(said).unwrap();
+    let status: ControllerStatus = loop {
+        let entry = store.read_cache(seen_key::CAPTAIN).unwrap();
+        if let Some(entry) = entry.get(seen_key::CAPTAIN) {
+            break serde_json::from_str(entry).unwrap();
         }
         wait();
     };
-    let told = Command::new("kill").arg(seen.pid.to_string()).status();
-    assert!(told.unwrap().success());
-    while store.lease().unwrap().is_some_and(|it| it.age <= LEASE) {
+    let killed = Command::new("kill").arg(status.pid.to_string()).status();
+    assert!(killed.unwrap().success());
+    while store.lease().unwrap().is_some_and(|lease| lease.age <= LEASE_TTL) {
         wait();
     }
-    forget(store);
+    clear_heartbeat(store);
 }
 
-/// Nobody has spoken here.
-pub fn forget(store: &Sqlite) {
+pub fn clear_heartbeat(store: &SqliteStore) {
     let none = BTreeMap::from([(seen_key::CAPTAIN.to_owned(), None)]);
-    store.see(&none).unwrap();
+    store.write_cache(&none).unwrap();
 }
 
-/// Writes what a captain writes while all is well.
-pub struct Sham {
-    over: Arc<AtomicBool>,
+/// Writes the heartbeats and probe results of a healthy controller.
+pub struct FakeController {
+    stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Sham {
-    /// Begins on a room of `room::fill`.
-    pub fn start(store: Sqlite) -> Self {
-        let over = Arc::new(AtomicBool::new(false));
-        let end = Arc::clone(&over);
+impl FakeController {
+    pub fn start(store: SqliteStore) -> Self {
+        let stopped = Arc::new(AtomicBool::new(false));
+        let stop_flag = Arc::clone(&stopped);
         let thread = thread::spawn(move || {
             let epoch = store.campaign("bench").unwrap().unwrap();
             let names: Vec<ServerName> = store
-                .seen(seen_key::SERVERS)
+                .read_cache(seen_key::SERVERS)
                 .unwrap()
                 .keys()
                 .map(|key| key[seen_key::SERVERS.len()..].parse().unwrap())
                 .collect();
-            for (second, probed) in (0..).zip(names.chunks(PROBES).cycle()) {
-                if end.load(Ordering::SeqCst) {
+            for (second, probed) in (0..).zip(names.chunks(PROBES_PER_SECOND).cycle()) {
+                if stop_flag.load(Ordering::SeqCst) {
                     return;
                 }
-                room::look(&store, probed, Timestamp::now(), 0, 1);
+                room::record_probes(&store, probed, Timestamp::now(), 0, 1);
                 if second % 3 == 0 {
                     store.renew(epoch).unwrap();
                 }
@@ -85,15 +83,15 @@ impl Sham {
             }
         });
         Self {
-            over,
+            stopped,
             thread: Some(thread),
         }
     }
 }
 
-impl Drop for Sham {
+impl Drop for FakeController {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::SeqCst);
+        self.stopped.store(true, Ordering::SeqCst);
         drop(self.thread.take().map(JoinHandle::join));
     }
 }

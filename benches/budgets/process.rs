@@ -1,4 +1,4 @@
-//! The program itself on a store on disk, in a terminal of 80x24.
+//! Measurements of the real binary in an 80x24 pseudo-terminal.
 
 use std::{
     fs,
@@ -13,32 +13,30 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::store::sqlite::Sqlite;
+use pooldeck::store::sqlite::SqliteStore;
 use portable_pty::{Child, CommandBuilder, PtyPair, PtySize, native_pty_system};
 
-use crate::{Measured, captain, p99, room};
+use crate::{Measurement, captain, p99, room};
 
-/// A whole screen is longer than this, and a frame of changes is not.
-const SCREEN: usize = 900;
+/// Size threshold that separates a full frame from an incremental update.
+const FULL_FRAME_BYTES: usize = 900;
 
-/// The program in its terminal.
 struct Program {
     child: Box<dyn Child + Send + Sync>,
     keys: Box<dyn Write + Send>,
-    /// When so many bytes came.
-    came: Arc<Mutex<Vec<(Instant, usize)>>>,
+    /// Arrival time and size of each chunk of output.
+    chunks: Arc<Mutex<Vec<(Instant, usize)>>>,
     started: Instant,
-    /// Closed, it would end the program.
+    /// Kept open because closing it would terminate the program.
     _pair: PtyPair,
 }
 
 impl Program {
-    /// As somebody starts it who only looks.
-    fn look(folder: &Path) -> Self {
-        Self::start(folder, &["--read-only"])
+    fn start_read_only(dir: &Path) -> Self {
+        Self::start(dir, &["--read-only"])
     }
 
-    fn start(folder: &Path, flags: &[&str]) -> Self {
+    fn start(dir: &Path, flags: &[&str]) -> Self {
         let pair = native_pty_system()
             .openpty(PtySize {
                 rows: 24,
@@ -48,60 +46,60 @@ impl Program {
             })
             .unwrap();
         let mut command = CommandBuilder::new(env!("CARGO_BIN_EXE_pooldeck"));
-        let store = format!("sqlite:{}", folder.join("pooldeck.db").display());
+        let store = format!("sqlite:{}", dir.join("pooldeck.db").display());
         command.args(flags);
         command.args(["--store", &store]);
         command.env("LANG", "C.UTF-8");
-        command.env("HOME", folder);
-        command.env("XDG_CONFIG_HOME", folder);
+        command.env("HOME", dir);
+        command.env("XDG_CONFIG_HOME", dir);
         let mut reader = pair.master.try_clone_reader().unwrap();
         let keys = pair.master.take_writer().unwrap();
-        let came: Arc<Mutex<Vec<(Instant, usize)>>> = Arc::default();
-        let coming = Arc::clone(&came);
+        let chunks: Arc<Mutex<Vec<(Instant, usize)>>> = Arc::default();
+        let received = Arc::clone(&chunks);
         let started = Instant::now();
         let child = pair.slave.spawn_command(command).unwrap();
         thread::spawn(move || {
             let mut bytes = vec![0; 65_536];
             while let Ok(n @ 1..) = reader.read(&mut bytes) {
-                coming.lock().unwrap().push((Instant::now(), n));
+                received.lock().unwrap().push((Instant::now(), n));
             }
         });
         Self {
             child,
             keys,
-            came,
+            chunks,
             started,
             _pair: pair,
         }
     }
 
-    /// When a whole screen had come after a moment.
+    /// Returns the time from `moment` until a full frame has arrived.
     fn screen_after(&self, moment: Instant) -> Duration {
         loop {
-            let came = self.came.lock().unwrap().clone();
+            let chunks = self.chunks.lock().unwrap().clone();
             let mut sum = 0;
-            for (at, bytes) in came.iter().filter(|(at, _)| *at >= moment) {
+            for (at, bytes) in chunks.iter().filter(|(at, _)| *at >= moment) {
                 sum += bytes;
-                if sum > SCREEN {
+                if sum > FULL_FRAME_BYTES {
                     return *at - moment;
                 }
             }
             assert!(
                 moment.elapsed() < Duration::from_secs(20),
-                "no picture came"
+                "timed out waiting for a frame"
             );
             thread::sleep(Duration::from_micros(500));
         }
     }
 
-    fn about(&self, file: &str) -> String {
+    fn read_proc(&self, file: &str) -> String {
         let pid = self.child.process_id().unwrap();
         fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap()
     }
 
-    /// Seconds of processor time so far; the kernel counts hundredths.
-    fn processor(&self) -> f64 {
-        let stat = self.about("stat");
+    /// Returns the CPU time used, in seconds. `/proc` counts in ticks of 10 ms.
+    fn cpu_seconds(&self) -> f64 {
+        let stat = self.read_proc("stat");
         let fields: Vec<&str> = stat.rsplit_once(") ").unwrap().1.split(' ').collect();
         let ticks: u32 = [11, 12]
             .map(|at: usize| fields[at].parse::<u32>().unwrap())
@@ -110,9 +108,9 @@ impl Program {
         f64::from(ticks) / 100.0
     }
 
-    /// MB in memory now.
+    /// Returns the resident set size in MB.
     fn memory(&self) -> f64 {
-        let status = self.about("status");
+        let status = self.read_proc("status");
         let line = status
             .lines()
             .find(|line| line.starts_with("VmRSS:"))
@@ -129,54 +127,53 @@ impl Drop for Program {
     }
 }
 
-/// A store on disk with a room in it.
-fn store(servers: u32, reachable: bool) -> (tempfile::TempDir, Sqlite) {
-    let folder = tempfile::tempdir().unwrap();
-    let store = Sqlite::open(&folder.path().join("pooldeck.db")).unwrap();
+fn store(servers: u32, reachable: bool) -> (tempfile::TempDir, SqliteStore) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SqliteStore::open(&dir.path().join("pooldeck.db")).unwrap();
     room::fill(&store, servers, Timestamp::now(), reachable);
-    (folder, store)
+    (dir, store)
 }
 
-pub fn all() -> Vec<Measured> {
-    vec![first_picture(), keys(), idle(), memory()]
+pub fn all() -> Vec<Measurement> {
+    vec![first_frame(), keys(), idle(), memory()]
 }
 
-/// The ordinary start, which also starts a captain; that one finds every server down.
-fn first_picture() -> Measured {
-    let (folder, store) = store(200, false);
-    let inventory = folder.path().join("hosts.yaml");
+/// Measures a normal start, which also launches a controller.
+fn first_frame() -> Measurement {
+    let (dir, store) = store(200, false);
+    let inventory = dir.path().join("hosts.yaml");
     fs::write(&inventory, room::inventory(200)).unwrap();
     let flags = ["--inventory", inventory.to_str().unwrap()];
-    captain::forget(&store);
+    captain::clear_heartbeat(&store);
     let times = (0..20).map(|_| {
-        let program = Program::start(folder.path(), &flags);
+        let program = Program::start(dir.path(), &flags);
         let took = program.screen_after(program.started);
-        captain::end(&store);
+        captain::stop(&store);
         took
     });
     let mut times: Vec<Duration> = times.collect();
     times.sort();
-    Measured {
-        what: "first picture, every server down, median",
+    Measurement {
+        name: "first frame, every server down, median",
         value: times[times.len() / 2].as_secs_f64() * 1000.0,
         limit: 20.0,
         unit: "ms",
     }
 }
 
-fn keys() -> Measured {
-    let (folder, store) = store(10_000, true);
+fn keys() -> Measurement {
+    let (dir, store) = store(10_000, true);
     let store = Arc::new(store);
-    let over = Arc::new(AtomicBool::new(false));
-    let (flapping, end) = (Arc::clone(&store), Arc::clone(&over));
+    let stopped = Arc::new(AtomicBool::new(false));
+    let (flapping, stop_flag) = (Arc::clone(&store), Arc::clone(&stopped));
     let names: Vec<_> = (0..10_000)
         .map(|n| format!("s{n:05}").parse().unwrap())
         .collect();
     let flaps = thread::spawn(move || {
         let mut second = 0;
-        while !end.load(Ordering::SeqCst) {
+        while !stop_flag.load(Ordering::SeqCst) {
             second += 1;
-            room::look(
+            room::record_probes(
                 &*flapping,
                 &names,
                 Timestamp::now(),
@@ -186,7 +183,7 @@ fn keys() -> Measured {
             thread::sleep(Duration::from_secs(1));
         }
     });
-    let mut program = Program::look(folder.path());
+    let mut program = Program::start_read_only(dir.path());
     program.screen_after(program.started);
     thread::sleep(Duration::from_secs(2));
     let mut times = Vec::new();
@@ -197,44 +194,44 @@ fn keys() -> Measured {
         times.push(program.screen_after(pressed));
         thread::sleep(Duration::from_millis(80));
     }
-    over.store(true, Ordering::SeqCst);
+    stopped.store(true, Ordering::SeqCst);
     drop(flaps.join());
-    Measured {
-        what: "key to picture, 10,000 servers flapping, p99",
+    Measurement {
+        name: "key to frame, 10,000 servers flapping, p99",
         value: p99(times),
         limit: 20.0,
         unit: "ms",
     }
 }
 
-/// A captain looks at every server again and again, and each is as it was.
-fn idle() -> Measured {
-    let (folder, store) = store(200, true);
-    let _captain = captain::Sham::start(store);
-    let program = Program::look(folder.path());
+/// Measures CPU use while probes keep returning the same results.
+fn idle() -> Measurement {
+    let (dir, store) = store(200, true);
+    let _captain = captain::FakeController::start(store);
+    let program = Program::start_read_only(dir.path());
     program.screen_after(program.started);
     thread::sleep(Duration::from_secs(2));
-    let (before, begin) = (program.processor(), Instant::now());
+    let (before, start) = (program.cpu_seconds(), Instant::now());
     thread::sleep(Duration::from_secs(30));
-    let used = program.processor() - before;
-    Measured {
-        what: "processor while nothing that is shown changes",
-        value: used * 100.0 / begin.elapsed().as_secs_f64(),
+    let used = program.cpu_seconds() - before;
+    Measurement {
+        name: "idle CPU",
+        value: used * 100.0 / start.elapsed().as_secs_f64(),
         limit: 0.3,
-        unit: "% of one",
+        unit: "% of core",
     }
 }
 
-fn memory() -> Measured {
-    let (folder, _store) = store(200, true);
-    let mut program = Program::look(folder.path());
+fn memory() -> Measurement {
+    let (dir, _store) = store(200, true);
+    let mut program = Program::start_read_only(dir.path());
     program.screen_after(program.started);
     for key in ["2", "G", "1", "3", "?", "1"] {
         program.keys.write_all(key.as_bytes()).unwrap();
         thread::sleep(Duration::from_millis(300));
     }
-    Measured {
-        what: "memory, 200 servers and 12 pools",
+    Measurement {
+        name: "memory, 200 servers and 12 pools",
         value: program.memory(),
         limit: 25.0,
         unit: "MB",

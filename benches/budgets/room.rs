@@ -1,20 +1,20 @@
-//! Rooms of any size, in which time goes on.
+//! Synthetic fleets of any size.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
     fleet::{
-        Access, BootId, Bytes, Capacity, ClusterSeen, Expect, Facts, FleetId, MachineId, Member,
-        NodeSeen, Place, Pool, Role, Server, ServerName, ServerSeen, Sources, Trouble, TroubleKind,
+        SshAccess, BootId, Bytes, Capacity, ClusterStatus, ExpectedHardware, Facts, FleetId, MachineId, Member,
+        NodeStatus, FileLocation, Pool, Role, Server, ServerName, ServerStatus, Repos, ConnectError, ConnectErrorKind,
         Usage,
-        pods::{Leaving, NamedPod},
+        pods::{EvictablePods, NamedPod},
     },
     store::{
         Commit, Store,
-        machine::Moment,
-        memory::Memory,
-        record::{CaptainSeen, Listed, key, seen_key},
+        machine::BootTime,
+        memory::MemoryStore,
+        record::{ControllerStatus, InventoryRecord, key, seen_key},
     },
 };
 use serde::Serialize;
@@ -22,15 +22,15 @@ use serde::Serialize;
 const POOLS: usize = 12;
 const WORKERS: usize = 14;
 
-pub fn memory() -> Memory {
-    let clock = Arc::new(|| Moment {
+pub fn memory() -> MemoryStore {
+    let clock = Arc::new(|| BootTime {
         boot: BootId("boot".to_owned()),
-        since: Duration::from_secs(1),
+        uptime: Duration::from_secs(1),
     });
-    Memory::with(FleetId("be0c000000000000".to_owned()), clock)
+    MemoryStore::with(FleetId("be0c000000000000".to_owned()), clock)
 }
 
-/// An inventory of the same servers, behind a door that is closed.
+/// Returns an inventory of the same servers, pointing at a closed port.
 pub fn inventory(servers: usize) -> String {
     let host = |n| {
         format!(
@@ -56,25 +56,25 @@ fn capacity() -> Capacity {
     Capacity::new(16, Bytes::gib(63))
 }
 
-/// A room of so many servers and twelve pools, seen at `now`; every server reachable, or none.
+/// Fills the store with twelve pools and `servers` servers, all reachable or all unreachable.
 pub fn fill(store: &dyn Store, servers: u32, now: Timestamp, reachable: bool) {
     let names: Vec<ServerName> = (0..servers as usize).map(name).collect();
-    let listed = Listed {
+    let record = InventoryRecord {
         servers: names
             .iter()
             .map(|name| (name.clone(), server(name)))
             .collect(),
-        place: "inventory".to_owned(),
-        read: Some(now),
-        ..Listed::default()
+        path: "inventory".to_owned(),
+        loaded_at: Some(now),
+        ..InventoryRecord::default()
     };
-    let mut writes = BTreeMap::from([(key::INVENTORY.to_owned(), Some(text(&listed)))]);
-    let mut seen: BTreeMap<String, Option<String>> = names
+    let mut writes = BTreeMap::from([(key::INVENTORY.to_owned(), Some(text(&record)))]);
+    let mut cache: BTreeMap<String, Option<String>> = names
         .iter()
         .map(|name| {
             (
                 seen_key::server(name),
-                Some(text(&seen(name, now, 1, reachable))),
+                Some(text(&server_status(name, now, 1, reachable))),
             )
         })
         .collect();
@@ -83,64 +83,64 @@ pub fn fill(store: &dyn Store, servers: u32, now: Timestamp, reachable: bool) {
         let pool = pool(n, members);
         let cluster = cluster(&pool, now);
         writes.insert(key::pool(&pool.name), Some(text(&pool)));
-        seen.insert(seen_key::pool(&pool.name), Some(text(&cluster)));
+        cache.insert(seen_key::pool(&pool.name), Some(text(&cluster)));
     }
-    seen.insert(seen_key::CAPTAIN.to_owned(), Some(text(&captain(now))));
+    cache.insert(seen_key::CAPTAIN.to_owned(), Some(text(&captain(now))));
     let commit = Commit {
         writes,
         ..Commit::default()
     };
     store.commit(&commit).unwrap();
-    store.see(&seen).unwrap();
+    store.write_cache(&cache).unwrap();
 }
 
-/// Every server is seen again; the first `rows` of those that are shown have other numbers.
-pub fn look(store: &dyn Store, shown: &[ServerName], now: Timestamp, rows: usize, by: i64) {
-    let by = u32::try_from(by).unwrap();
+/// Records a new probe of each server in `shown`, changing the metrics of the first `rows`.
+pub fn record_probes(store: &dyn Store, shown: &[ServerName], now: Timestamp, rows: usize, variation: i64) {
+    let variation = u32::try_from(variation).unwrap();
     let mut values: BTreeMap<String, Option<String>> = (0..)
         .zip(shown)
         .map(|(n, name)| {
-            let by = if n < rows { by * 13 } else { 1 };
+            let variation = if n < rows { variation * 13 } else { 1 };
             (
                 seen_key::server(name),
-                Some(text(&seen(name, now, by, true))),
+                Some(text(&server_status(name, now, variation, true))),
             )
         })
         .collect();
     values.insert(seen_key::CAPTAIN.to_owned(), Some(text(&captain(now))));
-    store.see(&values).unwrap();
+    store.write_cache(&values).unwrap();
 }
 
 fn server(name: &ServerName) -> Server {
     Server {
         name: name.clone(),
-        access: Access {
+        access: SshAccess {
             host: name.to_string(),
             port: None,
             user: None,
             key_file: None,
             sudo: true,
         },
-        offered: true,
+        enabled: true,
         zone: Some("a".to_owned()),
         labels: BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place::default(),
+        repos: Repos::default(),
+        location: FileLocation::default(),
     }
 }
 
-fn seen(name: &ServerName, now: Timestamp, by: u32, reachable: bool) -> ServerSeen {
-    let trouble = (!reachable).then(|| Trouble {
-        kind: TroubleKind::Unreachable,
+fn server_status(name: &ServerName, now: Timestamp, variation: u32, reachable: bool) -> ServerStatus {
+    let error = (!reachable).then(|| ConnectError {
+        kind: ConnectErrorKind::Unreachable,
         text: format!("no answer from `{name}` within 5 s"),
         since: now,
     });
-    ServerSeen {
-        tried: Some(now),
-        seen: reachable.then_some(now),
-        trouble,
+    ServerStatus {
+        last_attempt: Some(now),
+        last_seen: reachable.then_some(now),
+        error,
         facts: reachable.then(|| Facts {
             hostname: name.to_string(),
             machine: Some(MachineId(name.to_string())),
@@ -151,11 +151,11 @@ fn seen(name: &ServerName, now: Timestamp, by: u32, reachable: bool) -> ServerSe
             ..Facts::default()
         }),
         usage: reachable.then(|| Usage {
-            load: f64::from(by * 7 % 160) / 10.0,
-            memory: Some(Bytes::gib(u64::from(by * 5 % 40 + 1))),
+            load: f64::from(variation * 7 % 160) / 10.0,
+            memory: Some(Bytes::gib(u64::from(variation * 5 % 40 + 1))),
             uptime: u64::try_from(now.as_second()).unwrap() - 1_700_000_000,
         }),
-        ..ServerSeen::default()
+        ..ServerStatus::default()
     }
 }
 
@@ -169,20 +169,20 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
             },
             machine: MachineId(server.to_string()),
             address: format!("10.7.{n}.{slot}").parse().unwrap(),
-            slot,
+            cidr_index: slot,
             capacity: capacity(),
-            missed: None,
+            stale_routes: None,
         };
         (server.clone(), member)
     };
     Pool {
-        given_up: std::collections::BTreeSet::new(),
+        retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: format!("pool{n:02}").parse().unwrap(),
-        asked: Capacity::new(16, Bytes::gib(63)),
+        desired: Capacity::new(16, Bytes::gib(63)),
         version: "v1.33.13".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),
-        sources: Sources::default(),
+        repos: Repos::default(),
         env: Some("PROD".to_owned()),
         protected: true,
         generation: 1,
@@ -191,53 +191,53 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
 }
 
 /// Twenty pods, a fifth of them with local data.
-fn leaving(server: &str) -> Leaving {
-    let ask = |n: u64| ((250 * n, Bytes::gib(n)).into(), 5);
+fn node_pods(server: &str) -> EvictablePods {
+    let requests = |n: u64| ((250 * n, Bytes::gib(n)).into(), 5);
     let named = |n| NamedPod {
         name: format!("shop-production/frontend-7d9f8b6c54-{server}{n}"),
         owner: Some("Deployment frontend".to_owned()),
-        local: true,
+        local_data: true,
         ..NamedPod::default()
     };
-    Leaving {
-        asks: (1..5).map(ask).collect(),
+    EvictablePods {
+        requests: (1..5).map(requests).collect(),
         named: (0..4).map(named).collect(),
-        ..Leaving::default()
+        ..EvictablePods::default()
     }
 }
 
-fn cluster(pool: &Pool, now: Timestamp) -> ClusterSeen {
+fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
     let nodes = pool.members.iter().map(|(server, member)| {
-        let node = NodeSeen {
+        let node = NodeStatus {
             ready: true,
             version: "v1.33.13".to_owned(),
             machine: member.machine.to_string(),
-            max_millicores: 15_800,
-            max_memory: Bytes::gib(62),
-            req_millicores: 7000,
-            req_memory: Bytes::gib(20),
+            allocatable_millicores: 15_800,
+            allocatable_memory: Bytes::gib(62),
+            requested_millicores: 7000,
+            requested_memory: Bytes::gib(20),
             pods: 21,
-            leaving: Some(Arc::new(leaving(server.as_str()))),
-            ..NodeSeen::default()
+            evictable: Some(Arc::new(node_pods(server.as_str()))),
+            ..NodeStatus::default()
         };
         (server.to_string(), node)
     });
-    ClusterSeen {
-        seen: Some(now),
-        tried: None,
-        trouble: None,
+    ClusterStatus {
+        last_seen: Some(now),
+        last_attempt: None,
+        error: None,
         nodes: nodes.collect(),
         pending: 0,
-        queue: Vec::new(),
-        waiting: pooldeck::fleet::pods::Need::default(),
+        pending_by_size: Vec::new(),
+        pending_requests: pooldeck::fleet::pods::Resources::default(),
         warnings: Some(Vec::new()),
         budgets: Some(std::collections::BTreeMap::new()),
-        volumes: true,
+        volumes_known: true,
     }
 }
 
-fn captain(now: Timestamp) -> CaptainSeen {
-    CaptainSeen {
+fn captain(now: Timestamp) -> ControllerStatus {
+    ControllerStatus {
         holder: "ops1 on jump1".to_owned(),
         host: "jump1".to_owned(),
         pid: 812,
@@ -247,6 +247,6 @@ fn captain(now: Timestamp) -> CaptainSeen {
         networks: Vec::new(),
         machine: None,
         store_free: Some(Bytes::gib(80)),
-        ..CaptainSeen::default()
+        ..ControllerStatus::default()
     }
 }

@@ -1,54 +1,47 @@
-//! A plan becomes a run: its record, its pool and its servers with their next generation, all in one commit.
-//! Must never take a server without the commit that says so.
 
 use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::{ask::put_answer, state::State};
+use super::{ask::put_result, state::ControllerState};
 use crate::{
     fleet::{Pool, RunId},
     plan::Plan,
     run::RunRecord,
     store::{
         Commit, StoreError, json,
-        record::{Answer, Ask, key},
+        record::{CommandResult, Command, key},
     },
 };
 
-/// Takes the servers, makes the run and answers.
-///
-/// # Errors
-/// Those of the store; [`StoreError::Conflict`] means: look again.
-pub fn accept(
-    state: &mut State,
+/// Creates the run and completes the command in one commit.
+pub fn accept_plan(
+    state: &mut ControllerState,
     key: &str,
-    ask: &Ask,
+    command: &Command,
     plan: Plan,
     now: Timestamp,
 ) -> Result<(), StoreError> {
     let mut commit = Commit::default();
-    let id = create(state, &mut commit, plan, &ask.by, now)?;
-    put_answer(state, &mut commit, key, ask, Answer::Run(id))?;
+    let id = create_run(state, &mut commit, plan, &command.by, now)?;
+    put_result(state, &mut commit, key, command, CommandResult::Run(id))?;
     state.commit(commit)
 }
 
-/// Adds a new run to a commit: its record, its pool and its servers with their next generation.
-///
-/// # Errors
-/// [`StoreError::Broken`].
-pub fn create(
-    state: &State,
+/// Adds a new run to `commit`, marks its servers busy and increments their generations and the
+/// pool's.
+pub fn create_run(
+    state: &ControllerState,
     commit: &mut Commit,
     plan: Plan,
     by: &str,
     now: Timestamp,
 ) -> Result<RunId, StoreError> {
     let snapshot = &state.snapshot;
-    // Units on servers have a run's number in their names: those of a store that was lost are never used again.
+    // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
     let last = snapshot.runs.keys().last().map_or(0, |last| last.0);
-    let before = snapshot.recovered.as_ref().map_or(0, |it| it.run.0);
-    let id = RunId(last.max(before) + 1);
+    let recovered = snapshot.recovered.as_ref().map_or(0, |it| it.run.0);
+    let id = RunId(last.max(recovered) + 1);
     if let Some(pool) = &plan.pool {
         let pool = Pool {
             generation: pool_generation(state, pool) + 1,
@@ -56,16 +49,16 @@ pub fn create(
         };
         commit.put(snapshot, key::pool(&pool.name), Some(json(&pool)?));
     }
-    for server in plan.subjects() {
+    for server in plan.targets() {
         let mut record = snapshot.records.get(server).cloned().unwrap_or_default();
         record.generation += 1;
         record.busy = Some(id);
-        record.last_listed = snapshot
+        record.last_inventory_entry = snapshot
             .fleet
             .servers
             .get(server)
             .cloned()
-            .or(record.last_listed);
+            .or(record.last_inventory_entry);
         commit.put(snapshot, key::server(server), Some(json(&record)?));
     }
     let record = RunRecord {
@@ -75,13 +68,13 @@ pub fn create(
         accepted: now,
     };
     commit.put(snapshot, key::run(id), Some(json(&record)?));
-    // Whoever says stop in between is heard.
+    // Conflict with a concurrent `pooldeck stop`.
     let stop = snapshot.revisions.get(key::STOP).copied();
     commit.reads.insert(key::STOP.to_owned(), stop.unwrap_or(0));
     Ok(id)
 }
 
-fn pool_generation(state: &State, pool: &Pool) -> u64 {
+fn pool_generation(state: &ControllerState, pool: &Pool) -> u64 {
     state
         .snapshot
         .fleet

@@ -1,189 +1,169 @@
-//! Answers what people ask: confirmations become runs, the rest becomes facts of a run, or a refusal with its reason.
-//! Must never start what was not previewed, and never what got worse since.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{accept::accept, state::State, steer::steer, words::said};
+use super::{accept::accept_plan, state::ControllerState, steer::run_control_events, words::audit_entry};
 use crate::{
     fleet::{RunId, ServerName},
-    plan::{Confirm, Plan, Site, compare, lint, plan},
-    run::Fact,
+    plan::{Confirmation, Plan, Site, compare, lint, plan},
+    run::EventKind,
     store::{
         Commit, FREE_TO_START, StoreError, json,
-        record::{ASK_VOID_AFTER, Answer, Ask, What, key},
-        said::{SAID, over},
+        record::{COMMAND_TTL, CommandResult, Command, CommandKind, key},
+        said::{AUDIT_PREFIX, expired},
     },
 };
 
-/// So long an answer lies there for whoever asked.
-const ANSWERED: SignedDuration = SignedDuration::from_hours(1);
+/// How long a result stays in the store for the client to read.
+const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);
 
-/// An ask that has no answer yet, with its key.
-#[must_use]
-pub fn pending(state: &State) -> Vec<(String, Ask)> {
+/// Commands without a result, with their store keys.
+pub fn pending_commands(state: &ControllerState) -> Vec<(String, Command)> {
     let open = state
         .snapshot
-        .asks
+        .commands
         .iter()
-        .filter(|(_, ask)| ask.answer.is_none());
-    open.map(|(key, ask)| (key.clone(), ask.clone())).collect()
+        .filter(|(_, command)| command.result.is_none());
+    open.map(|(key, command)| (key.clone(), command.clone())).collect()
 }
 
-/// Forgets what was answered long ago, for what came of it is written down, and in time that as well.
-///
-/// # Errors
-/// Those of the store.
-pub fn forget_answered(state: &mut State, now: Timestamp) -> Result<(), StoreError> {
-    let asks = state.snapshot.asks.iter();
-    let old = asks.filter(|(_, ask)| ask.answer.is_some() && ANSWERED < now.duration_since(ask.at));
+/// Deletes expired command results and audit entries.
+pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+    let commands = state.snapshot.commands.iter();
+    let old = commands.filter(|(_, command)| command.result.is_some() && RESULT_RETENTION < now.duration_since(command.at));
     let mut commit = Commit::default();
     for (key, _) in old {
         commit.put(&state.snapshot, key.clone(), None);
     }
-    let over = over(&state.snapshot.said, now).into_iter();
-    let over = over.map(|name| (format!("{SAID}{name}"), None));
-    commit.writes.extend(over);
+    let expired_entries = expired(&state.snapshot.audit_log, now).into_iter();
+    let expired_entries = expired_entries.map(|name| (format!("{AUDIT_PREFIX}{name}"), None));
+    commit.writes.extend(expired_entries);
     if commit.writes.is_empty() {
         return Ok(());
     }
     state.commit(commit)
 }
 
-/// True when nobody took it in time: whoever asked has gone.
-#[must_use]
-pub fn is_void(ask: &Ask, now: Timestamp) -> bool {
-    now.duration_since(ask.at) > ASK_VOID_AFTER
+/// Whether the command has been queued for so long that its client gave up.
+pub fn is_expired(command: &Command, now: Timestamp) -> bool {
+    now.duration_since(command.at) > COMMAND_TTL
 }
 
-/// Servers that an ask is about: probed anew before it is decided.
-#[must_use]
-pub fn touched(state: &State, ask: &Ask) -> Vec<ServerName> {
-    match &ask.what {
-        What::Resume(run) => {
+pub fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerName> {
+    match &command.kind {
+        CommandKind::Resume(run) => {
             let run = state.snapshot.runs.get(run);
-            let subjects = run.map(|run| run.plan().subjects());
-            subjects.into_iter().flatten().cloned().collect()
+            let targets = run.map(|run| run.plan().targets());
+            targets.into_iter().flatten().cloned().collect()
         }
-        What::Confirm { plan, .. } => {
-            let executors = plan.executors.iter();
-            plan.subjects()
+        CommandKind::Confirm { plan, .. } => {
+            let control_planes = plan.control_planes.iter();
+            plan.targets()
                 .into_iter()
-                .chain(executors)
+                .chain(control_planes)
                 .cloned()
                 .collect()
         }
-        What::Check(servers) => servers.clone(),
+        CommandKind::Check(servers) => servers.clone(),
         _ => Vec::new(),
     }
 }
 
-/// Writes an answer.
-///
-/// # Errors
-/// Those of the store.
-pub fn answer(state: &mut State, key: &str, ask: &Ask, answer: Answer) -> Result<(), StoreError> {
+pub fn complete(state: &mut ControllerState, key: &str, command: &Command, result: CommandResult) -> Result<(), StoreError> {
     let mut commit = Commit::default();
-    put_answer(state, &mut commit, key, ask, answer)?;
+    put_result(state, &mut commit, key, command, result)?;
     state.commit(commit)
 }
 
-pub(super) fn put_answer(
-    state: &State,
+/// Adds the result and its audit entry to `commit`.
+pub(super) fn put_result(
+    state: &ControllerState,
     commit: &mut Commit,
     name: &str,
-    ask: &Ask,
-    answer: Answer,
+    command: &Command,
+    result: CommandResult,
 ) -> Result<(), StoreError> {
-    // Whoever asked may have taken it back meanwhile; a key that is gone would pass for one that is new.
+    // The client may have withdrawn the command. Writing the missing key would recreate it.
     let Some(revision) = state.snapshot.revisions.get(name).copied() else {
         return Err(StoreError::Conflict(name.to_owned()));
     };
-    if let Some(said) = said(ask, &answer) {
-        said.put(commit, name.trim_start_matches(key::ASKS))?;
+    if let Some(entry) = audit_entry(command, &result) {
+        entry.add_to(commit, name.trim_start_matches(key::COMMANDS))?;
     }
-    let answered = Ask {
-        answer: Some(answer),
-        ..ask.clone()
+    let completed = Command {
+        result: Some(result),
+        ..command.clone()
     };
     commit.reads.insert(name.to_owned(), revision);
     commit
         .writes
-        .insert(name.to_owned(), Some(json(&answered)?));
+        .insert(name.to_owned(), Some(json(&completed)?));
     Ok(())
 }
 
-/// Decides a confirmation on fresh knowledge: a run, or the reason why not.
-///
-/// # Errors
-/// Those of the store; [`StoreError::Conflict`] means: look again.
-pub fn confirm(
-    state: &mut State,
+/// Starts a run for a confirmed plan, or rejects it.
+pub fn confirm_plan(
+    state: &mut ControllerState,
     site: &Site,
     key: &str,
-    ask: &Ask,
+    command: &Command,
     now: Timestamp,
 ) -> Result<(), StoreError> {
-    let What::Confirm {
-        plan: promised,
+    let CommandKind::Confirm {
+        plan: previewed,
         typed,
-    } = &ask.what
+    } = &command.kind
     else {
         return Ok(());
     };
-    let fresh = match allowed(state, promised, typed.as_deref(), site, now) {
+    let fresh = match revalidate_plan(state, previewed, typed.as_deref(), site, now) {
         Ok(fresh) => fresh,
-        Err(why) => return answer(state, key, ask, Answer::Refused(why)),
+        Err(reason) => return complete(state, key, command, CommandResult::Rejected(reason)),
     };
-    accept(state, key, ask, fresh, now)
+    accept_plan(state, key, command, fresh, now)
 }
 
-/// Decides on fresh knowledge whether a run goes on: what it promised must hold for its rest.
-///
-/// # Errors
-/// Those of the store; [`StoreError::Conflict`] means: look again.
-pub fn resume(state: &mut State, key: &str, ask: &Ask, now: Timestamp) -> Result<(), StoreError> {
-    let What::Resume(id) = &ask.what else {
+/// Resumes a run if its remaining steps are no worse than what was confirmed.
+pub fn resume_run(state: &mut ControllerState, key: &str, command: &Command, now: Timestamp) -> Result<(), StoreError> {
+    let CommandKind::Resume(id) = &command.kind else {
         return Ok(());
     };
     let snapshot = &state.snapshot;
     let run = snapshot.runs.get(id);
-    let allowed = steer(run, &ask.what, &ask.by).and_then(|facts| {
-        // What goes back keeps no promise, and nothing else could end it.
-        let run = run.filter(|run| run.unwinding.is_none());
-        let rest = run.map(|run| run.rest(&snapshot.fleet, &snapshot.observed, &|name| snapshot.offers(name), now));
-        match rest.map(|rest| rest.worse.join("; ")).filter(|worse| !worse.is_empty()) {
-            None => Ok(facts),
+    let allowed = run_control_events(run, &command.kind, &command.by).and_then(|events| {
+        // A rollback may always resume; otherwise it could never finish.
+        let run = run.filter(|run| run.rollback.is_none());
+        let rest = run.map(|run| run.resume_preview(&snapshot.fleet, &snapshot.observed, &|name| snapshot.is_enabled(name), now));
+        match rest.map(|rest| rest.blockers.join("; ")).filter(|worse| !worse.is_empty()) {
+            None => Ok(events),
             Some(worse) => Err(format!(
                 "run {id} does not go on, since it is worse than was confirmed: {worse}\nhint: mend that, or end the run with `pooldeck run cancel {id}`"
             )),
         }
     });
     match allowed {
-        Ok(facts) => carry(state, *id, &facts, key, ask, now),
-        Err(why) => answer(state, key, ask, Answer::Refused(why)),
+        Ok(events) => complete_with_events(state, *id, &events, key, command, now),
+        Err(reason) => complete(state, key, command, CommandResult::Rejected(reason)),
     }
 }
 
-/// What an ask means for its run, and the answer, in one commit: an answer that is lost would be asked for again.
-///
-/// # Errors
-/// Those of the store.
-pub fn carry(
-    state: &mut State,
+/// Commits run events together with the command's result, so that a crash cannot apply it twice.
+pub fn complete_with_events(
+    state: &mut ControllerState,
     run: RunId,
-    facts: &[Fact],
+    events: &[EventKind],
     key: &str,
-    ask: &Ask,
+    command: &Command,
     now: Timestamp,
 ) -> Result<(), StoreError> {
-    state.record_with(run, facts, now, |state, commit| {
-        put_answer(state, commit, key, ask, Answer::Run(run))
+    state.record_with(run, events, now, |state, commit| {
+        put_result(state, commit, key, command, CommandResult::Run(run))
     })
 }
 
-fn allowed(
-    state: &State,
-    promised: &Plan,
+/// Plans the request again and returns the fresh plan if it may start.
+fn revalidate_plan(
+    state: &ControllerState,
+    previewed: &Plan,
     typed: Option<&str>,
     site: &Site,
     now: Timestamp,
@@ -194,8 +174,8 @@ fn allowed(
             stop.by
         ));
     }
-    if let Some(why) = state.snapshot.listed.trouble() {
-        return Err(why);
+    if let Some(reason) = state.snapshot.inventory.blocking_error() {
+        return Err(reason);
     }
     if let Some(free) = state
         .store
@@ -203,7 +183,7 @@ fn allowed(
         .filter(|free| *free < FREE_TO_START)
     {
         let full = StoreError::Full {
-            place: state.store.place(),
+            location: state.store.location(),
             free_mb: free / 1_000_000,
         };
         return Err(full.to_string());
@@ -212,7 +192,7 @@ fn allowed(
     let fresh = plan(
         &snapshot.fleet,
         &snapshot.observed,
-        &promised.request,
+        &previewed.request,
         now,
         site,
     )
@@ -220,23 +200,23 @@ fn allowed(
     if fresh.is_empty() {
         return Err("there is nothing to do any more\nhint: the world is as was asked".to_owned());
     }
-    let unsound = lint::lint(&fresh);
-    if !unsound.is_empty() {
+    let violations = lint::lint(&fresh);
+    if !violations.is_empty() {
         return Err(format!(
             "the plan breaks its own rules: {}\nhint: keep the store as it is and report this",
-            unsound.join("; ")
+            violations.join("; ")
         ));
     }
-    let worse = compare::worse(promised, &fresh);
+    let worse = compare::regressions(previewed, &fresh);
     if !worse.is_empty() {
         return Err(format!(
             "changed since the preview: {}\nhint: look at it again and confirm the new plan",
             worse.join("; ")
         ));
     }
-    match &fresh.effects.confirm {
-        Confirm::TypeName { name, why } if typed != Some(name.as_str()) => Err(format!(
-            "{why}: the name `{name}` has to be typed\nhint: `--confirm {name}`"
+    match &fresh.summary.confirm {
+        Confirmation::TypeName { name, reason } if typed != Some(name.as_str()) => Err(format!(
+            "{reason}: the name `{name}` has to be typed\nhint: `--confirm {name}`"
         )),
         _ => Ok(fresh),
     }
@@ -247,30 +227,30 @@ mod tests {
     use super::*;
     use crate::{
         fleet::PoolName,
-        store::{Store, memory::Memory},
+        store::{Store, memory::MemoryStore},
     };
 
     #[test]
-    fn what_was_taken_back_while_it_was_decided_is_not_done() {
-        let store = std::sync::Arc::new(Memory::new().unwrap());
+    fn withdrawn_command_is_not_completed() {
+        let store = std::sync::Arc::new(MemoryStore::new().unwrap());
         let epoch = store.campaign("ops1").unwrap().unwrap();
         let pool: PoolName = "web".parse().unwrap();
-        let ask = Ask {
+        let command = Command {
             by: "ops1@jump1".to_owned(),
             at: Timestamp::UNIX_EPOCH,
-            what: What::Protect {
+            kind: CommandKind::Protect {
                 pool,
                 on: true,
                 typed: None,
             },
-            answer: None,
+            result: None,
         };
-        let name = ask.put(&*store).unwrap();
-        let mut state = State::new(store.clone(), epoch, Timestamp::UNIX_EPOCH).unwrap();
-        assert!(Ask::withdraw(&*store, &name).unwrap());
-        // The first one meets the change, the second one knows of it: whoever tries again is to be refused, too.
+        let name = command.submit(&*store).unwrap();
+        let mut state = ControllerState::new(store.clone(), epoch, Timestamp::UNIX_EPOCH).unwrap();
+        assert!(Command::withdraw(&*store, &name).unwrap());
+        // The first attempt has a stale snapshot and the second a fresh one. Both must conflict.
         for _ in 0..2 {
-            let done = answer(&mut state, &name, &ask, Answer::Done("done".to_owned()));
+            let done = complete(&mut state, &name, &command, CommandResult::Done("done".to_owned()));
             assert!(matches!(done, Err(StoreError::Conflict(_))), "{done:?}");
         }
         assert_eq!(store.get(&name).unwrap(), None);

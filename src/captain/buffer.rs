@@ -1,4 +1,4 @@
-//! What was only seen, gathered and written once a second without sync.
+//! Buffers observations and step output, which are written to the store's cache once a second.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,70 +6,62 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::{
-    fleet::{ClusterSeen, PoolName, RunId, ServerName, ServerSeen},
+    fleet::{ClusterStatus, PoolName, RunId, ServerName, ServerStatus},
     plan::StepId,
     store::{
-        KEPT_LINES, Store, StoreError,
-        copies::{self, Copies},
-        record::{CaptainSeen, Line, seen_key},
+        MAX_OUTPUT_LINES, Store, StoreError,
+        copies::{self, StateBackupStatus},
+        record::{ControllerStatus, OutputLine, seen_key},
     },
 };
 
-/// Values that wait for the next write.
+/// Cache entries waiting for the next flush. They are not durable.
 #[derive(Debug, Default)]
-pub struct Writes {
+pub struct CacheWriter {
     values: BTreeMap<String, Option<String>>,
-    lines: BTreeMap<(RunId, StepId), VecDeque<Line>>,
+    lines: BTreeMap<(RunId, StepId), VecDeque<OutputLine>>,
 }
 
-impl Writes {
-    /// A server was looked at.
-    pub fn server(&mut self, name: &ServerName, seen: &ServerSeen) {
-        self.put(seen_key::server(name), seen);
+impl CacheWriter {
+    pub fn server(&mut self, name: &ServerName, status: &ServerStatus) {
+        self.put(seen_key::server(name), status);
     }
 
-    /// A cluster was heard.
-    pub fn cluster(&mut self, name: &PoolName, seen: &ClusterSeen) {
-        self.put(seen_key::pool(name), seen);
+    pub fn cluster(&mut self, name: &PoolName, status: &ClusterStatus) {
+        self.put(seen_key::pool(name), status);
     }
 
-    /// The captain speaks of itself.
-    pub fn captain(&mut self, seen: &CaptainSeen) {
-        self.put(seen_key::CAPTAIN.to_owned(), seen);
+    pub fn heartbeat(&mut self, status: &ControllerStatus) {
+        self.put(seen_key::CAPTAIN.to_owned(), status);
     }
 
-    /// Where copies of the store were kept last.
-    pub fn copies(&mut self, copies: Option<&Copies>) {
-        if let Some(copies) = copies {
-            self.put(copies::KEY.to_owned(), copies);
+    pub fn backups(&mut self, backups: Option<&StateBackupStatus>) {
+        if let Some(backups) = backups {
+            self.put(copies::BACKUP_STATUS_KEY.to_owned(), backups);
         }
     }
 
-    /// A step said something.
+    /// Appends a line to a step's log, dropping the oldest line when it is full.
     pub fn line(&mut self, run: RunId, step: StepId, at: Timestamp, text: String) {
         let lines = self.lines.entry((run, step)).or_default();
-        if lines.len() == KEPT_LINES {
+        if lines.len() == MAX_OUTPUT_LINES {
             lines.pop_front();
         }
-        lines.push_back(Line { at, text });
+        lines.push_back(OutputLine { at, text });
         let key = seen_key::lines(run, step);
         if let Ok(json) = serde_json::to_string(lines) {
             self.values.insert(key, Some(json));
         }
     }
 
-    /// What a step said last.
-    pub fn last(&self, run: RunId, step: StepId) -> Option<&str> {
+    pub fn last_line(&self, run: RunId, step: StepId) -> Option<&str> {
         let lines = self.lines.get(&(run, step))?;
         lines.back().map(|line| line.text.as_str())
     }
 
-    /// Writes all that waits; where another process keeps the store busy, with what comes next.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// Writes all buffered entries. If the store is locked, they stay buffered for the next flush.
     pub fn flush(&mut self, store: &dyn Store) -> Result<(), StoreError> {
-        match store.see(&self.values) {
+        match store.write_cache(&self.values) {
             Ok(()) => self.values.clear(),
             Err(StoreError::Busy) => (),
             Err(error) => return Err(error),
@@ -77,13 +69,13 @@ impl Writes {
         Ok(())
     }
 
-    /// A run has ended: its lines stay in the store and leave memory.
-    pub fn ended(&mut self, run: RunId) {
-        self.lines.retain(|(of, _), _| *of != run);
+    /// Frees the in-memory logs of a finished run. They remain in the store.
+    pub fn release_run(&mut self, run: RunId) {
+        self.lines.retain(|(id, _), _| *id != run);
     }
 
     fn put<T: Serialize>(&mut self, key: String, value: &T) {
-        // A value that cannot be written as JSON does not exist among these types.
+        // Serializing these types cannot fail.
         if let Ok(json) = serde_json::to_string(value) {
             self.values.insert(key, Some(json));
         }

@@ -1,5 +1,8 @@
-//! Leaves on each server that a run holds how a person finishes it without pooldeck, and takes the text away when the run has ended.
-//! Must never hold up anything, nor write to a server that we do not hold or that somebody works on.
+//! Keeps a run's manual procedure on the servers it has claimed, so that an operator can finish the
+//! run without pooldeck.
+//!
+//! Uploads run in the background and skip servers that are unclaimed or in maintenance. The file is
+//! removed when the run ends.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,187 +13,186 @@ use jiff::{SignedDuration, Timestamp};
 use secrecy::SecretString;
 use tokio::task::JoinSet;
 
-use super::{errand::errand, options::Options, state::State};
+use super::{errand::run_upload, options::ControllerOptions, state::ControllerState};
 use crate::{
-    fleet::{RunId, Script, Server, ServerName, Verb, script::exit},
-    plan::{On, script::RunEnv},
+    fleet::{RunId, Script, Server, ServerName, ScriptVerb, script::exit},
+    plan::{RunsOn, script::RunEnv},
     run::{Run, by_hand::ByHand},
     ssh::{Transport, UnitName, UnitState},
 };
 
-/// Anew at this pace while a run moves on: an older text lists more than is left, and each step's `done when` tells.
-const RENEW: SignedDuration = SignedDuration::from_secs(60);
-/// When it stands still nothing will be newer, and a person may be on the way.
-const STILL: SignedDuration = SignedDuration::from_secs(5);
-/// What could not be written, or removed, is tried again.
-const AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(30);
-/// At once: the steps' own connections come first.
-const AT_ONCE: usize = 8;
+/// Refresh interval for an active run. A stale procedure is safe: each step has a check.
+const ACTIVE_REFRESH: SignedDuration = SignedDuration::from_secs(60);
+/// Refresh interval for a paused or finished run, whose procedure may be needed soon.
+const IDLE_REFRESH: SignedDuration = SignedDuration::from_secs(5);
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+/// Kept low so that uploads do not compete with steps for connections.
+const MAX_CONCURRENT_UPLOADS: usize = 8;
 
-/// What lies on servers, as far as is known without looking.
+/// Reconciles the manual procedure on each server with the state of its run.
 #[derive(Debug, Default)]
-pub struct Texts {
+pub struct ManualUploader {
     tasks: JoinSet<(ServerName, Option<String>, bool)>,
-    at_work: BTreeSet<ServerName>,
-    /// What was written last, or that it was removed.
-    left: BTreeMap<ServerName, Option<String>>,
-    tried: BTreeMap<ServerName, Timestamp>,
-    number: u64,
+    in_flight: BTreeSet<ServerName>,
+    /// The version last uploaded to each server; `None` after a removal.
+    uploaded: BTreeMap<ServerName, Option<String>>,
+    last_attempt: BTreeMap<ServerName, Timestamp>,
+    sequence: u64,
 }
 
-/// What is to lie on a server.
-struct Wanted<'a> {
+/// The procedure that a server should have.
+struct DesiredManual<'a> {
     run: &'a Run,
-    stamp: String,
-    pace: SignedDuration,
-    owes: bool,
+    version: String,
+    interval: SignedDuration,
+    pending_cleanup: bool,
 }
 
-impl Texts {
-    /// Writes and removes what it is time for.
-    pub fn pump<T: Transport>(
+impl ManualUploader {
+    /// Starts the uploads and removals that are due.
+    pub fn tick<T: Transport>(
         &mut self,
-        state: &State,
+        state: &ControllerState,
         transport: &Arc<T>,
-        options: &Options,
+        options: &ControllerOptions,
         now: Timestamp,
     ) {
         while let Some(done) = self.tasks.try_join_next() {
-            if let Ok((server, stamp, well)) = done {
-                self.at_work.remove(&server);
-                if well {
-                    self.left.insert(server, stamp);
+            if let Ok((server, version, succeeded)) = done {
+                self.in_flight.remove(&server);
+                if succeeded {
+                    self.uploaded.insert(server, version);
                 }
             }
         }
-        let wanted = wanted(state);
+        let desired = desired_manuals(state);
         let observed = &state.snapshot.observed.servers;
         let listed = observed
             .iter()
-            .filter(|(_, seen)| seen.trouble.is_none())
-            .filter_map(|(name, seen)| Some((name, seen.facts.as_ref()?)));
-        let ours = listed.filter(|(_, facts)| {
+            .filter(|(_, status)| status.error.is_none())
+            .filter_map(|(name, status)| Some((name, status.facts.as_ref()?)));
+        let claimed = listed.filter(|(_, facts)| {
             let claim = facts.claim.as_ref();
-            claim.is_some_and(|claim| claim.is_of(&state.snapshot.fleet.id))
+            claim.is_some_and(|claim| claim.belongs_to(&state.snapshot.fleet.id))
         });
         let mut due = Vec::new();
-        for (name, facts) in ours {
-            let lies = self.left.get(name).unwrap_or(&facts.by_hand).as_ref();
-            let since = self.tried.get(name).map(|at| now.duration_since(*at));
-            let is_time = |pace| since.is_none_or(|since| pace <= since);
-            let wish = wanted.get(name);
-            let is_due = match (wish, lies) {
+        for (name, facts) in claimed {
+            let current = self.uploaded.get(name).unwrap_or(&facts.manual_procedure).as_ref();
+            let since = self.last_attempt.get(name).map(|at| now.duration_since(*at));
+            let has_elapsed = |interval| since.is_none_or(|since| interval <= since);
+            let manual = desired.get(name);
+            let is_due = match (manual, current) {
                 (None, None) => false,
-                (None, Some(_)) => is_time(AGAIN_AFTER),
-                (Some(_), None) => is_time(STILL),
-                (Some(wish), Some(lies)) => *lies != wish.stamp && is_time(wish.pace),
+                (None, Some(_)) => has_elapsed(RETRY_INTERVAL),
+                (Some(_), None) => has_elapsed(IDLE_REFRESH),
+                (Some(manual), Some(current)) => *current != manual.version && has_elapsed(manual.interval),
             };
             let snapshot = &state.snapshot;
-            // Whoever withdraws one that no run holds wants it left alone.
-            let is_given = snapshot.offers(name) || snapshot.fleet.busy.contains_key(name);
-            let is_free = !self.at_work.contains(name)
-                && is_given
+            // A disabled server is changed only while a run is using it.
+            let may_modify = snapshot.is_enabled(name) || snapshot.fleet.busy.contains_key(name);
+            let is_free = !self.in_flight.contains(name)
+                && may_modify
                 && snapshot.fleet.maintenance(name, now).is_none();
             if is_due && is_free {
-                due.push((name, wish));
+                due.push((name, manual));
             }
         }
-        // Who is held no more has nothing of ours that we would have to remember.
-        self.left
-            .retain(|name, lies| lies.is_some() || wanted.contains_key(name));
-        due.truncate(AT_ONCE.saturating_sub(self.at_work.len()));
+        // Drop the entries of released servers.
+        self.uploaded
+            .retain(|name, current| current.is_some() || desired.contains_key(name));
+        due.truncate(MAX_CONCURRENT_UPLOADS.saturating_sub(self.in_flight.len()));
         let fleet = &state.snapshot.fleet;
-        // One text for all whom a run holds; each says which part is its server's.
-        let mut pages: BTreeMap<RunId, ByHand> = BTreeMap::new();
-        for (name, wish) in due {
+        // Build each run's procedure once and render it per server.
+        let mut procedures: BTreeMap<RunId, ByHand> = BTreeMap::new();
+        for (name, manual) in due {
             if let Some(server) = fleet.servers.get(name) {
-                let text = wish.map(|it| {
-                    let page = pages.entry(it.run.id());
-                    let page = page.or_insert_with(|| it.run.by_hand(fleet));
-                    page.text(Some(name))
+                let text = manual.map(|it| {
+                    let procedure = procedures.entry(it.run.id());
+                    let procedure = procedure.or_insert_with(|| it.run.by_hand(fleet));
+                    procedure.text(Some(name))
                 });
-                let script = script(state, options, server, wish.zip(text), now);
-                let stamp = wish.map(|wish| wish.stamp.clone());
-                self.begin(state, transport, server, (script, stamp), now);
+                let script = upload_script(state, options, server, manual.zip(text), now);
+                let version = manual.map(|manual| manual.version.clone());
+                self.spawn_upload(state, transport, server, (script, version), now);
             }
         }
     }
 
-    fn begin<T: Transport>(
+    fn spawn_upload<T: Transport>(
         &mut self,
-        state: &State,
+        state: &ControllerState,
         transport: &Arc<T>,
         server: &Server,
-        (script, stamp): (Script, Option<String>),
+        (script, version): (Script, Option<String>),
         now: Timestamp,
     ) {
-        self.number += 1;
+        self.sequence += 1;
         let name = server.name.clone();
         let fleet = &state.snapshot.fleet;
         let unit = UnitName(format!(
             "pooldeck-{}-by-hand-{}-{}",
-            fleet.id, state.epoch, self.number
+            fleet.id, state.epoch, self.sequence
         ));
-        self.tried.insert(name.clone(), now);
-        self.at_work.insert(name.clone());
+        self.last_attempt.insert(name.clone(), now);
+        self.in_flight.insert(name.clone());
         let (transport, server) = (Arc::clone(transport), server.clone());
         self.tasks.spawn(async move {
-            let ended = errand(transport.as_ref(), &server, &unit, &script, &mut |_| ()).await;
-            let well = matches!(ended, Ok(UnitState::Finished { code: exit::OK, .. }));
-            (name, stamp, well)
+            let result = run_upload(transport.as_ref(), &server, &unit, &script, &mut |_| ()).await;
+            let succeeded = matches!(result, Ok(UnitState::Finished { code: exit::OK, .. }));
+            (name, version, succeeded)
         });
     }
 }
 
-/// What is to lie where: on those whom an open run holds the run's, on those who owe what is owed.
-fn wanted(state: &State) -> BTreeMap<ServerName, Wanted<'_>> {
+/// The procedure for each server that is claimed by an open run or pending cleanup.
+fn desired_manuals(state: &ControllerState) -> BTreeMap<ServerName, DesiredManual<'_>> {
     let (runs, fleet) = (&state.snapshot.runs, &state.snapshot.fleet);
-    let owing = fleet.debts.iter().filter_map(|(name, debt)| {
-        let wish = wish(runs.get(&debt.run)?, true);
-        Some((name.clone(), wish))
+    let cleanups = fleet.pending_cleanups.iter().filter_map(|(name, debt)| {
+        let manual = desired_manual(runs.get(&debt.run)?, true);
+        Some((name.clone(), manual))
     });
-    let mut wanted: BTreeMap<_, _> = owing.collect();
+    let mut desired: BTreeMap<_, _> = cleanups.collect();
     for run in runs.values().filter(|run| run.is_open()) {
-        let held = run.held_servers();
-        wanted.extend(held.into_iter().map(|name| (name, wish(run, false))));
+        let claimed = run.held_servers();
+        desired.extend(claimed.into_iter().map(|name| (name, desired_manual(run, false))));
     }
-    wanted
+    desired
 }
 
-fn wish(run: &Run, owes: bool) -> Wanted<'_> {
-    let stands_still = run.paused.is_some() || !run.is_open();
-    Wanted {
+fn desired_manual(run: &Run, pending_cleanup: bool) -> DesiredManual<'_> {
+    let is_idle = run.paused.is_some() || !run.is_open();
+    DesiredManual {
         run,
-        stamp: run.by_hand_stamp(),
-        pace: if stands_still { STILL } else { RENEW },
-        owes,
+        version: run.by_hand_stamp(),
+        interval: if is_idle { IDLE_REFRESH } else { ACTIVE_REFRESH },
+        pending_cleanup,
     }
 }
 
-fn script(
-    state: &State,
-    options: &Options,
+fn upload_script(
+    state: &ControllerState,
+    options: &ControllerOptions,
     server: &Server,
-    wish: Option<(&Wanted<'_>, String)>,
+    manual: Option<(&DesiredManual<'_>, String)>,
     now: Timestamp,
 ) -> Script {
     let snapshot = &state.snapshot;
     let last = || snapshot.runs.values().next_back();
-    let Some(run) = wish.as_ref().map(|(wish, _)| wish.run).or_else(last) else {
-        return Script::new("keep-by-hand", Verb::Undo);
+    let Some(run) = manual.as_ref().map(|(manual, _)| manual.run).or_else(last) else {
+        return Script::new("keep-by-hand", ScriptVerb::Undo);
     };
-    let verb = wish.as_ref().map_or(Verb::Undo, |_| Verb::Apply);
+    let verb = manual.as_ref().map_or(ScriptVerb::Undo, |_| ScriptVerb::Apply);
     let env: RunEnv = state.run_env(run, &options.holder, now);
-    // It changes nothing that a step looks at, so it waits for none: like what an executor does.
+    // No step reads this file, so run it like a kubectl step, without the host lock.
     let mut script = env
-        .script("keep-by-hand", verb, &server.name, On::Executor)
+        .script("keep-by-hand", verb, &server.name, RunsOn::ControlPlane)
         .with("POOLDECK_STEP", &"by-hand");
-    if let Some((wish, text)) = wish {
-        script = script.with("POOLDECK_STAMP", &wish.stamp);
+    if let Some((manual, text)) = manual {
+        script = script.with("POOLDECK_STAMP", &manual.version);
         script.secret = Some(SecretString::from(text));
-        if wish.owes {
+        if manual.pending_cleanup {
             script = script.with("POOLDECK_OWES", &"1");
         }
     }
-    state.meant_for(script, &server.name)
+    state.bind_to_machine(script, &server.name)
 }

@@ -1,5 +1,3 @@
-//! Carries a script out on its server and looks whether it is so, through whatever the connection does meanwhile.
-//! Must never start a unit twice: after a break it is looked for.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -7,263 +5,266 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    door::Over,
-    step::{AGAIN_EVERY, Seen, Work, tail},
+    door::Aborted,
+    step::{RETRY_INTERVAL, CheckOutcome, StepTask, tail},
 };
 use crate::{
-    fleet::{Script, Server, TroubleKind, Verb, script::exit},
-    plan::{On, Phase},
-    run::{Fact, Kept},
-    ssh::{Answer, Transport, TransportError, UnitName, UnitState},
+    fleet::{Script, Server, ConnectErrorKind, ScriptVerb, script::exit},
+    plan::{RunsOn, Phase},
+    run::{EventKind, BlockedPod},
+    ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState},
 };
 
-/// How a connection's trouble is waited out, in seconds: quickly at first, then every few seconds.
-const PATIENCE: [u64; 6] = [0, 1, 2, 3, 5, 8];
-/// How often a check that cannot tell is repeated before the step is put off.
-const CANNOT_TELL_TRIES: u32 = 3;
-/// Where another control plane would do, one is not waited for longer.
-const MOVES_ON_AFTER: Duration = Duration::from_secs(15);
-/// ssh takes a peer for dead after that (`ServerAliveInterval=15`, three times, and a connect).
-const SILENT: SignedDuration = SignedDuration::from_secs(60);
-/// Output lines kept: the last say why a step failed, and a drain names each pod that a budget keeps, of which a person has to read before
-/// it is evicted by force. A server has 110 pods.
-const KEPT_LINES: usize = 1000;
+/// Delays between reconnection attempts. The last one repeats.
+const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
+/// How often an inconclusive check runs before the step is rescheduled.
+const MAX_CHECK_ATTEMPTS: u32 = 3;
+/// How long to wait for an unreachable control plane when another one is available.
+const FAILOVER_AFTER: Duration = Duration::from_secs(15);
+/// How long ssh takes to detect a dead peer: three times `ServerAliveInterval=15`, plus a connect.
+const SSH_DEAD_PEER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// Must fit a drain's report of every blocked pod (up to 110 per node), which the operator reviews
+/// before forcing eviction.
+const MAX_OUTPUT_LINES: usize = 1000;
 
-/// A connection's trouble, for as long as it lasts.
+/// One continuous period of connection failures.
 #[derive(Default)]
-struct Trouble {
+struct ConnectionOutage {
     since: Option<Timestamp>,
     last: Option<Timestamp>,
-    tries: usize,
+    attempts: usize,
 }
 
-impl Trouble {
-    /// A call that was begun at `asked` has failed. When it went well for some time, this is a new trouble.
-    fn call_failed(&mut self, asked: Timestamp, said_something: bool, now: Timestamp) {
-        let silent = now - SILENT;
-        if said_something || asked < silent - SILENT / 2 {
+impl ConnectionOutage {
+    /// Records the failure of a call made at `called_at`. A call that produced output or ran for
+    /// long had a working connection, so it starts a new outage.
+    fn call_failed(&mut self, called_at: Timestamp, had_output: bool, now: Timestamp) {
+        let earliest = now - SSH_DEAD_PEER_TIMEOUT;
+        if had_output || called_at < earliest - SSH_DEAD_PEER_TIMEOUT / 2 {
             *self = Self::default();
         }
-        self.since.get_or_insert(asked.max(silent));
+        self.since.get_or_insert(called_at.max(earliest));
     }
 }
 
-/// Who refused, and how: the server that is changed may be well while its control plane is not.
-type Refusal<'a> = (&'a Server, TransportError);
+/// A transport error and its host, which may be the control plane rather than the target.
+type HostFailure<'a> = (&'a Server, TransportError);
 
-impl<T: Transport> Work<T> {
-    /// Runs the check until it can tell.
-    pub(super) async fn look(&self) -> Result<Result<Seen, Fact>, Over> {
-        let (mut tries, mut trouble) = (0, Trouble::default());
+impl<T: Transport> StepTask<T> {
+    /// Runs the check until it is conclusive. The inner `Err` is the event that ends the attempt.
+    pub(super) async fn run_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
+        let (mut attempts, mut outage) = (0, ConnectionOutage::default());
         loop {
-            let asked = (self.clock)();
+            let called_at = (self.clock)();
             match self.transport.check(self.host(), &self.check).await {
-                Ok(Answer {
+                Ok(ScriptOutput {
                     code: exit::OK,
                     output,
                 }) => {
-                    // What it looked at: the only lines of a step that was so already.
+                    // For a step that was already satisfied, this is its only log output.
                     output
                         .lines()
-                        .for_each(|line| self.door.line(line.to_owned()));
-                    return Ok(Ok(Seen::So));
+                        .for_each(|line| self.reporter.line(line.to_owned()));
+                    return Ok(Ok(CheckOutcome::Satisfied));
                 }
-                Ok(Answer {
-                    code: exit::NOT_SO,
+                Ok(ScriptOutput {
+                    code: exit::UNSATISFIED,
                     output,
-                }) => return Ok(Ok(Seen::NotSo(output))),
-                Ok(Answer {
-                    code: exit::STRANGER,
+                }) => return Ok(Ok(CheckOutcome::Unsatisfied(output))),
+                Ok(ScriptOutput {
+                    code: exit::MACHINE_ID_MISMATCH,
                     output,
-                }) if self.is_over_there() => {
-                    let (step, why) = (self.step.id, tail(&output));
-                    return Ok(Err(Fact::Failed { step, why }));
+                }) if self.mismatch_is_final() => {
+                    let (step, reason) = (self.step.id, tail(&output));
+                    return Ok(Err(EventKind::Failed { step, reason }));
                 }
-                Ok(Answer {
+                Ok(ScriptOutput {
                     code: exit::FENCED,
                     output,
-                }) => return self.refused(output).await.map(Err),
-                Ok(Answer { output, .. }) => {
-                    trouble = Trouble::default();
-                    tries += 1;
-                    if tries >= CANNOT_TELL_TRIES {
-                        let why = format!("it cannot be told whether it is so: {}", tail(&output));
-                        return Ok(Err(self.later(why)));
+                }) => return self.on_fenced(output).await.map(Err),
+                Ok(ScriptOutput { output, .. }) => {
+                    outage = ConnectionOutage::default();
+                    attempts += 1;
+                    if attempts >= MAX_CHECK_ATTEMPTS {
+                        let reason = format!("it cannot be told whether it is so: {}", tail(&output));
+                        return Ok(Err(self.retry_or_fail(reason)));
                     }
-                    sleep(AGAIN_EVERY).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 Err(error) => {
-                    let refusal = (self.host(), error);
-                    trouble.call_failed(asked, false, (self.clock)());
-                    if let Some(fact) = self.wait_out(refusal, &mut trouble).await {
-                        return Ok(Err(fact));
+                    let failure = (self.host(), error);
+                    outage.call_failed(called_at, false, (self.clock)());
+                    if let Some(event) = self.back_off(failure, &mut outage).await {
+                        return Ok(Err(event));
                     }
                 }
             }
         }
     }
 
-    /// Starts the unit (or finds it), follows it to its end: its exit code, none when it vanished, and its last lines.
-    pub(super) async fn carry_out(
+    /// Starts or reattaches to the unit and follows it across reconnects. Returns its exit code
+    /// (`None` if the unit was lost or timed out) and its last output lines.
+    pub(super) async fn remote_exec(
         &self,
         unit: &UnitName,
-    ) -> Result<Result<(Option<i32>, String), Fact>, Over> {
-        let (mut trouble, mut read, mut said) = (Trouble::default(), 0_u64, Vec::<String>::new());
-        let mut begun = self.resumed;
+    ) -> Result<Result<(Option<i32>, String), EventKind>, Aborted> {
+        let (mut outage, mut read, mut output) = (ConnectionOutage::default(), 0_u64, Vec::<String>::new());
+        let mut started = self.resumed;
         loop {
             let from = read;
             let mut line = |text: String| {
                 read += 1;
-                if said.len() == KEPT_LINES {
-                    said.remove(0);
+                if output.len() == MAX_OUTPUT_LINES {
+                    output.remove(0);
                 }
-                said.push(text.clone());
-                self.door.line(Kept::spoken(text));
+                output.push(text.clone());
+                self.reporter.line(BlockedPod::display_line(text));
             };
-            let asked = (self.clock)();
-            let going = self.go(unit, &mut begun, from, &mut line);
-            let ended = if let Ok(ended) = timeout(self.time_left(), going).await {
-                ended
-            } else if let Err(error) = self.forget(unit).await {
-                // Where the connection is dead it is not the unit that takes long.
+            let called_at = (self.clock)();
+            let running = self.start_or_attach(unit, &mut started, from, &mut line);
+            let result = if let Ok(result) = timeout(self.time_left(), running).await {
+                result
+            } else if let Err(error) = self.remove_unit(unit).await {
+                // The connection is dead, so the timeout is not the unit's fault.
                 Err((self.host(), error))
             } else {
-                let text = format!("it took longer than {} s and was ended", self.step.deadline);
+                let text = format!("it took longer than {} s and was ended", self.step.timeout_s);
                 return Ok(Ok((None, text)));
             };
-            match ended {
-                // It may be an older captain's, refused because of this one: as if it had never begun.
+            match result {
+                // Our own fence may have rejected the previous controller's unit. Treat it as never
+                // started.
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
-                }) if self.resumed => return Ok(Ok((None, said.join("\n")))),
+                }) if self.resumed => return Ok(Ok((None, output.join("\n")))),
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
-                }) => return self.refused(said.join("\n")).await.map(Err),
+                }) => return self.on_fenced(output.join("\n")).await.map(Err),
                 Ok(UnitState::Finished { code, .. }) => {
-                    return Ok(Ok((Some(code), said.join("\n"))));
+                    return Ok(Ok((Some(code), output.join("\n"))));
                 }
-                Ok(UnitState::Absent) => return Ok(Ok((None, said.join("\n")))),
-                Err(refusal) => {
-                    trouble.call_failed(asked, read > from, (self.clock)());
-                    if let Some(fact) = self.wait_out(refusal, &mut trouble).await {
-                        return Ok(Err(fact));
+                Ok(UnitState::Absent) => return Ok(Ok((None, output.join("\n")))),
+                Err(failure) => {
+                    outage.call_failed(called_at, read > from, (self.clock)());
+                    if let Some(event) = self.back_off(failure, &mut outage).await {
+                        return Ok(Err(event));
                     }
                 }
             }
         }
     }
 
-    /// Starts it, or follows what was started.
-    async fn go(
+    async fn start_or_attach(
         &self,
         unit: &UnitName,
-        begun: &mut bool,
+        started: &mut bool,
         from: u64,
         line: &mut (dyn FnMut(String) + Send),
-    ) -> Result<UnitState, Refusal<'_>> {
+    ) -> Result<UnitState, HostFailure<'_>> {
         let host = self.host();
-        if *begun {
+        if *started {
             let followed = self.transport.follow(host, unit, from, line).await;
             return followed.map_err(|error| (host, error));
         }
         let script = self.with_secret().await?;
-        // From here on it may have run: after a break it is looked for, never started twice.
-        *begun = true;
+        // The unit may start even if this call fails, so from now on only reattach.
+        *started = true;
         let ran = self.transport.run(host, unit, &script, line).await;
         ran.map_err(|error| (host, error))
     }
 
-    async fn with_secret(&self) -> Result<Script, Refusal<'_>> {
-        let mut script = self.act.clone();
-        if let (Some(mint), Some(executor)) = (&self.mint, &self.executor) {
-            let secret = self.transport.fetch(executor, mint).await;
-            script.secret = Some(secret.map_err(|error| (executor, error))?);
+    async fn with_secret(&self) -> Result<Script, HostFailure<'_>> {
+        let mut script = self.script.clone();
+        if let (Some(secret_script), Some(control_plane)) = (&self.secret_script, &self.control_plane) {
+            let secret = self.transport.fetch(control_plane, secret_script).await;
+            script.secret = Some(secret.map_err(|error| (control_plane, error))?);
         }
         Ok(script)
     }
 
-    pub(super) fn is_to_end(&self) -> bool {
-        self.job.verb == Verb::Undo || self.ending
+    pub(super) fn is_reverting(&self) -> bool {
+        self.job.verb == ScriptVerb::Undo || self.reverting
     }
 
-    /// Where another machine answers for the server that is changed, nothing is left to be done: nothing of ours runs there, and its old
-    /// name is not to keep a pool from ending. In an executor's place it says nothing of the server.
-    pub(super) fn is_over_there(&self) -> bool {
-        let leaves = self.is_to_end() || Phase::Leave <= self.step.action.phase();
-        leaves && self.step.action.on() == On::Subject
+    /// Whether a machine ID mismatch fails the step immediately. When a server being removed has
+    /// been replaced, waiting cannot help and would block the run. A mismatch on the control plane
+    /// says nothing about the target.
+    pub(super) fn mismatch_is_final(&self) -> bool {
+        let is_leaving = self.is_reverting() || Phase::Leave <= self.step.action.phase();
+        is_leaving && self.step.action.runs_on() == RunsOn::Target
     }
 
-    /// Waits out a connection's trouble; a fact when it is not to be waited out here.
-    async fn wait_out(&self, (host, error): Refusal<'_>, trouble: &mut Trouble) -> Option<Fact> {
+    /// Sleeps before the next reconnect, or returns the event that ends the attempt.
+    async fn back_off(&self, (host, error): HostFailure<'_>, outage: &mut ConnectionOutage) -> Option<EventKind> {
         let server = host.name.clone();
-        let refuses = matches!(
+        let access_denied = matches!(
             error.kind,
-            TroubleKind::Authentication
-                | TroubleKind::HostKeyUnknown
-                | TroubleKind::HostKeyChanged
-                | TroubleKind::SudoRefused
-                | TroubleKind::Stranger
-                | TroubleKind::NeedsKey
+            ConnectErrorKind::Authentication
+                | ConnectErrorKind::HostKeyUnknown
+                | ConnectErrorKind::HostKeyChanged
+                | ConnectErrorKind::SudoRefused
+                | ConnectErrorKind::MachineIdMismatch
+                | ConnectErrorKind::CredentialsLost
         );
-        if self.is_to_end() && refuses && *host != self.subject {
-            // It may be an address that somebody is about to correct.
-            return Some(self.later(error.text));
+        if self.is_reverting() && access_denied && *host != self.target {
+            // The operator may be about to correct the control plane's address.
+            return Some(self.retry_or_fail(error.text));
         }
-        let replaced = error.kind == TroubleKind::Stranger && self.is_over_there();
-        if self.is_to_end() && refuses || replaced {
-            // No waiting makes it right: it is owed, and a run that is to end is not kept open for it.
-            let (step, why) = (self.step.id, error.text);
-            return Some(Fact::Failed { step, why });
+        let replaced = error.kind == ConnectErrorKind::MachineIdMismatch && self.mismatch_is_final();
+        if self.is_reverting() && access_denied || replaced {
+            // Fail, leaving the server pending cleanup, rather than keep the run open.
+            let (step, reason) = (self.step.id, error.text);
+            return Some(EventKind::Failed { step, reason });
         }
         match error.kind {
-            TroubleKind::Authentication | TroubleKind::NeedsKey => {
-                let why = format!("needs a key: {}", error.text);
-                return Some(Fact::Parked { server, why });
+            ConnectErrorKind::Authentication | ConnectErrorKind::CredentialsLost => {
+                let reason = format!("needs a key: {}", error.text);
+                return Some(EventKind::Waiting { server, reason });
             }
-            TroubleKind::HostKeyUnknown
-            | TroubleKind::HostKeyChanged
-            | TroubleKind::SudoRefused
-            | TroubleKind::Stranger => {
-                let why = error.text;
-                return Some(Fact::Parked { server, why });
+            ConnectErrorKind::HostKeyUnknown
+            | ConnectErrorKind::HostKeyChanged
+            | ConnectErrorKind::SudoRefused
+            | ConnectErrorKind::MachineIdMismatch => {
+                let reason = error.text;
+                return Some(EventKind::Waiting { server, reason });
             }
-            TroubleKind::Unreachable
-            | TroubleKind::Refused
-            | TroubleKind::Disconnected
-            | TroubleKind::Unreadable => (),
+            ConnectErrorKind::Unreachable
+            | ConnectErrorKind::Refused
+            | ConnectErrorKind::Disconnected
+            | ConnectErrorKind::InvalidResponse => (),
         }
         let now = (self.clock)();
-        let since = trouble.since.unwrap_or(now);
-        let executes = self.others && *host != self.subject;
-        if executes && since + MOVES_ON_AFTER < now {
-            return Some(self.later(error.text));
+        let since = outage.since.unwrap_or(now);
+        let can_fail_over = self.can_fail_over && *host != self.target;
+        if can_fail_over && since + FAILOVER_AFTER < now {
+            return Some(self.retry_or_fail(error.text));
         }
-        if since + self.patience < now {
-            let (step, why) = (self.step.id, error.text);
-            return Some(Fact::Failed { step, why });
+        if since + self.reconnect_budget < now {
+            let (step, reason) = (self.step.id, error.text);
+            return Some(EventKind::Failed { step, reason });
         }
-        let pause = PATIENCE
-            .get(trouble.tries)
-            .or(PATIENCE.last())
+        let pause = RECONNECT_BACKOFF_SECS
+            .get(outage.attempts)
+            .or(RECONNECT_BACKOFF_SECS.last())
             .copied()
             .unwrap_or(8);
-        trouble.tries += 1;
-        // One blip is not worth a line.
-        if trouble.tries == 2 {
+        outage.attempts += 1;
+        // Do not log a single transient failure.
+        if outage.attempts == 2 {
             let first = error.text.lines().next().unwrap_or_default();
-            let minutes = self.patience.as_secs().div_ceil(60);
-            self.door.line(format!(
+            let minutes = self.reconnect_budget.as_secs().div_ceil(60);
+            self.reporter.line(format!(
                 "waiting for {server}, {minutes} min at most: {first}"
             ));
         }
-        let lost = trouble
+        let elapsed = outage
             .last
             .replace(now)
             .map(|last| now.duration_since(last));
-        // At least a little: whoever looks at it must see that there was a break.
-        let lost = lost.unwrap_or_default().as_millis().max(1);
-        self.lost
-            .fetch_add(u64::try_from(lost).unwrap_or_default(), Ordering::Relaxed);
+        // At least 1 ms, because `apply` detects a disconnect by this counter changing.
+        let elapsed = elapsed.unwrap_or_default().as_millis().max(1);
+        self.disconnected_ms
+            .fetch_add(u64::try_from(elapsed).unwrap_or_default(), Ordering::Relaxed);
         sleep(Duration::from_secs(pause)).await;
         None
     }
@@ -274,19 +275,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_short_troubles_that_lie_far_apart_are_two() {
+    fn distant_failures_are_separate_outages() {
         let start: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
         let at = |minutes| start + SignedDuration::from_mins(minutes);
-        let mut trouble = Trouble::default();
-        trouble.call_failed(at(0), false, at(0));
-        assert_eq!(trouble.since, Some(at(0)));
-        // The next call ran well for half an hour before it was cut.
-        trouble.call_failed(at(0), false, at(30));
-        assert_eq!(trouble.since, Some(at(29)), "as long as ssh is silent");
-        // One that fails at once lengthens what there is; one that had said something begins anew.
-        trouble.call_failed(at(31), false, at(31));
-        assert_eq!(trouble.since, Some(at(29)));
-        trouble.call_failed(at(31), true, at(33));
-        assert_eq!(trouble.since, Some(at(32)));
+        let mut outage = ConnectionOutage::default();
+        outage.call_failed(at(0), false, at(0));
+        assert_eq!(outage.since, Some(at(0)));
+        // The next call works for 30 minutes before it is disconnected.
+        outage.call_failed(at(0), false, at(30));
+        assert_eq!(outage.since, Some(at(29)), "backdated by the SSH keepalive timeout");
+        // An immediate failure extends the outage; a failure after output starts a new one.
+        outage.call_failed(at(31), false, at(31));
+        assert_eq!(outage.since, Some(at(29)));
+        outage.call_failed(at(31), true, at(33));
+        assert_eq!(outage.since, Some(at(32)));
     }
 }

@@ -1,53 +1,51 @@
-//! One watch for each pool whose API can be reached; it begins again by itself for as long as the pool is there.
+//! Runs one Kubernetes watch per pool, with reconnection and failover between control planes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use tokio::{sync::mpsc, task::AbortHandle, task::JoinSet, time::sleep};
 
-use super::{door::Input, state::State};
+use super::{door::ControllerInput, state::ControllerState};
 use crate::{
     cluster::ClusterApi,
-    fleet::{Place, Pool, PoolName, Role, RunId, Script, Server, ServerName, Verb},
-    plan::On,
+    fleet::{FileLocation, Pool, PoolName, Role, RunId, Script, Server, ServerName, ScriptVerb},
+    plan::RunsOn,
     run::Run,
     ssh::Transport,
     store::Revision,
 };
 
-/// After a watch has ended, and while a pool has no API yet.
-const AGAIN_EVERY: Duration = Duration::from_secs(3);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The watches that run.
-pub struct Watches {
+/// The running watch tasks, by pool.
+pub struct ClusterWatches {
     tasks: JoinSet<()>,
     running: BTreeMap<PoolName, (Vec<Server>, AbortHandle)>,
-    /// They are as they should be for what was stored then.
-    fit: Option<Revision>,
+    /// The store revision that `running` was last reconciled with.
+    synced_at: Option<Revision>,
 }
 
-impl Watches {
-    /// None yet.
-    #[must_use]
-    pub fn new() -> Self {
+impl ClusterWatches {
+        pub fn new() -> Self {
         Self {
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
-            fit: None,
+            synced_at: None,
         }
     }
 
-    /// One watch for each pool, begun anew only when its API is elsewhere; none for pools that are gone.
-    pub fn pump<T: Transport, C: ClusterApi>(
+    /// Starts and stops watches to match the pools. A watch restarts only if its control planes
+    /// change.
+    pub fn sync<T: Transport, C: ClusterApi>(
         &mut self,
-        state: &State,
+        state: &ControllerState,
         transport: &Arc<T>,
         cluster: &Arc<C>,
-        to: &mpsc::Sender<Input>,
+        sender: &mpsc::Sender<ControllerInput>,
     ) {
         while self.tasks.try_join_next().is_some() {}
         let revision = Some(state.snapshot.revision);
-        if std::mem::replace(&mut self.fit, revision) == revision {
+        if std::mem::replace(&mut self.synced_at, revision) == revision {
             return;
         }
         let pools = &state.snapshot.fleet.pools;
@@ -64,16 +62,16 @@ impl Watches {
             if control_planes.is_empty() || self.running.contains_key(&pool.name) {
                 continue;
             }
-            let asked = control_planes.iter().map(|server| {
-                let script = kubeconfig(state, pool, &server.name);
+            let endpoints = control_planes.iter().map(|server| {
+                let script = kubeconfig_script(state, pool, &server.name);
                 (server.clone(), script)
             });
             let watch = watch(
                 Arc::clone(transport),
                 Arc::clone(cluster),
                 pool.clone(),
-                asked.collect(),
-                to.clone(),
+                endpoints.collect(),
+                sender.clone(),
             );
             let task = self.tasks.spawn(watch);
             self.running
@@ -82,77 +80,76 @@ impl Watches {
     }
 }
 
-impl Default for Watches {
+impl Default for ClusterWatches {
     fn default() -> Self {
         Self::new()
     }
 }
 
-/// Where a pool's API can be asked. One that is being made has none before its first control plane stands: to ask earlier costs that
-/// server a login every three seconds, and leaves a trouble behind that is none.
-fn control_planes(state: &State, pool: &Pool) -> Vec<Server> {
+/// The control planes whose API server should be up. Trying one that is still being installed would
+/// cost a login every three seconds and report a false error.
+fn control_planes(state: &ControllerState, pool: &Pool) -> Vec<Server> {
     let snapshot = &state.snapshot;
     let runs = snapshot.runs.values().filter(|run| run.is_open());
-    let of_it = |run: &&Run| run.plan().request.pool() == Some(&pool.name);
-    let runs: Vec<&Run> = runs.filter(of_it).collect();
+    let same_pool = |run: &&Run| run.plan().request.pool() == Some(&pool.name);
+    let runs: Vec<&Run> = runs.filter(same_pool).collect();
     pool.with_role(Role::ControlPlane)
-        .filter(|(name, _)| runs.iter().all(|run| run.serves(name)))
+        .filter(|(name, _)| runs.iter().all(|run| run.serves_api(name)))
         .filter_map(|(name, _)| {
             let server = snapshot.fleet.servers.get(name)?.clone();
-            // It moves with every line above it, and the API does not.
-            let place = Place::default();
-            Some(Server { place, ..server })
+            // Ignore the inventory position, so that unrelated edits do not restart the watch.
+            let place = FileLocation::default();
+            Some(Server { location: place, ..server })
         })
         .collect()
 }
 
-/// What fetches the pool's kubeconfig.
-fn kubeconfig(state: &State, pool: &Pool, control_plane: &ServerName) -> Script {
+fn kubeconfig_script(state: &ControllerState, pool: &Pool, control_plane: &ServerName) -> Script {
     let now = Timestamp::UNIX_EPOCH;
     let env = state.env(RunId(0), Some(pool.name.clone()), "", now);
     let script = env
-        .script("kubeconfig", Verb::Fetch, control_plane, On::Executor)
+        .script("kubeconfig", ScriptVerb::Fetch, control_plane, RunsOn::ControlPlane)
         .with("POOLDECK_STEP", &"kubeconfig");
-    state.meant_for(script, control_plane)
+    state.bind_to_machine(script, control_plane)
 }
 
-/// Asks one control plane after the other: the pool is not heard only when none of them answers.
+/// Tries the control planes in turn and reports an error only when all of them have failed.
 async fn watch<T: Transport, C: ClusterApi>(
     transport: Arc<T>,
     cluster: Arc<C>,
     pool: Pool,
     control_planes: Vec<(Server, Script)>,
-    to: mpsc::Sender<Input>,
+    sender: mpsc::Sender<ControllerInput>,
 ) {
-    let mut silent = 0;
+    let mut failures = 0;
     for (control_plane, script) in control_planes.iter().cycle() {
-        let why = match transport.fetch(control_plane, script).await {
+        let reason = match transport.fetch(control_plane, script).await {
             Ok(kubeconfig) => {
                 let name = pool.name.clone();
-                let mut seen = |seen| {
-                    silent = 0;
-                    drop(to.try_send(Input::Cluster {
+                let mut update = |update| {
+                    failures = 0;
+                    drop(sender.try_send(ControllerInput::Cluster {
                         pool: name.clone(),
-                        seen,
+                        status: update,
                     }));
                 };
                 cluster
-                    .watch(&pool, control_plane, kubeconfig, &mut seen)
+                    .watch(&pool, control_plane, kubeconfig, &mut update)
                     .await
             }
             Err(error) => error.text,
         };
-        silent += 1;
-        if silent < control_planes.len() {
+        failures += 1;
+        if failures < control_planes.len() {
             continue;
         }
-        let lost = Input::ClusterLost {
+        let lost = ControllerInput::ClusterLost {
             pool: pool.name.clone(),
-            why,
+            reason,
         };
-        if to.send(lost).await.is_err() {
+        if sender.send(lost).await.is_err() {
             return;
         }
-        sleep(AGAIN_EVERY).await;
+        sleep(RECONNECT_INTERVAL).await;
     }
 }

@@ -1,5 +1,7 @@
-//! Keeps copies of the store on two servers that we hold: after each run, and every five minutes during one.
-//! Must never hold up anything: what cannot be kept now is kept later, and said.
+//! Uploads a backup of the store to two pool members after each run and every five minutes during
+//! one.
+//!
+//! Uploads run in the background. Failures are reported and retried.
 
 use std::sync::Arc;
 
@@ -8,140 +10,139 @@ use jiff::{SignedDuration, Timestamp};
 use secrecy::SecretString;
 use tokio::task::JoinSet;
 
-use super::{errand::errand, options::Options, state::State};
+use super::{errand::run_upload, options::ControllerOptions, state::ControllerState};
 use crate::{
-    fleet::{RunId, Script, Server, ServerName, Verb, script::exit},
-    plan::On,
+    fleet::{RunId, Script, Server, ServerName, ScriptVerb, script::exit},
+    plan::RunsOn,
     run::Run,
     ssh::{Transport, UnitName, UnitState},
-    store::{Revision, copies::Copies},
+    store::{Revision, copies::StateBackupStatus},
 };
 
-/// Of a lost machine and a lost server, one may be lost at once.
-const COPIES: usize = 2;
-/// While a run is open; what happened since is on its servers, as claims and results.
-const EVERY: SignedDuration = SignedDuration::from_mins(5);
-/// After a copy that could not be kept everywhere.
-const AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(30);
-/// A copy goes through memory, as text, on both sides.
-const LARGEST: usize = 32 << 20;
+/// Tolerates losing the controller's host and one server at the same time.
+const REPLICAS: usize = 2;
+/// Backup interval while a run is open.
+const BACKUP_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+/// Both ends hold the whole backup in memory, as base64.
+const MAX_BACKUP_BYTES: usize = 32 << 20;
 
-/// What was kept, and when.
+/// Schedules store backups and tracks their results.
 #[derive(Debug, Default)]
-pub struct Keeper {
+pub struct StateBackup {
     tasks: JoinSet<Result<ServerName, String>>,
-    copies: Option<Copies>,
-    kept: Option<(Revision, usize)>,
-    tried: Option<Timestamp>,
-    sent: Option<Revision>,
-    trouble: Option<String>,
+    latest: Option<StateBackupStatus>,
+    /// The store revision and the number of finished runs at the last backup; `None` after a
+    /// failure.
+    backed_up: Option<(Revision, usize)>,
+    last_attempt: Option<Timestamp>,
+    sent_revision: Option<Revision>,
+    last_error: Option<String>,
 }
 
-impl Keeper {
-    /// Why there is no copy of late; none when all is well or there is nobody to keep one.
-    #[must_use]
-    pub fn trouble(&self) -> Option<String> {
-        self.trouble.clone()
+impl StateBackup {
+    /// Why the last backup failed, if it did.
+        pub fn last_error(&self) -> Option<String> {
+        self.last_error.clone()
     }
 
-    /// The newest copies that this captain has kept.
-    #[must_use]
-    pub const fn copies(&self) -> Option<&Copies> {
-        self.copies.as_ref()
+    /// The latest backups uploaded by this controller.
+        pub const fn latest(&self) -> Option<&StateBackupStatus> {
+        self.latest.as_ref()
     }
 
-    fn keeps(&mut self, server: ServerName, at: Timestamp) {
-        let Some(revision) = self.sent else { return };
-        let same = self.copies.take().filter(|it| it.revision == revision);
+    fn record_upload(&mut self, server: ServerName, at: Timestamp) {
+        let Some(revision) = self.sent_revision else { return };
+        let same = self.latest.take().filter(|it| it.revision == revision);
         let mut servers = same.map(|it| it.servers).unwrap_or_default();
         servers.insert(server);
-        self.copies = Some(Copies {
+        self.latest = Some(StateBackupStatus {
             at,
             revision,
             servers,
         });
     }
 
-    /// Keeps a copy when it is time.
-    pub fn pump<T: Transport>(
+    /// Collects finished uploads and starts a backup if one is due.
+    pub fn tick<T: Transport>(
         &mut self,
-        state: &State,
+        state: &ControllerState,
         transport: &Arc<T>,
-        options: &Options,
+        options: &ControllerOptions,
         now: Timestamp,
     ) {
         while let Some(done) = self.tasks.try_join_next() {
             match done {
-                Ok(Ok(server)) => self.keeps(server, now),
-                Ok(Err(why)) => (self.kept, self.trouble) = (None, Some(why)),
+                Ok(Ok(server)) => self.record_upload(server, now),
+                Ok(Err(reason)) => (self.backed_up, self.last_error) = (None, Some(reason)),
                 Err(_) => (),
             }
         }
         if !self.tasks.is_empty() || !self.is_due(state, now) {
             return;
         }
-        let servers = keepers(state, now);
+        let servers = backup_hosts(state, now);
         if servers.is_empty() {
-            self.trouble = None;
+            self.last_error = None;
             return;
         }
-        self.tried = Some(now);
-        let bytes = match state.store.copy() {
+        self.last_attempt = Some(now);
+        let bytes = match state.store.export() {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return,
-            Err(why) => {
-                (self.kept, self.trouble) = (None, Some(why.to_string()));
+            Err(reason) => {
+                (self.backed_up, self.last_error) = (None, Some(reason.to_string()));
                 return;
             }
         };
-        self.trouble = None;
-        self.kept = Some((state.snapshot.revision, ended(state)));
-        self.sent = Some(state.snapshot.revision);
-        if bytes.len() > LARGEST {
+        self.last_error = None;
+        self.backed_up = Some((state.snapshot.revision, finished_runs(state)));
+        self.sent_revision = Some(state.snapshot.revision);
+        if bytes.len() > MAX_BACKUP_BYTES {
             let megabytes = bytes.len() >> 20;
-            self.trouble = Some(format!("the store has {megabytes} MiB, too much to copy"));
+            self.last_error = Some(format!("the store has {megabytes} MiB, too much to copy"));
             return;
         }
         let text = Arc::<str>::from(STANDARD.encode(&bytes));
         for server in servers {
-            let script = script(state, options, &server, now);
+            let script = backup_script(state, options, &server, now);
             let unit = UnitName(format!(
                 "pooldeck-{}-copy-{}",
                 state.snapshot.fleet.id, state.snapshot.revision
             ));
             let (transport, text) = (Arc::clone(transport), Arc::clone(&text));
             self.tasks.spawn(async move {
-                keep(transport.as_ref(), &server, &unit, script, &text).await?;
+                upload_backup(transport.as_ref(), &server, &unit, script, &text).await?;
                 Ok(server.name)
             });
         }
     }
 
-    fn is_due(&self, state: &State, now: Timestamp) -> bool {
-        let since = self.tried.map(|at| now.duration_since(at));
-        let Some((revision, runs)) = self.kept else {
-            return since.is_none_or(|since| AGAIN_AFTER <= since);
+    fn is_due(&self, state: &ControllerState, now: Timestamp) -> bool {
+        let since = self.last_attempt.map(|at| now.duration_since(at));
+        let Some((revision, runs)) = self.backed_up else {
+            return since.is_none_or(|since| RETRY_INTERVAL <= since);
         };
         let open = state.snapshot.runs.values().any(Run::is_open);
-        let late = open && since.is_none_or(|since| EVERY <= since);
-        revision != state.snapshot.revision && (runs != ended(state) || late)
+        let late = open && since.is_none_or(|since| BACKUP_INTERVAL <= since);
+        revision != state.snapshot.revision && (runs != finished_runs(state) || late)
     }
 }
 
-fn ended(state: &State) -> usize {
+fn finished_runs(state: &ControllerState) -> usize {
     let runs = state.snapshot.runs.values();
     runs.filter(|run| !run.is_open()).count()
 }
 
-/// Two members that answer, control planes first, of two pools where there are two.
-fn keepers(state: &State, now: Timestamp) -> Vec<Server> {
+/// Picks reachable members, preferring control planes and different pools.
+fn backup_hosts(state: &ControllerState, now: Timestamp) -> Vec<Server> {
     let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
-    let well = |server: &&Server| {
-        let seen = observed.servers.get(&server.name);
-        let facts = seen.and_then(|seen| seen.facts.as_ref());
+    let usable = |server: &&Server| {
+        let status = observed.servers.get(&server.name);
+        let facts = status.and_then(|status| status.facts.as_ref());
         let claim = facts.and_then(|facts| facts.claim.as_ref());
-        claim.is_some_and(|claim| claim.is_of(&fleet.id))
-            && state.snapshot.may_visit(&server.name, now)
+        claim.is_some_and(|claim| claim.belongs_to(&fleet.id))
+            && state.snapshot.allows_background_work(&server.name, now)
     };
     let pools = fleet.pools.values();
     let mut members: Vec<(usize, &Server)> = pools
@@ -151,29 +152,29 @@ fn keepers(state: &State, now: Timestamp) -> Vec<Server> {
             let servers = members
                 .into_iter()
                 .filter_map(|(name, _)| fleet.servers.get(name));
-            servers.filter(well).enumerate()
+            servers.filter(usable).enumerate()
         })
         .collect();
     members.sort_by_key(|(nth, _)| *nth);
     let servers = members.into_iter().map(|(_, server)| server.clone());
-    servers.take(COPIES).collect()
+    servers.take(REPLICAS).collect()
 }
 
-fn script(state: &State, options: &Options, server: &Server, now: Timestamp) -> Script {
+fn backup_script(state: &ControllerState, options: &ControllerOptions, server: &Server, now: Timestamp) -> Script {
     let snapshot = &state.snapshot;
     let last = snapshot.runs.keys().last().copied().unwrap_or(RunId(0));
     let pool = snapshot.fleet.pool_of(&server.name);
     let pool = pool.map(|pool| pool.name.clone());
     let env = state.env(last, pool, &options.holder, now);
-    // It changes nothing that a step looks at, so it waits for none: like what an executor does.
+    // No step reads the backup, so run it like a kubectl step, without the host lock.
     let script = env
-        .script("keep-copy", Verb::Apply, &server.name, On::Executor)
+        .script("keep-copy", ScriptVerb::Apply, &server.name, RunsOn::ControlPlane)
         .with("POOLDECK_STEP", &"copy")
         .with("POOLDECK_REVISION", &snapshot.revision);
-    state.meant_for(script, &server.name)
+    state.bind_to_machine(script, &server.name)
 }
 
-async fn keep<T: Transport>(
+async fn upload_backup<T: Transport>(
     transport: &T,
     server: &Server,
     unit: &UnitName,
@@ -181,17 +182,17 @@ async fn keep<T: Transport>(
     text: &str,
 ) -> Result<(), String> {
     script.secret = Some(SecretString::from(text.to_owned()));
-    let mut said = String::new();
+    let mut last_line = String::new();
     let mut line = |text: String| {
         if !text.starts_with("hint:") {
-            said = text;
+            last_line = text;
         }
     };
-    let ended = errand(transport, server, unit, &script, &mut line).await;
-    let why = match ended {
+    let result = run_upload(transport, server, unit, &script, &mut line).await;
+    let reason = match result {
         Ok(UnitState::Finished { code: exit::OK, .. }) => return Ok(()),
-        Ok(_) => said,
+        Ok(_) => last_line,
         Err(error) => error.text.lines().next().unwrap_or_default().to_owned(),
     };
-    Err(format!("{}: {why}", server.name))
+    Err(format!("{}: {reason}", server.name))
 }

@@ -1,139 +1,118 @@
-//! The one way for a step's task to speak: facts are stored before the task goes on, lines may be dropped.
+//! The channel from background tasks to the controller's event loop.
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::fence::Told;
+use super::fence::FenceOutcome;
 use crate::{
-    fleet::{ClusterSeen, PoolName, RunId, ServerName},
+    fleet::{ClusterStatus, PoolName, RunId, ServerName},
     plan::StepId,
-    run::{Fact, Job},
-    ssh::{ProbeText, TransportError},
+    run::{EventKind, Job},
+    ssh::{ProbeOutput, TransportError},
 };
 
-/// Everything that reaches the captain's one owner, one at a time.
+/// A message for the event loop.
 #[derive(Debug)]
-pub enum Input {
-    /// Facts of a run, to be stored before the answer.
+pub enum ControllerInput {
+    /// Events to append to a run's journal.
     Record {
-        /// Which run.
         run: RunId,
-        /// What happened.
-        facts: Vec<Fact>,
-        /// Answered once they are stored; dropped when they are not.
-        stored: oneshot::Sender<()>,
+        events: Vec<EventKind>,
+        /// Signalled once the events are durable; dropped if they are rejected.
+        ack: oneshot::Sender<()>,
     },
-    /// A step's task has ended; all it had to say is stored.
-    Ended {
-        /// Which run.
+    /// A step task has exited.
+    TaskExited {
         run: RunId,
-        /// Which job.
         job: Job,
     },
     /// One line of a step's output.
     Line {
-        /// Which run.
         run: RunId,
-        /// Which step.
         step: StepId,
-        /// The line.
         text: String,
     },
-    /// A probe came back, or did not.
+    /// A probe finished.
     Probed {
-        /// Whose.
         server: ServerName,
-        /// What it said.
-        result: Result<ProbeText, TransportError>,
+        result: Result<ProbeOutput, TransportError>,
     },
-    /// A cluster was heard.
+    /// A new snapshot of a cluster.
     Cluster {
-        /// Whose.
         pool: PoolName,
-        /// What it looks like.
-        seen: ClusterSeen,
+        status: ClusterStatus,
     },
-    /// A cluster's watch ended.
+    /// The watch failed on all of a pool's control planes.
     ClusterLost {
-        /// Whose.
         pool: PoolName,
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// A server was told of this captain's term.
-    Told {
-        /// Which.
+    /// An attempt to fence a server finished.
+    FenceAttempted {
         server: ServerName,
-        /// What became of it.
-        told: Told,
+        outcome: FenceOutcome,
     },
-    /// The inventory's files changed.
     InventoryChanged,
-    /// A server names a later captain: with one in the store this one ends, else that server is at odds with us.
-    NamesLater {
-        /// Which.
+    /// A server rejected a script because it has seen a higher epoch.
+    HigherEpoch {
         server: ServerName,
-        /// What it said.
-        why: String,
+        reason: String,
     },
 }
 
-/// This task has nothing more to do: its captain has ended, its word came too late, or its server waits for a person.
+/// The task must stop: the controller exited, the event was rejected, or the server needs operator
+/// action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Over;
+pub struct Aborted;
 
-/// A task's way to the owner.
+/// A step task's handle for reporting to the event loop.
 #[derive(Debug, Clone)]
-pub struct Door {
-    to: mpsc::Sender<Input>,
+pub struct StepReporter {
+    sender: mpsc::Sender<ControllerInput>,
     run: RunId,
     step: StepId,
 }
 
-impl Door {
-    /// A door for the task of one step.
-    #[must_use]
-    pub const fn new(to: mpsc::Sender<Input>, run: RunId, step: StepId) -> Self {
-        Self { to, run, step }
+impl StepReporter {
+        pub const fn new(sender: mpsc::Sender<ControllerInput>, run: RunId, step: StepId) -> Self {
+        Self { sender, run, step }
     }
 
-    /// Stores facts; returns once they are durable.
+    /// Appends events to the journal and waits until they are durable.
     ///
     /// # Errors
-    /// [`Over`] when they were not stored.
-    pub async fn record(&self, facts: Vec<Fact>) -> Result<(), Over> {
-        let (stored, answer) = oneshot::channel();
-        let input = Input::Record {
+    /// [`Aborted`] if they were not stored.
+    pub async fn record(&self, events: Vec<EventKind>) -> Result<(), Aborted> {
+        let (ack, acked) = oneshot::channel();
+        let input = ControllerInput::Record {
             run: self.run,
-            facts,
-            stored,
+            events,
+            ack,
         };
-        self.to.send(input).await.map_err(|_| Over)?;
-        answer.await.map_err(|_| Over)
+        self.sender.send(input).await.map_err(|_| Aborted)?;
+        acked.await.map_err(|_| Aborted)
     }
 
-    /// Shows a line of output; dropped when the owner is too busy to take it.
+    /// Logs a line of output. The line is dropped if the channel is full.
     pub fn line(&self, text: String) {
-        // Progress may be dropped; facts may not.
-        drop(self.to.try_send(Input::Line {
+        drop(self.sender.try_send(ControllerInput::Line {
             run: self.run,
             step: self.step,
             text,
         }));
     }
 
-    /// The task has ended by a mistake of our own: the server waits for a person, who says when it is tried again.
-    pub async fn mistaken(&self, server: ServerName) {
+    /// Puts the server on hold after its task panicked, until the operator resumes the run.
+    pub async fn report_panic(&self, server: ServerName) {
         let run = self.run;
-        let why = format!(
+        let reason = format!(
             "pooldeck itself made a mistake there: its log says more\nhint: `pooldeck run resume {run}` tries it again"
         );
-        // Over: whoever looks next, this captain or another, finds the step as it is.
-        self.record(vec![Fact::Held { server, why }]).await.ok();
+        // If this is rejected, the step is scheduled again.
+        self.record(vec![EventKind::AwaitingOperator { server, reason }]).await.ok();
     }
 
-    /// Says that a later captain holds the server.
-    pub async fn names_later(&self, server: &ServerName, why: String) {
+    pub async fn report_higher_epoch(&self, server: &ServerName, reason: String) {
         let server = server.clone();
-        drop(self.to.send(Input::NamesLater { server, why }).await);
+        drop(self.sender.send(ControllerInput::HigherEpoch { server, reason }).await);
     }
 }

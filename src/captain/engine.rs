@@ -1,4 +1,4 @@
-//! The worker pool: starts what runs say is ready, within bounds, and nothing that a stop, a fence or a storm forbids.
+//! The worker pool: starts a task for each ready step, subject to concurrency limits and fencing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,130 +12,127 @@ use jiff::Timestamp;
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{
-    door::{Door, Input},
-    executor::{executor, silent},
-    options::{Clock, Options},
-    quiet::Quiet,
-    state::State,
-    step::Work,
+    door::{StepReporter, ControllerInput},
+    executor::{pick_control_plane, unreachable_for},
+    options::{Clock, ControllerOptions},
+    quiet::CompletedScan,
+    state::ControllerState,
+    step::StepTask,
 };
 use crate::{
-    fleet::{RunId, Script, Server, ServerName, Verb},
-    plan::{Action, On, Step, StepId, script},
-    run::{EXECUTED, Fate, Job, Run, State as StepState},
+    fleet::{RunId, Script, Server, ServerName, ScriptVerb},
+    plan::{Action, RunsOn, Step, StepId, script},
+    run::{MAX_KUBECTL_STEPS, Direction, Job, Run, StepState as StepState},
     ssh::Transport,
 };
 
-/// Joins at once in one pool: kubeadm#3181 and #112170 of Kubernetes saw many at once time out.
-const JOINS: usize = 24;
+/// Per pool. More concurrent joins time out (kubernetes/kubeadm#3181,
+/// kubernetes/kubernetes#112170).
+const MAX_CONCURRENT_JOINS: usize = 24;
 
-/// What is at work now.
+/// Schedules step tasks and tracks the running ones.
 pub struct Engine<T> {
     transport: Arc<T>,
-    to: mpsc::Sender<Input>,
+    sender: mpsc::Sender<ControllerInput>,
     tasks: JoinSet<()>,
-    working: BTreeMap<(RunId, StepId), Job>,
+    running: BTreeMap<(RunId, StepId), Job>,
     clock: Clock,
-    away: Duration,
-    quiet: Option<Quiet>,
-    /// What may not begin yet, and which server has to hear of this captain first.
-    pub unheard: BTreeMap<(RunId, StepId), ServerName>,
+    unreachable_timeout: Duration,
+    last_scan: Option<CompletedScan>,
+    /// Ready steps that wait for a server to be fenced, with that server.
+    pub awaiting_fence: BTreeMap<(RunId, StepId), ServerName>,
 }
 
 impl<T: Transport> Engine<T> {
-    /// An engine at rest.
-    #[must_use]
-    pub fn new(transport: Arc<T>, to: mpsc::Sender<Input>, options: &Options) -> Self {
+        pub fn new(transport: Arc<T>, sender: mpsc::Sender<ControllerInput>, options: &ControllerOptions) -> Self {
         Self {
             transport,
-            to,
+            sender,
             tasks: JoinSet::new(),
-            working: BTreeMap::new(),
+            running: BTreeMap::new(),
             clock: Arc::clone(&options.clock),
-            away: options.away,
-            quiet: None,
-            unheard: BTreeMap::new(),
+            unreachable_timeout: options.unreachable_timeout,
+            last_scan: None,
+            awaiting_fence: BTreeMap::new(),
         }
     }
 
-    /// A task has ended.
-    pub fn ended(&mut self, run: RunId, job: Job) {
-        self.quiet = None;
-        self.working.remove(&(run, job.step));
+    pub fn on_task_exit(&mut self, run: RunId, job: Job) {
+        self.last_scan = None;
+        self.running.remove(&(run, job.step));
         while self.tasks.try_join_next().is_some() {}
     }
 
-    /// Nothing is at work.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.working.is_empty()
+        pub fn is_idle(&self) -> bool {
+        self.running.is_empty()
     }
 
-    /// Starts all that may start now.
-    pub fn pump(&mut self, state: &State, holder: &str, held_back: bool) {
+    /// Starts every ready step. While `suspended`, only reattaches to steps that had already
+    /// started.
+    pub fn start_ready(&mut self, state: &ControllerState, holder: &str, suspended: bool) {
         let now = (self.clock)();
         let revision = state.snapshot.revision;
-        if matches!(&self.quiet, Some(quiet) if quiet.lasts(revision, held_back, now)) {
+        if matches!(&self.last_scan, Some(last_scan) if last_scan.is_current(revision, suspended, now)) {
             return;
         }
-        let mut all_begun = true;
-        self.unheard.clear();
+        let mut all_started = true;
+        self.awaiting_fence.clear();
         let open = state.snapshot.runs.values().filter(|run| run.is_open());
         for run in open.clone() {
-            for (job, resumed) in self.jobs(run, now, held_back) {
-                let Some(work) = self.work(state, run, job, resumed, holder, now) else {
-                    all_begun = false;
+            for (job, resumed) in self.jobs(run, now, suspended) {
+                let Some(task) = self.build_task(state, run, job, resumed, holder, now) else {
+                    all_started = false;
                     continue;
                 };
-                // What kubectl does needs no word of the server that it is about, which may be lost.
-                let on_subject = work.step.action.on() == On::Subject;
-                let touched = [
-                    on_subject.then_some(&work.subject.name),
-                    work.executor.as_ref().map(|it| &it.name),
+                // A kubectl step does not need its target fenced; the target may be gone for good.
+                let on_target = task.step.action.runs_on() == RunsOn::Target;
+                let hosts = [
+                    on_target.then_some(&task.target.name),
+                    task.control_plane.as_ref().map(|it| &it.name),
                 ];
-                let mut touched = touched.iter().copied().flatten();
-                let unheard = touched.find(|name| state.unfenced.contains_key(*name));
-                let lost = unheard.and_then(|name| work.lost(state, name, now));
-                if let (Some(name), None) = (unheard, &lost) {
-                    self.unheard.insert((run.id(), job.step), name.clone());
-                    all_begun = false;
+                let mut hosts = hosts.iter().copied().flatten();
+                let awaiting_fence = hosts.find(|name| state.unfenced.contains_key(*name));
+                let fence_error = awaiting_fence.and_then(|name| task.fence_timeout_error(state, name, now));
+                if let (Some(name), None) = (awaiting_fence, &fence_error) {
+                    self.awaiting_fence.insert((run.id(), job.step), name.clone());
+                    all_started = false;
                     continue;
                 }
-                self.working.insert((run.id(), job.step), job);
-                let (to, id) = (self.to.clone(), run.id());
-                let (door, server) = (work.door.clone(), work.subject.name.clone());
+                self.running.insert((run.id(), job.step), job);
+                let (sender, id) = (self.sender.clone(), run.id());
+                let (reporter, server) = (task.reporter.clone(), task.target.name.clone());
                 let done = AssertUnwindSafe(async move {
-                    match lost {
-                        Some(why) => work.give_up(why).await,
-                        None => work.perform().await,
+                    match fence_error {
+                        Some(reason) => task.fail_unfenced(reason).await,
+                        None => task.run().await,
                     }
                 });
                 self.tasks.spawn(async move {
-                    // Our mistake ends the job, not the run.
+                    // A panic must not leave the step marked as running forever.
                     if done.catch_unwind().await.is_err() {
-                        door.mistaken(server).await;
+                        reporter.report_panic(server).await;
                     }
-                    drop(to.send(Input::Ended { run: id, job }).await);
+                    drop(sender.send(ControllerInput::TaskExited { run: id, job }).await);
                 });
             }
         }
-        self.quiet = all_begun.then(|| Quiet {
+        self.last_scan = all_started.then(|| CompletedScan {
             revision,
-            held_back,
-            until: open.filter_map(Run::next_try).min(),
+            suspended,
+            next_retry: open.filter_map(Run::next_retry).min(),
         });
     }
 
-    /// What of a run may begin, and what was at work when somebody stopped looking.
-    fn jobs(&self, run: &Run, now: Timestamp, nothing_new: bool) -> Vec<(Job, bool)> {
-        let is_working = |step: StepId| self.working.contains_key(&(run.id(), step));
+    /// The jobs to spawn, each with whether it reattaches to an attempt that had already started.
+    fn jobs(&self, run: &Run, now: Timestamp, suspended: bool) -> Vec<(Job, bool)> {
+        let is_running = |step: StepId| self.running.contains_key(&(run.id(), step));
         let orphans = run.progress().filter_map(|(step, progress)| {
             let verb = match progress.state {
-                StepState::Running => Verb::Apply,
-                StepState::Undoing => Verb::Undo,
+                StepState::Running => ScriptVerb::Apply,
+                StepState::Undoing => ScriptVerb::Undo,
                 _ => return None,
             };
-            let free = !is_working(step.id) && !run.parked.contains_key(&step.subject);
+            let free = !is_running(step.id) && !run.waiting.contains_key(&step.target);
             let job = Job {
                 step: step.id,
                 verb,
@@ -144,129 +141,129 @@ impl<T: Transport> Engine<T> {
             free.then_some((job, true))
         });
         let mut jobs: Vec<(Job, bool)> = orphans.collect();
-        if nothing_new {
+        if suspended {
             return jobs;
         }
         let mut joins = self.count(run, |step| step.action == Action::Join);
-        let mut executed = self.count(run, |step| step.action.on() == On::Executor);
-        let mut busy = self.subjects_at_work(run);
+        let mut kubectl_steps = self.count(run, |step| step.action.runs_on() == RunsOn::ControlPlane);
+        let mut busy = self.busy_targets(run);
         let step = |job: &Job| run.plan().step(job.step);
         let mut ready = run.ready(now);
-        // Who is drained later would take the pods of those before it.
+        // Cordon first, so that evicted pods do not land on a node that is drained next.
         ready.sort_by_key(|job| step(job).is_none_or(|step| step.action != Action::Cordon));
         for job in ready {
             let Some(step) = step(&job) else { continue };
             let is_join = step.action == Action::Join;
-            let is_executed = step.action.on() == On::Executor;
+            let uses_kubectl = step.action.runs_on() == RunsOn::ControlPlane;
             let full =
-                is_join && joins >= JOINS || is_executed && executed >= usize::from(EXECUTED);
-            if full || is_working(step.id) || !busy.insert(step.subject.clone()) {
+                is_join && joins >= MAX_CONCURRENT_JOINS || uses_kubectl && kubectl_steps >= usize::from(MAX_KUBECTL_STEPS);
+            if full || is_running(step.id) || !busy.insert(step.target.clone()) {
                 continue;
             }
             joins += usize::from(is_join);
-            executed += usize::from(is_executed);
+            kubectl_steps += usize::from(uses_kubectl);
             jobs.push((job, false));
         }
         jobs
     }
 
-    fn count(&self, run: &Run, is: impl Fn(&Step) -> bool) -> usize {
-        self.steps_at_work(run).filter(|step| is(step)).count()
+    fn count(&self, run: &Run, predicate: impl Fn(&Step) -> bool) -> usize {
+        self.running_steps(run).filter(|step| predicate(step)).count()
     }
 
-    fn subjects_at_work(&self, run: &Run) -> BTreeSet<ServerName> {
-        self.steps_at_work(run)
-            .map(|step| step.subject.clone())
+    fn busy_targets(&self, run: &Run) -> BTreeSet<ServerName> {
+        self.running_steps(run)
+            .map(|step| step.target.clone())
             .collect()
     }
 
-    fn steps_at_work<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Step> {
-        self.working
+    fn running_steps<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Step> {
+        self.running
             .keys()
             .filter(|(id, _)| *id == run.id())
             .filter_map(|(_, step)| run.plan().step(*step))
     }
 
-    fn work(
+    fn build_task(
         &self,
-        state: &State,
+        state: &ControllerState,
         run: &Run,
         job: Job,
         resumed: bool,
         holder: &str,
         now: Timestamp,
-    ) -> Option<Work<T>> {
+    ) -> Option<StepTask<T>> {
         let mut step = run.plan().step(job.step)?.clone();
         let fleet = &state.snapshot.fleet;
-        let subject = fleet.servers.get(&step.subject)?.clone();
+        let target = fleet.servers.get(&step.target)?.clone();
         let env = state.run_env(run, holder, now);
-        let mint = Work::<T>::mint_for(&step, job.verb, &env);
-        let wants = step.action.on() == On::Executor || mint.is_some();
-        let progress = run.at_its_turn(job.step, state.epoch, now)?;
-        let executor = if wants {
-            // What was begun is followed where it was.
-            let known = progress.executor.as_ref().filter(|_| resumed);
-            Some(executor(state, run, known)?)
+        let secret_script = StepTask::<T>::secret_script_for(&step, job.verb, &env);
+        let needs_control_plane = step.action.runs_on() == RunsOn::ControlPlane || secret_script.is_some();
+        let progress = run.progress_at_start(job.step, state.epoch, now)?;
+        let control_plane = if needs_control_plane {
+            // A resumed attempt must use the control plane where its unit runs.
+            let previous = progress.executor.as_ref().filter(|_| resumed);
+            Some(pick_control_plane(state, run, previous)?)
         } else {
             None
         };
-        let began = match job.verb {
-            // A pause is no part of a deadline.
+        let started_at = match job.verb {
+            // Paused time does not count towards the timeout.
             _ if run.paused.is_some() => None,
-            Verb::Undo => progress.undo_began,
-            _ => progress.began.map(|began| began + progress.grace),
+            ScriptVerb::Undo => progress.undo_started_at,
+            _ => progress.started_at.map(|started_at| started_at + progress.grace),
         };
         if let Some(deadline) = step.env.get_mut("POOLDECK_DEADLINE") {
             let seconds: i64 = deadline.parse().unwrap_or_default();
             *deadline = (seconds + progress.grace.as_secs()).to_string();
         }
-        // What it refused, it refuses for every server that it is asked about.
-        let is_parked = |it: &Server| run.parked.contains_key(&it.name);
-        if executor.as_ref().is_some_and(is_parked) {
+        // A control plane that denied access to one step would deny it to all.
+        let is_waiting = |it: &Server| run.waiting.contains_key(&it.name);
+        if control_plane.as_ref().is_some_and(is_waiting) {
             return None;
         }
-        let host = match (step.action.on(), &executor) {
-            (On::Executor, Some(executor)) => executor,
-            _ => &subject,
+        let host = match (step.action.runs_on(), &control_plane) {
+            (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
+            _ => &target,
         };
-        let patience = match job.verb {
-            // What cannot be taken back now is owed, and paid when the server is there again: one that was waited for is not waited
-            // for a second time.
-            Verb::Undo => {
-                let left = self.away.saturating_sub(silent(state, host, now));
-                left.min(Duration::from_secs(step.deadline.into()))
+        let reconnect_budget = match job.verb {
+            // Deduct the time the host has already been unreachable. A failed undo becomes a
+            // pending cleanup, so there is no need to wait twice.
+            ScriptVerb::Undo => {
+                let left = self.unreachable_timeout.saturating_sub(unreachable_for(state, host, now));
+                left.min(Duration::from_secs(step.timeout_s.into()))
             }
-            _ => self.away,
+            _ => self.unreachable_timeout,
         };
-        let of_machine = |script: Script, host: &Server| state.meant_for(script, &host.name);
-        let told = |verb| of_machine(script::script(&step, verb, &env, run.plan()), host);
-        let (mut check, act) = (told(Verb::Check), told(job.verb));
-        if job.verb == Verb::Undo {
+        let bind = |script: Script, host: &Server| state.bind_to_machine(script, &host.name);
+        let script_for = |verb| bind(script::script(&step, verb, &env, run.plan()), host);
+        let (mut check, action_script) = (script_for(ScriptVerb::Check), script_for(job.verb));
+        if job.verb == ScriptVerb::Undo {
             check = check.with("POOLDECK_UNDONE", &1);
         }
-        // One that has been silent for as long as a step waits is no other way.
-        let serving = run.plan().executors.iter().filter(|it| run.serves(it));
+        // A control plane that has exceeded the unreachable timeout is no failover candidate.
+        let serving = run.plan().control_planes.iter().filter(|it| run.serves_api(it));
         let serving = serving.filter_map(|it| fleet.servers.get(it));
-        let serving = serving.filter(|it| silent(state, it, now) < self.away);
-        let mint = mint.zip(executor.as_ref());
-        Some(Work {
+        let serving = serving.filter(|it| unreachable_for(state, it, now) < self.unreachable_timeout);
+        let secret_script = secret_script.zip(control_plane.as_ref());
+        Some(StepTask {
             transport: Arc::clone(&self.transport),
-            door: Door::new(self.to.clone(), run.id(), job.step),
-            waited: run.waited(job.step, state.epoch, now),
+            reporter: StepReporter::new(self.sender.clone(), run.id(), job.step),
+            queued_for: run.queue_time(job.step, state.epoch, now),
             job,
             check,
-            act,
-            mint: mint.map(|(mint, executor)| of_machine(mint, executor)),
+            script: action_script,
+            secret_script: secret_script.map(|(secret_script, control_plane)| bind(secret_script, control_plane)),
             env,
-            subject,
-            executor,
-            others: serving.count() > 1,
+            target,
+            control_plane,
+            can_fail_over: serving.count() > 1,
             resumed,
-            ending: run.unwinding.is_some() || run.fate(&step.subject) != Fate::Forward,
-            began: began.unwrap_or(now),
-            away: self.away,
-            patience,
-            lost: AtomicU64::new(0),
+            reverting: run.rollback.is_some() || run.direction(&step.target) != Direction::Forward,
+            started_at: started_at.unwrap_or(now),
+            unreachable_timeout: self.unreachable_timeout,
+            reconnect_budget,
+            disconnected_ms: AtomicU64::new(0),
             clock: Arc::clone(&self.clock),
             step,
         })

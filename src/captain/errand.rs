@@ -1,35 +1,35 @@
-//! What is brought to servers beside the steps: a copy of the store, a text for a person.
-//! Must never be waited for without end: a disk that hangs keeps its unit, and would keep every later errand from everybody.
+//! Time-limited uploads outside a run, used for store backups and manual procedures.
 
 use std::{slice, time::Duration};
 
 use tokio::time::timeout;
 
 use crate::{
-    fleet::{Script, Server, TroubleKind},
+    fleet::{Script, Server, ConnectErrorKind},
     ssh::{Transport, TransportError, UnitName, UnitState},
 };
 
-/// The largest copy of a store goes over a line of two megabits in that time.
-const PATIENCE: Duration = Duration::from_mins(5);
+/// Enough for the largest backup at 2 Mbit/s. Without a limit, one hung disk would block later
+/// uploads.
+const UPLOAD_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Runs the script as a unit to its end, and takes the unit away.
+/// Runs the script as a systemd unit, then removes the unit.
 ///
 /// # Errors
-/// Those of the transport; a unit that takes too long is ended.
-pub async fn errand<T: Transport>(
+/// A transport error, or `Unreachable` on timeout.
+pub async fn run_upload<T: Transport>(
     transport: &T,
     server: &Server,
     unit: &UnitName,
     script: &Script,
     line: &mut (dyn FnMut(String) + Send),
 ) -> Result<UnitState, TransportError> {
-    let ended = timeout(PATIENCE, transport.run(server, unit, script, line)).await;
-    drop(transport.forget(server, slice::from_ref(unit)).await);
-    ended.unwrap_or_else(|_| {
-        let minutes = PATIENCE.as_secs() / 60;
+    let result = timeout(UPLOAD_TIMEOUT, transport.run(server, unit, script, line)).await;
+    drop(transport.remove_units(server, slice::from_ref(unit)).await);
+    result.unwrap_or_else(|_| {
+        let minutes = UPLOAD_TIMEOUT.as_secs() / 60;
         Err(TransportError {
-            kind: TroubleKind::Unreachable,
+            kind: ConnectErrorKind::Unreachable,
             text: format!(
                 "it has not taken {} within {minutes} min\nhint: log in and look whether its disk still writes",
                 script.name

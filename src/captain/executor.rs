@@ -1,43 +1,43 @@
-//! Which control plane runs kubectl for a step.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::state::State;
+use super::state::ControllerState;
 use crate::{
     fleet::{Server, ServerName},
     run::Run,
 };
 
-/// A control plane that answers for its pool and can be reached now, else the first: its trouble is then the step's.
-pub fn executor(state: &State, run: &Run, known: Option<&ServerName>) -> Option<Server> {
+/// Returns `previous` if given, otherwise the healthiest control plane. If none is healthy, the
+/// step reports the connection error.
+pub fn pick_control_plane(state: &ControllerState, run: &Run, previous: Option<&ServerName>) -> Option<Server> {
     let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
     let nodes = run.plan().request.pool();
     let nodes = nodes.and_then(|pool| Some(&observed.pools.get(pool)?.nodes));
-    let ill = |name: &&ServerName| {
-        let seen = observed.servers.get(*name);
+    let penalty = |name: &&ServerName| {
+        let status = observed.servers.get(*name);
         let node = nodes.and_then(|nodes| nodes.get(name.as_str()));
         (
-            !run.serves(name),
-            run.parked.contains_key(*name),
+            !run.serves_api(name),
+            run.waiting.contains_key(*name),
             state.unfenced.get(*name).is_some_and(Option::is_some),
-            seen.is_none_or(|seen| seen.trouble.is_some()),
+            status.is_none_or(|status| status.error.is_some()),
             node.is_some_and(|node| !node.ready),
         )
     };
-    let name = known.or_else(|| run.plan().executors.iter().min_by_key(ill))?;
+    let name = previous.or_else(|| run.plan().control_planes.iter().min_by_key(penalty))?;
     fleet.servers.get(name).cloned()
 }
 
-/// For how long a server that is in trouble has not been seen.
-pub fn silent(state: &State, server: &Server, now: Timestamp) -> Duration {
-    let seen = state.snapshot.observed.servers.get(&server.name);
-    let last = seen
-        .filter(|seen| seen.trouble.is_some())
-        .and_then(|seen| seen.seen);
-    let silent = last.map(|last| now.duration_since(last));
-    silent
-        .and_then(|silent| Duration::try_from(silent).ok())
+/// Time since the last successful probe of a failing server; zero if it is healthy.
+pub fn unreachable_for(state: &ControllerState, server: &Server, now: Timestamp) -> Duration {
+    let status = state.snapshot.observed.servers.get(&server.name);
+    let last = status
+        .filter(|status| status.error.is_some())
+        .and_then(|status| status.last_seen);
+    let elapsed = last.map(|last| now.duration_since(last));
+    elapsed
+        .and_then(|elapsed| Duration::try_from(elapsed).ok())
         .unwrap_or_default()
 }

@@ -1,54 +1,56 @@
-//! Facts of a run as one commit: each with what follows from it at once, and with what it means for servers and pool.
-//! Must never leave out a consequence: a captain that is killed in between would not know it.
+//! Builds the commit for new run events, including follow-up events and membership changes.
+//!
+//! Everything goes into one commit, so after a crash each server is still in exactly one state: a
+//! pool member, pending cleanup, or free.
 
 use jiff::Timestamp;
 
-use super::state::State;
+use super::state::ControllerState;
 use crate::{
     fleet::{Epoch, RunId},
-    run::{Event, Fact, Fate, Leaving, Run},
+    run::{Event, EventKind, Direction, Departure, Run},
     store::{Commit, StoreError, json, record::key},
 };
 
-impl State {
-    /// The commit that stores them.
+impl ControllerState {
+    /// Returns the commit that journals `events` and applies their effects.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] for a fact that cannot follow.
-    pub(super) fn facts(
+    /// If the run does not exist or an event is invalid in its current state.
+    pub(super) fn build_commit(
         &self,
         id: RunId,
-        facts: &[Fact],
+        events: &[EventKind],
         now: Timestamp,
     ) -> Result<Commit, StoreError> {
         let Some(before) = self.snapshot.runs.get(&id) else {
-            return Err(StoreError::Broken(format!("there is no run {id}")));
+            return Err(StoreError::Backend(format!("there is no run {id}")));
         };
         let mut run = before.clone();
         let mut commit = Commit::default();
-        let mut leaving = Vec::new();
-        for fact in facts {
-            for fact in with_consequences(&run, fact, now) {
-                take(&mut run, fact, now, self.epoch, &mut commit)?;
+        let mut departures = Vec::new();
+        for event in events {
+            for event in with_consequences(&run, event, now) {
+                append_event(&mut run, event, now, self.epoch, &mut commit)?;
             }
-            leaving.extend(settled_step(&run, fact));
+            departures.extend(departure_after(&run, event));
         }
-        if let Some(outcome) = run.settled() {
+        if let Some(outcome) = run.final_outcome() {
             if run.is_open() {
-                if let Some(fact) = self.another(&run, now) {
-                    take(&mut run, fact, now, self.epoch, &mut commit)?;
+                if let Some(event) = self.suggest_replacement(&run, now) {
+                    append_event(&mut run, event, now, self.epoch, &mut commit)?;
                 }
-                take(
+                append_event(
                     &mut run,
-                    Fact::Ended { outcome },
+                    EventKind::Ended { outcome },
                     now,
                     self.epoch,
                     &mut commit,
                 )?;
             }
-            leaving.extend(run.at_end());
+            departures.extend(run.at_end());
         }
-        self.settle(&run, &leaving, now, &mut commit)?;
+        self.finalize(&run, &departures, now, &mut commit)?;
         let changed: Vec<String> = commit.writes.keys().cloned().collect();
         for key in changed {
             let revision = self.snapshot.revisions.get(&key).copied().unwrap_or(0);
@@ -58,60 +60,61 @@ impl State {
     }
 }
 
-/// A fact and what follows from it at once.
-fn with_consequences(run: &Run, fact: &Fact, now: Timestamp) -> Vec<Fact> {
-    let mut facts = vec![fact.clone()];
-    match fact {
-        Fact::Failed { step, why } => {
+/// Expands an event into the events to journal, which may add to it, replace it or drop it.
+fn with_consequences(run: &Run, event: &EventKind, now: Timestamp) -> Vec<EventKind> {
+    let mut events = vec![event.clone()];
+    match event {
+        EventKind::Failed { step, reason } => {
             if let Some(step) = run.plan().step(*step) {
-                if let Some(instead) = run.waits(step, why, now) {
-                    return instead;
+                if let Some(replacement) = run.defer_failure(step, reason, now) {
+                    return replacement;
                 }
-                facts.extend(run.after_failure(step, why));
-                if facts.iter().any(|it| matches!(it, Fact::Unwinding { .. })) {
-                    facts.extend(run.after_unwinding());
+                events.extend(run.after_failure(step, reason));
+                if events.iter().any(|it| matches!(it, EventKind::RollingBack { .. })) {
+                    events.extend(run.after_rollback_started());
                 }
             }
         }
-        Fact::Unwinding { .. } => facts.extend(run.after_unwinding()),
-        // A late word of a step that was begun before the run, or its server, was to go back: what refuses us holds up no end.
-        Fact::Parked { server, .. }
-            if (run.unwinding.is_some() || run.fate(server) != Fate::Forward)
+        EventKind::RollingBack { .. } => events.extend(run.after_rollback_started()),
+        // The step started before the rollback did. Waiting for access now would block the
+        // rollback.
+        EventKind::Waiting { server, .. }
+            if (run.rollback.is_some() || run.direction(server) != Direction::Forward)
                 && !run.is_undoing(server) =>
         {
             return Vec::new();
         }
-        Fact::Blocked { step, kept } if run.is_known(*step, kept) => return Vec::new(),
-        Fact::Blocked { step, kept } if !kept.is_empty() => {
-            facts.extend(run.after_blockade(*step));
+        EventKind::Blocked { step, pods } if run.is_reported(*step, pods) => return Vec::new(),
+        EventKind::Blocked { step, pods } if !pods.is_empty() => {
+            events.extend(run.after_drain_blocked(*step));
         }
         _ => (),
     }
-    facts
+    events
 }
 
-fn settled_step(run: &Run, fact: &Fact) -> Option<Leaving> {
-    let (step, undone) = match fact {
-        Fact::Proved { step } => (step, false),
-        Fact::Undone { step } => (step, true),
+fn departure_after(run: &Run, event: &EventKind) -> Option<Departure> {
+    let (step, undone) = match event {
+        EventKind::Verified { step } => (step, false),
+        EventKind::Undone { step } => (step, true),
         _ => return None,
     };
     run.after_step(run.plan().step(*step)?, undone)
 }
 
-fn take(
+fn append_event(
     run: &mut Run,
-    fact: Fact,
+    kind: EventKind,
     at: Timestamp,
     epoch: Epoch,
     commit: &mut Commit,
 ) -> Result<(), StoreError> {
-    let event = Event { at, epoch, fact };
+    let event = Event { at, epoch, kind };
     let number = run.events;
     run.apply(&event)
-        .map_err(|error| StoreError::Broken(error.to_string()))?;
+        .map_err(|error| StoreError::Backend(error.to_string()))?;
     let key = key::event(run.id(), number);
-    // Nobody else may have written this number in between.
+    // Revision 0 asserts that this sequence number is still unused.
     commit.reads.insert(key.clone(), 0);
     commit.writes.insert(key, Some(json(&event)?));
     Ok(())

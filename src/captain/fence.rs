@@ -1,4 +1,5 @@
-//! The fence: before this captain acts, every server of an open run hears of its term, and what an older captain left running has ended.
+//! Fencing: before acting on a server, a new controller writes its epoch there and waits for the
+//! units of earlier controllers to finish.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,65 +14,60 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{door::Input, options::Options, state::State};
+use super::{door::ControllerInput, options::ControllerOptions, state::ControllerState};
 use crate::{
-    fleet::{RunId, Script, Server, ServerName, Verb, script::exit},
-    plan::{On, script::RunEnv},
+    fleet::{RunId, Script, Server, ServerName, ScriptVerb, script::exit},
+    plan::{RunsOn, script::RunEnv},
     run::Run,
     ssh::{Transport, UnitName, UnitState},
     store::{Commit, StoreError, json, recover::RECOVERED},
 };
 
-/// A server that cannot be reached is asked again at this pace; its steps wait meanwhile.
-const AGAIN_EVERY: Duration = Duration::from_secs(3);
-/// One that no open run waits for may be gone for months, and is wanted clean soon after it is back.
-const OWES_AGAIN: Duration = Duration::from_secs(5);
-/// A silent server keeps one of the 64 logins under way for five seconds: for each that has not heard the pause is longer by this, so that
-/// the others find room.
-const TURN: Duration = Duration::from_millis(125);
+/// Retry interval for a server that an open run needs.
+const RUN_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Retry interval for other servers. They may be down for months, but should be cleaned soon after
+/// they return.
+const IDLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// An unreachable server occupies one of the 64 connection slots for five seconds. The retry
+/// interval grows by this much per unfenced server to leave slots free.
+const BACKOFF_PER_SERVER: Duration = Duration::from_millis(125);
 
-/// A fence waits a minute for what an older captain began, ends what is overdue, and then waits for the lock: it must not be cut off
-/// before that. One that takes much longer hangs, and its run would wait for ever.
-const PATIENCE: Duration = Duration::from_mins(5);
+/// Must exceed the script's own waits: a minute for older units, then the host lock.
+const FENCE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Servers that no step may touch yet: they have not heard of this captain's term. Of one that answers and cannot hear of anything, for a
-/// claim that cannot be read or a disk that cannot be written: since when, and what it says.
+/// Servers on which no step may run yet. If a server is reachable but the fence script fails
+/// (unreadable claim, read-only disk), the value is the time and error of the first failure.
 pub type Unfenced = BTreeMap<ServerName, Option<(Timestamp, String)>>;
 
-/// Servers that must hear of a new term: those of open runs, executors included, that something was begun on, and those that owe: what an
-/// older captain began there may be on its way still.
-#[must_use]
-pub fn to_fence(state: &State) -> BTreeSet<ServerName> {
+/// Servers where an earlier controller may have left a unit running.
+pub fn servers_to_fence(state: &ControllerState) -> BTreeSet<ServerName> {
     let open = state
         .snapshot
         .runs
         .values()
         .filter(|run| run.is_open() && run.events > 0);
-    // A store that was made again: nobody knows what its last captain had begun, nor whether it still lives.
+    // After a recovery the previous controller's work is unknown, and it may still be alive.
     let recovered = state.snapshot.recovered.iter();
-    let untold = recovered.flat_map(|it| it.untold.iter().cloned());
-    let owing = owing(state, state.began).cloned();
-    open.flat_map(touched).chain(untold).chain(owing).collect()
+    let after_recovery = recovered.flat_map(|it| it.unfenced.iter().cloned());
+    let cleanups = fenceable_cleanups(state, state.started_at).cloned();
+    open.flat_map(hosts_used).chain(after_recovery).chain(cleanups).collect()
 }
 
-/// Servers that owe and may be touched: whoever works on one, or withdrew it, is left alone.
-pub fn owing(state: &State, now: Timestamp) -> impl Iterator<Item = &ServerName> {
+/// Servers pending cleanup that are enabled and not in maintenance.
+pub fn fenceable_cleanups(state: &ControllerState, now: Timestamp) -> impl Iterator<Item = &ServerName> {
     let snapshot = &state.snapshot;
     let free = move |name: &&ServerName| snapshot.fleet.maintenance(name, now).is_none();
-    let owing = snapshot.fleet.debts.keys();
-    owing.filter(|name| snapshot.offers(name)).filter(free)
+    let cleanups = snapshot.fleet.pending_cleanups.keys();
+    cleanups.filter(|name| snapshot.is_enabled(name)).filter(free)
 }
 
-/// A server has heard of the term: one that a captain of the lost store may have worked on waits no more.
-///
-/// # Errors
-/// Those of the store.
-pub fn told(state: &mut State, server: &ServerName) -> Result<(), StoreError> {
+/// Removes the server from the recovery record's list of servers to fence.
+pub fn record_fenced(state: &mut ControllerState, server: &ServerName) -> Result<(), StoreError> {
     let recovered = state.snapshot.recovered.clone();
-    let Some(mut recovered) = recovered.filter(|it| it.untold.contains(server)) else {
+    let Some(mut recovered) = recovered.filter(|it| it.unfenced.contains(server)) else {
         return Ok(());
     };
-    recovered.untold.remove(server);
+    recovered.unfenced.remove(server);
     let mut commit = Commit::default();
     commit
         .writes
@@ -79,27 +75,28 @@ pub fn told(state: &mut State, server: &ServerName) -> Result<(), StoreError> {
     state.commit(commit)
 }
 
-fn touched(run: &Run) -> Vec<ServerName> {
-    let begun = run
+/// The run's control planes and the targets of its started steps.
+fn hosts_used(run: &Run) -> Vec<ServerName> {
+    let started = run
         .progress()
-        .filter(|(_, progress)| progress.began.is_some());
-    let subjects = begun.map(|(step, _)| step.subject.clone());
-    subjects
-        .chain(run.plan().executors.iter().cloned())
+        .filter(|(_, progress)| progress.started_at.is_some());
+    let targets = started.map(|(step, _)| step.target.clone());
+    targets
+        .chain(run.plan().control_planes.iter().cloned())
         .collect()
 }
 
-/// Tells each of them, for as long as it takes; each that has heard is reported.
-pub fn fence<T: Transport>(
+/// Spawns one task per server that retries until it is fenced and reports each attempt.
+pub fn spawn_fences<T: Transport>(
     tasks: &mut JoinSet<()>,
     transport: &Arc<T>,
-    state: &State,
-    options: &Options,
+    state: &ControllerState,
+    options: &ControllerOptions,
     names: &BTreeSet<ServerName>,
-    to: &mpsc::Sender<Input>,
+    sender: &mpsc::Sender<ControllerInput>,
 ) {
-    // Each that has not heard holds it.
-    let crowd = Arc::new(());
+    // The reference count is the number of tasks still retrying.
+    let retrying = Arc::new(());
     for name in names {
         let Some(server) = state.snapshot.fleet.servers.get(name).cloned() else {
             continue;
@@ -108,128 +105,129 @@ pub fn fence<T: Transport>(
             .snapshot
             .runs
             .values()
-            .find(|run| run.is_open() && touched(run).contains(name));
-        let pause = run.map_or(OWES_AGAIN, |_| AGAIN_EVERY);
-        // A whole pool waits for its control plane.
-        let is_first = run.is_some_and(|run| run.plan().executors.contains(name));
+            .find(|run| run.is_open() && hosts_used(run).contains(name));
+        let pause = run.map_or(IDLE_RETRY_INTERVAL, |_| RUN_RETRY_INTERVAL);
+        // Control planes do not back off, because their whole pool waits for them.
+        let has_priority = run.is_some_and(|run| run.plan().control_planes.contains(name));
         let now = (options.clock)();
         let env = match run {
             Some(run) => state.run_env(run, &options.holder, now),
-            None => without_run(state, name, &options.holder, now),
+            None => env_without_run(state, name, &options.holder, now),
         };
-        let (transport, to, crowd) = (Arc::clone(transport), to.clone(), Arc::clone(&crowd));
-        // A fence belongs to no step: it stands in the counters as itself.
+        let (transport, sender, retrying) = (Arc::clone(transport), sender.clone(), Arc::clone(&retrying));
+        // Fencing is not a plan step, so it has its own name in the host's apply counters.
         let script = env
-            .script("fence", Verb::Apply, name, On::Subject)
+            .script("fence", ScriptVerb::Apply, name, RunsOn::Target)
             .with("POOLDECK_STEP", &"fence");
-        let script = state.meant_for(script, name);
+        let script = state.bind_to_machine(script, name);
         let unit = UnitName(format!("pooldeck-{}-fence-{}", env.fleet, env.epoch));
         tasks.spawn(async move {
             loop {
-                let told = tell(transport.as_ref(), &server, &unit, &script, &to);
-                let told = if let Ok(told) = timeout(PATIENCE, told).await {
-                    told
+                let outcome = try_fence(transport.as_ref(), &server, &unit, &script, &sender);
+                let outcome = if let Ok(outcome) = timeout(FENCE_TIMEOUT, outcome).await {
+                    outcome
                 } else {
-                    drop(transport.forget(&server, std::slice::from_ref(&unit)).await);
-                    let minutes = PATIENCE.as_secs() / 60;
-                    Told::Refused(format!("it has said nothing for {minutes} min"))
+                    drop(transport.remove_units(&server, std::slice::from_ref(&unit)).await);
+                    let minutes = FENCE_TIMEOUT.as_secs() / 60;
+                    FenceOutcome::Failed(format!("it has said nothing for {minutes} min"))
                 };
-                let heard = told == Told::Heard;
-                let gives_way = told == Told::NotYet && !is_first;
+                let fenced = outcome == FenceOutcome::Fenced;
+                let backs_off = outcome == FenceOutcome::Unknown && !has_priority;
                 let server = server.name.clone();
-                let input = Input::Told { server, told };
-                if to.send(input).await.is_err() || heard {
+                let input = ControllerInput::FenceAttempted { server, outcome };
+                if sender.send(input).await.is_err() || fenced {
                     return;
                 }
-                let all = u32::try_from(Arc::strong_count(&crowd)).unwrap_or(u32::MAX);
-                let round = TURN.saturating_mul(if gives_way { all } else { 0 });
-                sleep(pause.max(round)).await;
+                let all = u32::try_from(Arc::strong_count(&retrying)).unwrap_or(u32::MAX);
+                let backoff = BACKOFF_PER_SERVER.saturating_mul(if backs_off { all } else { 0 });
+                sleep(pause.max(backoff)).await;
             }
         });
     }
 }
 
-/// For a server that no open run names.
-fn without_run(state: &State, server: &ServerName, holder: &str, now: Timestamp) -> RunEnv {
+fn env_without_run(state: &ControllerState, server: &ServerName, holder: &str, now: Timestamp) -> RunEnv {
     let snapshot = &state.snapshot;
     let fleet = &snapshot.fleet;
-    let debt = fleet.debts.get(server);
+    let cleanup = fleet.pending_cleanups.get(server);
     let member = fleet.pool_of(server).map(|pool| pool.name.clone());
     let last = snapshot.runs.keys().last().copied();
-    let run = debt.map(|debt| debt.run).or(last).unwrap_or(RunId(0));
-    let pool = member.or_else(|| debt.map(|debt| debt.pool.clone()));
+    let run = cleanup.map(|cleanup| cleanup.run).or(last).unwrap_or(RunId(0));
+    let pool = member.or_else(|| cleanup.map(|cleanup| cleanup.pool.clone()));
     state.env(run, pool, holder, now)
 }
 
-/// What became of telling a server.
+/// The result of one attempt to fence a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
-    /// Nothing older works there, or nothing of ours can.
-    Heard,
-    /// It answers, and cannot hear of anything: what it says.
-    Refused(String),
-    /// Something older still works there: what it says.
-    Waits(String),
-    /// It was not reached.
-    NotYet,
+pub enum FenceOutcome {
+    /// No older unit is running, or the server no longer belongs to this fleet.
+    Fenced,
+    /// The server is reachable but the script failed.
+    Failed(String),
+    /// An older unit is still running.
+    Busy(String),
+    /// The server was unreachable or the result was inconclusive.
+    Unknown,
 }
 
-async fn tell<T: Transport>(
+async fn try_fence<T: Transport>(
     transport: &T,
     server: &Server,
     unit: &UnitName,
     script: &Script,
-    to: &mpsc::Sender<Input>,
-) -> Told {
-    let mut said = String::new();
+    sender: &mpsc::Sender<ControllerInput>,
+) -> FenceOutcome {
+    let mut first_line = String::new();
     let mut line = |text: String| {
-        if said.is_empty() {
-            said = text;
+        if first_line.is_empty() {
+            first_line = text;
         }
     };
     match transport.run(server, unit, script, &mut line).await {
         Ok(UnitState::Finished {
             code: exit::FENCED, ..
         }) => {
-            // Its result would be read again, whatever became of the claim since.
-            drop(transport.forget(server, std::slice::from_ref(unit)).await);
-            let (server, why) = (server.name.clone(), said);
-            drop(to.send(Input::NamesLater { server, why }).await);
-            Told::NotYet
+            // Remove the unit, or the next attempt would read the same result.
+            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
+            let (server, reason) = (server.name.clone(), first_line);
+            drop(sender.send(ControllerInput::HigherEpoch { server, reason }).await);
+            FenceOutcome::Unknown
         }
-        Err(_) => Told::NotYet,
-        // Something older still works there. The unit's name is the same for the whole term: what has a result is not begun again.
+        Err(_) => FenceOutcome::Unknown,
+        // The unit name is fixed for the epoch, so the unit must be removed before it can run
+        // again.
         Ok(UnitState::Finished {
-            code: exit::AGAIN, ..
+            code: exit::RETRY, ..
         }) => {
-            drop(transport.forget(server, std::slice::from_ref(unit)).await);
-            Told::Waits(said)
+            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
+            FenceOutcome::Busy(first_line)
         }
-        // Another fleet's by now, or another machine: nothing of ours works there, and each of our steps will hear so for itself.
+        // Another fleet or another machine: none of our units run there, and each step detects this
+        // itself.
         Ok(UnitState::Finished {
-            code: exit::FOREIGN | exit::STRANGER,
+            code: exit::FOREIGN_CLAIM | exit::MACHINE_ID_MISMATCH,
             ..
         }) => {
-            drop(transport.forget(server, std::slice::from_ref(unit)).await);
-            Told::Heard
+            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
+            FenceOutcome::Fenced
         }
         Ok(state @ (UnitState::Finished { .. } | UnitState::Absent)) => {
             let check = Script {
-                verb: Verb::Check,
+                verb: ScriptVerb::Check,
                 ..script.clone()
             };
             let checked = transport.check(server, &check).await;
-            drop(transport.forget(server, std::slice::from_ref(unit)).await);
+            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
             match (checked, state) {
-                (Ok(answer), _) if answer.code == exit::OK => Told::Heard,
+                (Ok(result), _) if result.code == exit::OK => FenceOutcome::Fenced,
                 (Ok(_), UnitState::Finished { code, .. }) if code != exit::OK => {
-                    Told::Refused(said)
+                    FenceOutcome::Failed(first_line)
                 }
-                // It says that it has heard, and has not.
-                (Ok(answer), UnitState::Finished { .. }) if answer.code == exit::NOT_SO => {
-                    Told::Refused(answer.output)
+                // The script exited successfully but the check disagrees.
+                (Ok(result), UnitState::Finished { .. }) if result.code == exit::UNSATISFIED => {
+                    FenceOutcome::Failed(result.output)
                 }
-                _ => Told::NotYet,
+                _ => FenceOutcome::Unknown,
             }
         }
     }

@@ -1,44 +1,41 @@
-//! What may begin now, and what comes too late to be recorded.
-//! Must never let a step begin that a person has cancelled or paused while it was looked at.
 
 use jiff::Timestamp;
 
-use super::owner::Owner;
+use super::owner::Controller;
 use crate::{
     cluster::ClusterApi,
-    fleet::{RunId, Verb},
-    run::Fact,
+    fleet::{RunId, ScriptVerb},
+    run::EventKind,
     ssh::Transport,
 };
 
-impl<T: Transport, C: ClusterApi> Owner<T, C> {
-    /// Starts all that may start now.
-    pub(super) fn pump(&mut self) {
-        let held_back = self.is_held_back();
+impl<T: Transport, C: ClusterApi> Controller<T, C> {
+    pub(super) fn start_ready_steps(&mut self) {
+        let suspended = self.is_suspended();
         self.engine
-            .pump(&self.state, &self.options.holder, held_back);
+            .start_ready(&self.state, &self.options.holder, suspended);
     }
 
-    /// False for what comes too late: a beginning that somebody forbade while the step was looked at, or anything of a run that
-    /// has ended. The task hears that it is over.
-    pub(super) fn may_be_recorded(&self, id: RunId, facts: &[Fact], now: Timestamp) -> bool {
+    /// Rejects events for a finished run, and the start of a step that was paused or cancelled
+    /// while its first check ran.
+    pub(super) fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
         let open = |run: &&crate::run::Run| run.is_open();
         let Some(run) = self.state.snapshot.runs.get(&id).filter(open) else {
             return false;
         };
-        let begins = facts.iter().find_map(|fact| match fact {
-            Fact::Started { step, .. } => Some((*step, Verb::Apply)),
-            Fact::UndoStarted { step, .. } => Some((*step, Verb::Undo)),
+        let starting = events.iter().find_map(|event| match event {
+            EventKind::Started { step, .. } => Some((*step, ScriptVerb::Apply)),
+            EventKind::UndoStarted { step, .. } => Some((*step, ScriptVerb::Undo)),
             _ => None,
         });
-        begins.is_none_or(|begins| {
+        starting.is_none_or(|starting| {
             let ready = run.ready(now);
-            !self.is_held_back() && ready.iter().any(|job| (job.step, job.verb) == begins)
+            !self.is_suspended() && ready.iter().any(|job| (job.step, job.verb) == starting)
         })
     }
 
-    fn is_held_back(&self) -> bool {
+    fn is_suspended(&self) -> bool {
         let stop = self.state.snapshot.stop.as_ref();
-        stop.is_some_and(|stop| stop.all) || self.storm.is_some() || self.is_full()
+        stop.is_some_and(|stop| stop.all) || self.partition.is_some() || self.is_low_on_disk()
     }
 }

@@ -1,5 +1,6 @@
-//! The captain's own way out: whether the gateway of its default route is there, as the kernel's neighbour table has it.
-//! Must never wait for an answer, and never need root's rights.
+//! Checks whether the controller's default gateway is reachable, using the kernel's ARP table.
+//!
+//! The check never blocks and does not need root.
 
 use std::{
     fs,
@@ -9,46 +10,45 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::store::captain::GatewaySeen;
+use crate::store::captain::GatewayStatus;
 
-/// A neighbour that is asked for has answered by then, or is given up by the kernel.
-const LOOK_EVERY: SignedDuration = SignedDuration::from_secs(5);
-/// The port that discards what it gets.
-const DISCARD: u16 = 9;
+/// Long enough for the kernel to resolve a neighbour or give up.
+const PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+/// The discard service (RFC 863).
+const DISCARD_PORT: u16 = 9;
 
-/// A gateway's address, and whether it is there; none where there is no such gateway, or nothing is known of it yet.
-pub type Look = Arc<dyn Fn() -> Option<(IpAddr, bool)> + Send + Sync>;
+/// Returns the gateway's address and whether it is reachable; `None` if there is none or it is
+/// unknown.
+pub type GatewayProbe = Arc<dyn Fn() -> Option<(IpAddr, bool)> + Send + Sync>;
 
-/// Looks at this host's own one, and has the kernel ask for it again: the answer is read by the next look.
-#[must_use]
-pub fn look() -> Option<(IpAddr, bool)> {
+/// Reads the gateway's ARP entry and triggers a refresh, which the next call will see.
+pub fn probe_default_gateway() -> Option<(IpAddr, bool)> {
     let route = fs::read_to_string("/proc/net/route").ok()?;
     let address = default_route(&route)?;
     let neighbours = fs::read_to_string("/proc/net/arp").ok()?;
-    // Nothing has to arrive: what is sent there makes the kernel look whether there is somebody.
+    // Sending any datagram makes the kernel revalidate the entry. No reply is needed.
     if let Ok(socket) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)) {
         drop(socket.set_nonblocking(true));
-        drop(socket.send_to(&[], (address, DISCARD)));
+        drop(socket.send_to(&[], (address, DISCARD_PORT)));
     }
-    Some((address.into(), is_there(&neighbours, address)?))
+    Some((address.into(), is_resolved(&neighbours, address)?))
 }
 
-/// What is known after another look, when it is time for one.
-#[must_use]
-pub fn seen_after(before: Option<GatewaySeen>, look: &Look, now: Timestamp) -> Option<GatewaySeen> {
-    if before.is_some_and(|it| now.duration_since(it.tried).abs() < LOOK_EVERY) {
+/// Returns the updated status, probing at most once per `PROBE_INTERVAL`.
+pub fn refresh(before: Option<GatewayStatus>, probe: &GatewayProbe, now: Timestamp) -> Option<GatewayStatus> {
+    if before.is_some_and(|it| now.duration_since(it.last_attempt).abs() < PROBE_INTERVAL) {
         return before;
     }
-    let Some((address, there)) = look() else {
-        // Its route or its entry is gone: it was not seen now.
-        return before.map(|it| GatewaySeen { tried: now, ..it });
+    let Some((address, reachable)) = probe() else {
+        // A missing route or ARP entry counts as a failed probe.
+        return before.map(|it| GatewayStatus { last_attempt: now, ..it });
     };
     let same = before.filter(|it| it.address == address);
-    let seen = there.then_some(now).or(same.and_then(|it| it.seen));
-    Some(GatewaySeen {
+    let last_seen = reachable.then_some(now).or(same.and_then(|it| it.last_seen));
+    Some(GatewayStatus {
         address,
-        tried: now,
-        seen,
+        last_attempt: now,
+        last_seen,
     })
 }
 
@@ -67,9 +67,9 @@ fn default_route(table: &str) -> Option<Ipv4Addr> {
     routes.min().map(|(_, gateway)| gateway)
 }
 
-/// Whether a neighbour has told its hardware's address; none when nobody asked for it, or its link knows no such address.
-fn is_there(table: &str, address: Ipv4Addr) -> Option<bool> {
-    /// `ATF_COM` of the kernel: the entry is complete.
+/// Whether the ARP entry is complete; `None` if the table has no entry for `address`.
+fn is_resolved(table: &str, address: Ipv4Addr) -> Option<bool> {
+    /// `ATF_COM` in `linux/if_arp.h`.
     const COMPLETE: u32 = 2;
     let address = address.to_string();
     let mut lines = table.lines().skip(1).map(str::split_whitespace);
@@ -95,7 +95,7 @@ eth0 0000000A 00000000 0001 0 0 100 00FFFFFF 0 0 0
 ";
 
     #[test]
-    fn the_gateway_is_that_of_the_default_route_that_is_taken() {
+    fn default_route_picks_lowest_metric() {
         let little = cfg!(target_endian = "little");
         assert!(!little || default_route(ROUTES) == Some(Ipv4Addr::new(10, 0, 0, 1)));
         let none = ROUTES.lines().next().unwrap();
@@ -103,28 +103,28 @@ eth0 0000000A 00000000 0001 0 0 100 00FFFFFF 0 0 0
     }
 
     #[test]
-    fn a_neighbour_that_the_kernel_asks_for_in_vain_is_not_there() {
-        let there = |last| is_there(NEIGHBOURS, Ipv4Addr::new(10, 0, 0, last));
+    fn incomplete_arp_entry_is_unresolved() {
+        let reachable = |last| is_resolved(NEIGHBOURS, Ipv4Addr::new(10, 0, 0, last));
         assert_eq!(
-            (there(1), there(7), there(9)),
+            (reachable(1), reachable(7), reachable(9)),
             (Some(true), Some(false), None)
         );
     }
 
     #[test]
-    fn a_gateway_keeps_the_time_when_it_was_there_last() {
+    fn failed_probe_keeps_last_seen_time() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let look = |there: Option<bool>| -> Look {
-            Arc::new(move || Some(("10.0.0.1".parse().unwrap(), there?)))
+        let probe = |reachable: Option<bool>| -> GatewayProbe {
+            Arc::new(move || Some(("10.0.0.1".parse().unwrap(), reachable?)))
         };
-        let first = seen_after(None, &look(Some(true)), at(0));
-        assert_eq!(first.unwrap().seen, Some(at(0)));
-        assert_eq!(seen_after(first, &look(Some(false)), at(4)), first);
+        let first = refresh(None, &probe(Some(true)), at(0));
+        assert_eq!(first.unwrap().last_seen, Some(at(0)));
+        assert_eq!(refresh(first, &probe(Some(false)), at(4)), first);
         for gone in [Some(false), None] {
-            let later = seen_after(first, &look(gone), at(20)).unwrap();
-            assert_eq!((later.seen, later.tried), (Some(at(0)), at(20)));
-            assert_eq!(later.silent_since(), Some(at(0)));
+            let later = refresh(first, &probe(gone), at(20)).unwrap();
+            assert_eq!((later.last_seen, later.last_attempt), (Some(at(0)), at(20)));
+            assert_eq!(later.unreachable_since(), Some(at(0)));
         }
-        assert_eq!(seen_after(None, &look(None), at(0)), None);
+        assert_eq!(refresh(None, &probe(None), at(0)), None);
     }
 }

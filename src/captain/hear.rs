@@ -1,11 +1,13 @@
-//! Hears what people ask: what needs no look is answered at once, a confirmation once its servers were seen anew.
-//! Must never let an ask go unanswered.
+//! Handles the commands that clients queue in the store.
+//!
+//! Every command gets a result, committed atomically with its effect. A confirmed plan starts only
+//! after its servers are probed again and a fresh plan is no worse than the preview.
 
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{ask, note, owner::Owner, state::State, steer};
+use super::{ask, note, owner::Controller, state::ControllerState, steer};
 use crate::{
     cluster::ClusterApi,
     fleet::{PoolName, ServerName},
@@ -13,220 +15,217 @@ use crate::{
     ssh::Transport,
     store::{
         StoreError,
-        record::{Answer, Ask, LOOKED_AT_WITHIN, What},
+        record::{CommandResult, Command, CONFIRM_PROBE_TIMEOUT, CommandKind},
     },
 };
 
-/// A confirmation does not wait longer for members to be seen anew; what was known of them counts then, with its age.
-const PROBE_PATIENCE: SignedDuration = SignedDuration::from_secs(10);
+/// How long a command waits for pool members to be probed before it uses their cached status.
+const MEMBER_PROBE_WAIT: SignedDuration = SignedDuration::from_secs(10);
 
-/// A quiet API is asked every ten seconds: what is older was heard by an earlier captain, and its guards would compare old with old.
-const HEARD_WITHIN: SignedDuration = SignedDuration::from_secs(30);
+/// A live watch updates at least every 10 seconds. Re-planning against older data would only
+/// compare the preview with itself.
+const MAX_CLUSTER_STATUS_AGE: SignedDuration = SignedDuration::from_secs(30);
 
-/// An ask that waits for its servers to be seen anew.
-pub struct Waiting {
-    /// Those that have not answered yet.
-    pub unseen: BTreeSet<ServerName>,
-    /// Since when.
+/// A command waiting for fresh probe results.
+pub struct ProbeWait {
+    /// Servers whose probe has not returned.
+    pub unprobed: BTreeSet<ServerName>,
     pub since: Timestamp,
 }
 
-impl<T: Transport, C: ClusterApi> Owner<T, C> {
-    /// Answers one ask, or begins to look at the servers that it is about.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub fn hear(&mut self, key: &str, ask: &Ask, now: Timestamp) -> Result<(), StoreError> {
-        let answered = |state: &mut State, text: Answer| ask::answer(state, key, ask, text);
-        if ask::is_void(ask, now) && !self.waiting.contains_key(key) {
-            let text = "no captain took it within 60 s, so it is void\nhint: ask again";
-            return answered(&mut self.state, Answer::Refused(text.to_owned()));
+impl<T: Transport, C: ClusterApi> Controller<T, C> {
+    /// Executes a command, or starts the probes it needs. Called on every tick until it has a
+    /// result.
+    pub fn handle_command(&mut self, key: &str, command: &Command, now: Timestamp) -> Result<(), StoreError> {
+        let respond = |state: &mut ControllerState, result: CommandResult| ask::complete(state, key, command, result);
+        if ask::is_expired(command, now) && !self.probe_waits.contains_key(key) {
+            let result = "no captain took it within 60 s, so it is void\nhint: ask again";
+            return respond(&mut self.state, CommandResult::Rejected(result.to_owned()));
         }
-        match &ask.what {
-            What::Confirm { .. } | What::Check(_) | What::Resume(_) => {
-                self.hear_about_servers(key, ask, now)
+        match &command.kind {
+            CommandKind::Confirm { .. } | CommandKind::Check(_) | CommandKind::Resume(_) => {
+                self.probe_then_execute(key, command, now)
             }
-            What::Pause(run) | What::Cancel(run) | What::Rollback(run) => {
-                match steer::steer(self.state.snapshot.runs.get(run), &ask.what, &ask.by) {
-                    Ok(facts) => ask::carry(&mut self.state, *run, &facts, key, ask, now),
-                    Err(why) => answered(&mut self.state, Answer::Refused(why)),
+            CommandKind::Pause(run) | CommandKind::Cancel(run) | CommandKind::Rollback(run) => {
+                match steer::run_control_events(self.state.snapshot.runs.get(run), &command.kind, &command.by) {
+                    Ok(events) => ask::complete_with_events(&mut self.state, *run, &events, key, command, now),
+                    Err(reason) => respond(&mut self.state, CommandResult::Rejected(reason)),
                 }
             }
-            What::Answer(word) => match steer::weigh(&self.state, word, &ask.by) {
-                Ok(facts) => ask::carry(&mut self.state, word.run, &facts, key, ask, now),
-                Err(why) => answered(&mut self.state, Answer::Refused(why)),
+            CommandKind::Decide(decision) => match steer::decision_events(&self.state, decision, &command.by) {
+                Ok(events) => ask::complete_with_events(&mut self.state, decision.run, &events, key, command, now),
+                Err(reason) => respond(&mut self.state, CommandResult::Rejected(reason)),
             },
-            What::Trust(server) => {
-                self.transport.retrust(server);
+            CommandKind::Trust(server) => {
+                self.transport.clear_host_key_error(server);
                 if let Some(server) = self.state.snapshot.fleet.servers.get(server) {
-                    self.observer.look_at(server, now);
+                    self.prober.probe_now(server, now);
                 }
-                answered(
+                respond(
                     &mut self.state,
-                    Answer::Done(format!("{server} is tried again")),
+                    CommandResult::Done(format!("{server} is tried again")),
                 )
             }
-            What::Forget(server) => {
+            CommandKind::Forget(server) => {
                 let (answer, mut commit) = self.state.forget(server)?;
-                ask::put_answer(&self.state, &mut commit, key, ask, answer)?;
+                ask::put_result(&self.state, &mut commit, key, command, answer)?;
                 self.state.commit(commit)
             }
-            What::Protect { pool, on, typed } => {
-                note::protect(&mut self.state, key, ask, (pool, *on, typed.as_deref()))
+            CommandKind::Protect { pool, on, typed } => {
+                note::set_protection(&mut self.state, key, command, (pool, *on, typed.as_deref()))
             }
-            What::Say(say) => note::say(&mut self.state, key, ask, say, now),
+            CommandKind::UpdateMetadata(update) => note::apply_update(&mut self.state, key, command, update, now),
         }
     }
 
-    /// Looks at the servers that it is about, then decides.
-    fn hear_about_servers(
+    fn probe_then_execute(
         &mut self,
         key: &str,
-        ask: &Ask,
+        command: &Command,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        if !self.waiting.contains_key(key) {
-            let waiting = self.begin_to_look(ask, now);
-            self.waiting.insert(key.to_owned(), waiting);
+        if !self.probe_waits.contains_key(key) {
+            let wait = self.start_probes(command, now);
+            self.probe_waits.insert(key.to_owned(), wait);
         }
-        let Some(waiting) = self.waiting.get(key) else {
+        let Some(wait) = self.probe_waits.get(key) else {
             return Ok(());
         };
-        if !self.is_looked_at(ask, waiting, now) {
+        if !self.probes_finished(command, wait, now) {
             return Ok(());
         }
-        let unseen = waiting.unseen.clone();
-        let result = self.decide(key, ask, &unseen, now);
+        let unprobed = wait.unprobed.clone();
+        let result = self.execute_probed(key, command, &unprobed, now);
         if !matches!(result, Err(StoreError::Conflict(_))) {
-            self.waiting.remove(key);
+            self.probe_waits.remove(key);
         }
-        self.pump();
+        self.start_ready_steps();
         result
     }
 
-    fn begin_to_look(&mut self, ask: &Ask, now: Timestamp) -> Waiting {
+    fn start_probes(&mut self, command: &Command, now: Timestamp) -> ProbeWait {
         let listed = &self.state.snapshot.fleet.servers;
-        let mut names = ask::touched(&self.state, ask);
-        if names.is_empty() && matches!(ask.what, What::Check(_)) {
+        let mut names = ask::servers_to_probe(&self.state, command);
+        if names.is_empty() && matches!(command.kind, CommandKind::Check(_)) {
             names = listed.keys().cloned().collect();
-            self.observer.look_at_all(now);
+            self.prober.probe_all(now);
         } else {
             for server in names.iter().filter_map(|name| listed.get(name)) {
-                self.observer.look_at(server, now);
+                self.prober.probe_now(server, now);
             }
         }
         names.retain(|name| listed.contains_key(name));
-        Waiting {
-            unseen: names.into_iter().collect(),
+        ProbeWait {
+            unprobed: names.into_iter().collect(),
             since: now,
         }
     }
 
-    /// True when all have answered that it is about, the pool's API included, or were waited for long enough.
-    fn is_looked_at(&self, ask: &Ask, waiting: &Waiting, now: Timestamp) -> bool {
-        let pool = match &ask.what {
-            What::Confirm { plan, .. } => self.pool_of(plan),
+    /// Whether all probes and the pool's API have responded, or the wait has timed out.
+    fn probes_finished(&self, command: &Command, wait: &ProbeWait, now: Timestamp) -> bool {
+        let pool = match &command.kind {
+            CommandKind::Confirm { plan, .. } => self.existing_pool(plan),
             _ => None,
         };
-        let is_new = |at: Timestamp| now.duration_since(at) < HEARD_WITHIN;
-        let is_heard = pool.is_none_or(|pool| self.asked(pool, now).is_some_and(is_new));
-        // Who answers may have to wait for those who do not.
-        let whole_room = matches!(&ask.what, What::Check(names) if names.is_empty());
-        let patience = if whole_room || !is_heard || unseen_newcomer(ask, &waiting.unseen).is_some()
+        let is_recent = |at: Timestamp| now.duration_since(at) < MAX_CLUSTER_STATUS_AGE;
+        let cluster_is_fresh = pool.is_none_or(|pool| self.last_api_attempt(pool, now).is_some_and(is_recent));
+        // Probes of healthy servers may be queued behind unreachable ones.
+        let whole_fleet = matches!(&command.kind, CommandKind::Check(names) if names.is_empty());
+        let max_wait = if whole_fleet || !cluster_is_fresh || unprobed_joiner(command, &wait.unprobed).is_some()
         {
-            LOOKED_AT_WITHIN
+            CONFIRM_PROBE_TIMEOUT
         } else {
-            PROBE_PATIENCE
+            MEMBER_PROBE_WAIT
         };
-        let all = waiting.unseen.is_empty() && is_heard;
-        all || patience <= now.duration_since(waiting.since)
+        let all = wait.unprobed.is_empty() && cluster_is_fresh;
+        all || max_wait <= now.duration_since(wait.since)
     }
 
-    /// The pool that is to change, where there is one already.
-    fn pool_of<'a>(&self, plan: &'a Plan) -> Option<&'a PoolName> {
+    /// The pool that the plan changes, unless the plan creates it.
+    fn existing_pool<'a>(&self, plan: &'a Plan) -> Option<&'a PoolName> {
         let pools = &self.state.snapshot.fleet.pools;
         plan.request.pool().filter(|pool| pools.contains_key(*pool))
     }
 
-    /// When this captain asked its API last, answered or not.
-    fn asked(&self, pool: &PoolName, now: Timestamp) -> Option<Timestamp> {
-        let tried = self.state.snapshot.observed.pools.get(pool)?.tried;
-        tried.filter(|at| self.state.is_ours(*at, now))
+    /// When this controller last tried the pool's API, successfully or not.
+    fn last_api_attempt(&self, pool: &PoolName, now: Timestamp) -> Option<Timestamp> {
+        let tried = self.state.snapshot.observed.pools.get(pool)?.last_attempt;
+        tried.filter(|at| self.state.is_in_epoch(*at, now))
     }
 
-    fn decide(
+    fn execute_probed(
         &mut self,
         key: &str,
-        ask: &Ask,
-        unseen: &BTreeSet<ServerName>,
+        command: &Command,
+        unprobed: &BTreeSet<ServerName>,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let answer = match &ask.what {
-            What::Resume(_) => return ask::resume(&mut self.state, key, ask, now),
-            What::Confirm { plan, .. } => {
-                let Some(why) = self.why_not_now(ask, plan, unseen, now) else {
+        let result = match &command.kind {
+            CommandKind::Resume(_) => return ask::resume_run(&mut self.state, key, command, now),
+            CommandKind::Confirm { plan, .. } => {
+                let Some(reason) = self.stale_data_error(command, plan, unprobed, now) else {
                     let site = self.site();
-                    return ask::confirm(&mut self.state, &site, key, ask, now);
+                    return ask::confirm_plan(&mut self.state, &site, key, command, now);
                 };
-                Answer::Refused(why)
+                CommandResult::Rejected(reason)
             }
-            what => {
-                // Whoever hears that it was looked at reads what was seen.
-                self.writes.flush(self.state.store.as_ref())?;
-                Answer::Done(looked_at(what, unseen))
+            kind => {
+                // The client reads the probe results as soon as it sees the command result.
+                self.cache.flush(self.state.store.as_ref())?;
+                CommandResult::Done(probe_summary(kind, unprobed))
             }
         };
-        ask::answer(&mut self.state, key, ask, answer)
+        ask::complete(&mut self.state, key, command, result)
     }
 
-    /// What keeps a plan from being begun with, whatever it says.
-    fn why_not_now(
+    /// Returns why observations are too unreliable to start the plan.
+    fn stale_data_error(
         &self,
-        ask: &Ask,
+        command: &Command,
         plan: &Plan,
-        unseen: &BTreeSet<ServerName>,
+        unprobed: &BTreeSet<ServerName>,
         now: Timestamp,
     ) -> Option<String> {
-        if let Some(storm) = &self.storm {
+        if let Some(partition) = &self.partition {
             return Some(format!(
                 "nothing new starts: {}\nhint: ask again when that is over",
-                storm.why
+                partition.reason
             ));
         }
-        if let Some(name) = unseen_newcomer(ask, unseen) {
+        if let Some(name) = unprobed_joiner(command, unprobed) {
             return Some(format!(
                 "{name} does not answer now, so nobody knows whether it is still free\nhint: `pooldeck server check {name}`, then ask again"
             ));
         }
-        // Whoever ends a pool without a drain needs no word of its API.
-        let needs = !matches!(&plan.request, Request::Destroy(wish) if wish.without_drain);
-        let pool = self.pool_of(plan).filter(|_| needs);
-        pool.is_some_and(|pool| self.asked(pool, now).is_none()).then(|| {
+        // Destroying a pool without a drain does not need its API.
+        let needs_api = !matches!(&plan.request, Request::Destroy(request) if request.without_drain);
+        let pool = self.existing_pool(plan).filter(|_| needs_api);
+        pool.is_some_and(|pool| self.last_api_attempt(pool, now).is_none()).then(|| {
             "the pool's API has not answered this captain yet: what the preview says of its pods may be old\nhint: ask again in a minute".to_owned()
         })
     }
 }
 
-/// One that is to come and has not answered.
-fn unseen_newcomer<'a>(ask: &'a Ask, unseen: &BTreeSet<ServerName>) -> Option<&'a ServerName> {
-    let What::Confirm { plan, .. } = &ask.what else {
+/// Returns a joining server whose probe has not returned.
+fn unprobed_joiner<'a>(command: &'a Command, unprobed: &BTreeSet<ServerName>) -> Option<&'a ServerName> {
+    let CommandKind::Confirm { plan, .. } = &command.kind else {
         return None;
     };
-    let mut comes = plan.effects.incoming.iter().map(|it| &it.server);
-    comes.find(|name| unseen.contains(*name))
+    let mut joining = plan.summary.incoming.iter().map(|it| &it.server);
+    joining.find(|name| unprobed.contains(*name))
 }
 
-fn looked_at(what: &What, unseen: &BTreeSet<ServerName>) -> String {
-    let (word, names): (_, Vec<&str>) = match what {
-        _ if !unseen.is_empty() => {
-            let silent = unseen.iter().map(ServerName::as_str);
-            ("no answer yet from", silent.collect())
+fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String {
+    let (prefix, names): (_, Vec<&str>) = match kind {
+        _ if !unprobed.is_empty() => {
+            let missing = unprobed.iter().map(ServerName::as_str);
+            ("no answer yet from", missing.collect())
         }
-        What::Check(names) if !names.is_empty() => {
-            let seen = names.iter().map(ServerName::as_str);
-            ("looked at", seen.collect())
+        CommandKind::Check(names) if !names.is_empty() => {
+            let probed = names.iter().map(ServerName::as_str);
+            ("looked at", probed.collect())
         }
         _ => return "looked at all of them".to_owned(),
     };
-    format!("{word} {}", names.join(", "))
+    format!("{prefix} {}", names.join(", "))
 }

@@ -1,17 +1,16 @@
-//! What a captain says of itself: to those who look, and to the planner.
 
 use jiff::Timestamp;
 
-use super::{owner::Owner, room};
+use super::{owner::Controller, room};
 use crate::{
-    cluster::ClusterApi, fleet::Bytes, plan::Site, ssh::Transport, store::record::CaptainSeen,
+    cluster::ClusterApi, fleet::Bytes, plan::Site, ssh::Transport, store::record::ControllerStatus,
 };
 
-impl<T: Transport, C: ClusterApi> Owner<T, C> {
-    /// Who it is, where, and what holds it back.
-    pub(super) fn introduce(&self, now: Timestamp) -> CaptainSeen {
-        let storm = self.storm.as_ref().map(|storm| storm.why.clone());
-        CaptainSeen {
+impl<T: Transport, C: ClusterApi> Controller<T, C> {
+    /// The status that the controller publishes every second.
+    pub(super) fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
+        let partition = self.partition.as_ref().map(|partition| partition.reason.clone());
+        ControllerStatus {
             holder: self.options.holder.clone(),
             host: self.options.host.clone(),
             pid: std::process::id(),
@@ -20,20 +19,19 @@ impl<T: Transport, C: ClusterApi> Owner<T, C> {
             forwarded_agent: self.options.forwarded_agent,
             networks: self.options.networks.clone(),
             machine: self.options.machine.clone(),
-            holds_back: storm.or_else(|| room::too_little(self.state.store.as_ref())),
-            storm: self.storm.clone(),
+            blocked_reason: partition.or_else(|| room::low_disk_warning(self.state.store.as_ref())),
+            partition: self.partition.clone(),
             gateway: self.gateway,
-            uncopied: self.keeper.trouble(),
+            backup_error: self.backup.last_error(),
             store_free: self.state.store.free_bytes().map(Bytes),
         }
     }
 
-    /// Too little space for a run to go on safely.
-    pub(super) fn is_full(&self) -> bool {
-        room::too_little(self.state.store.as_ref()).is_some()
+    pub(super) fn is_low_on_disk(&self) -> bool {
+        room::low_disk_warning(self.state.store.as_ref()).is_some()
     }
 
-    /// Its place, for the planner.
+    /// Properties of the controller's host that constrain planning.
     pub(super) fn site(&self) -> Site {
         Site {
             machine: self.options.machine.clone(),

@@ -1,44 +1,43 @@
-//! The last look before a server is cleaned: what was seen when that was planned may be hours old, and people find uses for servers.
-//! Must never let a step take something away beside work that nobody has read of.
 
 use super::{
-    door::Over,
-    step::{Seen, Work},
+    door::Aborted,
+    step::{CheckOutcome, StepTask},
 };
 use crate::{
-    plan::may_run_beside,
-    run::Fact,
+    plan::accepted_workloads,
+    run::EventKind,
     ssh::{Transport, probe},
 };
 
-impl<T: Transport> Work<T> {
-    /// Runs the check and, where the step is to take something away from a server that left its pool, looks who works there.
-    pub(super) async fn look_first(&self) -> Result<Result<Seen, Fact>, Over> {
-        let looked = self.look().await?;
-        let Some(read) = may_run_beside(&self.step) else {
-            return Ok(looked);
+impl<T: Transport> StepTask<T> {
+    /// Runs the first check. Before a cleanup step it also probes for foreign workloads that the
+    /// operator has not confirmed, because the plan may be hours old.
+    pub(super) async fn initial_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
+        let checked = self.run_check().await?;
+        let Some(confirmed) = accepted_workloads(&self.step) else {
+            return Ok(checked);
         };
-        if !matches!(looked, Ok(Seen::NotSo(_))) {
-            return Ok(looked);
+        if !matches!(checked, Ok(CheckOutcome::Unsatisfied(_))) {
+            return Ok(checked);
         }
         let text = match self.transport.probe(self.host()).await {
-            Ok(answer) => answer.text,
-            Err(error) => return Ok(Err(self.later(error.text))),
+            Ok(probed) => probed.text,
+            Err(error) => return Ok(Err(self.retry_or_fail(error.text))),
         };
         let facts = match probe::parse(&text, (self.clock)()) {
             Ok((facts, _)) => facts,
-            Err(error) => return Ok(Err(self.later(error.to_string()))),
+            Err(error) => return Ok(Err(self.retry_or_fail(error.to_string()))),
         };
-        let strangers = facts.strangers().into_iter();
-        let unread: Vec<String> = strangers.filter(|it| !read.contains(it.as_str())).collect();
-        if unread.is_empty() {
-            return Ok(looked);
+        let workloads = facts.foreign_workloads().into_iter();
+        let unconfirmed: Vec<String> = workloads.filter(|it| !confirmed.contains(it.as_str())).collect();
+        if unconfirmed.is_empty() {
+            return Ok(checked);
         }
-        let (step, server) = (self.step.id, &self.subject.name);
-        let why = format!(
+        let (step, server) = (self.step.id, &self.target.name);
+        let reason = format!(
             "it is in use by now: {}\nhint: `pooldeck server clean {server}` shows what would go, and asks",
-            unread.join(", ")
+            unconfirmed.join(", ")
         );
-        Ok(Err(Fact::Failed { step, why }))
+        Ok(Err(EventKind::Failed { step, reason }))
     }
 }

@@ -1,80 +1,74 @@
-//! A captain's beginning and end: the lease, and who still needs it.
+//! Controller startup and shutdown: lease acquisition, stale runs, idle exit and signals.
 
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::sleep;
 
-use super::{options::Options, state::State};
+use super::{options::ControllerOptions, state::ControllerState};
 use crate::{
     fleet::Epoch,
-    run::{Fact, STOOD_STILL},
+    run::{EventKind, STALE_AFTER},
     store::{
         Store, StoreError,
         record::{self, seen_key},
     },
 };
 
-/// How often a captain that waits for the lease looks.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The new term, and how long ago the last captain was alive (none: unknown). None when another holds
-/// the lease and this captain was started only so that there is one.
+/// Waits for the lease and returns the new epoch with the age of the previous lease, if known.
 ///
-/// # Errors
-/// Those of the store.
-pub async fn take_lease(
+/// With `until_idle`, returns `None` instead of waiting for a live holder.
+pub async fn acquire_lease(
     store: &dyn Store,
-    options: &Options,
+    options: &ControllerOptions,
 ) -> Result<Option<(Epoch, Option<Duration>)>, StoreError> {
     loop {
         let before = store.lease()?.map(|lease| lease.age);
         if let Some(epoch) = store.campaign(&options.holder)? {
             return Ok(Some((epoch, before)));
         }
-        let mine = crate::store::LEASE;
-        // The last captain may have been killed: its lease runs out within ten seconds.
-        let alive = store.lease()?.is_some_and(|lease| lease.age < mine / 2);
+        let ttl = crate::store::LEASE_TTL;
+        // A holder that has missed a renewal may be dead, so wait for its lease to expire.
+        let alive = store.lease()?.is_some_and(|lease| lease.age < ttl / 2);
         if options.until_idle && alive {
             return Ok(None);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(LEASE_POLL_INTERVAL).await;
     }
 }
 
-/// Pauses what stood still for too long; what was alive lately goes on by itself.
-///
-/// # Errors
-/// Those of the store.
-pub fn pause_what_stood_still(
-    state: &mut State,
-    captain_gone: Option<Duration>,
+/// Pauses runs that have had no controller for too long. More recent runs resume automatically.
+pub fn pause_stale_runs(
+    state: &mut ControllerState,
+    lease_age: Option<Duration>,
     now: Timestamp,
 ) -> Result<(), StoreError> {
-    // A lease that was given back has no age, but the captain who had it left word every second.
-    let word = state.snapshot.captain.as_ref();
-    let gone = captain_gone
-        .and_then(|gone| SignedDuration::try_from(gone).ok())
-        .or_else(|| Some(now.duration_since(word?.at)));
+    // A released lease has no age; fall back to the last heartbeat.
+    let heartbeat = state.snapshot.captain.as_ref();
+    let downtime = lease_age
+        .and_then(|downtime| SignedDuration::try_from(downtime).ok())
+        .or_else(|| Some(now.duration_since(heartbeat?.at)));
     let open = state
         .snapshot
         .runs
         .values()
         .filter(|run| run.is_open() && run.paused.is_none());
-    let still: Vec<_> = open
+    let stale: Vec<_> = open
         .filter_map(|run| {
-            let silent = now.duration_since(run.last);
-            let stood = gone.map_or(silent, |gone| gone.min(silent));
-            (STOOD_STILL < stood).then(|| (run.id(), stood.as_mins()))
+            let since_last_event = now.duration_since(run.last_event_at);
+            let stalled = downtime.map_or(since_last_event, |downtime| downtime.min(since_last_event));
+            (STALE_AFTER < stalled).then(|| (run.id(), stalled.as_mins()))
         })
         .collect();
-    for (id, minutes) in still {
-        let why = format!("stood still for {minutes} min: look at it before it goes on");
+    for (id, minutes) in stale {
+        let reason = format!("stood still for {minutes} min: look at it before it goes on");
         state.record(
             id,
-            &[Fact::Paused {
+            &[EventKind::Paused {
                 by: "captain".to_owned(),
-                why,
+                reason,
             }],
             now,
         )?;
@@ -82,23 +76,22 @@ pub fn pause_what_stood_still(
     Ok(())
 }
 
-/// True when nobody looks, nothing runs and nothing is asked.
-#[must_use]
-pub fn is_unneeded(state: &State, idle_after: Duration, now: Timestamp) -> bool {
+/// Whether there is no active run, no pending command and no client within `idle_after`.
+pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
     let busy = snapshot
         .runs
         .values()
         .any(|run| run.is_open() && run.paused.is_none());
-    let asked = snapshot.asks.values().any(|ask| ask.answer.is_none());
-    if busy || asked {
+    let has_commands = snapshot.commands.values().any(|command| command.result.is_none());
+    if busy || has_commands {
         return false;
     }
-    let Ok(readers) = state.store.seen(seen_key::READERS) else {
+    let Ok(readers) = state.store.read_cache(seen_key::READERS) else {
         return false;
     };
     let limit = SignedDuration::try_from(idle_after).unwrap_or(SignedDuration::MAX);
     !readers
         .values()
-        .any(|at| record::looked(at).is_some_and(|at| now.duration_since(at) < limit))
+        .any(|at| record::decode_reader_heartbeat(at).is_some_and(|at| now.duration_since(at) < limit))
 }

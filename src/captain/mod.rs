@@ -1,5 +1,7 @@
-//! The actor: takes the lease, observes, executes runs. Only it knows `ssh` and `cluster`.
-//! Must never act without a committed event, and never after another captain took the lease.
+//! The controller process ("captain"): holds the lease, observes the fleet and executes runs.
+//!
+//! It journals every action before performing it and stops when another controller takes the lease.
+//! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
 
 mod accept;
 pub mod ask;
@@ -46,7 +48,7 @@ mod words;
 
 use std::{sync::Arc, time::Duration};
 
-pub use self::options::{Clock, Kept, Options, Source};
+pub use self::options::{Clock, Retention, ControllerOptions, InventoryProvider};
 use crate::{
     cluster::ClusterApi,
     fleet::Epoch,
@@ -54,83 +56,83 @@ use crate::{
     store::{Store, StoreError, record::key},
 };
 
-/// Why a captain ended.
+/// Why the controller exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
-    /// Another process holds the lease; nothing was done.
-    NotNeeded,
-    /// Nobody looks and nothing runs.
+pub enum ExitReason {
+    /// Another process holds the lease.
+    AlreadyRunning,
+    /// No client is attached and no run is active.
     Idle,
-    /// The process was told to end; what runs on servers goes on there and is found by the next captain.
+    /// A signal was received. Remote units keep running and the next controller reattaches to them.
     Terminated,
-    /// A later captain is there.
+    /// A controller with a higher epoch took over.
     Fenced(String),
 }
 
-/// Takes the lease and acts until there is a reason to end.
+/// Acquires the lease and runs the controller until it exits.
 ///
 /// # Errors
-/// Those of the store.
+/// Any store error except `Full` and `Busy`, which are retried under a new epoch.
 pub async fn captain<T: Transport, C: ClusterApi>(
     store: Arc<dyn Store>,
     transport: Arc<T>,
     cluster: Arc<C>,
-    options: Options,
-) -> Result<Ending, StoreError> {
-    if matches!(options.source, Source::Folder(_)) && store.get(key::DEMO)?.is_some() {
+    options: ControllerOptions,
+) -> Result<ExitReason, StoreError> {
+    if matches!(options.source, InventoryProvider::Path(_)) && store.get(key::DEMO)?.is_some() {
         let text = format!(
             "{} is a demo's store: its servers do not exist\nhint: name another place with `--store`, or `pooldeck demo` to go on with it",
-            store.place()
+            store.location()
         );
-        return Err(StoreError::Place(text));
+        return Err(StoreError::InvalidLocation(text));
     }
-    let mut signals = if options.ends_by_signal {
-        process::Signals::new()
+    let mut signals = if options.handle_signals {
+        process::ShutdownSignals::new()
     } else {
-        process::Signals::default()
+        process::ShutdownSignals::default()
     };
     loop {
-        let taken = tokio::select! {
-            taken = life::take_lease(store.as_ref(), &options) => taken,
-            () = signals.come() => return Ok(Ending::Terminated),
+        let acquired = tokio::select! {
+            acquired = life::acquire_lease(store.as_ref(), &options) => acquired,
+            () = signals.recv() => return Ok(ExitReason::Terminated),
         };
-        let ended = match taken {
+        let result = match acquired {
             Ok(Some(lease)) => {
-                term(&store, &transport, &cluster, &options, lease, &mut signals).await
+                run_epoch(&store, &transport, &cluster, &options, lease, &mut signals).await
             }
-            Ok(None) => return Ok(Ending::NotNeeded),
+            Ok(None) => return Ok(ExitReason::AlreadyRunning),
             Err(error) => Err(error),
         };
-        let Err(StoreError::Full { .. } | StoreError::Busy) = ended else {
-            return ended;
+        let Err(StoreError::Full { .. } | StoreError::Busy) = result else {
+            return result;
         };
-        // Nothing is lost and nothing half-written: it goes on when the store takes it.
+        // Commits are atomic, so it is safe to start over once the store accepts writes.
         tokio::select! {
-            () = tokio::time::sleep(room::LOOK_EVERY) => (),
-            () = signals.come() => return Ok(Ending::Terminated),
+            () = tokio::time::sleep(room::STORE_RETRY_INTERVAL) => (),
+            () = signals.recv() => return Ok(ExitReason::Terminated),
         }
     }
 }
 
-/// One term: from having the lease to giving it back.
-async fn term<T: Transport, C: ClusterApi>(
+/// Runs the event loop for one epoch, then releases the lease.
+async fn run_epoch<T: Transport, C: ClusterApi>(
     store: &Arc<dyn Store>,
     transport: &Arc<T>,
     cluster: &Arc<C>,
-    options: &Options,
-    (epoch, alive): (Epoch, Option<Duration>),
-    signals: &mut process::Signals,
-) -> Result<Ending, StoreError> {
+    options: &ControllerOptions,
+    (epoch, lease_age): (Epoch, Option<Duration>),
+    signals: &mut process::ShutdownSignals,
+) -> Result<ExitReason, StoreError> {
     let (transport, cluster) = (Arc::clone(transport), Arc::clone(cluster));
-    let owner = owner::Owner::new(
+    let controller = owner::Controller::new(
         Arc::clone(store),
         epoch,
         transport,
         cluster,
         options.clone(),
     )?;
-    let ending = owner.run(alive, signals).await;
-    // A lease that is not given back runs out by itself.
+    let exit = controller.run(lease_age, signals).await;
+    // If this fails, the lease expires on its own.
     drop(store.resign(epoch));
-    ending
+    exit
 }

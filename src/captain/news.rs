@@ -1,276 +1,266 @@
-//! What is seen comes in: a probe's answer, a cluster's news. Knowledge first, then what it means for open runs.
-//! Must never decide on it what a check decides.
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
 use super::{
-    fence::{self, Told},
+    fence::{self, FenceOutcome},
     inventory,
-    observe::seen_after,
-    owner::Owner,
+    observe::merge_probe,
+    owner::Controller,
     strangers,
 };
 use crate::{
     cluster::ClusterApi,
-    fleet::{BootId, ClusterSeen, MachineId, PoolName, RunId, ServerName, ServerSeen},
-    run::{Fact, Fate, Run},
-    ssh::{ProbeText, Transport, TransportError},
+    fleet::{BootId, ClusterStatus, MachineId, PoolName, RunId, ServerName, ServerStatus},
+    run::{EventKind, Direction, Run},
+    ssh::{ProbeOutput, Transport, TransportError},
     store::StoreError,
 };
 
-impl<T: Transport, C: ClusterApi> Owner<T, C> {
-    /// A probe came back.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub(super) fn probed(
+impl<T: Transport, C: ClusterApi> Controller<T, C> {
+    /// Stores a probe result, then applies it to open runs and waiting commands.
+    pub(super) fn on_probe_result(
         &mut self,
         server: &ServerName,
-        result: Result<ProbeText, TransportError>,
+        result: Result<ProbeOutput, TransportError>,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let sent = self.observer.came_back(server).unwrap_or(now);
+        let sent = self.prober.finish(server).unwrap_or(now);
         let snapshot = &mut self.state.snapshot;
         let pinned = snapshot.fleet.machines.get(server);
         let before = snapshot.observed.servers.remove(server);
-        let known = before.as_ref().and_then(boot);
-        let seen = seen_after(server, before, pinned, result, sent, now);
-        let rebooted = known
-            .zip(boot(&seen))
-            .is_some_and(|((machine, was), (same, is))| machine == same && was != is);
-        self.writes.server(server, &seen);
-        let well = seen.trouble.is_none();
-        let facts = seen.facts.as_ref();
+        let previous_boot = before.as_ref().and_then(boot_identity);
+        let status = merge_probe(server, before, pinned, result, sent, now);
+        let rebooted = previous_boot
+            .zip(boot_identity(&status))
+            .is_some_and(|((machine, old_boot), (new_machine, new_boot))| machine == new_machine && old_boot != new_boot);
+        self.cache.server(server, &status);
+        let healthy = status.error.is_none();
+        let facts = status.facts.as_ref();
         let (capacity, machine) = (
             facts.map(|facts| facts.capacity),
             facts.and_then(|facts| facts.machine.clone()),
         );
-        snapshot.observed.servers.insert(server.clone(), seen);
-        if let (true, None, Some(machine)) = (well, snapshot.fleet.machines.get(server), machine) {
-            let own = &self.state.snapshot.listed.captain_host;
+        snapshot.observed.servers.insert(server.clone(), status);
+        if let (true, None, Some(machine)) = (healthy, snapshot.fleet.machines.get(server), machine) {
+            let own = &self.state.snapshot.inventory.captain_host;
             let is_own =
                 self.options.machine.as_ref() == Some(&machine) || own.as_ref() == Some(server);
-            self.state.pin(server, machine)?;
+            self.state.pin_machine(server, machine)?;
             if is_own {
                 inventory::find_own_host(&mut self.state, &self.options)?;
             }
         }
-        if well {
+        if healthy {
             if let Some(capacity) = capacity {
-                self.state.refit(server, capacity)?;
+                self.state.sync_capacity(server, capacity)?;
             }
-            self.record_all(now, |run| {
+            self.record_for_open_runs(now, |run| {
                 let held = rebooted.then(|| strangers::rebooted(run, server)).flatten();
-                held.or_else(|| unpark(run, server)).into_iter().collect()
+                held.or_else(|| resume_event(run, server)).into_iter().collect()
             })?;
         }
-        let mut too_early = false;
-        for waiting in self.waiting.values_mut() {
-            // One that was under way when somebody asked may have missed why they asked.
+        let mut stale_probe = false;
+        for waiting in self.probe_waits.values_mut() {
+            // A probe sent before the command arrived may predate the change that prompted it.
             if waiting.since <= sent {
-                waiting.unseen.remove(server);
+                waiting.unprobed.remove(server);
             } else {
-                too_early |= waiting.unseen.contains(server);
+                stale_probe |= waiting.unprobed.contains(server);
             }
         }
-        if let (true, Some(again)) = (too_early, self.state.snapshot.fleet.servers.get(server)) {
-            self.observer.look_at(again, now);
+        if let (true, Some(target)) = (stale_probe, self.state.snapshot.fleet.servers.get(server)) {
+            self.prober.probe_now(target, now);
         }
         Ok(())
     }
 
-    /// A cluster said what is in it.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub(super) fn heard(
+    /// Stores a cluster snapshot and detects nodes that were uncordoned externally.
+    pub(super) fn on_cluster_update(
         &mut self,
         pool: &PoolName,
-        seen: &ClusterSeen,
+        status: &ClusterStatus,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let seen = &ClusterSeen {
-            tried: Some(now),
-            ..seen.clone()
+        let status = &ClusterStatus {
+            last_attempt: Some(now),
+            ..status.clone()
         };
-        self.writes.cluster(pool, seen);
+        self.cache.cluster(pool, status);
         let pools = &mut self.state.snapshot.observed.pools;
-        let Some(before) = pools.insert(pool.clone(), seen.clone()) else {
+        let Some(before) = pools.insert(pool.clone(), status.clone()) else {
             return Ok(());
         };
-        self.record_all(now, |run| {
-            let of_it = run.plan().pool.as_ref().is_some_and(|it| it.name == *pool);
-            if of_it {
-                strangers::uncordoned(run, &before, seen)
+        self.record_for_open_runs(now, |run| {
+            let same_pool = run.plan().pool.as_ref().is_some_and(|it| it.name == *pool);
+            if same_pool {
+                strangers::uncordoned(run, &before, status)
             } else {
                 Vec::new()
             }
         })
     }
 
-    /// A cluster cannot be heard.
-    pub(super) fn lost(&mut self, pool: &PoolName, why: String, now: Timestamp) {
+    pub(super) fn on_cluster_lost(&mut self, pool: &PoolName, reason: String, now: Timestamp) {
         let pools = &mut self.state.snapshot.observed.pools;
-        let seen = pools.entry(pool.clone()).or_default();
-        (seen.trouble, seen.tried) = (Some(why), Some(now));
-        self.writes.cluster(pool, seen);
+        let status = pools.entry(pool.clone()).or_default();
+        (status.error, status.last_attempt) = (Some(reason), Some(now));
+        self.cache.cluster(pool, status);
     }
 
-    /// A server names a later captain than the store does: somebody edited its claim, or another copy of the store is at work.
-    /// Only that server waits; ending itself for it would end every captain of the fleet.
-    pub(super) fn at_odds(
+    /// Handles a server whose epoch is higher than the store's: its claim was edited, or a second
+    /// copy of the store is in use.
+    ///
+    /// Only that server is put on hold. Exiting instead would let one server stop every controller.
+    pub(super) fn on_epoch_conflict(
         &mut self,
         server: &ServerName,
-        why: &str,
+        reason: &str,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let why = why.lines().next().unwrap_or_default();
-        // It refuses whatever we send: nothing is gained by waiting until it has heard of our term.
+        let reason = reason.lines().next().unwrap_or_default();
+        // The server rejects all our scripts, so fencing it cannot succeed.
         self.state.unfenced.remove(server);
-        self.record_all(now, |run| {
-            let executes = run.plan().executors.contains(server);
-            let about = executes || run.plan().subjects().contains(&server);
+        self.record_for_open_runs(now, |run| {
+            let is_control_plane = run.plan().control_planes.contains(server);
+            let involved = is_control_plane || run.plan().targets().contains(&server);
             let id = run.id();
-            let why = format!(
-                "{why}, and this store knows of none\nhint: its claim was edited, or another copy of this store is at work: see to that, then `pooldeck run resume {id}`"
+            let reason = format!(
+                "{reason}, and this store knows of none\nhint: its claim was edited, or another copy of this store is at work: see to that, then `pooldeck run resume {id}`"
             );
-            // A run that is to end leaves it owing; only another server's steps wait for it.
-            let ends = run.unwinding.is_some() || run.fate(server) != Fate::Forward;
+            // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
+            let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
             let server = server.clone();
-            let waits = about && (executes || !ends) && !run.held.contains(&server);
-            waits.then_some(Fact::Held { server, why }).into_iter().collect()
+            let waits = involved && (is_control_plane || !reverting) && !run.awaiting_operator.contains(&server);
+            waits.then_some(EventKind::AwaitingOperator { server, reason }).into_iter().collect()
         })
     }
 
-    /// Tells these servers of this captain's term; no step touches them before they have heard of it.
-    pub(super) fn tell(&mut self, names: &BTreeSet<ServerName>) {
+    /// Starts fencing these servers. No step runs on one until it is fenced.
+    pub(super) fn fence_servers(&mut self, names: &BTreeSet<ServerName>) {
         let waiting = names.iter().map(|name| (name.clone(), None));
         self.state.unfenced.extend(waiting);
-        fence::fence(
+        fence::spawn_fences(
             &mut self.fences,
             &self.transport,
             &self.state,
             &self.options,
             names,
-            &self.to,
+            &self.sender,
         );
     }
 
-    /// Who owes and was withdrawn, or worked on, when this captain came is told now.
-    pub(super) fn tell_late(&mut self, now: Timestamp) {
-        let free = fence::owing(&self.state, now);
-        let late = free.filter(|name| self.untold.contains(*name)).cloned();
-        let late: BTreeSet<ServerName> = late.collect();
-        if !late.is_empty() {
-            self.untold.retain(|name| !late.contains(name));
-            self.tell(&late);
+    /// Fences deferred servers that have since been enabled or returned from maintenance.
+    pub(super) fn fence_deferred(&mut self, now: Timestamp) {
+        let fenceable = fence::fenceable_cleanups(&self.state, now);
+        let due = fenceable.filter(|name| self.deferred_fences.contains(*name)).cloned();
+        let due: BTreeSet<ServerName> = due.collect();
+        if !due.is_empty() {
+            self.deferred_fences.retain(|name| !due.contains(name));
+            self.fence_servers(&due);
         }
     }
 
-    /// What became of telling a server.
-    pub(super) fn told(
+    pub(super) fn on_fence_outcome(
         &mut self,
         server: &ServerName,
-        told: Told,
+        outcome: FenceOutcome,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        if let Told::Waits(why) | Told::Refused(why) = &told {
-            self.explain(server, why, now);
+        if let FenceOutcome::Busy(reason) | FenceOutcome::Failed(reason) = &outcome {
+            self.log_fence_wait(server, reason, now);
         }
-        match (told, self.state.unfenced.get_mut(server)) {
-            (Told::Heard, _) => {
+        match (outcome, self.state.unfenced.get_mut(server)) {
+            (FenceOutcome::Fenced, _) => {
                 self.state.unfenced.remove(server);
-                fence::told(&mut self.state, server)?;
-                self.pump();
+                fence::record_fenced(&mut self.state, server)?;
+                self.start_ready_steps();
             }
-            (Told::Refused(why), Some(refuses)) => drop(refuses.get_or_insert((now, why))),
-            (Told::NotYet | Told::Waits(_), Some(refuses)) => *refuses = None,
+            (FenceOutcome::Failed(reason), Some(failure)) => drop(failure.get_or_insert((now, reason))),
+            (FenceOutcome::Unknown | FenceOutcome::Busy(_), Some(failure)) => *failure = None,
             (_, None) => (),
         }
         Ok(())
     }
 
-    /// Says at each step that waits for that server to hear why it does.
-    fn explain(&mut self, server: &ServerName, why: &str, now: Timestamp) {
-        let why = why.lines().next().unwrap_or_default();
-        let waits = self.engine.unheard.iter().filter(|(_, of)| *of == server);
-        let text = format!("waits: {server}: {why}");
+    /// Adds the reason to the log of each step that waits for `server` to be fenced.
+    fn log_fence_wait(&mut self, server: &ServerName, reason: &str, now: Timestamp) {
+        let reason = reason.lines().next().unwrap_or_default();
+        let waits = self.engine.awaiting_fence.iter().filter(|(_, blocker)| *blocker == server);
+        let text = format!("waits: {server}: {reason}");
         for ((run, step), _) in waits {
-            // It is told again every few seconds.
-            if self.writes.last(*run, *step) != Some(&text) {
-                self.writes.line(*run, *step, now, text.clone());
+            // Fencing retries every few seconds; log each reason once.
+            if self.cache.last_line(*run, *step) != Some(&text) {
+                self.cache.line(*run, *step, now, text.clone());
             }
         }
     }
 
-    /// The inventory was written: nothing begins on who was withdrawn there.
-    pub(super) fn listed_anew(&mut self, now: Timestamp) -> Result<(), StoreError> {
+    pub(super) fn on_inventory_changed(&mut self, now: Timestamp) -> Result<(), StoreError> {
         inventory::reload(&mut self.state, &self.options, now)?;
-        self.withdrawn(now)
+        self.hold_disabled_servers(now)
     }
 
-    /// A server that is no longer offered is not begun with, nor gone on with while it is no node yet, or while it is only cleaned.
-    pub(super) fn withdrawn(&mut self, now: Timestamp) -> Result<(), StoreError> {
+    /// Puts servers on hold that were disabled in the inventory while joining or being cleaned.
+    pub(super) fn hold_disabled_servers(&mut self, now: Timestamp) -> Result<(), StoreError> {
         let snapshot = &self.state.snapshot;
         let runs = self.state.snapshot.runs.values();
         let open = runs.filter(|run| run.is_open());
-        let wanted = open.flat_map(|run| run.plan().wants_offered());
-        let withdrawn = wanted.filter(|name| !snapshot.offers(name));
-        let withdrawn: BTreeSet<ServerName> = withdrawn.cloned().collect();
-        if withdrawn.is_empty() {
+        let wanted = open.flat_map(|run| run.plan().must_be_enabled());
+        let disabled = wanted.filter(|name| !snapshot.is_enabled(name));
+        let disabled: BTreeSet<ServerName> = disabled.cloned().collect();
+        if disabled.is_empty() {
             return Ok(());
         }
-        self.record_all(now, |run| {
-            let held = |server: &ServerName| strangers::withdrawn(run, server);
-            withdrawn.iter().filter_map(held).collect()
+        self.record_for_open_runs(now, |run| {
+            let held = |server: &ServerName| strangers::disabled(run, server);
+            disabled.iter().filter_map(held).collect()
         })
     }
 
-    /// What did not come off is looked at at once: somebody may have rebooted it.
-    pub(super) fn look_again(&mut self, run: RunId, facts: &[Fact], now: Timestamp) {
+    /// Probes the target of each retried step immediately, to detect a reboot.
+    pub(super) fn probe_retried_targets(&mut self, run: RunId, events: &[EventKind], now: Timestamp) {
         let Some(run) = self.state.snapshot.runs.get(&run) else {
             return;
         };
-        for fact in facts {
-            if let Fact::Retrying { step, .. } = fact
+        for event in events {
+            if let EventKind::Retrying { step, .. } = event
                 && let Some(step) = run.plan().step(*step)
-                && let Some(server) = self.state.snapshot.fleet.servers.get(&step.subject)
+                && let Some(server) = self.state.snapshot.fleet.servers.get(&step.target)
             {
-                self.observer.look_at(server, now);
+                self.prober.probe_now(server, now);
             }
         }
     }
 
-    /// Stores what the news mean for each open run.
-    fn record_all(
+    /// Journals the events that `events_for` returns for each open run.
+    fn record_for_open_runs(
         &mut self,
         now: Timestamp,
-        mean: impl Fn(&Run) -> Vec<Fact>,
+        events_for: impl Fn(&Run) -> Vec<EventKind>,
     ) -> Result<(), StoreError> {
         let runs = self.state.snapshot.runs.values();
         let open = runs.filter(|run| run.is_open());
-        let all: Vec<(RunId, Vec<Fact>)> = open.map(|run| (run.id(), mean(run))).collect();
-        for (run, facts) in all {
-            if !facts.is_empty() {
-                self.state.record(run, &facts, now)?;
+        let all: Vec<(RunId, Vec<EventKind>)> = open.map(|run| (run.id(), events_for(run))).collect();
+        for (run, events) in all {
+            if !events.is_empty() {
+                self.state.record(run, &events, now)?;
             }
         }
         Ok(())
     }
 }
 
-/// Which machine it is, and which of its boots.
-fn boot(seen: &ServerSeen) -> Option<(Option<MachineId>, BootId)> {
-    let facts = seen.facts.as_ref()?;
+fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {
+    let facts = status.facts.as_ref()?;
     Some((facts.machine.clone(), facts.boot.clone()?))
 }
 
-/// The fact that wakes a server up whose trouble is over; those that wait for a person go on waiting.
-fn unpark(run: &Run, server: &ServerName) -> Option<Fact> {
-    let waits = run.parked.contains_key(server) && !run.held.contains(server);
-    waits.then(|| Fact::Unparked {
+/// Resumes a server that is reachable again, unless it awaits the operator.
+fn resume_event(run: &Run, server: &ServerName) -> Option<EventKind> {
+    let waits = run.waiting.contains_key(server) && !run.awaiting_operator.contains(server);
+    waits.then(|| EventKind::WaitEnded {
         server: server.clone(),
     })
 }

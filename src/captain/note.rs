@@ -1,130 +1,125 @@
-//! What people say that no run has to do: it is written down, with the answer, in one commit.
-//! Must never lift a protection that nobody typed the name for.
+//! Commands that change only the store: pool protection, acknowledgements and maintenance of
+//! spares.
 
 use jiff::Timestamp;
 
 use super::{
-    ask::{answer, put_answer},
-    state::State,
+    ask::{complete, put_result},
+    state::ControllerState,
 };
 use crate::{
     fleet::{Maintenance, Note, PoolName, RunId, ServerName},
     store::{
         Commit, StoreError, json,
-        note::{self, Acknowledged, Say},
-        record::{Answer, Ask, key},
+        note::{self, Acknowledged, MetadataUpdate},
+        record::{CommandResult, Command, key},
     },
 };
 
-/// Protects a pool, or no longer.
-///
-/// # Errors
-/// Those of the store; [`StoreError::Conflict`] means: look again.
-pub fn protect(
-    state: &mut State,
-    asked: &str,
-    ask: &Ask,
+/// Sets a pool's protection. Removing it requires the pool name as typed confirmation.
+pub fn set_protection(
+    state: &mut ControllerState,
+    command_key: &str,
+    command: &Command,
     (name, on, typed): (&PoolName, bool, Option<&str>),
 ) -> Result<(), StoreError> {
     let Some(pool) = state.snapshot.fleet.pools.get(name) else {
-        let why = format!("there is no pool `{name}`\nhint: `pooldeck pool list` shows them");
-        return answer(state, asked, ask, Answer::Refused(why));
+        let reason = format!("there is no pool `{name}`\nhint: `pooldeck pool list` shows them");
+        return complete(state, command_key, command, CommandResult::Rejected(reason));
     };
     if pool.protected && !on && typed != Some(name.as_str()) {
-        let why = format!(
+        let reason = format!(
             "a key press is enough to shrink it from then on: the name `{name}` has to be typed\nhint: `--confirm {name}`"
         );
-        return answer(state, asked, ask, Answer::Refused(why));
+        return complete(state, command_key, command, CommandResult::Rejected(reason));
     }
     let mut pool = pool.clone();
     pool.protected = on;
-    let word = if on { "protected" } else { "not protected" };
-    let done = Answer::Done(format!("{name} is {word} from now on"));
+    let label = if on { "protected" } else { "not protected" };
+    let done = CommandResult::Done(format!("{name} is {label} from now on"));
     let mut commit = Commit::default();
     commit.put(&state.snapshot, key::pool(name), Some(json(&pool)?));
-    put_answer(state, &mut commit, asked, ask, done)?;
+    put_result(state, &mut commit, command_key, command, done)?;
     state.commit(commit)
 }
 
-/// Writes down what somebody said.
-///
-/// # Errors
-/// As [`protect`].
-pub fn say(
-    state: &mut State,
-    asked: &str,
-    ask: &Ask,
-    say: &Say,
+/// Applies the update and completes the command in one commit.
+pub fn apply_update(
+    state: &mut ControllerState,
+    command_key: &str,
+    command: &Command,
+    update: &MetadataUpdate,
     now: Timestamp,
 ) -> Result<(), StoreError> {
-    let (key, value, done) = match written(state, ask, say, now) {
-        Ok(written) => written,
-        Err(why) => return answer(state, asked, ask, Answer::Refused(why)),
+    let (key, value, done) = match prepare_write(state, command, update, now) {
+        Ok(write) => write,
+        Err(reason) => return complete(state, command_key, command, CommandResult::Rejected(reason)),
     };
     let mut commit = Commit::default();
     commit.put(&state.snapshot, key, value);
-    put_answer(state, &mut commit, asked, ask, Answer::Done(done))?;
+    put_result(state, &mut commit, command_key, command, CommandResult::Done(done))?;
     state.commit(commit)
 }
 
-/// A key, its new value, and the answer; or why not.
-type Written = (String, Option<String>, String);
+/// A store key, its new value (`None` deletes it) and the success message.
+type MetadataWrite = (String, Option<String>, String);
 
-/// Said whole: a time of day that has just passed is tomorrow's.
-fn moment(at: Timestamp) -> impl std::fmt::Display {
+/// Includes the date, because a time of day that has just passed means tomorrow.
+fn format_expiry(at: Timestamp) -> impl std::fmt::Display {
     at.strftime("%-d %b %H:%M UTC")
 }
 
-fn written(state: &State, ask: &Ask, say: &Say, now: Timestamp) -> Result<Written, String> {
+fn prepare_write(state: &ControllerState, command: &Command, update: &MetadataUpdate, now: Timestamp) -> Result<MetadataWrite, String> {
     let text = |error: StoreError| error.to_string();
-    match say {
-        Say::Acknowledge {
+    match update {
+        MetadataUpdate::Acknowledge {
             problem,
             severity,
             until,
-            why,
+            reason,
         } => {
-            let known = Acknowledged {
+            let record = Acknowledged {
                 severity: *severity,
-                note: Note::new(&ask.by, now, *until, why)?,
+                note: Note::new(&command.by, now, *until, reason)?,
             };
             let done = format!(
                 "{problem} is acknowledged: it does not count until {}",
-                moment(*until)
+                format_expiry(*until)
             );
             Ok((
-                note::acknowledged(problem),
-                Some(json(&known).map_err(text)?),
+                note::acknowledged_key(problem),
+                Some(json(&record).map_err(text)?),
                 done,
             ))
         }
-        Say::Unacknowledge(problem) if !state.snapshot.acknowledged.contains_key(problem) => Err(
+        MetadataUpdate::Unacknowledge(problem) if !state.snapshot.acknowledged.contains_key(problem) => Err(
             format!("`{problem}` is not acknowledged\nhint: `pooldeck problem list` shows what is"),
         ),
-        Say::Unacknowledge(problem) => {
+        MetadataUpdate::Unacknowledge(problem) => {
             let done = format!("{problem} counts again");
-            Ok((note::acknowledged(problem), None, done))
+            Ok((note::acknowledged_key(problem), None, done))
         }
-        Say::Maintain { server, until, why } => {
-            let run = may_be_maintained(state, server)?;
-            let note = Note::new(&ask.by, now, *until, why)?;
+        MetadataUpdate::Maintain { server, until, reason } => {
+            let run = check_start_maintenance(state, server)?;
+            let note = Note::new(&command.by, now, *until, reason)?;
             let value = json(&Maintenance { note, run }).map_err(text)?;
             let done = format!(
                 "{server} is in maintenance: it is left alone until {}",
-                moment(*until)
+                format_expiry(*until)
             );
-            Ok((note::maintenance(server), Some(value), done))
+            Ok((note::maintenance_key(server), Some(value), done))
         }
-        Say::EndMaintenance(server) => {
-            may_end(state, server)?;
+        MetadataUpdate::EndMaintenance(server) => {
+            check_end_maintenance(state, server)?;
             let done = format!("{server} is no longer in maintenance");
-            Ok((note::maintenance(server), None, done))
+            Ok((note::maintenance_key(server), None, done))
         }
     }
 }
 
-/// Whether a server can be left alone by a word alone; the run that has emptied it where it is a member whose time is only prolonged.
-fn may_be_maintained(state: &State, server: &ServerName) -> Result<Option<RunId>, String> {
+/// Checks that the server can enter maintenance without a drain. When a drained member's
+/// maintenance is extended, returns the run that drained it.
+fn check_start_maintenance(state: &ControllerState, server: &ServerName) -> Result<Option<RunId>, String> {
     let fleet = &state.snapshot.fleet;
     let Some(listed) = fleet.servers.get(server) else {
         return Err(format!(
@@ -136,23 +131,23 @@ fn may_be_maintained(state: &State, server: &ServerName) -> Result<Option<RunId>
             "run {run} works on `{server}`\nhint: wait for its end (`pooldeck run show {run}`)"
         ));
     }
-    let known = fleet.maintained.get(server);
+    let record = fleet.maintenance_windows.get(server);
     match fleet.pool_of(server) {
-        Some(_) if known.is_some_and(|it| it.run.is_some()) => Ok(known.and_then(|it| it.run)),
+        Some(_) if record.is_some_and(|it| it.run.is_some()) => Ok(record.and_then(|it| it.run)),
         Some(pool) => Err(format!(
             "`{server}` is in pool `{}`: its pods have to go first\nhint: `pooldeck server maintain {server}` shows what that means",
             pool.name
         )),
-        None if !listed.offered => Err(format!(
+        None if !listed.enabled => Err(format!(
             "`{server}` is not offered: nothing is done to it anyway\nhint: `pooldeck_use: true` offers it"
         )),
         None => Ok(None),
     }
 }
 
-fn may_end(state: &State, server: &ServerName) -> Result<(), String> {
+fn check_end_maintenance(state: &ControllerState, server: &ServerName) -> Result<(), String> {
     let fleet = &state.snapshot.fleet;
-    match fleet.maintained.get(server) {
+    match fleet.maintenance_windows.get(server) {
         None => Err(format!(
             "`{server}` is not in maintenance\nhint: `pooldeck server show {server}` says what it is"
         )),
@@ -163,20 +158,18 @@ fn may_end(state: &State, server: &ServerName) -> Result<(), String> {
     }
 }
 
-/// Forgets what is over. A member stays cordoned until a person returns it, so its record stays, too.
-///
-/// # Errors
-/// Those of the store.
-pub fn prune(state: &mut State, now: Timestamp) -> Result<(), StoreError> {
-    let known = state.snapshot.acknowledged.iter();
-    let over = known.filter(|(_, known)| !known.note.holds(now));
-    let mut keys: Vec<String> = over.map(|(id, _)| note::acknowledged(id)).collect();
+/// Deletes expired acknowledgements and maintenance records. A pool member keeps its record because
+/// it stays cordoned until the operator returns it.
+pub fn prune_expired(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+    let record = state.snapshot.acknowledged.iter();
+    let expired = record.filter(|(_, record)| !record.note.is_active(now));
+    let mut keys: Vec<String> = expired.map(|(id, _)| note::acknowledged_key(id)).collect();
     let fleet = &state.snapshot.fleet;
-    let worked_on = fleet.maintained.iter();
-    let over = worked_on.filter(|(server, it)| {
-        !it.note.holds(now) && fleet.pool_of(server).is_none() && !fleet.busy.contains_key(*server)
+    let in_maintenance = fleet.maintenance_windows.iter();
+    let expired = in_maintenance.filter(|(server, it)| {
+        !it.note.is_active(now) && fleet.pool_of(server).is_none() && !fleet.busy.contains_key(*server)
     });
-    keys.extend(over.map(|(server, _)| note::maintenance(server)));
+    keys.extend(expired.map(|(server, _)| note::maintenance_key(server)));
     if keys.is_empty() {
         return Ok(());
     }

@@ -1,5 +1,4 @@
-//! Looks at servers: one probe each, paced by the fleet's size; what comes back is knowledge with an age.
-//! Must never decide what it means.
+//! Probes servers over SSH, at an interval that grows with the size of the fleet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,117 +10,116 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
-use super::{door::Input, state::State};
+use super::{door::ControllerInput, state::ControllerState};
 use crate::{
-    fleet::{Access, MachineId, Server, ServerName, ServerSeen, Trouble, TroubleKind, pace},
-    ssh::{ProbeText, Transport, TransportError, probe},
+    fleet::{SshAccess, MachineId, Server, ServerName, ServerStatus, ConnectError, ConnectErrorKind, pace},
+    ssh::{ProbeOutput, Transport, TransportError, probe},
     store::Revision,
 };
 
-/// Probes in flight at once; the transport has its own limit of connects.
-const IN_FLIGHT: usize = 64;
-/// So rarely a login is tried again that a server with none of our work has refused: servers count such (fail2ban: five in ten minutes)
-/// and shut out whoever comes from that address, for a jump host everybody. `server check` tries at once, and so does another address.
-const REFUSED: SignedDuration = SignedDuration::from_mins(3);
+/// The transport limits concurrent logins separately.
+const MAX_CONCURRENT_PROBES: usize = 64;
+/// Probe interval for an unused server that denies access. By default fail2ban bans an address
+/// after five failures in ten minutes, which locks out every user of a jump host. `server check` or
+/// new connection settings probe immediately.
+const ACCESS_DENIED_INTERVAL: SignedDuration = SignedDuration::from_mins(3);
 
-/// A server that takes a connection and then says nothing is unreachable, too; a probe takes a tenth of a second.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// A probe normally takes 100 ms. A server that connects but hangs counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Who is looked at now and who is next.
-pub struct Observer<T> {
+/// Schedules probes, at most one per server at a time.
+pub struct Prober<T> {
     transport: Arc<T>,
-    to: mpsc::Sender<Input>,
+    sender: mpsc::Sender<ControllerInput>,
     tasks: JoinSet<()>,
-    under_way: BTreeSet<ServerName>,
-    /// When each was looked at last, and how it was reached.
-    last: BTreeMap<ServerName, (Timestamp, Access)>,
-    /// Somebody wanted to see all of them anew.
-    wanted: Option<Timestamp>,
-    /// Until then nobody's time comes, as long as nothing new is stored.
-    calm: Option<(Revision, Range<Timestamp>)>,
+    in_flight: BTreeSet<ServerName>,
+    /// The time and connection settings of each server's last probe.
+    last: BTreeMap<ServerName, (Timestamp, SshAccess)>,
+    /// When a probe of the whole fleet was last requested.
+    refresh_requested: Option<Timestamp>,
+    /// No probe is due in this time range, as long as the store stays at this revision.
+    idle_window: Option<(Revision, Range<Timestamp>)>,
 }
 
-impl<T: Transport> Observer<T> {
-    /// One that has looked at nobody.
-    #[must_use]
-    pub fn new(transport: Arc<T>, to: mpsc::Sender<Input>) -> Self {
+impl<T: Transport> Prober<T> {
+        pub fn new(transport: Arc<T>, sender: mpsc::Sender<ControllerInput>) -> Self {
         Self {
             transport,
-            to,
+            sender,
             tasks: JoinSet::new(),
-            under_way: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             last: BTreeMap::new(),
-            wanted: None,
-            calm: None,
+            refresh_requested: None,
+            idle_window: None,
         }
     }
 
-    /// Looks at those whose time has come, whoever was not looked at for longest first: servers that are off keep a turn for seconds, and
-    /// in any other order some would never have one.
-    pub fn pump(&mut self, state: &State, every: Duration, now: Timestamp) {
+    /// Starts due probes, least recently probed first. Unreachable servers occupy a slot for
+    /// seconds, so any other order could starve some servers.
+    pub fn start_due(&mut self, state: &ControllerState, min_interval: Duration, now: Timestamp) {
         while self.tasks.try_join_next().is_some() {}
         let revision = state.snapshot.revision;
-        let calm = self.calm.as_ref();
-        if calm.is_some_and(|(at, span)| *at == revision && span.contains(&now)) {
+        let idle_window = self.idle_window.as_ref();
+        if idle_window.is_some_and(|(at, span)| *at == revision && span.contains(&now)) {
             return;
         }
         let fleet = &state.snapshot.fleet;
-        let every = SignedDuration::try_from(every).unwrap_or(SignedDuration::MAX);
-        let pause = every.max(fleet.looks_every(false));
-        let mut next = now + pause;
+        let min_interval = SignedDuration::try_from(min_interval).unwrap_or(SignedDuration::MAX);
+        let interval = min_interval.max(fleet.probe_interval(false));
+        let mut next = now + interval;
         let mut due = Vec::new();
         for server in fleet.servers.values() {
-            let pause = match &server.name {
-                name if is_at_work(state, name) => pause * pace::WORK_FACTOR,
-                name if is_refused(state, name) => pause.max(REFUSED),
-                _ => pause,
+            let interval = match &server.name {
+                name if is_running_steps(state, name) => interval * pace::BUSY_PROBE_FACTOR,
+                name if is_denied_and_unused(state, name) => interval.max(ACCESS_DENIED_INTERVAL),
+                _ => interval,
             };
-            let left = state.snapshot.fleet.left.get(&server.name);
+            let released_at = state.snapshot.fleet.released_at.get(&server.name);
             let last = self.last.get(&server.name);
             let is_due = last.is_none_or(|(last, access)| {
-                // A clock that was set back must not stop anybody from being looked at until it has caught up.
-                let waits = (SignedDuration::ZERO..pause).contains(&now.duration_since(*last));
-                !waits
+                // If the clock went backwards, probe now instead of waiting for it to catch up.
+                let is_recent = (SignedDuration::ZERO..interval).contains(&now.duration_since(*last));
+                !is_recent
                     || *access != server.access
                     || self
-                        .wanted
-                        .is_some_and(|wanted| *last < wanted && wanted <= now)
-                    || left.is_some_and(|left| last <= left && *left <= now)
+                        .refresh_requested
+                        .is_some_and(|refresh_requested| *last < refresh_requested && refresh_requested <= now)
+                    || released_at.is_some_and(|released_at| last <= released_at && *released_at <= now)
             });
             let last = last.map(|(last, _)| *last);
-            if is_due && !self.under_way.contains(&server.name) {
+            if is_due && !self.in_flight.contains(&server.name) {
                 due.push((last, server));
             }
-            next = next.min(last.map_or(now, |last| last + pause));
+            next = next.min(last.map_or(now, |last| last + interval));
         }
-        self.calm = due.is_empty().then_some((revision, now..next));
+        self.idle_window = due.is_empty().then_some((revision, now..next));
         due.sort_by_key(|(last, _)| *last);
-        let free = IN_FLIGHT.saturating_sub(self.under_way.len());
+        let free = MAX_CONCURRENT_PROBES.saturating_sub(self.in_flight.len());
         for (_, server) in due.into_iter().take(free) {
-            self.look_at(server, now);
+            self.probe_now(server, now);
         }
     }
 
-    /// Everybody's time has come; no more of them at once than ever.
-    pub fn look_at_all(&mut self, now: Timestamp) {
-        (self.wanted, self.calm) = (Some(now), None);
+    /// Marks every server as due. The concurrency limit still applies.
+    pub fn probe_all(&mut self, now: Timestamp) {
+        (self.refresh_requested, self.idle_window) = (Some(now), None);
     }
 
-    /// Looks at one now, unless somebody is looking.
-    pub fn look_at(&mut self, server: &Server, now: Timestamp) {
-        if !self.under_way.insert(server.name.clone()) {
+    /// Probes the server now, unless a probe is already in flight.
+    pub fn probe_now(&mut self, server: &Server, now: Timestamp) {
+        if !self.in_flight.insert(server.name.clone()) {
             return;
         }
         self.last
             .insert(server.name.clone(), (now, server.access.clone()));
-        self.transport.readdress(server);
-        let (transport, to, server) =
-            (Arc::clone(&self.transport), self.to.clone(), server.clone());
+        self.transport.update_access(server);
+        let (transport, sender, server) =
+            (Arc::clone(&self.transport), self.sender.clone(), server.clone());
         self.tasks.spawn(async move {
-            let result = timeout(PATIENCE, transport.probe(&server)).await;
-            let result = result.unwrap_or_else(|_| Err(too_slow()));
+            let result = timeout(PROBE_TIMEOUT, transport.probe(&server)).await;
+            let result = result.unwrap_or_else(|_| Err(timeout_error()));
             drop(
-                to.send(Input::Probed {
+                sender.send(ControllerInput::Probed {
                     server: server.name,
                     result,
                 })
@@ -130,90 +128,90 @@ impl<T: Transport> Observer<T> {
         });
     }
 
-    /// A probe came back; when it was sent.
-    pub fn came_back(&mut self, server: &ServerName) -> Option<Timestamp> {
-        self.under_way.remove(server);
+    /// Marks the probe as finished and returns when it was sent.
+    pub fn finish(&mut self, server: &ServerName) -> Option<Timestamp> {
+        self.in_flight.remove(server);
         self.last.get(server).map(|(at, _)| *at)
     }
 }
 
-/// A run works on it and does not wait for it: its steps tell more than a probe.
-fn is_at_work(state: &State, server: &ServerName) -> bool {
+/// Whether a run is executing steps on the server, which makes frequent probes unnecessary.
+fn is_running_steps(state: &ControllerState, server: &ServerName) -> bool {
     let run = state.snapshot.fleet.busy.get(server);
     let run = run.and_then(|run| state.snapshot.runs.get(run));
-    run.is_some_and(|run| run.paused.is_none() && !run.parked.contains_key(server))
+    run.is_some_and(|run| run.paused.is_none() && !run.waiting.contains_key(server))
 }
 
-/// It refuses the login, or root's rights, and nothing of ours waits for it.
-fn is_refused(state: &State, server: &ServerName) -> bool {
+/// Whether the server denies login or sudo, and no pool, run or cleanup needs it.
+fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
     let fleet = &state.snapshot.fleet;
-    let trouble = state.snapshot.observed.servers.get(server);
-    let trouble = trouble.and_then(|seen| seen.trouble.as_ref());
-    let refused = [
-        TroubleKind::Authentication,
-        TroubleKind::NeedsKey,
-        TroubleKind::SudoRefused,
+    let failure = state.snapshot.observed.servers.get(server);
+    let failure = failure.and_then(|status| status.error.as_ref());
+    let denied = [
+        ConnectErrorKind::Authentication,
+        ConnectErrorKind::CredentialsLost,
+        ConnectErrorKind::SudoRefused,
     ];
-    trouble.is_some_and(|it| refused.contains(&it.kind))
+    failure.is_some_and(|it| denied.contains(&it.kind))
         && !fleet.busy.contains_key(server)
-        && !fleet.debts.contains_key(server)
+        && !fleet.pending_cleanups.contains_key(server)
         && fleet.pool_of(server).is_none()
 }
 
-fn too_slow() -> TransportError {
-    let seconds = PATIENCE.as_secs();
+fn timeout_error() -> TransportError {
+    let seconds = PROBE_TIMEOUT.as_secs();
     TransportError {
-        kind: TroubleKind::Unreachable,
+        kind: ConnectErrorKind::Unreachable,
         text: format!(
             "it did not answer within {seconds} s\nhint: log in by hand and look whether it is overloaded or half-way up"
         ),
     }
 }
 
-/// What is known of a server after a probe that was sent at `sent`: what changed meanwhile it may have missed.
-#[must_use]
-pub fn seen_after(
+/// Merges a probe result into the server's status. The data is dated `sent`, because the probe may
+/// have missed later changes.
+pub fn merge_probe(
     server: &ServerName,
-    before: Option<ServerSeen>,
+    before: Option<ServerStatus>,
     pinned: Option<&MachineId>,
-    result: Result<ProbeText, TransportError>,
+    result: Result<ProbeOutput, TransportError>,
     sent: Timestamp,
     now: Timestamp,
-) -> ServerSeen {
-    let mut seen = before.unwrap_or_default();
-    seen.tried = Some(sent);
-    let trouble = match result {
+) -> ServerStatus {
+    let mut status = before.unwrap_or_default();
+    status.last_attempt = Some(sent);
+    let failure = match result {
         Ok(text) => {
-            seen.host_key = text.host_key.or(seen.host_key);
+            status.host_key = text.host_key.or(status.host_key);
             match probe::parse(&text.text, now) {
                 Ok((facts, usage)) => {
-                    let stranger = pinned.is_some() && facts.machine.as_ref() != pinned;
-                    (seen.facts, seen.usage) = (Some(facts), Some(usage));
-                    seen.seen = Some(sent);
-                    stranger.then(|| {
+                    let mismatch = pinned.is_some() && facts.machine.as_ref() != pinned;
+                    (status.facts, status.usage) = (Some(facts), Some(usage));
+                    status.last_seen = Some(sent);
+                    mismatch.then(|| {
                         let text = format!(
                             "another machine has this name now\nhint: once no pool has that name, `pooldeck server forget {server}` lets it in"
                         );
-                        (TroubleKind::Stranger, text)
+                        (ConnectErrorKind::MachineIdMismatch, text)
                     })
                 }
-                Err(error) => Some((TroubleKind::Unreadable, error.to_string())),
+                Err(error) => Some((ConnectErrorKind::InvalidResponse, error.to_string())),
             }
         }
-        Err(error) if error.kind == TroubleKind::Authentication && seen.seen.is_some() => {
-            Some((TroubleKind::NeedsKey, error.text))
+        Err(error) if error.kind == ConnectErrorKind::Authentication && status.last_seen.is_some() => {
+            Some((ConnectErrorKind::CredentialsLost, error.text))
         }
         Err(error) => Some((error.kind, error.text)),
     };
-    seen.trouble = trouble.map(|(kind, text)| {
-        // A machine that boots again and again is refused in turns with silence: it is away all the while.
-        let lasts = |old: TroubleKind| old == kind || old.is_away() && kind.is_away();
-        let same = seen.trouble.as_ref().filter(|old| lasts(old.kind));
-        Trouble {
+    status.error = failure.map(|(kind, text)| {
+        // A server in a boot loop alternates between refusing and timing out. That is one outage.
+        let continues = |old: ConnectErrorKind| old == kind || old.is_unresponsive() && kind.is_unresponsive();
+        let same = status.error.as_ref().filter(|old| continues(old.kind));
+        ConnectError {
             kind,
             text,
             since: same.map_or(now, |old| old.since),
         }
     });
-    seen
+    status
 }

@@ -1,41 +1,40 @@
-//! How a captain was started.
+//! Controller configuration.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use tokio::sync::watch;
 
-use super::gateway::{self, Look};
+use super::gateway::{self, GatewayProbe};
 use crate::fleet::{MachineId, Server, ServerName};
 
-/// Where the servers' list comes from.
+/// Where the inventory comes from.
 #[derive(Debug, Clone)]
-pub enum Source {
-    /// The operator's inventory folder; watched.
-    Folder(PathBuf),
-    /// A list that was made: the simulation's.
+pub enum InventoryProvider {
+    /// An inventory directory or file, watched for changes.
+    Path(PathBuf),
+    /// A fixed list, for the simulator.
     Fixed(BTreeMap<ServerName, Server>),
-    /// A list that is edited while somebody acts on it, or what is wrong with it now: the simulation's.
-    Edited(watch::Receiver<Result<BTreeMap<ServerName, Server>, Vec<String>>>),
+    /// A changing list or its parse errors, for the simulator.
+    Dynamic(watch::Receiver<Result<BTreeMap<ServerName, Server>, Vec<String>>>),
 }
 
-/// How long a server may be out of reach, when nobody says otherwise.
-pub const AWAY: Duration = Duration::from_mins(15);
+pub const DEFAULT_UNREACHABLE_TIMEOUT: Duration = Duration::from_mins(15);
 
-/// What time it is; virtual in the simulation.
+/// The time source; virtual in the simulator.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// How much of runs that have ended stays in the store. Both together are some 23 MB: what the fleet still names comes on top, and a copy of
-/// the store may have 32 MiB.
+/// Limits on stored run history. The defaults add up to about 23 MB, which leaves space for
+/// referenced runs within the 32 MiB backup limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kept {
-    /// So many steps and events, of the newest runs: each takes some 220 bytes.
+pub struct Retention {
+    /// Total steps and events kept for the newest runs, about 220 bytes each.
     pub details: usize,
-    /// So many runs, with or without details: the line of one takes a kilobyte, and ten thousand are ten years of three a day.
+    /// Total runs kept. A summary takes about 1 kB; 10,000 is three runs a day for ten years.
     pub runs: usize,
 }
 
-impl Default for Kept {
+impl Default for Retention {
     fn default() -> Self {
         Self {
             details: 50_000,
@@ -44,45 +43,38 @@ impl Default for Kept {
     }
 }
 
-/// How a captain was started, and where it runs.
+/// The controller's settings and the properties of its host.
 #[derive(Clone)]
-pub struct Options {
-    /// The servers' list.
-    pub source: Source,
-    /// For people: `ops1 on jump1`.
+pub struct ControllerOptions {
+    pub source: InventoryProvider,
+    /// Display name of the lease holder, such as `ops1 on jump1`.
     pub holder: String,
-    /// Its host's name.
     pub host: String,
-    /// Ranges that its host has routes to: no pool's range may hold them.
+    /// CIDRs that the host has routes to. Pool CIDRs must not overlap them.
     pub networks: Vec<String>,
-    /// Its host's machine-id: that machine is never usable.
+    /// The host's machine ID. That machine is never added to a pool.
     pub machine: Option<MachineId>,
-    /// Ends when nobody looks and nothing runs.
+    /// Exit after `idle_after` without clients or active runs.
     pub until_idle: bool,
-    /// SIGTERM, SIGINT and SIGHUP are for it; not where its process is somebody else's, who then could not be stopped.
-    pub ends_by_signal: bool,
-    /// Its logins hang on an agent that was forwarded.
+    /// Handle SIGTERM, SIGINT and SIGHUP. Disable this when embedded in another program.
+    pub handle_signals: bool,
+    /// SSH logins depend on a forwarded agent.
     pub forwarded_agent: bool,
-    /// How often asks are looked for and ready steps are started when nothing else happens.
-    pub look_every: Duration,
-    /// Between two probes of one server while the fleet is small.
-    pub probe_every: Duration,
-    /// Nobody reads and nothing runs for that long: idle.
+    /// How often to poll for commands and ready steps.
+    pub tick_interval: Duration,
+    /// Minimum time between two probes of a server.
+    pub probe_interval: Duration,
     pub idle_after: Duration,
-    /// So long a server may be out of reach before a step on it has failed: longer than the firmware of large servers takes to boot.
-    pub away: Duration,
-    /// How much of runs that have ended stays in the store.
-    pub kept: Kept,
-    /// What time it is.
+    /// How long a server may be unreachable before its step fails. Allow for slow firmware boots.
+    pub unreachable_timeout: Duration,
+    pub retention: Retention,
     pub clock: Clock,
-    /// Whether its host's gateway is there.
-    pub gateway: Look,
+    pub gateway: GatewayProbe,
 }
 
-impl Options {
-    /// Those of a captain on this host, by the facts that only the process knows.
-    #[must_use]
-    pub fn here(source: Source, until_idle: bool) -> Self {
+impl ControllerOptions {
+    /// Default settings, with host properties read from the running system.
+        pub fn for_this_host(source: InventoryProvider, until_idle: bool) -> Self {
         let text = |path: &str| {
             std::fs::read_to_string(path)
                 .map(|text| text.trim().to_owned())
@@ -94,26 +86,25 @@ impl Options {
         Self {
             source,
             holder: format!("{} on {host}", crate::store::actor::login()),
-            networks: own_networks(),
+            networks: routed_networks(),
             machine: (!machine.is_empty()).then_some(MachineId(machine)),
             host,
             until_idle,
-            ends_by_signal: true,
+            handle_signals: true,
             forwarded_agent: set("SSH_AUTH_SOCK") && set("SSH_CONNECTION"),
-            look_every: Duration::from_millis(100),
-            probe_every: Duration::from_secs(2),
+            tick_interval: Duration::from_millis(100),
+            probe_interval: Duration::from_secs(2),
             idle_after: Duration::from_mins(1),
-            away: AWAY,
-            kept: Kept::default(),
+            unreachable_timeout: DEFAULT_UNREACHABLE_TIMEOUT,
+            retention: Retention::default(),
             clock: Arc::new(Timestamp::now),
-            gateway: Arc::new(gateway::look),
+            gateway: Arc::new(gateway::probe_default_gateway),
         }
     }
 }
 
-/// The ranges that this host has routes to (its own addresses' networks among them), from the kernel's
-/// table; empty where /proc does not say.
-fn own_networks() -> Vec<String> {
+/// Destination CIDRs of the kernel's IPv4 routes, except the default route. Empty without `/proc`.
+fn routed_networks() -> Vec<String> {
     let table = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     let networks = table.lines().skip(1).filter_map(|line| {
         let mut fields = line.split_whitespace().skip(1);

@@ -1,4 +1,4 @@
-//! The one owner of the captain's state: every input is handled here, one at a time.
+//! The controller's event loop. It owns all mutable state and handles one input at a time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,23 +14,23 @@ use tokio::{
 };
 
 use super::{
-    Ending, ask,
-    buffer::Writes,
-    by_hand::Texts,
-    clusters::Watches,
-    copies::Keeper,
+    ExitReason, ask,
+    buffer::CacheWriter,
+    by_hand::ManualUploader,
+    clusters::ClusterWatches,
+    copies::StateBackup,
     debt,
-    door::Input,
+    door::ControllerInput,
     engine::Engine,
     fence, gateway,
-    hear::Waiting,
+    hear::ProbeWait,
     inventory, life, note,
-    observe::Observer,
-    options::{Options, Source},
-    process::Signals,
+    observe::Prober,
+    options::{ControllerOptions, InventoryProvider},
+    process::ShutdownSignals,
     prune,
-    state::State,
-    storm::storm,
+    state::ControllerState,
+    storm::detect_partition,
 };
 use crate::{
     cluster::ClusterApi,
@@ -38,150 +38,150 @@ use crate::{
     ssh::Transport,
     store::{
         Store, StoreError,
-        captain::{GatewaySeen, Storm},
+        captain::{GatewayStatus, SuspectedPartition},
     },
 };
 
-/// The lease is renewed at this pace (it lasts ten seconds).
-const RENEW: Duration = Duration::from_secs(3);
+/// The lease expires after 10 seconds.
+const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The files' times are looked at at this pace, beside the watch.
-const LOOK_AT_FILES: Duration = Duration::from_secs(5);
+/// How often inventory file metadata is polled, as a fallback for inotify.
+const INVENTORY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The inventory's files as they were seen last, as they were read, and when they are looked at next.
+/// Inventory fingerprints at the last poll and the last load, and the time of the next poll.
 #[derive(Default)]
-pub struct Stamps {
-    seen: Option<u64>,
-    read: Option<u64>,
+pub struct InventoryPoll {
+    polled: Option<u64>,
+    loaded: Option<u64>,
     next: Timestamp,
 }
 
-/// The captain at work.
-pub struct Owner<T, C> {
-    pub(super) state: State,
-    pub(super) options: Options,
+/// Event loop state for one epoch.
+pub struct Controller<T, C> {
+    pub(super) state: ControllerState,
+    pub(super) options: ControllerOptions,
     pub(super) transport: Arc<T>,
     pub(super) cluster: Arc<C>,
     pub(super) engine: Engine<T>,
-    pub(super) observer: Observer<T>,
-    pub(super) watches: Watches,
+    pub(super) prober: Prober<T>,
+    pub(super) watches: ClusterWatches,
     pub(super) fences: JoinSet<()>,
-    /// Who owed when this captain came and could not be told of it: withdrawn, or worked on.
-    pub(super) untold: BTreeSet<ServerName>,
-    pub(super) waiting: BTreeMap<String, Waiting>,
-    pub(super) stamps: Stamps,
-    pub(super) keeper: Keeper,
-    pub(super) texts: Texts,
-    pub(super) storm: Option<Storm>,
-    pub(super) gateway: Option<GatewaySeen>,
-    pub(super) writes: Writes,
-    pub(super) needed: Timestamp,
-    pub(super) to: mpsc::Sender<Input>,
-    pub(super) from: mpsc::Receiver<Input>,
+    /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
+    pub(super) deferred_fences: BTreeSet<ServerName>,
+    /// Commands waiting for fresh probes, by store key.
+    pub(super) probe_waits: BTreeMap<String, ProbeWait>,
+    pub(super) inventory_poll: InventoryPoll,
+    pub(super) backup: StateBackup,
+    pub(super) manuals: ManualUploader,
+    pub(super) partition: Option<SuspectedPartition>,
+    pub(super) gateway: Option<GatewayStatus>,
+    pub(super) cache: CacheWriter,
+    /// When a client or a run last needed the controller. Drives the idle exit.
+    pub(super) last_needed: Timestamp,
+    pub(super) sender: mpsc::Sender<ControllerInput>,
+    pub(super) receiver: mpsc::Receiver<ControllerInput>,
 }
 
-impl<T: Transport, C: ClusterApi> Owner<T, C> {
-    /// A captain that has the lease and has read the store.
-    ///
-    /// # Errors
-    /// Those of the store.
+impl<T: Transport, C: ClusterApi> Controller<T, C> {
+    /// Loads the store. The caller must hold the lease for `epoch`.
     pub fn new(
         store: Arc<dyn Store>,
         epoch: Epoch,
         transport: Arc<T>,
         cluster: Arc<C>,
-        options: Options,
+        options: ControllerOptions,
     ) -> Result<Self, StoreError> {
-        // Facts wait for their turn; lines are dropped when there is no room.
-        let (to, from) = mpsc::channel(1024);
+        // When the channel is full, run events wait and output lines are dropped.
+        let (sender, receiver) = mpsc::channel(1024);
         Ok(Self {
-            state: State::new(store, epoch, (options.clock)())?,
-            engine: Engine::new(Arc::clone(&transport), to.clone(), &options),
-            observer: Observer::new(Arc::clone(&transport), to.clone()),
-            watches: Watches::new(),
+            state: ControllerState::new(store, epoch, (options.clock)())?,
+            engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
+            prober: Prober::new(Arc::clone(&transport), sender.clone()),
+            watches: ClusterWatches::new(),
             fences: JoinSet::new(),
-            untold: BTreeSet::new(),
-            waiting: BTreeMap::new(),
-            stamps: Stamps::default(),
-            keeper: Keeper::default(),
-            texts: Texts::default(),
-            storm: None,
+            deferred_fences: BTreeSet::new(),
+            probe_waits: BTreeMap::new(),
+            inventory_poll: InventoryPoll::default(),
+            backup: StateBackup::default(),
+            manuals: ManualUploader::default(),
+            partition: None,
             gateway: None,
-            writes: Writes::default(),
-            needed: (options.clock)(),
+            cache: CacheWriter::default(),
+            last_needed: (options.clock)(),
             options,
             transport,
             cluster,
-            to,
-            from,
+            sender,
+            receiver,
         })
     }
 
-    /// Acts until there is a reason to end.
+    /// Runs the event loop. `lease_age` is the time since the previous holder renewed the lease.
     ///
     /// # Errors
-    /// Those of the store that leave no way on.
+    /// Any store error except a conflict, which is retried, or fencing, which is an exit reason.
     pub async fn run(
         mut self,
-        captain_gone: Option<Duration>,
-        signals: &mut Signals,
-    ) -> Result<Ending, StoreError> {
+        lease_age: Option<Duration>,
+        signals: &mut ShutdownSignals,
+    ) -> Result<ExitReason, StoreError> {
         let now = self.now();
         let _watcher = self.watch_inventory();
         inventory::reload(&mut self.state, &self.options, now)?;
-        life::pause_what_stood_still(&mut self.state, captain_gone, now)?;
-        self.tell(&fence::to_fence(&self.state));
-        let owing = self.state.snapshot.fleet.debts.keys();
-        let untold = owing.filter(|name| !self.state.unfenced.contains_key(*name));
-        self.untold = untold.cloned().collect();
-        let (mut tick, mut renew, mut second) = (
-            interval(self.options.look_every),
-            interval(RENEW),
+        life::pause_stale_runs(&mut self.state, lease_age, now)?;
+        self.fence_servers(&fence::servers_to_fence(&self.state));
+        let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
+        let deferred_fences = pending_cleanup.filter(|name| !self.state.unfenced.contains_key(*name));
+        self.deferred_fences = deferred_fences.cloned().collect();
+        let (mut tick, mut renew, mut housekeeping) = (
+            interval(self.options.tick_interval),
+            interval(LEASE_RENEW_INTERVAL),
             interval(Duration::from_secs(1)),
         );
-        for timer in [&mut tick, &mut renew, &mut second] {
+        for timer in [&mut tick, &mut renew, &mut housekeeping] {
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
         loop {
-            // The clock first, so that a cancel is heard however much comes in; each waits anew from its end, so that what comes in has turns.
+            // Timers have priority so that a flood of input cannot delay a cancel. Each restarts
+            // after its handler returns so that timers cannot starve the input.
             let result = tokio::select! {
                 biased;
-                () = signals.come() => Ok(Some(Ending::Terminated)),
-                _ = renew.tick() => self.renew().map(|()| None),
+                () = signals.recv() => Ok(Some(ExitReason::Terminated)),
+                _ = renew.tick() => self.renew_lease().map(|()| None),
                 _ = tick.tick() => (self.tick(), tick.reset()).0,
-                _ = second.tick() => (self.second(), second.reset()).0,
-                Some(input) = self.from.recv() => self.take(input).map(|()| None),
+                _ = housekeeping.tick() => (self.housekeeping(), housekeeping.reset()).0,
+                Some(input) = self.receiver.recv() => self.on_input(input).map(|()| None),
             };
             match result {
-                Ok(Some(ending)) => return Ok(ending),
+                Ok(Some(exit)) => return Ok(exit),
                 Err(error @ StoreError::Fenced { .. }) => {
-                    return Ok(Ending::Fenced(error.to_string()));
+                    return Ok(ExitReason::Fenced(error.to_string()));
                 }
-                // Somebody wrote in between: memory is fresh again, the next tick decides anew.
+                // A conflict has already refreshed the snapshot; the next tick retries.
                 Ok(None) | Err(StoreError::Conflict(_)) => (),
                 Err(error @ StoreError::Full { .. }) => {
-                    return self.wait_for_room(error, signals).await;
+                    return self.wait_for_disk_space(error, signals).await;
                 }
                 Err(error) => return Err(error),
             }
         }
     }
 
-    fn take(&mut self, input: Input) -> Result<(), StoreError> {
+    fn on_input(&mut self, input: ControllerInput) -> Result<(), StoreError> {
         let now = self.now();
         match input {
-            Input::Record { run, facts, stored } => {
-                // Whoever said stop was told that nothing begins any more.
+            ControllerInput::Record { run, events, ack } => {
+                // Pick up a concurrent `pooldeck stop`: no step may start after it returns.
                 self.state.refresh()?;
-                if self.may_be_recorded(run, &facts, now) {
-                    self.state.record(run, &facts, now)?;
-                    self.look_again(run, &facts, now);
-                    // The task may have gone; what it said is stored all the same.
-                    stored.send(()).ok();
+                if self.accepts_events(run, &events, now) {
+                    self.state.record(run, &events, now)?;
+                    self.probe_retried_targets(run, &events, now);
+                    // The task may have exited already.
+                    ack.send(()).ok();
                 }
             }
-            Input::Ended { run, job } => {
-                self.engine.ended(run, job);
+            ControllerInput::TaskExited { run, job } => {
+                self.engine.on_task_exit(run, job);
                 if self
                     .state
                     .snapshot
@@ -189,97 +189,99 @@ impl<T: Transport, C: ClusterApi> Owner<T, C> {
                     .get(&run)
                     .is_none_or(|run| !run.is_open())
                 {
-                    self.writes.ended(run);
+                    self.cache.release_run(run);
                 }
-                self.pump();
+                self.start_ready_steps();
             }
-            Input::Line { run, step, text } => self.writes.line(run, step, now, text),
-            Input::Probed { server, result } => self.probed(&server, result, now)?,
-            Input::Cluster { pool, seen } => self.heard(&pool, &seen, now)?,
-            Input::ClusterLost { pool, why } => self.lost(&pool, why, now),
-            Input::Told { server, told } => self.told(&server, told, now)?,
-            Input::InventoryChanged => self.listed_anew(now)?,
-            Input::NamesLater { server, why } => {
-                // The store says who is captain: with a later one this ends here.
+            ControllerInput::Line { run, step, text } => self.cache.line(run, step, now, text),
+            ControllerInput::Probed { server, result } => self.on_probe_result(&server, result, now)?,
+            ControllerInput::Cluster { pool, status } => self.on_cluster_update(&pool, &status, now)?,
+            ControllerInput::ClusterLost { pool, reason } => self.on_cluster_lost(&pool, reason, now),
+            ControllerInput::FenceAttempted { server, outcome } => self.on_fence_outcome(&server, outcome, now)?,
+            ControllerInput::InventoryChanged => self.on_inventory_changed(now)?,
+            ControllerInput::HigherEpoch { server, reason } => {
+                // The store decides who holds the lease. Renewal fails if we were superseded.
                 self.state.store.renew(self.state.epoch)?;
-                self.at_odds(&server, &why, now)?;
+                self.on_epoch_conflict(&server, &reason, now)?;
             }
         }
         Ok(())
     }
 
-    fn tick(&mut self) -> Result<Option<Ending>, StoreError> {
+    /// Handles queued commands and starts due probes, watches and steps.
+    fn tick(&mut self) -> Result<Option<ExitReason>, StoreError> {
         let now = self.now();
         self.state.refresh()?;
-        // What was taken back while it waited is not decided any more.
-        let asks = &self.state.snapshot.asks;
-        self.waiting.retain(|key, _| asks.contains_key(key));
-        for (key, ask) in ask::pending(&self.state) {
-            self.hear(&key, &ask, now)?;
+        // Drop commands that were withdrawn while waiting for probes.
+        let commands = &self.state.snapshot.commands;
+        self.probe_waits.retain(|key, _| commands.contains_key(key));
+        for (key, command) in ask::pending_commands(&self.state) {
+            self.handle_command(&key, &command, now)?;
         }
-        self.observer
-            .pump(&self.state, self.options.probe_every, now);
+        self.prober
+            .start_due(&self.state, self.options.probe_interval, now);
         self.watches
-            .pump(&self.state, &self.transport, &self.cluster, &self.to);
-        self.pump();
+            .sync(&self.state, &self.transport, &self.cluster, &self.sender);
+        self.start_ready_steps();
         Ok(None)
     }
 
-    fn second(&mut self) -> Result<Option<Ending>, StoreError> {
+    /// Runs once a second: partition detection, reconciliation, pruning, uploads and the heartbeat.
+    fn housekeeping(&mut self) -> Result<Option<ExitReason>, StoreError> {
         let now = self.now();
         let snapshot = &self.state.snapshot;
         let fleet = &snapshot.fleet;
-        // Whoever works on a server may switch it off: that is no storm.
+        // Servers in maintenance may be powered off, which is no sign of a partition.
         let listed = fleet.servers.keys();
         let listed = listed.filter(|name| fleet.maintenance(name, now).is_none());
-        let seen = listed.filter_map(|name| snapshot.observed.servers.get(name));
-        self.gateway = gateway::seen_after(self.gateway, &self.options.gateway, now);
-        self.storm = storm(seen, self.gateway.as_ref(), now);
-        self.read_what_no_watch_told(now)?;
-        self.withdrawn(now)?;
-        self.tell_late(now);
-        let may_begin = self.state.snapshot.listed.trouble().is_none() && !self.is_full();
-        if may_begin && self.storm.is_none() && self.state.snapshot.stop.is_none() {
+        let statuses = listed.filter_map(|name| snapshot.observed.servers.get(name));
+        self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
+        self.partition = detect_partition(statuses, self.gateway.as_ref(), now);
+        self.poll_inventory(now)?;
+        self.hold_disabled_servers(now)?;
+        self.fence_deferred(now);
+        let can_start = self.state.snapshot.inventory.blocking_error().is_none() && !self.is_low_on_disk();
+        if can_start && self.partition.is_none() && self.state.snapshot.stop.is_none() {
             let site = self.site();
-            debt::pay(&mut self.state, &site, now)?;
+            debt::start_next_run(&mut self.state, &site, now)?;
         }
-        ask::forget_answered(&mut self.state, now)?;
-        note::prune(&mut self.state, now)?;
+        ask::prune_commands(&mut self.state, now)?;
+        note::prune_expired(&mut self.state, now)?;
         if self.engine.is_idle() {
-            prune::prune(&mut self.state, self.options.kept)?;
+            prune::prune_one_run(&mut self.state, self.options.retention)?;
         }
-        self.keeper
-            .pump(&self.state, &self.transport, &self.options, now);
-        self.texts
-            .pump(&self.state, &self.transport, &self.options, now);
-        let introduction = self.introduce(now);
-        self.writes.captain(&introduction);
-        self.writes.copies(self.keeper.copies());
-        self.state.snapshot.captain = Some(introduction);
-        self.writes.flush(self.state.store.as_ref())?;
-        if !self.options.until_idle || !life::is_unneeded(&self.state, self.options.idle_after, now)
+        self.backup
+            .tick(&self.state, &self.transport, &self.options, now);
+        self.manuals
+            .tick(&self.state, &self.transport, &self.options, now);
+        let heartbeat = self.heartbeat(now);
+        self.cache.heartbeat(&heartbeat);
+        self.cache.backups(self.backup.latest());
+        self.state.snapshot.captain = Some(heartbeat);
+        self.cache.flush(self.state.store.as_ref())?;
+        if !self.options.until_idle || !life::is_idle(&self.state, self.options.idle_after, now)
         {
-            self.needed = now;
+            self.last_needed = now;
         }
-        let idle_for = now.duration_since(self.needed);
+        let idle_for = now.duration_since(self.last_needed);
         let limit = jiff::SignedDuration::try_from(self.options.idle_after).unwrap_or_default();
-        Ok((limit < idle_for && self.engine.is_idle()).then_some(Ending::Idle))
+        Ok((limit < idle_for && self.engine.is_idle()).then_some(ExitReason::Idle))
     }
 
-    /// Reads the inventory again where its files are others than those that were read, and are no longer being written.
-    fn read_what_no_watch_told(&mut self, now: Timestamp) -> Result<(), StoreError> {
-        let folder = match &self.options.source {
-            Source::Fixed(_) => return Ok(()),
-            Source::Edited(_) => return inventory::reload(&mut self.state, &self.options, now),
-            Source::Folder(folder) => folder,
+    /// Reloads the inventory if its files changed and then stayed the same for one poll interval.
+    fn poll_inventory(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        let directory = match &self.options.source {
+            InventoryProvider::Fixed(_) => return Ok(()),
+            InventoryProvider::Dynamic(_) => return inventory::reload(&mut self.state, &self.options, now),
+            InventoryProvider::Path(directory) => directory,
         };
-        if now < self.stamps.next {
+        if now < self.inventory_poll.next {
             return Ok(());
         }
-        let stamp = inventory::stamp(folder);
-        let is_still = self.stamps.seen.replace(stamp) == Some(stamp);
-        self.stamps.next = now + LOOK_AT_FILES;
-        if is_still && self.stamps.read.replace(stamp) != Some(stamp) {
+        let fingerprint = inventory::fingerprint(directory);
+        let is_stable = self.inventory_poll.polled.replace(fingerprint) == Some(fingerprint);
+        self.inventory_poll.next = now + INVENTORY_POLL_INTERVAL;
+        if is_stable && self.inventory_poll.loaded.replace(fingerprint) != Some(fingerprint) {
             inventory::reload(&mut self.state, &self.options, now)?;
         }
         Ok(())
@@ -287,9 +289,9 @@ impl<T: Transport, C: ClusterApi> Owner<T, C> {
 
     fn watch_inventory(&self) -> Option<notify::RecommendedWatcher> {
         match &self.options.source {
-            // Without a watch the files' times tell, some seconds later.
-            Source::Folder(folder) => inventory::watch(folder, self.to.clone()).ok(),
-            Source::Fixed(_) | Source::Edited(_) => None,
+            // Without inotify, polling detects changes a few seconds later.
+            InventoryProvider::Path(directory) => inventory::watch(directory, self.sender.clone()).ok(),
+            InventoryProvider::Fixed(_) | InventoryProvider::Dynamic(_) => None,
         }
     }
 

@@ -1,9 +1,10 @@
-//! Keeps the store small: of runs that ended long ago only the history's line stays.
-//! Must never take the details of a run that the fleet still names.
+//! Limits the store's size by reducing old runs to summaries and eventually deleting them.
+//!
+//! Runs that the fleet still references keep their details.
 
 use std::collections::BTreeSet;
 
-use super::{options::Kept, state::State};
+use super::{options::Retention, state::ControllerState};
 use crate::{
     fleet::{Fleet, RunId, ServerName},
     run::{Event, Outcome, Run},
@@ -14,93 +15,91 @@ use crate::{
     },
 };
 
-/// Prunes one run, where there are too many: a small commit each second holds up nobody.
-///
-/// # Errors
-/// Those of the store; [`StoreError::Conflict`] means: look again.
-pub fn prune(state: &mut State, kept: Kept) -> Result<(), StoreError> {
+/// Prunes at most one run, to keep the commit small.
+pub fn prune_one_run(state: &mut ControllerState, retention: Retention) -> Result<(), StoreError> {
     let runs = &state.snapshot.runs;
-    let mut lines = runs.values().filter(|run| run.is_pruned());
-    let over = lines.next().filter(|_| kept.runs < runs.len());
-    if let Some(id) = over.map(Run::id) {
-        return shorten(state, id, None);
+    let mut summaries = runs.values().filter(|run| run.is_pruned());
+    let prunable = summaries.next().filter(|_| retention.runs < runs.len());
+    if let Some(id) = prunable.map(Run::id) {
+        return compact(state, id, None);
     }
-    let Some(run) = too_detailed(&state.snapshot, kept.details) else {
+    let Some(run) = next_to_compact(&state.snapshot, retention.details) else {
         return Ok(());
     };
-    let (id, line) = (run.id(), json(&run.record.line())?);
-    // First of all what its steps printed: nobody would find it afterwards.
-    let printed = state.store.seen(&seen_key::run_lines(id))?;
-    if !printed.is_empty() {
-        let gone = printed.into_keys().map(|name| (name, None));
-        state.store.see(&gone.collect())?;
+    let (id, summary) = (run.id(), json(&run.record.pruned())?);
+    // Delete the logs first: after a crash, nothing would revisit an already pruned run.
+    let logs = state.store.read_cache(&seen_key::run_lines(id))?;
+    if !logs.is_empty() {
+        let deletions = logs.into_keys().map(|name| (name, None));
+        state.store.write_cache(&deletions.collect())?;
     }
-    shorten(state, id, Some(line))
+    compact(state, id, Some(summary))
 }
 
-/// Leaves that record of a run with the events that belong to it, or nothing at all.
-fn shorten(state: &mut State, id: RunId, line: Option<String>) -> Result<(), StoreError> {
+/// Replaces a run with `summary` and its summary events, or deletes it if `summary` is `None`.
+fn compact(state: &mut ControllerState, id: RunId, summary: Option<String>) -> Result<(), StoreError> {
     let record = key::run(id);
     let mut commit = Commit::default();
     for (name, it) in state.store.list(&record)? {
         commit.reads.insert(name.clone(), it.revision);
         if name != record {
-            let event: Event = snapshot::read(&name, &it.value)?;
-            // Written again as it is: whoever reads on begins a run anew with its record.
-            let stays = line.is_some() && event.is_of_line();
-            commit.writes.insert(name, stays.then_some(it.value));
+            let event: Event = snapshot::decode(&name, &it.value)?;
+            // Rewrite retained events, because incremental readers rebuild a run when its record
+            // changes.
+            let retain = summary.is_some() && event.survives_pruning();
+            commit.writes.insert(name, retain.then_some(it.value));
         }
     }
-    commit.writes.insert(record, line);
+    commit.writes.insert(record, summary);
     state.commit(commit)
 }
 
-/// The oldest run that nothing names any more, where all of those have more steps and events than that.
-fn too_detailed(snapshot: &Snapshot, most: usize) -> Option<&Run> {
-    let whole = || {
+/// The oldest unreferenced run, if such runs have more than `limit` steps and events in total.
+fn next_to_compact(snapshot: &Snapshot, limit: usize) -> Option<&Run> {
+    let detailed = || {
         let runs = snapshot.runs.values();
         runs.filter(|run| !run.is_open() && !run.is_pruned())
     };
     let size = |run: &Run| run.plan().steps.len() + run.events;
-    if whole().map(size).sum::<usize>() <= most {
+    if detailed().map(size).sum::<usize>() <= limit {
         return None;
     }
-    let named = named(snapshot);
-    let over = || whole().filter(|run| !named.contains(&run.id()));
-    over().next().filter(|_| most < over().map(size).sum())
+    let referenced = referenced_runs(snapshot);
+    let prunable = || detailed().filter(|run| !referenced.contains(&run.id()));
+    prunable().next().filter(|_| limit < prunable().map(size).sum())
 }
 
-/// Runs that the fleet names: debts, routes that were missed, servers that are busy or set aside, the claims of those that it holds.
-fn named(snapshot: &Snapshot) -> BTreeSet<RunId> {
+/// Runs referenced by pending cleanups, stale routes, maintenance, busy servers or claims.
+fn referenced_runs(snapshot: &Snapshot) -> BTreeSet<RunId> {
     let fleet = &snapshot.fleet;
     let members = || fleet.pools.values().flat_map(|pool| &pool.members);
-    let debts = fleet.debts.values().map(|debt| debt.run);
-    let missed = members().filter_map(|(_, member)| member.missed);
-    let aside = fleet.maintained.values().filter_map(|it| it.run);
+    let cleanups = fleet.pending_cleanups.values().map(|cleanup| cleanup.run);
+    let stale_routes = members().filter_map(|(_, member)| member.stale_routes);
+    let maintenance = fleet.maintenance_windows.values().filter_map(|it| it.run);
     let busy = fleet.busy.values().copied();
     let stuck = snapshot
         .runs
         .values()
-        .filter(|run| is_to_be_finished(run, fleet));
-    let named = debts.chain(missed).chain(aside).chain(busy);
-    let mut named: BTreeSet<RunId> = named.chain(stuck.map(Run::id)).collect();
-    // A claim names the run that took its server: the newest one with which it came.
-    let held = members().map(|(name, _)| name).chain(fleet.debts.keys());
-    let mut held: BTreeSet<&ServerName> = held.collect();
+        .filter(|run| needs_manual_finish(run, fleet));
+    let referenced = cleanups.chain(stale_routes).chain(maintenance).chain(busy);
+    let mut referenced: BTreeSet<RunId> = referenced.chain(stuck.map(Run::id)).collect();
+    // A server's claim refers to the latest run that added it.
+    let claimed = members().map(|(name, _)| name).chain(fleet.pending_cleanups.keys());
+    let mut claimed: BTreeSet<&ServerName> = claimed.collect();
     for run in snapshot.runs.values().rev() {
-        let before = held.len();
-        for it in &run.plan().effects.incoming {
-            held.remove(&it.server);
+        let before = claimed.len();
+        for it in &run.plan().summary.incoming {
+            claimed.remove(&it.server);
         }
-        if held.len() < before {
-            named.insert(run.id());
+        if claimed.len() < before {
+            referenced.insert(run.id());
         }
     }
-    named
+    referenced
 }
 
-/// What a stuck run left in a pool that lives is still to be done, and only its own steps say how.
-fn is_to_be_finished(run: &Run, fleet: &Fleet) -> bool {
+/// A stuck run in an existing pool keeps its steps, which the operator needs to finish it.
+fn needs_manual_finish(run: &Run, fleet: &Fleet) -> bool {
     let pool = run.plan().pool.as_ref();
     matches!(run.outcome, Some(Outcome::Stuck(_)))
         && pool.is_some_and(|pool| fleet.pools.contains_key(&pool.name))

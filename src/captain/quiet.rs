@@ -1,27 +1,24 @@
-//! When the engine need not look for work.
-//! Must never outlast anything by which a step may begin.
 
 use jiff::Timestamp;
 
-use crate::{run::PUT_OFF, store::Revision};
+use crate::{run::MAX_RETRY_DELAY, store::Revision};
 
-/// All that may start has started: until one of these changes there is nothing to look for.
+/// The inputs of a scan that started every ready step. Scanning is skipped until one changes.
+///
+/// Invalidate whenever a step could become ready.
 #[derive(Debug)]
-pub(super) struct Quiet {
-    /// What was stored then.
+pub(super) struct CompletedScan {
     pub revision: Revision,
-    /// Nothing new was to begin.
-    pub held_back: bool,
-    /// Then a step is to be tried again.
-    pub until: Option<Timestamp>,
+    pub suspended: bool,
+    /// When the earliest retry is due.
+    pub next_retry: Option<Timestamp>,
 }
 
-impl Quiet {
-    /// True while nothing has changed.
-    pub(super) fn lasts(&self, revision: Revision, held_back: bool, now: Timestamp) -> bool {
-        (self.revision, self.held_back) == (revision, held_back)
+impl CompletedScan {
+    pub(super) fn is_current(&self, revision: Revision, suspended: bool, now: Timestamp) -> bool {
+        (self.revision, self.suspended) == (revision, suspended)
             && self
-                .until
-                .is_none_or(|until| now < until && until < now + PUT_OFF)
+                .next_retry
+                .is_none_or(|next_retry| now < next_retry && next_retry < now + MAX_RETRY_DELAY)
     }
 }

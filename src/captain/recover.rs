@@ -1,5 +1,7 @@
-//! Looks at what is left of a lost fleet: a probe and the counters of every server, the newest copy of the store, what control planes say.
-//! Must never write anything anywhere: it runs checks, fetches and probes, and no unit.
+//! Collects recovery data from the servers: probes, claims, the latest store backup and each
+//! control plane's description of its cluster.
+//!
+//! Collection is read-only and starts no units.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,176 +18,175 @@ use tokio::time::timeout;
 
 use crate::{
     fleet::{
-        Epoch, FleetId, MachineId, PoolName, Role, RunId, Script, Server, ServerName, Verb,
+        Epoch, FleetId, MachineId, PoolName, Role, RunId, Script, Server, ServerName, ScriptVerb,
         script::exit,
     },
-    plan::{On, script::RunEnv},
+    plan::{RunsOn, script::RunEnv},
     ssh::{Transport, probe},
     store::{
         Store,
-        recover::{Copied, Found, Knows, Told, Witness, choose, highest_term},
+        recover::{FetchedBackup, Evidence, HostHistory, ClusterDescription, HostEvidence, select_fleet, highest_epoch},
         snapshot::Snapshot,
-        sqlite::Sqlite,
+        sqlite::SqliteStore,
     },
 };
 
-/// Servers that are asked at once.
-const AT_ONCE: usize = 64;
-/// A server that takes a connection and then says nothing is not there.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// Bytes of a copy that come in one piece: as base64 they stay below what one answer may hold.
-const PAGE: usize = 512 << 10;
+const MAX_CONCURRENT_HOSTS: usize = 64;
+/// A server that connects but hangs counts as unreachable.
+const HOST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Small enough that a base64-encoded chunk fits the transport's output limit.
+const CHUNK_BYTES: usize = 512 << 10;
 
-/// Asks every server of the list; `named` decides where claims name several fleets.
+/// Queries every listed server. `named` selects the fleet when the claims mention several.
 ///
 /// # Errors
-/// Why nothing can be recovered, for people.
-pub async fn look<T: Transport>(
+/// If no single fleet can be identified.
+pub async fn collect_evidence<T: Transport>(
     transport: &T,
     listed: &BTreeMap<ServerName, Server>,
     named: Option<&str>,
     now: impl Fn() -> Timestamp + Sync,
-) -> Result<Found, String> {
-    let servers = witnesses(transport, listed.values().cloned().collect(), &now).await;
-    let fleet = choose(&servers, named)?;
-    let mut found = Found {
+) -> Result<Evidence, String> {
+    let servers = query_hosts(transport, listed.values().cloned().collect(), &now).await;
+    let fleet = select_fleet(&servers, named)?;
+    let mut found = Evidence {
         at: now(),
         fleet,
         servers,
-        copy: None,
-        unread: Vec::new(),
-        told: BTreeMap::new(),
+        backup: None,
+        rejected_backups: Vec::new(),
+        clusters: BTreeMap::new(),
     };
-    newest_copy(transport, &mut found).await;
-    let unlisted = held_and_not_listed(&found);
+    load_latest_backup(transport, &mut found).await;
+    let unlisted = unlisted_claimed_servers(&found);
     found
         .servers
-        .extend(witnesses(transport, unlisted, &now).await);
-    found.told = told(transport, &found).await;
+        .extend(query_hosts(transport, unlisted, &now).await);
+    found.clusters = describe_pools(transport, &found).await;
     found.at = now();
     Ok(found)
 }
 
-async fn witnesses<T: Transport>(
+async fn query_hosts<T: Transport>(
     transport: &T,
     servers: Vec<Server>,
     now: &(impl Fn() -> Timestamp + Sync),
-) -> BTreeMap<ServerName, Witness> {
-    let each = servers.into_iter().map(|server| async move {
-        let witness = witness(transport, server, now).await;
-        (witness.server.name.clone(), witness)
+) -> BTreeMap<ServerName, HostEvidence> {
+    let queries = servers.into_iter().map(|server| async move {
+        let evidence = query_host(transport, server, now).await;
+        (evidence.server.name.clone(), evidence)
     });
-    stream::iter(each).buffer_unordered(AT_ONCE).collect().await
+    stream::iter(queries).buffer_unordered(MAX_CONCURRENT_HOSTS).collect().await
 }
 
-async fn witness<T: Transport>(
+async fn query_host<T: Transport>(
     transport: &T,
     server: Server,
     now: &(impl Fn() -> Timestamp + Sync),
-) -> Witness {
-    let mut knows = Knows::default();
+) -> HostEvidence {
+    let mut host_state = HostHistory::default();
     let facts = async {
-        let probed = timeout(PATIENCE, transport.probe(&server)).await;
+        let probed = timeout(HOST_TIMEOUT, transport.probe(&server)).await;
         let text = probed.map_err(|_| "it did not answer in time".to_owned())?;
         let text = text.map_err(|error| error.text)?.text;
         let (facts, _) = probe::parse(&text, now()).map_err(|error| error.to_string())?;
-        let script = script(
+        let script = read_only_script(
             "witness",
-            Verb::Check,
+            ScriptVerb::Check,
             &server,
             None,
             facts.machine.as_ref(),
         );
         match transport.check(&server, &script).await {
-            Ok(answer) if answer.code == exit::OK => knows = Knows::read(&answer.output),
-            // Nobody without root's rights ever made it one of ours.
+            Ok(result) if result.code == exit::OK => host_state = HostHistory::parse(&result.output),
+            // Without a claim the server is not ours, so a lack of root access does not matter.
             _ if facts.claim.is_none() => (),
-            Ok(answer) => return Err(answer.output),
+            Ok(result) => return Err(result.output),
             Err(error) => return Err(error.text),
         }
         Ok(facts)
     };
     let facts = facts.await;
-    Witness {
+    HostEvidence {
         server,
         facts,
-        knows,
+        history: host_state,
     }
 }
 
-/// The newest copy that can be read; a broken one is said, and the next one taken.
-async fn newest_copy<T: Transport>(transport: &T, found: &mut Found) {
-    let kept = found.servers.values().filter_map(|it| {
-        let (fleet, revision) = it.knows.copy.as_ref()?;
+/// Loads the latest readable backup and records an error for each unreadable one.
+async fn load_latest_backup<T: Transport>(transport: &T, found: &mut Evidence) {
+    let backups = found.servers.values().filter_map(|it| {
+        let (fleet, revision) = it.history.backup.as_ref()?;
         (*fleet == found.fleet.0).then(|| (*revision, it.clone()))
     });
-    let mut kept: Vec<(u64, Witness)> = kept.collect();
-    kept.sort_by_key(|(revision, it)| (std::cmp::Reverse(*revision), it.server.name.clone()));
-    for (revision, it) in kept {
-        let copy = match fetched(transport, found, &it).await {
-            Ok(bytes) => read(&bytes, &found.fleet),
-            Err(why) => Err(why),
+    let mut backups: Vec<(u64, HostEvidence)> = backups.collect();
+    backups.sort_by_key(|(revision, it)| (std::cmp::Reverse(*revision), it.server.name.clone()));
+    for (revision, it) in backups {
+        let backup = match download_backup(transport, found, &it).await {
+            Ok(bytes) => open_backup(&bytes, &found.fleet),
+            Err(reason) => Err(reason),
         };
-        match copy {
+        match backup {
             Ok((snapshot, facts)) => {
-                found.copy = Some(Copied {
+                found.backup = Some(FetchedBackup {
                     server: it.server.name,
                     revision,
                     snapshot,
-                    facts,
+                    records: facts,
                 });
                 return;
             }
-            Err(why) => found.unread.push((it.server.name, why)),
+            Err(reason) => found.rejected_backups.push((it.server.name, reason)),
         }
     }
 }
 
-/// All pages of one copy; one that is replaced meanwhile is begun anew by whoever asks again.
-async fn fetched<T: Transport>(
+/// Downloads a backup in chunks. Fails if it is replaced during the download.
+async fn download_backup<T: Transport>(
     transport: &T,
-    found: &Found,
-    it: &Witness,
+    found: &Evidence,
+    it: &HostEvidence,
 ) -> Result<Vec<u8>, String> {
     let mut bytes: Vec<u8> = Vec::new();
-    let mut head = None;
+    let mut header = None;
     loop {
-        let term = Some((&found.fleet, highest_term(found), None));
-        let script = script("fetch-copy", Verb::Fetch, &it.server, term, it.machine())
+        let identity = Some((&found.fleet, highest_epoch(found), None));
+        let script = read_only_script("fetch-copy", ScriptVerb::Fetch, &it.server, identity, it.machine())
             .with("POOLDECK_FROM", &bytes.len())
-            .with("POOLDECK_COUNT", &PAGE);
+            .with("POOLDECK_COUNT", &CHUNK_BYTES);
         let page = transport.fetch(&it.server, &script).await;
         let page = page.map_err(|error| error.text)?;
         let (first, rest) = page.expose_secret().split_once('\n').unwrap_or_default();
-        if head.get_or_insert_with(|| first.to_owned()) != first {
+        if header.get_or_insert_with(|| first.to_owned()) != first {
             return Err("another copy took its place while it was read".to_owned());
         }
         let size = first.split_whitespace().nth(2);
         let size: usize = size
             .and_then(|it| it.parse().ok())
             .ok_or("it has no size")?;
-        let piece = STANDARD.decode(rest.trim());
-        let piece = piece.map_err(|error| format!("it is no base64: {error}"))?;
-        if piece.is_empty() && bytes.len() < size {
+        let chunk = STANDARD.decode(rest.trim());
+        let chunk = chunk.map_err(|error| format!("it is no base64: {error}"))?;
+        if chunk.is_empty() && bytes.len() < size {
             return Err("it ends too early".to_owned());
         }
-        bytes.extend(piece);
+        bytes.extend(chunk);
         if size <= bytes.len() {
             return Ok(bytes);
         }
     }
 }
 
-/// A copy is a whole store: opened in a place of its own, and brought up to what this pooldeck knows.
-fn read(bytes: &[u8], fleet: &FleetId) -> Result<(Snapshot, BTreeMap<String, String>), String> {
-    let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let file = folder.path().join("copy.db");
+/// Opens a backup as a temporary SQLite store and returns its snapshot and raw records.
+fn open_backup(bytes: &[u8], fleet: &FleetId) -> Result<(Snapshot, BTreeMap<String, String>), String> {
+    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let file = directory.path().join("copy.db");
     let mut options = fs::OpenOptions::new();
-    let made = options.create_new(true).write(true).mode(0o600).open(&file);
-    made.and_then(|mut made| std::io::Write::write_all(&mut made, bytes))
+    let created = options.create_new(true).write(true).mode(0o600).open(&file);
+    created.and_then(|mut created| std::io::Write::write_all(&mut created, bytes))
         .map_err(|error| error.to_string())?;
     let all = || {
-        let store = Sqlite::open(&file)?;
+        let store = SqliteStore::open(&file)?;
         Ok((Snapshot::read(&store)?, store.list("")?))
     };
     let read: Result<_, crate::store::StoreError> = all();
@@ -197,15 +198,16 @@ fn read(bytes: &[u8], fleet: &FleetId) -> Result<(Snapshot, BTreeMap<String, Str
     Ok((snapshot, facts.collect()))
 }
 
-/// Servers that the copy holds and the inventory does not have: asked where they were listed last.
-fn held_and_not_listed(found: &Found) -> Vec<Server> {
-    let Some(copy) = &found.copy else {
+/// Servers that are claimed in the backup but missing from the inventory, at their last known
+/// address.
+fn unlisted_claimed_servers(found: &Evidence) -> Vec<Server> {
+    let Some(backup) = &found.backup else {
         return Vec::new();
     };
-    let fleet = &copy.snapshot.fleet;
+    let fleet = &backup.snapshot.fleet;
     let members = fleet.pools.values().flat_map(|pool| pool.members.keys());
-    let held = members.chain(fleet.debts.keys()).chain(fleet.busy.keys());
-    let missing: BTreeSet<&ServerName> = held
+    let claimed = members.chain(fleet.pending_cleanups.keys()).chain(fleet.busy.keys());
+    let missing: BTreeSet<&ServerName> = claimed
         .filter(|name| !found.servers.contains_key(*name))
         .collect();
     let servers = missing
@@ -214,64 +216,64 @@ fn held_and_not_listed(found: &Found) -> Vec<Server> {
     servers.cloned().collect()
 }
 
-/// What each server that is claimed as a control plane says of its pool.
-async fn told<T: Transport>(
+/// Asks each server claimed as a control plane to describe its pool.
+async fn describe_pools<T: Transport>(
     transport: &T,
-    found: &Found,
-) -> BTreeMap<ServerName, Result<Told, String>> {
-    let mut heads: Vec<(Witness, PoolName)> = Vec::new();
+    found: &Evidence,
+) -> BTreeMap<ServerName, Result<ClusterDescription, String>> {
+    let mut control_planes: Vec<(HostEvidence, PoolName)> = Vec::new();
     for it in found.servers.values() {
-        let claim = it.claim().filter(|claim| claim.is_of(&found.fleet));
-        let Some(claim) = claim.filter(|claim| claim.role == Role::ControlPlane.word()) else {
+        let claim = it.claim().filter(|claim| claim.belongs_to(&found.fleet));
+        let Some(claim) = claim.filter(|claim| claim.role == Role::ControlPlane.as_str()) else {
             continue;
         };
         if let Ok(pool) = claim.pool.parse() {
-            heads.push((it.clone(), pool));
+            control_planes.push((it.clone(), pool));
         }
     }
-    let term = (found.fleet.clone(), highest_term(found));
-    let each = heads.into_iter().map(|(it, pool)| {
-        let term = term.clone();
+    let identity = (found.fleet.clone(), highest_epoch(found));
+    let queries = control_planes.into_iter().map(|(it, pool)| {
+        let identity = identity.clone();
         async move {
-            let told = described(transport, &term, &it, &pool).await;
-            (it.server.name, told)
+            let describe_pools = describe_pool(transport, &identity, &it, &pool).await;
+            (it.server.name, describe_pools)
         }
     });
-    stream::iter(each).buffer_unordered(AT_ONCE).collect().await
+    stream::iter(queries).buffer_unordered(MAX_CONCURRENT_HOSTS).collect().await
 }
 
-async fn described<T: Transport>(
+async fn describe_pool<T: Transport>(
     transport: &T,
     (fleet, epoch): &(FleetId, Epoch),
-    it: &Witness,
+    it: &HostEvidence,
     pool: &PoolName,
-) -> Result<Told, String> {
-    let term = Some((fleet, *epoch, Some(pool)));
-    let script = script("describe-pool", Verb::Fetch, &it.server, term, it.machine());
-    let said = timeout(PATIENCE * 3, transport.fetch(&it.server, &script)).await;
-    match said {
-        Ok(Ok(said)) => Told::read(said.expose_secret(), pool),
+) -> Result<ClusterDescription, String> {
+    let identity = Some((fleet, *epoch, Some(pool)));
+    let script = read_only_script("describe-pool", ScriptVerb::Fetch, &it.server, identity, it.machine());
+    let output = timeout(HOST_TIMEOUT * 3, transport.fetch(&it.server, &script)).await;
+    match output {
+        Ok(Ok(output)) => ClusterDescription::parse(output.expose_secret(), pool),
         Ok(Err(error)) => Err(error.text.lines().next().unwrap_or_default().to_owned()),
         Err(_) => Err("it did not answer in time".to_owned()),
     }
 }
 
-/// A script that only reads; what it is told of fleet and term lets it pass the fence, which it does not move.
-fn script(
+/// Builds a read-only script. The fleet ID and epoch let it pass the fence without raising it.
+fn read_only_script(
     name: &'static str,
-    verb: Verb,
+    verb: ScriptVerb,
     server: &Server,
-    term: Option<(&FleetId, Epoch, Option<&PoolName>)>,
+    identity: Option<(&FleetId, Epoch, Option<&PoolName>)>,
     machine: Option<&MachineId>,
 ) -> Script {
-    let nobody = FleetId(String::new());
-    let (fleet, epoch, pool) = term.unwrap_or((&nobody, Epoch(0), None));
+    let no_fleet = FleetId(String::new());
+    let (fleet, epoch, pool) = identity.unwrap_or((&no_fleet, Epoch(0), None));
     let env = RunEnv {
         epoch,
         ..RunEnv::new(fleet.clone(), RunId(0), pool.cloned())
     };
     let script = env
-        .script(name, verb, &server.name, On::Executor)
+        .script(name, verb, &server.name, RunsOn::ControlPlane)
         .with("POOLDECK_STEP", &name);
     match machine {
         Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),

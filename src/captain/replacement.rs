@@ -1,92 +1,94 @@
-//! What would do instead of a server that was put back: looked for when the run ends, confirmed by a person as a plan of its own.
-//! Must never take it: the run promised other servers.
+//! Suggests another server to remove when a blocked drain was reverted.
+//!
+//! The suggestion is never executed automatically: it is a new plan that needs its own
+//! confirmation.
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::state::State;
+use super::state::ControllerState;
 use crate::{
-    fleet::{Change, ServerName},
+    fleet::{SizeChange, ServerName},
     plan::{IfBlocked, Plan, Request, Resize, plan},
-    run::{Fact, Reply, Run},
-    store::record::CaptainSeen,
+    run::{EventKind, Reply, Run},
+    store::record::ControllerStatus,
 };
 
-impl State {
-    /// The proposal of a run that was to name another server for one that could not be drained.
-    pub(super) fn another(&self, run: &Run, now: Timestamp) -> Option<Fact> {
-        let Request::Resize(wish) = &run.plan().request else {
+impl ControllerState {
+    /// Returns the suggestion for a finished run, if the operator asked for one.
+    pub(super) fn suggest_replacement(&self, run: &Run, now: Timestamp) -> Option<EventKind> {
+        let Request::Resize(resize) = &run.plan().request else {
             return None;
         };
-        let said = run.answers.iter().any(|it| it.reply == Reply::Another);
-        let wanted = said || wish.if_blocked == IfBlocked::Another;
-        if !wanted || run.unwinding.is_some() || run.put_back.is_empty() {
+        let answered = run.answers.iter().any(|it| it.reply == Reply::Another);
+        let wanted = answered || resize.if_blocked == IfBlocked::Another;
+        if !wanted || run.rollback.is_some() || run.reverted.is_empty() {
             return None;
         }
-        let stays: BTreeSet<ServerName> = run.put_back.keys().cloned().collect();
-        let instead = names(&stays);
-        let text = match self.without(run, wish, &stays, now) {
-            Ok(plan) if !plan.is_empty() && plan.effects.all_blocked(1).is_empty() => {
-                let named = |moves: &[crate::plan::Move]| -> BTreeSet<ServerName> {
+        let retained: BTreeSet<ServerName> = run.reverted.keys().cloned().collect();
+        let instead = names(&retained);
+        let text = match self.plan_retaining(run, resize, &retained, now) {
+            Ok(plan) if !plan.is_empty() && plan.summary.all_blocked(1).is_empty() => {
+                let named = |moves: &[crate::plan::MemberChange]| -> BTreeSet<ServerName> {
                     moves.iter().map(|it| it.server.clone()).collect()
                 };
                 let request = Resize {
-                    add: named(&plan.effects.incoming),
-                    remove: named(&plan.effects.outgoing),
+                    add: named(&plan.summary.incoming),
+                    remove: named(&plan.summary.outgoing),
                     cores: None,
                     memory: None,
                     shrink: false,
-                    ..wish.clone()
+                    ..resize.clone()
                 };
-                let goes = names(&request.remove);
+                let removed = names(&request.remove);
                 let request = Request::Resize(request);
-                format!("{goes} would do instead of {instead}\nhint: `{request}`")
+                format!("{removed} would do instead of {instead}\nhint: `{request}`")
             }
             found => {
-                let why = match found {
+                let reason = match found {
                     Ok(plan) => {
-                        let blocked = plan.effects.all_blocked(1).into_iter().next();
-                        blocked.or(plan.effects.nobody_goes).unwrap_or_default()
+                        let blocked = plan.summary.all_blocked(1).into_iter().next();
+                        blocked.or(plan.summary.cannot_shrink).unwrap_or_default()
                     }
                     Err(error) => error.to_string(),
                 };
-                let why = why.lines().next().unwrap_or_default();
+                let reason = reason.lines().next().unwrap_or_default();
                 let request = &run.plan().request;
                 format!(
-                    "no other server would do instead of {instead}: {why}\nhint: see to its pods, then `{request}`"
+                    "no other server would do instead of {instead}: {reason}\nhint: see to its pods, then `{request}`"
                 )
             }
         };
-        Some(Fact::Proposed { text })
+        Some(EventKind::Proposed { text })
     }
 
-    /// The same size once more, with those who stay kept in the pool.
-    fn without(
+    /// Plans the same target size again while keeping the `retained` servers.
+    fn plan_retaining(
         &self,
         run: &Run,
-        wish: &Resize,
-        stays: &BTreeSet<ServerName>,
+        resize: &Resize,
+        retained: &BTreeSet<ServerName>,
         now: Timestamp,
     ) -> Result<Plan, crate::plan::PlanError> {
         let mut fleet = self.snapshot.fleet.clone();
         fleet.busy.retain(|_, by| *by != run.id());
-        if let Some(pool) = fleet.pools.get_mut(&wish.pool) {
+        if let Some(pool) = fleet.pools.get_mut(&resize.pool) {
             pool.members.retain(|name, _| !run.has_left(name));
-            // The wish lowers this, so that somebody may go.
-            pool.asked = pool.capacity();
+            // The planner removes servers only if the request lowers the desired size.
+            pool.desired = pool.capacity();
         }
-        let asked = run.plan().effects.asked;
+        let desired = run.plan().summary.desired;
         let request = Request::Resize(Resize {
-            cores: Some(Change::To(asked.cores)),
-            memory: Some(Change::To(asked.memory)),
-            add: stays.clone(),
+            cores: Some(SizeChange::To(desired.cores)),
+            memory: Some(SizeChange::To(desired.memory)),
+            add: retained.clone(),
             remove: BTreeSet::new(),
             shrink: true,
-            ..wish.clone()
+            ..resize.clone()
         });
         let captain = self.snapshot.captain.as_ref();
-        let site = captain.map(CaptainSeen::site).unwrap_or_default();
+        let site = captain.map(ControllerStatus::site).unwrap_or_default();
         plan(&fleet, &self.snapshot.observed, &request, now, &site)
     }
 }

@@ -1,17 +1,15 @@
-//! What a run's end, or a server's, means for membership: out of the pool, free or owing; part of the same commit.
-//! Must never let a server fall between a pool, a debt and being free.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::state::State;
+use super::state::ControllerState;
 use crate::{
-    fleet::{Debt, Maintenance, Note, ServerName},
+    fleet::{PendingCleanup, Maintenance, Note, ServerName},
     plan::{Action, Request},
     run::{
-        Leaving, Outcome, Run,
-        State::{Proved, Undone},
+        Departure, Outcome, Run,
+        StepState::{Verified, Undone},
     },
     store::{
         Commit, StoreError, json, note,
@@ -19,35 +17,35 @@ use crate::{
     },
 };
 
-impl State {
-    /// Adds to a commit what became of servers; at the run's end none is busy with it any more.
-    pub(super) fn settle(
+impl ControllerState {
+    /// Adds membership changes to `commit`, and releases the run's servers if it has ended.
+    pub(super) fn finalize(
         &self,
         run: &Run,
-        leaving: &[Leaving],
+        departures: &[Departure],
         now: Timestamp,
         commit: &mut Commit,
     ) -> Result<(), StoreError> {
         let mut records: BTreeMap<&ServerName, ServerRecord> = BTreeMap::new();
-        let remembered =
+        let stored =
             |name: &ServerName| self.snapshot.records.get(name).cloned().unwrap_or_default();
-        for end in leaving {
-            let (name, debt) = match end {
-                Leaving::Free(name) => (name, None),
-                Leaving::Owing(name, why) => (name, self.debt(run, name, why, now)),
+        for departure in departures {
+            let (name, cleanup) = match departure {
+                Departure::Free(name) => (name, None),
+                Departure::NeedsCleanup(name, reason) => (name, self.pending_cleanup(run, name, reason, now)),
             };
-            let record = records.entry(name).or_insert_with(|| remembered(name));
-            (record.debt, record.busy, record.left) = (debt, None, Some(now));
+            let record = records.entry(name).or_insert_with(|| stored(name));
+            (record.pending_cleanup, record.busy, record.released_at) = (cleanup, None, Some(now));
         }
-        let gone: BTreeSet<&ServerName> = records.keys().copied().collect();
+        let departed: BTreeSet<&ServerName> = records.keys().copied().collect();
         if !run.is_open() {
-            for name in run.plan().subjects() {
-                let record = records.entry(name).or_insert_with(|| remembered(name));
-                // Who left before the end may be another run's by now.
+            for name in run.plan().targets() {
+                let record = records.entry(name).or_insert_with(|| stored(name));
+                // A server that was released early may already belong to another run.
                 if record.busy == Some(run.id()) {
                     record.busy = None;
-                    if has_seen_it_work(run, name) {
-                        record.left = Some(now);
+                    if became_schedulable(run, name) {
+                        record.released_at = Some(now);
                     }
                 }
             }
@@ -55,15 +53,16 @@ impl State {
         for (name, record) in &records {
             commit.writes.insert(key::server(name), Some(json(record)?));
         }
-        settle_maintenance(run, commit)?;
-        self.settle_pool(run, &gone, commit)
+        finalize_maintenance(run, commit)?;
+        self.finalize_pool(run, &departed, commit)
     }
 
-    /// Takes servers that are gone out of the run's pool, and says at its end what the pool is asked for; one without members is no more.
-    fn settle_pool(
+    /// Removes departed members, sets the desired size when the run ends, and deletes an empty
+    /// pool.
+    fn finalize_pool(
         &self,
         run: &Run,
-        gone: &BTreeSet<&ServerName>,
+        departed: &BTreeSet<&ServerName>,
         commit: &mut Commit,
     ) -> Result<(), StoreError> {
         let name = run.plan().pool.as_ref().map(|pool| &pool.name);
@@ -74,10 +73,10 @@ impl State {
             return Ok(());
         };
         let before = pool.clone();
-        pool.members.retain(|name, _| !gone.contains(name));
+        pool.members.retain(|name, _| !departed.contains(name));
         if !run.is_open() {
-            pool.asked = run.asked_at_end(&pool);
-            run.settle_routes(&mut pool);
+            pool.desired = run.desired_at_end(&pool);
+            run.mark_stale_routes(&mut pool);
         }
         if pool.members.is_empty() {
             commit.writes.insert(key::pool(&pool.name), None);
@@ -89,54 +88,54 @@ impl State {
         Ok(())
     }
 
-    /// What is owed to a server; a server whose machine was never seen was never touched.
-    fn debt(&self, run: &Run, server: &ServerName, why: &str, now: Timestamp) -> Option<Debt> {
+    /// Returns `None` for a server without a pinned machine ID, which was never changed.
+    fn pending_cleanup(&self, run: &Run, server: &ServerName, reason: &str, now: Timestamp) -> Option<PendingCleanup> {
         let pool = run.plan().pool.as_ref()?;
-        let slot = pool.members.get(server).map(|member| member.slot);
+        let slot = pool.members.get(server).map(|member| member.cidr_index);
         let pool = pool.name.clone();
         let machine = self.snapshot.fleet.machines.get(server)?.clone();
-        Some(Debt {
+        Some(PendingCleanup {
             pool,
             machine,
             run: run.id(),
             since: now,
-            why: why.to_owned(),
-            slot,
+            reason: reason.to_owned(),
+            cidr_index: slot,
         })
     }
 }
 
-/// True when the run has seen the server's node take pods: what was heard of it before is old.
-fn has_seen_it_work(run: &Run, server: &ServerName) -> bool {
-    let mut steps = run.progress().filter(|(step, _)| step.subject == *server);
+/// Whether the run made the node schedulable, which makes earlier observations stale.
+fn became_schedulable(run: &Run, server: &ServerName) -> bool {
+    let mut steps = run.progress().filter(|(step, _)| step.target == *server);
     steps.any(|(step, it)| match step.action {
-        Action::AwaitReady | Action::Uncordon => it.state == Proved,
+        Action::AwaitReady | Action::Uncordon => it.state == Verified,
         Action::Cordon => it.state == Undone,
         _ => false,
     })
 }
 
-/// Who is emptied is in maintenance from then on; whoever takes pods again is not any more.
-fn settle_maintenance(run: &Run, commit: &mut Commit) -> Result<(), StoreError> {
-    let proved = |action: Action| {
+/// Sets maintenance after a drain and clears it after an uncordon.
+fn finalize_maintenance(run: &Run, commit: &mut Commit) -> Result<(), StoreError> {
+    let verified = |action: Action| {
         let mut steps = run.progress();
-        steps.any(|(step, it)| step.action == action && it.state == Proved)
+        steps.any(|(step, it)| step.action == action && it.state == Verified)
     };
     match &run.plan().request {
-        Request::Maintain(wish) if run.outcome == Some(Outcome::Succeeded) => {
+        Request::Maintain(request) if run.outcome == Some(Outcome::Succeeded) => {
             let note = Note {
                 by: run.record.by.clone(),
                 at: run.record.accepted,
-                until: wish.until,
-                why: wish.why.clone(),
+                until: request.until,
+                reason: request.reason.clone(),
             };
             let run = Some(run.id());
             let value = json(&Maintenance { note, run })?;
-            let key = note::maintenance(&wish.server);
+            let key = note::maintenance_key(&request.server);
             commit.writes.insert(key, Some(value));
         }
-        Request::Return(wish) if proved(Action::Uncordon) => {
-            let key = note::maintenance(&wish.server);
+        Request::Return(request) if verified(Action::Uncordon) => {
+            let key = note::maintenance_key(&request.server);
             commit.writes.insert(key, None);
         }
         _ => (),

@@ -1,5 +1,5 @@
-//! What the captain knows and the one way in which it changes it: a commit first, then memory.
-//! Must never believe what was not stored.
+//! The controller's in-memory copy of the store. Changes are committed before they are applied to
+//! it.
 
 use std::sync::Arc;
 
@@ -7,129 +7,114 @@ use jiff::Timestamp;
 
 use super::fence::Unfenced;
 use crate::{
-    fleet::{Debt, Epoch, MachineId, Pool, PoolName, RunId, Script, ServerName},
+    fleet::{PendingCleanup, Epoch, MachineId, Pool, PoolName, RunId, Script, ServerName},
     plan::script::RunEnv,
-    run::{Fact, Run},
+    run::{EventKind, Run},
     store::{
         Commit, Store, StoreError, json,
-        record::{Answer, ServerRecord, key},
+        record::{CommandResult, ServerRecord, key},
         snapshot::Snapshot,
     },
 };
 
-/// How often a commit is decided anew when somebody else wrote in between; people write rarely.
-const CONFLICTS: u32 = 5;
+/// Clients write rarely, so repeated conflicts are unlikely.
+const MAX_CONFLICT_RETRIES: u32 = 5;
 
-/// The captain's knowledge, kept equal to the store.
-pub struct State {
-    /// What lasts.
+/// The store, its cached contents and the current epoch.
+pub struct ControllerState {
     pub store: Arc<dyn Store>,
-    /// Its content.
     pub snapshot: Snapshot,
-    /// This captain's term.
     pub epoch: Epoch,
-    /// When it began: what was seen before was seen by another one.
-    pub began: Timestamp,
-    /// Who has not heard of it yet.
+    /// When this epoch started.
+    pub started_at: Timestamp,
     pub unfenced: Unfenced,
-    /// The store's version that `snapshot` was read at.
+    /// The store version that `snapshot` was read at.
     version: u64,
 }
 
-impl State {
-    /// Seen by this captain. Where its clock was ahead when it came nobody can tell, and it is believed.
-    #[must_use]
-    pub fn is_ours(&self, at: Timestamp, now: Timestamp) -> bool {
-        self.began <= at || now < self.began
+impl ControllerState {
+    /// Whether an observation made at `at` belongs to this epoch. Assumes so if the clock went
+    /// backwards.
+        pub fn is_in_epoch(&self, at: Timestamp, now: Timestamp) -> bool {
+        self.started_at <= at || now < self.started_at
     }
 
-    /// Reads the store.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub fn new(store: Arc<dyn Store>, epoch: Epoch, began: Timestamp) -> Result<Self, StoreError> {
+    pub fn new(store: Arc<dyn Store>, epoch: Epoch, started_at: Timestamp) -> Result<Self, StoreError> {
         let version = store.version()?;
         let snapshot = Snapshot::read(store.as_ref())?;
         Ok(Self {
             store,
             snapshot,
             epoch,
-            began,
+            started_at,
             unfenced: Unfenced::new(),
             version,
         })
     }
 
-    /// Reads the store again when somebody has written to it. What was seen stays as it is in memory, which is newer.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// Loads commits by other processes and returns whether there were any. Observations are not
+    /// reloaded, because the in-memory ones are newer.
     pub fn refresh(&mut self) -> Result<bool, StoreError> {
         let version = self.store.version()?;
         if version == self.version {
             return Ok(false);
         }
-        // What is only seen, and the lease, raise the version and change nothing here.
-        let news = self.store.revision()? != self.snapshot.revision;
-        if news {
-            self.snapshot.go_on(self.store.as_ref())?;
+        // Cache writes and lease renewals change the version but not the revision.
+        let changed = self.store.revision()? != self.snapshot.revision;
+        if changed {
+            self.snapshot.refresh(self.store.as_ref())?;
         }
         self.version = version;
-        Ok(news)
+        Ok(changed)
     }
 
-    /// Stores a change under this captain's term and takes it in.
+    /// Commits under this epoch and updates the snapshot.
     ///
     /// # Errors
-    /// Those of the store; memory is then as the store is.
+    /// Any store error. The snapshot is refreshed, so a conflict can be retried.
     pub fn commit(&mut self, mut commit: Commit) -> Result<(), StoreError> {
         commit.epoch = Some(self.epoch);
         let result = self.store.commit(&commit);
-        // Nobody wrote in between: what is known of the rest is as good as it was.
+        // No other commit intervened, so there is no need to reload.
         if result.is_ok() && self.store.revision()? == self.snapshot.revision + 1 {
-            return self.snapshot.take(&commit.writes);
+            return self.snapshot.apply_commit(&commit.writes);
         }
-        self.snapshot.go_on(self.store.as_ref())?;
+        self.snapshot.refresh(self.store.as_ref())?;
         result
     }
 
-    /// What every script of a run is told.
-    #[must_use]
-    pub fn run_env(&self, run: &Run, holder: &str, now: Timestamp) -> RunEnv {
-        self.signed(run.env(&self.snapshot.fleet.id), holder, now)
+    /// The environment shared by all scripts of a run.
+        pub fn run_env(&self, run: &Run, holder: &str, now: Timestamp) -> RunEnv {
+        self.with_identity(run.env(&self.snapshot.fleet.id), holder, now)
     }
 
-    /// The same for what belongs to no run, or to none that is open.
-    #[must_use]
-    pub fn env(&self, run: RunId, pool: Option<PoolName>, holder: &str, now: Timestamp) -> RunEnv {
+    /// The environment for scripts outside an open run.
+        pub fn env(&self, run: RunId, pool: Option<PoolName>, holder: &str, now: Timestamp) -> RunEnv {
         let fleet = self.snapshot.fleet.id.clone();
-        self.signed(RunEnv::new(fleet, run, pool), holder, now)
+        self.with_identity(RunEnv::new(fleet, run, pool), holder, now)
     }
 
-    fn signed(&self, env: RunEnv, holder: &str, now: Timestamp) -> RunEnv {
+    fn with_identity(&self, env: RunEnv, holder: &str, now: Timestamp) -> RunEnv {
         RunEnv {
             epoch: self.epoch,
-            store: self.snapshot.place.clone(),
+            store: self.snapshot.location.clone(),
             holder: holder.to_owned(),
             now,
             ..env
         }
     }
 
-    /// A script that says for which machine it is meant: an address may lead to another one by now.
-    #[must_use]
-    pub fn meant_for(&self, script: Script, host: &ServerName) -> Script {
+    /// Makes the script verify the host's machine ID, in case its address now leads to another
+    /// machine.
+        pub fn bind_to_machine(&self, script: Script, host: &ServerName) -> Script {
         match self.snapshot.fleet.machines.get(host) {
             Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),
             None => script,
         }
     }
 
-    /// Remembers the machine that a name was first seen on.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub fn pin(&mut self, server: &ServerName, machine: MachineId) -> Result<(), StoreError> {
+    /// Pins a server name to the machine ID first seen under it.
+    pub fn pin_machine(&mut self, server: &ServerName, machine: MachineId) -> Result<(), StoreError> {
         let mut record = self
             .snapshot
             .records
@@ -140,32 +125,29 @@ impl State {
         self.write_record(server, &record)
     }
 
-    /// Forgets the machine behind a name, so that another may have it; never that of a member. The answer, and what is to be written with
-    /// it: whoever takes the question back takes all of it back.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub fn forget(&self, server: &ServerName) -> Result<(Answer, Commit), StoreError> {
-        let refused = |why: String| Ok((Answer::Refused(why), Commit::default()));
+    /// Prepares to unpin a name so that another machine can use it. The caller commits the changes
+    /// together with the result, so withdrawing the command cancels both.
+    pub fn forget(&self, server: &ServerName) -> Result<(CommandResult, Commit), StoreError> {
+        let reject = |reason: String| Ok((CommandResult::Rejected(reason), Commit::default()));
         if let Some(pool) = self.snapshot.fleet.pool_of(server) {
             let text = format!(
                 "`{server}` is in pool `{}`\nhint: take it out of the pool first: `pooldeck pool resize {} --remove {server}`",
                 pool.name, pool.name
             );
-            return refused(text);
+            return reject(text);
         }
         let Some(record) = self.snapshot.records.get(server) else {
-            return refused(format!(
+            return reject(format!(
                 "nothing is remembered of `{server}`\nhint: `pooldeck server list` shows the names"
             ));
         };
         if record.busy.is_some() {
-            return refused(format!("a run works on `{server}`\nhint: wait for its end"));
+            return reject(format!("a run works on `{server}`\nhint: wait for its end"));
         }
-        if let Some(debt) = self.owed_by_that_machine(server) {
-            return refused(format!(
+        if let Some(cleanup) = self.blocking_cleanup(server) {
+            return reject(format!(
                 "`{server}` owes its cleaning to pool `{}`, of which it may still run as a node\nhint: it is cleaned when it answers; it can be forgotten once another machine has its name, or once it is out of the inventory",
-                debt.pool
+                cleanup.pool
             ));
         }
         let fresh = ServerRecord {
@@ -173,34 +155,34 @@ impl State {
             ..ServerRecord::default()
         };
         let mut commit = Commit::default();
-        if let Some(pool) = self.without_slot(server) {
+        if let Some(pool) = self.retire_node_cidr(server) {
             commit.put(&self.snapshot, key::pool(&pool.name), Some(json(&pool)?));
         }
         commit.put(&self.snapshot, key::server(server), Some(json(&fresh)?));
         let text = format!("{server} is forgotten; the machine that answers next has its name");
-        Ok((Answer::Done(text), commit))
+        Ok((CommandResult::Done(text), commit))
     }
 
-    /// What is owed, unless the machine that owes it is out of reach for good.
-    fn owed_by_that_machine(&self, server: &ServerName) -> Option<&Debt> {
+    /// The server's pending cleanup, unless the machine was replaced or removed from the inventory.
+    fn blocking_cleanup(&self, server: &ServerName) -> Option<&PendingCleanup> {
         let fleet = &self.snapshot.fleet;
-        let debt = fleet.debts.get(server)?;
-        let seen = self.snapshot.observed.servers.get(server);
-        let machine = seen.and_then(|seen| seen.facts.as_ref()?.machine.as_ref());
-        let is_another = machine.is_some_and(|machine| *machine != debt.machine);
-        (self.snapshot.listed.servers.contains_key(server) && !is_another).then_some(debt)
+        let cleanup = fleet.pending_cleanups.get(server)?;
+        let status = self.snapshot.observed.servers.get(server);
+        let machine = status.and_then(|status| status.facts.as_ref()?.machine.as_ref());
+        let replaced = machine.is_some_and(|machine| *machine != cleanup.machine);
+        (self.snapshot.inventory.servers.contains_key(server) && !replaced).then_some(cleanup)
     }
 
-    /// Who still owes its cleaning may still run as a node: nobody else is ever given its part of the pods' range.
-    fn without_slot(&self, server: &ServerName) -> Option<Pool> {
+    /// Returns the pool with this server's node CIDR permanently reserved, because an uncleaned
+    /// server may come back as a node.
+    fn retire_node_cidr(&self, server: &ServerName) -> Option<Pool> {
         let fleet = &self.snapshot.fleet;
-        let debt = fleet.debts.get(server)?;
-        let mut pool = fleet.pools.get(&debt.pool)?.clone();
-        pool.given_up.insert(debt.slot?);
+        let cleanup = fleet.pending_cleanups.get(server)?;
+        let mut pool = fleet.pools.get(&cleanup.pool)?.clone();
+        pool.retired_cidr_indexes.insert(cleanup.cidr_index?);
         Some(pool)
     }
 
-    /// Writes a pool's record as it is to be from now on.
     pub(super) fn write_pool(&mut self, pool: &Pool) -> Result<(), StoreError> {
         let mut commit = Commit::default();
         commit.put(&self.snapshot, key::pool(&pool.name), Some(json(pool)?));
@@ -217,32 +199,28 @@ impl State {
         self.commit(commit)
     }
 
-    /// Stores facts of a run, with what they mean for its servers, as one change. What a person wrote in
-    /// between (a pool's settings) is read again, never overwritten.
+    /// Journals run events and their effects in one commit, retrying on conflict.
     ///
     /// # Errors
-    /// Those of the store, and [`StoreError::Broken`] for a fact that cannot follow.
-    pub fn record(&mut self, id: RunId, facts: &[Fact], now: Timestamp) -> Result<(), StoreError> {
-        self.record_with(id, facts, now, |_, _| Ok(()))
+    /// Any store error, or an event that is invalid in the run's current state.
+    pub fn record(&mut self, id: RunId, events: &[EventKind], now: Timestamp) -> Result<(), StoreError> {
+        self.record_with(id, events, now, |_, _| Ok(()))
     }
 
-    /// The same, with something more in the same commit.
-    ///
-    /// # Errors
-    /// As [`State::record`].
+    /// Like [`Self::record`], with `add` contributing more writes to the same commit.
     pub fn record_with(
         &mut self,
         id: RunId,
-        facts: &[Fact],
+        events: &[EventKind],
         now: Timestamp,
         add: impl Fn(&Self, &mut Commit) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let mut tries = 0;
+        let mut retries = 0;
         loop {
-            let mut commit = self.facts(id, facts, now)?;
+            let mut commit = self.build_commit(id, events, now)?;
             add(self, &mut commit)?;
             match self.commit(commit) {
-                Err(StoreError::Conflict(_)) if tries < CONFLICTS => tries += 1,
+                Err(StoreError::Conflict(_)) if retries < MAX_CONFLICT_RETRIES => retries += 1,
                 result => return result,
             }
         }

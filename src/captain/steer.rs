@@ -1,28 +1,23 @@
-//! What a person's word means for an open run: a pause, an end, an answer about one server.
-//! Must never change anything that is so already without saying so.
 
-use super::state::State;
+use super::state::ControllerState;
 use crate::{
-    run::{Cause, Fact, Run, Word},
-    store::record::What,
+    run::{RollbackCause, EventKind, Run, AnswerRequest},
+    store::record::CommandKind,
 };
 
 const NO_RUN: &str = "there is no such run\nhint: `pooldeck run list` shows them";
 
-/// What an answer to a run means for it; the reason when it means nothing.
-///
-/// # Errors
-/// The reason, for people.
-pub fn weigh(state: &State, word: &Word, by: &str) -> Result<Vec<Fact>, String> {
-    let run = state.snapshot.runs.get(&word.run).ok_or(NO_RUN)?;
-    run.answer(word, by, state.snapshot.is_protected(run))
+/// Translates an operator's decision about one server into run events.
+pub fn decision_events(state: &ControllerState, decision: &AnswerRequest, by: &str) -> Result<Vec<EventKind>, String> {
+    let run = state.snapshot.runs.get(&decision.run).ok_or(NO_RUN)?;
+    run.answer(decision, by, state.snapshot.is_protected(run))
 }
 
-/// What an ask about a run means for it; the reason when it means nothing.
+/// Translates pause, resume, cancel or rollback into run events.
 ///
 /// # Errors
-/// The reason, for people.
-pub fn steer(run: Option<&Run>, what: &What, by: &str) -> Result<Vec<Fact>, String> {
+/// If the run does not exist, has finished or is already in the requested state.
+pub fn run_control_events(run: Option<&Run>, kind: &CommandKind, by: &str) -> Result<Vec<EventKind>, String> {
     let Some(run) = run else {
         return Err(NO_RUN.to_owned());
     };
@@ -30,45 +25,44 @@ pub fn steer(run: Option<&Run>, what: &What, by: &str) -> Result<Vec<Fact>, Stri
         let id = run.id();
         return Err(format!(
             "run {id} has ended: {}\nhint: `pooldeck run show {id}` shows how",
-            outcome.word()
+            outcome.label()
         ));
     }
     let by = by.to_owned();
     let resume = || {
-        let servers = run.parked.keys().cloned();
-        let woken = servers.map(|server| Fact::Unparked { server });
-        woken
+        let servers = run.waiting.keys().cloned();
+        let resumed = servers.map(|server| EventKind::WaitEnded { server });
+        resumed
             .chain(
                 run.paused
                     .is_some()
-                    .then(|| Fact::Resumed { by: by.clone() }),
+                    .then(|| EventKind::Resumed { by: by.clone() }),
             )
             .collect()
     };
-    let facts: Vec<Fact> = match what {
-        What::Pause(_) if run.paused.is_none() => {
-            let why = "until somebody says that it goes on".to_owned();
-            vec![Fact::Paused { by, why }]
+    let events: Vec<EventKind> = match kind {
+        CommandKind::Pause(_) if run.paused.is_none() => {
+            let reason = "until somebody says that it goes on".to_owned();
+            vec![EventKind::Paused { by, reason }]
         }
-        What::Resume(_) => resume(),
-        What::Cancel(_) if run.unwinding.is_none() => vec![Fact::Unwinding {
+        CommandKind::Resume(_) => resume(),
+        CommandKind::Cancel(_) if run.rollback.is_none() => vec![EventKind::RollingBack {
             by,
-            cause: Cause::Cancel,
+            cause: RollbackCause::Cancel,
         }],
-        What::Rollback(_) if run.unwinding.is_none() => {
-            vec![Fact::Unwinding {
+        CommandKind::Rollback(_) if run.rollback.is_none() => {
+            vec![EventKind::RollingBack {
                 by,
-                cause: Cause::Rollback,
+                cause: RollbackCause::Rollback,
             }]
         }
-        // Everything else is asked of somebody else (`hear`), or is so already.
         _ => Vec::new(),
     };
-    if facts.is_empty() {
+    if events.is_empty() {
         let id = run.id();
         return Err(format!(
             "run {id} is in that state already, nothing was changed\nhint: `pooldeck run show {id}` shows where it stands"
         ));
     }
-    Ok(facts)
+    Ok(events)
 }

@@ -1,5 +1,7 @@
-//! One step on its server: check, started, apply, check. An exit code advises, the check decides.
-//! Must never apply before `started` is stored, and never believe what was not checked.
+//! Executes one attempt of a step: check, journal the start, apply, check again.
+//!
+//! Only the final check decides success; the exit code selects between retry and failure. A unit is
+//! never started twice: after a disconnect the task reattaches to it.
 
 use std::{
     sync::{
@@ -12,224 +14,218 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    door::{Door, Over},
+    door::{StepReporter, Aborted},
     options::Clock,
 };
 use crate::{
-    fleet::{Script, Server, ServerName, Verb, script::exit},
-    plan::{Action, On, Step, script as scripts, script::RunEnv},
-    run::{Fact, Job, Kept},
+    fleet::{Script, Server, ServerName, ScriptVerb, script::exit},
+    plan::{Action, RunsOn, Step, script as scripts, script::RunEnv},
+    run::{EventKind, Job, BlockedPod},
     ssh::{Transport, TransportError, UnitName, unit_name},
 };
 
-/// Everything that one job needs; a value, so that the task that has it needs nobody.
-pub struct Work<T> {
-    /// The way to servers.
+/// One attempt to apply or undo a step. It owns its data, so it runs independently of the event
+/// loop.
+pub struct StepTask<T> {
     pub transport: Arc<T>,
-    /// The way to the owner.
-    pub door: Door,
-    /// Which job.
+    pub reporter: StepReporter,
     pub job: Job,
-    /// Its step.
     pub step: Step,
-    /// What looks whether it is so.
     pub check: Script,
-    /// What the job runs.
-    pub act: Script,
-    /// What mints the secret that it needs.
-    pub mint: Option<Script>,
-    /// What every script is told.
+    /// The apply or undo script.
+    pub script: Script,
+    /// Fetches the secret that the step needs, such as a join token.
+    pub secret_script: Option<Script>,
     pub env: RunEnv,
-    /// The server that is changed.
-    pub subject: Server,
-    /// The control plane with kubectl; none for a step that needs none.
-    pub executor: Option<Server>,
-    /// Other control planes could do what that one does.
-    pub others: bool,
-    /// It began under an earlier captain or before a break: its unit may be there.
+    /// The server that the step changes.
+    pub target: Server,
+    /// The control plane that runs kubectl or creates the secret, if the step needs one.
+    pub control_plane: Option<Server>,
+    /// Whether another control plane could take over.
+    pub can_fail_over: bool,
+    /// The attempt was started earlier, so its unit may already exist.
     pub resumed: bool,
-    /// The run is to end: what refuses us is not waited for.
-    pub ending: bool,
-    /// When its first attempt began.
-    pub began: Timestamp,
-    /// So long it had waited for its turn: stored with the beginning of its work, or with why that did not begin.
-    pub waited: SignedDuration,
-    /// So long a server may be out of reach in all.
-    pub away: Duration,
-    /// So long it may be from now on: less where it was waited for already.
-    pub patience: Duration,
-    /// How long they were, in milliseconds: no part of its deadline.
-    pub lost: AtomicU64,
-    /// The captain's clock.
+    /// The run or this server is being rolled back, so access errors fail instead of waiting.
+    pub reverting: bool,
+    /// Start of the first attempt, from which the timeout is measured.
+    pub started_at: Timestamp,
+    /// Time spent in the queue, which does not count towards the timeout.
+    pub queued_for: SignedDuration,
+    /// How long a server may be unreachable in total.
+    pub unreachable_timeout: Duration,
+    /// The part of `unreachable_timeout` that is left for this attempt.
+    pub reconnect_budget: Duration,
+    /// Time spent reconnecting, which does not count towards the timeout.
+    pub disconnected_ms: AtomicU64,
     pub clock: Clock,
 }
 
-/// Exit 75: the world was not ready; asked again at this pace.
-pub const AGAIN_EVERY: Duration = Duration::from_secs(2);
+/// Delay before retrying after a temporary failure (exit code 75).
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a check saw.
-pub enum Seen {
-    /// So.
-    So,
-    /// Not so; what it said.
-    NotSo(String),
+/// A conclusive result of a step's check.
+pub enum CheckOutcome {
+    Satisfied,
+    /// Carries the check's output.
+    Unsatisfied(String),
 }
 
-impl<T: Transport> Work<T> {
-    /// Does the job to its end and stores what happened.
-    pub async fn perform(self) {
+impl<T: Transport> StepTask<T> {
+    /// Runs the attempt and journals its outcome.
+    pub async fn run(self) {
         let done = match self.job.verb {
-            Verb::Undo => self.undo().await,
+            ScriptVerb::Undo => self.undo().await,
             _ => self.apply().await,
         };
-        // Over: whoever looks next, this captain or another, finds the step as it is.
+        // An aborted step keeps its journaled state and is scheduled again from there.
         done.ok();
     }
 
-    async fn apply(&self) -> Result<(), Over> {
+    async fn apply(&self) -> Result<(), Aborted> {
         let step = self.step.id;
         if !self.resumed {
             let first = self.job.attempt == 1;
-            let answer = match self.look_first().await? {
-                Ok(answer) => answer,
-                Err(mut fact) => {
-                    if let Fact::Retrying { away, .. } = &mut fact {
-                        *away += self.waited;
+            let outcome = match self.initial_check().await? {
+                Ok(outcome) => outcome,
+                Err(mut event) => {
+                    if let EventKind::Retrying { unreachable_for: excluded, .. } = &mut event {
+                        *excluded += self.queued_for;
                     }
-                    return self.door.record(vec![fact]).await;
+                    return self.reporter.record(vec![event]).await;
                 }
             };
-            let changes = matches!(answer, Seen::NotSo(_));
-            let started = Fact::Started {
+            let changes = matches!(outcome, CheckOutcome::Unsatisfied(_));
+            let started = EventKind::Started {
                 step,
                 attempt: self.job.attempt,
                 changes: first && changes,
-                executor: self.executor_name(),
+                executor: self.control_plane_name(),
             };
             if !changes {
-                return self.door.record(vec![started, Fact::Proved { step }]).await;
+                return self.reporter.record(vec![started, EventKind::Verified { step }]).await;
             }
-            self.door.record(vec![started]).await?;
+            self.reporter.record(vec![started]).await?;
         }
         let unit = self.unit();
-        let before = self.lost.load(Ordering::Relaxed);
-        let (code, said) = match self.carry_out(&unit).await? {
-            Ok(ended) => ended,
-            Err(fact) => return self.door.record(vec![fact]).await,
+        let before = self.disconnected_ms.load(Ordering::Relaxed);
+        let (code, output) = match self.remote_exec(&unit).await? {
+            Ok(result) => result,
+            Err(event) => return self.reporter.record(vec![event]).await,
         };
-        let looked = self.look().await?;
-        // A break since it began may have been a reboot or a cable: what the unit said is of before, and what it started comes up.
-        let unbroken = self.lost.load(Ordering::Relaxed) == before;
-        let code = code.filter(|code| *code != exit::OK || unbroken);
-        let fact = match looked {
-            Ok(Seen::So) => Fact::Proved { step },
-            Ok(Seen::NotSo(why)) => self.not_so(code, &said, &why),
-            Err(fact) => fact,
+        let checked = self.run_check().await?;
+        // A disconnect may have been a reboot, after which services need time to start. Discard a
+        // successful exit code so that an unsatisfied check is retried.
+        let stayed_connected = self.disconnected_ms.load(Ordering::Relaxed) == before;
+        let code = code.filter(|code| *code != exit::OK || stayed_connected);
+        let event = match checked {
+            Ok(CheckOutcome::Satisfied) => EventKind::Verified { step },
+            Ok(CheckOutcome::Unsatisfied(reason)) => self.on_unsatisfied(code, &output, &reason),
+            Err(event) => event,
         };
-        let facts = self.blocked(&said, &fact).into_iter().chain([fact]);
-        self.door.record(facts.collect()).await?;
-        self.tidy(&unit).await;
+        let events = self.blocked_event(&output, &event).into_iter().chain([event]);
+        self.reporter.record(events.collect()).await?;
+        self.clean_up(&unit).await;
         Ok(())
     }
 
-    /// What a drain said of the budgets that hold it up.
-    fn blocked(&self, said: &str, fact: &Fact) -> Option<Fact> {
-        let over = matches!(fact, Fact::Proved { .. });
-        let kept = if over { Vec::new() } else { Kept::read(said) };
+    /// Extracts the pods that a `PodDisruptionBudget` blocks from a drain's output.
+    fn blocked_event(&self, output: &str, event: &EventKind) -> Option<EventKind> {
+        let verified = matches!(event, EventKind::Verified { .. });
+        let pods = if verified { Vec::new() } else { BlockedPod::parse_all(output) };
         let step = self.step.id;
-        // An attempt that never came to its pods says nothing of what keeps them.
-        let spoke = over || said.contains("evicted") || said.contains("has not ended yet");
-        let drains = self.step.action == Action::Drain && spoke;
-        drains.then_some(Fact::Blocked { step, kept })
+        // An attempt that failed before any eviction must not clear the known blocked pods.
+        let reached_pods = verified || output.contains("evicted") || output.contains("has not ended yet");
+        let drains = self.step.action == Action::Drain && reached_pods;
+        drains.then_some(EventKind::Blocked { step, pods })
     }
 
-    async fn undo(&self) -> Result<(), Over> {
+    async fn undo(&self) -> Result<(), Aborted> {
         let step = self.step.id;
         if !self.resumed {
-            let started = Fact::UndoStarted {
+            let started = EventKind::UndoStarted {
                 step,
                 attempt: self.job.attempt,
-                executor: self.executor_name(),
+                executor: self.control_plane_name(),
             };
-            self.door.record(vec![started]).await?;
+            self.reporter.record(vec![started]).await?;
         }
         let unit = self.unit();
-        let fact = match self.give_back(&unit).await? {
-            Fact::Failed { step, why } => Fact::UndoFailed { step, why },
+        let event = match self.run_undo(&unit).await? {
+            EventKind::Failed { step, reason } => EventKind::UndoFailed { step, reason },
             other => other,
         };
-        self.door.record(vec![fact]).await?;
-        self.tidy(&unit).await;
+        self.reporter.record(vec![event]).await?;
+        self.clean_up(&unit).await;
         Ok(())
     }
 
-    /// Takes the step back.
-    async fn give_back(&self, unit: &UnitName) -> Result<Fact, Over> {
-        Ok(match self.carry_out(unit).await? {
-            // Another fleet's by now: nothing of ours is there. On an executor it says nothing of the server.
-            Ok((Some(exit::FOREIGN), _)) if self.step.action.on() == On::Subject => {
-                Fact::Undone { step: self.step.id }
+    async fn run_undo(&self, unit: &UnitName) -> Result<EventKind, Aborted> {
+        Ok(match self.remote_exec(unit).await? {
+            // Another fleet has claimed the target, so there is nothing left to undo.
+            Ok((Some(exit::FOREIGN_CLAIM), _)) if self.step.action.runs_on() == RunsOn::Target => {
+                EventKind::Undone { step: self.step.id }
             }
-            Ok((Some(exit::OK), _)) => match self.look().await? {
-                // A kubelet that still runs may have registered its Node once more.
-                Ok(Seen::So) => self.later("it ended well, and is as before".to_owned()),
-                Ok(_) => Fact::Undone { step: self.step.id },
-                Err(fact) => fact,
+            Ok((Some(exit::OK), _)) => match self.run_check().await? {
+                // For example, a running kubelet may have registered its Node again.
+                Ok(CheckOutcome::Satisfied) => self.retry_or_fail("it ended well, and is as before".to_owned()),
+                Ok(_) => EventKind::Undone { step: self.step.id },
+                Err(event) => event,
             },
-            Ok((code, said)) => self.not_so(code, &said, "undo did not end well"),
-            Err(fact) => fact,
+            Ok((code, output)) => self.on_unsatisfied(code, &output, "undo did not end well"),
+            Err(event) => event,
         })
     }
 
-    /// The server names a later captain. Where the store knows of none no waiting helps: a run that is to end leaves the server owing.
-    pub(super) async fn refused(&self, why: String) -> Result<Fact, Over> {
-        self.door.names_later(&self.host().name, why.clone()).await;
-        if *self.host() != self.subject {
-            // Nothing was begun there: another control plane may do it.
-            return Ok(self.later(why));
+    /// Handles a host that reports a higher epoch. During a rollback the step fails, which leaves
+    /// the server pending cleanup. Otherwise the controller exits or puts the server on hold.
+    pub(super) async fn on_fenced(&self, reason: String) -> Result<EventKind, Aborted> {
+        self.reporter.report_higher_epoch(&self.host().name, reason.clone()).await;
+        if *self.host() != self.target {
+            // Nothing ran, so another control plane can take over.
+            return Ok(self.retry_or_fail(reason));
         }
-        let (ends, step) = (self.is_to_end(), self.step.id);
-        ends.then_some(Fact::Failed { step, why }).ok_or(Over)
+        let (reverting, step) = (self.is_reverting(), self.step.id);
+        reverting.then_some(EventKind::Failed { step, reason }).ok_or(Aborted)
     }
 
-    /// What a step that is not so after its apply becomes.
-    fn not_so(&self, code: Option<i32>, said: &str, check: &str) -> Fact {
-        let why = if said.is_empty() {
+    /// Chooses between retry and failure when the step is unsatisfied after its script ran.
+    fn on_unsatisfied(&self, code: Option<i32>, output: &str, check: &str) -> EventKind {
+        let reason = if output.is_empty() {
             tail(check)
         } else {
-            tail(said)
+            tail(output)
         };
-        let again = match code {
-            Some(exit::AGAIN) | None => true,
-            Some(exit::STRANGER) => !self.is_over_there(),
+        let retryable = match code {
+            Some(exit::RETRY) | None => true,
+            Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
             _ => false,
         };
         match code {
-            _ if again && !self.is_late() => self.later(why),
-            Some(exit::OK) => Fact::Failed {
+            _ if retryable && !self.is_overdue() => self.retry_or_fail(reason),
+            Some(exit::OK) => EventKind::Failed {
                 step: self.step.id,
-                why: format!("it ended well but is not so: {}", tail(check)),
+                reason: format!("it ended well but is not so: {}", tail(check)),
             },
-            _ => Fact::Failed {
+            _ => EventKind::Failed {
                 step: self.step.id,
-                why,
+                reason,
             },
         }
     }
 
-    async fn tidy(&self, unit: &UnitName) {
-        // Best effort: files on tmpfs that are left are a few kilobytes until the next boot.
-        drop(self.forget(unit).await);
+    async fn clean_up(&self, unit: &UnitName) {
+        // Best effort: a failure leaks a few kilobytes of tmpfs until the next boot.
+        drop(self.remove_unit(unit).await);
     }
 
-    /// Ends the unit where it still works, and removes its files.
-    pub(super) async fn forget(&self, unit: &UnitName) -> Result<(), TransportError> {
+    /// Stops the unit and removes its files.
+    pub(super) async fn remove_unit(&self, unit: &UnitName) -> Result<(), TransportError> {
         let unit = std::slice::from_ref(unit);
-        self.transport.forget(self.host(), unit).await
+        self.transport.remove_units(self.host(), unit).await
     }
 
     fn unit(&self) -> UnitName {
-        let verb = self.job.verb.word();
+        let verb = self.job.verb.as_str();
         unit_name(
             &self.env.fleet,
             self.env.run.0,
@@ -239,24 +235,22 @@ impl<T: Transport> Work<T> {
         )
     }
 
-    /// Where the scripts run.
+    /// The server that runs the scripts.
     pub(super) fn host(&self) -> &Server {
-        match (self.step.action.on(), &self.executor) {
-            (On::Executor, Some(executor)) => executor,
-            _ => &self.subject,
+        match (self.step.action.runs_on(), &self.control_plane) {
+            (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
+            _ => &self.target,
         }
     }
 
-    fn executor_name(&self) -> Option<ServerName> {
-        self.executor.as_ref().map(|server| server.name.clone())
+    fn control_plane_name(&self) -> Option<ServerName> {
+        self.control_plane.as_ref().map(|server| server.name.clone())
     }
 }
 
-impl<T> Work<T> {
-    /// The secret's script for this step, when it needs one.
-    #[must_use]
-    pub fn mint_for(step: &Step, verb: Verb, env: &RunEnv) -> Option<Script> {
-        if verb == Verb::Undo {
+impl<T> StepTask<T> {
+        pub fn secret_script_for(step: &Step, verb: ScriptVerb, env: &RunEnv) -> Option<Script> {
+        if verb == ScriptVerb::Undo {
             None
         } else {
             scripts::secret(step, env)
@@ -264,9 +258,8 @@ impl<T> Work<T> {
     }
 }
 
-/// The last sentences of an output: what a person needs. Where it ends with a hint, the sentence that the hint is for comes first,
-/// since tables show one line.
-#[must_use]
+/// Returns the last four non-empty lines. If they end with a hint, the error before the hint is
+/// moved to the front, because tables show only one line.
 pub fn tail(text: &str) -> String {
     let all = text.lines().filter(|line| !line.trim().is_empty());
     let all: Vec<&str> = all.collect();
@@ -285,10 +278,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_comes_first_and_its_hint_last() {
-        let said = "begins\nadded s04 to /etc/hosts\n\npod a is blocked\nthe deadline has passed\nhint: see to a";
+    fn tail_puts_error_first_and_hint_last() {
+        let output = "begins\nadded s04 to /etc/hosts\n\npod a is blocked\nthe deadline has passed\nhint: see to a";
         assert_eq!(
-            tail(said),
+            tail(output),
             "the deadline has passed\nadded s04 to /etc/hosts\npod a is blocked\nhint: see to a"
         );
         assert_eq!(tail("one\ntwo"), "one\ntwo");

@@ -1,79 +1,78 @@
-//! When many servers vanish at once, or our own gateway does, it is our own network, and nothing new starts until they are back.
-//! Must never count who was gone before, and never hold for ever: what stays gone is gone.
+//! Detects that the controller itself is probably cut off: many servers, or its gateway, became
+//! unreachable at once. No new step starts during a suspected partition.
 
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{
-    fleet::ServerSeen,
-    store::captain::{GatewaySeen, Storm},
+    fleet::ServerStatus,
+    store::captain::{GatewayStatus, SuspectedPartition},
 };
 
-/// More than this part of what was there, gone within [`TOGETHER`], is our own trouble, not theirs.
-const PART: (usize, usize) = (1, 3);
-/// Fewer are never a storm: two of four servers may well share a power strip.
-const LEAST: usize = 3;
-/// What vanishes within this time vanishes together: a thousand servers are looked at in a third of it.
-const TOGETHER: SignedDuration = SignedDuration::from_mins(1);
-/// Those that are not back by then are gone for good while the others answer: a rack that burned, and not our network.
-const HOLDS: SignedDuration = SignedDuration::from_mins(15);
+/// More than this fraction of the servers must fail within [`WINDOW`].
+const MIN_FRACTION: (usize, usize) = (1, 3);
+/// Two servers may simply share a power strip.
+const MIN_SERVERS: usize = 3;
+/// Probing 1,000 servers takes a third of this time.
+const WINDOW: SignedDuration = SignedDuration::from_mins(1);
+/// If other servers still respond after this long, the unreachable ones are considered down.
+const MAX_DURATION: SignedDuration = SignedDuration::from_mins(15);
 
-/// Why nothing new starts, and since when silence says nothing; none when all is calm. It is read from what is known alone, so that
-/// a new captain says the same.
-#[must_use]
-pub fn storm<'a>(
-    servers: impl Iterator<Item = &'a ServerSeen>,
-    gateway: Option<&GatewaySeen>,
+/// Returns the suspected partition, if any. It depends only on stored observations, so a restarted
+/// controller reaches the same result.
+pub fn detect_partition<'a>(
+    servers: impl Iterator<Item = &'a ServerStatus>,
+    gateway: Option<&GatewayStatus>,
     now: Timestamp,
-) -> Option<Storm> {
-    let known: Vec<&ServerSeen> = servers.filter(|seen| seen.seen.is_some()).collect();
-    let mut gone: Vec<Timestamp> = known.iter().filter_map(|seen| gone_since(seen)).collect();
-    let there = known.len() - gone.len();
-    // Switched off long ago: neither there nor vanished. Where nobody answers it is our own network, however long.
-    let counts = |since: &Timestamp| there == 0 || now.duration_since(*since) < HOLDS;
-    gone.retain(counts);
-    gone.sort_unstable();
-    let of = there + gone.len();
-    let crowd = crowd(&gone).filter(|(_, vanished)| of * PART.0 < vanished * PART.1);
-    let silent = gateway.and_then(|it| Some((it.address, it.silent_since().filter(counts)?)));
-    let servers = crowd.map(|(_, vanished)| format!("{vanished} of {of} servers vanished at once"));
-    let way_out = silent.map(|(address, _)| format!("this host's gateway {address} is silent"));
-    let what: Vec<String> = servers.into_iter().chain(way_out).collect();
-    // The kernel takes half a minute to miss a gateway: who went with it was missed before.
-    let since = silent.map(|(_, since)| since - TOGETHER);
-    let since = crowd
+) -> Option<SuspectedPartition> {
+    let known: Vec<&ServerStatus> = servers.filter(|status| status.last_seen.is_some()).collect();
+    let mut failures: Vec<Timestamp> = known.iter().filter_map(|status| unreachable_since(status)).collect();
+    let reachable = known.len() - failures.len();
+    // Ignore servers that went down long ago, unless no server at all is reachable.
+    let counts = |since: &Timestamp| reachable == 0 || now.duration_since(*since) < MAX_DURATION;
+    failures.retain(counts);
+    failures.sort_unstable();
+    let total = reachable + failures.len();
+    let burst = largest_burst(&failures).filter(|(_, count)| total * MIN_FRACTION.0 < count * MIN_FRACTION.1);
+    let gateway_down = gateway.and_then(|it| Some((it.address, it.unreachable_since().filter(counts)?)));
+    let servers = burst.map(|(_, count)| format!("{count} of {total} servers vanished at once"));
+    let gateway_symptom = gateway_down.map(|(address, _)| format!("this host's gateway {address} is silent"));
+    let symptoms: Vec<String> = servers.into_iter().chain(gateway_symptom).collect();
+    // The kernel takes about 30 seconds to notice a lost gateway, so backdate the start.
+    let since = gateway_down.map(|(_, since)| since - WINDOW);
+    let since = burst
         .map(|(since, _)| since)
         .into_iter()
         .chain(since)
         .min()?;
-    let (what, minutes) = (what.join(", and "), HOLDS.as_mins());
-    let why = format!(
-        "{what}: look at this host's own network first; while others answer, work waits {minutes} min for it at most"
+    let (symptoms, minutes) = (symptoms.join(", and "), MAX_DURATION.as_mins());
+    let reason = format!(
+        "{symptoms}: look at this host's own network first; while others answer, work waits {minutes} min for it at most"
     );
-    Some(Storm { since, why })
+    Some(SuspectedPartition { since, reason })
 }
 
-/// The most that vanished together: since when, and how many.
-fn crowd(gone: &[Timestamp]) -> Option<(Timestamp, usize)> {
-    let together = |from: usize| {
-        let within = gone[from..].iter();
-        let within = within.take_while(|since| since.duration_since(gone[from]) < TOGETHER);
-        (gone[from], within.count())
+/// The start and size of the largest group of failures within [`WINDOW`]. The input must be sorted.
+fn largest_burst(failures: &[Timestamp]) -> Option<(Timestamp, usize)> {
+    let burst_at = |from: usize| {
+        let within = failures[from..].iter();
+        let within = within.take_while(|since| since.duration_since(failures[from]) < WINDOW);
+        (failures[from], within.count())
     };
-    let crowds = (0..gone.len()).map(together);
-    // The first of equal ones: who vanished a moment before the others is one of them.
-    let most = crowds.rev().max_by_key(|(_, vanished)| *vanished);
-    most.filter(|(_, vanished)| LEAST <= *vanished)
+    let bursts = (0..failures.len()).map(burst_at);
+    // On a tie, prefer the earliest window.
+    let largest = bursts.rev().max_by_key(|(_, count)| *count);
+    largest.filter(|(_, count)| MIN_SERVERS <= *count)
 }
 
-fn gone_since(seen: &ServerSeen) -> Option<Timestamp> {
-    let trouble = seen.trouble.as_ref()?;
-    trouble.kind.is_unheard().then_some(trouble.since)
+fn unreachable_since(status: &ServerStatus) -> Option<Timestamp> {
+    let error = status.error.as_ref()?;
+    error.kind.may_be_partition().then_some(error.since)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::{Trouble, TroubleKind};
+    use crate::fleet::{ConnectError, ConnectErrorKind};
 
     const MINUTE: i64 = 60;
 
@@ -81,98 +80,98 @@ mod tests {
         Timestamp::from_second(1_800_000_000 + second).unwrap()
     }
 
-    /// So many servers, those of them gone since then; what is said at that moment.
-    fn said(gone: &[(u32, i64)], of: u32, now: i64) -> Option<String> {
+    /// The partition message for `total` servers, given `(server number, failure time)` pairs.
+    fn partition_message(failures: &[(u32, i64)], total: u32, now: i64) -> Option<String> {
         let server = |number: u32| {
-            let trouble = gone.iter().find(|(it, _)| *it == number);
-            ServerSeen {
-                seen: Some(at(-MINUTE)),
-                trouble: trouble.map(|(_, since)| Trouble {
-                    kind: TroubleKind::Unreachable,
+            let error = failures.iter().find(|(it, _)| *it == number);
+            ServerStatus {
+                last_seen: Some(at(-MINUTE)),
+                error: error.map(|(_, since)| ConnectError {
+                    kind: ConnectErrorKind::Unreachable,
                     text: String::new(),
                     since: at(*since),
                 }),
-                ..ServerSeen::default()
+                ..ServerStatus::default()
             }
         };
-        let all: Vec<ServerSeen> = (1..=of).map(server).collect();
-        storm(all.iter(), None, at(now)).map(|it| it.why)
+        let all: Vec<ServerStatus> = (1..=total).map(server).collect();
+        detect_partition(all.iter(), None, at(now)).map(|it| it.reason)
     }
 
     const FOUR: [(u32, i64); 4] = [(1, 0), (2, 1), (3, 2), (4, 3)];
 
     #[test]
-    fn a_storm_holds_until_they_are_back_whoever_asks() {
-        assert!(said(&FOUR, 9, 5).is_some());
-        assert!(said(&FOUR, 9, 14 * MINUTE).is_some());
-        assert_eq!(said(&FOUR[..2], 9, 14 * MINUTE), None);
+    fn partition_lasts_until_servers_return() {
+        assert!(partition_message(&FOUR, 9, 5).is_some());
+        assert!(partition_message(&FOUR, 9, 14 * MINUTE).is_some());
+        assert_eq!(partition_message(&FOUR[..2], 9, 14 * MINUTE), None);
     }
 
     #[test]
-    fn what_stays_gone_while_the_others_answer_is_gone() {
-        assert_eq!(said(&FOUR, 9, 16 * MINUTE), None);
+    fn partition_expires_if_other_servers_respond() {
+        assert_eq!(partition_message(&FOUR, 9, 16 * MINUTE), None);
     }
 
     #[test]
-    fn where_nobody_answers_it_is_our_own_network_however_long() {
+    fn total_outage_never_expires() {
         let all = [(1, 0), (2, 1), (3, 2)];
-        assert!(said(&all, 3, 600 * MINUTE).is_some());
+        assert!(partition_message(&all, 3, 600 * MINUTE).is_some());
     }
 
     #[test]
-    fn a_storm_counts_nobody_who_was_gone_before() {
+    fn old_failures_are_ignored() {
         let off = [(1, -60 * MINUTE), (2, -60 * MINUTE), (3, -60 * MINUTE)];
-        assert_eq!(said(&off, 8, 0), None);
+        assert_eq!(partition_message(&off, 8, 0), None);
         let all = [off.as_slice(), &[(4, 0), (5, 0), (6, 0)]].concat();
-        let word = said(&all, 8, 1).unwrap();
-        assert!(word.starts_with("3 of 5 servers"), "{word}");
+        let message = partition_message(&all, 8, 1).unwrap();
+        assert!(message.starts_with("3 of 5 servers"), "{message}");
     }
 
     #[test]
-    fn those_that_vanish_one_by_one_are_no_storm_nor_is_a_third_of_the_room() {
+    fn gradual_or_small_failures_are_not_a_partition() {
         let slowly = [(1, 0), (2, 2 * MINUTE), (3, 4 * MINUTE), (4, 6 * MINUTE)];
-        assert_eq!(said(&slowly, 9, 7 * MINUTE), None);
-        assert_eq!(said(&FOUR[..2], 3, 3), None);
-        assert_eq!(said(&FOUR[..3], 9, 3), None);
+        assert_eq!(partition_message(&slowly, 9, 7 * MINUTE), None);
+        assert_eq!(partition_message(&FOUR[..2], 3, 3), None);
+        assert_eq!(partition_message(&FOUR[..3], 9, 3), None);
     }
 
-    /// Since when silence says nothing, with a gateway that was there last at that second and is looked at now.
-    fn blind(gone: &[i64], seen: Option<i64>, now: i64) -> Option<i64> {
-        let gateway = GatewaySeen {
+    /// The start of the partition, for a gateway that last responded at `last_seen`.
+    fn partition_start(failures: &[i64], last_seen: Option<i64>, now: i64) -> Option<i64> {
+        let gateway = GatewayStatus {
             address: "10.7.0.1".parse().unwrap(),
-            tried: at(now),
-            seen: seen.map(at),
+            last_attempt: at(now),
+            last_seen: last_seen.map(at),
         };
-        let server = |since: Option<&i64>| ServerSeen {
-            seen: Some(at(-MINUTE)),
-            trouble: since.map(|since| Trouble {
-                kind: TroubleKind::Unreachable,
+        let server = |since: Option<&i64>| ServerStatus {
+            last_seen: Some(at(-MINUTE)),
+            error: since.map(|since| ConnectError {
+                kind: ConnectErrorKind::Unreachable,
                 text: String::new(),
                 since: at(*since),
             }),
-            ..ServerSeen::default()
+            ..ServerStatus::default()
         };
-        let there = std::iter::repeat_n(None, 9);
-        let all: Vec<ServerSeen> = gone.iter().map(Some).chain(there).map(server).collect();
-        let since = storm(all.iter(), Some(&gateway), at(now))?.since;
+        let reachable = std::iter::repeat_n(None, 9);
+        let all: Vec<ServerStatus> = failures.iter().map(Some).chain(reachable).map(server).collect();
+        let since = detect_partition(all.iter(), Some(&gateway), at(now))?.since;
         Some(since.as_second() - at(0).as_second())
     }
 
     #[test]
-    fn a_gateway_that_falls_silent_is_enough_and_one_that_never_answered_says_nothing() {
-        assert_eq!(blind(&[], Some(0), 11), None, "one look may miss it");
-        assert_eq!(blind(&[], Some(0), 13), Some(-MINUTE));
-        assert_eq!(blind(&[], None, 13), None);
+    fn gateway_loss_counts_only_if_it_responded_before() {
+        assert_eq!(partition_start(&[], Some(0), 11), None, "one missed probe is tolerated");
+        assert_eq!(partition_start(&[], Some(0), 13), Some(-MINUTE));
+        assert_eq!(partition_start(&[], None, 13), None);
         assert_eq!(
-            blind(&[], Some(0), 16 * MINUTE),
+            partition_start(&[], Some(0), 16 * MINUTE),
             None,
-            "the servers need it not"
+            "servers are reachable without the gateway"
         );
     }
 
     #[test]
-    fn whoever_fell_silent_first_of_a_crowd_is_one_of_it() {
+    fn partition_starts_at_first_failure_of_burst() {
         let all = [-5 * MINUTE, 0, 3, 5, 20, 50, 59, 61];
-        assert_eq!(blind(&all, Some(70), 70), Some(0));
+        assert_eq!(partition_start(&all, Some(70), 70), Some(0));
     }
 }

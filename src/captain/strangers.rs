@@ -1,54 +1,52 @@
-//! Somebody else at work on a server of an open run: a reboot that we did not ask for, a cordon that we set and they lifted.
-//! Must never work on beside them: the server's steps wait for a person.
+//! Detects outside changes to a run's servers: a reboot, an uncordon, or being disabled in the
+//! inventory.
+//!
+//! Someone else may be working on such a server, so its steps wait for the operator.
 
 use crate::{
-    fleet::{ClusterSeen, ServerName},
+    fleet::{ClusterStatus, ServerName},
     plan::Action,
-    run::{Fact, Fate, Run, State},
+    run::{EventKind, Direction, Run, StepState},
 };
 
-/// What a person does before the run goes on.
-const FIND_OUT: &str = "find out who works on it";
+const INVESTIGATE_HINT: &str = "find out who works on it";
 
-/// The server was rebooted: held where the run was at it, for no step of ours does that.
-#[must_use]
-pub fn rebooted(run: &Run, server: &ServerName) -> Option<Fact> {
-    let at_it = run.progress().any(|(step, progress)| {
-        let left = !matches!(progress.state, State::Proved | State::Waiting);
-        step.subject == *server && (left || progress.state == State::Proved && progress.changes)
+/// Puts a rebooted server on hold if the run has started but not finished changing it.
+pub fn rebooted(run: &Run, server: &ServerName) -> Option<EventKind> {
+    let started = run.progress().any(|(step, progress)| {
+        let in_progress = !matches!(progress.state, StepState::Verified | StepState::Pending);
+        step.target == *server && (in_progress || progress.state == StepState::Verified && progress.changes)
     });
-    let ahead = run.progress().any(|(step, progress)| {
-        step.subject == *server && !matches!(progress.state, State::Proved | State::Failed { .. })
+    let unfinished = run.progress().any(|(step, progress)| {
+        step.target == *server && !matches!(progress.state, StepState::Verified | StepState::Failed { .. })
     });
-    // A server that is given up is not worked on: that it boots is for its node's last step to judge.
-    let ours = !run.is_given_up(server);
-    (at_it && ahead && ours).then_some(())?;
-    held(run, server, "was rebooted", FIND_OUT)
+    // No step runs on a force-removed server; node removal checks whether it came back.
+    let managed = !run.is_force_removed(server);
+    (started && unfinished && managed).then_some(())?;
+    hold(run, server, "was rebooted", INVESTIGATE_HINT)
 }
 
-/// Servers whose node takes pods again although the run cordoned it and has not taken that back.
-#[must_use]
-pub fn uncordoned(run: &Run, before: &ClusterSeen, now: &ClusterSeen) -> Vec<Fact> {
-    let is_cordoned = |seen: &ClusterSeen, server: &ServerName| {
-        seen.nodes.get(server.as_str()).map(|node| node.cordoned)
+/// Puts nodes on hold that became schedulable while the run had them cordoned.
+pub fn uncordoned(run: &Run, before: &ClusterStatus, now: &ClusterStatus) -> Vec<EventKind> {
+    let is_cordoned = |status: &ClusterStatus, server: &ServerName| {
+        status.nodes.get(server.as_str()).map(|node| node.cordoned)
     };
     let cordons = run.progress().filter(|(step, progress)| {
-        step.action == Action::Cordon && progress.state == State::Proved
+        step.action == Action::Cordon && progress.state == StepState::Verified
     });
     cordons
-        .map(|(step, _)| &step.subject)
+        .map(|(step, _)| &step.target)
         .filter(|server| is_cordoned(before, server) == Some(true))
         .filter(|server| is_cordoned(now, server) == Some(false))
-        .filter_map(|server| held(run, server, "was uncordoned by somebody else", FIND_OUT))
+        .filter_map(|server| hold(run, server, "was uncordoned by somebody else", INVESTIGATE_HINT))
         .collect()
 }
 
-/// The operator took the offer of a newcomer back while it is no node yet, or of a server that is only cleaned.
-#[must_use]
-pub fn withdrawn(run: &Run, server: &ServerName) -> Option<Fact> {
-    let wanted = run.plan().wants_offered().any(|it| it == server);
-    (wanted && !run.has_come(server)).then_some(())?;
-    held(
+/// Puts a disabled server on hold if it has not joined yet or is being cleaned.
+pub fn disabled(run: &Run, server: &ServerName) -> Option<EventKind> {
+    let wanted = run.plan().must_be_enabled().any(|it| it == server);
+    (wanted && !run.has_joined(server)).then_some(())?;
+    hold(
         run,
         server,
         "was withdrawn in the inventory",
@@ -56,21 +54,21 @@ pub fn withdrawn(run: &Run, server: &ServerName) -> Option<Fact> {
     )
 }
 
-/// Its steps wait, where they still go forward and nobody waits for it already.
-fn held(run: &Run, server: &ServerName, what: &str, first: &str) -> Option<Fact> {
-    let goes_on = run.is_open() && run.unwinding.is_none() && run.fate(server) == Fate::Forward;
-    if !goes_on || run.held.contains(server) {
+/// Returns the hold event, unless the server is being rolled back or is already on hold.
+fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<EventKind> {
+    let proceeding = run.is_open() && run.rollback.is_none() && run.direction(server) == Direction::Forward;
+    if !proceeding || run.awaiting_operator.contains(server) {
         return None;
     }
     let id = run.id();
-    let end = if run.has_left(server) {
+    let cancel_effect = if run.has_left(server) {
         "finishes what is past its line"
     } else {
         "takes it back"
     };
-    let why = format!(
-        "it {what} while run {id} worked on it\nhint: {first}, then `pooldeck run resume {id}`; `pooldeck run cancel {id}` {end}"
+    let reason = format!(
+        "it {change} while run {id} worked on it\nhint: {remedy}, then `pooldeck run resume {id}`; `pooldeck run cancel {id}` {cancel_effect}"
     );
     let server = server.clone();
-    Some(Fact::Held { server, why })
+    Some(EventKind::AwaitingOperator { server, reason })
 }

@@ -1,56 +1,53 @@
-//! A server that was lost before it heard of this captain: its steps wait as long as for any that is away, and not for ever.
-//! Must never act on it: what an older captain began there may still be at work.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{state::State, step::Work};
+use super::{state::ControllerState, step::StepTask};
 use crate::{
-    fleet::{ServerName, Verb},
-    run::Fact,
+    fleet::{ServerName, ScriptVerb},
+    run::EventKind,
     ssh::Transport,
 };
 
-impl<T: Transport> Work<T> {
-    /// Why nobody waits for that server any more: it was out of reach for longer than a step waits, or could not hear of this captain for as
-    /// long. Whatever else keeps us away keeps only what goes forward.
-    #[must_use]
-    pub fn lost(&self, state: &State, server: &ServerName, now: Timestamp) -> Option<String> {
-        let most = SignedDuration::try_from(self.away).unwrap_or(SignedDuration::MAX);
-        let minutes = self.away.as_secs().div_ceil(60);
-        if let Some(Some((since, said))) = state.unfenced.get(server) {
-            let why = format!(
-                "{server} could not hear of this captain for more than {minutes} min: {said}\nhint: mend that there: nothing touches it before it has heard"
+impl<T: Transport> StepTask<T> {
+    /// Returns an error once an unfenced server has been unreachable, or its fence has kept
+    /// failing, for `unreachable_timeout`. Access errors count only during a rollback.
+        pub fn fence_timeout_error(&self, state: &ControllerState, server: &ServerName, now: Timestamp) -> Option<String> {
+        let limit = SignedDuration::try_from(self.unreachable_timeout).unwrap_or(SignedDuration::MAX);
+        let minutes = self.unreachable_timeout.as_secs().div_ceil(60);
+        if let Some(Some((since, output))) = state.unfenced.get(server) {
+            let reason = format!(
+                "{server} could not hear of this captain for more than {minutes} min: {output}\nhint: mend that there: nothing touches it before it has heard"
             );
-            return (most < now.duration_since(*since)).then_some(why);
+            return (limit < now.duration_since(*since)).then_some(reason);
         }
-        let seen = state.snapshot.observed.servers.get(server);
-        // That it did not answer an earlier captain may have been that one's own network.
-        let tried = seen.filter(|seen| seen.tried.is_some_and(|tried| state.is_ours(tried, now)));
-        let trouble = tried.and_then(|seen| seen.trouble.as_ref())?;
-        let ends = self.job.verb == Verb::Undo || self.ending;
-        let over = (trouble.kind.is_away() || ends) && most < now.duration_since(trouble.since);
-        over.then(|| {
+        let status = state.snapshot.observed.servers.get(server);
+        // Ignore the previous controller's probes: its own network may have been down.
+        let tried = status.filter(|status| status.last_attempt.is_some_and(|tried| state.is_in_epoch(tried, now)));
+        let error = tried.and_then(|status| status.error.as_ref())?;
+        let reverting = self.job.verb == ScriptVerb::Undo || self.reverting;
+        let expired = (error.kind.is_unresponsive() || reverting) && limit < now.duration_since(error.since);
+        expired.then(|| {
             format!(
                 "{server} was out of reach for more than {minutes} min, and may not be touched before it has heard of this captain\nhint: is it on, and is the network up?"
             )
         })
     }
 
-    /// Says that the job is not done, without having looked.
-    pub async fn give_up(self, why: String) {
+    /// Fails the attempt without contacting the server, where an older unit may still be running.
+    pub async fn fail_unfenced(self, reason: String) {
         let (step, attempt) = (self.step.id, self.job.attempt);
-        let executor = self.executor.as_ref().map(|it| it.name.clone());
-        let began = Fact::UndoStarted {
+        let control_plane = self.control_plane.as_ref().map(|it| it.name.clone());
+        let started = EventKind::UndoStarted {
             step,
             attempt,
-            executor,
+            executor: control_plane,
         };
-        let facts = match self.job.verb {
-            Verb::Undo if self.resumed => vec![Fact::UndoFailed { step, why }],
-            Verb::Undo => vec![began, Fact::UndoFailed { step, why }],
-            _ => vec![Fact::Failed { step, why }],
+        let events = match self.job.verb {
+            ScriptVerb::Undo if self.resumed => vec![EventKind::UndoFailed { step, reason }],
+            ScriptVerb::Undo => vec![started, EventKind::UndoFailed { step, reason }],
+            _ => vec![EventKind::Failed { step, reason }],
         };
-        // Over: whoever looks next, this captain or another, decides anew.
-        self.door.record(facts).await.ok();
+        // If this is rejected, the step is scheduled again.
+        self.reporter.record(events).await.ok();
     }
 }

@@ -1,5 +1,4 @@
-//! The JSON of `-o json`: stable names with their units, `null` for what is not known.
-//! Must never lose a field of an earlier release, and never hold what a table would not show.
+//! Documents printed by `-o json`.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +6,14 @@ use serde_json::{Value, json};
 
 use super::events;
 use crate::{
-    fleet::{Bytes, Capacity, ServerName, pods::Need},
+    fleet::{Bytes, Capacity, ServerName, pods::Resources},
     plan::{
-        Confirm, Move, Plan,
-        pods::{Load, Pods},
+        Confirmation, MemberChange, Plan,
+        pods::{PoolLoad, PodImpact},
     },
-    run::{Blockade, Outcome, Run, State},
+    run::{BlockedDrain, Outcome, Run, StepState},
 };
 
-/// `{"cores": 8, "memory_bytes": 33554432}`.
-#[must_use]
 pub fn capacity(capacity: Capacity) -> Value {
     let Capacity {
         cores,
@@ -25,22 +22,18 @@ pub fn capacity(capacity: Capacity) -> Value {
     json!({ "cores": cores, "memory_bytes": memory })
 }
 
-/// The same of what was asked for: `null` where it was left open.
-#[must_use]
 pub fn asked(capacity: Capacity) -> Value {
-    let (cores, memory) = capacity.asked();
+    let (cores, memory) = capacity.constraints();
     json!({ "cores": cores, "memory_bytes": memory.map(|memory| memory.0) })
 }
 
-/// A plan as its preview shows it.
-#[must_use]
 pub fn plan(plan: &Plan) -> Value {
-    let effects = &plan.effects;
+    let effects = &plan.summary;
     let quorum = |(healthy, all): (u8, u8)| json!({ "healthy": healthy, "all": all });
     let left_out: Vec<Value> = effects
-        .left_out
+        .excluded
         .iter()
-        .map(|left| json!({ "server": left.server, "why": left.why }))
+        .map(|left| json!({ "server": left.server, "why": left.reason }))
         .collect();
     json!({
         "id": plan.id,
@@ -48,14 +41,14 @@ pub fn plan(plan: &Plan) -> Value {
         "pool": plan.request.pool(),
         "title": effects.title,
         "nothing_to_do": plan.is_empty(),
-        "nothing_to_do_why": effects.nobody_goes,
+        "nothing_to_do_why": effects.cannot_shrink,
         "lost": effects.all_lost(usize::MAX),
         "blocked": effects.all_blocked(usize::MAX),
         "pods": pods(&effects.pods),
         "capacity": {
             "before": capacity(effects.before),
             "after": capacity(effects.after),
-            "asked": asked(effects.asked),
+            "asked": asked(effects.desired),
         },
         "quorum": {
             "before": quorum(effects.quorum.before),
@@ -67,52 +60,52 @@ pub fn plan(plan: &Plan) -> Value {
         "left_out": left_out,
         "unknown": effects.unknown,
         "notes": effects.notes,
-        "offer": effects.offer.as_ref().map(|offer| json!({
+        "offer": effects.near_match.as_ref().map(|offer| json!({
             "servers": offer.servers,
             "capacity": capacity(offer.capacity),
             "text": offer.text,
         })),
         "confirm": match &effects.confirm {
-            Confirm::Yes => json!({ "with": "yes", "name": null, "why": null }),
-            Confirm::TypeName { name, why } => json!({ "with": "name", "name": name, "why": why }),
+            Confirmation::Yes => json!({ "with": "yes", "name": null, "why": null }),
+            Confirmation::TypeName { name, reason } => json!({ "with": "name", "name": name, "why": reason }),
         },
         "steps": plan.steps.iter().map(|step| json!({
             "number": step.id,
-            "server": step.subject,
+            "server": step.target,
             "action": step.action,
             "phase": step.action.phase(),
             "needs": step.needs,
-            "deadline_seconds": step.deadline,
+            "deadline_seconds": step.timeout_s,
         })).collect::<Vec<_>>(),
     })
 }
 
-fn pods(pods: &Pods) -> Value {
-    let need = |need: Need| json!({ "millicores": need.millicores, "memory_bytes": need.memory.0 });
-    let load = |load: Load| {
+fn pods(pods: &PodImpact) -> Value {
+    let need = |need: Resources| json!({ "millicores": need.millicores, "memory_bytes": need.memory.0 });
+    let load = |load: PoolLoad| {
         json!({
-            "req_millicores": load.asked.millicores,
-            "max_millicores": load.max.millicores,
-            "req_bytes": load.asked.memory.0,
-            "max_bytes": load.max.memory.0,
+            "req_millicores": load.requested.millicores,
+            "max_millicores": load.allocatable.millicores,
+            "req_bytes": load.requested.memory.0,
+            "max_bytes": load.allocatable.memory.0,
             "short_without_largest": need(load.short_without_largest()),
         })
     };
-    let named = pods.named.iter().map(|it| {
+    let named = pods.affected.iter().map(|it| {
         json!({
             "name": it.pod.name,
             "server": it.server,
             "owner": it.pod.owner,
-            "local_data": it.pod.local,
-            "local_volume": it.pod.volume,
-            "kept_by": it.pod.kept_by,
+            "local_data": it.pod.local_data,
+            "local_volume": it.pod.local_volume,
+            "kept_by": it.pod.blocked_by,
         })
     });
     json!({
         "named": named.collect::<Vec<_>>(),
-        "room": pods.room.map(|room| json!({
+        "room": pods.rescheduling.map(|room| json!({
             "pods": room.pods,
-            "waiting": room.waiting,
+            "waiting": room.pending,
             "largest_free": need(room.free),
             "before": load(room.before),
             "after": load(room.after),
@@ -120,57 +113,54 @@ fn pods(pods: &Pods) -> Value {
     })
 }
 
-fn moves(moves: &[Move]) -> Vec<Value> {
-    let one = |it: &Move| {
+fn moves(moves: &[MemberChange]) -> Vec<Value> {
+    let one = |it: &MemberChange| {
         json!({
             "server": it.server,
             "role": it.role,
             "capacity": capacity(it.capacity),
-            "why": it.why,
-            "undo_line": it.undo_line,
+            "why": it.reason,
+            "undo_line": it.rollback,
         })
     };
     moves.iter().map(one).collect()
 }
 
-/// A run with its steps.
-#[must_use]
 pub fn run(run: &Run) -> Value {
     let steps: Vec<Value> = run
         .progress()
         .map(|(step, progress)| {
             json!({
                 "number": step.id,
-                "server": step.subject,
+                "server": step.target,
                 "action": step.action,
                 "phase": step.action.phase(),
-                "state": run.word(step, progress),
+                "state": run.step_label(step, progress),
                 "why": why(&progress.state),
                 "attempt": progress.attempt,
-                "began": progress.began,
-                "ended": progress.ended,
+                "began": progress.started_at,
+                "ended": progress.ended_at,
             })
         })
         .collect();
     let mut value = run_in_short(run);
     value["steps"] = json!(steps);
-    value["blocked"] = run.blockades().map(|it| blocked(&it)).collect();
+    value["blocked"] = run.blocked_drains().map(|it| blocked(&it)).collect();
     let answers = run.answers.iter().map(
-        |it| json!({ "at": it.at, "by": it.by, "server": it.server, "answer": it.reply.words() }),
+        |it| json!({ "at": it.at, "by": it.by, "server": it.server, "answer": it.reply.describe() }),
     );
     value["answers"] = answers.collect();
     value
 }
 
-/// A drain that waits.
-fn blocked(it: &Blockade<'_>) -> Value {
+fn blocked(it: &BlockedDrain<'_>) -> Value {
     json!({
         "server": it.server,
         "step": it.step,
         "since": it.since,
         "until": it.until,
-        "then": it.then,
-        "pods": it.kept.iter().map(|kept| json!({
+        "then": it.on_timeout,
+        "pods": it.pods.iter().map(|kept| json!({
             "pod": kept.pod,
             "owner": kept.owner,
             "budget": kept.budget,
@@ -180,48 +170,44 @@ fn blocked(it: &Blockade<'_>) -> Value {
     })
 }
 
-/// A run as a line of a list.
-#[must_use]
 pub fn run_in_short(run: &Run) -> Value {
-    let (done, all) = run.done();
+    let (done, all) = run.step_counts();
     let reasons = |all: &BTreeMap<ServerName, String>| -> Vec<Value> {
         let all = all.iter();
-        all.map(|(server, why)| json!({ "server": server, "why": why }))
+        all.map(|(server, reason)| json!({ "server": server, "why": reason }))
             .collect()
     };
     json!({
         "id": run.id(),
-        "title": run.plan().effects.title,
+        "title": run.plan().summary.title,
         "request": run.plan().request.to_string(),
         "pool": run.plan().request.pool(),
         "plan": run.plan().id,
         "by": run.record.by,
         "accepted": run.record.accepted,
-        "last_event": run.last,
+        "last_event": run.last_event_at,
         "steps_proved": done,
         "steps_all": all,
         "pruned": run.is_pruned(),
         "state": events::state(run),
-        "outcome": run.outcome.as_ref().map(Outcome::word),
+        "outcome": run.outcome.as_ref().map(Outcome::label),
         "why": match &run.outcome {
-            Some(Outcome::Failed(why) | Outcome::Stuck(why)) => Some(why),
+            Some(Outcome::Failed(reason) | Outcome::Stuck(reason)) => Some(reason),
             _ => None,
         },
-        "without": reasons(&run.left_out),
-        "put_back": reasons(&run.put_back),
-        "parked": run.parked,
+        "without": reasons(&run.skipped),
+        "put_back": reasons(&run.reverted),
+        "parked": run.waiting,
         "proposed": run.proposed,
     })
 }
 
-/// Why a step stands where it stands.
-#[must_use]
-pub fn why(state: &State) -> Option<&str> {
+pub fn why(state: &StepState) -> Option<&str> {
     match state {
-        State::Retrying { why, .. }
-        | State::UndoRetrying { why, .. }
-        | State::Failed { why }
-        | State::UndoFailed { why } => Some(why),
-        State::Waiting | State::Running | State::Proved | State::Undoing | State::Undone => None,
+        StepState::Retrying { reason, .. }
+        | StepState::UndoRetrying { reason, .. }
+        | StepState::Failed { reason }
+        | StepState::UndoFailed { reason } => Some(reason),
+        StepState::Pending | StepState::Running | StepState::Verified | StepState::Undoing | StepState::Undone => None,
     }
 }

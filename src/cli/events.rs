@@ -1,153 +1,148 @@
-//! A run's events as lines.
-//! Must never show a code where a sentence is possible.
+//! Formats run events and run results as text.
 
 use super::words::{first_line, took};
 use crate::{
     deck::runtime::zone,
     plan::StepId,
-    run::{Cause, Doing, Event, Fact, Kept, Outcome, Run},
+    run::{RollbackCause, RunActivity, Event, EventKind, BlockedPod, Outcome, Run},
 };
 
-/// One event as a line: `12:40:11  s08       drain: 10 of 12 …`. None for what nobody needs to read.
-#[must_use]
+/// Formats an event as `12:40:11  s08  drain: started`. Returns `None` for events that are not
+/// shown.
 pub fn line(run: &Run, event: &Event) -> Option<String> {
-    let text = match &event.fact {
-        Fact::Started { step, attempt, .. } => {
-            let again = if *attempt > 1 {
+    let text = match &event.kind {
+        EventKind::Started { step, attempt, .. } => {
+            let suffix = if *attempt > 1 {
                 format!(", attempt {attempt}")
             } else {
                 String::new()
             };
-            about(run, *step, &format!("begins{again}"))
+            step_line(run, *step, &format!("begins{suffix}"))
         }
-        Fact::Proved { step } => about(run, *step, &format!("done{}", time(run, *step))),
-        Fact::Retrying { step, why, .. } => {
-            about(run, *step, &format!("tried again: {}", first_line(why)))
+        EventKind::Verified { step } => step_line(run, *step, &format!("done{}", duration_suffix(run, *step))),
+        EventKind::Retrying { step, reason, .. } => {
+            step_line(run, *step, &format!("tried again: {}", first_line(reason)))
         }
-        Fact::Failed { step, why } => about(run, *step, &format!("failed: {why}")),
-        Fact::LeftOut { server, why } => {
-            format!("{server}  the run goes on without it: {}", first_line(why))
+        EventKind::Failed { step, reason } => step_line(run, *step, &format!("failed: {reason}")),
+        EventKind::Skipped { server, reason } => {
+            format!("{server}  the run goes on without it: {}", first_line(reason))
         }
-        Fact::PutBack { server, why } => {
-            format!("{server}  put back into its pool: {}", first_line(why))
+        EventKind::RemovalReverted { server, reason } => {
+            format!("{server}  put back into its pool: {}", first_line(reason))
         }
-        Fact::UndoStarted { step, .. } => about(run, *step, "is being undone"),
-        Fact::Undone { step } => about(run, *step, "undone"),
-        Fact::UndoFailed { step, why } => about(run, *step, &format!("could not be undone: {why}")),
-        Fact::Paused { by, why } => format!("paused by {by}: {}", first_line(why)),
-        Fact::Resumed { by } => format!("resumed by {by}"),
-        Fact::Unwinding { by, cause } => format!(
+        EventKind::UndoStarted { step, .. } => step_line(run, *step, "is being undone"),
+        EventKind::Undone { step } => step_line(run, *step, "undone"),
+        EventKind::UndoFailed { step, reason } => step_line(run, *step, &format!("could not be undone: {reason}")),
+        EventKind::Paused { by, reason } => format!("paused by {by}: {}", first_line(reason)),
+        EventKind::Resumed { by } => format!("resumed by {by}"),
+        EventKind::RollingBack { by, cause } => format!(
             "{} by {by}: each server is undone, or finished where it is too late for that",
             match cause {
-                Cause::Cancel => "cancelled",
-                Cause::Rollback => "rolled back",
-                Cause::Failure => "ended",
+                RollbackCause::Cancel => "cancelled",
+                RollbackCause::Rollback => "rolled back",
+                RollbackCause::Failure => "ended",
             }
         ),
-        Fact::Parked { server, why } | Fact::Held { server, why } => {
-            format!("{server}  waits: {why}")
+        EventKind::Waiting { server, reason } | EventKind::AwaitingOperator { server, reason } => {
+            format!("{server}  waits: {reason}")
         }
-        Fact::Unparked { server } => format!("{server}  goes on"),
-        Fact::Blocked { step, kept } => {
-            // An attempt that had begun before an answer still says what kept it then.
-            let server = &run.plan().step(*step)?.subject;
-            let mut keeps = kept.iter().filter(|it| {
-                let mut said = run.answers.iter().filter(|said| said.at <= event.at);
-                !said.any(|said| said.overrides(server, &it.budget))
+        EventKind::WaitEnded { server } => format!("{server}  goes on"),
+        EventKind::Blocked { step, pods: kept } => {
+            // An attempt that started before a PDB was overridden still reports that PDB.
+            let server = &run.plan().step(*step)?.target;
+            let mut blocking = kept.iter().filter(|it| {
+                let mut decisions = run.answers.iter().filter(|decisions| decisions.at <= event.at);
+                !decisions.any(|decisions| decisions.overrides(server, &it.budget))
             });
-            let first = keeps.next()?;
-            about(
+            let first = blocking.next()?;
+            step_line(
                 run,
                 *step,
-                &format!("waits for {}: {}", first.pod, first.words()),
+                &format!("waits for {}: {}", first.pod, first.describe()),
             )
         }
-        Fact::Answered { server, by, reply } => format!("{server}  {by} said: {}", reply.words()),
-        // The ending says it.
-        Fact::Proposed { .. } | Fact::Ended { .. } => return None,
+        EventKind::Answered { server, by, reply } => format!("{server}  {by} said: {}", reply.describe()),
+        // Shown by `result_lines`.
+        EventKind::Proposed { .. } | EventKind::Ended { .. } => return None,
     };
     Some(format!("{}  {text}", clock(event.at)))
 }
 
-/// The time of day here.
-#[must_use]
+/// Formats the local time of day.
 pub fn clock(at: jiff::Timestamp) -> String {
-    let here = at.to_zoned(zone::here());
-    here.strftime("%H:%M:%S").to_string()
+    let local = at.to_zoned(zone::local());
+    local.strftime("%H:%M:%S").to_string()
 }
 
-fn about(run: &Run, step: StepId, what: &str) -> String {
+fn step_line(run: &Run, step: StepId, text: &str) -> String {
     match run.plan().step(step) {
-        Some(step) => format!("{}  {}: {what}", step.subject, step.action.name()),
-        None => format!("step {}: {what}", step.0),
+        Some(step) => format!("{}  {}: {text}", step.target, step.action.name()),
+        None => format!("step {}: {text}", step.0),
     }
 }
 
-fn time(run: &Run, step: StepId) -> String {
-    run.of(step)
-        .and_then(|progress| Some((progress.began?, progress.ended?)))
-        .map(|(began, ended)| format!(", {}", took(began, ended)))
+fn duration_suffix(run: &Run, step: StepId) -> String {
+    run.progress_of(step)
+        .and_then(|progress| Some((progress.started_at?, progress.ended_at?)))
+        .map(|(started, ended)| format!(", {}", took(started, ended)))
         .unwrap_or_default()
 }
 
-/// What is said at a run's end.
-#[must_use]
-pub fn ending(run: &Run) -> Vec<String> {
+/// Describes the outcome of a run, including skipped and reverted servers.
+pub fn result_lines(run: &Run) -> Vec<String> {
     let id = run.id();
-    let title = &run.plan().effects.title;
-    let took = took(run.record.accepted, run.last);
+    let title = &run.plan().summary.title;
+    let took = took(run.record.accepted, run.last_event_at);
     let Some(outcome) = &run.outcome else {
         return vec![format!("run {id} is open: {title}")];
     };
     let mut lines = vec![format!(
         "run {id}: {title}: {}, {took}",
-        run.ending().unwrap_or(outcome.word())
+        run.outcome_label().unwrap_or(outcome.label())
     )];
     match outcome {
-        Outcome::Failed(why) | Outcome::Stuck(why) => lines.push(why.clone()),
+        Outcome::Failed(reason) | Outcome::Stuck(reason) => lines.push(reason.clone()),
         Outcome::Succeeded
         | Outcome::SucceededWithout(_)
         | Outcome::RolledBack
         | Outcome::Cancelled => (),
     }
-    for (server, why) in &run.left_out {
-        lines.push(format!("without {server}: {why}"));
+    for (server, reason) in &run.skipped {
+        lines.push(format!("without {server}: {reason}"));
     }
-    for (server, why) in &run.put_back {
-        lines.push(format!("{server} stays in its pool: {why}"));
+    for (server, reason) in &run.reverted {
+        lines.push(format!("{server} stays in its pool: {reason}"));
     }
     lines.extend(run.proposed.clone());
     lines
 }
 
-/// Drains that wait for an answer, and how it is given.
-#[must_use]
-pub fn waiting(run: &Run) -> Vec<String> {
+/// Describes the blocked drains of a run and how to resolve them.
+pub fn blocked_drain_lines(run: &Run) -> Vec<String> {
     let mut lines = Vec::new();
-    for it in run.blockades() {
-        lines.push(format!("{} since {}", it.words(), clock(it.since)));
-        let keeps = |kept: &Kept| format!("  {} of {}: {}", kept.pod, kept.owner, kept.words());
-        lines.extend(it.kept.iter().map(keeps));
+    for it in run.blocked_drains() {
+        lines.push(format!("{} since {}", it.describe(), clock(it.since)));
+        let pod_line = |pod: &BlockedPod| format!("  {} of {}: {}", pod.pod, pod.owner, pod.describe());
+        lines.extend(it.pods.iter().map(pod_line));
         if let Some(until) = it.until {
             lines.push(format!(
                 "  no answer by {}: {}",
                 clock(until),
-                it.otherwise()
+                it.timeout_effect()
             ));
         }
-        lines.push(format!("hint: {}", run.how_to_answer(&it)));
+        lines.push(format!("hint: {}", run.answer_hint(&it)));
     }
     lines
 }
 
-/// Where a run stands, in a word or two.
-#[must_use]
+/// Returns the label of the STATE column.
 pub fn state(run: &Run) -> &'static str {
-    run.ending().unwrap_or_else(|| match run.doing() {
-        Doing::Waits(_) => "waiting",
-        Doing::Paused(_) => "paused",
-        Doing::Parked(_) => "parked",
-        Doing::Undoes => "undoing",
-        Doing::GoesOn => "running",
+    run.outcome_label().unwrap_or_else(|| match run.activity() {
+        RunActivity::DrainBlocked(_) => "waiting",
+        RunActivity::Paused(_) => "paused",
+        RunActivity::Waiting(_) => "parked",
+        RunActivity::RollingBack => "undoing",
+        RunActivity::Running => "running",
     })
 }

@@ -1,5 +1,4 @@
-//! Follows a run to its end: a line for each event, the steps' output below them, the outcome's exit code.
-//! Must never stop the run: who stops following only stops following.
+//! Prints the progress of a run until it ends. Interrupting this never affects the run.
 
 use std::{
     collections::BTreeMap,
@@ -14,50 +13,40 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{
-    Answer, Exit, Failure, Shell, ask::LOOK_EVERY, document, events, open::Opened, summon,
+    CliResult, CliExit, CliError, CliContext, ask::POLL_INTERVAL, document, events, open::OpenStore, summon,
 };
 use crate::{
     fleet::RunId,
-    run::{Event, Fact, Outcome, Run, RunRecord},
+    run::{Event, EventKind, Outcome, Run, RunRecord},
     store::{
         Store,
-        record::{Line, Stop, key, seen_key},
+        record::{OutputLine, EmergencyStop, key, seen_key},
         snapshot::{self, Snapshot},
     },
 };
 
-/// A run was accepted: says so, and follows it where that is wanted.
-///
-/// # Errors
-/// [`Failure`].
-pub fn accepted(shell: &mut Shell<'_>, opened: &Opened, id: RunId, plan: Option<&Value>) -> Answer {
-    if shell.waits() {
-        shell.note(format!("run {id} has begun"))?;
-        return follow(shell, opened, id, plan);
+pub fn accepted(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId, plan: Option<&Value>) -> CliResult {
+    if ctx.waits() {
+        ctx.note(format!("run {id} has begun"))?;
+        return follow(ctx, opened, id, plan);
     }
-    if shell.json() {
-        shell.document(&json!({ "plan": plan, "run": { "id": id } }))?;
+    if ctx.json() {
+        ctx.print_json(&json!({ "plan": plan, "run": { "id": id } }))?;
     } else {
-        shell.say(format!(
+        ctx.print(format!(
             "run {id} has begun\nhint: `pooldeck run show {id} --wait` follows it"
         ))?;
     }
-    Ok(Exit::Done)
+    Ok(CliExit::Success)
 }
 
-/// A captain that did not come up is started again after so long; its host may be overloaded.
 const ATTEND_AGAIN: Duration = Duration::from_secs(10);
 
-/// Said where no captain is there and none can be started from here.
 const NOBODY_ACTS: &str = "no captain acts, so the run stands still\nhint: it goes on with `pooldeck captain --inventory FILE`";
 
-/// Follows a run until it ends, until only a person can go on with it, or until Ctrl-C.
-///
-/// # Errors
-/// [`Failure`].
-pub fn follow(shell: &mut Shell<'_>, opened: &Opened, id: RunId, plan: Option<&Value>) -> Answer {
+pub fn follow(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId, plan: Option<&Value>) -> CliResult {
     let stopped = on_interrupt()?;
-    let mut told = Told::default();
+    let mut told = ProgressPrinter::default();
     let mut version = None;
     let mut stands_still = false;
     loop {
@@ -66,25 +55,24 @@ pub fn follow(shell: &mut Shell<'_>, opened: &Opened, id: RunId, plan: Option<&V
             let how = left
                 .runs
                 .get(&id)
-                .map_or("has ended", |run| left.unattended(run));
-            shell.note(format!(
+                .map_or("has ended", |run| left.detached_status(run));
+            ctx.note(format!(
                 "\nrun {id} {how}\nhint: `pooldeck run show {id}` shows it, `pooldeck run cancel {id}` ends it"
             ))?;
-            return Ok(Exit::Cancelled);
+            return Ok(CliExit::Cancelled);
         }
         let now = opened.store.version()?;
         if version == Some(now) {
-            // A captain that was killed leaves the run to the next one. That it does not come up ends nothing: the run goes on.
-            match summon::attend(shell, opened) {
+            match summon::attend(ctx, opened) {
                 Ok(acts) => {
                     if !acts && !stands_still {
-                        shell.note(NOBODY_ACTS)?;
+                        ctx.note(NOBODY_ACTS)?;
                     }
                     stands_still = !acts;
-                    thread::sleep(LOOK_EVERY);
+                    thread::sleep(POLL_INTERVAL);
                 }
-                Err(why) => {
-                    shell.note(why.to_string())?;
+                Err(reason) => {
+                    ctx.note(reason.to_string())?;
                     thread::sleep(ATTEND_AGAIN);
                 }
             }
@@ -92,120 +80,109 @@ pub fn follow(shell: &mut Shell<'_>, opened: &Opened, id: RunId, plan: Option<&V
         }
         version = Some(now);
         let (run, news) = read(opened.store.as_ref(), id)?;
-        told.tell(shell, opened.store.as_ref(), &run, &news)?;
+        told.tell(ctx, opened.store.as_ref(), &run, &news)?;
         if let Some(outcome) = &run.outcome {
-            if shell.json() {
-                shell.document(&json!({ "plan": plan, "run": document::run(&run) }))?;
+            if ctx.json() {
+                ctx.print_json(&json!({ "plan": plan, "run": document::run(&run) }))?;
             } else {
-                for line in events::ending(&run) {
-                    shell.say(line)?;
+                for line in events::result_lines(&run) {
+                    ctx.print(line)?;
                 }
             }
             return Ok(exit(outcome));
         }
-        let stopped = is_stopped(opened.store.as_ref())? && !run.works();
-        if stopped || run.needs_a_person() {
-            // Whoever waits may be a script: it would wait for ever.
+        let stopped = is_stopped(opened.store.as_ref())? && !run.has_active_step();
+        if stopped || run.needs_operator() {
             let hint = if stopped {
                 "`pooldeck stop --clear` lets it go on".to_owned()
             } else {
                 format!("`pooldeck run show {id}` names what it waits for")
             };
-            shell.note(format!(
+            ctx.note(format!(
                 "run {id} stands still until a person says how it goes on\nhint: {hint}"
             ))?;
-            if shell.json() {
-                shell.document(&json!({ "plan": plan, "run": document::run(&run) }))?;
+            if ctx.json() {
+                ctx.print_json(&json!({ "plan": plan, "run": document::run(&run) }))?;
             }
-            return Ok(Exit::Stuck);
+            return Ok(CliExit::NeedsOperator);
         }
     }
 }
 
-/// Somebody said stop to every run.
-fn is_stopped(store: &dyn Store) -> Result<bool, Failure> {
+fn is_stopped(store: &dyn Store) -> Result<bool, CliError> {
     let Some(stop) = store.get(key::STOP)? else {
         return Ok(false);
     };
-    Ok(snapshot::read::<Stop>(key::STOP, &stop.value)?.all)
+    Ok(snapshot::decode::<EmergencyStop>(key::STOP, &stop.value)?.all)
 }
 
-/// The exit code of an outcome.
-#[must_use]
-pub const fn exit(outcome: &Outcome) -> Exit {
+pub const fn exit(outcome: &Outcome) -> CliExit {
     match outcome {
-        Outcome::Succeeded => Exit::Done,
-        Outcome::SucceededWithout(_) | Outcome::Failed(_) | Outcome::RolledBack => Exit::Refused,
-        Outcome::Cancelled => Exit::Cancelled,
-        Outcome::Stuck(_) => Exit::Stuck,
+        Outcome::Succeeded => CliExit::Success,
+        Outcome::SucceededWithout(_) | Outcome::Failed(_) | Outcome::RolledBack => CliExit::Failure,
+        Outcome::Cancelled => CliExit::Cancelled,
+        Outcome::Stuck(_) => CliExit::NeedsOperator,
     }
 }
 
-/// A run and its events, newest last.
-///
-/// # Errors
-/// [`Failure::Refused`] when there is none.
-pub fn read(store: &dyn Store, id: RunId) -> Result<(Run, Vec<Event>), Failure> {
+pub fn read(store: &dyn Store, id: RunId) -> Result<(Run, Vec<Event>), CliError> {
     let name = key::run(id);
     let mut events = Vec::new();
     let mut record = None;
     for (key, versioned) in store.list(&name)? {
         if key == name {
-            record = Some(snapshot::read::<RunRecord>(&key, &versioned.value)?);
+            record = Some(snapshot::decode::<RunRecord>(&key, &versioned.value)?);
         } else {
-            events.push(snapshot::read::<Event>(&key, &versioned.value)?);
+            events.push(snapshot::decode::<Event>(&key, &versioned.value)?);
         }
     }
     let record = record.ok_or_else(|| {
-        Failure::Refused(format!(
+        CliError::Failed(format!(
             "there is no run {id}\nhint: `pooldeck run list` shows all of them"
         ))
     })?;
     let run = Run::replay(record, events.iter().cloned())
-        .map_err(|error| Failure::Refused(error.to_string()))?;
+        .map_err(|error| CliError::Failed(error.to_string()))?;
     Ok((run, events))
 }
 
-/// What was printed already.
 #[derive(Default)]
-struct Told {
+struct ProgressPrinter {
     events: usize,
-    /// The newest printed line of each step.
-    lines: BTreeMap<String, Line>,
+    lines: BTreeMap<String, OutputLine>,
 }
 
-impl Told {
+impl ProgressPrinter {
     fn tell(
         &mut self,
-        shell: &mut Shell<'_>,
+        ctx: &mut CliContext<'_>,
         store: &dyn Store,
         run: &Run,
         events: &[Event],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         let news = || events.iter().skip(self.events);
         for line in news().filter_map(|event| events::line(run, event)) {
-            shell.note(line)?;
+            ctx.note(line)?;
         }
-        // What can be answered, and what happens where nobody does.
-        if news().any(|event| matches!(event.fact, Fact::Blocked { .. })) {
-            for line in events::waiting(run) {
-                shell.note(line)?;
+        if news().any(|event| matches!(event.kind, EventKind::Blocked { .. })) {
+            for line in events::blocked_drain_lines(run) {
+                ctx.note(line)?;
             }
         }
         self.events = events.len();
-        let outputs = store.seen(&seen_key::run_lines(run.id()))?;
+        let outputs = store.read_cache(&seen_key::run_lines(run.id()))?;
         for step in &run.plan().steps {
             let key = seen_key::lines(run.id(), step.id);
             let Some(text) = outputs.get(&key) else {
                 continue;
             };
-            let lines: Vec<Line> = snapshot::read(&key, text)?;
+            let lines: Vec<OutputLine> = snapshot::decode(&key, text)?;
             let known = self.lines.get(&key);
             let from = known
                 .and_then(|known| lines.iter().rposition(|line| line == known))
                 .map_or(0, |at| at + 1);
             for line in &lines[from..] {
-                shell.note(format!("          {}  {}", step.subject, line.text))?;
+                ctx.note(format!("          {}  {}", step.target, line.text))?;
             }
             if let Some(last) = lines.last() {
                 self.lines.insert(key, last.clone());
@@ -215,8 +192,7 @@ impl Told {
     }
 }
 
-/// Raised by Ctrl-C. The runtime's thread lives as long as the process.
-fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
+fn on_interrupt() -> Result<Arc<AtomicBool>, CliError> {
     let raised = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&raised);
     let runtime = tokio::runtime::Builder::new_current_thread()

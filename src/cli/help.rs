@@ -1,18 +1,13 @@
-//! The verb table as text: what the README shows, made from the same table as the help.
-//! Must never be written by hand.
+//! Generates the command reference from the argument definitions.
 
 use clap::{Arg, Command, CommandFactory};
 use unicode_width::UnicodeWidthStr;
 
 use super::Cli;
 
-/// Columns of a line before its words go on below it.
 const WIDTH: usize = 100;
-/// Columns of what is typed, where it fits.
 const TYPED: usize = 38;
 
-/// Each verb: how it is typed, and what it says of itself; then the flags of all, and the exit codes.
-#[must_use]
 pub fn table() -> String {
     let root = Cli::command();
     let deck = "the deck; starts a captain that observes where there is none, and says so";
@@ -53,7 +48,6 @@ fn walk(verb: &Command, before: &str, lines: &mut Vec<String>) {
     }
 }
 
-/// Words one after the other; what does not fit goes on in the next line, further in.
 fn wrapped(first: &str, words: impl Iterator<Item = String>) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = first.to_owned();
@@ -71,7 +65,6 @@ fn is_flag(arg: &Arg) -> bool {
     !arg.is_positional() && !arg.get_action().takes_values()
 }
 
-/// `NAME`, `--cores N`, `[--all]`; none for clap's own.
 fn shown(arg: &Arg) -> Option<String> {
     let name = arg.get_id().as_str();
     if name == "help" || name == "version" && is_flag(arg) {

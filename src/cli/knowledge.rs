@@ -1,4 +1,4 @@
-//! What the captain knows before a preview is made of it: current, and not what an earlier captain has seen last.
+//! Waits until the captain's observations are recent enough to plan with.
 
 use std::{
     thread,
@@ -7,90 +7,89 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Failure, Shell, ask::LOOK_EVERY, open::Opened};
-use crate::{fleet::ServerSeen, store::snapshot::Snapshot};
+use super::{CliError, CliContext, ask::POLL_INTERVAL, open::OpenStore};
+use crate::{fleet::ServerStatus, store::snapshot::Snapshot};
 
-/// Longer than a captain waits for a server that is silent (15 s), and what it saw then is written.
-const LOGIN: Duration = Duration::from_secs(20);
+/// Exceeds the captain's SSH connect timeout (15 s) plus the time to store the result.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long an API that was not heard may take to be heard, or refused anew: a login, and a first list on a machine that is busy.
-/// What an earlier captain said of it is not believed before.
-const LISTENING: Duration = Duration::from_mins(1);
+/// Allows for an SSH login and the first Kubernetes list request on a busy machine.
+const API_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Waits until the captain, which was just `started` or was there before, has read the inventory and tried every server once, not
-/// longer than a login may take, and until it has asked every API that was not heard.
+/// Waits until the captain has loaded the inventory, probed every server and contacted every pool's
+/// API.
 ///
-/// # Errors
-/// Those of the store.
-pub fn wait(shell: &Shell<'_>, opened: &Opened, started: Option<Timestamp>) -> Result<(), Failure> {
+/// `started` is the time at which the caller started the captain, if it did. A timeout is not an
+/// error: the planner rejects stale observations itself.
+pub fn wait(ctx: &CliContext<'_>, opened: &OpenStore, started: Option<Timestamp>) -> Result<(), CliError> {
     let store = opened.store.as_ref();
-    let begun = shell.now();
+    let requested_at = ctx.now();
     let since = Instant::now();
-    let (mut version, mut known) = (None, Known::default());
-    while since.elapsed() < LISTENING {
+    let (mut version, mut freshness) = (None, Freshness::default());
+    while since.elapsed() < API_TIMEOUT {
         let now = store.version()?;
         if version.replace(now) != Some(now) {
-            known = Known::of(&Snapshot::read(store)?, started, begun);
+            freshness = Freshness::of(&Snapshot::read(store)?, started, requested_at);
         }
-        if (known.servers || since.elapsed() > LOGIN) && known.pools {
+        if (freshness.servers || since.elapsed() > PROBE_TIMEOUT) && freshness.pools {
             break;
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
-/// What may be planned with.
+/// Whether the observations of all servers and of all pools are current.
 #[derive(Default)]
-struct Known {
-    /// All servers.
+struct Freshness {
     servers: bool,
-    /// All pools.
     pools: bool,
 }
 
-impl Known {
-    fn of(snapshot: &Snapshot, started: Option<Timestamp>, begun: Timestamp) -> Self {
+impl Freshness {
+    fn of(snapshot: &Snapshot, started: Option<Timestamp>, requested_at: Timestamp) -> Self {
         let fleet = &snapshot.fleet;
-        let tried = |name| {
-            let left = fleet.left.get(name).copied();
+        let probed = |name| {
+            let released = fleet.released_at.get(name).copied();
             let fresh = fleet.stale_after(fleet.busy.contains_key(name));
-            let seen = snapshot.observed.servers.get(name);
-            seen.is_some_and(|seen| is_current(seen, fresh, left, started, begun))
+            let status = snapshot.observed.servers.get(name);
+            status.is_some_and(|status| is_current(status, fresh, released, started, requested_at))
         };
-        let listed = snapshot.listed.read.is_some() || !snapshot.listed.problems.is_empty();
-        // The last captain's word may be old: what it could not hear is asked once more before it is believed to be gone.
-        let heard = |pool| {
-            let Some(seen) = snapshot.observed.pools.get(pool) else {
-                // Nobody has asked it yet; one that is being made has no API to ask.
+        let inventory_loaded = snapshot.inventory.loaded_at.is_some() || !snapshot.inventory.problems.is_empty();
+        // A recorded API error may come from the previous captain, so wait for a new attempt.
+        let contacted = |pool| {
+            let Some(status) = snapshot.observed.pools.get(pool) else {
+                // Not contacted yet. A pool that is still being created has no API.
                 let mut runs = snapshot.runs.values();
                 return runs.any(|run| run.is_open() && run.plan().request.pool() == Some(pool));
             };
-            let fresh = |at| begun.duration_since(at) < fleet.stale_after(false);
-            Some(begun) < seen.tried || seen.trouble.is_none() && seen.tried.is_some_and(fresh)
+            let fresh = |at| requested_at.duration_since(at) < fleet.stale_after(false);
+            Some(requested_at) < status.last_attempt || status.error.is_none() && status.last_attempt.is_some_and(fresh)
         };
         Self {
-            servers: listed && snapshot.listed.servers.keys().all(tried),
-            pools: fleet.pools.keys().all(heard),
+            servers: inventory_loaded && snapshot.inventory.servers.keys().all(probed),
+            pools: fleet.pools.keys().all(contacted),
         }
     }
 }
 
-/// True when what is known of a server may be planned with. What an earlier captain could not reach may answer again, and what was
-/// seen before a run `left` it says nothing.
+/// Returns whether the last probe of a server can be used for planning.
+///
+/// Probes from before a run `released` the server are stale, and so are connection errors from
+/// before the captain `started`.
 fn is_current(
-    seen: &ServerSeen,
+    status: &ServerStatus,
     fresh: SignedDuration,
-    left: Option<Timestamp>,
+    released: Option<Timestamp>,
     started: Option<Timestamp>,
     now: Timestamp,
 ) -> bool {
-    let since = match seen.trouble {
-        Some(_) => left.max(started),
-        None => left,
+    let since = match status.error {
+        Some(_) => released.max(started),
+        None => released,
     };
     let fresh = |at| since < Some(at) && now.duration_since(at) < fresh;
-    seen.tried.is_some_and(fresh)
+    status.last_attempt.is_some_and(fresh)
 }
 
 #[cfg(test)]
@@ -98,36 +97,36 @@ mod tests {
     use jiff::ToSpan;
 
     use super::*;
-    use crate::fleet::{Trouble, TroubleKind};
+    use crate::fleet::{ConnectError, ConnectErrorKind};
 
     #[test]
-    fn what_an_earlier_captain_could_not_reach_is_not_believed_before_the_new_one_has_tried() {
+    fn connection_error_from_previous_captain_is_stale() {
         let now: Timestamp = "2026-12-24T02:00:00Z".parse().unwrap();
         let ago = |seconds: i64| now - seconds.seconds();
-        let seen = |tried, trouble| ServerSeen {
-            tried: Some(ago(tried)),
-            trouble,
-            ..ServerSeen::default()
+        let status = |probed, error| ServerStatus {
+            last_attempt: Some(ago(probed)),
+            error,
+            ..ServerStatus::default()
         };
-        let silent = || {
-            Some(Trouble {
-                kind: TroubleKind::Unreachable,
+        let unreachable = || {
+            Some(ConnectError {
+                kind: ConnectErrorKind::Unreachable,
                 text: "no answer".to_owned(),
                 since: ago(60),
             })
         };
         let (started, fresh) = (Some(ago(5)), SignedDuration::from_mins(3));
-        assert!(!is_current(&seen(20, silent()), fresh, None, started, now));
-        assert!(is_current(&seen(4, silent()), fresh, None, started, now));
+        assert!(!is_current(&status(20, unreachable()), fresh, None, started, now));
+        assert!(is_current(&status(4, unreachable()), fresh, None, started, now));
         assert!(
-            is_current(&seen(20, silent()), fresh, None, None, now),
-            "that captain is still there"
+            is_current(&status(20, unreachable()), fresh, None, None, now),
+            "the same captain is still running"
         );
-        assert!(is_current(&seen(20, None), fresh, None, started, now));
+        assert!(is_current(&status(20, None), fresh, None, started, now));
         assert!(
-            !is_current(&seen(20, None), fresh, Some(ago(10)), started, now),
-            "a run let go of it since"
+            !is_current(&status(20, None), fresh, Some(ago(10)), started, now),
+            "a run released the server after the probe"
         );
-        assert!(!is_current(&seen(181, None), fresh, None, started, now));
+        assert!(!is_current(&status(181, None), fresh, None, started, now));
     }
 }

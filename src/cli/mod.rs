@@ -1,5 +1,4 @@
-//! Verbs, tables and JSON: the other way to see and to ask.
-//! Must never act: it reads the store, previews, asks, and follows.
+//! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
 
 pub mod args;
 mod ask;
@@ -18,25 +17,22 @@ mod verb;
 mod words;
 
 pub use self::{
-    args::{Cli, Drawn, HangArgs, RecoverArgs, Verb, WallArgs},
-    open::{Ready, folder, inventory_place, no_inventory, ready, store},
-    shell::{Answer, Exit, Failure, Shell, harmless, is_terminal},
+    args::{Cli, DisplayArgs, PublishArgs, RecoverArgs, CliCommand, WallArgs},
+    open::{DashboardSession, folder, inventory_place, no_inventory, ready, store},
+    shell::{CliResult, CliExit, CliError, CliContext, sanitize, is_terminal},
     verb::recover::recover,
 };
 
-/// Does a verb that reads or asks. None for those that are processes of their own: the deck, the wall, the demo, the captain.
-///
-/// # Errors
-/// [`Failure`].
-pub fn run(shell: &mut Shell<'_>, verb: &Verb) -> Option<Answer> {
-    Some(match verb {
-        Verb::Server(verb) => verb::server::server(shell, verb),
-        Verb::Pool(verb) => verb::pool::pool(shell, verb),
-        Verb::Run(verb) => verb::run::run(shell, verb),
-        Verb::Problem(verb) => verb::problem::problem(shell, verb),
-        Verb::Doctor => verb::doctor::doctor(shell),
-        Verb::Inventory(verb) => verb::inventory::inventory(shell, verb),
-        Verb::Stop { all, clear } => verb::stop::stop(shell, *all, *clear),
-        Verb::Recover(_) | Verb::Wall(_) | Verb::Demo { .. } | Verb::Captain { .. } => return None,
+/// Runs a command. Returns `None` for the commands that the binary wires up itself.
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &CliCommand) -> Option<CliResult> {
+    Some(match command {
+        CliCommand::Server(command) => verb::server::dispatch(ctx, command),
+        CliCommand::Pool(command) => verb::pool::dispatch(ctx, command),
+        CliCommand::Run(command) => verb::run::dispatch(ctx, command),
+        CliCommand::Problem(command) => verb::problem::dispatch(ctx, command),
+        CliCommand::Doctor => verb::doctor::doctor(ctx),
+        CliCommand::Inventory(command) => verb::inventory::dispatch(ctx, command),
+        CliCommand::Stop { all, clear } => verb::stop::stop(ctx, *all, *clear),
+        CliCommand::Recover(_) | CliCommand::Wall(_) | CliCommand::Demo { .. } | CliCommand::Captain { .. } => return None,
     })
 }

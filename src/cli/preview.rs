@@ -1,161 +1,159 @@
-//! The preview as text: what will happen, the biggest loss first, nothing left out.
-//! Must never say less than the plan promises, and never colour anything.
+//! Renders a plan preview as plain text, with data loss first.
 
-use super::{args::Common, words::gib};
+use super::{args::CommonArgs, words::gib};
 use crate::{
     fleet::{Bytes, Capacity},
-    plan::{Effects, Move, Plan, command::called},
-    run::Times,
+    plan::{PlanSummary, MemberChange, Plan, command::with_program},
+    run::StepTimings,
 };
 
-/// Columns of the words in front.
-const MARGIN: usize = 10;
+/// Width of the label column.
+const LABEL_WIDTH: usize = 10;
 
-/// The lines of a preview; `times`: what steps took here until now; `common` says which fleet its command line is for.
-#[must_use]
-pub fn lines(plan: &Plan, times: &Times, common: &Common) -> Vec<String> {
-    let effects = &plan.effects;
-    let mut lines = vec![format!("{}    plan {}", effects.title, plan.id.short())];
-    marked(&mut lines, "LOST", &effects.all_lost(usize::MAX));
-    marked(&mut lines, "BLOCKED", &effects.all_blocked(usize::MAX));
-    marked(&mut lines, "MOVES", effects.pods.moves().as_slice());
+/// Renders the preview. `times` holds the step durations of earlier runs.
+pub fn lines(plan: &Plan, times: &StepTimings, common: &CommonArgs) -> Vec<String> {
+    let summary = &plan.summary;
+    let mut lines = vec![format!("{}    plan {}", summary.title, plan.id.short())];
+    section(&mut lines, "LOST", &summary.all_lost(usize::MAX));
+    section(&mut lines, "BLOCKED", &summary.all_blocked(usize::MAX));
+    section(&mut lines, "MOVES", summary.pods.moves().as_slice());
     if plan.request.pool().is_some() {
-        capacity(&mut lines, effects, plan.request.measure());
-        let (requested, largest) = (effects.pods.requested(), effects.pods.largest_lost());
-        for (what, cells) in [("REQUESTED", requested), ("LOSS OF LARGEST", largest)] {
+        capacity(&mut lines, summary, plan.request.capacity_label());
+        let (requested, largest) = (summary.pods.requested(), summary.pods.failover_headroom());
+        for (label, cells) in [("REQUESTED", requested), ("LOSS OF LARGEST", largest)] {
             let line = |[before, after, note]: [String; 3]| {
-                format!("{what:18}{before:>10}{after:>10}{:18}{note}", "")
+                format!("{label:18}{before:>10}{after:>10}{:18}{note}", "")
             };
             lines.extend(cells.map(line).map(|line| line.trim_end().to_owned()));
         }
-        lines.push(quorum(effects));
+        lines.push(quorum(summary));
     }
-    moves(&mut lines, "OUT", &effects.outgoing);
-    moves(&mut lines, "IN", &effects.incoming);
-    if let Some(offer) = &effects.offer {
+    moves(&mut lines, "OUT", &summary.outgoing);
+    moves(&mut lines, "IN", &summary.incoming);
+    if let Some(offer) = &summary.near_match {
         let text = format!("{}; `--accept-less` takes it", offer.text);
-        marked(&mut lines, "OFFER", &[text]);
+        section(&mut lines, "OFFER", &[text]);
     }
-    let left_out: Vec<String> = effects
-        .left_out
+    let excluded: Vec<String> = summary
+        .excluded
         .iter()
-        .map(|left| format!("{}  {}", left.server, left.why))
+        .map(|entry| format!("{}  {}", entry.server, entry.reason))
         .collect();
-    marked(&mut lines, "LEFT OUT", &left_out);
-    marked(&mut lines, "UNKNOWN", &effects.unknown);
-    marked(&mut lines, "TIME", times.words(plan).as_slice());
-    marked(&mut lines, "NOTE", &effects.notes);
-    marked(&mut lines, "WHY", effects.nobody_goes.as_slice());
+    section(&mut lines, "LEFT OUT", &excluded);
+    section(&mut lines, "UNKNOWN", &summary.unknown);
+    section(&mut lines, "TIME", times.describe(plan).as_slice());
+    section(&mut lines, "NOTE", &summary.notes);
+    section(&mut lines, "WHY", summary.cannot_shrink.as_slice());
     if !plan.is_empty() {
         lines.push(String::new());
-        lines.push(called(&common.program(), &plan.command_line()));
+        lines.push(with_program(&common.program(), &plan.command_line()));
     }
     lines
 }
 
-/// Lines with a word in front of the first.
-fn marked(lines: &mut Vec<String>, word: &str, texts: &[String]) {
-    let mut word = word;
+/// Appends `texts`, labelling only the first line.
+fn section(lines: &mut Vec<String>, label: &str, texts: &[String]) {
+    let mut label = label;
     for text in texts.iter().flat_map(|text| text.lines()) {
-        lines.push(format!("{word:MARGIN$}{text}"));
-        word = "";
+        lines.push(format!("{label:LABEL_WIDTH$}{text}"));
+        label = "";
     }
 }
 
-fn moves(lines: &mut Vec<String>, word: &str, moves: &[Move]) {
+fn moves(lines: &mut Vec<String>, label: &str, moves: &[MemberChange]) {
     let names = moves.iter().map(|it| it.server.as_str().len()).max();
-    let wide = names.unwrap_or(0);
-    let mut word = word;
+    let width = names.unwrap_or(0);
+    let mut label = label;
     for it in moves {
         let Capacity { cores, memory } = it.capacity;
         let unit = if cores == 1 { "CPU" } else { "CPUs" };
         lines.push(format!(
-            "{word:MARGIN$}{:wide$}  {:7}  {cores:>4} {unit:4}  {:>6} GiB  {}",
+            "{label:LABEL_WIDTH$}{:width$}  {:7}  {cores:>4} {unit:4}  {:>6} GiB  {}",
             it.server,
             it.role,
             gib(memory),
-            it.why
+            it.reason
         ));
-        if !it.undo_line.is_empty() {
-            lines.push(format!("{:MARGIN$}{:wide$}  {}", "", "", it.undo_line));
+        if !it.rollback.is_empty() {
+            lines.push(format!("{:LABEL_WIDTH$}{:width$}  {}", "", "", it.rollback));
         }
-        word = "";
+        label = "";
     }
 }
 
-fn capacity(lines: &mut Vec<String>, effects: &Effects, of: &str) {
+fn capacity(lines: &mut Vec<String>, summary: &PlanSummary, measure: &str) {
     lines.push(format!(
         "{:18}{:>10}{:>10}{:>12}",
         "", "before", "after", "asked"
     ));
-    let (before, after, asked) = (effects.before, effects.after, effects.asked);
+    let (before, after, desired) = (summary.before, summary.after, summary.desired);
     let cores = |capacity: Capacity| capacity.cores.to_string();
     let memory = |capacity: Capacity| gib(capacity.memory);
-    // The end of a pool asks for nothing; else what is not asked for was left open.
-    let open = if asked == Capacity::default() {
+    // Destroying a pool has no desired size. Otherwise a missing value means no minimum.
+    let unset = if desired == Capacity::default() {
         "-"
     } else {
         "any"
     };
-    let wanted =
-        |part: Option<String>| part.map_or_else(|| open.to_owned(), |it| format!("≥ {it}"));
-    let (asked_cores, asked_memory) = asked.asked();
-    let difference = difference(after.cores.cast_signed() - asked.cores.cast_signed());
+    let minimum =
+        |part: Option<String>| part.map_or_else(|| unset.to_owned(), |it| format!("≥ {it}"));
+    let (desired_cores, desired_memory) = desired.constraints();
+    let difference = difference(after.cores.cast_signed() - desired.cores.cast_signed());
     lines.push(row(
-        &format!("CPUs {of}"),
+        &format!("CPUs {measure}"),
         [
             cores(before),
             cores(after),
-            wanted(asked_cores.map(|it| it.to_string())),
+            minimum(desired_cores.map(|it| it.to_string())),
         ],
         &difference,
     ));
-    let difference = memory_difference(after.memory, asked.memory);
+    let difference = memory_difference(after.memory, desired.memory);
     lines.push(row(
-        &format!("GiB {of}"),
-        [memory(before), memory(after), wanted(asked_memory.map(gib))],
+        &format!("GiB {measure}"),
+        [memory(before), memory(after), minimum(desired_memory.map(gib))],
         &difference,
     ));
 }
 
-fn row(what: &str, [before, after, asked]: [String; 3], difference: &str) -> String {
-    let difference = if asked.starts_with('≥') {
+fn row(label: &str, [before, after, desired]: [String; 3], difference: &str) -> String {
+    let difference = if desired.starts_with('≥') {
         difference
     } else {
         ""
     };
-    format!("{what:18}{before:>10}{after:>10}{asked:>12}      {difference}")
+    format!("{label:18}{before:>10}{after:>10}{desired:>12}      {difference}")
         .trim_end()
         .to_owned()
 }
 
-fn difference(over: i32) -> String {
-    match over {
+fn difference(excess: i32) -> String {
+    match excess {
         0 => "exactly".to_owned(),
-        1.. => format!("{over} over"),
-        _ => format!("{} short", -over),
+        1.. => format!("{excess} over"),
+        _ => format!("{} short", -excess),
     }
 }
 
-fn memory_difference(after: Bytes, asked: Bytes) -> String {
-    let over = gib(Bytes(after.0.abs_diff(asked.0)));
-    match after.cmp(&asked) {
-        _ if over == "0" => "exactly".to_owned(),
-        std::cmp::Ordering::Less => format!("{over} short"),
-        _ => format!("{over} over"),
+fn memory_difference(after: Bytes, desired: Bytes) -> String {
+    let excess = gib(Bytes(after.0.abs_diff(desired.0)));
+    match after.cmp(&desired) {
+        _ if excess == "0" => "exactly".to_owned(),
+        std::cmp::Ordering::Less => format!("{excess} short"),
+        _ => format!("{excess} over"),
     }
 }
 
-fn quorum(effects: &Effects) -> String {
-    let quorum = effects.quorum;
-    let of = |(healthy, all): (u8, u8)| format!("{healthy} of {all}");
+fn quorum(summary: &PlanSummary) -> String {
+    let quorum = summary.quorum;
+    let ratio = |(healthy, total): (u8, u8)| format!("{healthy} of {total}");
     let line = format!(
         "{:18}{:>10}{:>10}",
         "QUORUM",
-        of(quorum.before),
-        of(quorum.after)
+        ratio(quorum.before),
+        ratio(quorum.after)
     );
-    // Where a pool begins or ends there is nothing to keep.
+    // There is no quorum to preserve while a pool is created or destroyed.
     if quorum.before.1 == 0 || quorum.after.1 == 0 {
         return line;
     }

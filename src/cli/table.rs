@@ -1,22 +1,18 @@
-//! Plain tables: columns, two blanks between them, no boxes.
-//! Must never cut a value off: a terminal scrolls, a pipe has no width.
+//! Plain-text tables. Values are never truncated.
 
 use unicode_width::UnicodeWidthStr;
 
-/// Where a column's values stand.
+/// Horizontal alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Align {
-    /// Words.
     Left,
-    /// Numbers.
     Right,
 }
 
-/// Lines of a table with its heading. An empty cell is `-`: what is not known is never blank.
-#[must_use]
+/// Renders the heading and rows, with two spaces between columns. Empty cells become `-`.
 pub fn table<const N: usize>(heading: [(&str, Align); N], rows: &[[String; N]]) -> Vec<String> {
     let widths: [usize; N] = std::array::from_fn(|column| {
-        let cells = rows.iter().map(|row| shown(&row[column]).width());
+        let cells = rows.iter().map(|row| cell_text(&row[column]).width());
         cells.chain([heading[column].0.width()]).max().unwrap_or(0)
     });
     let line = |cells: [&str; N]| {
@@ -35,12 +31,12 @@ pub fn table<const N: usize>(heading: [(&str, Align); N], rows: &[[String; N]]) 
     let mut lines = vec![line(heading.map(|(name, _)| name))];
     lines.extend(
         rows.iter()
-            .map(|row| line(row.each_ref().map(|cell| shown(cell)))),
+            .map(|row| line(row.each_ref().map(|cell| cell_text(cell)))),
     );
     lines
 }
 
-fn shown(cell: &str) -> &str {
+fn cell_text(cell: &str) -> &str {
     if cell.is_empty() { "-" } else { cell }
 }
 
@@ -49,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_stand_to_the_right_and_what_is_unknown_is_a_dash() {
+    fn aligns_columns_and_shows_empty_cells_as_dashes() {
         let rows = [
             ["s01".to_owned(), "8".to_owned(), "a".to_owned()],
             ["server2".to_owned(), String::new(), String::new()],

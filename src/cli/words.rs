@@ -1,12 +1,9 @@
-//! Values as people read them.
-//! Must never turn what is unknown into a number.
+//! Formats values for tables.
 
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{deck::runtime::zone, fleet::Bytes};
 
-/// `2s`, `4m`, `3h`, `9d`: how old something is.
-#[must_use]
 pub fn age(at: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(at).as_secs().max(0);
     match seconds {
@@ -17,15 +14,11 @@ pub fn age(at: Timestamp, now: Timestamp) -> String {
     }
 }
 
-/// `23 Nov 18:30`, in this machine's zone: until when something holds.
-#[must_use]
 pub fn until(at: Timestamp) -> String {
-    let here = at.to_zoned(zone::here());
+    let here = at.to_zoned(zone::local());
     here.strftime("%-d %b %H:%M").to_string()
 }
 
-/// `1m02s`: how long something took.
-#[must_use]
 pub fn took(from: Timestamp, to: Timestamp) -> String {
     let span: SignedDuration = to.duration_since(from);
     let seconds = span.as_secs().max(0);
@@ -36,19 +29,14 @@ pub fn took(from: Timestamp, to: Timestamp) -> String {
     }
 }
 
-/// GiB without its unit, which stands in the heading: `250.8`, `48`.
-#[must_use]
 pub fn gib(bytes: Bytes) -> String {
     bytes.to_string().replace(" GiB", "")
 }
 
-/// What is there, or nothing, which a table shows as `-`.
-pub fn or_dash<T: ToString>(value: Option<T>) -> String {
+pub fn or_empty<T: ToString>(value: Option<T>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// The first line of a text that has a `hint:` on its second.
-#[must_use]
 pub fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }

@@ -1,37 +1,37 @@
-//! Kubernetes' amounts: `250m`, `1.5`, `128Mi`, `12e6`.
-//! Must never lose a thousandth: what is asked for is rounded up, as the scheduler does.
+//! Parses Kubernetes quantities such as `250m`, `1.5`, `128Mi` and `12e6`.
 
-/// The amount in thousandths, rounded up; none for what is no amount, is negative or is beyond 2⁹⁶.
-/// Source: apimachinery's resource.Quantity.
-#[must_use]
-pub fn thousandths(text: &str) -> Option<u128> {
+/// Returns the quantity in thousandths, rounded up like the scheduler does. Returns `None` if it is
+/// invalid, negative or at least 2⁹⁶.
+///
+/// Source: `resource.Quantity` in k8s.io/apimachinery.
+pub fn parse_milli(text: &str) -> Option<u128> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
     let (number, suffix) = text.split_at(end.unwrap_or(text.len()));
-    let (whole, part) = number.split_once('.').unwrap_or((number, ""));
-    let mut part = part.trim_end_matches('0').to_owned();
-    if whole.is_empty() && part.is_empty() && !number.contains('0') || number.len() > 30 {
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let mut fraction = fraction.trim_end_matches('0').to_owned();
+    if integer.is_empty() && fraction.is_empty() && !number.contains('0') || number.len() > 30 {
         return None;
     }
-    // What lies below a billionth of a billionth only rounds up.
-    let rest = part.len() > 18;
-    part.truncate(18);
-    let digits: u128 = format!("0{whole}{part}").parse().ok()?;
-    let digits = digits + u128::from(rest);
-    let down = u32::try_from(part.len()).ok()?;
-    let (times, ten) = unit(suffix)?;
-    let up = ten + 3;
-    let scaled = digits.checked_mul(times)?;
-    if up >= 0 {
-        let scaled = scaled.checked_mul(10_u128.checked_pow(up.unsigned_abs())?)?;
-        Some(scaled.div_ceil(10_u128.pow(down)))
+    // Digits beyond the 18th decimal place only affect rounding.
+    let truncated = fraction.len() > 18;
+    fraction.truncate(18);
+    let digits: u128 = format!("0{integer}{fraction}").parse().ok()?;
+    let digits = digits + u128::from(truncated);
+    let decimals = u32::try_from(fraction.len()).ok()?;
+    let (factor, exponent) = unit(suffix)?;
+    let milli_exponent = exponent + 3;
+    let scaled = digits.checked_mul(factor)?;
+    if milli_exponent >= 0 {
+        let scaled = scaled.checked_mul(10_u128.checked_pow(milli_exponent.unsigned_abs())?)?;
+        Some(scaled.div_ceil(10_u128.pow(decimals)))
     } else {
-        Some(scaled.div_ceil(10_u128.checked_pow(down + up.unsigned_abs())?))
+        Some(scaled.div_ceil(10_u128.checked_pow(decimals + milli_exponent.unsigned_abs())?))
     }
     .filter(|amount| *amount < 1 << 96)
 }
 
-/// What a suffix multiplies by: a factor and a power of ten.
+/// The multiplier of a suffix, as a factor and a power of ten.
 fn unit(suffix: &str) -> Option<(u128, i32)> {
     Some(match suffix {
         "" => (1, 0),
@@ -61,11 +61,11 @@ fn unit(suffix: &str) -> Option<(u128, i32)> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::thousandths;
+    use super::parse_milli;
 
     #[test]
-    fn amounts_are_read_as_kubernetes_writes_them() {
-        for (text, wanted) in [
+    fn parses_valid_quantities() {
+        for (text, expected) in [
             ("250m", 250),
             ("1", 1_000),
             ("1.5", 1_500),
@@ -83,12 +83,12 @@ mod tests {
             ("0.0001", 1),
             ("5e-1", 500),
         ] {
-            assert_eq!(thousandths(text), Some(wanted), "{text}");
+            assert_eq!(parse_milli(text), Some(expected), "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_amount_is_none() {
+    fn rejects_invalid_quantities() {
         for text in [
             "",
             ".",
@@ -100,14 +100,14 @@ mod tests {
             "9999999999999999999999999E",
             "1 Gi",
         ] {
-            assert_eq!(thousandths(text), None, "{text}");
+            assert_eq!(parse_milli(text), None, "{text}");
         }
     }
 
     proptest! {
         #[test]
-        fn no_text_is_too_strange(text in "[0-9.eEmkKMGTPin+-]{0,45}|\\PC*") {
-            let _amount = thousandths(&text);
+        fn never_panics(text in "[0-9.eEmkKMGTPin+-]{0,45}|\\PC*") {
+            let _amount = parse_milli(&text);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a pod asks for, as the scheduler counts it. Pure.
+//! Computes a pod's CPU and memory requests the way the scheduler does.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +7,25 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 
-use super::amount::thousandths;
-use crate::fleet::{Bytes, pods::Need};
+use super::amount::parse_milli;
+use crate::fleet::{Bytes, pods::Resources};
 
-/// What a pod asks for: thousandths of a CPU, and thousandths of a byte.
+/// CPU in millicores and memory in thousandths of a byte.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Ask {
+pub(super) struct ResourceRequests {
     cpu: u128,
     memory: u128,
 }
 
-impl Ask {
-    /// The same in the units of a plan.
-    pub fn need(self) -> Need {
-        Need {
+impl ResourceRequests {
+    /// Converts to the planner's units.
+    pub fn need(self) -> Resources {
+        Resources {
             millicores: self.millicores(),
             memory: self.bytes(),
         }
     }
 
-    /// Both together.
     pub(super) fn plus(self, other: Self) -> Self {
         Self {
             cpu: self.cpu + other.cpu,
@@ -34,64 +33,64 @@ impl Ask {
         }
     }
 
-    fn or_more(self, other: Self) -> Self {
+    fn max(self, other: Self) -> Self {
         Self {
             cpu: self.cpu.max(other.cpu),
             memory: self.memory.max(other.memory),
         }
     }
 
-    /// The amounts of CPU and memory in such a map; zero where there is none.
-    pub(super) fn read(amounts: &BTreeMap<String, Quantity>) -> Self {
-        let amount = |key| {
-            let amount = amounts.get(key);
-            amount
-                .and_then(|amount| thousandths(&amount.0))
+    /// Reads `cpu` and `memory` from a resource list. Missing values are zero.
+    pub(super) fn from_quantities(quantities: &BTreeMap<String, Quantity>) -> Self {
+        let quantity = |key| {
+            let quantity = quantities.get(key);
+            quantity
+                .and_then(|quantity| parse_milli(&quantity.0))
                 .unwrap_or(0)
         };
         Self {
-            cpu: amount("cpu"),
-            memory: amount("memory"),
+            cpu: quantity("cpu"),
+            memory: quantity("memory"),
         }
     }
 
-    /// All containers and sidecars together, or the greediest moment of the start, whichever is more, and the overhead;
-    /// what the pod asks for as a whole stands above its containers.
-    /// Source: kubernetes/component-helpers/resource, `PodRequests`.
-    pub(super) fn of_pod(spec: &PodSpec) -> Self {
+    /// The larger of the steady state (containers and sidecars) and the peak during initialization,
+    /// plus overhead. Pod-level requests override the containers'.
+    ///
+    /// Source: `PodRequests` in k8s.io/component-helpers/resource.
+    pub(super) fn for_pod(spec: &PodSpec) -> Self {
         let mut running = Self::default();
         let mut starting = Self::default();
         for container in spec.init_containers.iter().flatten() {
-            let one = requests(container);
+            let request = requests(container);
             if container.restart_policy.as_deref() == Some("Always") {
-                running = running.plus(one);
-                starting = starting.or_more(running);
+                running = running.plus(request);
+                starting = starting.max(running);
             } else {
-                starting = starting.or_more(running.plus(one));
+                starting = starting.max(running.plus(request));
             }
         }
         for container in &spec.containers {
             running = running.plus(requests(container));
         }
-        let mut all = running.or_more(starting);
-        let whole = spec.resources.as_ref();
-        if let Some(whole) = whole.and_then(|whole| whole.requests.as_ref()) {
-            let Self { cpu, memory } = Self::read(whole);
-            all.cpu = if whole.contains_key("cpu") {
+        let mut total = running.max(starting);
+        let pod_level = spec.resources.as_ref();
+        if let Some(pod_level) = pod_level.and_then(|pod_level| pod_level.requests.as_ref()) {
+            let Self { cpu, memory } = Self::from_quantities(pod_level);
+            total.cpu = if pod_level.contains_key("cpu") {
                 cpu
             } else {
-                all.cpu
+                total.cpu
             };
-            all.memory = if whole.contains_key("memory") {
+            total.memory = if pod_level.contains_key("memory") {
                 memory
             } else {
-                all.memory
+                total.memory
             };
         }
-        all.plus(spec.overhead.as_ref().map(Self::read).unwrap_or_default())
+        total.plus(spec.overhead.as_ref().map(Self::from_quantities).unwrap_or_default())
     }
 
-    /// Thousandths of a CPU.
     pub(super) fn millicores(self) -> u64 {
         u64::try_from(self.cpu).unwrap_or(u64::MAX)
     }
@@ -102,8 +101,8 @@ impl Ask {
     }
 }
 
-fn requests(container: &Container) -> Ask {
-    let requests = |all: &ResourceRequirements| all.requests.as_ref().map(Ask::read);
+fn requests(container: &Container) -> ResourceRequests {
+    let requests = |resources: &ResourceRequirements| resources.requests.as_ref().map(ResourceRequests::from_quantities);
     container
         .resources
         .as_ref()
@@ -129,27 +128,27 @@ mod tests {
         sidecar
     }
 
-    fn of(spec: &serde_json::Value) -> Ask {
-        Ask::of_pod(&serde_json::from_value(spec.clone()).unwrap())
+    fn pod_requests(spec: &serde_json::Value) -> ResourceRequests {
+        ResourceRequests::for_pod(&serde_json::from_value(spec.clone()).unwrap())
     }
 
     #[test]
-    fn containers_add_up_and_the_greediest_start_counts_when_it_is_more() {
-        let both = of(&json!({"containers": [container("100m", "64Mi"), container("1", "1Mi")]}));
+    fn uses_larger_of_container_sum_and_init_peak() {
+        let both = pod_requests(&json!({"containers": [container("100m", "64Mi"), container("1", "1Mi")]}));
         assert_eq!(
             both,
-            Ask {
+            ResourceRequests {
                 cpu: 1100,
                 memory: 65 * MI
             }
         );
-        let start = of(&json!({
+        let start = pod_requests(&json!({
             "initContainers": [container("2", "1Mi"), container("50m", "512Mi")],
             "containers": [container("100m", "64Mi")]
         }));
         assert_eq!(
             start,
-            Ask {
+            ResourceRequests {
                 cpu: 2000,
                 memory: 512 * MI
             }
@@ -157,15 +156,15 @@ mod tests {
     }
 
     #[test]
-    fn sidecars_run_on_and_are_there_while_later_ones_start() {
-        let pod = of(&json!({
+    fn sidecars_count_during_and_after_init() {
+        let pod = pod_requests(&json!({
             "initContainers": [sidecar("200m", "10Mi"), container("1", "1Mi")],
             "containers": [container("500m", "1Mi")],
             "overhead": {"cpu": "10m", "memory": "1Mi"}
         }));
         assert_eq!(
             pod,
-            Ask {
+            ResourceRequests {
                 cpu: 1210,
                 memory: 12 * MI
             }
@@ -173,12 +172,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pod_asks_as_a_whole_stands_above_its_containers() {
+    fn pod_level_requests_override_containers() {
         let spec =
             json!({"containers": [container("3", "5Mi")], "resources": {"requests": {"cpu": "1"}}});
         assert_eq!(
-            of(&spec),
-            Ask {
+            pod_requests(&spec),
+            ResourceRequests {
                 cpu: 1000,
                 memory: 5 * MI
             }

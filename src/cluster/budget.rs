@@ -1,4 +1,4 @@
-//! Disruption budgets: whose pods they keep, as the eviction API decides it. Pure.
+//! Predicts which evictions a `PodDisruptionBudget` (PDB) would block.
 
 use std::collections::BTreeMap;
 
@@ -7,84 +7,84 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement},
 };
 
-use super::pod::Leaves;
+use super::pod::EvictionInfo;
 use crate::fleet::pods;
 
-/// What is kept of a budget.
+/// The fields of a PDB that affect eviction.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Budget {
+pub(super) struct CachedPdb {
     selector: Option<LabelSelector>,
-    allows: bool,
-    /// Pods that are not ready may always go.
-    only_ready: bool,
-    seen: pods::Budget,
+    allows_disruption: bool,
+    /// `unhealthyPodEvictionPolicy: AlwaysAllow`.
+    always_evict_unhealthy: bool,
+    counts: pods::BudgetStatus,
 }
 
-/// What is kept of a budget.
-pub(super) fn budget(budget: &PodDisruptionBudget) -> Budget {
-    let (spec, status) = (budget.spec.as_ref(), budget.status.as_ref());
-    let count = |of: fn(&k8s_openapi::api::policy::v1::PodDisruptionBudgetStatus) -> i32| {
-        status.map_or(0, |status| u32::try_from(of(status)).unwrap_or(0))
+pub(super) fn summarize_pdb(pdb: &PodDisruptionBudget) -> CachedPdb {
+    let (spec, status) = (pdb.spec.as_ref(), pdb.status.as_ref());
+    let count = |field: fn(&k8s_openapi::api::policy::v1::PodDisruptionBudgetStatus) -> i32| {
+        status.map_or(0, |status| u32::try_from(field(status)).unwrap_or(0))
     };
     let policy = spec.and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
-    Budget {
+    CachedPdb {
         selector: spec.and_then(|spec| spec.selector.clone()),
-        allows: count(|status| status.disruptions_allowed) > 0,
-        only_ready: policy == Some("AlwaysAllow"),
-        seen: pods::Budget {
+        allows_disruption: count(|status| status.disruptions_allowed) > 0,
+        always_evict_unhealthy: policy == Some("AlwaysAllow"),
+        counts: pods::BudgetStatus {
             ready: count(|status| status.current_healthy),
-            wants: count(|status| status.desired_healthy),
-            all: count(|status| status.expected_pods),
+            required: count(|status| status.desired_healthy),
+            total: count(|status| status.expected_pods),
         },
     }
 }
 
-/// Those that want a pod to be ready.
-pub(super) fn that_want(budgets: &BTreeMap<String, Budget>) -> BTreeMap<String, pods::Budget> {
-    let want = |(_, budget): &(&String, &Budget)| budget.seen.wants > 0 && budget.seen.all > 0;
-    let some = budgets.iter().filter(want);
-    some.map(|(name, budget)| (name.clone(), budget.seen))
+/// PDBs that match at least one pod and require at least one to be healthy.
+pub(super) fn active(budgets: &BTreeMap<String, CachedPdb>) -> BTreeMap<String, pods::BudgetStatus> {
+    let is_active = |(_, pdb): &(&String, &CachedPdb)| pdb.counts.required > 0 && pdb.counts.total > 0;
+    let selected = budgets.iter().filter(is_active);
+    selected.map(|(name, pdb)| (name.clone(), pdb.counts))
         .collect()
 }
 
-/// The budgets that would say no if this pod (`NAMESPACE/NAME`) were evicted now.
+/// The PDBs that would block evicting `pod` (`NAMESPACE/NAME`) now.
+///
 /// Source: kubernetes/pkg/registry/core/pod/storage/eviction.go.
-pub(super) fn kept_by(
+pub(super) fn blocking_pdbs(
     pod: &str,
-    leaves: &Leaves,
-    budgets: &BTreeMap<String, Budget>,
+    eviction: &EvictionInfo,
+    budgets: &BTreeMap<String, CachedPdb>,
 ) -> Vec<String> {
-    let Some((space, _)) = pod.split_once('/').filter(|_| !leaves.pending) else {
+    let Some((namespace, _)) = pod.split_once('/').filter(|_| !eviction.pending) else {
         return Vec::new();
     };
-    let of_space = budgets.range(format!("{space}/")..);
-    let of_space = of_space.take_while(|(name, _)| {
-        let rest = name.strip_prefix(space);
+    let in_namespace = budgets.range(format!("{namespace}/")..);
+    let in_namespace = in_namespace.take_while(|(name, _)| {
+        let rest = name.strip_prefix(namespace);
         rest.is_some_and(|rest| rest.starts_with('/'))
     });
-    let covering = of_space.filter(|(_, budget)| budget.covers(&leaves.labels));
-    let all: Vec<(&String, &Budget)> = covering.collect();
+    let matching = in_namespace.filter(|(_, pdb)| pdb.selects(&eviction.labels));
+    let all: Vec<(&String, &CachedPdb)> = matching.collect();
     match &all[..] {
-        [(_, one)] if !one.keeps(leaves.ready) => Vec::new(),
-        // A pod of two budgets is never evicted, whatever they allow.
+        [(_, only)] if !only.blocks(eviction.ready) => Vec::new(),
+        // The API never evicts a pod that matches more than one PDB.
         _ => all.into_iter().map(|(name, _)| name.clone()).collect(),
     }
 }
 
-impl Budget {
-    fn keeps(&self, ready: bool) -> bool {
-        let pods::Budget {
+impl CachedPdb {
+    fn blocks(&self, ready: bool) -> bool {
+        let pods::BudgetStatus {
             ready: count,
-            wants,
+            required: desired,
             ..
-        } = self.seen;
-        let goes_unready = !ready && (self.only_ready || (count >= wants && wants > 0));
-        !self.allows && !goes_unready
+        } = self.counts;
+        let evictable_unhealthy = !ready && (self.always_evict_unhealthy || (count >= desired && desired > 0));
+        !self.allows_disruption && !evictable_unhealthy
     }
 
-    /// True when a pod with these labels (`app=pg,tier=db,`) is one of its own. One that selects nothing special selects all, one
-    /// without a selector none.
-    fn covers(&self, labels: &str) -> bool {
+    /// Matches labels formatted as `app=pg,tier=db,`. An empty selector matches all pods and a
+    /// missing one matches none.
+    fn selects(&self, labels: &str) -> bool {
         let Some(selector) = &self.selector else {
             return false;
         };
@@ -92,8 +92,8 @@ impl Budget {
             let mut all = labels.split(',').filter_map(|label| label.split_once('='));
             all.find(|(name, _)| *name == key).map(|(_, value)| value)
         };
-        let is = |(key, wanted): (&String, &String)| value(key) == Some(wanted);
-        let fits = |it: &LabelSelectorRequirement| {
+        let label_matches = |(key, expected): (&String, &String)| value(key) == Some(expected);
+        let expression_matches = |it: &LabelSelectorRequirement| {
             let found = value(&it.key);
             let listed = || {
                 let mut values = it.values.iter().flatten();
@@ -104,12 +104,12 @@ impl Budget {
                 "NotIn" => !listed(),
                 "Exists" => found.is_some(),
                 "DoesNotExist" => found.is_none(),
-                // One that we do not know keeps whatever it could.
+                // Assume that an unknown operator matches.
                 _ => true,
             }
         };
-        selector.match_labels.iter().flatten().all(is)
-            && selector.match_expressions.iter().flatten().all(fits)
+        selector.match_labels.iter().flatten().all(label_matches)
+            && selector.match_expressions.iter().flatten().all(expression_matches)
     }
 }
 
@@ -119,27 +119,27 @@ mod tests {
 
     use super::*;
 
-    fn read(selector: &Value, allowed: u32, policy: &str) -> Budget {
+    fn make_pdb(selector: &Value, allowed: u32, policy: &str) -> CachedPdb {
         let all = json!({
             "metadata": {"name": "b"},
             "spec": {"selector": selector, "unhealthyPodEvictionPolicy": policy},
             "status": {"disruptionsAllowed": allowed, "currentHealthy": 1, "desiredHealthy": 2, "expectedPods": 2}
         });
-        budget(&serde_json::from_value(all).unwrap())
+        summarize_pdb(&serde_json::from_value(all).unwrap())
     }
 
-    fn pod(labels: &str, ready: bool) -> Leaves {
-        Leaves {
+    fn pod(labels: &str, ready: bool) -> EvictionInfo {
+        EvictionInfo {
             labels: labels.to_owned(),
             ready,
-            ..Leaves::default()
+            ..EvictionInfo::default()
         }
     }
 
     #[test]
-    fn a_selector_selects_as_kubernetes_does() {
-        let one = |operator: &str, values: &[&str]| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": values}]});
-        for (selector, labels, wanted) in [
+    fn selector_matches_like_kubernetes() {
+        let expression = |operator: &str, values: &[&str]| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": values}]});
+        for (selector, labels, expected) in [
             (json!({}), "", true),
             (Value::Null, "app=pg,", false),
             (
@@ -152,53 +152,53 @@ mod tests {
                 "app=pg,tier=db,",
                 false,
             ),
-            (one("In", &["pg", "my"]), "app=my,", true),
-            (one("In", &["pg"]), "", false),
-            (one("NotIn", &["pg"]), "", true),
-            (one("NotIn", &["pg"]), "app=pg,", false),
-            (one("Exists", &[]), "app=,", true),
-            (one("DoesNotExist", &[]), "app=,", false),
+            (expression("In", &["pg", "my"]), "app=my,", true),
+            (expression("In", &["pg"]), "", false),
+            (expression("NotIn", &["pg"]), "", true),
+            (expression("NotIn", &["pg"]), "app=pg,", false),
+            (expression("Exists", &[]), "app=,", true),
+            (expression("DoesNotExist", &[]), "app=,", false),
         ] {
             assert_eq!(
-                read(&selector, 0, "").covers(labels),
-                wanted,
+                make_pdb(&selector, 0, "").selects(labels),
+                expected,
                 "{selector} {labels}"
             );
         }
     }
 
     #[test]
-    fn a_budget_keeps_what_the_eviction_api_would_refuse() {
+    fn blocks_the_same_pods_as_the_eviction_api() {
         let all = json!({});
-        let budgets = |list: Vec<(&str, Budget)>| {
+        let budgets = |list: Vec<(&str, CachedPdb)>| {
             let named = list.into_iter().map(|(name, it)| (name.to_owned(), it));
             named.collect::<BTreeMap<_, _>>()
         };
-        let kept =
-            |budgets: &BTreeMap<String, Budget>, pod: &Leaves| kept_by("db/pg-1", pod, budgets);
-        let firm = budgets(vec![
-            ("db/pg", read(&all, 0, "")),
-            ("db-2/pg", read(&all, 0, "")),
+        let blocking =
+            |budgets: &BTreeMap<String, CachedPdb>, pod: &EvictionInfo| blocking_pdbs("db/pg-1", pod, budgets);
+        let strict = budgets(vec![
+            ("db/pg", make_pdb(&all, 0, "")),
+            ("db-2/pg", make_pdb(&all, 0, "")),
         ]);
-        assert_eq!(kept(&firm, &pod("", true)), ["db/pg"]);
+        assert_eq!(blocking(&strict, &pod("", true)), ["db/pg"]);
         assert_eq!(
-            kept(&firm, &pod("", false)),
+            blocking(&strict, &pod("", false)),
             ["db/pg"],
-            "too few are ready as it is"
+            "the PDB is already below its minimum"
         );
-        let pending = Leaves {
+        let pending = EvictionInfo {
             pending: true,
             ..pod("", false)
         };
-        assert!(kept(&firm, &pending).is_empty());
-        let lax = budgets(vec![("db/pg", read(&all, 0, "AlwaysAllow"))]);
-        assert!(kept(&lax, &pod("", false)).is_empty());
+        assert!(blocking(&strict, &pending).is_empty());
+        let lax = budgets(vec![("db/pg", make_pdb(&all, 0, "AlwaysAllow"))]);
+        assert!(blocking(&lax, &pod("", false)).is_empty());
         let two = budgets(vec![
-            ("db/a", read(&all, 1, "")),
-            ("db/b", read(&all, 1, "")),
+            ("db/a", make_pdb(&all, 1, "")),
+            ("db/b", make_pdb(&all, 1, "")),
         ]);
-        assert_eq!(kept(&two, &pod("", true)), ["db/a", "db/b"]);
-        let one = budgets(vec![("db/a", read(&all, 1, ""))]);
-        assert!(kept(&one, &pod("", true)).is_empty());
+        assert_eq!(blocking(&two, &pod("", true)), ["db/a", "db/b"]);
+        let single = budgets(vec![("db/a", make_pdb(&all, 1, ""))]);
+        assert!(blocking(&single, &pod("", true)).is_empty());
     }
 }

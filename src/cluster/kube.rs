@@ -1,5 +1,5 @@
-//! `ClusterApi` by kube, through the SSH connection to a control plane: no route and no name server is needed.
-//! Must never run or read what a kubeconfig names: it comes from a server.
+//! Watches a cluster through an SSH tunnel to a control plane, so the API needs no route or DNS
+//! entry.
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
@@ -18,33 +18,29 @@ use secrecy::{ExposeSecret, SecretString};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::{ClusterApi, budget, pod, seen, shelf::Shelf, volume, warnings::Warnings};
+use super::{ClusterApi, budget, pod, seen, shelf::WatchCache, volume, warnings::WarningCache};
 use crate::{
-    fleet::{ClusterSeen, Pool, Server},
+    fleet::{ClusterStatus, Pool, Server},
     ssh::openssh::OpenSsh,
 };
 
-/// Nobody reads faster.
-const PICTURE_EVERY: Duration = Duration::from_secs(1);
-/// A watch on which nothing happens says nothing: the API is asked whether it lives.
-const ASK_EVERY: Duration = Duration::from_secs(10);
-/// For a connection and for an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// A control plane that restarts its API is away for some seconds; one that is away longer is gone.
-const GONE_AFTER: Duration = Duration::from_secs(15);
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
+/// An idle watch sends nothing, so liveness is checked separately.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Long enough to ride out a kube-apiserver restart.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
 
-type Heard<T> = Result<T, watcher::Error>;
+type WatchResult<T> = Result<T, watcher::Error>;
 
-/// Watches clusters over the connections of a transport.
+/// The [`ClusterApi`] for real clusters.
 #[derive(Debug, Clone)]
 pub struct KubeApi {
     ssh: Arc<OpenSsh>,
 }
 
 impl KubeApi {
-    /// Over these connections.
-    #[must_use]
-    pub const fn new(ssh: Arc<OpenSsh>) -> Self {
+        pub const fn new(ssh: Arc<OpenSsh>) -> Self {
         Self { ssh }
     }
 }
@@ -55,16 +51,16 @@ impl ClusterApi for KubeApi {
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
-        seen: &mut (dyn FnMut(ClusterSeen) + Send),
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> String {
-        let mut config = match config(pool, &kubeconfig).await {
+        let mut config = match sanitized_config(pool, &kubeconfig).await {
             Ok(config) => config,
             Err(error) => {
                 return format!("the kubeconfig of `{}` cannot be used: {error}", pool.name);
             }
         };
         let port = config.cluster_url.port_u16().unwrap_or(6443);
-        // The API listens on every address of its server.
+        // kube-apiserver listens on all addresses, including loopback.
         let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
             Ok(forward) => forward,
             Err(error) => return error.text,
@@ -74,19 +70,20 @@ impl ClusterApi for KubeApi {
             config.cluster_url = url;
             Client::try_from(config).map_err(|error| error.to_string())
         });
-        let why = match client {
-            Ok(client) => pictures(client, || forward.is_alive(), seen).await,
-            Err(why) => why,
+        let reason = match client {
+            Ok(client) => stream_snapshots(client, || forward.is_alive(), on_update).await,
+            Err(reason) => reason,
         };
         format!(
-            "the API of `{}` on `{}` does not answer: {why}\nhint: look whether that server is up and `crictl ps` there shows kube-apiserver",
+            "the API of `{}` on `{}` does not answer: {reason}\nhint: look whether that server is up and `crictl ps` there shows kube-apiserver",
             pool.name, control_plane.name
         )
     }
 }
 
-/// What a kubeconfig says about keys and certificates, and nothing else: no plugin, no file of ours, no proxy.
-async fn config(pool: &Pool, kubeconfig: &SecretString) -> Result<Config, KubeconfigError> {
+/// Builds a client configuration from inline credentials only. The kubeconfig comes from a server
+/// and is untrusted, so exec plugins, local file paths, proxies and TLS opt-outs are removed.
+async fn sanitized_config(pool: &Pool, kubeconfig: &SecretString) -> Result<Config, KubeconfigError> {
     let mut kubeconfig = Kubeconfig::from_yaml(kubeconfig.expose_secret())?;
     for user in kubeconfig
         .auth_infos
@@ -113,117 +110,117 @@ async fn config(pool: &Pool, kubeconfig: &SecretString) -> Result<Config, Kubeco
     config.proxy_url = None;
     config.accept_invalid_certs = false;
     config.tls_server_name = Some(pool.endpoint());
-    config.connect_timeout = Some(PATIENCE);
+    config.connect_timeout = Some(REQUEST_TIMEOUT);
     Ok(config)
 }
 
-/// Hands over pictures until the API is gone; answers why.
-async fn pictures(
+/// Publishes snapshots until the API becomes unreachable, then returns the last error.
+async fn stream_snapshots(
     client: Client,
     is_connected: impl Fn() -> bool,
-    seen: &mut (dyn FnMut(ClusterSeen) + Send),
+    on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> String {
-    let (mut nodes, mut pods) = (Shelf::new(), Shelf::new());
-    let (mut budgets, mut volumes) = (Shelf::new(), Shelf::new());
-    // Pages, so that a cluster's pods are never in memory at once.
-    let all = watcher::Config::default().page_size(250);
-    let mut of_nodes = follow::<Node>(&client, all.clone());
-    let mut of_pods = follow::<Pod>(&client, all.clone());
-    let mut of_budgets = follow::<PodDisruptionBudget>(&client, all.clone());
-    let mut of_volumes = follow::<PersistentVolume>(&client, all.clone());
-    // The API itself leaves the others out: they are nine of ten.
-    let mut of_events = follow::<Event>(&client, all.fields("type=Warning"));
-    let mut warnings = Warnings::default();
-    let mut draw = interval(PICTURE_EVERY);
-    draw.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut ask = interval(ASK_EVERY);
-    ask.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut changed, mut heard, mut last_heard) = (false, Timestamp::now(), Instant::now());
+    let (mut nodes, mut pods) = (WatchCache::new(), WatchCache::new());
+    let (mut budgets, mut volumes) = (WatchCache::new(), WatchCache::new());
+    // Paginate, so that the full pod objects are never all in memory.
+    let options = watcher::Config::default().page_size(250);
+    let mut node_events = watch_all::<Node>(&client, options.clone());
+    let mut pod_events = watch_all::<Pod>(&client, options.clone());
+    let mut pdb_events = watch_all::<PodDisruptionBudget>(&client, options.clone());
+    let mut volume_events = watch_all::<PersistentVolume>(&client, options.clone());
+    // Filter on the server: about 90% of events are not warnings.
+    let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
+    let mut warnings = WarningCache::default();
+    let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
+    snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ping_timer = interval(PING_INTERVAL);
+    ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut changed, mut observed_at, mut last_response) = (false, Timestamp::now(), Instant::now());
     let mut due = true;
-    let mut why = "it has not answered yet".to_owned();
+    let mut reason = "it has not answered yet".to_owned();
     loop {
-        let answer = tokio::select! {
-            event = of_nodes.try_next() => hear(&mut nodes, event, seen::node),
-            event = of_pods.try_next() => hear(&mut pods, event, pod::pod),
-            event = of_budgets.try_next() => {
-                changed |= forget(&mut budgets, &event);
-                hear(&mut budgets, event, budget::budget)
+        let result = tokio::select! {
+            event = node_events.try_next() => apply_event(&mut nodes, event, seen::summarize_node),
+            event = pod_events.try_next() => apply_event(&mut pods, event, pod::summarize_pod),
+            event = pdb_events.try_next() => {
+                changed |= invalidate_on_list_error(&mut budgets, &event);
+                apply_event(&mut budgets, event, budget::summarize_pdb)
             }
-            event = of_volumes.try_next() => {
-                changed |= forget(&mut volumes, &event);
-                hear(&mut volumes, event, volume::volume)
+            event = volume_events.try_next() => {
+                changed |= invalidate_on_list_error(&mut volumes, &event);
+                apply_event(&mut volumes, event, volume::summarize_volume)
             }
-            event = of_events.try_next() => {
+            event = warning_events.try_next() => {
                 event.map(|event| event.map(|event| warnings.apply(event)))
                     .map_err(|error| error.to_string())
             }
-            _ = ask.tick() => is_there(&client).await.map(|()| Some(true)),
-            _ = draw.tick() => {
+            _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
+            _ = snapshot_timer.tick() => {
                 if !is_connected() {
                     return "the connection to its server ended".to_owned();
                 }
-                if last_heard.elapsed() > GONE_AFTER {
-                    return why;
+                if last_response.elapsed() > UNREACHABLE_AFTER {
+                    return reason;
                 }
                 due = true;
                 Ok(None)
             }
         };
-        match answer {
+        match result {
             Ok(Some(new)) => {
                 changed |= new;
-                (heard, last_heard) = (Timestamp::now(), Instant::now());
+                (observed_at, last_response) = (Timestamp::now(), Instant::now());
             }
             Ok(None) => {}
-            Err(error) => why = error,
+            Err(error) => reason = error,
         }
-        // The first picture goes out at once, and then one a second at most.
-        if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.all(), pods.all()) {
-            seen(seen::cluster(
+        // Publish the first snapshot immediately and then at most one per interval.
+        if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
+            on_update(seen::build_status(
                 nodes,
                 pods,
-                budgets.all(),
-                volumes.all(),
-                warnings.recent(heard),
-                heard,
+                budgets.items(),
+                volumes.items(),
+                warnings.recent(observed_at),
+                observed_at,
             ));
             (changed, due) = (false, false);
         }
     }
 }
 
-/// Watches everything of a kind that these settings let through, also when it fails for a while.
-fn follow<K>(
+/// Watches a resource in all namespaces, retrying with backoff.
+fn watch_all<K>(
     client: &Client,
-    which: watcher::Config,
-) -> BoxStream<'static, Heard<watcher::Event<K>>>
+    options: watcher::Config,
+) -> BoxStream<'static, WatchResult<watcher::Event<K>>>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    let all = Api::<K>::all(client.clone());
-    watcher(all, which).default_backoff().boxed()
+    let api = Api::<K>::all(client.clone());
+    watcher(api, options).default_backoff().boxed()
 }
 
-/// Takes in what a watch said; true when what there is has changed.
-fn hear<K: Resource, T: PartialEq>(
-    shelf: &mut Shelf<T>,
-    event: Heard<Option<watcher::Event<K>>>,
-    read: fn(&K) -> T,
+/// Applies a watch event and returns whether the cache changed; `None` if there was no event.
+fn apply_event<K: Resource, T: PartialEq>(
+    cache: &mut WatchCache<T>,
+    event: WatchResult<Option<watcher::Event<K>>>,
+    summarize: fn(&K) -> T,
 ) -> Result<Option<bool>, String> {
     let event = event.map_err(|error| error.to_string())?;
-    Ok(event.map(|event| shelf.apply(event, read)))
+    Ok(event.map(|event| cache.apply(event, summarize)))
 }
 
-/// What cannot be listed now is not known, whatever it was before; true when something was.
-fn forget<T: PartialEq, E>(shelf: &mut Shelf<T>, event: &Heard<E>) -> bool {
-    matches!(event, Err(watcher::Error::InitialListFailed(_))) && shelf.forget()
+/// Marks the cache as unknown if listing failed. Returns whether it held data.
+fn invalidate_on_list_error<T: PartialEq, E>(cache: &mut WatchCache<T>, event: &WatchResult<E>) -> bool {
+    matches!(event, Err(watcher::Error::InitialListFailed(_))) && cache.invalidate()
 }
 
-/// Asks for the version: the smallest answer of a living API.
-async fn is_there(client: &Client) -> Result<(), String> {
-    match timeout(PATIENCE, client.apiserver_version()).await {
+/// Requests `/version`, the cheapest API call.
+async fn ping(client: &Client) -> Result<(), String> {
+    match timeout(REQUEST_TIMEOUT, client.apiserver_version()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())),
     }
 }

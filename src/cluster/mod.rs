@@ -1,5 +1,4 @@
-//! The window in: one Kubernetes cluster at a time, read only.
-//! Must never write to a cluster; writes go through scripts.
+//! Read-only view of Kubernetes clusters. All writes go through step scripts.
 
 pub mod amount;
 mod ask;
@@ -16,17 +15,17 @@ use std::future::Future;
 
 use secrecy::SecretString;
 
-use crate::fleet::{ClusterSeen, Pool, Server};
+use crate::fleet::{ClusterStatus, Pool, Server};
 
-/// Watches a cluster. Implementations: kube through the SSH connection, and the simulation.
+/// A source of cluster snapshots: the real API through an SSH tunnel, or the simulator.
 pub trait ClusterApi: Send + Sync + 'static {
-    /// Watches nodes and pods of `pool` through `control_plane` until the future is dropped, and hands
-    /// over the whole picture each time it has changed (at most once a second). Ends only with the reason why it cannot go on.
+    /// Watches `pool` through `control_plane` and passes a full snapshot to `on_update` after each
+    /// change, at most once a second. Completes only on failure, with the error.
     fn watch(
         &self,
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
-        seen: &mut (dyn FnMut(ClusterSeen) + Send),
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> impl Future<Output = String> + Send;
 }

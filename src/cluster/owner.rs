@@ -1,35 +1,35 @@
-//! What makes a pod anew, as people read it and as scripts know it.
 
 use std::fmt::Write;
 
-/// A Deployment's `ReplicaSet` and a `CronJob`'s Job have a new name each time: what made them is said instead.
-pub(super) fn made_by(kind: &str, name: &str, hash: Option<&String>) -> String {
-    let (kind, name) = (in_line(kind), in_line(name));
-    let (short, last) = name.rsplit_once('-').unwrap_or(("", &name));
-    // A CronJob names its Jobs by the minute, eight digits until the year 2160.
-    let minute = last.len() == 8 && last.bytes().all(|byte| byte.is_ascii_digit());
+/// Returns `KIND NAME` of a pod's workload. Generated `ReplicaSet` and Job names change, so they
+/// resolve to their Deployment or `CronJob`.
+pub(super) fn workload_name(kind: &str, name: &str, hash: Option<&String>) -> String {
+    let (kind, name) = (url_escape(kind), url_escape(name));
+    let (prefix, suffix) = name.rsplit_once('-').unwrap_or(("", &name));
+    // A CronJob's Jobs end in the Unix time in minutes, which has eight digits until 2160.
+    let minute = suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_digit());
     match kind.as_str() {
-        "ReplicaSet" if hash.is_some_and(|hash| hash == last) => format!("Deployment {short}"),
-        "Job" if minute => format!("CronJob {short}"),
+        "ReplicaSet" if hash.is_some_and(|hash| hash == suffix) => format!("Deployment {prefix}"),
+        "Job" if minute => format!("CronJob {prefix}"),
         _ => format!("{kind} {name}"),
     }
 }
 
-/// Kubernetes checks neither an owner's kind nor its name, and both are words of scripts: what is no name is written as in an address, as the
-/// drain script has it.
-fn in_line(text: &str) -> String {
-    let mut line = String::with_capacity(text.len());
+/// Escapes like Go's `urlquery`, which `drain.sh` uses. Kubernetes does not validate an owner's
+/// kind or name, and both are passed to scripts.
+fn url_escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                line.push(char::from(byte));
+                escaped.push(char::from(byte));
             }
-            b' ' => line.push('+'),
-            // A text takes whatever is written into it.
-            _ => write!(line, "%{byte:02X}").unwrap_or_default(),
+            b' ' => escaped.push('+'),
+            // Writing to a `String` cannot fail.
+            _ => write!(escaped, "%{byte:02X}").unwrap_or_default(),
         }
     }
-    line
+    escaped
 }
 
 #[cfg(test)]
@@ -37,8 +37,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_that_is_no_name_is_one_word_all_the_same() {
-        assert_eq!(in_line("redis-7.2"), "redis-7.2");
-        assert_eq!(in_line("y\nkube-system x"), "y%0Akube-system+x");
+    fn url_escape_removes_whitespace() {
+        assert_eq!(url_escape("redis-7.2"), "redis-7.2");
+        assert_eq!(url_escape("y\nkube-system x"), "y%0Akube-system+x");
     }
 }

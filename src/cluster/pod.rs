@@ -1,76 +1,74 @@
-//! What is kept of a pod: where it is, what it asks for, and what a drain of its node would take from it. Pure.
-//! Must never keep an object of the API: a pod is 100 times what we need of it.
+//! Summarizes pods and classifies how a drain would affect them.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{
-    ask::Ask,
-    budget::{Budget, kept_by},
+    ask::ResourceRequests,
+    budget::{CachedPdb, blocking_pdbs},
     owner,
-    volume::{self, Volume},
+    volume::{self, CachedVolume},
 };
 use crate::fleet::{
-    NodeSeen,
-    pods::{Leaving, NamedPod, Need},
+    NodeStatus,
+    pods::{EvictablePods, NamedPod, Resources},
 };
 
-/// What is kept of a pod.
+/// The fields of a pod that planning needs, about 1% of the API object's size.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct PodSeen {
+pub(super) struct CachedPod {
     pub node: Option<String>,
-    pub over: bool,
-    /// Its deletion was asked for.
-    pub ends: bool,
-    pub ask: Ask,
-    /// None for one that stays on its node, and for one that ends already and has nobody waiting for its name.
-    pub leaves: Option<Box<Leaves>>,
+    /// The phase is `Succeeded` or `Failed`.
+    pub finished: bool,
+    pub terminating: bool,
+    pub requests: ResourceRequests,
+    /// `None` if a drain ignores the pod: static, `DaemonSet` and finished pods, and terminating
+    /// pods outside a `StatefulSet`.
+    pub eviction: Option<Box<EvictionInfo>>,
 }
 
-/// What a drain has to know of a pod.
+/// What determines whether a pod can be evicted and what it would lose.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Leaves {
-    /// `StatefulSet redis`.
+pub(super) struct EvictionInfo {
+    /// The controlling workload, such as `StatefulSet redis`.
     pub owner: Option<String>,
-    /// It has data on its node: an emptyDir, or a hostPath that it writes to.
-    pub local: bool,
-    /// Its persistent volumes' claims: `db/data-pg-0`.
+    /// Uses a disk-backed emptyDir or a writable hostPath.
+    pub has_local_data: bool,
+    /// PVC names, such as `db/data-pg-0`.
     pub claims: Vec<String>,
-    /// `app=pg,tier=db,`: neither sign can stand in a label.
+    /// Formatted as `app=pg,tier=db,`. Labels cannot contain either separator.
     pub labels: String,
-    /// It has not started.
     pub pending: bool,
     pub ready: bool,
 }
 
-/// What is kept of a pod.
-pub(super) fn pod(pod: &Pod) -> PodSeen {
+pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
     let phase = pod
         .status
         .as_ref()
         .and_then(|status| status.phase.as_deref());
     let spec = pod.spec.as_ref();
-    let over = matches!(phase, Some("Succeeded" | "Failed"));
-    PodSeen {
+    let finished = matches!(phase, Some("Succeeded" | "Failed"));
+    CachedPod {
         node: spec.and_then(|spec| spec.node_name.clone()),
-        over,
-        ends: pod.metadata.deletion_timestamp.is_some(),
-        ask: spec.map(Ask::of_pod).unwrap_or_default(),
-        leaves: leaves(pod, phase == Some("Pending")).filter(|_| !over),
+        finished,
+        terminating: pod.metadata.deletion_timestamp.is_some(),
+        requests: spec.map(ResourceRequests::for_pod).unwrap_or_default(),
+        eviction: eviction_info(pod, phase == Some("Pending")).filter(|_| !finished),
     }
 }
 
-fn leaves(pod: &Pod, pending: bool) -> Option<Box<Leaves>> {
+fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
     let meta = &pod.metadata;
-    let mut notes = meta.annotations.iter().flatten();
-    let mirror = notes.any(|(key, _)| key == "kubernetes.io/config.mirror");
+    let mut annotations = meta.annotations.iter().flatten();
+    let mirror = annotations.any(|(key, _)| key == "kubernetes.io/config.mirror");
     let mut owners = meta.owner_references.iter().flatten();
     let owner = owners.find(|owner| owner.controller == Some(true));
-    let stays = mirror || owner.is_some_and(|owner| owner.kind == "DaemonSet");
-    // The next pod of a StatefulSet has the same name: it starts elsewhere only once this one is gone.
-    let is_named = owner.is_some_and(|owner| owner.kind == "StatefulSet");
-    if stays || meta.deletion_timestamp.is_some() && !is_named {
+    let node_bound = mirror || owner.is_some_and(|owner| owner.kind == "DaemonSet");
+    // A StatefulSet reuses the pod's name, so the replacement cannot start until this one is gone.
+    let is_stateful = owner.is_some_and(|owner| owner.kind == "StatefulSet");
+    if node_bound || meta.deletion_timestamp.is_some() && !is_stateful {
         return None;
     }
     let labels = meta.labels.iter().flatten();
@@ -83,76 +81,77 @@ fn leaves(pod: &Pod, pending: bool) -> Option<Box<Leaves>> {
         .as_ref()
         .and_then(|status| status.conditions.as_ref());
     let mut conditions = conditions.into_iter().flatten();
-    Some(Box::new(Leaves {
-        owner: owner.map(|owner| owner::made_by(&owner.kind, &owner.name, hash)),
-        local: pod.spec.as_ref().is_some_and(volume::has_local_data),
+    Some(Box::new(EvictionInfo {
+        owner: owner.map(|owner| owner::workload_name(&owner.kind, &owner.name, hash)),
+        has_local_data: pod.spec.as_ref().is_some_and(volume::has_local_data),
         claims: volume::claims(pod),
         labels: labels.fold(String::new(), |all, (key, value)| {
             all + key + "=" + value + ","
         }),
         pending,
-        ready: conditions.any(|one| one.type_ == "Ready" && one.status == "True"),
+        ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
     }))
 }
 
-/// What has to leave each node: by name where somebody has to read about it, as numbers for all.
-pub(super) fn leaving<'a>(
-    pods: &'a BTreeMap<String, PodSeen>,
-    budgets: Option<&BTreeMap<String, Budget>>,
-    volumes: Option<&BTreeMap<String, Volume>>,
-    nodes: &'a BTreeMap<String, NodeSeen>,
-) -> BTreeMap<&'a str, Leaving> {
+/// The effect of draining each node. Pods that would lose data or are blocked are listed by name;
+/// the rest are only counted.
+pub(super) fn drain_impact<'a>(
+    pods: &'a BTreeMap<String, CachedPod>,
+    budgets: Option<&BTreeMap<String, CachedPdb>>,
+    volumes: Option<&BTreeMap<String, CachedVolume>>,
+    nodes: &'a BTreeMap<String, NodeStatus>,
+) -> BTreeMap<&'a str, EvictablePods> {
     let volumes = volumes.map(volume::by_claim).unwrap_or_default();
-    let mut asks: BTreeMap<&str, BTreeMap<Need, u32>> = BTreeMap::new();
-    let mut found: BTreeMap<&str, Leaving> = BTreeMap::new();
+    let mut requests: BTreeMap<&str, BTreeMap<Resources, u32>> = BTreeMap::new();
+    let mut impact: BTreeMap<&str, EvictablePods> = BTreeMap::new();
     for (name, pod) in pods {
-        let (Some(node), Some(leaves)) = (&pod.node, &pod.leaves) else {
+        let (Some(node), Some(eviction)) = (&pod.node, &pod.eviction) else {
             continue;
         };
-        // Where a kubelet works it is gone in a moment.
-        if pod.ends && nodes.get(node).is_some_and(|node| node.ready) {
+        // On a Ready node a terminating pod is about to disappear.
+        if pod.terminating && nodes.get(node).is_some_and(|node| node.ready) {
             continue;
         }
-        let mut claimed = leaves.claims.iter();
+        let mut claimed = eviction.claims.iter();
         let named = NamedPod {
             name: name.clone(),
-            owner: leaves.owner.clone(),
-            local: leaves.local,
-            volume: claimed.any(|claim| {
+            owner: eviction.owner.clone(),
+            local_data: eviction.has_local_data,
+            local_volume: claimed.any(|claim| {
                 let volume = volumes.get(claim.as_str());
-                volume.is_some_and(|volume| volume.ends_with(node))
+                volume.is_some_and(|volume| volume.is_local_to(node))
             }),
-            kept_by: budgets.map_or_else(Vec::new, |all| kept_by(name, leaves, all)),
+            blocked_by: budgets.map_or_else(Vec::new, |all| blocking_pdbs(name, eviction, all)),
         };
-        let owner = leaves.owner.as_deref().unwrap_or_default();
-        if !leaves.pending
+        let owner = eviction.owner.as_deref().unwrap_or_default();
+        if !eviction.pending
             && let Some((_, job)) = owner.split_once("Job ")
         {
-            let space = name.split('/').next().unwrap_or_default();
-            let jobs = &mut found.entry(node).or_default().jobs;
-            if jobs.len() < Leaving::JOBS {
-                jobs.insert(format!("{space}/{job}"));
+            let namespace = name.split('/').next().unwrap_or_default();
+            let jobs = &mut impact.entry(node).or_default().jobs;
+            if jobs.len() < EvictablePods::MAX_JOBS {
+                jobs.insert(format!("{namespace}/{job}"));
             }
         }
-        // One that does not start anywhere else needs no room there.
+        // A pod that cannot be rescheduled needs no capacity elsewhere.
         if named.can_move() {
-            *asks
+            *requests
                 .entry(node)
                 .or_default()
-                .entry(pod.ask.need())
+                .entry(pod.requests.need())
                 .or_default() += 1;
         }
-        if named.loses() || !named.kept_by.is_empty() {
-            found.entry(node).or_default().named.push(named);
+        if named.loses_data() || !named.blocked_by.is_empty() {
+            impact.entry(node).or_default().named.push(named);
         }
     }
     for (node, volume) in volume::unused(pods, &volumes, nodes) {
-        found.entry(node).or_default().named.push(volume);
+        impact.entry(node).or_default().named.push(volume);
     }
-    for (node, asks) in asks {
-        found.entry(node).or_default().asks = asks.into_iter().collect();
+    for (node, requests) in requests {
+        impact.entry(node).or_default().requests = requests.into_iter().collect();
     }
-    found
+    impact
 }
 
 #[cfg(test)]
@@ -162,27 +161,27 @@ mod tests {
     use super::*;
     use crate::fleet::Bytes;
 
-    fn seen(list: &Value) -> Leaving {
-        with(list, None)
+    fn impact_of(list: &Value) -> EvictablePods {
+        impact_with_volumes(list, None)
     }
 
-    fn with(list: &Value, volumes: Option<&BTreeMap<String, Volume>>) -> Leaving {
+    fn impact_with_volumes(list: &Value, volumes: Option<&BTreeMap<String, CachedVolume>>) -> EvictablePods {
         let read = |it: &Value| {
             let name = format!("a/{}", it["metadata"]["name"].as_str().unwrap());
-            let mut whole = it.clone();
-            whole["spec"]["nodeName"] = json!("s01");
-            whole["spec"]["containers"] =
+            let mut object = it.clone();
+            object["spec"]["nodeName"] = json!("s01");
+            object["spec"]["containers"] =
                 json!([{"name": "c", "resources": {"requests": {"cpu": "250m", "memory": "1Mi"}}}]);
-            (name, pod(&serde_json::from_value(whole).unwrap()))
+            (name, summarize_pod(&serde_json::from_value(object).unwrap()))
         };
         let pods = list.as_array().unwrap().iter().map(read).collect();
-        let nodes = BTreeMap::from([("s01".to_owned(), NodeSeen::default())]);
-        leaving(&pods, Some(&BTreeMap::new()), volumes, &nodes)
+        let nodes = BTreeMap::from([("s01".to_owned(), NodeStatus::default())]);
+        drain_impact(&pods, Some(&BTreeMap::new()), volumes, &nodes)
             .remove("s01")
             .unwrap_or_default()
     }
 
-    fn of(name: &str, kind: &str, owner: &str, volumes: &Value) -> Value {
+    fn owned_pod(name: &str, kind: &str, owner: &str, volumes: &Value) -> Value {
         let owners = json!([{"apiVersion": "v1", "kind": kind, "name": owner, "uid": "u", "controller": true}]);
         json!({
             "metadata": {"namespace": "a", "name": name, "labels": {"pod-template-hash": "5d9f"}, "ownerReferences": owners},
@@ -191,28 +190,28 @@ mod tests {
     }
 
     #[test]
-    fn only_pods_that_lose_something_are_named_and_what_makes_them_has_a_name_that_stays() {
+    fn lists_only_pods_with_data_loss_by_workload() {
         let (disk, memory) = (
             json!([{"name": "v", "emptyDir": {}}]),
             json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]),
         );
-        let mut over = of("over", "Job", "x", &disk);
-        over["status"]["phase"] = json!("Succeeded");
-        let mut ending = of("ending", "Job", "x", &disk);
-        ending["metadata"]["deletionTimestamp"] = json!("2026-11-21T12:00:00Z");
-        let all = seen(&json!([
-            of("shop-1", "ReplicaSet", "shop-5d9f", &disk),
-            of("own-1", "ReplicaSet", "own-7777", &disk),
-            of("backup-1", "Job", "backup-29391040", &disk),
-            of("cache-0", "StatefulSet", "cache", &memory),
-            of("log-1", "DaemonSet", "log", &disk),
+        let mut finished = owned_pod("over", "Job", "x", &disk);
+        finished["status"]["phase"] = json!("Succeeded");
+        let mut terminating = owned_pod("ending", "Job", "x", &disk);
+        terminating["metadata"]["deletionTimestamp"] = json!("2026-11-21T12:00:00Z");
+        let all = impact_of(&json!([
+            owned_pod("shop-1", "ReplicaSet", "shop-5d9f", &disk),
+            owned_pod("own-1", "ReplicaSet", "own-7777", &disk),
+            owned_pod("backup-1", "Job", "backup-29391040", &disk),
+            owned_pod("cache-0", "StatefulSet", "cache", &memory),
+            owned_pod("log-1", "DaemonSet", "log", &disk),
             {"metadata": {"name": "etcd", "annotations": {"kubernetes.io/config.mirror": "x"}}},
             {"metadata": {"name": "shell"}, "status": {"phase": "Running"}},
-            over, ending,
+            finished, terminating,
         ]));
-        let makers: Vec<String> = all.named.iter().map(NamedPod::maker).collect();
+        let workloads: Vec<String> = all.named.iter().map(NamedPod::workload_key).collect();
         assert_eq!(
-            makers,
+            workloads,
             [
                 "a/CronJob/backup",
                 "a/ReplicaSet/own-7777",
@@ -220,21 +219,21 @@ mod tests {
                 "a/Deployment/shop"
             ]
         );
-        let need = Need {
+        let need = Resources {
             millicores: 250,
             memory: Bytes(1 << 20),
         };
-        assert_eq!(all.asks, [(need, 4)]);
+        assert_eq!(all.requests, [(need, 4)]);
         assert_eq!(all.jobs, ["a/backup".to_owned()].into());
     }
 
     #[test]
-    fn a_pod_whose_volume_only_its_server_has_is_named_and_needs_no_room_elsewhere() {
+    fn pod_with_local_volume_is_listed_and_not_rescheduled() {
         let claims =
             |claim: &str| json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
         let pods = json!([
-            of("pg-0", "StatefulSet", "pg", &claims("here")),
-            of("my-0", "StatefulSet", "my", &claims("elsewhere")),
+            owned_pod("pg-0", "StatefulSet", "pg", &claims("here")),
+            owned_pod("my-0", "StatefulSet", "my", &claims("elsewhere")),
         ]);
         let volume = |claim: &str, kind: &str| {
             let here =
@@ -249,8 +248,8 @@ mod tests {
                 "claimRef": {"namespace": "a", "name": claim},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}
             });
-            let whole = json!({"spec": spec, "metadata": {}, "status": {"phase": "Bound"}});
-            let read = volume::volume(&serde_json::from_value(whole).unwrap());
+            let object = json!({"spec": spec, "metadata": {}, "status": {"phase": "Bound"}});
+            let read = volume::summarize_volume(&serde_json::from_value(object).unwrap());
             (claim.to_owned(), read)
         };
         let volumes = [
@@ -259,15 +258,15 @@ mod tests {
             volume("idle", "local"),
         ];
         let volumes = volumes.into();
-        let all = with(&pods, Some(&volumes));
-        let makers: Vec<String> = all.named.iter().map(NamedPod::maker).collect();
+        let all = impact_with_volumes(&pods, Some(&volumes));
+        let workloads: Vec<String> = all.named.iter().map(NamedPod::workload_key).collect();
         assert_eq!(
-            makers,
+            workloads,
             [
                 "a/StatefulSet/pg/volume",
                 "a/PersistentVolumeClaim/idle/volume"
             ]
         );
-        assert_eq!(all.asks.iter().map(|(_, count)| count).sum::<u32>(), 1);
+        assert_eq!(all.requests.iter().map(|(_, count)| count).sum::<u32>(), 1);
     }
 }

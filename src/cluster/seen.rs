@@ -1,5 +1,4 @@
-//! From a cluster's nodes and pods to what we keep of them. Pure.
-//! Must never keep an object of the API: a pod is 100 times what we need of it.
+//! Builds a cluster's status from its cached nodes, pods, PDBs and volumes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,19 +9,19 @@ use k8s_openapi::{
 };
 
 use super::{
-    ask::Ask,
-    budget::{self, Budget},
-    pod::{PodSeen, leaving, pod},
-    volume::Volume,
+    ask::ResourceRequests,
+    budget::{self, CachedPdb},
+    pod::{CachedPod, drain_impact, summarize_pod},
+    volume::CachedVolume,
 };
 use crate::fleet::{
-    ClusterSeen, NodeSeen,
-    cluster::{Pressure, PressureKind, Warning},
-    pods::Need,
+    ClusterStatus, NodeStatus,
+    cluster::{Pressure, PressureKind, WarningEvent},
+    pods::Resources,
 };
 
-/// What a node is, without its pods.
-pub(super) fn node(node: &Node) -> NodeSeen {
+/// Converts a Node. The pod totals are filled in by `build_status`.
+pub(super) fn summarize_node(node: &Node) -> NodeStatus {
     let spec = node.spec.as_ref();
     let status = node.status.as_ref();
     let info = status.and_then(|status| status.node_info.as_ref());
@@ -30,18 +29,18 @@ pub(super) fn node(node: &Node) -> NodeSeen {
     let ready = conditions
         .into_iter()
         .flatten()
-        .find(|one| one.type_ == "Ready");
+        .find(|condition| condition.type_ == "Ready");
     let allocatable = status.and_then(|status| status.allocatable.as_ref());
-    let max = allocatable.map(Ask::read).unwrap_or_default();
-    NodeSeen {
+    let max = allocatable.map(ResourceRequests::from_quantities).unwrap_or_default();
+    NodeStatus {
         ready: ready.is_some_and(|ready| ready.status == "True"),
         cordoned: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
         version: info
             .map(|info| info.kubelet_version.clone())
             .unwrap_or_default(),
         machine: info.map(|info| info.machine_id.clone()).unwrap_or_default(),
-        max_millicores: max.millicores(),
-        max_memory: max.bytes(),
+        allocatable_millicores: max.millicores(),
+        allocatable_memory: max.bytes(),
         max_pods: allocatable
             .and_then(|all| all.get("pods")?.0.parse().ok())
             .unwrap_or(0),
@@ -54,103 +53,104 @@ pub(super) fn node(node: &Node) -> NodeSeen {
             .flatten()
             .filter_map(pressure)
             .collect(),
-        reserved: spec
+        tainted: spec
             .and_then(|spec| spec.taints.as_ref())
             .into_iter()
             .flatten()
-            .any(reserves),
-        ..NodeSeen::default()
+            .any(is_blocking_user_taint),
+        ..NodeStatus::default()
     }
 }
 
-/// A taint that a person gave: Kubernetes' own tell of conditions, which are known, and of control planes, where nobody looks for a place.
-fn reserves(taint: &Taint) -> bool {
+/// Whether a user-defined taint prevents scheduling. Built-in taints mirror node conditions and the
+/// control-plane role, which are tracked separately.
+fn is_blocking_user_taint(taint: &Taint) -> bool {
     taint.effect != "PreferNoSchedule" && !taint.key.contains("kubernetes.io/")
 }
 
-/// A condition that is so and should not be.
 fn pressure(condition: &NodeCondition) -> Option<Pressure> {
-    let kind = PressureKind::of_condition(&condition.type_)?;
+    let kind = PressureKind::from_condition(&condition.type_)?;
     let since = condition.last_transition_time.as_ref().map(|time| time.0);
     (condition.status == "True").then_some(Pressure { kind, since })
 }
 
-/// The picture of a cluster whose lists of nodes and of pods were printed as JSON (`kubectl get -A -o json`).
+/// Builds a status from the output of `kubectl get nodes -o json` and `kubectl get pods -A -o
+/// json`.
 ///
 /// # Errors
-/// For what is no such list.
-pub fn read(nodes: &str, pods: &str, heard: Timestamp) -> serde_json::Result<ClusterSeen> {
+/// If either list is malformed.
+pub fn from_json(nodes: &str, pods: &str, observed_at: Timestamp) -> serde_json::Result<ClusterStatus> {
     let nodes: List<Node> = serde_json::from_str(nodes)?;
     let pods: List<Pod> = serde_json::from_str(pods)?;
     let name = |it: Option<String>| it.unwrap_or_default();
     let nodes = nodes.items.into_iter();
-    let nodes = nodes.map(|it| (name(it.metadata.name.clone()), node(&it)));
+    let nodes = nodes.map(|it| (name(it.metadata.name.clone()), summarize_node(&it)));
     let pods = pods.items.into_iter().map(|it| {
-        let (space, own) = (it.metadata.namespace.clone(), it.metadata.name.clone());
-        (format!("{}/{}", name(space), name(own)), pod(&it))
+        let (namespace, pod_name) = (it.metadata.namespace.clone(), it.metadata.name.clone());
+        (format!("{}/{}", name(namespace), name(pod_name)), summarize_pod(&it))
     });
-    Ok(cluster(
+    Ok(build_status(
         &nodes.collect(),
         &pods.collect(),
         None,
         None,
         None,
-        heard,
+        observed_at,
     ))
 }
 
-/// The whole picture.
-pub(super) fn cluster(
-    nodes: &BTreeMap<String, NodeSeen>,
-    pods: &BTreeMap<String, PodSeen>,
-    budgets: Option<&BTreeMap<String, Budget>>,
-    volumes: Option<&BTreeMap<String, Volume>>,
-    warnings: Option<Vec<Warning>>,
-    heard: Timestamp,
-) -> ClusterSeen {
-    let mut sums: BTreeMap<&str, (u32, Ask)> = BTreeMap::new();
-    let (mut pending, mut waiting) = (0, Ask::default());
-    let mut queue: BTreeMap<Need, u32> = BTreeMap::new();
-    for pod in pods.values().filter(|pod| !pod.over) {
-        // The API lists a pod as running for up to a minute after its node was deleted: it runs nowhere.
+/// `None` for `budgets`, `volumes` or `warnings` means that they could not be listed.
+pub(super) fn build_status(
+    nodes: &BTreeMap<String, NodeStatus>,
+    pods: &BTreeMap<String, CachedPod>,
+    budgets: Option<&BTreeMap<String, CachedPdb>>,
+    volumes: Option<&BTreeMap<String, CachedVolume>>,
+    warnings: Option<Vec<WarningEvent>>,
+    observed_at: Timestamp,
+) -> ClusterStatus {
+    let mut sums: BTreeMap<&str, (u32, ResourceRequests)> = BTreeMap::new();
+    let (mut pending, mut waiting) = (0, ResourceRequests::default());
+    let mut queue: BTreeMap<Resources, u32> = BTreeMap::new();
+    for pod in pods.values().filter(|pod| !pod.finished) {
+        // The API lists a pod as running for up to a minute after its node is deleted.
         match pod.node.as_ref().filter(|node| nodes.contains_key(*node)) {
-            // Where nobody can end it, it stays listed for ever, beside the one in its place.
-            Some(node) if pod.ends && !nodes[node].ready => (),
+            // On a NotReady node a terminating pod stays listed alongside its replacement.
+            Some(node) if pod.terminating && !nodes[node].ready => (),
             Some(node) => {
                 let (count, sum) = sums.entry(node).or_default();
                 *count += 1;
-                *sum = sum.plus(pod.ask);
+                *sum = sum.plus(pod.requests);
             }
-            None if pod.node.is_some() && (pod.ends || pod.leaves.is_none()) => (),
+            None if pod.node.is_some() && (pod.terminating || pod.eviction.is_none()) => (),
             None => {
-                (pending, waiting) = (pending + 1, waiting.plus(pod.ask));
-                *queue.entry(pod.ask.need()).or_default() += 1;
+                (pending, waiting) = (pending + 1, waiting.plus(pod.requests));
+                *queue.entry(pod.requests.need()).or_default() += 1;
             }
         }
     }
-    let mut leaving = leaving(pods, budgets, volumes, nodes);
-    let mut with_pods = |(name, node): (&String, &NodeSeen)| {
-        let (pods, req) = sums.get(name.as_str()).copied().unwrap_or_default();
-        let node = NodeSeen {
+    let mut impact = drain_impact(pods, budgets, volumes, nodes);
+    let mut with_pods = |(name, node): (&String, &NodeStatus)| {
+        let (pods, requested) = sums.get(name.as_str()).copied().unwrap_or_default();
+        let node = NodeStatus {
             pods,
-            req_millicores: req.millicores(),
-            req_memory: req.bytes(),
-            leaving: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
+            requested_millicores: requested.millicores(),
+            requested_memory: requested.bytes(),
+            evictable: Some(Arc::new(impact.remove(name.as_str()).unwrap_or_default())),
             ..node.clone()
         };
         (name.clone(), node)
     };
-    ClusterSeen {
-        seen: Some(heard),
-        tried: None,
-        trouble: None,
+    ClusterStatus {
+        last_seen: Some(observed_at),
+        last_attempt: None,
+        error: None,
         nodes: nodes.iter().map(&mut with_pods).collect(),
         pending,
-        waiting: waiting.need(),
-        queue: queue.into_iter().collect(),
+        pending_requests: waiting.need(),
+        pending_by_size: queue.into_iter().collect(),
         warnings,
-        budgets: budgets.map(budget::that_want),
-        volumes: volumes.is_some(),
+        budgets: budgets.map(budget::active),
+        volumes_known: volumes.is_some(),
     }
 }
 
@@ -161,14 +161,14 @@ mod tests {
     use super::*;
     use crate::fleet::Bytes;
 
-    fn read_pod(spec: &serde_json::Value, phase: &str) -> PodSeen {
+    fn read_pod(spec: &serde_json::Value, phase: &str) -> CachedPod {
         let all = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": phase}});
-        pod(&serde_json::from_value(all).unwrap())
+        summarize_pod(&serde_json::from_value(all).unwrap())
     }
 
     #[test]
-    fn a_node_is_read_whole() {
-        let read: Node = serde_json::from_value(json!({
+    fn converts_all_node_fields() {
+        let object: Node = serde_json::from_value(json!({
             "metadata": {"name": "s01"}, "spec": {"unschedulable": true},
             "status": {
                 "allocatable": {"cpu": "1900m", "memory": "3Gi", "pods": "110"},
@@ -184,46 +184,46 @@ mod tests {
                 }
             }
         })).unwrap();
-        let seen = node(&read);
-        assert!(seen.ready && seen.cordoned);
+        let status = summarize_node(&object);
+        assert!(status.ready && status.cordoned);
         assert_eq!(
-            (seen.version.as_str(), seen.machine.as_str()),
+            (status.version.as_str(), status.machine.as_str()),
             ("v1.33.13", "3d12")
         );
         assert_eq!(
-            (seen.max_millicores, seen.max_memory, seen.max_pods),
+            (status.allocatable_millicores, status.allocatable_memory, status.max_pods),
             (1900, Bytes::gib(3), 110)
         );
-        assert_eq!(seen.pressures.len(), 1);
-        assert_eq!(seen.pressures[0].kind, PressureKind::Memory);
+        assert_eq!(status.pressures.len(), 1);
+        assert_eq!(status.pressures[0].kind, PressureKind::Memory);
         assert_eq!(
-            seen.pressures[0].since.unwrap().to_string(),
+            status.pressures[0].since.unwrap().to_string(),
             "2026-11-21T11:00:00Z"
         );
-        assert_eq!(seen.not_ready_since, None);
+        assert_eq!(status.not_ready_since, None);
     }
 
     #[test]
-    fn a_node_that_is_not_ready_says_since_when() {
-        let read: Node = serde_json::from_value(json!({"metadata": {"name": "s01"}, "status": {"conditions": [{
+    fn not_ready_node_has_transition_time() {
+        let object: Node = serde_json::from_value(json!({"metadata": {"name": "s01"}, "status": {"conditions": [{
             "type": "Ready", "status": "Unknown",
             "lastHeartbeatTime": "2026-11-21T12:00:00Z", "lastTransitionTime": "2026-11-21T12:04:00Z"
         }]}}))
         .unwrap();
-        let since = node(&read).not_ready_since;
+        let since = summarize_node(&object).not_ready_since;
         assert_eq!(since.unwrap().to_string(), "2026-11-21T12:04:00Z");
     }
 
     #[test]
-    fn a_node_that_says_nothing_is_not_ready() {
-        assert_eq!(node(&Node::default()), NodeSeen::default());
+    fn node_without_status_is_not_ready() {
+        assert_eq!(summarize_node(&Node::default()), NodeStatus::default());
     }
 
     #[test]
-    fn pods_are_counted_where_they_are_and_those_of_a_deleted_node_run_nowhere() {
+    fn pods_on_deleted_nodes_count_as_pending() {
         let on = |node: &str| json!({"nodeName": node, "containers": [{"name": "c", "resources": {"requests": {"cpu": "250m", "memory": "1Mi"}}}]});
-        let of_every_node = PodSeen {
-            leaves: None,
+        let daemon_pod = CachedPod {
+            eviction: None,
             ..read_pod(&on("gone"), "Running")
         };
         let pods = [
@@ -232,7 +232,7 @@ mod tests {
             read_pod(&on("s01"), "Succeeded"),
             read_pod(&on("gone"), "Running"),
             read_pod(&json!({"containers": []}), "Pending"),
-            of_every_node,
+            daemon_pod,
         ];
         let pods = pods
             .into_iter()
@@ -240,16 +240,16 @@ mod tests {
             .map(|(n, pod)| (n.to_string(), pod))
             .collect();
         let nodes = ["s01", "s02"]
-            .map(|name| (name.to_owned(), NodeSeen::default()))
+            .map(|name| (name.to_owned(), NodeStatus::default()))
             .into();
-        let seen = cluster(&nodes, &pods, None, None, None, Timestamp::UNIX_EPOCH);
-        let s01 = &seen.nodes["s01"];
+        let status = build_status(&nodes, &pods, None, None, None, Timestamp::UNIX_EPOCH);
+        let s01 = &status.nodes["s01"];
         assert_eq!(
-            (s01.pods, s01.req_millicores, s01.req_memory),
+            (s01.pods, s01.requested_millicores, s01.requested_memory),
             (2, 500, Bytes(2 << 20))
         );
         assert_eq!(
-            (seen.nodes["s02"].pods, seen.pending, seen.nodes.len()),
+            (status.nodes["s02"].pods, status.pending, status.nodes.len()),
             (0, 2, 2)
         );
     }

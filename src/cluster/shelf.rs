@@ -1,63 +1,62 @@
-//! What a watch has shown so far, folded from its events.
-//! Must never show half of a new beginning: what was not seen between its first and its last event is gone, all at once.
+//! A cache of summarized objects, maintained from watch events.
 
 use std::collections::BTreeMap;
 
 use kube::{Resource, ResourceExt, runtime::watcher::Event};
 
-/// Pieces by namespace and name.
+/// Summaries by `NAMESPACE/NAME`. A relist is staged and swapped in atomically, so readers never
+/// see a partial list.
 #[derive(Debug)]
-pub(super) struct Shelf<T> {
-    now: BTreeMap<String, T>,
-    coming: BTreeMap<String, T>,
-    whole: bool,
+pub(super) struct WatchCache<T> {
+    current: BTreeMap<String, T>,
+    staged: BTreeMap<String, T>,
+    synced: bool,
 }
 
-impl<T: PartialEq> Shelf<T> {
-    /// Nothing seen yet.
+impl<T: PartialEq> WatchCache<T> {
     pub(super) const fn new() -> Self {
         Self {
-            now: BTreeMap::new(),
-            coming: BTreeMap::new(),
-            whole: false,
+            current: BTreeMap::new(),
+            staged: BTreeMap::new(),
+            synced: false,
         }
     }
 
-    /// What there is; none until the first list is complete.
-    pub(super) fn all(&self) -> Option<&BTreeMap<String, T>> {
-        self.whole.then_some(&self.now)
+    /// Returns `None` until the first list is complete.
+    pub(super) fn items(&self) -> Option<&BTreeMap<String, T>> {
+        self.synced.then_some(&self.current)
     }
 
-    /// Nothing of it is known any more; true when something was.
-    pub(super) fn forget(&mut self) -> bool {
-        std::mem::replace(self, Self::new()).whole
+    /// Resets the cache to unknown and returns whether it was synced.
+    pub(super) fn invalidate(&mut self) -> bool {
+        std::mem::replace(self, Self::new()).synced
     }
 
-    /// Takes an event in; true when what there is has changed.
-    pub(super) fn apply<K: Resource>(&mut self, event: Event<K>, read: fn(&K) -> T) -> bool {
+    /// Applies an event and returns whether the visible contents changed.
+    pub(super) fn apply<K: Resource>(&mut self, event: Event<K>, summarize: fn(&K) -> T) -> bool {
         match event {
             Event::Apply(object) => {
-                let piece = read(&object);
-                if self.now.get(&name(&object)) == Some(&piece) {
+                let summary = summarize(&object);
+                if self.current.get(&name(&object)) == Some(&summary) {
                     return false;
                 }
-                self.now.insert(name(&object), piece);
+                self.current.insert(name(&object), summary);
                 true
             }
-            Event::Delete(object) => self.now.remove(&name(&object)).is_some(),
+            Event::Delete(object) => self.current.remove(&name(&object)).is_some(),
             Event::Init => {
-                self.coming.clear();
+                self.staged.clear();
                 false
             }
             Event::InitApply(object) => {
-                self.coming.insert(name(&object), read(&object));
+                self.staged.insert(name(&object), summarize(&object));
                 false
             }
             Event::InitDone => {
-                let coming = std::mem::take(&mut self.coming);
-                let changed = !self.whole || coming != self.now;
-                self.now = coming;
-                self.whole = true;
+                let staged = std::mem::take(&mut self.staged);
+                let changed = !self.synced || staged != self.current;
+                self.current = staged;
+                self.synced = true;
                 changed
             }
         }
@@ -89,24 +88,24 @@ mod tests {
             .is_some_and(|spec| spec.unschedulable == Some(true))
     }
 
-    fn shelf(events: Vec<Event<Node>>) -> (Shelf<bool>, Vec<bool>) {
-        let mut shelf = Shelf::new();
+    fn replay(events: Vec<Event<Node>>) -> (WatchCache<bool>, Vec<bool>) {
+        let mut cache = WatchCache::new();
         let changed = events
             .into_iter()
-            .map(|event| shelf.apply(event, cordoned))
+            .map(|event| cache.apply(event, cordoned))
             .collect();
-        (shelf, changed)
+        (cache, changed)
     }
 
     #[test]
-    fn nothing_is_shown_before_the_first_list_is_complete() {
-        let (shelf, _) = shelf(vec![Event::Init, Event::InitApply(node("a", false))]);
-        assert!(shelf.all().is_none());
+    fn unknown_until_first_list_completes() {
+        let (cache, _) = replay(vec![Event::Init, Event::InitApply(node("a", false))]);
+        assert!(cache.items().is_none());
     }
 
     #[test]
-    fn what_a_new_list_does_not_hold_is_gone() {
-        let (shelf, changed) = shelf(vec![
+    fn relist_drops_missing_objects() {
+        let (cache, changed) = replay(vec![
             Event::Init,
             Event::InitApply(node("a", false)),
             Event::InitApply(node("b", false)),
@@ -116,20 +115,20 @@ mod tests {
             Event::InitDone,
         ]);
         assert_eq!(changed, [false, false, false, true, false, false, true]);
-        assert_eq!(shelf.all().unwrap().keys().collect::<Vec<_>>(), ["b"]);
+        assert_eq!(cache.items().unwrap().keys().collect::<Vec<_>>(), ["b"]);
     }
 
     #[test]
-    fn what_cannot_be_listed_any_more_is_not_known_and_not_nothing() {
-        let (mut shelf, _) = shelf(vec![Event::Init, Event::InitDone]);
-        assert!(shelf.all().is_some_and(BTreeMap::is_empty));
-        assert!(shelf.forget());
-        assert!(shelf.all().is_none() && !shelf.forget());
+    fn invalidated_cache_is_unknown_not_empty() {
+        let (mut cache, _) = replay(vec![Event::Init, Event::InitDone]);
+        assert!(cache.items().is_some_and(BTreeMap::is_empty));
+        assert!(cache.invalidate());
+        assert!(cache.items().is_none() && !cache.invalidate());
     }
 
     #[test]
-    fn an_event_that_changes_nothing_for_us_is_no_change() {
-        let (shelf, changed) = shelf(vec![
+    fn identical_summary_is_not_a_change() {
+        let (cache, changed) = replay(vec![
             Event::Init,
             Event::InitApply(node("a", false)),
             Event::InitDone,
@@ -139,6 +138,6 @@ mod tests {
             Event::Delete(node("a", true)),
         ]);
         assert_eq!(changed[2..], [true, false, true, true, false]);
-        assert!(shelf.all().unwrap().is_empty());
+        assert!(cache.items().unwrap().is_empty());
     }
 }

@@ -1,10 +1,12 @@
-//! Persistent volumes: which of them exist on one server only, and so end with it. Pure.
+//! Finds data that exists on only one node and is lost when the node is removed.
 //!
-//! Such a volume is a directory or a disk of its server (`hostPath`, `local`), or its node affinity names that server, and no other, by
-//! its node's name, under whatever key: local-path, `TopoLVM`, `OpenEBS` and `DirectPV` each have their own. The name decides and not the
-//! key, because storage on the network pins its volumes, too: to a zone or a region, but also to `openebs.io/csi-node: mayastor` or to
-//! an array's name, and none of these is lost with a server. One that names several servers has its data on each of them.
-//! `assets/steps/drain.sh` has the same rule and must say the same.
+//! A `PersistentVolume` is node-local if it is a `hostPath` or `local` volume, or if its node
+//! affinity has that node's name as its only value. The label key is ignored: local-path,
+//! `TopoLVM`, `OpenEBS` and `DirectPV` each use their own, and network storage also sets affinities
+//! (a zone, an array, `openebs.io/csi-node: mayastor`). A volume that lists several nodes is
+//! replicated.
+//!
+//! Keep this rule in sync with `assets/steps/drain.sh`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,39 +14,38 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorTerm, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume as OfPod,
 };
 
-use super::pod::PodSeen;
-use crate::fleet::{NodeSeen, pods::NamedPod};
+use super::pod::CachedPod;
+use crate::fleet::{NodeStatus, pods::NamedPod};
 
-/// What is kept of a volume.
+/// The fields of a `PersistentVolume` that determine where its data is.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Volume {
-    /// `db/data-pg-0`; none while no claim is bound to it.
+pub(super) struct CachedVolume {
+    /// The bound PVC, such as `db/data-pg-0`.
     claim: Option<String>,
-    /// It is a directory or a disk of the server on which its pod runs.
-    disk: bool,
-    /// What its affinity demands by one word: among them the name of its node, if it has only one.
-    places: Vec<String>,
+    /// A `hostPath` or `local` volume.
+    on_host: bool,
+    /// Values of the single-valued `In` expressions in its node affinity.
+    affinity_values: Vec<String>,
 }
 
-/// What is kept of a volume.
-pub(super) fn volume(volume: &PersistentVolume) -> Volume {
+pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
     let phase = volume.status.as_ref().and_then(|it| it.phase.as_deref());
     let spec = volume.spec.as_ref();
-    // One that was released still names the claim that it had, and a new claim of that name has another one.
+    // A Released volume still references its old PVC, whose name may have been reused.
     let claim = spec.and_then(|spec| spec.claim_ref.as_ref());
     let claim = claim.filter(|_| phase == Some("Bound"));
     let name = |it: &Option<String>| it.clone().unwrap_or_default();
-    Volume {
+    CachedVolume {
         claim: claim.map(|it| format!("{}/{}", name(&it.namespace), name(&it.name))),
-        disk: spec.is_some_and(|spec| spec.host_path.is_some() || spec.local.is_some()),
-        places: spec.map(places).unwrap_or_default(),
+        on_host: spec.is_some_and(|spec| spec.host_path.is_some() || spec.local.is_some()),
+        affinity_values: spec.map(affinity_values).unwrap_or_default(),
     }
 }
 
-fn places(spec: &PersistentVolumeSpec) -> Vec<String> {
+fn affinity_values(spec: &PersistentVolumeSpec) -> Vec<String> {
     let affinity = spec.node_affinity.as_ref();
     let required = affinity.and_then(|it| it.required.as_ref());
-    // Each term is another place where it can be reached.
+    // Terms are alternatives, so several terms mean several locations.
     let Some(
         [
             NodeSelectorTerm {
@@ -57,82 +58,82 @@ fn places(spec: &PersistentVolumeSpec) -> Vec<String> {
     };
     let all = match_expressions.iter().flatten();
     let all = all.filter(|it| it.operator == "In");
-    let one = all.filter_map(|it| match it.values.as_deref() {
-        Some([one]) => Some(one.clone()),
+    let single = all.filter_map(|it| match it.values.as_deref() {
+        Some([single]) => Some(single.clone()),
         _ => None,
     });
-    one.collect()
+    single.collect()
 }
 
-/// The claims of a pod: `db/data-pg-0`.
+/// The pod's PVCs, as `NAMESPACE/NAME`.
 pub(super) fn claims(pod: &Pod) -> Vec<String> {
     let meta = &pod.metadata;
-    let [space, name] = [&meta.namespace, &meta.name].map(|it| it.as_deref().unwrap_or_default());
+    let [namespace, name] = [&meta.namespace, &meta.name].map(|it| it.as_deref().unwrap_or_default());
     let claim = |volume: &OfPod| match (&volume.persistent_volume_claim, &volume.ephemeral) {
-        (Some(claim), _) => Some(format!("{space}/{}", claim.claim_name)),
-        // Its claim is made for it, under this name.
-        (None, Some(_)) => Some(format!("{space}/{name}-{}", volume.name)),
+        (Some(claim), _) => Some(format!("{namespace}/{}", claim.claim_name)),
+        // Kubernetes names the PVC of a generic ephemeral volume `POD-VOLUME`.
+        (None, Some(_)) => Some(format!("{namespace}/{name}-{}", volume.name)),
         (None, None) => None,
     };
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
     volumes.into_iter().flatten().filter_map(claim).collect()
 }
 
-/// Volumes by the claim that is bound to them.
-pub(super) fn by_claim(volumes: &BTreeMap<String, Volume>) -> BTreeMap<&str, &Volume> {
-    let claimed = |it| Volume::claim(it).map(|claim| (claim, it));
+/// Indexes bound volumes by PVC name.
+pub(super) fn by_claim(volumes: &BTreeMap<String, CachedVolume>) -> BTreeMap<&str, &CachedVolume> {
+    let claimed = |it| CachedVolume::claim(it).map(|claim| (claim, it));
     volumes.values().filter_map(claimed).collect()
 }
 
-impl Volume {
+impl CachedVolume {
     fn claim(&self) -> Option<&str> {
         self.claim.as_deref()
     }
 
-    /// The nodes that it may be on, where one of its places is its node's name; on which one a bare directory is only its pod tells.
-    pub(super) fn places(&self) -> impl Iterator<Item = &str> {
-        self.places.iter().map(String::as_str)
+    pub(super) fn affinity_values(&self) -> impl Iterator<Item = &str> {
+        self.affinity_values.iter().map(String::as_str)
     }
 
-    /// True when it exists only on this node, on which its pod runs.
-    pub(super) fn ends_with(&self, node: &str) -> bool {
-        self.disk || self.places.iter().any(|place| place == node)
+    /// Whether the data exists only on `node`, given that a pod there mounts the volume.
+    pub(super) fn is_local_to(&self, node: &str) -> bool {
+        self.on_host || self.affinity_values.iter().any(|place| place == node)
     }
 }
 
-/// Volumes that one node has and no pod uses now: whoever is scaled up again misses them.
+/// Node-local volumes that no pod mounts, such as those of a workload scaled to zero, with their
+/// node.
 pub(super) fn unused<'a>(
-    pods: &'a BTreeMap<String, PodSeen>,
-    volumes: &BTreeMap<&str, &Volume>,
-    nodes: &'a BTreeMap<String, NodeSeen>,
+    pods: &'a BTreeMap<String, CachedPod>,
+    volumes: &BTreeMap<&str, &CachedVolume>,
+    nodes: &'a BTreeMap<String, NodeStatus>,
 ) -> Vec<(&'a str, NamedPod)> {
-    // One that waits for a place uses none: where its volume is it may never come back to.
-    // One that ends gives its up: where a kubelet works it is gone in a moment, and what comes after it waits for this very node.
-    let works = |node: &String| nodes.get(node).is_some_and(|node| node.ready);
-    let placed = pods.values();
-    let placed = placed.filter(|pod| {
+    // Unscheduled pods and pods that are about to terminate do not count as users, so their volumes
+    // are reported here.
+    let is_ready = |node: &String| nodes.get(node).is_some_and(|node| node.ready);
+    let scheduled = pods.values();
+    let scheduled = scheduled.filter(|pod| {
         pod.node
             .as_ref()
-            .is_some_and(|node| !(pod.ends && works(node)))
+            .is_some_and(|node| !(pod.terminating && is_ready(node)))
     });
-    let claims = placed.filter_map(|pod| pod.leaves.as_ref());
+    let claims = scheduled.filter_map(|pod| pod.eviction.as_ref());
     let used: BTreeSet<&str> = claims
         .flat_map(|it| it.claims.iter().map(String::as_str))
         .collect();
     let unused = volumes.iter().filter(|(claim, _)| !used.contains(*claim));
-    let on_nodes = |(claim, volume): (&&str, &&Volume)| {
-        let named = volume.places().find_map(|it| nodes.get_key_value(it));
-        // A bare directory of which nobody says where it is may be on each.
-        let any = nodes.iter().filter(|_| named.is_none() && volume.disk);
-        let there = named.into_iter().chain(any);
-        let of_it = there.map(|(node, _)| (node.as_str(), NamedPod::unused_volume(claim)));
-        of_it.collect::<Vec<_>>()
+    let on_nodes = |(claim, volume): (&&str, &&CachedVolume)| {
+        let named = volume.affinity_values().find_map(|it| nodes.get_key_value(it));
+        // A hostPath volume without affinity could be on any node.
+        let any = nodes.iter().filter(|_| named.is_none() && volume.on_host);
+        let candidates = named.into_iter().chain(any);
+        let entries = candidates.map(|(node, _)| (node.as_str(), NamedPod::unused_volume(claim)));
+        entries.collect::<Vec<_>>()
     };
     unused.flat_map(on_nodes).collect()
 }
 
-/// What a pod mounts of its server without a type, and finds on each other one. The drain script has the same list.
-const OF_THE_SYSTEM: [&str; 7] = [
+/// Host paths that exist on every node and hold no pod data. Keep in sync with `drain.sh`.
+const SYSTEM_HOST_PATHS: [&str; 7] = [
     "/dev",
     "/etc/localtime",
     "/proc",
@@ -142,8 +143,8 @@ const OF_THE_SYSTEM: [&str; 7] = [
     "/var/run/docker.sock",
 ];
 
-/// An emptyDir in memory is lost with every restart: nobody counts on it. A directory of the server itself stays there, where the next pod
-/// does not find it; one that is only read is the server's, and so are its devices and sockets.
+/// Whether the pod has a disk-backed emptyDir or a writable hostPath directory. Memory-backed
+/// emptyDirs, read-only mounts, devices and sockets do not count.
 pub(super) fn has_local_data(spec: &PodSpec) -> bool {
     let mut volumes = spec.volumes.iter().flatten();
     volumes.any(|volume| {
@@ -153,12 +154,12 @@ pub(super) fn has_local_data(spec: &PodSpec) -> bool {
         empty.is_some_and(|empty| empty.medium.as_deref() != Some("Memory"))
             || path.is_some_and(|path| {
                 kinds.contains(&path.type_.as_deref())
-                    && !OF_THE_SYSTEM.contains(&path.path.as_str())
-            }) && is_written(spec, &volume.name)
+                    && !SYSTEM_HOST_PATHS.contains(&path.path.as_str())
+            }) && is_mounted_writable(spec, &volume.name)
     })
 }
 
-fn is_written(spec: &PodSpec, volume: &str) -> bool {
+fn is_mounted_writable(spec: &PodSpec, volume: &str) -> bool {
     let mounts = spec.containers.iter().flat_map(|it| &it.volume_mounts);
     let mut mounts = mounts.flatten().filter(|mount| mount.name == volume);
     mounts.any(|mount| mount.read_only != Some(true))

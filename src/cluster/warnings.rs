@@ -1,5 +1,4 @@
-//! Warnings among a cluster's events: gathered by reason and object, the newest few. Pure.
-//! Must never keep as many as a cluster can make: one that crashes in a loop makes thousands.
+//! A bounded cache of a cluster's Warning events, grouped by reason and object.
 
 use std::collections::BTreeMap;
 
@@ -7,83 +6,80 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Event;
 use kube::runtime::watcher;
 
-use crate::fleet::cluster::Warning;
+use crate::fleet::cluster::WarningEvent;
 
-/// A person reads no more.
-const SHOWN: usize = 20;
-/// More reasons and objects than these push the oldest out: at some 300 bytes each they stay below 100 kB.
-const KEPT: usize = 256;
-/// What is older is history; the API itself forgets it then.
-const RECENT: SignedDuration = SignedDuration::from_hours(1);
-/// So much may a node's clock be ahead of ours.
-const AHEAD: SignedDuration = SignedDuration::from_mins(5);
-/// Letters of a message.
-const LONGEST: usize = 160;
+const MAX_REPORTED: usize = 20;
+/// A crash loop can emit thousands of events. At about 300 bytes each, this stays below 100 kB.
+const MAX_CACHED: usize = 256;
+/// The API server's default event TTL.
+const MAX_AGE: SignedDuration = SignedDuration::from_hours(1);
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
+const MAX_MESSAGE_CHARS: usize = 160;
 
-/// Reason and object.
-type Key = (String, String);
+/// The event's reason and involved object.
+type WarningKey = (String, String);
 
-/// What was said so far.
+/// The latest warning for each reason and object.
 #[derive(Debug, Default)]
-pub(super) struct Warnings {
-    now: BTreeMap<Key, Warning>,
-    coming: BTreeMap<Key, Warning>,
-    whole: bool,
+pub(super) struct WarningCache {
+    current: BTreeMap<WarningKey, WarningEvent>,
+    staged: BTreeMap<WarningKey, WarningEvent>,
+    synced: bool,
 }
 
-impl Warnings {
-    /// Takes an event in; true when something new was said.
+impl WarningCache {
+    /// Applies a watch event and returns whether the visible contents changed.
     pub(super) fn apply(&mut self, event: watcher::Event<Event>) -> bool {
         match event {
-            watcher::Event::Apply(event) => read(&event).is_some_and(|it| put(&mut self.now, it)),
+            watcher::Event::Apply(event) => to_warning(&event).is_some_and(|it| merge(&mut self.current, it)),
             watcher::Event::InitApply(event) => {
-                if let Some(warning) = read(&event) {
-                    put(&mut self.coming, warning);
+                if let Some(warning) = to_warning(&event) {
+                    merge(&mut self.staged, warning);
                 }
                 false
             }
             watcher::Event::Init => {
-                self.coming.clear();
+                self.staged.clear();
                 false
             }
             watcher::Event::InitDone => {
-                self.now = std::mem::take(&mut self.coming);
-                self.whole = true;
+                self.current = std::mem::take(&mut self.staged);
+                self.synced = true;
                 true
             }
-            // The API forgets events by their age; so do we.
+            // Deletions are TTL expiries, which `recent` handles by age.
             watcher::Event::Delete(_) => false,
         }
     }
 
-    /// The newest of the last hour, the newest first; none until the first list is complete.
-    pub(super) fn recent(&self, now: Timestamp) -> Option<Vec<Warning>> {
-        if !self.whole {
+    /// The latest warnings of the past hour, newest first; `None` until the first list is complete.
+    pub(super) fn recent(&self, now: Timestamp) -> Option<Vec<WarningEvent>> {
+        if !self.synced {
             return None;
         }
-        // Clocks differ by a little; what is dated further ahead would hide all others for ever.
-        let recent = |it: &&Warning| (-AHEAD..RECENT).contains(&now.duration_since(it.last));
-        let mut all: Vec<&Warning> = self.now.values().filter(recent).collect();
+        // Events dated far in the future would permanently displace all others.
+        let recent = |it: &&WarningEvent| (-MAX_CLOCK_SKEW..MAX_AGE).contains(&now.duration_since(it.last));
+        let mut all: Vec<&WarningEvent> = self.current.values().filter(recent).collect();
         all.sort_by(|a, b| (b.last, &a.object).cmp(&(a.last, &b.object)));
-        Some(all.into_iter().take(SHOWN).cloned().collect())
+        Some(all.into_iter().take(MAX_REPORTED).cloned().collect())
     }
 }
 
-/// Adds to what has the same reason and object. True when it is newer than what was known.
-fn put(all: &mut BTreeMap<Key, Warning>, it: Warning) -> bool {
+/// Merges a warning into its group and returns whether it was newer.
+fn merge(all: &mut BTreeMap<WarningKey, WarningEvent>, it: WarningEvent) -> bool {
     let key = (it.reason.clone(), it.object.clone());
     if let Some(known) = all.get_mut(&key) {
         if it.last <= known.last {
             return false;
         }
-        *known = Warning {
+        *known = WarningEvent {
             count: it.count.max(known.count + 1),
             ..it
         };
         return true;
     }
     all.insert(key, it);
-    if all.len() > KEPT {
+    if all.len() > MAX_CACHED {
         let oldest = all.iter().min_by_key(|(_, it)| it.last);
         let oldest = oldest.map(|(key, _)| key.clone());
         all.remove(&oldest.unwrap_or_default());
@@ -91,7 +87,7 @@ fn put(all: &mut BTreeMap<Key, Warning>, it: Warning) -> bool {
     true
 }
 
-fn read(event: &Event) -> Option<Warning> {
+fn to_warning(event: &Event) -> Option<WarningEvent> {
     let series = event.series.as_ref();
     let times = [
         series.and_then(|series| series.last_observed_time.as_ref().map(|time| time.0)),
@@ -100,21 +96,21 @@ fn read(event: &Event) -> Option<Warning> {
     ];
     let object = &event.involved_object;
     let name = object.name.as_deref().unwrap_or_default();
-    let place = match object.namespace.as_deref() {
+    let qualified_name = match object.namespace.as_deref() {
         Some(namespace) if !namespace.is_empty() => format!("{namespace}/{name}"),
         _ => name.to_owned(),
     };
     let kind = object.kind.as_deref().unwrap_or_default().to_lowercase();
-    let plain = |text: &str| -> String {
-        let letters = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-        letters.take(LONGEST).collect()
+    let sanitize = |text: &str| -> String {
+        let chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+        chars.take(MAX_MESSAGE_CHARS).collect()
     };
     let count = series.and_then(|it| it.count).or(event.count).unwrap_or(1);
     (event.type_.as_deref() == Some("Warning")).then_some(())?;
-    Some(Warning {
-        reason: plain(event.reason.as_deref().unwrap_or_default()),
-        object: plain(&format!("{kind} {place}")),
-        message: plain(event.message.as_deref().unwrap_or_default()),
+    Some(WarningEvent {
+        reason: sanitize(event.reason.as_deref().unwrap_or_default()),
+        object: sanitize(&format!("{kind} {qualified_name}")),
+        message: sanitize(event.message.as_deref().unwrap_or_default()),
         count: u64::try_from(count).unwrap_or(1),
         last: times.into_iter().flatten().max()?,
     })
@@ -141,8 +137,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_known_before_the_first_list_is_complete() {
-        let mut warnings = Warnings::default();
+    fn unknown_until_first_list_completes() {
+        let mut warnings = WarningCache::default();
         warnings.apply(watcher::Event::Init);
         warnings.apply(watcher::Event::InitApply(event("BackOff", "api-1", 1, 1)));
         assert_eq!(warnings.recent(at(2)), None);
@@ -151,8 +147,8 @@ mod tests {
     }
 
     #[test]
-    fn one_reason_of_one_object_is_one_line_with_its_count_and_old_ones_go() {
-        let mut warnings = Warnings::default();
+    fn groups_by_reason_and_object_and_expires() {
+        let mut warnings = WarningCache::default();
         warnings.apply(watcher::Event::InitDone);
         for (minute, count) in [(1, 1), (3, 7), (2, 2)] {
             warnings.apply(watcher::Event::Apply(event(
@@ -178,8 +174,8 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_warns_of_everything_costs_no_memory() {
-        let mut warnings = Warnings::default();
+    fn cache_size_is_bounded() {
+        let mut warnings = WarningCache::default();
         warnings.apply(watcher::Event::InitDone);
         for n in 0..5000 {
             warnings.apply(watcher::Event::Apply(event(
@@ -189,15 +185,15 @@ mod tests {
                 1,
             )));
         }
-        assert_eq!(warnings.now.len(), KEPT);
-        assert_eq!(warnings.recent(at(59)).unwrap().len(), SHOWN);
+        assert_eq!(warnings.current.len(), MAX_CACHED);
+        assert_eq!(warnings.recent(at(59)).unwrap().len(), MAX_REPORTED);
     }
 
     #[test]
-    fn what_is_no_warning_is_left_out() {
+    fn ignores_normal_events() {
         let mut normal = event("Pulled", "api-1", 1, 1);
         normal.type_ = Some("Normal".to_owned());
-        let mut warnings = Warnings::default();
+        let mut warnings = WarningCache::default();
         assert!(!warnings.apply(watcher::Event::Apply(normal)));
     }
 }

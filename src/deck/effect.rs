@@ -1,12 +1,11 @@
-//! What the deck wants done. Only [`Effect::Ask`] reaches the world and only [`Effect::Write`] a file; under `--read-only`
-//! neither can be made, and so nothing is there for [`Effect::Withdraw`].
+//! Side effects requested by `update`. Those that write cannot be constructed in read-only mode.
 
 use std::collections::BTreeSet;
 
 use crate::{
-    fleet::{PoolName, RunId, ServerName, inventory::offer::Lines},
+    fleet::{PoolName, RunId, ServerName, inventory::offer::EnableFile},
     plan::{Request, StepId},
-    store::record::What,
+    store::record::CommandKind,
 };
 
 /// One wish of `update`.
@@ -20,13 +19,13 @@ pub enum Effect {
         request: Box<Request>,
     },
     /// Write it into the store, where the captain finds it.
-    Ask(Asked),
+    Submit(ConfirmedCommand),
     /// Take back what this deck asked under that key.
     Withdraw(String),
     /// Make the lines that offer these servers and send them back; nothing is written.
     Compose(BTreeSet<ServerName>),
     /// Write them beside the inventory. The captain is asked nothing: it reads the inventory as ever.
-    Write(Offered),
+    Write(ConfirmedFragment),
     /// Read this step's output from now on; none: read none.
     Follow(Option<(RunId, StepId)>),
     /// A text for the terminal's clipboard.
@@ -34,7 +33,7 @@ pub enum Effect {
     /// The mouse to the deck, or back to the terminal.
     Mouse(bool),
     /// Leave the terminal to k9s, or to a shell with kubectl, on this pool, until it ends.
-    Visit(PoolName),
+    LaunchTool(PoolName),
     /// Read the person's theme and keys again.
     Reload,
     /// Draw all anew.
@@ -47,47 +46,42 @@ pub enum Effect {
 
 /// Lines that a person read and said yes to. Made in one place only.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Offered {
+pub struct ConfirmedFragment {
     names: BTreeSet<ServerName>,
-    lines: Lines,
+    lines: EnableFile,
 }
 
-impl Offered {
+impl ConfirmedFragment {
     /// The only way to have lines written. A deck that only reads cannot.
-    #[must_use]
-    pub fn new(read_only: bool, names: BTreeSet<ServerName>, lines: Lines) -> Option<Self> {
+        pub fn new(read_only: bool, names: BTreeSet<ServerName>, lines: EnableFile) -> Option<Self> {
         (!read_only).then_some(Self { names, lines })
     }
 
     /// Who is offered.
-    #[must_use]
-    pub const fn names(&self) -> &BTreeSet<ServerName> {
+        pub const fn names(&self) -> &BTreeSet<ServerName> {
         &self.names
     }
 
     /// The lines as they were read.
-    #[must_use]
-    pub const fn lines(&self) -> &Lines {
+        pub const fn lines(&self) -> &EnableFile {
         &self.lines
     }
 }
 
 /// Something that is asked of the captain. Made in one place only.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
-    what: What,
+pub struct ConfirmedCommand {
+    what: CommandKind,
 }
 
-impl Asked {
+impl ConfirmedCommand {
     /// The only way to ask. A deck that only reads cannot.
-    #[must_use]
-    pub fn new(read_only: bool, what: What) -> Option<Self> {
+        pub fn new(read_only: bool, what: CommandKind) -> Option<Self> {
         (!read_only).then_some(Self { what })
     }
 
     /// What is asked.
-    #[must_use]
-    pub const fn what(&self) -> &What {
+        pub const fn what(&self) -> &CommandKind {
         &self.what
     }
 }

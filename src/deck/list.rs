@@ -1,4 +1,4 @@
-//! A list whose cursor is a name and never a row: what slides, slides under nobody's hand.
+//! List selection tracked by key, so that it survives reordering.
 
 /// Cursor of a list that is kept elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,14 +20,12 @@ impl<K> Default for List<K> {
 
 impl<K: Clone + PartialEq> List<K> {
     /// What is selected.
-    #[must_use]
-    pub const fn selected(&self) -> Option<&K> {
+        pub const fn selected(&self) -> Option<&K> {
         self.cursor.as_ref()
     }
 
     /// The row of the selection among `rows`, or the row near which it stood.
-    #[must_use]
-    pub fn row(&self, rows: &[K]) -> usize {
+        pub fn row(&self, rows: &[K]) -> usize {
         self.cursor
             .as_ref()
             .and_then(|cursor| rows.iter().position(|row| row == cursor))
@@ -80,7 +78,6 @@ impl<K: Clone + PartialEq> List<K> {
 
 /// The first row to draw, so that `row` is among `height` rows: half a page at a time, because a list
 /// that scrolls line by line costs a slow link five to eight times a cursor's move.
-#[must_use]
 pub fn window(row: usize, height: usize, len: usize) -> usize {
     if height == 0 || row < height {
         return 0;

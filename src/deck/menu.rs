@@ -1,5 +1,4 @@
-//! The action menu: the only door to what changes something, beside the resize dialog. What it offers depends on
-//! what is under the cursor, by name.
+//! The action menu for the selected pool, server, run or problem.
 
 mod back;
 mod run;
@@ -19,13 +18,13 @@ use self::{
 use super::{
     model::{Model, Screen},
     preview::DEAF,
-    question::Topic,
-    world::{Target, World},
+    question::PromptTopic,
+    world::{ProblemTarget, FleetStatus},
 };
 use crate::{
     fleet::{PoolName, RunId, ServerName},
     plan::{Destroy, Request},
-    store::record::What,
+    store::record::CommandKind,
 };
 
 /// The menu.
@@ -38,7 +37,7 @@ pub struct Menu {
     /// The servers that it is about, where the title does not name them all.
     pub named: Vec<ServerName>,
     /// What can be done.
-    pub items: Vec<Item>,
+    pub items: Vec<MenuItem>,
     /// Which is chosen; none where it can no longer be done, until somebody moves again.
     pub cursor: Option<usize>,
     /// When something else came to stand in it: keys that were on their way then are no answer to it.
@@ -51,18 +50,18 @@ pub struct Menu {
 
 /// One thing that can be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Item {
+pub struct MenuItem {
     /// Verb, object.
     pub label: String,
     /// What happens.
-    pub does: Does,
+    pub does: MenuAction,
 }
 
-impl Item {
+impl MenuItem {
     /// The same thing to do: what is wrong may be said with another number by now.
     fn is(&self, other: &Self) -> bool {
         let problem = |item: &Self| match &item.does {
-            Does::Question(Topic::Acknowledge { problem, .. }) => Some(problem.clone()),
+            MenuAction::Question(PromptTopic::Acknowledge { problem, .. }) => Some(problem.clone()),
             _ => None,
         };
         self.does == other.does || problem(self).is_some_and(|it| problem(other) == Some(it))
@@ -71,7 +70,7 @@ impl Item {
 
 /// What an item does.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Does {
+pub enum MenuAction {
     /// Opens the resize dialog, with servers chosen by hand.
     Resize(PoolName, BTreeSet<ServerName>),
     /// Opens the dialog for a new pool, with servers chosen by hand.
@@ -79,13 +78,13 @@ pub enum Does {
     /// Opens the preview of a request.
     Preview(Box<Request>),
     /// Asks the captain, after a `y`.
-    Ask(What),
+    Ask(CommandKind),
     /// Opens the question for a few words.
-    Question(Topic),
+    Question(PromptTopic),
 }
 
-fn item(label: impl Into<String>, does: Does) -> Item {
-    Item {
+fn item(label: impl Into<String>, does: MenuAction) -> MenuItem {
+    MenuItem {
         label: label.into(),
         does,
     }
@@ -93,27 +92,26 @@ fn item(label: impl Into<String>, does: Does) -> Item {
 
 impl Menu {
     /// The menu of what is under the cursor.
-    #[must_use]
-    pub fn of(model: &Model) -> Self {
-        let world = &model.world;
+        pub fn of(model: &Model) -> Self {
+        let status = &model.status;
         let (title, mut items) = match model.target() {
             _ if matches!(model.screen(), Screen::Servers) => of_servers(model),
             _ if model.is_on_problem() => words::problem(model),
-            Some(Target::Pool(name)) => of_pool(model, &name),
-            Some(Target::Server(name)) => {
-                (name.to_string(), servers(world, &BTreeSet::from([name])))
+            Some(ProblemTarget::Pool(name)) => of_pool(model, &name),
+            Some(ProblemTarget::Server(name)) => {
+                (name.to_string(), servers(status, &BTreeSet::from([name])))
             }
-            Some(Target::Run(id)) => {
+            Some(ProblemTarget::Run(id)) => {
                 let looked_at = looked_at(model, id);
-                (run::title(world, id, looked_at), run(world, id, looked_at))
+                (run::title(status, id, looked_at), run(status, id, looked_at))
             }
-            Some(Target::Fleet) | None => ("fleet".to_owned(), Vec::new()),
+            Some(ProblemTarget::Fleet) | None => ("fleet".to_owned(), Vec::new()),
         };
         if !items
             .iter()
-            .any(|item| matches!(item.does, Does::Create(_)))
+            .any(|item| matches!(item.does, MenuAction::Create(_)))
         {
-            items.push(item("new pool …", Does::Create(BTreeSet::new())));
+            items.push(item("new pool …", MenuAction::Create(BTreeSet::new())));
         }
         Self {
             follows: true,
@@ -125,10 +123,9 @@ impl Menu {
 
     /// The same menu on a newer reading: the cursor stays on its item, and what was chosen with Enter stays
     /// chosen only while it can still be done. True when that went away.
-    #[must_use]
-    pub fn renewed(&self, fresh: Self, now: Timestamp) -> (Self, bool) {
+        pub fn renewed(&self, fresh: Self, now: Timestamp) -> (Self, bool) {
         let chosen = self.chosen();
-        let same = |item: &Item| chosen.is_some_and(|it| it.is(item));
+        let same = |item: &MenuItem| chosen.is_some_and(|it| it.is(item));
         let at = fresh.items.iter().position(same);
         let lost = chosen.is_some() && at.is_none();
         let moved = self.items.len() != fresh.items.len()
@@ -147,27 +144,24 @@ impl Menu {
     }
 
     /// The item that is chosen.
-    #[must_use]
-    pub fn chosen(&self) -> Option<&Item> {
+        pub fn chosen(&self) -> Option<&MenuItem> {
         self.items.get(self.cursor?)
     }
 
     /// True when keys are not an answer yet.
-    #[must_use]
-    pub fn is_deaf(&self, now: Timestamp) -> bool {
+        pub fn is_deaf(&self, now: Timestamp) -> bool {
         now.duration_since(self.changed) < DEAF
     }
 
     /// To which pool do these spare servers go?
-    #[must_use]
-    pub fn where_to(world: &World, chosen: &BTreeSet<ServerName>) -> Self {
-        let pools = world.pools.iter().map(|row| {
+        pub fn where_to(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Self {
+        let pools = status.pools.iter().map(|row| {
             item(
                 format!("add to {} …", row.name),
-                Does::Resize(row.name.clone(), chosen.clone()),
+                MenuAction::Resize(row.name.clone(), chosen.clone()),
             )
         });
-        let new = item("new pool of these …", Does::Create(chosen.clone()));
+        let new = item("new pool of these …", MenuAction::Create(chosen.clone()));
         Self::titled(names(chosen), pools.chain([new]).collect()).naming(chosen)
     }
 
@@ -179,7 +173,7 @@ impl Menu {
         self
     }
 
-    const fn titled(title: String, items: Vec<Item>) -> Self {
+    const fn titled(title: String, items: Vec<MenuItem>) -> Self {
         Self {
             title,
             pool: None,
@@ -194,49 +188,49 @@ impl Menu {
     }
 }
 
-fn of_servers(model: &Model) -> (String, Vec<Item>) {
+fn of_servers(model: &Model) -> (String, Vec<MenuItem>) {
     let chosen = super::update::chosen(model);
-    (names(&chosen), servers(&model.world, &chosen))
+    (names(&chosen), servers(&model.status, &chosen))
 }
 
-fn of_pool(model: &Model, name: &PoolName) -> (String, Vec<Item>) {
+fn of_pool(model: &Model, name: &PoolName) -> (String, Vec<MenuItem>) {
     let title = format!("pool {name}");
     // A pool that ended has no actions, and those of another one are not its own.
-    if model.world.pool(name).is_none() {
+    if model.status.pool(name).is_none() {
         return (title, Vec::new());
     }
-    let mut items = pool(&model.world, name);
+    let mut items = pool(&model.status, name);
     // On its own page one of its servers is under the cursor.
     if let Screen::Pool(_, members) = model.screen()
         && let Some(server) = members.selected()
     {
-        items.extend(servers(&model.world, &BTreeSet::from([server.clone()])));
+        items.extend(servers(&model.status, &BTreeSet::from([server.clone()])));
     }
     (title, items)
 }
 
-fn pool(world: &World, name: &PoolName) -> Vec<Item> {
+fn pool(status: &FleetStatus, name: &PoolName) -> Vec<MenuItem> {
     let mut items = Vec::new();
     items.push(item(
         format!("resize {name} …"),
-        Does::Resize(name.clone(), BTreeSet::new()),
+        MenuAction::Resize(name.clone(), BTreeSet::new()),
     ));
-    items.push(item("new pool …", Does::Create(BTreeSet::new())));
-    if let Some(open) = world.run_of(name) {
-        items.extend(run(world, open.id(), None));
+    items.push(item("new pool …", MenuAction::Create(BTreeSet::new())));
+    if let Some(open) = status.open_run_of(name) {
+        items.extend(run(status, open.id(), None));
     }
-    items.extend(words::known(world, &Target::Pool(name.clone())));
-    items.push(words::protection(world, name));
+    items.extend(words::known(status, &ProblemTarget::Pool(name.clone())));
+    items.push(words::protection(status, name));
     let destroy = |without_drain| {
         let pool = name.clone();
-        Does::Preview(Box::new(Request::Destroy(Destroy {
+        MenuAction::Preview(Box::new(Request::Destroy(Destroy {
             pool,
             without_drain,
         })))
     };
     items.push(item(format!("destroy {name} …"), destroy(false)));
-    let cluster = world.snapshot.observed.pools.get(name);
-    if cluster.is_some_and(|cluster| cluster.trouble.is_some()) {
+    let cluster = status.snapshot.observed.pools.get(name);
+    if cluster.is_some_and(|cluster| cluster.error.is_some()) {
         items.push(item(
             format!("destroy {name} without drain …"),
             destroy(true),
@@ -251,5 +245,5 @@ fn looked_at(model: &Model, id: RunId) -> Option<&ServerName> {
         return None;
     };
     let step = steps.selected()?;
-    Some(&model.world.run(id)?.plan().step(*step)?.subject)
+    Some(&model.status.run(id)?.plan().step(*step)?.target)
 }

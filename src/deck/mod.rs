@@ -1,5 +1,8 @@
-//! The picture: what people look at and type into. `update(&mut Model, Msg) -> Vec<Effect>`, `view(&Model, &mut Frame)`.
-//! Must never open SSH or an API, and never act on a row that was not shown.
+//! The dashboard: a terminal UI in the Elm architecture.
+//!
+//! [`update()`] applies a message to the model and returns effects, [`view`] draws the model, and
+//! [`runtime`] performs all I/O. The dashboard reads the store and submits commands to the captain;
+//! it never connects to a server.
 
 pub mod command;
 pub mod doctor;
@@ -26,8 +29,8 @@ pub use self::{
     effect::Effect,
     model::Model,
     msg::Msg,
-    runtime::{Frames, Options, Quiet, Summon, deck},
-    ui::{Look, Theme, view},
+    runtime::{FrameBuffer, DashboardOptions, BufferedBackend, AutostartFn, dashboard},
+    ui::{Appearance, Theme, view},
     update::update,
-    world::World,
+    world::FleetStatus,
 };

@@ -1,15 +1,15 @@
-//! Everything that can happen to the deck, in one queue.
+//! Messages that drive the dashboard.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use crossterm::event::KeyEvent;
 use jiff::Timestamp;
 
-use super::{taste::Taste, world::World};
+use super::{taste::UserConfig, world::FleetStatus};
 use crate::{
-    fleet::{RunId, ServerName, inventory::offer::Lines},
+    fleet::{RunId, ServerName, inventory::offer::EnableFile},
     plan::{Plan, StepId},
-    store::record::Line,
+    store::record::OutputLine,
 };
 
 /// One thing that happened.
@@ -24,13 +24,13 @@ pub enum Msg {
     /// The terminal has this many rows now.
     Rows(u16),
     /// The store was read.
-    World(Arc<World>),
+    Status(Arc<FleetStatus>),
     /// The captain that was to be started did not come up; why.
-    NotSummoned(String),
+    AutostartFailed(String),
     /// That somebody looks could not be written, or could again; why not.
-    Unsaid(Option<String>),
+    HeartbeatError(Option<String>),
     /// The store could not be read; why.
-    StoreTrouble(String),
+    StoreError(String),
     /// A plan is made, or refused with the reason.
     Planned {
         /// Which question this answers.
@@ -39,23 +39,23 @@ pub enum Msg {
         plan: Result<Box<Plan>, String>,
     },
     /// What was asked stands in the store under this key, or could not be written.
-    Asked(Result<String, String>),
+    Submitted(Result<String, String>),
     /// What was asked is taken back; false: a captain had it already.
     Withdrawn(Result<bool, String>),
     /// The newest output of a step.
-    Printed(RunId, StepId, Vec<Line>),
+    StepOutput(RunId, StepId, Vec<OutputLine>),
     /// The mouse's wheel was turned by so many rows.
     Wheel(isize),
     /// The terminal is back from k9s or a shell; why it did not come to that.
-    Visited(Result<(), String>),
+    ToolExited(Result<(), String>),
     /// What was copied lies in this file, too, or in none; why.
     Copied(Result<PathBuf, String>),
     /// The person's theme and keys were read.
-    Taste(Box<Taste>),
+    Config(Box<UserConfig>),
     /// The lines that offer these servers, or why there are none.
-    Composed(BTreeSet<ServerName>, Result<Box<Lines>, String>),
+    Composed(BTreeSet<ServerName>, Result<Box<EnableFile>, String>),
     /// They were written, or not, and why.
-    Written(Result<Box<Lines>, String>),
+    Written(Result<Box<EnableFile>, String>),
     /// The terminal shows what keys act on from now on; false: a picture of that is held up.
     Shown(bool),
     /// How the link to the terminal is.

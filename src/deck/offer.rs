@@ -1,19 +1,18 @@
-//! Which of the listed servers may pooldeck use: the question of the first hour, answered by ticks.
-//! Must never write a file by itself: it has lines made, shows them, and a person says `y` to them.
+//! State of the screen that enables inventory servers.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     list::List,
-    world::{Candidate, May, World, candidates},
+    world::{OnboardingRow, Readiness, FleetStatus, onboarding_rows},
 };
-use crate::fleet::{Capacity, ServerName, inventory::offer::Lines};
+use crate::fleet::{Capacity, ServerName, inventory::offer::EnableFile};
 
 /// The question and what was answered so far.
 #[derive(Debug, Clone, Default)]
-pub struct Offer {
+pub struct EnableForm {
     /// Every listed server, by name: worked out when the world changes, not at each draw.
-    pub rows: Arc<Vec<Candidate>>,
+    pub rows: Arc<Vec<OnboardingRow>>,
     /// What the cursor moves over: those that hold the text behind `/`.
     pub names: Arc<Vec<ServerName>>,
     /// The cursor.
@@ -24,11 +23,11 @@ pub struct Offer {
 
 /// The lines before they are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Draft {
+pub struct FragmentPreview {
     /// For whom.
     pub names: BTreeSet<ServerName>,
     /// As they would stand in the file, or why there can be none; nothing while they are made.
-    pub lines: Option<Result<Box<Lines>, String>>,
+    pub lines: Option<Result<Box<EnableFile>, String>>,
     /// When they came: keys that were on their way then are no answer to them.
     pub came: Option<jiff::Timestamp>,
     /// Somebody said yes to them.
@@ -39,13 +38,13 @@ pub struct Draft {
     pub scroll: usize,
 }
 
-impl Offer {
+impl EnableForm {
     /// Works the rows out anew and shows those that hold `wanted`. What can no longer be ticked is not; the names of those are the
     /// answer.
-    pub fn look(&mut self, world: &World, now: jiff::Timestamp, wanted: &str) -> Vec<ServerName> {
-        self.rows = Arc::new(candidates(world, now));
+    pub fn look(&mut self, status: &FleetStatus, now: jiff::Timestamp, wanted: &str) -> Vec<ServerName> {
+        self.rows = Arc::new(onboarding_rows(status, now));
         self.show(wanted);
-        let can = |name: &ServerName| self.row(name).is_some_and(|row| row.may == May::Offer);
+        let can = |name: &ServerName| self.row(name).is_some_and(|row| row.readiness == Readiness::Ready);
         let (stay, go): (Vec<_>, Vec<_>) = self.ticked.iter().cloned().partition(can);
         self.ticked = stay.into_iter().collect();
         self.list.settle(&self.names);
@@ -56,7 +55,7 @@ impl Offer {
     pub fn show(&mut self, wanted: &str) {
         let wanted = wanted.to_lowercase();
         let shown = self.rows.iter().filter(|row| {
-            let mut texts = [row.name.as_str(), row.ssh, &row.found].into_iter();
+            let mut texts = [row.name.as_str(), row.ssh, &row.findings].into_iter();
             texts.any(|text| text.to_lowercase().contains(&wanted))
         });
         self.names = Arc::new(shown.map(|row| row.name.clone()).collect());
@@ -65,27 +64,24 @@ impl Offer {
     /// Ticks whatever is shown and free.
     pub fn tick_shown(&mut self) {
         let shown = self.names.iter().filter_map(|name| self.row(name));
-        let free = shown.filter(|row| row.may == May::Offer);
+        let free = shown.filter(|row| row.readiness == Readiness::Ready);
         let free: Vec<ServerName> = free.map(|row| row.name.clone()).collect();
         self.ticked.extend(free);
     }
 
     /// The row of a server.
-    #[must_use]
-    pub fn row(&self, name: &ServerName) -> Option<&Candidate> {
+        pub fn row(&self, name: &ServerName) -> Option<&OnboardingRow> {
         let at = self.rows.binary_search_by(|row| row.name.cmp(name));
         at.ok().map(|at| &self.rows[at])
     }
 
     /// How many rows are so.
-    #[must_use]
-    pub fn count(&self, may: May) -> usize {
-        self.rows.iter().filter(|row| row.may == may).count()
+        pub fn count(&self, may: Readiness) -> usize {
+        self.rows.iter().filter(|row| row.readiness == may).count()
     }
 
     /// Hardware of the ticked ones.
-    #[must_use]
-    pub fn ticked_hardware(&self) -> Capacity {
+        pub fn ticked_hardware(&self) -> Capacity {
         let ticked = self
             .ticked
             .iter()

@@ -1,11 +1,10 @@
-//! The palette: every command and everything that has a name, found by typing.
-//! Must never do what its key would not do: it presses keys and opens menus for a person, and confirms nothing.
+//! Command palette: searches commands, pools, servers and runs.
 
 use super::{
-    command::{Command, Place, TABLE},
-    menu::{self, Does, Menu},
+    command::{UiCommand, KeyContext, TABLE},
+    menu::{self, MenuAction, Menu},
     model::Model,
-    world::World,
+    world::FleetStatus,
 };
 use crate::{
     fleet::{PoolName, RunId, ServerName},
@@ -24,7 +23,7 @@ pub struct Palette {
     /// What was typed so far.
     pub typed: String,
     /// Where it was opened: its commands are meant.
-    pub below: Place,
+    pub below: KeyContext,
     /// What was typed may mean these, the likeliest first.
     pub found: Vec<Suggestion>,
     /// Which of them is chosen.
@@ -43,14 +42,14 @@ pub struct Suggestion {
     /// What happens, or its key.
     pub note: String,
     /// Where it leads.
-    pub leads: Leads,
+    pub leads: PaletteTarget,
 }
 
 /// Where a suggestion leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Leads {
+pub enum PaletteTarget {
     /// The same as its key.
-    Command(Command),
+    Command(UiCommand),
     /// The action menu, at the item with this label.
     Item(String),
     /// A pool's screen.
@@ -65,10 +64,10 @@ pub enum Leads {
     Run(RunId),
 }
 
-impl Leads {
+impl PaletteTarget {
     /// True for what every finger knows a key for: it is found by its name, but not offered before.
     const fn moves(&self) -> bool {
-        use Command as C;
+        use UiCommand as C;
         matches!(
             self,
             Self::Command(
@@ -92,7 +91,7 @@ impl Suggestion {
     fn distance(&self, typed: &str) -> u8 {
         let label = self.label.to_lowercase();
         let name = match self.leads {
-            Leads::Pool(_) | Leads::Server(_) | Leads::Run(_) => label.split_once(' '),
+            PaletteTarget::Pool(_) | PaletteTarget::Server(_) | PaletteTarget::Run(_) => label.split_once(' '),
             _ => None,
         };
         let name = name.map_or(&*label, |(_, name)| name);
@@ -110,12 +109,11 @@ impl Suggestion {
 
 impl Palette {
     /// Opens on what is shown.
-    #[must_use]
-    pub fn on(model: &Model) -> Self {
+        pub fn on(model: &Model) -> Self {
         let below = model.place();
         let commands = TABLE
             .iter()
-            .filter(|entry| entry.on.contains(&below) && entry.command != Command::Palette)
+            .filter(|entry| entry.on.contains(&below) && entry.command != UiCommand::Palette)
             .map(|entry| Suggestion {
                 label: entry.name.to_owned(),
                 also: entry.also,
@@ -123,19 +121,19 @@ impl Palette {
                     || entry.help.to_owned(),
                     |key| format!("{key}  {}", entry.help),
                 ),
-                leads: Leads::Command(entry.command),
+                leads: PaletteTarget::Command(entry.command),
             });
         let acts = TABLE
             .iter()
-            .any(|entry| entry.command == Command::Actions && entry.on.contains(&below));
+            .any(|entry| entry.command == UiCommand::Actions && entry.on.contains(&below));
         let items = acts.then(|| Menu::of(model).items).into_iter().flatten();
         let items = items.map(|item| Suggestion {
             note: "A  in the menu of actions".to_owned(),
             also: match &item.does {
-                Does::Preview(request) if matches!(**request, Request::Destroy(_)) => END,
+                MenuAction::Preview(request) if matches!(**request, Request::Destroy(_)) => END,
                 _ => "",
             },
-            leads: Leads::Item(item.label.clone()),
+            leads: PaletteTarget::Item(item.label.clone()),
             label: item.label,
         });
         let mut palette = Self {
@@ -145,12 +143,12 @@ impl Palette {
             cursor: 0,
             here: commands.chain(items).collect(),
         };
-        palette.search(&model.world);
+        palette.search(&model.status);
         palette
     }
 
     /// Finds anew what is meant.
-    pub fn search(&mut self, world: &World) {
+    pub fn search(&mut self, status: &FleetStatus) {
         let typed = self.typed.to_lowercase();
         let words: Vec<&str> = typed.split_whitespace().collect();
         let means = |it: &Suggestion| {
@@ -164,7 +162,7 @@ impl Palette {
             found.retain(|it| !it.leads.moves());
         } else {
             let offered = |it: &Suggestion| self.here.iter().any(|here| here.label == it.label);
-            found.extend(named(world).filter(|it| !offered(it)));
+            found.extend(named(status).filter(|it| !offered(it)));
         }
         found.retain(means);
         found.sort_by_key(|it| it.distance(typed.trim()));
@@ -174,44 +172,43 @@ impl Palette {
     }
 
     /// What Enter does.
-    #[must_use]
-    pub fn chosen(&self) -> Option<&Suggestion> {
+        pub fn chosen(&self) -> Option<&Suggestion> {
         self.found.get(self.cursor)
     }
 }
 
 /// Everything that has a name.
-fn named(world: &World) -> impl Iterator<Item = Suggestion> {
-    let pools = world.pools.iter().map(|row| Suggestion {
+fn named(status: &FleetStatus) -> impl Iterator<Item = Suggestion> {
+    let pools = status.pools.iter().map(|row| Suggestion {
         label: format!("pool {}", row.name),
         also: "",
         note: row.state.to_owned(),
-        leads: Leads::Pool(row.name.clone()),
+        leads: PaletteTarget::Pool(row.name.clone()),
     });
-    let servers = world.servers.iter().map(|row| Suggestion {
+    let servers = status.servers.iter().map(|row| Suggestion {
         label: format!("server {}", row.name),
         also: "",
-        note: row.state.clone(),
-        leads: Leads::Server(row.name.clone()),
+        note: row.condition.clone(),
+        leads: PaletteTarget::Server(row.name.clone()),
     });
-    let runs = world.runs.iter().filter_map(|id| world.run(*id));
+    let runs = status.runs.iter().filter_map(|id| status.run(*id));
     let runs = runs.map(|run| Suggestion {
         label: format!("run {}", run.id()),
         also: "",
-        note: run.plan().effects.title.clone(),
-        leads: Leads::Run(run.id()),
+        note: run.plan().summary.title.clone(),
+        leads: PaletteTarget::Run(run.id()),
     });
-    let ends = world.pools.iter().map(|row| Suggestion {
+    let ends = status.pools.iter().map(|row| Suggestion {
         label: format!("destroy {} …", row.name),
         also: END,
         note: "shows first what would be lost".to_owned(),
-        leads: Leads::End(row.name.clone()),
+        leads: PaletteTarget::End(row.name.clone()),
     });
-    let maintenance = world.servers.iter().flat_map(|row| {
+    let maintenance = status.servers.iter().flat_map(|row| {
         menu::maintenance(row).into_iter().map(|item| Suggestion {
             also: "",
             note: "in the menu of that server".to_owned(),
-            leads: Leads::Of(row.name.clone(), item.label.clone()),
+            leads: PaletteTarget::Of(row.name.clone(), item.label.clone()),
             label: item.label,
         })
     });

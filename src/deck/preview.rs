@@ -1,9 +1,9 @@
-//! A plan before it is confirmed: what was read is what is confirmed, or nothing is.
+//! State of the plan preview. Only the plan that was displayed can be confirmed.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::command::Place;
-use crate::plan::{Confirm, Plan, Request};
+use super::command::KeyContext;
+use crate::plan::{Confirmation, Plan, Request};
 
 /// Keys that were on their way when the picture changed are not an answer to it (type-ahead on a slow link).
 pub const DEAF: SignedDuration = SignedDuration::from_millis(400);
@@ -39,8 +39,7 @@ pub struct Preview {
 
 impl Preview {
     /// Asks for a plan.
-    #[must_use]
-    pub const fn new(request: Request, ticket: u64, now: Timestamp) -> Self {
+        pub const fn new(request: Request, ticket: u64, now: Timestamp) -> Self {
         Self {
             request,
             ticket,
@@ -58,24 +57,21 @@ impl Preview {
     }
 
     /// Where keys go.
-    #[must_use]
-    pub fn place(&self) -> Place {
+        pub fn place(&self) -> KeyContext {
         if self.is_in_field() {
-            Place::Text
+            KeyContext::Text
         } else {
-            Place::Preview
+            KeyContext::Preview
         }
     }
 
     /// True while letters are the name's: it is wanted, and its field is shown. What is void has none.
-    #[must_use]
-    pub fn is_in_field(&self) -> bool {
+        pub fn is_in_field(&self) -> bool {
         self.in_field && self.stale.is_empty() && self.name_wanted().is_some()
     }
 
     /// The plan, when there is one with something to do.
-    #[must_use]
-    pub fn ready(&self) -> Option<&Plan> {
+        pub fn ready(&self) -> Option<&Plan> {
         match &self.plan {
             Some(Ok(plan)) if !plan.is_empty() => Some(plan),
             _ => None,
@@ -83,30 +79,26 @@ impl Preview {
     }
 
     /// True when a server leaves by a resize: its drain may be held up, and what then is for the person to say.
-    #[must_use]
-    pub fn has_drains(&self) -> bool {
-        let leaves = |plan: &Plan| !plan.effects.outgoing.is_empty();
+        pub fn has_drains(&self) -> bool {
+        let leaves = |plan: &Plan| !plan.summary.outgoing.is_empty();
         matches!(self.request, Request::Resize(_)) && self.ready().is_some_and(leaves)
     }
 
     /// The name that has to be typed.
-    #[must_use]
-    pub fn name_wanted(&self) -> Option<&str> {
-        match &self.ready()?.effects.confirm {
-            Confirm::TypeName { name, .. } => Some(name),
-            Confirm::Yes => None,
+        pub fn name_wanted(&self) -> Option<&str> {
+        match &self.ready()?.summary.confirm {
+            Confirmation::TypeName { name, .. } => Some(name),
+            Confirmation::Yes => None,
         }
     }
 
     /// True when keys are not an answer yet.
-    #[must_use]
-    pub fn is_deaf(&self, now: Timestamp) -> bool {
+        pub fn is_deaf(&self, now: Timestamp) -> bool {
         now.duration_since(self.changed) < DEAF
     }
 
     /// The plan that a `Y` at this moment confirms; none when it confirms nothing.
-    #[must_use]
-    pub fn confirmed(&self, now: Timestamp) -> Option<(&Plan, Option<String>)> {
+        pub fn confirmed(&self, now: Timestamp) -> Option<(&Plan, Option<String>)> {
         let plan = self.ready()?;
         if self.is_deaf(now) || !self.stale.is_empty() {
             return None;

@@ -1,23 +1,22 @@
-//! A question that wants a few words before something is asked of the captain: why, until when, a name typed in full.
-//! Must never end without each of its words, and never by Enter.
+//! State of dialogs that prompt for a reason, a duration or a typed confirmation.
 
 mod field;
 
 use jiff::{Timestamp, tz::TimeZone};
 
-pub use self::field::{Field, Kind};
+pub use self::field::{PromptField, PromptFieldKind};
 use super::{
-    command::Place,
+    command::KeyContext,
     preview::DEAF,
-    world::{Target, World},
+    world::{ProblemTarget, FleetStatus},
 };
 use crate::{
-    fleet::{PoolName, RunId, ServerName, until::until},
+    fleet::{PoolName, RunId, ServerName, until::parse_expiry},
     plan::{Maintain, Request},
-    run::{Reply, Word},
+    run::{Reply, AnswerRequest},
     store::{
-        note::{ProblemId, Say, Severity},
-        record::What,
+        note::{ProblemId, MetadataUpdate, Severity},
+        record::CommandKind,
     },
 };
 
@@ -26,7 +25,7 @@ const NAMED: usize = 3;
 
 /// What a question is about: it makes the words that are wanted, and of them what is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Topic {
+pub enum PromptTopic {
     /// A pool's protection is taken away.
     Unprotect(PoolName),
     /// A problem is known for a while.
@@ -55,24 +54,24 @@ pub enum Topic {
 
 /// What a question ends as.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum PromptResult {
     /// The captain is asked.
-    Ask(What),
+    Ask(CommandKind),
     /// Its preview opens; nothing has changed yet.
     Preview(Box<Request>),
 }
 
 /// The question.
 #[derive(Debug, Clone)]
-pub struct Question {
+pub struct Prompt {
     /// What it is about.
-    pub topic: Topic,
+    pub topic: PromptTopic,
     /// What would be done to what.
     pub title: String,
     /// What comes of it.
     pub consequence: String,
     /// The words that are wanted, one to three.
-    pub fields: Vec<Field>,
+    pub fields: Vec<PromptField>,
     /// Which field has the focus; behind the last it is on Cancel, where nothing was written.
     pub focus: usize,
     /// When it was opened, or the focus came to the last line.
@@ -83,53 +82,52 @@ pub struct Question {
     pub refused: Vec<String>,
 }
 
-impl Question {
+impl Prompt {
     /// Asks about it.
-    #[must_use]
-    pub fn new(topic: Topic, world: &World, now: Timestamp) -> Self {
+        pub fn new(topic: PromptTopic, status: &FleetStatus, now: Timestamp) -> Self {
         let (title, consequence, fields) = match &topic {
-            Topic::Unprotect(pool) => (
+            PromptTopic::Unprotect(pool) => (
                 format!("take the protection of {pool} away"),
                 format!(
                     "From then on a key press is enough to take servers out of {pool}, unless they are a quarter of its workers, CPUs or memory, or more."
                 ),
-                vec![Field::new("name", Kind::Name(pool.to_string()))],
+                vec![PromptField::new("name", PromptFieldKind::Name(pool.to_string()))],
             ),
-            Topic::Empty(pool, server) => (
+            PromptTopic::Empty(pool, server) => (
                 format!("maintenance of {server} of {pool}"),
                 "Its pods go elsewhere first, and it stays in its pool. Nothing changes before the preview of that."
                     .to_owned(),
                 vec![
-                    Field::new("until", Kind::Until),
-                    Field::new("why", Kind::Words),
+                    PromptField::new("until", PromptFieldKind::Until),
+                    PromptField::new("why", PromptFieldKind::Words),
                 ],
             ),
-            Topic::Maintain(server) => (
+            PromptTopic::Maintain(server) => (
                 format!("maintenance of {server}"),
                 "Until then it is left alone: nothing takes it, and what is wrong with it does not count."
                     .to_owned(),
                 vec![
-                    Field::new("until", Kind::Until),
-                    Field::new("why", Kind::Words),
+                    PromptField::new("until", PromptFieldKind::Until),
+                    PromptField::new("why", PromptFieldKind::Words),
                 ],
             ),
-            Topic::Acknowledge { problem, text, .. } => (
+            PromptTopic::Acknowledge { problem, text, .. } => (
                 format!("acknowledge {problem}: {text}"),
                 "Until then it does not count. It comes back at once when it is another or a worse one."
                     .to_owned(),
                 vec![
-                    Field::new("until", Kind::Until),
-                    Field::new("why", Kind::Words),
+                    PromptField::new("until", PromptFieldKind::Until),
+                    PromptField::new("why", PromptFieldKind::Words),
                 ],
             ),
-            Topic::Force {
+            PromptTopic::Force {
                 run,
                 server,
                 budget,
             } => (
                 format!("evict by force what {budget} keeps on {server}"),
-                force(world, *run, server, budget),
-                vec![Field::new("name", Kind::Name(wanted(world, *run, budget)))],
+                force(status, *run, server, budget),
+                vec![PromptField::new("name", PromptFieldKind::Name(wanted(status, *run, budget)))],
             ),
         };
         Self {
@@ -145,32 +143,30 @@ impl Question {
     }
 
     /// Whose servers it is about; none where those are in no pool.
-    #[must_use]
-    pub fn pool(&self, world: &World) -> Option<PoolName> {
+        pub fn pool(&self, status: &FleetStatus) -> Option<PoolName> {
         match &self.topic {
-            Topic::Unprotect(pool) | Topic::Empty(pool, _) => Some(pool.clone()),
-            Topic::Maintain(server) => world.server(server)?.pool.clone(),
-            Topic::Force { run, .. } => world.run(*run)?.plan().request.pool().cloned(),
-            Topic::Acknowledge { problem, .. } => match &world.problem(problem)?.target {
-                Target::Pool(pool) => Some(pool.clone()),
-                Target::Server(server) => world.server(server)?.pool.clone(),
-                Target::Run(run) => world.run(*run)?.plan().request.pool().cloned(),
-                Target::Fleet => None,
+            PromptTopic::Unprotect(pool) | PromptTopic::Empty(pool, _) => Some(pool.clone()),
+            PromptTopic::Maintain(server) => status.server(server)?.pool.clone(),
+            PromptTopic::Force { run, .. } => status.run(*run)?.plan().request.pool().cloned(),
+            PromptTopic::Acknowledge { problem, .. } => match &status.problem(problem)?.target {
+                ProblemTarget::Pool(pool) => Some(pool.clone()),
+                ProblemTarget::Server(server) => status.server(server)?.pool.clone(),
+                ProblemTarget::Run(run) => status.run(*run)?.plan().request.pool().cloned(),
+                ProblemTarget::Fleet => None,
             },
         }
     }
 
     /// True when a preview comes next, so that nothing is confirmed here.
-    #[must_use]
-    pub const fn is_first_of_two(&self) -> bool {
-        matches!(self.topic, Topic::Empty(..))
+        pub const fn is_first_of_two(&self) -> bool {
+        matches!(self.topic, PromptTopic::Empty(..))
     }
 
     /// What it ends as with these words; the first field that is not as it should be, when one is not.
     ///
     /// # Errors
     /// Which field that is.
-    pub fn end(&self, now: Timestamp, zone: &TimeZone) -> Result<End, usize> {
+    pub fn end(&self, now: Timestamp, zone: &TimeZone) -> Result<PromptResult, usize> {
         let mut fields = self.fields.iter();
         if let Some(wrong) = fields.position(|field| field.trouble(now, zone).is_some()) {
             return Err(wrong);
@@ -179,40 +175,40 @@ impl Question {
             let field = self.fields.get(at);
             field.map(|field| field.text.trim().to_owned())
         };
-        let time = |at: usize| until(&text(at).unwrap_or_default(), now, zone).map_err(|_| at);
-        Ok(End::Ask(match &self.topic {
-            Topic::Empty(pool, server) => {
+        let time = |at: usize| parse_expiry(&text(at).unwrap_or_default(), now, zone).map_err(|_| at);
+        Ok(PromptResult::Ask(match &self.topic {
+            PromptTopic::Empty(pool, server) => {
                 let wish = Maintain {
                     pool: pool.clone(),
                     server: server.clone(),
                     until: time(0)?,
-                    why: text(1).unwrap_or_default(),
+                    reason: text(1).unwrap_or_default(),
                 };
-                return Ok(End::Preview(Box::new(Request::Maintain(wish))));
+                return Ok(PromptResult::Preview(Box::new(Request::Maintain(wish))));
             }
-            Topic::Unprotect(pool) => What::Protect {
+            PromptTopic::Unprotect(pool) => CommandKind::Protect {
                 pool: pool.clone(),
                 on: false,
                 typed: text(0),
             },
-            Topic::Maintain(server) => What::Say(Say::Maintain {
+            PromptTopic::Maintain(server) => CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
                 server: server.clone(),
                 until: time(0)?,
-                why: text(1).unwrap_or_default(),
+                reason: text(1).unwrap_or_default(),
             }),
-            Topic::Acknowledge {
+            PromptTopic::Acknowledge {
                 problem, severity, ..
-            } => What::Say(Say::Acknowledge {
+            } => CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
                 problem: problem.clone(),
                 severity: *severity,
                 until: time(0)?,
-                why: text(1).unwrap_or_default(),
+                reason: text(1).unwrap_or_default(),
             }),
-            Topic::Force {
+            PromptTopic::Force {
                 run,
                 server,
                 budget,
-            } => What::Answer(Word {
+            } => CommandKind::Decide(AnswerRequest {
                 run: *run,
                 server: server.clone(),
                 reply: Reply::Force(budget.clone()),
@@ -222,30 +218,26 @@ impl Question {
     }
 
     /// Where keys go: into a field, every letter of them, or to the last line, where `Y` confirms.
-    #[must_use]
-    pub fn place(&self) -> Place {
+        pub fn place(&self) -> KeyContext {
         if self.field().is_some() {
-            Place::Field
+            KeyContext::Field
         } else {
-            Place::Question
+            KeyContext::Question
         }
     }
 
     /// Something was written: Enter, which comes often, must not throw it away.
-    #[must_use]
-    pub fn is_written(&self) -> bool {
+        pub fn is_written(&self) -> bool {
         self.fields.iter().any(|field| !field.text.is_empty())
     }
 
     /// The field that has the focus.
-    #[must_use]
-    pub fn field(&self) -> Option<&Field> {
+        pub fn field(&self) -> Option<&PromptField> {
         self.fields.get(self.focus)
     }
 
     /// True when keys are not an answer yet.
-    #[must_use]
-    pub fn is_deaf(&self, now: Timestamp) -> bool {
+        pub fn is_deaf(&self, now: Timestamp) -> bool {
         now.duration_since(self.changed) < DEAF
     }
 
@@ -266,9 +258,9 @@ impl Question {
 }
 
 /// What breaks, by pod.
-fn force(world: &World, run: RunId, server: &ServerName, budget: &str) -> String {
-    let blockade = world.run(run).and_then(|run| run.blockade(server));
-    let breaks = blockade.map_or_else(Vec::new, |it| it.breaks(budget));
+fn force(status: &FleetStatus, run: RunId, server: &ServerName, budget: &str) -> String {
+    let blockade = status.run(run).and_then(|run| run.blocked_drain(server));
+    let breaks = blockade.map_or_else(Vec::new, |it| it.override_effects(budget));
     let more = match breaks.len().saturating_sub(NAMED) {
         0 => String::new(),
         n => format!("; and {n} more of the same budget"),
@@ -281,11 +273,11 @@ fn force(world: &World, run: RunId, server: &ServerName, budget: &str) -> String
 }
 
 /// What has to be typed for it.
-fn wanted(world: &World, run: RunId, budget: &str) -> String {
-    let run = world.run(run);
+fn wanted(status: &FleetStatus, run: RunId, budget: &str) -> String {
+    let run = status.run(run);
     let wanted = run.and_then(|run| {
-        let protected = world.snapshot.is_protected(run);
-        Reply::Force(budget.to_owned()).wanted(run, protected)
+        let protected = status.snapshot.is_protected(run);
+        Reply::Force(budget.to_owned()).required_confirmation(run, protected)
     });
     wanted.unwrap_or_else(|| budget.to_owned())
 }

@@ -1,74 +1,68 @@
-//! The first hour's work by hand, gathered from what the captain has seen: host keys to compare, sudo to allow.
-//! Must never trust a key: it is shown, with the command that asks.
 
 use std::collections::BTreeMap;
 
 use super::{
     runbook,
-    world::{Candidate, May, World},
+    world::{OnboardingRow, Readiness, FleetStatus},
 };
-use crate::fleet::{ServerName, Trouble, TroubleKind};
+use crate::fleet::{ServerName, ConnectError, ConnectErrorKind};
 
-/// What somebody has to do before it can be said what runs on those servers.
+/// Access problems that the operator must fix before servers can be probed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ToDo {
-    /// Servers whose host key nobody has trusted, each with the key that it shows, where that was seen.
-    pub keys: Vec<(ServerName, Option<String>)>,
-    /// Servers that show another key than the known one: somebody has to find out why.
-    pub changed: Vec<ServerName>,
-    /// Lines for sudoers, each with the servers that want it.
-    pub sudo: BTreeMap<String, Vec<ServerName>>,
-    /// Servers that were not seen for another reason.
-    pub unseen: Vec<ServerName>,
+pub struct SetupTasks {
+    /// Servers with an untrusted host key, each with the fingerprint it presented, if known.
+    pub untrusted_keys: Vec<(ServerName, Option<String>)>,
+    /// Servers whose host key differs from the one in `known_hosts`.
+    pub changed_keys: Vec<ServerName>,
+    /// Missing sudoers lines, each with the servers that need it.
+    pub sudoers: BTreeMap<String, Vec<ServerName>>,
+    /// Servers that could not be probed for another reason.
+    pub not_probed: Vec<ServerName>,
 }
 
-impl ToDo {
-    /// Of these rows.
-    #[must_use]
-    pub fn of(world: &World, rows: &[Candidate]) -> Self {
-        let snapshot = &world.snapshot;
+impl SetupTasks {
+        pub fn new(status: &FleetStatus, rows: &[OnboardingRow]) -> Self {
+        let snapshot = &status.snapshot;
         let mut it = Self::default();
         for row in rows {
             let name = row.name.clone();
-            let seen = snapshot.observed.servers.get(&name);
-            let trouble = seen.and_then(|seen| seen.trouble.as_ref());
-            match row.may {
-                May::HostKey
-                    if trouble.is_some_and(|it| it.kind == TroubleKind::HostKeyChanged) =>
+            let observed = snapshot.observed.servers.get(&name);
+            let error = observed.and_then(|observed| observed.error.as_ref());
+            match row.readiness {
+                Readiness::UntrustedHostKey
+                    if error.is_some_and(|it| it.kind == ConnectErrorKind::HostKeyChanged) =>
                 {
-                    it.changed.push(name);
+                    it.changed_keys.push(name);
                 }
-                May::HostKey => {
-                    let shown = trouble.and_then(Trouble::shown_key);
-                    it.keys.push((name, shown));
+                Readiness::UntrustedHostKey => {
+                    let fingerprint = error.and_then(ConnectError::presented_key);
+                    it.untrusted_keys.push((name, fingerprint));
                 }
-                May::Sudo => {
+                Readiness::NeedsSudo => {
                     let server = snapshot.fleet.servers.get(&name);
                     let user = server.and_then(|server| server.access.user.as_deref());
-                    it.sudo
-                        .entry(runbook::sudoers(user))
+                    it.sudoers
+                        .entry(runbook::sudoers_line(user))
                         .or_default()
                         .push(name);
                 }
-                May::Unseen => it.unseen.push(name),
+                Readiness::NotProbed => it.not_probed.push(name),
                 _ => (),
             }
         }
         it
     }
 
-    /// The command that shows each key again, asks, and writes it to the operator's known_hosts; none where there is no key to trust.
-    #[must_use]
-    pub fn trust(&self) -> Option<String> {
-        let names: Vec<&str> = self.keys.iter().map(|(name, _)| name.as_str()).collect();
+    /// Returns the command that reviews and trusts the unknown host keys, if there are any.
+        pub fn trust_command(&self) -> Option<String> {
+        let names: Vec<&str> = self.untrusted_keys.iter().map(|(name, _)| name.as_str()).collect();
         (!names.is_empty()).then(|| format!("pooldeck server trust {}", names.join(" ")))
     }
 
-    /// What is copied: the command, else the lines for sudoers.
-    #[must_use]
-    pub fn copied(&self) -> Option<String> {
-        let lines: Vec<&str> = self.sudo.keys().map(String::as_str).collect();
+    /// Returns the trust command, or else the sudoers lines.
+        pub fn clipboard_text(&self) -> Option<String> {
+        let lines: Vec<&str> = self.sudoers.keys().map(String::as_str).collect();
         let lines = (!lines.is_empty()).then(|| lines.join("\n"));
-        self.trust().or(lines)
+        self.trust_command().or(lines)
     }
 }

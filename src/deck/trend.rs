@@ -1,10 +1,10 @@
-//! How a pool's CPUs were used in the last minutes, as this deck saw it. It begins empty: what nobody saw is no line.
+//! Recent CPU usage samples for each pool's sparkline.
 
 use std::collections::VecDeque;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::world::Four;
+use super::world::ResourceTotals;
 
 /// Often enough for a rise to be seen, seldom enough for a quiet screen.
 const EVERY: SignedDuration = SignedDuration::from_secs(30);
@@ -23,7 +23,7 @@ pub struct Trend {
 
 impl Trend {
     /// Takes a reading in, when the last one is old enough.
-    pub fn see(&mut self, cpus: &Four, now: Timestamp) {
+    pub fn see(&mut self, cpus: &ResourceTotals, now: Timestamp) {
         if self
             .last
             .is_some_and(|last| now.duration_since(last) < EVERY)
@@ -38,8 +38,7 @@ impl Trend {
     }
 
     /// One cell for each sample, the newest at the right.
-    #[must_use]
-    pub fn cells(&self) -> String {
+        pub fn cells(&self) -> String {
         let samples = self.samples.iter();
         let line: String = samples
             .map(|sample| sample.map_or(' ', |step| STEPS[step]))
@@ -49,8 +48,8 @@ impl Trend {
 }
 
 /// Used of max, in eighths.
-fn step(cpus: &Four) -> Option<usize> {
-    let (used, max) = (cpus.used?.value, cpus.max?.value);
+fn step(cpus: &ResourceTotals) -> Option<usize> {
+    let (used, max) = (cpus.used?.value, cpus.allocatable?.value);
     let eighth = used.saturating_mul(8).checked_div(max)?;
     Some(usize::try_from(eighth).unwrap_or(7).min(7))
 }
@@ -58,17 +57,17 @@ fn step(cpus: &Four) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deck::world::Figure;
+    use crate::deck::world::Total;
 
-    fn four(used: Option<u64>) -> Four {
-        let figure = |value| Figure {
+    fn four(used: Option<u64>) -> ResourceTotals {
+        let figure = |value| Total {
             value,
             partial: false,
         };
-        Four {
+        ResourceTotals {
             used: used.map(figure),
-            max: Some(figure(80)),
-            ..Four::default()
+            allocatable: Some(figure(80)),
+            ..ResourceTotals::default()
         }
     }
 

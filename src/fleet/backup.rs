@@ -1,55 +1,50 @@
-//! When a pool was backed up last, as its control plane knows it.
-//! Must never hold anything of what was backed up, nor take what was not seen for `never`.
+//! Metadata about a pool's most recent etcd backup, as recorded on its control planes.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The last backup of a pool.
+/// A pool's most recent backup. Values are ordered from unknown to newest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Backup {
-    /// Nobody looked, or what was seen makes no sense.
+pub enum BackupStatus {
+    /// The control plane has not been probed, or its record is malformed.
     #[default]
     Unknown,
-    /// There is none.
     Never {
-        /// When the pool was made.
+        /// When the pool was created.
         since: Timestamp,
     },
-    /// There is one.
-    Made {
-        /// The state of the cluster that it has.
+    Taken {
+        /// When the etcd snapshot was taken.
         at: Timestamp,
-        /// The file's size in bytes.
+        /// File size in bytes.
         size: u64,
-        /// The file's SHA-256 in hex, by which it is told from others.
+        /// Hex SHA-256 of the file.
         sha256: String,
     },
 }
 
-impl Backup {
-    /// The newest that any control plane of a pool knows of.
-    #[must_use]
-    pub fn newest(all: Vec<Self>) -> Self {
-        let unseen = all.contains(&Self::Unknown);
-        match all.into_iter().max().unwrap_or_default() {
-            // Who was not seen may know of one.
-            Self::Never { .. } if unseen => Self::Unknown,
+impl BackupStatus {
+    /// Combines the records of a pool's control planes.
+        pub fn newest(records: Vec<Self>) -> Self {
+        let any_unknown = records.contains(&Self::Unknown);
+        match records.into_iter().max().unwrap_or_default() {
+            // A control plane that was not probed may have recorded a backup.
+            Self::Never { .. } if any_unknown => Self::Unknown,
             newest => newest,
         }
     }
 
-    /// From the probe's line: `2026-11-21T09:10:00Z 1482211 5f2a…`, or `never` and when the pool was made.
-    #[must_use]
-    pub fn read(line: &str) -> Self {
-        let words: Vec<&str> = line.split(' ').collect();
-        let read = match words[..] {
+    /// Parses the probe's value: `TIME SIZE SHA256` or `never POOL_CREATION_TIME`.
+        pub fn parse(line: &str) -> Self {
+        let fields: Vec<&str> = line.split(' ').collect();
+        let parsed = match fields[..] {
             ["never", since] => since.parse().ok().map(|since| Self::Never { since }),
             [at, size, sha256] if sha256.len() == 64 => {
                 at.parse()
                     .ok()
                     .zip(size.parse().ok())
-                    .map(|(at, size)| Self::Made {
+                    .map(|(at, size)| Self::Taken {
                         at,
                         size,
                         sha256: sha256.to_owned(),
@@ -57,7 +52,7 @@ impl Backup {
             }
             _ => None,
         };
-        read.unwrap_or_default()
+        parsed.unwrap_or_default()
     }
 }
 
@@ -66,19 +61,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_seen_is_unknown_and_not_never() {
+    fn malformed_record_is_unknown() {
         let at = "2026-11-21T09:10:00Z";
         let sha256 = "5f".repeat(32);
-        let made = Backup::Made {
+        let taken = BackupStatus::Taken {
             at: at.parse().unwrap(),
             size: 1482,
             sha256: sha256.clone(),
         };
-        assert_eq!(Backup::read(&format!("{at} 1482 {sha256}")), made);
+        assert_eq!(BackupStatus::parse(&format!("{at} 1482 {sha256}")), taken);
         let since = at.parse().unwrap();
         assert_eq!(
-            Backup::read(&format!("never {at}")),
-            Backup::Never { since }
+            BackupStatus::parse(&format!("never {at}")),
+            BackupStatus::Never { since }
         );
         for line in [
             "",
@@ -87,24 +82,24 @@ mod tests {
             "soon 1 2",
             &format!("{at} -1 {sha256}"),
         ] {
-            assert_eq!(Backup::read(line), Backup::Unknown, "{line}");
+            assert_eq!(BackupStatus::parse(line), BackupStatus::Unknown, "{line}");
         }
     }
 
     #[test]
-    fn a_control_plane_that_was_not_seen_may_know_of_a_backup() {
-        let never = Backup::Never {
+    fn never_requires_all_control_planes_to_agree() {
+        let never = BackupStatus::Never {
             since: Timestamp::UNIX_EPOCH,
         };
-        let made = Backup::Made {
+        let taken = BackupStatus::Taken {
             at: Timestamp::UNIX_EPOCH,
             size: 1,
             sha256: String::new(),
         };
-        let all = |all: &[&Backup]| Backup::newest(all.iter().copied().cloned().collect());
-        assert_eq!(all(&[]), Backup::Unknown);
+        let all = |all: &[&BackupStatus]| BackupStatus::newest(all.iter().copied().cloned().collect());
+        assert_eq!(all(&[]), BackupStatus::Unknown);
         assert_eq!(all(&[&never, &never]), never);
-        assert_eq!(all(&[&never, &Backup::Unknown]), Backup::Unknown);
-        assert_eq!(all(&[&made, &never, &Backup::Unknown]), made);
+        assert_eq!(all(&[&never, &BackupStatus::Unknown]), BackupStatus::Unknown);
+        assert_eq!(all(&[&taken, &never, &BackupStatus::Unknown]), taken);
     }
 }

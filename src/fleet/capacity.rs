@@ -1,58 +1,50 @@
-//! Capacity: cores and memory of hardware, added up.
+//! CPU and memory quantities: arithmetic, parsing and formatting.
 
 use std::{iter::Sum, ops::Add};
 
 use serde::{Deserialize, Serialize};
 
-use super::{quantity::Bytes, words::counted};
+use super::{quantity::Bytes, words::count_formatted};
 
-/// Hardware: logical CPUs as Kubernetes counts them and memory as the kernel reports it (MemTotal).
+/// Hardware capacity of one server or a group of servers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Capacity {
-    /// Logical CPUs: all sockets × cores × threads.
+    /// Logical CPUs, as Kubernetes counts them: sockets × cores × threads.
     pub cores: u32,
-    /// Bytes.
+    /// `MemTotal` as reported by the kernel.
     pub memory: Bytes,
 }
 
 impl Capacity {
-    /// Both at once.
-    #[must_use]
-    pub const fn new(cores: u32, memory: Bytes) -> Self {
+        pub const fn new(cores: u32, memory: Bytes) -> Self {
         Self { cores, memory }
     }
 
-    /// Its CPUs for people: `1 CPU`, `24 CPUs`.
-    #[must_use]
-    pub fn cpus(self) -> String {
-        counted(&self.cores.to_string(), "CPU")
+    /// Formats the core count: `1 CPU`, `24 CPUs`.
+        pub fn cpus(self) -> String {
+        count_formatted(&self.cores.to_string(), "CPU")
     }
 
-    /// True when neither cores nor memory fall short of `asked`.
-    #[must_use]
-    pub fn covers(self, asked: Self) -> bool {
-        asked.cores <= self.cores && asked.memory <= self.memory
+    /// Returns whether both cores and memory are at least `required`.
+        pub fn covers(self, required: Self) -> bool {
+        required.cores <= self.cores && required.memory <= self.memory
     }
 
-    /// As what was asked for: what was left open is none, for nobody asked for 0.
-    #[must_use]
-    pub fn asked(self) -> (Option<u32>, Option<Bytes>) {
+    /// Interprets this as a desired size, in which zero means unconstrained (`None`).
+        pub fn constraints(self) -> (Option<u32>, Option<Bytes>) {
         let cores = Some(self.cores).filter(|cores| *cores > 0);
         (cores, Some(self.memory).filter(|memory| memory.0 > 0))
     }
 
-    /// The same for people: `24 CPUs, any memory`.
-    #[must_use]
-    pub fn asked_words(self) -> String {
-        let (cores, memory) = self.asked();
+    /// Formats a desired size: `24 CPUs, any memory`.
+        pub fn format_desired(self) -> String {
+        let (cores, memory) = self.constraints();
         let cores = cores.map_or_else(|| "any CPUs".to_owned(), |_| self.cpus());
         let memory = memory.map_or_else(|| "any memory".to_owned(), |memory| memory.to_string());
         format!("{cores}, {memory}")
     }
 
-    /// What is left after taking `other` away; never below zero.
-    #[must_use]
-    pub fn less(self, other: Self) -> Self {
+        pub fn saturating_sub(self, other: Self) -> Self {
         Self {
             cores: self.cores.saturating_sub(other.cores),
             memory: Bytes(self.memory.0.saturating_sub(other.memory.0)),
@@ -71,7 +63,7 @@ impl Add for Capacity {
 }
 
 impl Sum for Capacity {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), Add::add)
+    fn sum<I: Iterator<Item = Self>>(iter: I) -> Self {
+        iter.fold(Self::default(), Add::add)
     }
 }

@@ -1,5 +1,6 @@
-//! The claim: the file on a server that says which fleet, pool, role, run and epoch holds it.
-//! Must hold enough to rebuild a lost store from.
+//! The claim file, which records on a server which fleet and pool own it.
+//!
+//! Claims hold enough information to rebuild pool membership after the store is lost.
 
 use std::collections::BTreeMap;
 
@@ -7,37 +8,37 @@ use serde::{Deserialize, Serialize};
 
 use super::id::{FleetId, RunId};
 
-/// What stands in `/var/lib/pooldeck/claim` (written by `assets/steps/claim.sh` as `key=value` lines).
+/// Contents of `/var/lib/pooldeck/claim`, written by `assets/steps/claim.sh` as `key=value` lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Claim {
-    /// Whose it is.
+    /// ID of the owning fleet.
     pub fleet: String,
-    /// The captain's term that wrote it last.
+    /// Epoch of the last captain that wrote the file.
     pub epoch: u64,
-    /// The store of that fleet, for people.
+    /// Location of the fleet's store. Informational.
     pub store: String,
-    /// Who: `ops1 on jump1`.
+    /// User and host of the captain: `ops1 on jump1`.
     pub holder: String,
-    /// Pool's name.
     pub pool: String,
     /// `control-plane` or `worker`.
     pub role: String,
-    /// The run that took it.
+    /// ID of the run that claimed the server.
     pub run: String,
-    /// The server's name in that fleet.
+    /// The server's inventory name in that fleet.
     pub server: String,
-    /// When, RFC 3339.
+    /// RFC 3339 timestamp.
     pub at: String,
-    /// All else that stands in it, kept for `recover`.
-    pub rest: BTreeMap<String, String>,
+    /// All other keys, kept for recovery.
+    pub extra: BTreeMap<String, String>,
 }
 
 impl Claim {
-    /// Reads `key=value` lines; what it does not know it keeps in `rest`. Never fails: a claim that
-    /// cannot be understood is somebody else's claim.
-    #[must_use]
-    pub fn read<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
+    /// Parses `key=value` lines.
+    ///
+    /// Never fails: a malformed claim matches no fleet, and a malformed epoch is newer than any
+    /// other, so the server is left untouched.
+        pub fn parse<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
         let mut claim = Self::default();
         for line in lines {
             let Some((key, value)) = line.split_once('=') else {
@@ -54,34 +55,31 @@ impl Claim {
                 "run" => claim.run = value,
                 "server" => claim.server = value,
                 "at" => claim.at = value,
-                _ => drop(claim.rest.insert(key.to_owned(), value)),
+                _ => drop(claim.extra.insert(key.to_owned(), value)),
             }
         }
         claim
     }
 
-    /// True when our fleet wrote it.
-    #[must_use]
-    pub fn is_of(&self, fleet: &FleetId) -> bool {
+        pub fn belongs_to(&self, fleet: &FleetId) -> bool {
         self.fleet == fleet.0
     }
 
-    /// True when a later run than that one took the server; run 0 stands for one that nobody knows.
-    #[must_use]
-    pub fn is_later_than(&self, run: RunId) -> bool {
-        run != RunId(0) && self.run.parse().is_ok_and(|taken| run < RunId(taken))
+    /// Returns whether a run newer than `run` claimed the server. Always false for run 0, which
+    /// means unknown.
+        pub fn is_later_than(&self, run: RunId) -> bool {
+        run != RunId(0) && self.run.parse().is_ok_and(|claimed_by| run < RunId(claimed_by))
     }
 
-    /// For people: `claimed by fleet 91c2, ops1 on jump1, 12:40`.
-    #[must_use]
-    pub fn by_name(&self) -> String {
+    /// Describes the owner: `claimed by fleet 91c2, ops1 on jump1, 12:40`.
+        pub fn describe(&self) -> String {
         let fleet = self.fleet.get(..4).unwrap_or(&self.fleet);
         let holder = if self.holder.is_empty() {
             "holder unknown"
         } else {
             &self.holder
         };
-        let clock = self.at.get(11..16).unwrap_or("time unknown");
-        format!("claimed by fleet {fleet}, {holder}, {clock}")
+        let time = self.at.get(11..16).unwrap_or("time unknown");
+        format!("claimed by fleet {fleet}, {holder}, {time}")
     }
 }

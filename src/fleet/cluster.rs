@@ -1,25 +1,22 @@
-//! What a cluster says of itself beside its pods: pressed nodes and warnings; and when certificates end.
-//! Must never hold an object of the API, nor more of them than a person reads.
+//! Cluster health signals: node pressure conditions, warning events and certificate expiry.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// A condition that a node should not have.
+/// An abnormal node condition that is currently true.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pressure {
-    /// Which.
     pub kind: PressureKind,
-    /// Since when.
     pub since: Option<Timestamp>,
 }
 
-/// The conditions of a node beside Ready.
+/// Node condition types other than `Ready`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PressureKind {
-    /// `MemoryPressure`: pods are evicted.
+    /// `MemoryPressure`.
     Memory,
-    /// `DiskPressure`: images go, then pods.
+    /// `DiskPressure`.
     Disk,
     /// `PIDPressure`.
     Pid,
@@ -28,12 +25,10 @@ pub enum PressureKind {
 }
 
 impl PressureKind {
-    /// Every kind.
     pub const ALL: [Self; 4] = [Self::Memory, Self::Disk, Self::Pid, Self::Network];
 
-    /// The kind of a condition's type; none for those that mean something else.
-    #[must_use]
-    pub fn of_condition(text: &str) -> Option<Self> {
+    /// Maps a Kubernetes condition type. Returns `None` for any other condition.
+        pub fn from_condition(text: &str) -> Option<Self> {
         Some(match text {
             "MemoryPressure" => Self::Memory,
             "DiskPressure" => Self::Disk,
@@ -43,9 +38,8 @@ impl PressureKind {
         })
     }
 
-    /// Two words for a table.
-    #[must_use]
-    pub const fn words(self) -> &'static str {
+    /// Short label for tables.
+        pub const fn label(self) -> &'static str {
         match self {
             Self::Memory => "low memory",
             Self::Disk => "low disk",
@@ -55,44 +49,41 @@ impl PressureKind {
     }
 }
 
-/// Events of type Warning that have one reason and are about one object.
+/// Kubernetes `Warning` events, aggregated by reason and object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Warning {
+pub struct WarningEvent {
     /// `BackOff`.
     pub reason: String,
     /// `pod shop/api-1`.
     pub object: String,
-    /// What the newest of them says, cut.
+    /// Message of the newest event, truncated.
     pub message: String,
-    /// How many there were.
     pub count: u64,
-    /// When the newest was.
+    /// Time of the newest event.
     pub last: Timestamp,
 }
 
-/// A certificate of a control plane.
+/// A control-plane certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// `apiserver.crt`, below `/etc/kubernetes/pki`.
+    /// Path relative to `/etc/kubernetes/pki`, such as `apiserver.crt`.
     pub file: String,
-    /// When it ends.
-    pub ends: Timestamp,
+    pub expires: Timestamp,
 }
 
 impl Certificate {
-    /// From the probe's line: `20271122022017 apiserver.crt`, in UTC.
-    #[must_use]
-    pub fn read(line: &str) -> Option<Self> {
-        let (ends, file) = line.split_once(' ')?;
-        // A year with a sign is one to strptime, and to no certificate.
-        if ends.len() != 14 || !ends.bytes().all(|c| c.is_ascii_digit()) {
+    /// Parses the probe's value: `20271122022017 apiserver.crt` (expiry in UTC).
+        pub fn parse(line: &str) -> Option<Self> {
+        let (expires, file) = line.split_once(' ')?;
+        // `strptime` would also accept a signed year.
+        if expires.len() != 14 || !expires.bytes().all(|c| c.is_ascii_digit()) {
             return None;
         }
-        let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", ends).ok()?;
-        let ends = time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp();
+        let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", expires).ok()?;
+        let expires = time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp();
         Some(Self {
             file: file.to_owned(),
-            ends,
+            expires,
         })
     }
 }
@@ -102,10 +93,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificates_line_is_read_and_what_is_none_is_unknown() {
-        let read = Certificate::read("20271122022017 etcd/server.crt").unwrap();
-        assert_eq!(read.file, "etcd/server.crt");
-        assert_eq!(read.ends.to_string(), "2027-11-22T02:20:17Z");
+    fn parses_certificate_and_rejects_malformed_lines() {
+        let certificate = Certificate::parse("20271122022017 etcd/server.crt").unwrap();
+        assert_eq!(certificate.file, "etcd/server.crt");
+        assert_eq!(certificate.expires.to_string(), "2027-11-22T02:20:17Z");
         for line in [
             "",
             "apiserver.crt",
@@ -113,7 +104,7 @@ mod tests {
             "20271322022017 x.crt",
             "-0070101000000 x.crt",
         ] {
-            assert_eq!(Certificate::read(line), None, "{line}");
+            assert_eq!(Certificate::parse(line), None, "{line}");
         }
     }
 }

@@ -1,4 +1,3 @@
-//! A debt: what we still owe to a server that left a pool without being proved clean.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -10,29 +9,28 @@ use super::{
     observed::Facts,
 };
 
-/// `owes clean to web`: the server is `leftovers` and is never selected until it is paid.
+/// Records that a server left a pool without verified cleanup. The server cannot join a pool until
+/// it is cleaned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Debt {
-    /// The pool that it left.
+pub struct PendingCleanup {
+    /// The pool it left.
     pub pool: PoolName,
-    /// The machine that owes; another machine of that name owes nothing.
+    /// The machine to clean. The record does not apply to a replacement with the same name.
     pub machine: MachineId,
-    /// The run that left it so.
+    /// The run that removed it.
     pub run: RunId,
-    /// Since when.
     pub since: Timestamp,
-    /// Why, for people.
-    pub why: String,
-    /// Its part of the pool's range, which nobody else gets while its pods may still use it.
+    pub reason: String,
+    /// Its node CIDR, which stays reserved because its pods may still be running.
     #[serde(default)]
-    pub slot: Option<u16>,
+    pub cidr_index: Option<u16>,
 }
 
-impl Debt {
-    /// True when a later run has taken the server and a kubelet runs there: in a store that was made again, or put back, a debt may be older
-    /// than the server's place in a pool.
-    #[must_use]
-    pub fn is_doubtful(&self, facts: &Facts) -> bool {
+impl PendingCleanup {
+    /// Returns whether a later run claimed the server and a kubelet is running on it.
+    ///
+    /// In a recovered or restored store, this record can predate the server's current membership.
+        pub fn may_be_obsolete(&self, facts: &Facts) -> bool {
         let later = |claim: &Claim| claim.is_later_than(self.run);
         facts.claim.as_ref().is_some_and(later) && facts.runs_kubelet()
     }

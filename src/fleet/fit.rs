@@ -1,32 +1,30 @@
-//! Whether a clean server can become a node: one rule at a time, each with what was found.
-//! Must never pass what was not found.
+//! Requirements that a server must meet to become a Kubernetes node.
 
 use super::{Bytes, Facts};
 
-/// What `/var/lib` must have free: packages and images of a node are 2 GiB, the rest is room for pods' images.
+/// Free space required in `/var/lib`: 2 GiB for the node's packages and images, the rest for
+/// workload images.
 pub const MIN_DISK: Bytes = Bytes::gib(5);
 
-/// Certificates and leases go wrong beyond this; preflight draws the same line.
-const CLOCK_SECONDS: f64 = 30.0;
+/// Larger skew breaks certificate validation and leases. `preflight.sh` uses the same limit.
+const MAX_CLOCK_SKEW_SECS: f64 = 30.0;
 
-/// One rule.
+/// The result of checking one requirement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Check {
-    /// What is looked at.
+pub struct EligibilityCheck {
     pub name: &'static str,
-    /// What is against it; none when it passes.
-    pub against: Option<String>,
+    /// Why the check failed, or `None` if it passed.
+    pub failure: Option<String>,
 }
 
-/// Every rule, in the order in which they count.
-#[must_use]
-pub fn checks(facts: &Facts) -> Vec<Check> {
-    let rule = |name, bad: bool, why: String| Check {
+/// Checks every requirement, most important first.
+pub fn checks(facts: &Facts) -> Vec<EligibilityCheck> {
+    let rule = |name, failed: bool, reason: String| EligibilityCheck {
         name,
-        against: bad.then_some(why),
+        failure: failed.then_some(reason),
     };
     let size = facts.capacity;
-    let is = |system: &&str| facts.os.starts_with(system);
+    let is_distro = |distro: &&str| facts.os.starts_with(distro);
     let os = if facts.os.is_empty() {
         "unknown"
     } else {
@@ -48,12 +46,12 @@ pub fn checks(facts: &Facts) -> Vec<Check> {
         ),
         rule(
             "system",
-            !["debian", "ubuntu"].iter().any(is),
+            !["debian", "ubuntu"].iter().any(is_distro),
             format!("its system is `{os}`: only Debian and Ubuntu can be prepared"),
         ),
         rule(
             "clock",
-            ahead.abs() > CLOCK_SECONDS,
+            ahead.abs() > MAX_CLOCK_SKEW_SECS,
             format!("its clock is {:.0} s {direction}", ahead.abs()),
         ),
         rule(
@@ -67,7 +65,7 @@ pub fn checks(facts: &Facts) -> Vec<Check> {
     ]
 }
 
-/// The first rule that is against it; none when it is fit.
-pub(super) fn fit(facts: &Facts) -> Option<String> {
-    checks(facts).into_iter().find_map(|check| check.against)
+/// Returns why the server is ineligible, or `None` if it is eligible.
+pub(super) fn first_failure(facts: &Facts) -> Option<String> {
+    checks(facts).into_iter().find_map(|check| check.failure)
 }

@@ -1,4 +1,4 @@
-//! Identities: of a fleet, a machine, a run, a captain's term.
+//! Identifiers for fleets, machines, boots, plans, runs and lease epochs.
 
 use std::fmt;
 
@@ -20,39 +20,37 @@ macro_rules! text_id {
 }
 
 text_id!(
-    /// Which fleet: made once when a store is made (16 hex digits), written into every claim.
+    /// 16 hex digits, generated when the store is created and written into every claim.
     FleetId
 );
 text_id!(
-    /// `/etc/machine-id`: what membership hangs on. The name is only its label.
+    /// Contents of `/etc/machine-id`. Pool membership is tied to this ID, not to the server name.
     MachineId
 );
 text_id!(
-    /// `/proc/sys/kernel/random/boot_id`: new at each boot.
+    /// Contents of `/proc/sys/kernel/random/boot_id`, which changes on every boot.
     BootId
 );
 text_id!(
-    /// A plan's fingerprint: hash of the request, of what was promised and of the generations touched (hex).
+    /// Hex hash of a plan's request, its summary and the generations of the objects it affects.
     PlanId
 );
 
 impl FleetId {
-    /// The first four digits: what people read.
-    #[must_use]
-    pub fn short(&self) -> &str {
+    /// Returns the first four digits, for display.
+        pub fn short(&self) -> &str {
         self.0.get(..4).unwrap_or(&self.0)
     }
 }
 
 impl PlanId {
-    /// The first four digits: what people read and type.
-    #[must_use]
-    pub fn short(&self) -> &str {
+    /// Returns the first four digits, for display.
+        pub fn short(&self) -> &str {
         self.0.get(..4).unwrap_or(&self.0)
     }
 }
 
-/// One execution of a plan, counted up in its store.
+/// Identifies one execution of a plan. Sequential within a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RunId(pub u64);
@@ -63,7 +61,8 @@ impl fmt::Display for RunId {
     }
 }
 
-/// A captain's term: raised each time the lease changes hands. Servers refuse a lower one than their claim has.
+/// Fencing token, incremented whenever a captain acquires the lease. A server rejects an epoch
+/// lower than the one in its claim.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -1,5 +1,6 @@
-//! What is: plain data. Names, servers, pools, capacity, what is wanted (`Fleet`) and what was seen (`Observed`).
-//! Must never do anything: no files but the inventory's, no network, no clock.
+//! Domain types: the desired state ([`Fleet`]), the observed state ([`Observed`]) and their parts.
+//!
+//! This module performs no I/O and never reads the clock.
 
 pub mod backup;
 pub mod capacity;
@@ -31,77 +32,76 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    backup::Backup,
+    backup::BackupStatus,
     capacity::Capacity,
     claim::Claim,
-    debt::Debt,
+    debt::PendingCleanup,
     fit::MIN_DISK,
     id::{BootId, Epoch, FleetId, MachineId, PlanId, RunId},
     name::{PoolName, ServerName},
     note::{Maintenance, Note},
-    observed::{ClusterSeen, Facts, NodeSeen, Observed, ServerSeen, Usage},
+    observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
     pool::{Member, Pool, Role},
-    quantity::{Bytes, Change},
-    script::{Script, Verb},
-    server::{Access, Expect, Place, Server, Sources},
-    standing::{Standing, if_offered, standing},
-    trouble::{Trouble, TroubleKind},
+    quantity::{Bytes, SizeChange},
+    script::{Script, ScriptVerb},
+    server::{SshAccess, ExpectedHardware, FileLocation, Server, Repos},
+    standing::{ServerState, state_if_enabled, server_state},
+    trouble::{ConnectError, ConnectErrorKind},
 };
 
-/// All servers and pools as they are wanted: the inventory's servers, the store's pools and debts.
+/// Desired state: the servers from the inventory and the pools from the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
-    /// Which fleet.
     pub id: FleetId,
-    /// By name. A member that is missing from the file stays here, `listed` saying so.
+    /// Includes pool members that have been removed from the inventory.
     pub servers: BTreeMap<ServerName, Server>,
-    /// By name.
     pub pools: BTreeMap<PoolName, Pool>,
-    /// What we owe to servers that left a pool unproved.
-    pub debts: BTreeMap<ServerName, Debt>,
-    /// The machine that each name was first seen on; another machine is a stranger until `server forget`.
+    /// Servers that left a pool without verified cleanup.
+    pub pending_cleanups: BTreeMap<ServerName, PendingCleanup>,
+    /// The machine ID first observed under each name. It stays pinned until `server forget`.
     pub machines: BTreeMap<ServerName, MachineId>,
-    /// Raised by every accepted run that touches the server.
+    /// Incremented by every accepted run that affects the server.
     pub generations: BTreeMap<ServerName, u64>,
-    /// Servers that an open run works on.
+    /// Servers that an open run is changing.
     pub busy: BTreeMap<ServerName, RunId>,
-    /// Names whose machine is another name's: which. Nothing is done under the second name.
-    pub twins: BTreeMap<ServerName, ServerName>,
-    /// When a run last let go of a server: what was seen of it before says nothing of it now.
-    pub left: BTreeMap<ServerName, Timestamp>,
-    /// Servers that people work on, or said that they would until now.
+    /// Maps each duplicate name to the primary name with the same machine ID. Duplicates are never
+    /// acted on.
+    pub duplicates: BTreeMap<ServerName, ServerName>,
+    /// When a run last released each server. Earlier probe results are obsolete.
+    pub released_at: BTreeMap<ServerName, Timestamp>,
+    /// Maintenance windows, including expired ones. See [`Fleet::maintenance`].
     #[serde(default)]
-    pub maintained: BTreeMap<ServerName, Maintenance>,
+    pub maintenance_windows: BTreeMap<ServerName, Maintenance>,
 }
 
 impl Fleet {
-    /// A fleet without servers.
-    #[must_use]
-    pub fn empty(id: FleetId) -> Self {
+        pub fn empty(id: FleetId) -> Self {
         Self {
             id,
             servers: BTreeMap::new(),
             pools: BTreeMap::new(),
-            debts: BTreeMap::new(),
+            pending_cleanups: BTreeMap::new(),
             machines: BTreeMap::new(),
             generations: BTreeMap::new(),
             busy: BTreeMap::new(),
-            twins: BTreeMap::new(),
-            left: BTreeMap::new(),
-            maintained: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
+            released_at: BTreeMap::new(),
+            maintenance_windows: BTreeMap::new(),
         }
     }
 
-    /// The pool that a server is in.
-    #[must_use]
-    pub fn pool_of(&self, server: &ServerName) -> Option<&Pool> {
+    /// Returns the pool that `server` is a member of.
+        pub fn pool_of(&self, server: &ServerName) -> Option<&Pool> {
         self.pools
             .values()
             .find(|pool| pool.members.contains_key(server))
     }
 
-    /// Finds the names that share a machine: a member, or who owes, is the machine's own name, else the first.
-    pub fn find_twins(&mut self) {
+    /// Recomputes [`Fleet::duplicates`].
+    ///
+    /// The primary name is the one in a pool, in a run or pending cleanup, otherwise the first
+    /// alphabetically.
+    pub fn find_duplicates(&mut self) {
         let mut names: BTreeMap<&MachineId, Vec<&ServerName>> = BTreeMap::new();
         for (name, machine) in &self.machines {
             if self.servers.contains_key(name) {
@@ -113,28 +113,26 @@ impl Fleet {
             .values()
             .flat_map(|pool| pool.members.keys())
             .collect();
-        let held = |name: &ServerName| {
-            members.contains(name) || self.debts.contains_key(name) || self.busy.contains_key(name)
+        let in_use = |name: &ServerName| {
+            members.contains(name) || self.pending_cleanups.contains_key(name) || self.busy.contains_key(name)
         };
-        let mut twins = BTreeMap::new();
+        let mut duplicates = BTreeMap::new();
         for names in names.values().filter(|names| names.len() > 1) {
-            let own = names.iter().find(|name| held(name)).unwrap_or(&names[0]);
-            let others = names.iter().filter(|name| *name != own);
-            twins.extend(others.map(|name| ((*name).clone(), (*own).clone())));
+            let primary = names.iter().find(|name| in_use(name)).unwrap_or(&names[0]);
+            let others = names.iter().filter(|name| *name != primary);
+            duplicates.extend(others.map(|name| ((*name).clone(), (*primary).clone())));
         }
-        self.twins = twins;
+        self.duplicates = duplicates;
     }
 
-    /// What people do to a server now; none once their time is over.
-    #[must_use]
-    pub fn maintenance(&self, server: &ServerName, now: Timestamp) -> Option<&Maintenance> {
-        let it = self.maintained.get(server)?;
-        it.note.holds(now).then_some(it)
+    /// Returns the server's maintenance window unless it has expired.
+        pub fn maintenance(&self, server: &ServerName, now: Timestamp) -> Option<&Maintenance> {
+        let window = self.maintenance_windows.get(server)?;
+        window.note.is_active(now).then_some(window)
     }
 
-    /// A server's generation: how many accepted runs have touched it.
-    #[must_use]
-    pub fn generation(&self, server: &ServerName) -> u64 {
+    /// Returns how many accepted runs have affected the server.
+        pub fn generation(&self, server: &ServerName) -> u64 {
         self.generations.get(server).copied().unwrap_or(0)
     }
 }

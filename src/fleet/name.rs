@@ -1,11 +1,12 @@
-//! Names of servers and pools: RFC 1123 labels, because they become node names, file names and parts of unit names.
-//! Must never hold a name that was not checked.
+//! Validated server and pool names.
+//!
+//! They follow RFC 1123 because they are used in node names, file names and systemd unit names.
 
 use std::{borrow::Borrow, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// Why a text is no name. The text says what to do.
+/// An error from parsing a [`ServerName`] or [`PoolName`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// Not `[a-z0-9]([-a-z0-9]*[a-z0-9])?` of at most 63 characters.
@@ -13,17 +14,15 @@ pub enum NameError {
         "`{0}` is not a valid name\nhint: use 1 to 63 lower-case letters, digits and `-`, with a letter or digit at both ends (RFC 1123)"
     )]
     NotALabel(String),
-    /// A word that has a meaning of its own.
     #[error("`{0}` is a word that pooldeck uses itself\nhint: choose another pool name")]
     Reserved(String),
 }
 
-/// True for an RFC 1123 label: what Kubernetes accepts as a node's name without dots.
-#[must_use]
+/// Returns whether `text` is an RFC 1123 DNS label.
 pub fn is_label(text: &str) -> bool {
-    let inner = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
+    let allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
     (1..=63).contains(&text.len())
-        && text.bytes().all(inner)
+        && text.bytes().all(allowed)
         && !text.starts_with('-')
         && !text.ends_with('-')
 }
@@ -36,7 +35,6 @@ macro_rules! name {
         pub struct $name(String);
 
         impl $name {
-            /// The name as text.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -79,18 +77,18 @@ macro_rules! name {
 }
 
 name!(
-    /// A server's name in the inventory; also its node's name in a cluster.
+    /// A server's inventory name, also used as its Kubernetes node name.
     ServerName,
-    server_name
+    validate_server_name
 );
 name!(
-    /// A pool's name; also the first label of its cluster's endpoint.
+    /// A pool's name, also used as the first label of its API endpoint.
     PoolName,
-    pool_name
+    validate_pool_name
 );
 
-/// Dots are allowed in a server's name (a fully qualified one), each part being a label, 253 characters at most.
-fn server_name(text: &str) -> Result<(), NameError> {
+/// Accepts dot-separated labels of up to 253 characters in total.
+fn validate_server_name(text: &str) -> Result<(), NameError> {
     if text.len() <= 253 && text.split('.').all(is_label) {
         Ok(())
     } else {
@@ -98,9 +96,9 @@ fn server_name(text: &str) -> Result<(), NameError> {
     }
 }
 
-fn pool_name(text: &str) -> Result<(), NameError> {
+fn validate_pool_name(text: &str) -> Result<(), NameError> {
     match text {
-        // Groups of a fleet, or of every Ansible inventory.
+        // These would collide with groups in the exported Ansible inventory.
         "spare" | "all" | "ungrouped" => Err(NameError::Reserved(text.to_owned())),
         _ if is_label(text) => Ok(()),
         _ => Err(NameError::NotALabel(text.to_owned())),
@@ -112,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_is_named_by_an_rfc_1123_label_that_is_not_a_word_of_ours() {
+    fn pool_name_is_an_unreserved_dns_label() {
         for good in ["web", "a", "lab-2", "0x"] {
             assert!(good.parse::<PoolName>().is_ok(), "{good}");
         }
@@ -132,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_may_be_named_by_a_full_domain_name_but_never_by_an_option() {
+    fn server_name_accepts_fqdn_and_rejects_ssh_options() {
         assert!("s01.room7.example".parse::<ServerName>().is_ok());
         for bad in ["-oProxyCommand=x", "s01.", "a..b", "S01", "a b"] {
             assert!(bad.parse::<ServerName>().is_err(), "{bad}");

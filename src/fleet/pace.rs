@@ -1,38 +1,37 @@
-//! How often the servers of a fleet are looked at, and from when on what was seen of one is too old.
 
 use jiff::SignedDuration;
 
 use super::Fleet;
 
-/// Looks a second at a large fleet: a thousand servers are looked at once in twenty seconds.
-const A_SECOND: i64 = 50;
-/// A probe costs a tenth of a second of a CPU (measured): where apt and kubeadm work it comes so many times less often.
-pub const WORK_FACTOR: i32 = 5;
-/// Less is ordinary: a server that reboots is away for so long.
-const STALE: SignedDuration = SignedDuration::from_mins(3);
+/// Fleet-wide probe rate limit: 1,000 servers are each probed every 20 seconds.
+const PROBES_PER_SECOND: i64 = 50;
+/// How many times less often a server is probed while a run is changing it. A probe takes about 0.1
+/// CPU-seconds (measured) and competes with apt and kubeadm.
+pub const BUSY_PROBE_FACTOR: i32 = 5;
+/// Long enough for a normal reboot.
+const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
 
 impl Fleet {
-    /// How long all of its servers take, one look each; for one that a run works on, how long until its next look.
-    #[must_use]
-    pub fn looks_every(&self, at_work: bool) -> SignedDuration {
-        looks_every(self.servers.len(), at_work)
+    /// Returns the time between two probes of one server that the rate limit allows.
+        pub fn probe_interval(&self, busy: bool) -> SignedDuration {
+        probe_interval(self.servers.len(), busy)
     }
 
-    /// Knowledge older than this is no ground for a decision: two looks were missed, and three minutes have gone.
-    #[must_use]
-    pub fn stale_after(&self, at_work: bool) -> SignedDuration {
-        stale_after(self.servers.len(), at_work)
+    /// Returns the age at which a probe result is too old to act on: two probe intervals, and at
+    /// least three minutes.
+        pub fn stale_after(&self, busy: bool) -> SignedDuration {
+        stale_after(self.servers.len(), busy)
     }
 }
 
-fn looks_every(servers: usize, at_work: bool) -> SignedDuration {
+fn probe_interval(servers: usize, busy: bool) -> SignedDuration {
     let servers = i64::try_from(servers).unwrap_or(i64::MAX / 1000);
-    let once = SignedDuration::from_millis(servers * 1000 / A_SECOND);
-    if at_work { once * WORK_FACTOR } else { once }
+    let interval = SignedDuration::from_millis(servers * 1000 / PROBES_PER_SECOND);
+    if busy { interval * BUSY_PROBE_FACTOR } else { interval }
 }
 
-fn stale_after(servers: usize, at_work: bool) -> SignedDuration {
-    STALE.max(looks_every(servers, at_work) * 2)
+fn stale_after(servers: usize, busy: bool) -> SignedDuration {
+    MIN_STALE_AGE.max(probe_interval(servers, busy) * 2)
 }
 
 #[cfg(test)]
@@ -40,9 +39,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_a_large_fleet_a_server_is_not_called_unseen_before_its_turn_has_come() {
-        assert_eq!(stale_after(60, true), STALE);
-        assert_eq!(looks_every(10_000, false).as_secs(), 200);
+    fn stale_age_grows_with_fleet_size() {
+        assert_eq!(stale_after(60, true), MIN_STALE_AGE);
+        assert_eq!(probe_interval(10_000, false).as_secs(), 200);
         assert_eq!(stale_after(10_000, false).as_secs(), 400);
         assert_eq!(stale_after(10_000, true).as_secs(), 2000);
     }

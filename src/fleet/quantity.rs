@@ -1,5 +1,3 @@
-//! Amounts of memory and CPUs as people write them, and steps with a sign.
-//! Must never guess a unit: a bare number of memory is an error.
 
 use std::{fmt, str::FromStr};
 
@@ -7,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 const GIB: u64 = 1 << 30;
 
-/// Units that an amount is written in.
 const UNITS: [(&str, u64); 8] = [
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
@@ -19,7 +16,7 @@ const UNITS: [(&str, u64); 8] = [
     ("TB", 1_000_000_000_000),
 ];
 
-/// An amount of memory or disk in bytes.
+/// An amount of memory or disk space. Parsing requires a unit: `48GiB`, `48GB`.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -28,14 +25,12 @@ pub struct Bytes(pub u64);
 
 impl Bytes {
     /// `n` GiB (2³⁰ bytes each).
-    #[must_use]
-    pub const fn gib(n: u64) -> Self {
+        pub const fn gib(n: u64) -> Self {
         Self(n * GIB)
     }
 
     /// The amount in GiB, for display only.
-    #[must_use]
-    #[expect(
+        #[expect(
         clippy::cast_precision_loss,
         reason = "a display value; 2⁵³ bytes is 8 PiB"
     )]
@@ -45,20 +40,18 @@ impl Bytes {
 }
 
 impl Bytes {
-    /// Not more than it, and short enough to type.
-    #[must_use]
-    pub const fn whole_mib(self) -> Self {
+    /// Rounds down to a whole number of MiB.
+        pub const fn floor_mib(self) -> Self {
         Self(self.0 >> 20 << 20)
     }
 
-    /// In the unit that needs the smallest whole number, so that reading it gives the same amount: `128GB`, `48GiB`.
-    #[must_use]
-    pub fn exact(self) -> String {
-        let whole = UNITS
+    /// Formats without rounding, in the largest unit that divides the value: `128GB`, `48GiB`.
+        pub fn exact(self) -> String {
+        let largest_unit = UNITS
             .into_iter()
             .filter(|(_, unit)| self.0.is_multiple_of(*unit))
             .max_by_key(|(_, unit)| *unit);
-        match whole {
+        match largest_unit {
             Some((name, unit)) => format!("{}{name}", self.0 / unit),
             None => format!("{}.{:03}kB", self.0 / 1000, self.0 % 1000),
         }
@@ -66,7 +59,7 @@ impl Bytes {
 }
 
 impl fmt::Display for Bytes {
-    /// GiB with one digit behind the point, or none when it is whole: `250.8 GiB`, `48 GiB`.
+    /// Formats as GiB with at most one decimal: `250.8 GiB`, `48 GiB`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gib = self.as_gib();
         if (gib - gib.round()).abs() < 0.05 {
@@ -77,18 +70,16 @@ impl fmt::Display for Bytes {
     }
 }
 
-/// Why a text is no amount.
+/// An error from parsing [`Bytes`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
-    /// No number in front.
     #[error("`{0}` is not an amount\nhint: write a number and a unit, such as `48GiB` or `48GB`")]
     NotANumber(String),
-    /// Memory without a unit, or with one that is not known.
+    /// The unit is missing or unknown.
     #[error(
         "`{0}` has no unit that is known\nhint: `48GiB` and `48Gi` are 48 × 2³⁰ bytes, `48GB` and `48G` are 48 × 10⁹; M and T work alike"
     )]
     Unit(String),
-    /// More than fits.
     #[error("`{0}` is too large\nhint: give a total below 8 EiB")]
     TooLarge(String),
 }
@@ -114,7 +105,7 @@ impl FromStr for Bytes {
             _ if number.is_empty() => return Err(QuantityError::NotANumber(text.to_owned())),
             _ => return Err(QuantityError::Unit(text.to_owned())),
         };
-        decimal(number, factor)
+        scale_decimal(number, factor)
             .ok_or_else(|| {
                 if number.bytes().filter(|b| *b == b'.').count() > 1 || number.starts_with('.') {
                     QuantityError::NotANumber(text.to_owned())
@@ -126,13 +117,14 @@ impl FromStr for Bytes {
     }
 }
 
-/// `number` × `factor` without a detour through floating point; none when it does not fit or is no decimal.
-fn decimal(number: &str, factor: u64) -> Option<u64> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+/// Computes `number` × `factor` in integer arithmetic. Returns `None` if `number` is malformed or
+/// the result exceeds `i64::MAX`.
+fn scale_decimal(number: &str, factor: u64) -> Option<u64> {
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
     if fraction.len() > 6 || fraction.contains('.') {
         return None;
     }
-    let whole = whole.parse::<u64>().ok()?.checked_mul(factor)?;
+    let integer = integer.parse::<u64>().ok()?.checked_mul(factor)?;
     let scale = 10_u64.pow(u32::try_from(fraction.len()).ok()?);
     let fraction = if fraction.is_empty() {
         0
@@ -140,24 +132,21 @@ fn decimal(number: &str, factor: u64) -> Option<u64> {
         fraction.parse::<u64>().ok()?
     };
     let part = u128::from(fraction) * u128::from(factor) / u128::from(scale);
-    let total = whole.checked_add(u64::try_from(part).ok()?)?;
+    let total = integer.checked_add(u64::try_from(part).ok()?)?;
     i64::try_from(total).ok()?;
     Some(total)
 }
 
-/// What is asked of one total: this much, or so much more or less than now.
+/// A requested total, either absolute (`24`) or relative (`+8`, `-8`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Change<T> {
-    /// The new total.
+pub enum SizeChange<T> {
     To(T),
-    /// This much more than now.
     More(T),
-    /// This much less than now.
     Less(T),
 }
 
-impl<T: FromStr> FromStr for Change<T> {
+impl<T: FromStr> FromStr for SizeChange<T> {
     type Err = T::Err;
 
     fn from_str(text: &str) -> Result<Self, T::Err> {
@@ -169,14 +158,13 @@ impl<T: FromStr> FromStr for Change<T> {
     }
 }
 
-impl<T: Copy + Into<u64>> Change<T> {
-    /// The new total that this change asks for, from the total of now; never below zero.
-    #[must_use]
-    pub fn total(self, now: u64) -> u64 {
+impl<T: Copy + Into<u64>> SizeChange<T> {
+    /// Applies the change to `current`, saturating at zero.
+        pub fn total(self, current: u64) -> u64 {
         match self {
             Self::To(n) => n.into(),
-            Self::More(n) => now.saturating_add(n.into()),
-            Self::Less(n) => now.saturating_sub(n.into()),
+            Self::More(n) => current.saturating_add(n.into()),
+            Self::Less(n) => current.saturating_sub(n.into()),
         }
     }
 }
@@ -192,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_with_an_i_are_powers_of_two_and_the_others_powers_of_ten() {
+    fn parses_binary_and_decimal_units() {
         for (text, bytes) in [
             ("48GiB", 48 * GIB),
             ("48Gi", 48 * GIB),
@@ -206,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_amount_reads_as_itself() {
+    fn exact_format_round_trips() {
         for (bytes, text) in [
             (128_000_000_000, "128GB"),
             (48 * GIB, "48GiB"),
@@ -216,11 +204,11 @@ mod tests {
             assert_eq!(Bytes(bytes).exact(), text);
             assert_eq!(text.parse(), Ok(Bytes(bytes)));
         }
-        assert_eq!(Bytes(8_452_495_360).whole_mib().exact(), "8060MiB");
+        assert_eq!(Bytes(8_452_495_360).floor_mib().exact(), "8060MiB");
     }
 
     #[test]
-    fn memory_without_a_unit_is_an_error_and_never_a_guess() {
+    fn rejects_malformed_quantities() {
         for bad in [
             "48",
             "48 GG",
@@ -235,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn a_sign_makes_a_step_and_a_step_below_zero_stops_there() {
-        assert_eq!("+8".parse::<Change<u32>>(), Ok(Change::More(8)));
+    fn signed_change_is_relative_and_saturates() {
+        assert_eq!("+8".parse::<SizeChange<u32>>(), Ok(SizeChange::More(8)));
         assert_eq!(
-            "-16GiB".parse::<Change<Bytes>>(),
-            Ok(Change::Less(Bytes::gib(16)))
+            "-16GiB".parse::<SizeChange<Bytes>>(),
+            Ok(SizeChange::Less(Bytes::gib(16)))
         );
-        assert_eq!(Change::Less(Bytes(9)).total(4), 0);
-        assert_eq!(Change::To(7_u32).total(100), 7);
+        assert_eq!(SizeChange::Less(Bytes(9)).total(4), 0);
+        assert_eq!(SizeChange::To(7_u32).total(100), 7);
     }
 }

@@ -1,29 +1,27 @@
-//! A step's script as it is sent to a server: a name, a verb, variables and, apart from them, a secret.
-//! Must never print or store the secret.
+//! Script invocations and the exit codes that scripts return.
 
 use std::collections::BTreeMap;
 
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
-/// What a script is asked to do.
+/// The entry point to call in a step script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verb {
-    /// Is it so? Reads only. Exit 0 so, 1 not so, anything else: cannot tell.
+pub enum ScriptVerb {
+    /// Read-only test. Exits 0 if satisfied, 1 if unsatisfied; any other code means unknown.
     Check,
-    /// Make it so.
+    /// Makes the change. Idempotent.
     Apply,
-    /// Take back what apply did.
+    /// Reverts `Apply`.
     Undo,
-    /// Print a secret to the one who asked; its output is never kept.
+    /// Prints a secret. The output is never logged or stored.
     Fetch,
 }
 
-impl Verb {
-    /// The word as the scripts know it.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
+impl ScriptVerb {
+    /// Returns the name of the shell function.
+        pub const fn as_str(self) -> &'static str {
         match self {
             Self::Check => "check",
             Self::Apply => "apply",
@@ -33,23 +31,20 @@ impl Verb {
     }
 }
 
-/// A script of `assets/steps/`, ready to be sent. `Debug` hides the secret.
+/// An invocation of a script in `assets/steps/`. `Debug` redacts the secret.
 #[derive(Debug, Clone)]
 pub struct Script {
-    /// The file's name without `.sh`.
+    /// File name without `.sh`.
     pub name: &'static str,
-    /// What it is to do.
-    pub verb: Verb,
-    /// Variables (`POOLDECK_…`); never secret, since they stand in the script's text.
+    pub verb: ScriptVerb,
+    /// `POOLDECK_*` variables. They are embedded in the script text, so they must not hold secrets.
     pub env: BTreeMap<String, String>,
-    /// What stands on its standard input; nothing when there is no secret.
+    /// Passed on standard input.
     pub secret: Option<SecretString>,
 }
 
 impl Script {
-    /// A script without variables and without a secret.
-    #[must_use]
-    pub fn new(name: &'static str, verb: Verb) -> Self {
+        pub fn new(name: &'static str, verb: ScriptVerb) -> Self {
         Self {
             name,
             verb,
@@ -58,26 +53,25 @@ impl Script {
         }
     }
 
-    /// The same with one more variable.
-    #[must_use]
-    pub fn with(mut self, key: &str, value: &impl ToString) -> Self {
+    /// Adds an environment variable.
+        pub fn with(mut self, key: &str, value: &impl ToString) -> Self {
         self.env.insert(key.to_owned(), value.to_string());
         self
     }
 }
 
-/// How a script ended: exit codes advise, checks decide.
+/// Script exit codes. After an apply, only the following check decides whether the step succeeded.
 pub mod exit {
-    /// Check: so. Apply: ended well.
+    /// The check is satisfied, or the apply completed.
     pub const OK: i32 = 0;
-    /// Check: not so.
-    pub const NOT_SO: i32 = 1;
-    /// `EX_TEMPFAIL` of sysexits.h: again later.
-    pub const AGAIN: i32 = 75;
-    /// Another machine answers at the address: nothing was done, and nothing was seen.
-    pub const STRANGER: i32 = 77;
-    /// Another fleet holds the server: the step has failed, and nothing there is ours to undo.
-    pub const FOREIGN: i32 = 78;
-    /// Fenced: the server names a later captain. With one in the store, too, this captain ends itself; else that server waits.
+    pub const UNSATISFIED: i32 = 1;
+    /// Temporary failure (`EX_TEMPFAIL` in sysexits.h).
+    pub const RETRY: i32 = 75;
+    /// A different machine is at this address. Nothing was checked or changed.
+    pub const MACHINE_ID_MISMATCH: i32 = 77;
+    /// Another fleet has claimed the server. The step fails and there is nothing to undo.
+    pub const FOREIGN_CLAIM: i32 = 78;
+    /// The claim has a newer epoch. The captain exits if the store confirms that epoch; otherwise
+    /// the server waits for an operator.
     pub const FENCED: i32 = 79;
 }

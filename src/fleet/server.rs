@@ -1,4 +1,4 @@
-//! A server as the operator wants it: the inventory's word, never what was found.
+//! Server configuration from the inventory.
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
@@ -6,18 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{name::ServerName, quantity::Bytes};
 
-/// Where something stands in the operator's files.
+/// A position in a configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
-    /// The file as it was opened.
+pub struct FileLocation {
     pub file: PathBuf,
-    /// From 1; 0 when unknown.
+    /// 1-based, or 0 if unknown.
     pub line: u32,
-    /// From 1; 0 when unknown.
+    /// 1-based, or 0 if unknown.
     pub column: u32,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FileLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let file = self.file.display();
         match (self.line, self.column) {
@@ -28,33 +27,30 @@ impl fmt::Display for Place {
     }
 }
 
-/// One machine of the inventory and what it may be used for.
+/// A host in the inventory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
-    /// Its name in the inventory, and its node's name.
     pub name: ServerName,
-    /// How to reach it.
-    pub access: Access,
-    /// `pooldeck_use: true`: pooldeck may use it. Nothing else is ever a candidate.
-    pub offered: bool,
-    /// `pooldeck_zone`: servers of one zone may fail together.
+    pub access: SshAccess,
+    /// `pooldeck_use`: pooldeck only ever changes enabled servers.
+    pub enabled: bool,
+    /// `pooldeck_zone`: the server's failure domain.
     pub zone: Option<String>,
-    /// `pooldeck_labels`: put on its node.
+    /// `pooldeck_labels`: Kubernetes node labels.
     pub labels: BTreeMap<String, String>,
-    /// `pooldeck_expect_…`: an expectation whose breach is a problem, never an override.
-    pub expect: Expect,
-    /// `pooldeck_address`: the node's address, where it is not the one that SSH arrives at.
+    pub expected: ExpectedHardware,
+    /// `pooldeck_address`: the node IP. Defaults to the server-side address of the SSH connection.
     pub node_address: Option<IpAddr>,
-    /// `pooldeck_kubernetes`: where its packages and images come from.
-    pub sources: Sources,
-    /// Where its name stands.
-    pub place: Place,
+    /// `pooldeck_kubernetes`.
+    pub repos: Repos,
+    /// Where the host is first defined.
+    pub location: FileLocation,
 }
 
-/// How to reach a server over SSH. What is not said here is the operator's own ssh configuration's to say.
+/// SSH connection settings. Unset values fall back to the user's SSH configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
-    /// `ansible_host`, else the name.
+pub struct SshAccess {
+    /// `ansible_host`. Defaults to the server name.
     pub host: String,
     /// `ansible_port`.
     pub port: Option<u16>,
@@ -62,39 +58,38 @@ pub struct Access {
     pub user: Option<String>,
     /// `ansible_ssh_private_key_file`.
     pub key_file: Option<PathBuf>,
-    /// `ansible_become`: use sudo without a password.
+    /// `ansible_become`: use passwordless sudo.
     pub sudo: bool,
 }
 
-impl Access {
-    /// True when who logs in has to become root: root is it already, also where everybody is told to use sudo.
-    #[must_use]
-    pub fn becomes_root(&self) -> bool {
+impl SshAccess {
+    /// Returns whether commands run through sudo. A root login skips it even with `ansible_become`.
+        pub fn needs_sudo(&self) -> bool {
         self.sudo && self.user.as_deref() != Some("root")
     }
 }
 
-/// What the operator believes the hardware to be.
+/// Hardware declared in the inventory. A mismatch is reported as a problem; these values never
+/// override the probe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Expect {
+pub struct ExpectedHardware {
     /// `pooldeck_expect_cores`.
     pub cores: Option<u32>,
     /// `pooldeck_expect_memory`.
     pub memory: Option<Bytes>,
 }
 
-/// Where packages and images come from. Everything unset means the community's repositories.
+/// Package and image repositories. Unset values default to pkgs.k8s.io and registry.k8s.io.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Sources {
-    /// The version for new pools (`v1.33.13`).
+pub struct Repos {
+    /// Kubernetes version for new pools, such as `v1.33.13`.
     pub version: Option<String>,
     /// apt repository URL.
     pub packages: Option<String>,
     /// URL of the repository's signing key.
     pub packages_key: Option<String>,
-    /// Image registry with prefix, such as `10.77.0.1:5000`.
+    /// Image registry with an optional path, such as `10.77.0.1:5000`.
     pub images: Option<String>,
-    /// Plain http and an unsigned repository are allowed.
     pub plain_http: bool,
 }

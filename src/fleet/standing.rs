@@ -1,196 +1,192 @@
-//! A server's standing: the one word that says what it is to us, and why.
-//! Must never call a server spare that was not offered, not seen lately, or not found clean.
+//! Classifies a server as spare, pool member, in use, pending cleanup and so on.
+//!
+//! A server is spare only if it is enabled and a recent probe found it clean and eligible.
 
 use std::fmt;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Facts, Fleet, MachineId, Note, PoolName, RunId, ServerName, ServerSeen, fit::fit};
+use super::{Facts, Fleet, MachineId, Note, PoolName, RunId, ServerName, ServerStatus, fit::first_failure};
 
-/// What a server is to us.
+/// Whether a server is available to pools. String payloads are reasons for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Standing {
-    /// In the inventory without `pooldeck_use: true`.
-    NotOffered,
-    /// In a pool.
+pub enum ServerState {
+    /// Listed in the inventory without `pooldeck_use: true`.
+    Disabled,
     Member(PoolName),
-    /// An open run works on it.
+    /// An open run is changing it.
     Busy(RunId),
-    /// Somebody works on it for a while: it is left alone.
-    Maintained(Note),
-    /// Could not be seen, or not lately; why.
+    Maintenance(Note),
+    /// There is no recent, complete probe result.
     Unknown(String),
-    /// Offered, but something runs on it that we did not start; what.
+    /// It runs workloads that pooldeck did not start.
     InUse(String),
-    /// It belongs to a cluster or fleet that we do not know; which.
-    NotOurs(String),
-    /// Our own record says that we left something there; what.
-    Leftovers(String),
-    /// Clean, but cannot become a node; why.
-    Unfit(String),
-    /// Ready to be taken.
+    /// It belongs to another fleet or to an unmanaged cluster.
+    Foreign(String),
+    /// It left a pool without verified cleanup, or still has this fleet's claim.
+    NeedsCleanup(String),
+    /// It is clean but does not meet the node requirements.
+    Ineligible(String),
+    /// It can join a pool.
     Spare,
 }
 
-impl Standing {
-    /// The word for tables.
-    #[must_use]
-    pub const fn word(&self) -> &'static str {
+impl ServerState {
+    /// Short label for tables.
+        pub const fn label(&self) -> &'static str {
         match self {
-            Self::NotOffered => "not offered",
+            Self::Disabled => "not offered",
             Self::Member(_) => "ok",
             Self::Busy(_) => "changing",
-            Self::Maintained(_) => "maintenance",
+            Self::Maintenance(_) => "maintenance",
             Self::Unknown(_) => "unknown",
             Self::InUse(_) => "in use",
-            Self::NotOurs(_) => "not ours",
-            Self::Leftovers(_) => "leftovers",
-            Self::Unfit(_) => "unfit",
+            Self::Foreign(_) => "not ours",
+            Self::NeedsCleanup(_) => "leftovers",
+            Self::Ineligible(_) => "unfit",
             Self::Spare => "spare",
         }
     }
 
-    /// The reason, where there is one.
-    #[must_use]
-    pub fn why(&self) -> Option<&str> {
+        pub fn reason(&self) -> Option<&str> {
         match self {
-            Self::Unknown(why)
-            | Self::InUse(why)
-            | Self::NotOurs(why)
-            | Self::Leftovers(why)
-            | Self::Unfit(why) => Some(why),
-            Self::Maintained(note) => Some(&note.why),
-            Self::NotOffered | Self::Member(_) | Self::Busy(_) | Self::Spare => None,
+            Self::Unknown(reason)
+            | Self::InUse(reason)
+            | Self::Foreign(reason)
+            | Self::NeedsCleanup(reason)
+            | Self::Ineligible(reason) => Some(reason),
+            Self::Maintenance(note) => Some(&note.reason),
+            Self::Disabled | Self::Member(_) | Self::Busy(_) | Self::Spare => None,
         }
     }
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for ServerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self, self.why()) {
+        match (self, self.reason()) {
             (Self::Member(pool), _) => write!(f, "in pool {pool}"),
             (Self::Busy(run), _) => write!(f, "run {run} works on it"),
-            (Self::Maintained(note), _) => {
+            (Self::Maintenance(note), _) => {
                 let until = note.until.strftime("%-d %b %H:%M UTC");
-                write!(f, "maintenance until {until}, {}: {}", note.who(), note.why)
+                write!(f, "maintenance until {until}, {}: {}", note.user(), note.reason)
             }
-            (_, Some(why)) => write!(f, "{}: {why}", self.word()),
-            (_, None) => f.write_str(self.word()),
+            (_, Some(reason)) => write!(f, "{}: {reason}", self.label()),
+            (_, None) => f.write_str(self.label()),
         }
     }
 }
 
-/// What `server` is to us at `now`, from the fleet's record and the newest probe.
-#[must_use]
-pub fn standing(
+/// Classifies `server` from the fleet's records and its latest probe.
+pub fn server_state(
     fleet: &Fleet,
-    seen: Option<&ServerSeen>,
+    status: Option<&ServerStatus>,
     server: &ServerName,
     now: Timestamp,
-) -> Standing {
-    let owes = fleet.debts.contains_key(server);
-    let held = owes || fleet.busy.contains_key(server) || fleet.pool_of(server).is_some();
+) -> ServerState {
+    let needs_cleanup = fleet.pending_cleanups.contains_key(server);
+    let managed = needs_cleanup || fleet.busy.contains_key(server) || fleet.pool_of(server).is_some();
     let listed = fleet.servers.get(server);
-    if !held && !listed.is_some_and(|server| server.offered) {
-        return Standing::NotOffered;
+    if !managed && !listed.is_some_and(|server| server.enabled) {
+        return ServerState::Disabled;
     }
-    if_offered(fleet, seen, server, now)
+    state_if_enabled(fleet, status, server, now)
 }
 
-/// What `server` would be to us if it was offered: what an operator wants to know before offering it. It makes nobody a candidate.
-#[must_use]
-pub fn if_offered(
+/// Like [`server_state`], but assumes the server is enabled. For display only; never use it to
+/// select servers.
+pub fn state_if_enabled(
     fleet: &Fleet,
-    seen: Option<&ServerSeen>,
+    status: Option<&ServerStatus>,
     server: &ServerName,
     now: Timestamp,
-) -> Standing {
+) -> ServerState {
     if let Some(run) = fleet.busy.get(server) {
-        return Standing::Busy(*run);
+        return ServerState::Busy(*run);
     }
     if let Some(pool) = fleet.pool_of(server) {
-        return Standing::Member(pool.name.clone());
+        return ServerState::Member(pool.name.clone());
     }
-    if let Some(it) = fleet.maintenance(server, now) {
-        return Standing::Maintained(it.note.clone());
+    if let Some(window) = fleet.maintenance(server, now) {
+        return ServerState::Maintenance(window.note.clone());
     }
-    if let Some(own) = fleet.twins.get(server) {
-        return Standing::Unknown(format!("it is the machine of {own}"));
+    if let Some(primary) = fleet.duplicates.get(server) {
+        return ServerState::Unknown(format!("it is the machine of {primary}"));
     }
-    if let Some(debt) = fleet.debts.get(server) {
-        let why = format!("owes clean to {}: {}", debt.pool, debt.why);
-        return Standing::Leftovers(why + &by_now(seen.and_then(|seen| seen.facts.as_ref())));
+    if let Some(cleanup) = fleet.pending_cleanups.get(server) {
+        let reason = format!("owes clean to {}: {}", cleanup.pool, cleanup.reason);
+        return ServerState::NeedsCleanup(reason + &foreign_workloads_suffix(status.and_then(|status| status.facts.as_ref())));
     }
-    let Some(seen) = seen else {
-        return Standing::Unknown("never seen".to_owned());
+    let Some(status) = status else {
+        return ServerState::Unknown("never seen".to_owned());
     };
-    if let Some(trouble) = &seen.trouble {
-        return Standing::Unknown(trouble.kind.words().to_owned());
+    if let Some(error) = &status.error {
+        return ServerState::Unknown(error.kind.label().to_owned());
     }
-    let (Some(facts), Some(at)) = (&seen.facts, seen.seen) else {
-        return Standing::Unknown("never seen".to_owned());
+    let (Some(facts), Some(probed_at)) = (&status.facts, status.last_seen) else {
+        return ServerState::Unknown("never seen".to_owned());
     };
-    // A time that is still to come was written by a clock that was wrong.
-    let left = fleet.left.get(server).filter(|left| **left <= now);
-    if left.is_some_and(|left| at <= *left) {
-        return Standing::Unknown("not looked at since a run let go of it".to_owned());
+    // Ignore a release time in the future: the clock was wrong when it was written.
+    let released_at = fleet.released_at.get(server).filter(|released_at| **released_at <= now);
+    if released_at.is_some_and(|released_at| probed_at <= *released_at) {
+        return ServerState::Unknown("not looked at since a run let go of it".to_owned());
     }
-    if now.duration_since(at) > fleet.stale_after(false) {
-        return Standing::Unknown(format!(
+    if now.duration_since(probed_at) > fleet.stale_after(false) {
+        return ServerState::Unknown(format!(
             "last seen {} min ago",
-            now.duration_since(at).as_mins()
+            now.duration_since(probed_at).as_mins()
         ));
     }
-    found(fleet, fleet.machines.get(server), facts)
+    state_from_facts(fleet, fleet.machines.get(server), facts)
 }
 
-/// What people have put on a server since we left something there: it is not cleaned until one of them has read of it.
-fn by_now(facts: Option<&Facts>) -> String {
-    let strangers = facts.map(Facts::strangers).unwrap_or_default();
-    if strangers.is_empty() {
+/// Lists workloads started since the server left its pool. They block cleanup until an operator
+/// confirms it.
+fn foreign_workloads_suffix(facts: Option<&Facts>) -> String {
+    let workloads = facts.map(Facts::foreign_workloads).unwrap_or_default();
+    if workloads.is_empty() {
         return String::new();
     }
-    let names: Vec<String> = strangers.into_iter().collect();
+    let names: Vec<String> = workloads.into_iter().collect();
     format!("; in use by now ({})", names.join(", "))
 }
 
-/// What was found on a server that is offered and free by our own record.
-fn found(fleet: &Fleet, pinned: Option<&MachineId>, facts: &Facts) -> Standing {
+/// Classifies an enabled server that the store considers free.
+fn state_from_facts(fleet: &Fleet, pinned: Option<&MachineId>, facts: &Facts) -> ServerState {
     if let Some(claim) = &facts.claim {
-        return if claim.is_of(&fleet.id) {
-            let why = format!("our claim of pool {} is still on it", claim.pool);
-            Standing::Leftovers(why + &by_now(Some(facts)))
+        return if claim.belongs_to(&fleet.id) {
+            let reason = format!("our claim of pool {} is still on it", claim.pool);
+            ServerState::NeedsCleanup(reason + &foreign_workloads_suffix(Some(facts)))
         } else {
-            Standing::NotOurs(claim.by_name())
+            ServerState::Foreign(claim.describe())
         };
     }
     if pinned.is_some() && pinned != facts.machine.as_ref() {
-        return Standing::Unknown("another machine has this name".to_owned());
+        return ServerState::Unknown("another machine has this name".to_owned());
     }
     if let Some(cluster) = &facts.cluster {
-        return Standing::NotOurs(format!("node of the cluster at {cluster}"));
+        return ServerState::Foreign(format!("node of the cluster at {cluster}"));
     }
     if !facts.kubernetes.is_empty() {
-        return Standing::NotOurs(format!(
+        return ServerState::Foreign(format!(
             "Kubernetes is on it: {}",
             facts.kubernetes.join(", ")
         ));
     }
     if facts.containers > 0 {
-        return Standing::InUse(format!("{} containers run on it", facts.containers));
+        return ServerState::InUse(format!("{} containers run on it", facts.containers));
     }
     if let Some(first) = facts.listeners.first() {
         let more = facts.listeners.len() - 1;
-        return Standing::InUse(if more == 0 {
+        return ServerState::InUse(if more == 0 {
             first.clone()
         } else {
             format!("{first} and {more} more")
         });
     }
-    if let Some(blind) = &facts.blind {
-        return Standing::Unknown(format!("it could not be seen {blind}"));
+    if let Some(check) = &facts.failed_check {
+        return ServerState::Unknown(format!("it could not be seen {check}"));
     }
-    fit(facts).map_or(Standing::Spare, Standing::Unfit)
+    first_failure(facts).map_or(ServerState::Spare, ServerState::Ineligible)
 }

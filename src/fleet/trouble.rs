@@ -1,121 +1,107 @@
-//! Why a server cannot be seen, in kinds that lead to different answers.
-//! Must never be guessed: each kind is what ssh or the server itself said.
+//! Classification of SSH connection failures.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Why a server could not be seen.
+/// Why a server cannot currently be probed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
-    /// What kind, for decisions.
-    pub kind: TroubleKind,
-    /// For people, with a `hint:`.
+pub struct ConnectError {
+    pub kind: ConnectErrorKind,
     pub text: String,
-    /// When it began.
+    /// When the failures started.
     pub since: Timestamp,
 }
 
-impl Trouble {
-    /// What is wrong.
-    #[must_use]
-    pub fn what(&self) -> &str {
+impl ConnectError {
+        pub fn message(&self) -> &str {
         self.text.split("\nhint: ").next().unwrap_or_default()
     }
 
-    /// The host key that it showed and nobody has trusted yet: `ED25519 SHA256:…`.
-    #[must_use]
-    pub fn shown_key(&self) -> Option<String> {
-        let (before, print) = self.what().split_once(" SHA256:")?;
-        let (kind, print) = (before.split(' ').next_back()?, print.split(' ').next()?);
-        Some(format!("{kind} SHA256:{print}"))
+    /// Returns the untrusted host key that the server presented: `ED25519 SHA256:…`.
+        pub fn presented_key(&self) -> Option<String> {
+        let (before, fingerprint) = self.message().split_once(" SHA256:")?;
+        let (kind, fingerprint) = (before.split(' ').next_back()?, fingerprint.split(' ').next()?);
+        Some(format!("{kind} SHA256:{fingerprint}"))
     }
 
-    /// What to do next, where it says so.
-    #[must_use]
-    pub fn hint(&self) -> Option<&str> {
+        pub fn hint(&self) -> Option<&str> {
         Some(self.text.split_once("\nhint: ")?.1)
     }
 }
 
-/// The kinds that people must tell apart.
+/// Categories of failure that need different handling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum TroubleKind {
-    /// No answer.
+pub enum ConnectErrorKind {
     Unreachable,
-    /// The port answers no.
+    /// The TCP connection was refused.
     Refused,
-    /// No key of ours is accepted.
+    /// No SSH key was accepted.
     Authentication,
-    /// We could log in before and cannot now: an agent or key went away.
-    NeedsKey,
-    /// Not in known_hosts.
+    /// Authentication used to succeed, so the SSH agent or key has probably gone.
+    CredentialsLost,
+    /// The host key is not in `known_hosts`.
     HostKeyUnknown,
-    /// Another key than in known_hosts. Never tried again by itself.
+    /// The host key differs from `known_hosts`. Never retried automatically.
     HostKeyChanged,
-    /// sudo wants a password or says no.
+    /// sudo was denied or requires a password.
     SudoRefused,
-    /// The connection broke.
+    /// An established connection was lost.
     Disconnected,
-    /// It answers, but not with what a server answers.
-    Unreadable,
-    /// Another machine than the one that had this name.
-    Stranger,
+    /// The response was missing or malformed, or the SSH configuration is invalid.
+    InvalidResponse,
+    /// The machine ID differs from the one pinned for this name.
+    MachineIdMismatch,
 }
 
-impl TroubleKind {
-    /// Every kind.
+impl ConnectErrorKind {
     pub const ALL: [Self; 10] = [
         Self::Unreachable,
         Self::Refused,
         Self::Authentication,
-        Self::NeedsKey,
+        Self::CredentialsLost,
         Self::HostKeyUnknown,
         Self::HostKeyChanged,
         Self::SudoRefused,
         Self::Disconnected,
-        Self::Unreadable,
-        Self::Stranger,
+        Self::InvalidResponse,
+        Self::MachineIdMismatch,
     ];
 
-    /// The machine that it was does not answer: it is silent, or another one, a new system on it included, has its address.
-    #[must_use]
-    pub const fn is_gone(self) -> bool {
-        self.is_silent() || matches!(self, Self::HostKeyChanged | Self::Stranger)
+    /// Returns whether the original machine is offline, replaced or reinstalled.
+        pub const fn is_gone(self) -> bool {
+        self.is_offline() || matches!(self, Self::HostKeyChanged | Self::MachineIdMismatch)
     }
 
-    /// Nobody answers at its address.
-    #[must_use]
-    pub const fn is_silent(self) -> bool {
+    /// Returns whether no SSH server responds at the address.
+        pub const fn is_offline(self) -> bool {
         matches!(self, Self::Unreachable | Self::Refused | Self::Disconnected)
     }
 
-    /// Whatever is asked of it, no answer comes: it is silent, or its sshd still answers and no command does, as when a disk has died.
-    #[must_use]
-    pub const fn is_away(self) -> bool {
-        self.is_silent() || matches!(self, Self::Unreadable)
+    /// Returns whether the server is offline, or accepts logins but cannot run commands (as after a
+    /// disk failure).
+        pub const fn is_unresponsive(self) -> bool {
+        self.is_offline() || matches!(self, Self::InvalidResponse)
     }
 
-    /// Nothing came back, not even a refusal: the way there may be broken, and not the machine.
-    #[must_use]
-    pub const fn is_unheard(self) -> bool {
+    /// Returns whether there was no response at all, so the fault may be in the network.
+        pub const fn may_be_partition(self) -> bool {
         matches!(self, Self::Unreachable | Self::Disconnected)
     }
 
-    /// Two or three words for a table.
-    #[must_use]
-    pub const fn words(self) -> &'static str {
+    /// Short label for tables.
+        pub const fn label(self) -> &'static str {
         match self {
             Self::Unreachable => "no ssh",
             Self::Refused => "ssh refused",
             Self::Authentication => "login refused",
-            Self::NeedsKey => "needs a key",
+            Self::CredentialsLost => "needs a key",
             Self::HostKeyUnknown => "key unknown",
             Self::HostKeyChanged => "key changed",
             Self::SudoRefused => "sudo refused",
             Self::Disconnected => "disconnected",
-            Self::Unreadable => "unreadable",
-            Self::Stranger => "other machine",
+            Self::InvalidResponse => "unreadable",
+            Self::MachineIdMismatch => "other machine",
         }
     }
 }

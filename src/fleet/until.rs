@@ -1,5 +1,3 @@
-//! Until when, as a person writes it: `2h`, `18:30`, `2026-11-23 08:00`.
-//! Must never be a time that has gone, nor one that nobody remembers any more.
 
 use std::fmt;
 
@@ -9,32 +7,29 @@ use jiff::{
     tz::TimeZone,
 };
 
-/// What lasts longer than a quarter of a year is no exception any more.
-pub const FURTHEST: SignedDuration = SignedDuration::from_hours(90 * 24);
+/// The longest a note can stay active.
+pub const MAX_DURATION: SignedDuration = SignedDuration::from_hours(90 * 24);
 
-/// How a time is written, for whoever has to write one.
-pub const WRITTEN: &str = "2h, 30m, 3d, 18:30 or 2026-11-23 08:00";
+/// Accepted expiry formats, for help text.
+pub const EXPIRY_EXAMPLES: &str = "2h, 30m, 3d, 18:30 or 2026-11-23 08:00";
 
-/// Why a text is no time to wait for.
+/// An error from [`parse_expiry`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum UntilError {
-    /// It is no time at all.
-    NoTime(String),
-    /// It has gone.
+pub enum ExpiryError {
+    Malformed(String),
     Past(String),
-    /// It is too far ahead.
     TooFar(String),
 }
 
-impl fmt::Display for UntilError {
+impl fmt::Display for ExpiryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoTime(text) if text.is_empty() => {
-                write!(f, "no time is given\nhint: write {WRITTEN}")
+            Self::Malformed(text) if text.is_empty() => {
+                write!(f, "no time is given\nhint: write {EXPIRY_EXAMPLES}")
             }
-            Self::NoTime(text) => write!(
+            Self::Malformed(text) => write!(
                 f,
-                "`{}` is no time\nhint: write {WRITTEN}",
+                "`{}` is no time\nhint: write {EXPIRY_EXAMPLES}",
                 text.escape_debug()
             ),
             Self::Past(text) => write!(f, "`{text}` has gone\nhint: give a time that is ahead"),
@@ -46,36 +41,37 @@ impl fmt::Display for UntilError {
     }
 }
 
-impl std::error::Error for UntilError {}
+impl std::error::Error for ExpiryError {}
 
-/// Reads it. A time of day is the next one, today or tomorrow; days and times are those of the person's zone.
+/// Parses a duration (`2h`), a time of day (`18:30`, its next occurrence) or a date and time, in
+/// `zone`.
 ///
 /// # Errors
-/// [`UntilError`].
-pub fn until(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, UntilError> {
+/// If the text is malformed or the time is not within the next 90 days.
+pub fn parse_expiry(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, ExpiryError> {
     let text = text.trim();
-    let none = || UntilError::NoTime(text.to_owned());
-    let at = match span(text) {
-        Some(span) if FURTHEST < span => return Err(UntilError::TooFar(text.to_owned())),
-        Some(span) => now.checked_add(span).map_err(|_| none())?,
-        None => moment(text, now, zone).ok_or_else(none)?,
+    let malformed = || ExpiryError::Malformed(text.to_owned());
+    let at = match parse_duration(text) {
+        Some(span) if MAX_DURATION < span => return Err(ExpiryError::TooFar(text.to_owned())),
+        Some(span) => now.checked_add(span).map_err(|_| malformed())?,
+        None => parse_time(text, now, zone).ok_or_else(malformed)?,
     };
-    // Whole seconds: what is written down is what is read again.
-    let at = Timestamp::from_second(at.as_second()).map_err(|_| none())?;
+    // Truncate to seconds so that the value survives formatting and parsing.
+    let at = Timestamp::from_second(at.as_second()).map_err(|_| malformed())?;
     match at.duration_since(now) {
-        ahead if ahead <= SignedDuration::ZERO => Err(UntilError::Past(text.to_owned())),
-        ahead if FURTHEST < ahead => Err(UntilError::TooFar(text.to_owned())),
+        ahead if ahead <= SignedDuration::ZERO => Err(ExpiryError::Past(text.to_owned())),
+        ahead if MAX_DURATION < ahead => Err(ExpiryError::TooFar(text.to_owned())),
         _ => Ok(at),
     }
 }
 
-/// `2h`, `1h30m`, `3d`: numbers, each with its unit.
-fn span(text: &str) -> Option<SignedDuration> {
+/// Parses `2h`, `1h30m` or `3d`.
+fn parse_duration(text: &str) -> Option<SignedDuration> {
     let mut minutes = 0;
     let mut rest = text;
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        // Five digits of minutes are two months; a longer number is a slip.
+        // Five digits cover two months in minutes and cannot overflow.
         let number: i64 = (digits <= 5).then(|| rest[..digits].parse().ok())??;
         minutes += number
             * match rest[digits..].chars().next()? {
@@ -89,7 +85,7 @@ fn span(text: &str) -> Option<SignedDuration> {
     (!text.is_empty()).then(|| SignedDuration::from_mins(minutes))
 }
 
-fn moment(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     let at = |civil: DateTime| civil.to_zoned(zone.clone()).ok().map(|it| it.timestamp());
     if let Ok(exact) = text.parse() {
         return Some(exact);
@@ -112,14 +108,14 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<String, UntilError> {
+    fn parse(text: &str) -> Result<String, ExpiryError> {
         let now: Timestamp = "2026-11-21T12:41:07Z".parse().unwrap();
         let zone = TimeZone::fixed(jiff::tz::offset(1));
-        until(text, now, &zone).map(|at| at.to_string())
+        parse_expiry(text, now, &zone).map(|at| at.to_string())
     }
 
     #[test]
-    fn a_time_is_read_as_a_span_a_time_of_day_or_a_day_with_its_time() {
+    fn parses_duration_time_and_date() {
         for (text, at) in [
             ("30m", "2026-11-21T13:11:07Z"),
             ("2h", "2026-11-21T14:41:07Z"),
@@ -130,12 +126,12 @@ mod tests {
             ("2026-11-23 08:00", "2026-11-23T07:00:00Z"),
             ("2026-11-23T08:00:00Z", "2026-11-23T08:00:00Z"),
         ] {
-            assert_eq!(read(text).as_deref(), Ok(at), "{text}");
+            assert_eq!(parse(text).as_deref(), Ok(at), "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_time_has_gone_or_is_too_far_is_refused_with_its_reason() {
+    fn rejects_malformed_past_and_distant_expiry() {
         for text in [
             "",
             " ",
@@ -151,23 +147,23 @@ mod tests {
             "2026-13-01 08:00",
             "é",
         ] {
-            assert_eq!(read(text), Err(UntilError::NoTime(text.trim().to_owned())));
+            assert_eq!(parse(text), Err(ExpiryError::Malformed(text.trim().to_owned())));
         }
         for text in ["0m", "2026-11-21 13:41"] {
-            assert_eq!(read(text), Err(UntilError::Past(text.to_owned())));
+            assert_eq!(parse(text), Err(ExpiryError::Past(text.to_owned())));
         }
         for text in ["91d", "99999h", "2027-11-23 08:00"] {
-            assert_eq!(read(text), Err(UntilError::TooFar(text.to_owned())));
+            assert_eq!(parse(text), Err(ExpiryError::TooFar(text.to_owned())));
         }
     }
 
     proptest! {
         #[test]
-        fn whatever_is_read_lies_ahead_and_within_ninety_days(text in "[0-9]{0,6}[mhd:]?[0-9]{0,2}[mh]?") {
+        fn expiry_is_always_within_ninety_days(text in "[0-9]{0,6}[mhd:]?[0-9]{0,2}[mh]?") {
             let now: Timestamp = "2026-03-28T23:59:59Z".parse().unwrap();
-            if let Ok(at) = until(&text, now, &TimeZone::UTC) {
+            if let Ok(at) = parse_expiry(&text, now, &TimeZone::UTC) {
                 let ahead = at.duration_since(now);
-                prop_assert!(SignedDuration::ZERO < ahead && ahead <= FURTHEST, "{text}: {ahead}");
+                prop_assert!(SignedDuration::ZERO < ahead && ahead <= MAX_DURATION, "{text}: {ahead}");
             }
         }
     }

@@ -1,14 +1,12 @@
-//! Numbers as sentences say them, on every screen and in every answer.
+//! Formats counts with a singular or plural noun.
 
-/// `1 server`, `2 servers`.
-#[must_use]
-pub fn count(n: usize, one: &str) -> String {
-    counted(&n.to_string(), one)
+/// Returns `1 server` or `2 servers`.
+pub fn count(n: usize, noun: &str) -> String {
+    count_formatted(&n.to_string(), noun)
 }
 
-/// The same of an amount that is written already.
-#[must_use]
-pub fn counted(n: &str, one: &str) -> String {
-    let more = if n == "1" { "" } else { "s" };
-    format!("{n} {one}{more}")
+/// Like [`count`], for a number that is already formatted.
+pub fn count_formatted(n: &str, noun: &str) -> String {
+    let suffix = if n == "1" { "" } else { "s" };
+    format!("{n} {noun}{suffix}")
 }

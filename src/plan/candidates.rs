@@ -1,5 +1,6 @@
-//! Who may be taken: spare servers that can become a node, and, for all others, why not.
-//! Must never let a server through that the fleet's record and the newest probe do not both call spare.
+//! Classifies servers as candidates for a pool, or records why they are excluded.
+//!
+//! A candidate must be spare according to both the store and the latest probe.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -8,69 +9,64 @@ use jiff::Timestamp;
 
 use super::Site;
 use crate::fleet::{
-    Capacity, Facts, Fleet, MachineId, Observed, Server, ServerName, Standing, standing,
+    Capacity, Facts, Fleet, MachineId, Observed, Server, ServerName, ServerState, server_state,
 };
 
 /// A spare server that can become a node.
 #[derive(Debug, Clone)]
 pub(super) struct Candidate<'a> {
-    /// The inventory's word.
     pub server: &'a Server,
-    /// What membership will hang on.
+    /// Pool membership is tied to this ID, not to the server name.
     pub machine: &'a MachineId,
-    /// Hardware, as found.
     pub capacity: Capacity,
-    /// The node's address.
+    /// The node IP.
     pub address: Ipv4Addr,
-    /// The layer-2 subnet that the address is on.
+    /// The layer-2 subnet of `address`.
     pub subnet: Ipv4Net,
-    /// What was found.
     pub facts: &'a Facts,
 }
 
 impl Candidate<'_> {
-    /// Its name.
     pub fn name(&self) -> &ServerName {
         &self.server.name
     }
 }
 
-/// A server that is not to be had, and what it is instead.
+/// A server that cannot be added to a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Out {
-    /// Which.
+pub(super) struct Exclusion {
     pub server: ServerName,
     /// Never `Spare`.
-    pub standing: Standing,
+    pub state: ServerState,
 }
 
-impl Out {
-    /// A spare server that is not fit for this.
-    pub fn unfit(server: &ServerName, why: String) -> Self {
+impl Exclusion {
+    /// Excludes a spare server that does not meet the requirements of this request.
+    pub fn ineligible(server: &ServerName, reason: String) -> Self {
         Self {
             server: server.clone(),
-            standing: Standing::Unfit(why),
+            state: ServerState::Ineligible(reason),
         }
     }
 
-    /// `s17 unknown: no ssh`.
-    pub fn words(&self) -> String {
-        format!("{} {}", self.server, self.standing)
+    /// Formats the server name followed by its state.
+    pub fn describe(&self) -> String {
+        format!("{} {}", self.server, self.state)
     }
 }
 
-/// Everybody who was looked at.
+/// All servers outside pools, split into candidates and exclusions.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Survey<'a> {
-    /// By name.
+    /// Sorted by name.
     pub candidates: Vec<Candidate<'a>>,
-    /// Offered, in no pool, and not to be had.
-    pub left_out: Vec<Out>,
-    /// In the inventory without `pooldeck_use: true`: counted, never named.
-    pub not_offered: usize,
+    /// Enabled servers that cannot be used.
+    pub excluded: Vec<Exclusion>,
+    /// Number of servers without `pooldeck_use: true`.
+    pub disabled: usize,
 }
 
-/// Looks at every server of the fleet.
+/// Classifies every server in the fleet.
 pub(super) fn survey<'a>(
     fleet: &'a Fleet,
     observed: &'a Observed,
@@ -79,40 +75,40 @@ pub(super) fn survey<'a>(
 ) -> Survey<'a> {
     let mut survey = Survey::default();
     for server in fleet.servers.values() {
-        match look(fleet, observed, server, now, site) {
+        match classify(fleet, observed, server, now, site) {
             Ok(candidate) => survey.candidates.push(candidate),
-            Err(Standing::NotOffered) => survey.not_offered += 1,
-            Err(Standing::Member(_)) => {}
-            Err(standing) => survey.left_out.push(Out {
+            Err(ServerState::Disabled) => survey.disabled += 1,
+            Err(ServerState::Member(_)) => {}
+            Err(state) => survey.excluded.push(Exclusion {
                 server: server.name.clone(),
-                standing,
+                state,
             }),
         }
     }
     survey
 }
 
-/// One server: a candidate, or what it is instead.
-pub(super) fn look<'a>(
+/// Returns the server as a candidate, or the state that excludes it.
+pub(super) fn classify<'a>(
     fleet: &Fleet,
     observed: &'a Observed,
     server: &'a Server,
     now: Timestamp,
     site: &Site,
-) -> Result<Candidate<'a>, Standing> {
-    let seen = observed.servers.get(&server.name);
-    match standing(fleet, seen, &server.name, now) {
-        Standing::Spare => {}
+) -> Result<Candidate<'a>, ServerState> {
+    let status = observed.servers.get(&server.name);
+    match server_state(fleet, status, &server.name, now) {
+        ServerState::Spare => {}
         other => return Err(other),
     }
-    let facts = seen
-        .and_then(|seen| seen.facts.as_ref())
-        .ok_or_else(|| Standing::Unknown("never seen".to_owned()))?;
-    fit(server, facts, site).map_err(Standing::Unfit)
+    let facts = status
+        .and_then(|status| status.facts.as_ref())
+        .ok_or_else(|| ServerState::Unknown("never seen".to_owned()))?;
+    check_eligible(server, facts, site).map_err(ServerState::Ineligible)
 }
 
-/// Whether a spare server can become a node of some pool.
-fn fit<'a>(server: &'a Server, facts: &'a Facts, site: &Site) -> Result<Candidate<'a>, String> {
+/// Checks the node requirements that apply to every pool.
+fn check_eligible<'a>(server: &'a Server, facts: &'a Facts, site: &Site) -> Result<Candidate<'a>, String> {
     let machine = facts.machine.as_ref().ok_or("no machine-id")?;
     if site.machine.as_ref() == Some(machine) {
         return Err("the captain runs on it".to_owned());

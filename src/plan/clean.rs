@@ -1,95 +1,94 @@
-//! Paying what we owe to a server: its leftovers go, and it is spare again.
-//! Must never clean what is not ours: without a debt of ours or a claim of our fleet there is nothing to pay.
+//! `server clean`: removes what a former pool left on a server, making it spare again.
+//!
+//! Requires a pending cleanup record or a claim of this fleet, so foreign installations are never
+//! touched.
 
 use std::collections::BTreeSet;
 
 use super::{
-    Action, Clean, Effects, PlanError, Request, Step, World,
+    Action, Clean, PlanSummary, PlanError, Request, Step, PlanContext,
     draft::Draft,
     env::{BESIDE, Env, env},
     steps,
 };
-use crate::fleet::{Debt, Facts, Pool, PoolName, Role, ServerName, Standing, standing};
+use crate::fleet::{PendingCleanup, Facts, Pool, PoolName, Role, ServerName, ServerState, server_state};
 
-/// The steps that pay a debt, for who reads them; its Node goes too where its pool still lives.
-#[must_use]
-pub fn cleaning(name: &ServerName, debt: &Debt, role: Role, living: bool) -> Vec<Step> {
-    let whose = env([
-        ("POOL", debt.pool.to_string()),
-        ("ROLE", role.word().to_owned()),
-        ("MACHINE_ID", debt.machine.to_string()),
+/// Returns the steps of a pending cleanup. With `pool_exists`, they also delete the Node object.
+pub fn cleanup_steps(name: &ServerName, pending: &PendingCleanup, role: Role, pool_exists: bool) -> Vec<Step> {
+    let identity = env([
+        ("POOL", pending.pool.to_string()),
+        ("ROLE", role.as_str().to_owned()),
+        ("MACHINE_ID", pending.machine.to_string()),
     ]);
-    steps::clean(name, living, true, &whose)
+    steps::clean(name, pool_exists, true, &identity)
 }
 
-/// Work of others that may run on the server when this step takes something away there, as a person has read; none for any other step.
-#[must_use]
-pub fn may_run_beside(step: &Step) -> Option<BTreeSet<&str>> {
-    let takes = matches!(
+/// Returns the foreign workloads that the operator accepted for a destructive cleanup step, or
+/// `None` for any other step.
+pub fn accepted_workloads(step: &Step) -> Option<BTreeSet<&str>> {
+    let destructive = matches!(
         step.action,
         Action::StopKubelet | Action::Reset | Action::Clean
     );
-    let read = step.env.get(BESIDE).filter(|_| takes)?;
-    Some(read.lines().collect())
+    let accepted = step.env.get(BESIDE).filter(|_| destructive)?;
+    Some(accepted.lines().collect())
 }
 
-/// Plans the cleaning of one server.
-pub(super) fn clean(world: &World<'_>, wish: &Clean) -> Result<Draft, PlanError> {
-    let name = &wish.server;
-    let Some(server) = world.fleet.servers.get(name) else {
+pub(super) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError> {
+    let name = &request.server;
+    let Some(server) = context.fleet.servers.get(name) else {
         return Err(PlanError::NoSuchServer(name.clone()));
     };
-    let refused = |why: String, hint: &str| PlanError::NotUsable {
+    let reject = |reason: String, hint: &str| PlanError::NotUsable {
         what: "cleaned",
         server: name.clone(),
-        why,
+        reason,
         hint: hint.to_owned(),
     };
-    // What it owes is shown all the same: whoever withdrew it decides when it is touched.
-    if !server.offered {
-        return Err(refused(
-            Standing::NotOffered.to_string(),
+    // A disabled server is never changed, even if its cleanup is pending.
+    if !server.enabled {
+        return Err(reject(
+            ServerState::Disabled.to_string(),
             "`pooldeck_use: true` in the inventory lets it be cleaned",
         ));
     }
-    let seen = world.observed.servers.get(name);
-    match standing(world.fleet, seen, name, world.now) {
-        Standing::Leftovers(_) => {}
-        Standing::Spare | Standing::Unfit(_) => return Ok(nothing(wish)),
-        Standing::Member(pool) => {
-            return Err(refused(
+    let status = context.observed.servers.get(name);
+    match server_state(context.fleet, status, name, context.now) {
+        ServerState::NeedsCleanup(_) => {}
+        ServerState::Spare | ServerState::Ineligible(_) => return Ok(empty_plan(request)),
+        ServerState::Member(pool) => {
+            return Err(reject(
                 format!("it is in pool {pool}"),
                 "take it out first: `pooldeck pool resize POOL --remove SERVER`",
             ));
         }
-        other @ Standing::NotOurs(_) => {
-            return Err(refused(
+        other @ ServerState::Foreign(_) => {
+            return Err(reject(
                 other.to_string(),
                 "only what pooldeck left is cleaned; this is somebody else's",
             ));
         }
         other => {
-            let hint = world.hint(name, "only what pooldeck left is cleaned");
-            return Err(refused(other.to_string(), &hint));
+            let hint = context.hint(name, "only what pooldeck left is cleaned");
+            return Err(reject(other.to_string(), &hint));
         }
     }
-    // The debt stands whether or not the server can be seen; the work cannot.
-    let facts = seen
-        .filter(|seen| seen.trouble.is_none())
-        .and_then(|seen| seen.facts.as_ref());
+    let facts = status
+        .filter(|status| status.error.is_none())
+        .and_then(|status| status.facts.as_ref());
     let Some(facts) = facts else {
-        let why = seen.and_then(|seen| seen.trouble.as_ref());
-        let why = why.map_or("never seen", |trouble| trouble.kind.words());
-        return Err(refused(
-            format!("it cannot be seen ({why})"),
+        let reason = status.and_then(|status| status.error.as_ref());
+        let reason = reason.map_or("never seen", |error| error.kind.label());
+        return Err(reject(
+            format!("it cannot be seen ({reason})"),
             "it is cleaned when it is seen again, by itself where its claim is ours",
         ));
     };
-    let debt = world.fleet.debts.get(name);
-    if let Some(debt) = debt
-        && facts.machine.as_ref() != Some(&debt.machine)
+    let pending = context.fleet.pending_cleanups.get(name);
+    if let Some(pending) = pending
+        && facts.machine.as_ref() != Some(&pending.machine)
     {
-        return Err(refused(
+        return Err(reject(
             "another machine has this name than the one that owes".to_owned(),
             "`pooldeck server forget` lets the old one go",
         ));
@@ -97,49 +96,50 @@ pub(super) fn clean(world: &World<'_>, wish: &Clean) -> Result<Draft, PlanError>
     if let Some(claim) = facts
         .claim
         .as_ref()
-        .filter(|claim| !claim.is_of(&world.fleet.id))
+        .filter(|claim| !claim.belongs_to(&context.fleet.id))
     {
-        return Err(refused(
-            claim.by_name(),
+        return Err(reject(
+            claim.describe(),
             "only what pooldeck left is cleaned; this is somebody else's",
         ));
     }
-    let owed = debt.map(|debt| debt.pool.clone()).or_else(|| {
+    let former_pool = pending.map(|pending| pending.pool.clone()).or_else(|| {
         let claim = facts.claim.as_ref()?;
         claim.pool.parse::<PoolName>().ok()
     });
-    // A pool that ends and has no control plane any more has nobody who could delete a node, and no nodes.
-    let leads = |pool: &&Pool| pool.with_role(Role::ControlPlane).next().is_some();
-    let living = owed.as_ref().and_then(|pool| world.fleet.pools.get(pool));
-    let living = living.filter(leads);
-    if let Some(pool) = living {
-        world.cluster(pool)?;
+    // Without a control plane there is no Node object left to delete.
+    let has_control_plane = |pool: &&Pool| pool.with_role(Role::ControlPlane).next().is_some();
+    let live_pool = former_pool.as_ref().and_then(|pool| context.fleet.pools.get(pool));
+    let live_pool = live_pool.filter(has_control_plane);
+    if let Some(pool) = live_pool {
+        context.cluster(pool)?;
     }
     let mut draft = Draft {
-        request: Request::Clean(wish.clone()),
+        request: Request::Clean(request.clone()),
         pool: None,
         steps: steps::clean(
             name,
-            living.is_some(),
+            live_pool.is_some(),
             facts.claim.is_some(),
-            &whose(facts, owed.as_ref()),
+            &identity_env(facts, former_pool.as_ref()),
         ),
-        effects: effects(name, owed.as_ref()),
-        executors: living.map(steps::executors).unwrap_or_default(),
+        summary: summary(name, former_pool.as_ref()),
+        control_planes: live_pool.map(steps::control_planes).unwrap_or_default(),
     };
-    if debt.is_none_or(|debt| debt.is_doubtful(facts)) {
-        warn_of_no_record(&mut draft, name, facts);
+    if pending.is_none_or(|pending| pending.may_be_obsolete(facts)) {
+        warn_unexplained_claim(&mut draft, name, facts);
     }
-    warn_of_strangers(&mut draft, name, facts);
+    warn_foreign_workloads(&mut draft, name, facts);
     Ok(draft)
 }
 
-/// Says that it may be somebody's who works there now: a lost store looks like a copied one.
-fn warn_of_no_record(draft: &mut Draft, name: &ServerName, facts: &Facts) {
+/// Warns that the server may belong to a live pool: a lost store cannot be told apart from a stale
+/// copy of one.
+fn warn_unexplained_claim(draft: &mut Draft, name: &ServerName, facts: &Facts) {
     if let Some(cluster) = &facts.cluster {
-        let place =
+        let membership =
             format!("the place of {name} in the cluster {cluster}, with all that runs on it now");
-        draft.effects.lost.insert(0, place);
+        draft.summary.lost.insert(0, membership);
     }
     let by = facts.claim.as_ref().map_or_else(String::new, |claim| {
         format!(
@@ -147,39 +147,39 @@ fn warn_of_no_record(draft: &mut Draft, name: &ServerName, facts: &Facts) {
             claim.holder, claim.store
         )
     });
-    draft.effects.unknown.push(format!(
+    draft.summary.unknown.push(format!(
         "our own record does not explain its claim{by}: where this store is a copy of that one, its pool lives there and loses this server"
     ));
-    draft.type_name(name, "our record does not explain its claim".to_owned());
+    draft.require_name(name, "our record does not explain its claim".to_owned());
 }
 
-/// Whose leftovers they are, which machine it is, and who else works there by now.
-fn whose(facts: &Facts, owed: Option<&PoolName>) -> Env {
+/// Script variables that identify the former pool, the role and the machine.
+fn identity_env(facts: &Facts, former_pool: Option<&PoolName>) -> Env {
     let machine = facts.machine.as_ref();
-    let strangers: Vec<String> = facts.strangers().into_iter().collect();
+    let workloads: Vec<String> = facts.foreign_workloads().into_iter().collect();
     env([
-        ("POOL", owed.map_or_else(String::new, ToString::to_string)),
-        ("ROLE", role(facts).word().to_owned()),
+        ("POOL", former_pool.map_or_else(String::new, ToString::to_string)),
+        ("ROLE", former_role(facts).as_str().to_owned()),
         (
             "MACHINE_ID",
             machine.map_or_else(String::new, ToString::to_string),
         ),
-        ("BESIDE", strangers.join("\n")),
+        ("BESIDE", workloads.join("\n")),
     ])
 }
 
-/// Says what people have put there since, and wants the name typed by one who has read it.
-fn warn_of_strangers(draft: &mut Draft, name: &ServerName, facts: &Facts) {
-    let strangers = facts.strangers();
-    if !strangers.is_empty() {
+/// Lists foreign workloads that cleanup may break, and requires typed confirmation.
+fn warn_foreign_workloads(draft: &mut Draft, name: &ServerName, facts: &Facts) {
+    let workloads = facts.foreign_workloads();
+    if !workloads.is_empty() {
         let breaks = |it: &String| format!("{it} on {name} is not ours, and may end or break");
-        draft.effects.lost.extend(strangers.iter().map(breaks));
-        draft.type_name(name, "it is in use by now".to_owned());
+        draft.summary.lost.extend(workloads.iter().map(breaks));
+        draft.require_name(name, "it is in use by now".to_owned());
     }
 }
 
-/// What it was: its claim says so, else etcd's data does, which only a control plane has.
-fn role(facts: &Facts) -> Role {
+/// Infers the former role from the claim, or else from the presence of etcd data.
+fn former_role(facts: &Facts) -> Role {
     let claim = facts.claim.as_ref().map(|claim| claim.role.as_str());
     let etcd = facts.kubernetes.iter().any(|mark| mark == "etcd-data");
     match claim {
@@ -189,28 +189,27 @@ fn role(facts: &Facts) -> Role {
     }
 }
 
-fn effects(name: &ServerName, pool: Option<&PoolName>) -> Effects {
+fn summary(name: &ServerName, pool: Option<&PoolName>) -> PlanSummary {
     let of = pool.map_or_else(String::new, |pool| format!(" of {pool}"));
-    Effects {
+    PlanSummary {
         title: format!("clean {name}: leftovers{of}"),
         lost: vec![format!(
             "what is left{of} on {name}, local data of pods included"
         )],
         notes: vec!["packages stay; what was there before is put back".to_owned()],
-        ..Effects::default()
+        ..PlanSummary::default()
     }
 }
 
-/// A server that owes nothing.
-fn nothing(wish: &Clean) -> Draft {
+fn empty_plan(request: &Clean) -> Draft {
     Draft {
-        request: Request::Clean(wish.clone()),
+        request: Request::Clean(request.clone()),
         pool: None,
         steps: Vec::new(),
-        effects: Effects {
-            title: format!("{} owes nothing", wish.server),
-            ..Effects::default()
+        summary: PlanSummary {
+            title: format!("{} owes nothing", request.server),
+            ..PlanSummary::default()
         },
-        executors: Vec::new(),
+        control_planes: Vec::new(),
     }
 }

@@ -1,46 +1,42 @@
-//! A request as the command line that makes it: what a preview shows, so that keys teach verbs.
-//! Must never leave out what the request says.
+//! Renders requests and plans as equivalent command lines.
 
 use std::{collections::BTreeSet, fmt};
 
-use super::{Clean, Confirm, Create, Destroy, IfBlocked, Plan, Request, Resize, Return};
-use crate::fleet::{Bytes, Change, ServerName};
+use super::{Clean, Confirmation, Create, Destroy, IfBlocked, Plan, Request, Resize, Return};
+use crate::fleet::{Bytes, SizeChange, ServerName};
 
-/// With which every command line of ours begins.
+/// The program name used in generated commands.
 pub const PROGRAM: &str = "pooldeck";
 
-/// A command line of ours for another shell: called as `program`, which has the flags that say which fleet is meant.
-#[must_use]
-pub fn called(program: &str, command: &str) -> String {
+/// Replaces the leading program name with `program`, which may include flags such as `--store`.
+pub fn with_program(program: &str, command: &str) -> String {
     match command.strip_prefix(PROGRAM) {
         Some(rest) if rest.starts_with(' ') => format!("{program}{rest}"),
         _ => command.to_owned(),
     }
 }
 
-/// A text with the command lines in it called as `program`: who copies a hint is not to act on another fleet.
-#[must_use]
-pub fn all_called(program: &str, text: &str) -> String {
-    let called = text.replace(&format!("`{PROGRAM} "), &format!("`{program} "));
-    // A demo is a fleet of its own.
-    called.replace(&format!("`{program} demo`"), &format!("`{PROGRAM} demo`"))
+/// Applies [`with_program`] to every backquoted command in `text`, so that a copied hint acts on
+/// the same fleet.
+pub fn replace_program(program: &str, text: &str) -> String {
+    let replaced = text.replace(&format!("`{PROGRAM} "), &format!("`{program} "));
+    // The demo has its own store.
+    replaced.replace(&format!("`{program} demo`"), &format!("`{PROGRAM} demo`"))
 }
 
 impl Plan {
-    /// The command line that does exactly this, and nothing once the plan is another one:
-    /// `pooldeck pool resize web --cores 112 --plan 7f3a --yes`.
-    #[must_use]
-    pub fn command_line(&self) -> String {
-        let confirm = match &self.effects.confirm {
-            Confirm::Yes => "--yes".to_owned(),
-            Confirm::TypeName { name, .. } => format!("--confirm {name}"),
+    /// Returns a command that runs this plan and fails if the plan has changed, such as `pooldeck
+    /// pool resize web --cores 112 --plan 7f3a --yes`.
+        pub fn command_line(&self) -> String {
+        let confirm = match &self.summary.confirm {
+            Confirmation::Yes => "--yes".to_owned(),
+            Confirmation::TypeName { name, .. } => format!("--confirm {name}"),
         };
         format!("{} --plan {} {confirm}", self.request, self.id.short())
     }
 }
 
 impl fmt::Display for Request {
-    /// `pooldeck pool resize web --cores +8`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Create(create) => self::create(create, f),
@@ -53,11 +49,11 @@ impl fmt::Display for Request {
                 flag(f, "without-drain", *without_drain)
             }
             Self::Clean(Clean { server }) => write!(f, "pooldeck server clean {server}"),
-            Self::Maintain(wish) => {
-                let (server, until, why) = (&wish.server, wish.until, quoted(&wish.why));
+            Self::Maintain(request) => {
+                let (server, until, reason) = (&request.server, request.until, quoted(&request.reason));
                 write!(
                     f,
-                    "pooldeck server maintain {server} --until {until} --reason {why}"
+                    "pooldeck server maintain {server} --until {until} --reason {reason}"
                 )
             }
             Self::Return(Return { server, .. }) => write!(f, "pooldeck server return {server}"),
@@ -65,17 +61,16 @@ impl fmt::Display for Request {
     }
 }
 
-/// As a shell reads it as one word.
-#[must_use]
+/// Quotes `text` as one shell word.
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
 fn create(create: &Create, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(f, "pooldeck pool create {}", create.pool)?;
-    let asked = create.asked;
-    option(f, "cores", (asked.cores > 0).then_some(asked.cores))?;
-    let memory = (asked.memory.0 > 0).then(|| asked.memory.exact());
+    let desired = create.desired;
+    option(f, "cores", (desired.cores > 0).then_some(desired.cores))?;
+    let memory = (desired.memory.0 > 0).then(|| desired.memory.exact());
     option(f, "memory", memory)?;
     let control_planes = create.control_planes;
     option(
@@ -114,11 +109,11 @@ fn resize(resize: &Resize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     option(f, "if-blocked", answer)
 }
 
-fn signed<T>(change: Change<T>, text: fn(T) -> String) -> String {
+fn signed<T>(change: SizeChange<T>, text: fn(T) -> String) -> String {
     match change {
-        Change::To(n) => text(n),
-        Change::More(n) => format!("+{}", text(n)),
-        Change::Less(n) => format!("-{}", text(n)),
+        SizeChange::To(n) => text(n),
+        SizeChange::More(n) => format!("+{}", text(n)),
+        SizeChange::Less(n) => format!("-{}", text(n)),
     }
 }
 

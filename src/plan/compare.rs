@@ -1,14 +1,16 @@
-//! What got worse between the preview that was read and the plan of now. Better passes; worse is refused, and named.
-//! Must never call a difference harmless that takes something away from anybody.
+//! Compares a confirmed plan with a freshly computed one.
+//!
+//! The captain plans again at confirmation and rejects the run if the result is worse than the
+//! preview.
 
 use std::collections::BTreeSet;
 
-use super::{Confirm, Move, Plan, Request};
-use crate::fleet::{Pool, ServerName, Sources};
+use super::{Confirmation, MemberChange, Plan, Request};
+use crate::fleet::{Pool, ServerName, Repos};
 
 type Setting = fn(&Pool) -> String;
 
-/// What a pool is made with, as it was read.
+/// Pool settings that must not change between preview and confirmation.
 const SETTINGS: [(&str, Setting); 4] = [
     ("the version", |pool| pool.version.clone()),
     ("the pods' range", |pool| pool.pod_cidr.to_string()),
@@ -16,77 +18,76 @@ const SETTINGS: [(&str, Setting); 4] = [
     ("where packages and images come from", |pool| {
         let of =
             |place: &Option<String>| place.clone().unwrap_or_else(|| "the community".to_owned());
-        let Sources {
+        let Repos {
             packages, images, ..
-        } = &pool.sources;
+        } = &pool.repos;
         format!("{} and {}", of(packages), of(images))
     }),
 ];
 
-/// Every way in which `new` keeps less than `old` promised, for people; empty when it may be done.
-#[must_use]
-pub fn worse(old: &Plan, new: &Plan) -> Vec<String> {
+/// Describes every way in which `new` is worse than `old`. Empty if `new` may run.
+pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
     let mut found = Vec::new();
     if old.request != new.request {
         found.push("it is another request".to_owned());
     }
     moves(
         "in",
-        [old, new].map(|it| &it.effects.incoming),
+        [old, new].map(|it| &it.summary.incoming),
         new,
         &mut found,
     );
     moves(
         "out",
-        [old, new].map(|it| &it.effects.outgoing),
+        [old, new].map(|it| &it.summary.outgoing),
         new,
         &mut found,
     );
     generations(old, new, &mut found);
     identity(old, new, &mut found);
     capacity(old, new, &mut found);
-    let (was, is) = (old.effects.quorum.lowest, new.effects.quorum.lowest);
-    if is.0 < was.0 {
+    let (before, after) = (old.summary.quorum.lowest, new.summary.quorum.lowest);
+    if after.0 < before.0 {
         found.push(format!(
             "{} of {} control planes would be left, not {} of {}",
-            is.0, is.1, was.0, was.1
+            after.0, after.1, before.0, before.1
         ));
     }
-    more(
+    new_entries(
         "would be lost",
-        &old.effects.lost,
-        &new.effects.lost,
+        &old.summary.lost,
+        &new.summary.lost,
         &mut found,
     );
-    more(
+    new_entries(
         "would hold it up",
-        &old.effects.blocked,
-        &new.effects.blocked,
+        &old.summary.blocked,
+        &new.summary.blocked,
         &mut found,
     );
-    // Where the pool ends, all that its pods have is lost, as was read, whoever came since.
+    // Destroying a pool accepts the loss of all pods, including those created after the preview.
     if !matches!(new.request, Request::Destroy(_)) {
-        new.effects.pods.worse(&old.effects.pods, &mut found);
+        new.summary.pods.regressions(&old.summary.pods, &mut found);
     }
     for (what, of) in SETTINGS {
         let values = [old, new].map(|plan| plan.pool.as_ref().map(of));
-        if let [Some(was), Some(is)] = values
-            && was != is
+        if let [Some(before), Some(after)] = values
+            && before != after
         {
-            found.push(format!("{what} would be {is}, not {was}"));
+            found.push(format!("{what} would be {after}, not {before}"));
         }
     }
-    if let (Confirm::Yes, Confirm::TypeName { why, .. }) =
-        (&old.effects.confirm, &new.effects.confirm)
+    if let (Confirmation::Yes, Confirmation::TypeName { reason, .. }) =
+        (&old.summary.confirm, &new.summary.confirm)
     {
-        found.push(format!("the name has to be typed now: {why}"));
+        found.push(format!("the name has to be typed now: {reason}"));
     }
     found
 }
 
-/// Who moves otherwise than was read; why, where the new plan says what is against it.
-fn moves(way: &str, [old, new]: [&Vec<Move>; 2], plan: &Plan, found: &mut Vec<String>) {
-    let names = |moves: &[Move]| -> BTreeSet<(ServerName, _)> {
+/// Reports differences between two lists of joining or leaving servers.
+fn moves(direction: &str, [old, new]: [&Vec<MemberChange>; 2], plan: &Plan, found: &mut Vec<String>) {
+    let names = |moves: &[MemberChange]| -> BTreeSet<(ServerName, _)> {
         moves
             .iter()
             .map(|it| (it.server.clone(), it.role))
@@ -94,43 +95,43 @@ fn moves(way: &str, [old, new]: [&Vec<Move>; 2], plan: &Plan, found: &mut Vec<St
     };
     let (old, new) = (names(old), names(new));
     for (server, role) in old.difference(&new) {
-        let mut left_out = plan.effects.left_out.iter();
-        let why = left_out.find(|it| it.server == *server);
-        let why = why.map_or_else(String::new, |it| format!(" ({})", it.why));
-        found.push(format!("{server} no longer moves {way} as {role}{why}"));
+        let mut excluded = plan.summary.excluded.iter();
+        let reason = excluded.find(|it| it.server == *server);
+        let reason = reason.map_or_else(String::new, |it| format!(" ({})", it.reason));
+        found.push(format!("{server} no longer moves {direction} as {role}{reason}"));
     }
     for (server, role) in new.difference(&old) {
-        found.push(format!("{server} would move {way} as {role}"));
+        found.push(format!("{server} would move {direction} as {role}"));
     }
 }
 
-/// An accepted run has touched the pool or a server since: the preview is used up.
+/// Reports a pool or server that another run has changed since the preview.
 fn generations(old: &Plan, new: &Plan, found: &mut Vec<String>) {
     if old.generations.pool != new.generations.pool {
         found.push("another run has changed the pool".to_owned());
     }
-    for (server, was) in &old.generations.servers {
+    for (server, before) in &old.generations.servers {
         if new
             .generations
             .servers
             .get(server)
-            .is_some_and(|is| is != was)
+            .is_some_and(|after| after != before)
         {
             found.push(format!("another run has used {server}"));
         }
     }
 }
 
-/// The same name on another machine is another server.
+/// Reports members whose machine ID or address has changed.
 fn identity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
     let (Some(old), Some(new)) = (&old.pool, &new.pool) else {
         return;
     };
-    for (server, was) in &old.members {
+    for (server, before) in &old.members {
         if new
             .members
             .get(server)
-            .is_some_and(|is| is.machine != was.machine || is.address != was.address)
+            .is_some_and(|after| after.machine != before.machine || after.address != before.address)
         {
             found.push(format!(
                 "{server} is another machine, or has another address"
@@ -140,23 +141,23 @@ fn identity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
 }
 
 fn capacity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
-    let (was, is) = (old.effects.after, new.effects.after);
-    if is.cores < was.cores {
+    let (before, after) = (old.summary.after, new.summary.after);
+    if after.cores < before.cores {
         found.push(format!(
             "the pool would have {}, not {}",
-            is.cpus(),
-            was.cores
+            after.cpus(),
+            before.cores
         ));
     }
-    if is.memory < was.memory {
+    if after.memory < before.memory {
         found.push(format!(
             "the pool would have {}, not {}",
-            is.memory, was.memory
+            after.memory, before.memory
         ));
     }
 }
 
-fn more(what: &str, old: &[String], new: &[String], found: &mut Vec<String>) {
+fn new_entries(what: &str, old: &[String], new: &[String], found: &mut Vec<String>) {
     let old: BTreeSet<&String> = old.iter().collect();
     found.extend(
         new.iter()

@@ -1,110 +1,109 @@
-//! A new pool: one room, one control plane or several, workers by selection or by hand.
-//! Must never promise what a shortage, a taken name or an overlapping range forbids.
+//! `pool create`: selects control planes and workers from one placement group and bootstraps a
+//! cluster.
 
 use std::collections::BTreeMap;
 
 use super::{
     Create, PlanError, Request,
-    candidates::{Out, Survey},
+    candidates::{Exclusion, Survey},
     draft::Draft,
-    members::seat,
+    members::allocate_node_cidr,
     ranges, reasons, room, settings, steps,
-    team::{self, Team, choice},
+    team::{self, Placement, worker_option},
     words,
-    world::World,
+    world::PlanContext,
 };
 use crate::fleet::{Bytes, Capacity, Pool, Role, ServerName};
 
-/// How many control planes a new pool can have: of one more, no more may be lost.
+/// Supported control-plane counts. An even count adds no etcd fault tolerance.
 pub const CONTROL_PLANES: [u8; 3] = [1, 3, 5];
 
-/// Plans a new pool.
-pub(super) fn create(world: &World<'_>, wish: &Create) -> Result<Draft, PlanError> {
-    if world.fleet.pools.contains_key(&wish.pool) {
-        return Err(PlanError::NameTaken(wish.pool.clone()));
+pub(super) fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanError> {
+    if context.fleet.pools.contains_key(&request.pool) {
+        return Err(PlanError::NameTaken(request.pool.clone()));
     }
-    if !CONTROL_PLANES.contains(&wish.control_planes) {
-        return Err(PlanError::ControlPlanes(wish.control_planes));
+    if !CONTROL_PLANES.contains(&request.control_planes) {
+        return Err(PlanError::ControlPlanes(request.control_planes));
     }
-    if wish.asked == Capacity::default() && wish.servers.is_empty() {
+    if request.desired == Capacity::default() && request.servers.is_empty() {
         return Err(PlanError::NoWorkers {
             hint: "ask for `--cores`, `--memory` or both, or name servers with `--server`"
                 .to_owned(),
         });
     }
-    let mut survey = world.survey();
-    for name in &wish.servers {
-        world.must_be_spare(&survey, name)?;
+    let mut survey = context.survey();
+    for name in &request.servers {
+        context.require_spare(&survey, name)?;
     }
-    let team = best_team(world, wish, &mut survey)?;
-    // The others are of its room.
-    let head = team.control_planes.first();
-    for (it, head) in survey.candidates.iter().zip(head.into_iter().cycle()) {
-        if room::of(it, wish) != room::of(head, wish) {
-            let why = room::apart(head, it);
-            survey.left_out.push(Out::unfit(it.name(), why));
+    let placement = best_placement(context, request, &mut survey)?;
+    // All members share the placement group of the first control plane.
+    let first = placement.control_planes.first();
+    for (candidate, first) in survey.candidates.iter().zip(first.into_iter().cycle()) {
+        if room::group_of(candidate, request) != room::group_of(first, request) {
+            let reason = room::describe_mismatch(first, candidate);
+            survey.excluded.push(Exclusion::ineligible(candidate.name(), reason));
         }
     }
-    finish(world, wish, team, &survey)
+    finish(context, request, placement, &survey)
 }
 
-/// The best that any room can give: fewest servers, then the closest to what was asked.
-fn best_team<'a>(
-    world: &World<'a>,
-    wish: &'a Create,
+/// Returns the best placement of any group: fewest servers, then closest to the desired capacity.
+fn best_placement<'a>(
+    context: &PlanContext<'a>,
+    request: &'a Create,
     survey: &mut Survey<'a>,
-) -> Result<Team<'a>, PlanError> {
-    let rooms = room::split(wish, survey)?;
-    let mut best: Option<Team<'a>> = None;
+) -> Result<Placement<'a>, PlanError> {
+    let groups = room::group_candidates(request, survey)?;
+    let mut best: Option<Placement<'a>> = None;
     let mut failure = None;
-    for (room, candidates) in rooms {
-        match team::team(world, wish, room, candidates, &mut survey.left_out) {
-            Ok(team) if best.as_ref().is_none_or(|best| team.merit < best.merit) => {
-                best = Some(team);
+    for (group, candidates) in groups {
+        match team::place(context, request, group, candidates, &mut survey.excluded) {
+            Ok(placement) if best.as_ref().is_none_or(|best| placement.rank < best.rank) => {
+                best = Some(placement);
             }
             Ok(_) => {}
-            Err(error) => failure = Some(larger(failure, error)),
+            Err(error) => failure = Some(more_useful(failure, error)),
         }
     }
     best.ok_or_else(|| {
-        failure.unwrap_or_else(|| team::shortage(wish.asked, [], &survey.left_out, None))
+        failure.unwrap_or_else(|| team::shortage(request.desired, [], &survey.excluded, None))
     })
 }
 
-/// The error that says most: of two shortages the one with more to give.
-fn larger(one: Option<PlanError>, other: PlanError) -> PlanError {
-    let have = |error: &PlanError| match error {
-        PlanError::Shortage(shortage) => (shortage.have.cores, shortage.have.memory),
+/// Picks the more useful error. Of two shortages, that is the one with more capacity available.
+fn more_useful(current: Option<PlanError>, other: PlanError) -> PlanError {
+    let available = |error: &PlanError| match error {
+        PlanError::Shortage(shortage) => (shortage.available.cores, shortage.available.memory),
         _ => (0, Bytes(0)),
     };
-    match one {
-        Some(one) if have(&one) >= have(&other) => one,
+    match current {
+        Some(current) if available(&current) >= available(&other) => current,
         _ => other,
     }
 }
 
 fn finish(
-    world: &World<'_>,
-    wish: &Create,
-    team: Team<'_>,
+    context: &PlanContext<'_>,
+    request: &Create,
+    placement: Placement<'_>,
     survey: &Survey<'_>,
 ) -> Result<Draft, PlanError> {
-    let hardware: Capacity = team.workers.iter().map(|it| it.capacity).sum();
-    let (pool, incoming) = pool(world, wish, &team, hardware)?;
-    let asked = pool.asked;
-    let steps = steps::change(&steps::Change {
+    let hardware: Capacity = placement.workers.iter().map(|it| it.capacity).sum();
+    let (pool, incoming) = new_pool(context, request, &placement, hardware)?;
+    let desired = pool.desired;
+    let steps = steps::change(&steps::MembershipChange {
         pool: &pool,
-        fleet: world.fleet,
-        supply: &team.supply,
+        fleet: context.fleet,
+        repos: &placement.repos,
         incoming: &incoming,
         outgoing: &[],
         lost: &[],
-        aside: &[],
-        may_lose: "",
+        unavailable: &[],
+        accepted_losses: "",
     });
-    let workers: Vec<_> = team.workers.iter().map(choice).collect();
-    let all = wish.control_planes;
-    let why = |name: &ServerName, role: Role| match role {
+    let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
+    let all = request.control_planes;
+    let reason = |name: &ServerName, role: Role| match role {
         Role::ControlPlane => {
             let which = if all == 1 {
                 "the smallest that is fit for a control plane"
@@ -112,63 +111,63 @@ fn finish(
                 "of the smallest that are fit for a control plane, spread over zones"
             };
             let enough = " and leaves enough for the workers";
-            format!("{which}{}", if team.smallest { "" } else { enough })
+            format!("{which}{}", if placement.smallest { "" } else { enough })
         }
-        Role::Worker if wish.servers.contains(name) => "picked by hand".to_owned(),
-        Role::Worker => reasons::comes(&workers, name, asked),
+        Role::Worker if request.servers.contains(name) => "picked by hand".to_owned(),
+        Role::Worker => reasons::reason_to_add(&workers, name, desired),
     };
-    let mut draft = Draft::of(Request::Create(wish.clone()), pool, steps);
-    draft.incoming(&incoming, why);
-    let effects = &mut draft.effects;
-    let count = words::count(team.workers.len(), "worker");
+    let mut draft = Draft::for_pool(Request::Create(request.clone()), pool, steps);
+    draft.incoming(&incoming, reason);
+    let summary = &mut draft.summary;
+    let count = words::count(placement.workers.len(), "worker");
     let planes = words::count(all.into(), "control plane");
-    effects.title = format!("create {}: {planes} and {count}", wish.pool);
-    effects.asked = asked;
-    effects.after = hardware;
-    (effects.quorum.lowest, effects.quorum.after) = ((0, all), (all, all));
-    effects.offer = team.offer;
-    effects.unknown.extend(settings::untested(&team.version));
-    draft.note_pool(&team.supply);
+    summary.title = format!("create {}: {planes} and {count}", request.pool);
+    summary.desired = desired;
+    summary.after = hardware;
+    (summary.quorum.lowest, summary.quorum.after) = ((0, all), (all, all));
+    summary.near_match = placement.near_match;
+    summary.unknown.extend(settings::untested(&placement.version));
+    draft.note_pool(&placement.repos);
     let protected = "it is protected from the beginning: whatever takes servers away from it wants its name typed";
-    draft.effects.notes.push(protected.to_owned());
+    draft.summary.notes.push(protected.to_owned());
     draft.note_survey(survey);
     Ok(draft)
 }
 
-/// The pool as it is wanted, and its servers, control plane first.
-fn pool(
-    world: &World<'_>,
-    wish: &Create,
-    team: &Team<'_>,
+/// Builds the pool record and lists its servers, control planes first.
+fn new_pool(
+    context: &PlanContext<'_>,
+    request: &Create,
+    placement: &Placement<'_>,
     hardware: Capacity,
 ) -> Result<(Pool, Vec<ServerName>), PlanError> {
-    let (pods, services) = (wish.pod_cidr, wish.service_cidr);
+    let (pods, services) = (request.pod_cidr, request.service_cidr);
     let (pod_cidr, service_cidr) =
-        ranges::choose(world.fleet, world.observed, world.site, pods, services)?;
-    let mut asked = wish.asked;
-    // Of servers picked by hand without totals, what they have is what was asked.
-    if !wish.servers.is_empty() && asked == Capacity::default() {
-        asked = hardware;
+        ranges::choose(context.fleet, context.observed, context.site, pods, services)?;
+    let mut desired = request.desired;
+    // If only servers were named, their total becomes the desired capacity.
+    if !request.servers.is_empty() && desired == Capacity::default() {
+        desired = hardware;
     }
     let mut pool = Pool {
-        given_up: std::collections::BTreeSet::new(),
-        name: wish.pool.clone(),
-        asked,
-        version: format!("v{}", team.version),
+        retired_cidr_indexes: std::collections::BTreeSet::new(),
+        name: request.pool.clone(),
+        desired,
+        version: format!("v{}", placement.version),
         pod_cidr,
         service_cidr,
-        sources: team.sources.clone(),
+        repos: placement.sources.clone(),
         env: None,
         protected: true,
         generation: 0,
         members: BTreeMap::new(),
     };
-    let heads = team.control_planes.iter();
-    let heads = heads.map(|it| (it, Role::ControlPlane));
-    let all = heads.chain(team.workers.iter().map(|it| (it, Role::Worker)));
+    let control_planes = placement.control_planes.iter();
+    let control_planes = control_planes.map(|it| (it, Role::ControlPlane));
+    let all = control_planes.chain(placement.workers.iter().map(|it| (it, Role::Worker)));
     let mut names = Vec::new();
     for (it, role) in all {
-        let member = seat(world.fleet, &pool, it, role)?;
+        let member = allocate_node_cidr(context.fleet, &pool, it, role)?;
         pool.members.insert(it.name().clone(), member);
         names.push(it.name().clone());
     }

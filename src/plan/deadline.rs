@@ -1,13 +1,10 @@
-//! How long each action may take.
-//! Must never be a guess without a reason: who waits for it must know what is waited for.
+//! Step timeouts.
 
 use super::Action;
 
-/// How long a drain may take before its blocked pods are answered for: what the preview says.
+/// Seconds a drain waits for blocked evictions.
 pub(super) const DRAIN_SECONDS: u32 = 900;
 
-/// Seconds before an apply is a failure. Ten times what the lab measured at least, more where a network or other people's software
-/// is waited for.
 pub(super) const fn deadline(action: Action) -> u32 {
     match action {
         // Files and one command.

@@ -1,66 +1,64 @@
-//! The end of a pool: every server clean and spare.
-//! Must never ask the API of anything when the request says that it is gone.
+//! `pool destroy`: removes every member and returns the servers to the spare state.
 
 use super::{
-    Destroy, IfBlocked, PlanError, Request, World, draft::Draft, leaving, pods::Pods, steps, words,
+    Destroy, IfBlocked, PlanError, Request, PlanContext, draft::Draft, leaving, pods::PodImpact, steps, words,
 };
-use crate::fleet::{Backup, Pool, Role, ServerName};
+use crate::fleet::{BackupStatus, Pool, Role, ServerName};
 
-/// Plans the end.
-pub(super) fn destroy(world: &World<'_>, wish: &Destroy) -> Result<Draft, PlanError> {
-    let pool = world.pool(&wish.pool)?;
-    if !wish.without_drain {
-        world.cluster(pool)?;
+pub(super) fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanError> {
+    let pool = context.pool(&request.pool)?;
+    if !request.without_drain {
+        context.cluster(pool)?;
     }
-    let steps = steps::destroy(pool, !wish.without_drain);
+    let steps = steps::destroy(pool, !request.without_drain);
     let names: Vec<ServerName> = pool.members.keys().cloned().collect();
-    let mut draft = Draft::of(Request::Destroy(wish.clone()), pool.clone(), steps);
+    let mut draft = Draft::for_pool(Request::Destroy(request.clone()), pool.clone(), steps);
     draft.outgoing(&names, |_, _| "the pool ends".to_owned());
     let single = pool.with_role(Role::ControlPlane).count() == 1;
-    for it in &mut draft.effects.outgoing {
-        if wish.without_drain {
+    for it in &mut draft.summary.outgoing {
+        if request.without_drain {
             "undone until the first kubelet of the pool is stopped; from then on the whole pool ends"
-                .clone_into(&mut it.undo_line);
+                .clone_into(&mut it.rollback);
         } else if it.role == Role::ControlPlane {
             let line = if single {
                 "undone until its kubelet is stopped; from then on it is finished"
             } else {
                 "undone until a control plane's kubelet is stopped; from then on all are finished"
             };
-            line.clone_into(&mut it.undo_line);
+            line.clone_into(&mut it.rollback);
         }
     }
-    let effects = &mut draft.effects;
+    let summary = &mut draft.summary;
     let servers = words::count(names.len(), "server");
-    effects.title = format!("destroy {}: {servers}", pool.name);
-    effects.before = pool.capacity();
-    effects.asked_before = pool.asked;
-    effects.quorum.before = world.healthy(pool);
-    effects.pods = Pods::of(world, pool, &names, &names, &[]);
-    // Nobody moves where nobody stays.
-    effects.pods.room = None;
-    effects.lost = vec![
+    summary.title = format!("destroy {}: {servers}", pool.name);
+    summary.before = pool.capacity();
+    summary.desired_before = pool.desired;
+    summary.quorum.before = context.healthy(pool);
+    summary.pods = PodImpact::of(context, pool, &names, &names, &[]);
+    // No node remains, so there is nothing to reschedule.
+    summary.pods.rescheduling = None;
+    summary.lost = vec![
         format!(
             "everything that the cluster of {} knows: its etcd is deleted",
             pool.name
         ),
         format!("the local data of its pods on {servers}"),
     ];
-    effects.notes.push(what_is_there(world, pool));
-    effects.notes.extend(leaving::maintained(world, &names));
-    if wish.without_drain {
-        effects
+    summary.notes.push(describe_contents(context, pool));
+    summary.notes.extend(leaving::maintenance_notes(context, &names));
+    if request.without_drain {
+        summary
             .lost
             .push("whatever its pods are doing now: they are stopped, not asked".to_owned());
-        effects.notes.push(
+        summary.notes.push(
             "a server that cannot be reached owes its cleaning: it is leftovers until it is seen again and proved clean".to_owned(),
         );
     } else {
         let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-        let lost = workers.filter(|name| world.observed.is_lost(&pool.name, name));
-        let alone = pool.with_role(Role::Worker).count() == 1;
-        effects.blocked.extend(lost.map(|name| {
-            let first = if alone {
+        let lost = workers.filter(|name| context.observed.is_lost(&pool.name, name));
+        let only_worker = pool.with_role(Role::Worker).count() == 1;
+        summary.blocked.extend(lost.map(|name| {
+            let first = if only_worker {
                 String::new()
             } else {
                 let pool = &pool.name;
@@ -71,28 +69,28 @@ pub(super) fn destroy(world: &World<'_>, wish: &Destroy) -> Result<Draft, PlanEr
             )
         }));
         let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-        effects
+        summary
             .blocked
-            .extend(leaving::standing_still(world, pool, workers));
-        effects.blocked.extend(budgets(world, pool));
-        let names = words::some(pool.with_role(Role::ControlPlane).map(|(name, _)| name), 3);
-        let heads = if single {
+            .extend(leaving::stalled_drains(context, pool, workers));
+        summary.blocked.extend(budget_warnings(context, pool));
+        let names = words::list(pool.with_role(Role::ControlPlane).map(|(name, _)| name), 3);
+        let control_planes = if single {
             format!("the control plane {names} goes last")
         } else {
             format!("the control planes {names} go last, together")
         };
-        effects
+        summary
             .notes
-            .push(format!("{heads}, when every worker has left"));
+            .push(format!("{control_planes}, when every worker has left"));
     }
-    draft.type_name(&pool.name, format!("everything in {} is lost", pool.name));
+    draft.require_name(&pool.name, format!("everything in {} is lost", pool.name));
     Ok(draft)
 }
 
-/// How much runs there, and from when on it could be brought back.
-fn what_is_there(world: &World<'_>, pool: &Pool) -> String {
-    let cluster = world.observed.pools.get(&pool.name);
-    let cluster = cluster.filter(|it| it.trouble.is_none());
+/// Describes the number of running pods and the latest backup.
+fn describe_contents(context: &PlanContext<'_>, pool: &Pool) -> String {
+    let cluster = context.observed.pools.get(&pool.name);
+    let cluster = cluster.filter(|it| it.error.is_none());
     let nodes = cluster.into_iter().flat_map(|it| it.nodes.values());
     let pods = match nodes.map(|node| node.pods as usize).sum() {
         0 => "how many pods run there is not known".to_owned(),
@@ -101,36 +99,36 @@ fn what_is_there(world: &World<'_>, pool: &Pool) -> String {
             words::count(pods, "pod")
         ),
     };
-    let backup = match world.observed.last_backup(pool) {
-        Backup::Unknown => "whether there is a backup is not known".to_owned(),
-        Backup::Never { .. } => "there is no backup".to_owned(),
-        Backup::Made { at, .. } => {
+    let backup = match context.observed.last_backup(pool) {
+        BackupStatus::Unknown => "whether there is a backup is not known".to_owned(),
+        BackupStatus::Never { .. } => "there is no backup".to_owned(),
+        BackupStatus::Taken { at, .. } => {
             format!("the last backup is of {}", at.strftime("%-d %b %H:%M UTC"))
         }
     };
     format!("{pods}; {backup}")
 }
 
-/// What a drain waits for when no worker is left on which the pods could be ready that budgets want.
-fn budgets(world: &World<'_>, pool: &Pool) -> Vec<String> {
-    let Some(seen) = world.observed.pools.get(&pool.name) else {
+/// Warns about PodDisruptionBudgets, which cannot be satisfied once the last worker is drained.
+fn budget_warnings(context: &PlanContext<'_>, pool: &Pool) -> Vec<String> {
+    let Some(cluster) = context.observed.pools.get(&pool.name) else {
         return Vec::new();
     };
-    let then = leaving::when_held_up(IfBlocked::Back);
-    // A pool that keeps a worker keeps its control plane.
-    let then = format!("a drain that a disruption budget holds up {then}; the pool then stays");
-    let Some(budgets) = &seen.budgets else {
-        return vec![then];
+    let outcome = leaving::blocked_drain_outcome(IfBlocked::Back);
+    // The control plane is kept if any worker remains.
+    let outcome = format!("a drain that a disruption budget holds up {outcome}; the pool then stays");
+    let Some(budget_warnings) = &cluster.budgets else {
+        return vec![outcome];
     };
-    // CoreDNS runs on the control plane, too: kubeadm lets it.
-    let elsewhere = |name: &&String| !(name.starts_with("kube-system/") && name.contains("dns"));
-    let names: Vec<&String> = budgets.keys().filter(elsewhere).collect();
+    // kubeadm's CoreDNS tolerates the control-plane taint, so its budget can still be met.
+    let needs_worker = |name: &&String| !(name.starts_with("kube-system/") && name.contains("dns"));
+    let names: Vec<&String> = budget_warnings.keys().filter(needs_worker).collect();
     if names.is_empty() {
         return Vec::new();
     }
-    let names = words::some(names, 3);
+    let names = words::list(names, 3);
     let first = format!(
         "no worker stays for pods that disruption budgets want to be ready: {names}; delete those budgets first, or end the pool with `--without-drain`"
     );
-    vec![first, then]
+    vec![first, outcome]
 }

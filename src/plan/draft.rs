@@ -1,93 +1,90 @@
-//! A plan in the making: steps and effects, until its fingerprint is taken.
-//! Must never be shown: what people read has an id.
+//! A plan under construction, and the fingerprint that completes it.
 
 use std::collections::BTreeMap;
 
 use super::{
-    Confirm, Effects, Generations, LeftOut, Move, Plan, Request, Step, candidates::Survey, id,
-    reserve::Reserve, settings::Supply, steps, words,
+    Confirmation, PlanSummary, Generations, ExcludedServer, MemberChange, Plan, Request, Step, candidates::Survey, id,
+    reserve::Reservation, settings::ResolvedRepos, steps, words,
 };
 use crate::fleet::{Fleet, PlanId, Pool, Role, ServerName};
 
-/// From where on a leaving server is finished instead of undone: evictions cannot be taken back.
-const LEAVES: &str = "undone until its drain begins; from the first eviction on it is finished";
-/// A newcomer for which another one leaves: the pool is not to lose both.
-const SWAPS: &str = "taken back whole until the drain of who leaves begins; from then on it stays";
-/// A server that comes is undone from any place: it holds nothing of anybody yet.
-const COMES: &str = "taken back whole, whatever step it is at";
+/// Evictions cannot be undone.
+const ROLLBACK_LEAVING: &str = "undone until its drain begins; from the first eviction on it is finished";
+/// A replacement stays once the server it replaces starts draining, so the pool cannot lose both.
+const ROLLBACK_REPLACEMENT: &str = "taken back whole until the drain of who leaves begins; from then on it stays";
+const ROLLBACK_JOINING: &str = "taken back whole, whatever step it is at";
 
-/// A plan without its fingerprint.
+/// A plan without its ID.
 pub(super) struct Draft {
     pub request: Request,
     pub pool: Option<Pool>,
     pub steps: Vec<Step>,
-    pub effects: Effects,
-    /// Where kubectl may run.
-    pub executors: Vec<ServerName>,
+    pub summary: PlanSummary,
+    /// Servers on which kubectl may run.
+    pub control_planes: Vec<ServerName>,
 }
 
 impl Draft {
-    /// Steps that are about a pool.
-    pub fn of(request: Request, pool: Pool, steps: Vec<Step>) -> Self {
+    pub fn for_pool(request: Request, pool: Pool, steps: Vec<Step>) -> Self {
         Self {
             request,
-            executors: steps::executors(&pool),
+            control_planes: steps::control_planes(&pool),
             pool: Some(pool),
             steps,
-            effects: Effects::default(),
+            summary: PlanSummary::default(),
         }
     }
 
     fn moves(
         &self,
         names: &[ServerName],
-        undo_line: &str,
-        why: impl Fn(&ServerName, Role) -> String,
-    ) -> Vec<Move> {
+        rollback: &str,
+        reason: impl Fn(&ServerName, Role) -> String,
+    ) -> Vec<MemberChange> {
         let members = self.pool.as_ref().map(|pool| &pool.members);
         names
             .iter()
             .filter_map(|name| {
                 let member = members?.get(name)?;
-                Some(Move {
+                Some(MemberChange {
                     server: name.clone(),
                     role: member.role,
                     capacity: member.capacity,
-                    why: why(name, member.role),
-                    undo_line: undo_line.to_owned(),
+                    reason: reason(name, member.role),
+                    rollback: rollback.to_owned(),
                 })
             })
             .collect()
     }
 
-    /// Says who comes, and why.
-    pub fn incoming(&mut self, names: &[ServerName], why: impl Fn(&ServerName, Role) -> String) {
-        self.effects.incoming = self.moves(names, COMES, why);
+    /// Records the joining servers and why each was selected.
+    pub fn incoming(&mut self, names: &[ServerName], reason: impl Fn(&ServerName, Role) -> String) {
+        self.summary.incoming = self.moves(names, ROLLBACK_JOINING, reason);
     }
 
-    /// Says who goes, and why.
-    pub fn outgoing(&mut self, names: &[ServerName], why: impl Fn(&ServerName, Role) -> String) {
-        self.effects.outgoing = self.moves(names, LEAVES, why);
-        if !self.effects.outgoing.is_empty() {
-            for it in &mut self.effects.incoming {
-                SWAPS.clone_into(&mut it.undo_line);
+    /// Records the leaving servers and why each was selected.
+    pub fn outgoing(&mut self, names: &[ServerName], reason: impl Fn(&ServerName, Role) -> String) {
+        self.summary.outgoing = self.moves(names, ROLLBACK_LEAVING, reason);
+        if !self.summary.outgoing.is_empty() {
+            for it in &mut self.summary.incoming {
+                ROLLBACK_REPLACEMENT.clone_into(&mut it.rollback);
             }
         }
     }
 
-    /// Wants the name typed.
-    pub fn type_name(&mut self, name: &impl ToString, why: String) {
-        self.effects.confirm = Confirm::TypeName {
+    /// Requires the operator to type `name` to confirm.
+    pub fn require_name(&mut self, name: &impl ToString, reason: String) {
+        self.summary.confirm = Confirmation::TypeName {
             name: name.to_string(),
-            why,
+            reason,
         };
     }
 
-    /// Version, sources, ranges and reservations.
-    pub fn note_pool(&mut self, supply: &Supply) {
-        self.note_supply(supply);
+    /// Adds notes on the version, repositories, CIDRs and reservations.
+    pub fn note_pool(&mut self, repos: &ResolvedRepos) {
+        self.note_repos(repos);
         let Some(pool) = &self.pool else { return };
-        self.effects.notes.push(format!(
+        self.summary.notes.push(format!(
             "pods {}, services {}; the API is `{}:6443`",
             pool.pod_cidr,
             pool.service_cidr,
@@ -96,24 +93,25 @@ impl Draft {
         self.note_reservations();
     }
 
-    /// What newcomers are made with; it stands before all other notes.
-    pub fn note_supply(&mut self, supply: &Supply) {
+    /// Adds the version and repositories as the first note.
+    pub fn note_repos(&mut self, repos: &ResolvedRepos) {
         let version = self.pool.as_ref().map(|pool| &pool.version);
-        let note = version.map(|version| format!("Kubernetes {version}; {}", supply.words()));
-        self.effects.notes.splice(0..0, note);
+        let note = version.map(|version| format!("Kubernetes {version}; {}", repos.describe()));
+        self.summary.notes.splice(0..0, note);
     }
 
-    /// What newcomers keep for themselves: those that keep the same in one line, with very many kinds only the ends.
+    /// Notes the kubelet reservations of joining servers, grouped by size. With many sizes, only
+    /// the smallest and largest are listed.
     pub fn note_reservations(&mut self) {
         const LINES: usize = 4;
-        let mut kinds: BTreeMap<Reserve, Vec<&ServerName>> = BTreeMap::new();
-        for it in &self.effects.incoming {
-            let names = kinds.entry(Reserve::of(it.capacity)).or_default();
+        let mut kinds: BTreeMap<Reservation, Vec<&ServerName>> = BTreeMap::new();
+        for it in &self.summary.incoming {
+            let names = kinds.entry(Reservation::of(it.capacity)).or_default();
             names.push(&it.server);
         }
-        let line = |(reserve, names): (&Reserve, &Vec<&ServerName>)| {
-            let names = words::some(names, 3);
-            format!("reserved on {names}: {}", reserve.words())
+        let line = |(reservation, names): (&Reservation, &Vec<&ServerName>)| {
+            let names = words::list(names, 3);
+            format!("reserved on {names}: {}", reservation.describe())
         };
         let lines: Vec<String> = if kinds.len() <= LINES {
             kinds.iter().map(line).collect()
@@ -129,30 +127,30 @@ impl Draft {
                 .chain([between])
                 .collect()
         };
-        self.effects.notes.extend(lines);
+        self.summary.notes.extend(lines);
     }
 
-    /// Who was left out, by name, and how many are not offered.
+    /// Records the excluded servers and the number of disabled ones.
     pub fn note_survey(&mut self, survey: &Survey<'_>) {
-        let left_out = survey.left_out.iter().map(|out| LeftOut {
-            server: out.server.clone(),
-            why: out.standing.to_string(),
+        let excluded = survey.excluded.iter().map(|exclusion| ExcludedServer {
+            server: exclusion.server.clone(),
+            reason: exclusion.state.to_string(),
         });
-        self.effects.left_out = left_out.collect();
-        self.effects
-            .left_out
+        self.summary.excluded = excluded.collect();
+        self.summary
+            .excluded
             .sort_by(|a, b| a.server.cmp(&b.server));
-        let count = survey.not_offered;
+        let count = survey.disabled;
         if count > 0 {
             let servers = words::count(count, "server");
             let verb = if count == 1 { "is" } else { "are" };
-            self.effects.notes.push(format!(
+            self.summary.notes.push(format!(
                 "{servers} {verb} not offered (`pooldeck_use: true` offers)"
             ));
         }
     }
 
-    /// Takes the fingerprint.
+    /// Records the current generations and computes the plan ID.
     pub fn finish(self, fleet: &Fleet) -> Plan {
         let pool = self.pool.as_ref();
         let generations = Generations {
@@ -160,17 +158,17 @@ impl Draft {
             servers: self
                 .steps
                 .iter()
-                .map(|step| (step.subject.clone(), fleet.generation(&step.subject)))
+                .map(|step| (step.target.clone(), fleet.generation(&step.target)))
                 .collect(),
         };
         let mut plan = Plan {
             id: PlanId(String::new()),
             request: self.request,
-            effects: self.effects,
+            summary: self.summary,
             steps: self.steps,
             generations,
             pool: self.pool,
-            executors: self.executors,
+            control_planes: self.control_planes,
         };
         plan.id = id::fingerprint(&plan);
         plan

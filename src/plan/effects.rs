@@ -1,124 +1,111 @@
-//! What a plan promises, for people to read before they say yes.
+//! The content of a plan's preview.
 
 use serde::{Deserialize, Serialize};
 
-use super::pods::Pods;
+use super::pods::PodImpact;
 use crate::fleet::{Capacity, Role, ServerName};
 
-/// The preview's content. Everything in it is a promise that the captain checks again at confirm.
+/// What the operator reviews before confirming. The captain checks it again at confirmation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Effects {
+pub struct PlanSummary {
     /// Verb, object and count: `grow web by 2 servers`.
     pub title: String,
-    /// Servers that come, with the reason for each choice.
-    pub incoming: Vec<Move>,
-    /// Servers that go, with the reason for each choice.
-    pub outgoing: Vec<Move>,
-    /// Workers' hardware now.
+    /// Servers that join the pool.
+    pub incoming: Vec<MemberChange>,
+    /// Servers that leave the pool.
+    pub outgoing: Vec<MemberChange>,
+    /// Total worker capacity before the run.
     pub before: Capacity,
-    /// Workers' hardware after.
+    /// Total worker capacity after the run.
     pub after: Capacity,
-    /// What was asked for.
-    pub asked: Capacity,
-    /// What the pool was asked for until now: true again when the run ends without having changed it.
-    pub asked_before: Capacity,
-    /// Control planes through the change.
+    /// Requested worker capacity. A zero component is unconstrained.
+    pub desired: Capacity,
+    /// The pool's previous desired capacity.
+    pub desired_before: Capacity,
     pub quorum: Quorum,
-    /// What is lost for good beside single pods, biggest first.
+    /// Permanent losses other than individual pods, most severe first.
     pub lost: Vec<String>,
-    /// What holds it up beside single pods.
+    /// Conditions that block the run, other than individual pods.
     pub blocked: Vec<String>,
-    /// What becomes of the pods on servers that are emptied.
-    pub pods: Pods,
-    /// Candidates that were left out, and why.
-    pub left_out: Vec<LeftOut>,
-    /// What nobody knows.
+    /// Impact on the pods of drained nodes.
+    pub pods: PodImpact,
+    /// Enabled servers that could not be selected.
+    pub excluded: Vec<ExcludedServer>,
+    /// Risks that could not be assessed.
     pub unknown: Vec<String>,
-    /// Why nothing is to be done although less was asked for, and what would be needed.
-    pub nobody_goes: Option<String>,
-    /// Other things worth knowing: reservations, the undo line, sources.
+    /// Why a request to shrink removes no server.
+    pub cannot_shrink: Option<String>,
+    /// Background information, such as repositories and reservations.
     pub notes: Vec<String>,
-    /// A set that is up to 5 % short, when there is one.
-    pub offer: Option<Offer>,
-    /// How it is to be confirmed.
-    pub confirm: Confirm,
+    /// An alternative that changes fewer servers and falls up to 5% short.
+    pub near_match: Option<NearMatch>,
+    pub confirm: Confirmation,
 }
 
-impl Effects {
-    /// All that is lost for good, biggest first; `most` pods of a kind by name.
-    #[must_use]
-    pub fn all_lost(&self, most: usize) -> Vec<String> {
+impl PlanSummary {
+    /// Describes all permanent losses, naming at most `limit` pods of each kind.
+        pub fn all_lost(&self, limit: usize) -> Vec<String> {
         let lost = self.lost.iter().cloned();
-        lost.chain(self.pods.lost(most)).collect()
+        lost.chain(self.pods.lost(limit)).collect()
     }
 
-    /// All that holds it up, and what happens then; `most` pods of a kind by name.
-    #[must_use]
-    pub fn all_blocked(&self, most: usize) -> Vec<String> {
+    /// Describes everything that blocks the run, naming at most `limit` pods per budget.
+        pub fn all_blocked(&self, limit: usize) -> Vec<String> {
         let blocked = self.blocked.iter().cloned();
-        blocked.chain(self.pods.blocked(most)).collect()
+        blocked.chain(self.pods.blocked(limit)).collect()
     }
 }
 
-/// A server that comes or goes.
+/// A server that joins or leaves a pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Move {
-    /// Which.
+pub struct MemberChange {
     pub server: ServerName,
-    /// As what.
     pub role: Role,
-    /// Its hardware.
     pub capacity: Capacity,
-    /// Why this one.
-    pub why: String,
-    /// From where on it is finished instead of undone.
-    pub undo_line: String,
+    /// Why this server was selected.
+    pub reason: String,
+    /// Up to which point the change can be rolled back.
+    pub rollback: String,
 }
 
-/// A server that could not be taken.
+/// A server that could not be selected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeftOut {
-    /// Which.
+pub struct ExcludedServer {
     pub server: ServerName,
-    /// Why.
-    pub why: String,
+    pub reason: String,
 }
 
-/// Voting control planes: before, at the lowest moment, after.
+/// Control-plane counts as `(healthy, total)`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quorum {
-    /// Healthy of all, now.
     pub before: (u8, u8),
-    /// Healthy of all, at the worst moment.
+    /// At the worst point of the run.
     pub lowest: (u8, u8),
-    /// Healthy of all, after.
     pub after: (u8, u8),
 }
 
-/// A cheaper set that falls a little short.
+/// A set of workers that falls slightly short of the request. `--accept-less` selects it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
+pub struct NearMatch {
     /// The workers that would be in the pool.
     pub servers: Vec<ServerName>,
-    /// Their hardware.
     pub capacity: Capacity,
-    /// For people: `3 servers give 188.1 of 192 GiB`.
+    /// For example `3 servers give 188.1 of 192 GiB`.
     pub text: String,
 }
 
 /// How a plan is confirmed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Confirm {
+pub enum Confirmation {
     /// `Y`, or `--yes`.
     #[default]
     Yes,
-    /// The name is typed, or `--confirm NAME`; why.
+    /// The operator types a name, or passes `--confirm NAME`.
     TypeName {
-        /// What is to be typed.
         name: String,
         /// Why a key press is not enough.
-        why: String,
+        reason: String,
     },
 }

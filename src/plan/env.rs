@@ -1,28 +1,26 @@
-//! Each step's own variables, computed when the plan is made, so that whoever executes it makes no choice. What its members are told of
-//! each other stands in the plan's pool alone (`told`).
-//! Must never hold a secret: variables stand in the script's text.
+//! Script variables that are fixed at planning time.
+//!
+//! They are stored with the plan and embedded in the script text, so they must not contain secrets.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{kubeadm, reserve::Reserve, settings::Supply};
+use super::{kubeadm, reserve::Reservation, settings::ResolvedRepos};
 use crate::fleet::{MIN_DISK, Member, Pool, Role, RunId, Server, ServerName};
 
-/// Variables of one step.
+/// Script variables by full name, including the `POOLDECK_` prefix.
 pub(super) type Env = BTreeMap<String, String>;
 
-/// The step comes after those who leave have left, so that its routes lead to them no more: never sent.
 pub(super) const LEFT: &str = "POOLDECK_LEFT";
 
-/// Work of others on a server that is cleaned, one a line: never sent, but what a person has read of may run there.
 pub(super) const BESIDE: &str = "POOLDECK_BESIDE";
 
-/// Addresses of etcd's members once one more control plane has joined, its own last.
+/// Addresses of the etcd members after a control plane has joined, its own last.
 pub(super) const ETCD: &str = "POOLDECK_ETCD";
 
-/// What `/var/lib` of a control plane must have free: its seven images and etcd's data beside what every node needs.
+/// Free bytes a control plane needs in `/var/lib`: the node minimum plus its images and etcd data.
 pub(super) const CONTROL_PLANE_DISK: u64 = MIN_DISK.0 + (1 << 30);
 
-/// Variables from pairs.
+/// Builds variables from pairs, adding the `POOLDECK_` prefix.
 pub(super) fn env<const N: usize>(pairs: [(&str, String); N]) -> Env {
     pairs
         .into_iter()
@@ -30,67 +28,66 @@ pub(super) fn env<const N: usize>(pairs: [(&str, String); N]) -> Env {
         .collect()
 }
 
-pub(super) fn preflight(member: &Member, pool: &Pool, supply: &Supply) -> Env {
+pub(super) fn preflight(member: &Member, pool: &Pool, repos: &ResolvedRepos) -> Env {
     let disk = match member.role {
         Role::ControlPlane => CONTROL_PLANE_DISK,
         Role::Worker => MIN_DISK.0,
     };
     env([
         ("MIN_DISK", disk.to_string()),
-        ("MIRRORS", supply.mirrors()),
+        ("MIRRORS", repos.mirrors()),
         ("VERSION", pool.version.clone()),
         ("POD_CIDR", pool.pod_cidr.to_string()),
     ])
 }
 
-pub(super) fn prepare(pool: &Pool, member: &Member, supply: &Supply) -> Env {
+pub(super) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
     env([
         ("VERSION", pool.version.clone()),
-        ("PACKAGES", supply.packages.clone()),
-        ("PACKAGES_KEY", supply.key.clone()),
-        ("IMAGES", supply.images.clone()),
-        ("PLAIN_HTTP", u8::from(supply.plain_http).to_string()),
+        ("PACKAGES", repos.packages.clone()),
+        ("PACKAGES_KEY", repos.key.clone()),
+        ("IMAGES", repos.images.clone()),
+        ("PLAIN_HTTP", u8::from(repos.plain_http).to_string()),
         ("ENDPOINT", pool.endpoint()),
-        ("ENDPOINT_IP", words(pool.api_addresses(member))),
-        // The step asks kubeadm which one belongs to the version.
+        ("ENDPOINT_IP", space_separated(pool.api_addresses(member))),
+        // Empty: the script asks kubeadm for the image that matches the version.
         ("SANDBOX_IMAGE", String::new()),
     ])
 }
 
-/// The part of the pods' range that is a member's own.
+/// Returns a member's pod CIDR, or an empty string for a non-member.
 pub(super) fn node_cidr(pool: &Pool, name: &ServerName) -> String {
     pool.members
         .get(name)
-        .and_then(|member| pool.node_cidr(member.slot))
+        .and_then(|member| pool.node_cidr(member.cidr_index))
         .map_or_else(String::new, |net| net.to_string())
 }
 
-pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, supply: &Supply) -> Env {
+pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {
     env([
-        ("KUBEADM", kubeadm::init(pool, name, member, supply)),
+        ("KUBEADM", kubeadm::init(pool, name, member, repos)),
         (
             "KUBELET_PATCH",
-            Reserve::of(member.capacity).patch().to_string(),
+            Reservation::of(member.capacity).patch().to_string(),
         ),
     ])
 }
 
-/// `etcd`: its members once this one has joined; none for a worker.
+/// `etcd` lists the etcd members after the join, and is empty for a worker.
 pub(super) fn join(name: &ServerName, member: &Member, etcd: &[IpAddr]) -> Env {
     let mut env = env([
         ("KUBEADM", kubeadm::join(name, member)),
         (
             "KUBELET_PATCH",
-            Reserve::of(member.capacity).patch().to_string(),
+            Reservation::of(member.capacity).patch().to_string(),
         ),
     ]);
-    env.extend(voters(etcd));
+    env.extend(etcd_members(etcd));
     env
 }
 
-/// What a step is told of etcd's members, where there are any to speak of.
-pub(super) fn voters(etcd: &[IpAddr]) -> Option<(String, String)> {
-    (!etcd.is_empty()).then(|| (ETCD.to_owned(), words(etcd)))
+pub(super) fn etcd_members(etcd: &[IpAddr]) -> Option<(String, String)> {
+    (!etcd.is_empty()).then(|| (ETCD.to_owned(), space_separated(etcd)))
 }
 
 pub(super) fn await_ready(
@@ -121,44 +118,44 @@ pub(super) fn await_ready(
     ])
 }
 
-/// A node that is changed through the API: the name alone could be another machine's by then.
+/// Identifies a Node by name and machine ID, because another machine may have taken the name.
 pub(super) fn node(pool: &Pool, name: &ServerName) -> Env {
-    let mut env = named(name);
+    let mut env = node_name(name);
     if let Some(member) = pool.members.get(name) {
         env.insert("POOLDECK_MACHINE_ID".to_owned(), member.machine.to_string());
     }
     env
 }
 
-pub(super) fn named(name: &ServerName) -> Env {
+pub(super) fn node_name(name: &ServerName) -> Env {
     env([("NODE", name.to_string())])
 }
 
-/// Whose cordon is lifted.
+/// `run` is the run that cordoned the node. Other cordons are left in place.
 pub(super) fn uncordon(pool: &Pool, name: &ServerName, run: RunId) -> Env {
     let mut env = node(pool, name);
     env.insert("POOLDECK_CORDONED".to_owned(), run.to_string());
     env
 }
 
-/// `may_lose`: whose pods may lose data or not come back, as a person has read it.
-pub(super) fn drain(pool: &Pool, name: &ServerName, seconds: u32, may_lose: &str) -> Env {
+/// `accepted_losses` lists the workloads whose data loss the operator confirmed.
+pub(super) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losses: &str) -> Env {
     let mut env = node(pool, name);
-    if !may_lose.is_empty() {
-        env.insert("POOLDECK_MAY_LOSE".to_owned(), may_lose.to_owned());
+    if !accepted_losses.is_empty() {
+        env.insert("POOLDECK_MAY_LOSE".to_owned(), accepted_losses.to_owned());
     }
     env.insert("POOLDECK_DEADLINE".to_owned(), seconds.to_string());
     env
 }
 
-pub(super) fn verify<'a>(pool: &Pool, spared: impl Iterator<Item = &'a ServerName>) -> Env {
+pub(super) fn verify<'a>(pool: &Pool, exempt: impl Iterator<Item = &'a ServerName>) -> Env {
     env([
-        ("NODES_LOST", words(spared)),
+        ("NODES_LOST", space_separated(exempt)),
         ("VERSION", pool.version.clone()),
     ])
 }
 
-fn words(all: impl IntoIterator<Item = impl ToString>) -> String {
+fn space_separated(all: impl IntoIterator<Item = impl ToString>) -> String {
     let all: Vec<String> = all.into_iter().map(|it| it.to_string()).collect();
     all.join(" ")
 }

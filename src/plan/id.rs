@@ -1,44 +1,45 @@
-//! A plan's id is its fingerprint: of the request, of what the preview promises, and of the generations it was planned on.
-//! Must never depend on what changes by itself: ages, left-out servers' reasons, notes.
 
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::{Move, Plan};
+use super::{MemberChange, Plan};
 use crate::fleet::PlanId;
 
-/// Hex digits of an id: 64 bits, and four are enough to type.
-const DIGITS: usize = 16;
+/// Length of a plan ID in hex digits.
+const ID_DIGITS: usize = 16;
 
-/// The fingerprint. Used once by itself: an accepted run raises the generations.
+/// Hashes the request, its consequences and the generations it was planned against.
+///
+/// Starting a run increments the generations, so an ID can be used only once. Values that change on
+/// their own, such as ages, are not hashed.
 pub(super) fn fingerprint(plan: &Plan) -> PlanId {
-    let effects = &plan.effects;
-    let moves = |moves: &[Move]| {
+    let summary = &plan.summary;
+    let moves = |moves: &[MemberChange]| {
         let each = moves
             .iter()
             .map(|it| json!([it.server, it.role, it.capacity]));
         each.collect::<Vec<_>>()
     };
-    let promise = json!({
+    let content = json!({
         "request": plan.request,
-        "incoming": moves(&effects.incoming),
-        "outgoing": moves(&effects.outgoing),
-        "before": effects.before,
-        "after": effects.after,
-        "quorum": effects.quorum,
-        "lost": effects.lost,
-        "blocked": effects.blocked,
-        "pods": effects.pods.promise(),
-        "confirm": effects.confirm,
+        "incoming": moves(&summary.incoming),
+        "outgoing": moves(&summary.outgoing),
+        "before": summary.before,
+        "after": summary.after,
+        "quorum": summary.quorum,
+        "lost": summary.lost,
+        "blocked": summary.blocked,
+        "pods": summary.pods.fingerprint(),
+        "confirm": summary.confirm,
         "steps": plan.steps,
         "pool": plan.pool,
         "generations": plan.generations,
     });
-    // serde_json sorts an object's keys, so equal promises are equal texts.
-    let hash = Sha256::digest(promise.to_string());
+    // serde_json sorts object keys, so the text is canonical.
+    let hash = Sha256::digest(content.to_string());
     let digits = hash
         .iter()
-        .take(DIGITS / 2)
+        .take(ID_DIGITS / 2)
         .map(|byte| format!("{byte:02x}"));
     PlanId(digits.collect())
 }

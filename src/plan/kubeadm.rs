@@ -1,27 +1,29 @@
-//! kubeadm's configuration, format v1beta4 (since Kubernetes 1.31), as JSON, which is YAML as well.
-//! Must never hold a token or a key, nor leave a version or an address to kubeadm's own guess.
+//! Generates kubeadm v1beta4 configuration (Kubernetes 1.31 and later) as JSON, which is valid
+//! YAML.
+//!
+//! Versions and addresses are always explicit. Tokens and keys are added on the host.
 
 use serde_json::{Value, json};
 
-use super::settings::Supply;
+use super::settings::ResolvedRepos;
 use crate::fleet::{Member, Pool, Role, ServerName};
 
 const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
-/// The API's port, on the endpoint and on each control plane.
+/// The API server port.
 const PORT: u16 = 6443;
 
-/// The documents of `kubeadm init` on this control plane.
-pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, supply: &Supply) -> String {
+/// Returns the configuration documents for `kubeadm init`.
+pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> String {
     let init = json!({
         "apiVersion": API,
         "kind": "InitConfiguration",
         "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": PORT},
         "nodeRegistration": registration(name, member),
         "patches": {"directory": "/run/pooldeck/init/patches"},
-        // Its output names a token's command.
+        // This phase would print a bootstrap token.
         "skipPhases": ["show-join-command"],
-        // The API is up within seconds or, on slow disks, minutes; a step's own deadline is above their sum.
+        // Slow disks can take minutes. The step timeout exceeds the sum of these.
         "timeouts": {
             "controlPlaneComponentHealthCheck": "4m0s",
             "kubeletHealthCheck": "2m0s",
@@ -43,18 +45,18 @@ pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, supply: &Sup
             "dnsDomain": "cluster.local",
         },
         "controllerManager": {"extraArgs": [
-            // The plan gives each node its range, so that routes need no look-up.
+            // The planner assigns node CIDRs, so routes are known in advance.
             {"name": "allocate-node-cidrs", "value": "false"},
-            // Its controllers ask for an account each before they start: at the default of 20 questions a second it was
-            // five seconds after its start until anybody made a pod.
+            // Each controller requests a service account at startup. At the default 20 QPS that
+            // delayed the first pod by five seconds.
             {"name": "kube-api-qps", "value": "100"},
             {"name": "kube-api-burst", "value": "200"},
         ]},
         "etcd": {"local": {"dataDir": "/var/lib/etcd"}},
     });
-    if supply.own_images {
-        // With a repository of one's own kubeadm looks for CoreDNS beside the others, without its middle folder.
-        cluster["imageRepository"] = json!(supply.images);
+    if repos.custom_images {
+        // With a custom repository kubeadm pulls `coredns` instead of `coredns/coredns`.
+        cluster["imageRepository"] = json!(repos.images);
     }
     let kubelet = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -65,8 +67,10 @@ pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, supply: &Sup
     join_documents(&[init, cluster, kubelet])
 }
 
-/// The document of `kubeadm join` on this server; what it discovers with comes with the token, when the step starts, and so does the
-/// key to the certificates of a control plane, whose place is kept by a word.
+/// Returns the configuration for `kubeadm join`.
+///
+/// The script writes the discovery file and replaces the `POOLDECK_KEY` placeholder with the
+/// certificate key.
 pub(super) fn join(name: &ServerName, member: &Member) -> String {
     let mut join = json!({
         "apiVersion": API,

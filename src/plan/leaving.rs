@@ -1,104 +1,105 @@
-//! What it means for people that servers leave a pool: what may hold it up, and how it is to be confirmed.
-//! Must never let a key press take away what a typed name protects.
+//! Warnings and confirmation rules for taking workers out of service.
 
-use super::{IfBlocked, World, deadline::DRAIN_SECONDS, draft::Draft, pods, words};
+use super::{IfBlocked, PlanContext, deadline::DRAIN_SECONDS, draft::Draft, pods, words};
 use crate::fleet::{Capacity, Pool, Role, ServerName};
 
-/// One part in so many, or more, wants the name typed.
-const MANY: u128 = 4;
+/// Removing at least 1/N of a pool requires typed confirmation.
+const LARGE_SHARE_DIVISOR: u128 = 4;
 
-/// Says what may hold the leaving up, and sets how it is confirmed. `lost` of those who leave cannot be asked any more.
-pub(super) fn note(
+/// Adds the consequences of removing the outgoing servers to the summary. `lost` lists those that
+/// are force-removed.
+pub(super) fn summarize(
     draft: &mut Draft,
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     pool: &Pool,
     if_blocked: IfBlocked,
     lost: &[ServerName],
 ) {
-    let gone: Vec<ServerName> = draft
-        .effects
+    let removed: Vec<ServerName> = draft
+        .summary
         .outgoing
         .iter()
         .map(|it| it.server.clone())
         .collect();
-    let unknown = pods::unknown(world, pool, &gone);
-    draft.effects.unknown.extend(unknown);
-    let still = standing_still(world, pool, gone.iter());
-    draft.effects.blocked.extend(still);
-    draft.effects.notes.extend(maintained(world, &gone));
-    if lost.len() < draft.effects.outgoing.len() {
-        let (then, effects) = (when_held_up(if_blocked), &mut draft.effects);
-        if effects.pods.kept().next().is_none() {
-            let note = format!("a drain that a disruption budget holds up {then}");
-            effects.notes.push(note);
+    let unknown = pods::unknown(context, pool, &removed);
+    draft.summary.unknown.extend(unknown);
+    let stalled = stalled_drains(context, pool, removed.iter());
+    draft.summary.blocked.extend(stalled);
+    draft.summary.notes.extend(maintenance_notes(context, &removed));
+    if lost.len() < draft.summary.outgoing.len() {
+        let (outcome, summary) = (blocked_drain_outcome(if_blocked), &mut draft.summary);
+        if summary.pods.protected().next().is_none() {
+            let note = format!("a drain that a disruption budget holds up {outcome}");
+            summary.notes.push(note);
         }
-        effects.pods.then = then;
+        summary.pods.if_blocked = outcome;
     }
-    given_up(draft, lost);
-    let nobody = nobody_works(draft, world, pool, lost);
-    if let Some(line) = &nobody {
-        draft.effects.lost.insert(0, line.clone());
+    note_force_removal(draft, lost);
+    let no_workers = no_healthy_worker_left(draft, context, pool, lost);
+    if let Some(line) = &no_workers {
+        draft.summary.lost.insert(0, line.clone());
     }
-    let nobody = nobody.map(|_| "no worker that works would remain".to_owned());
-    let given_up =
-        (!lost.is_empty()).then(|| format!("{} cannot be drained", words::some(lost.iter(), 3)));
-    let outgoing = draft.effects.outgoing.iter();
-    let much = wants_name(pool, outgoing.map(|it| (&it.server, it.capacity)));
-    let why = nobody.into_iter().chain(given_up).chain(much);
-    typed(draft, pool, why);
+    let no_workers = no_workers.map(|_| "no worker that works would remain".to_owned());
+    let force_removed =
+        (!lost.is_empty()).then(|| format!("{} cannot be drained", words::list(lost.iter(), 3)));
+    let outgoing = draft.summary.outgoing.iter();
+    let large = confirmation_reason(pool, outgoing.map(|it| (&it.server, it.capacity)));
+    let reason = no_workers.into_iter().chain(force_removed).chain(large);
+    require_name_if_risky(draft, pool, reason);
 }
 
-/// What it means that those who leave are the last who work: whoever would remain is down.
-fn nobody_works(
+/// Returns a warning if all remaining workers are down and a healthy one is being removed.
+fn no_healthy_worker_left(
     draft: &Draft,
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     pool: &Pool,
     lost: &[ServerName],
 ) -> Option<String> {
-    let outgoing = &draft.effects.outgoing;
-    let goes = |name: &ServerName| outgoing.iter().any(|it| it.server == *name);
+    let outgoing = &draft.summary.outgoing;
+    let is_leaving = |name: &ServerName| outgoing.iter().any(|it| it.server == *name);
     let members = draft
         .pool
         .iter()
         .flat_map(|next| next.with_role(Role::Worker));
-    let stays: Vec<&ServerName> = members
+    let remaining: Vec<&ServerName> = members
         .map(|(name, _)| name)
-        .filter(|name| !goes(name))
+        .filter(|name| !is_leaving(name))
         .collect();
-    let nodes = world.observed.pools.get(&pool.name).map(|it| &it.nodes);
+    let nodes = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
     let is_down = |name: &&ServerName| {
-        let seen = world.observed.servers.get(*name);
+        let status = context.observed.servers.get(*name);
         let node = nodes.and_then(|nodes| nodes.get(name.as_str()));
-        seen.is_some_and(|seen| seen.trouble.is_some()) || node.is_some_and(|node| !node.ready)
+        status.is_some_and(|status| status.error.is_some()) || node.is_some_and(|node| !node.ready)
     };
-    let works = outgoing.iter().any(|it| !lost.contains(&it.server));
-    (works && !stays.is_empty() && stays.iter().all(is_down)).then(|| {
-        let stays = words::some(stays.iter().copied(), 3);
-        format!("the last worker that works: {stays} would remain, and cannot be reached or is not Ready")
+    let removes_healthy = outgoing.iter().any(|it| !lost.contains(&it.server));
+    (removes_healthy && !remaining.is_empty() && remaining.iter().all(is_down)).then(|| {
+        let remaining = words::list(remaining.iter().copied(), 3);
+        format!("the last worker that works: {remaining} would remain, and cannot be reached or is not Ready")
     })
 }
 
-/// Who of them is in maintenance: people may be at work there.
-pub(super) fn maintained(world: &World<'_>, names: &[ServerName]) -> Vec<String> {
-    let said = names.iter().filter_map(|name| {
-        let note = &world.fleet.maintained.get(name)?.note;
+/// Returns a note for each of `names` that is in maintenance.
+pub(super) fn maintenance_notes(context: &PlanContext<'_>, names: &[ServerName]) -> Vec<String> {
+    let notes = names.iter().filter_map(|name| {
+        let note = &context.fleet.maintenance_windows.get(name)?.note;
         Some(format!(
             "{name} is in maintenance by {}: {}",
-            note.who(),
-            note.why
+            note.user(),
+            note.reason
         ))
     });
-    said.collect()
+    notes.collect()
 }
 
-/// Whose drain cannot end, although they answer.
-pub(super) fn standing_still<'a>(
-    world: &World<'_>,
+/// Warns about nodes that answer SSH but are NotReady. Their pods cannot terminate, so a drain
+/// would hang.
+pub(super) fn stalled_drains<'a>(
+    context: &PlanContext<'_>,
     pool: &Pool,
     names: impl Iterator<Item = &'a ServerName>,
 ) -> Vec<String> {
     names
-        .filter(|name| world.observed.stands_still(&pool.name, name))
+        .filter(|name| context.observed.is_kubelet_down(&pool.name, name))
         .map(|name| {
             format!(
                 "{name} is not Ready, and only a kubelet that works ends its pods: see to `systemctl status kubelet` there, or switch the server off, and it is given up"
@@ -107,71 +108,70 @@ pub(super) fn standing_still<'a>(
         .collect()
 }
 
-/// What it means that servers cannot be drained: nobody there can be asked to stop.
-fn given_up(draft: &mut Draft, lost: &[ServerName]) {
-    let effects = &mut draft.effects;
-    for it in &mut effects.outgoing {
+/// Describes the consequences of deleting unreachable nodes without a drain.
+fn note_force_removal(draft: &mut Draft, lost: &[ServerName]) {
+    let summary = &mut draft.summary;
+    for it in &mut summary.outgoing {
         if lost.contains(&it.server) {
-            "finished from the moment its node is deleted".clone_into(&mut it.undo_line);
+            "finished from the moment its node is deleted".clone_into(&mut it.rollback);
         }
     }
-    // One line each, whole: the captain compares them with what was read.
     for name in lost {
-        effects.lost.push(format!(
+        summary.lost.push(format!(
             "what runs on {name}, and the local data of its pods: out of reach and not Ready, so it is not drained but given up"
         ));
-        effects.notes.push(format!(
+        summary.notes.push(format!(
             "make sure that {name} is off: while it runs out there its pods go on beside those that replace them; it owes its cleaning until it is seen again"
         ));
     }
 }
 
-/// What happens to a drain that a budget holds up.
-pub(super) fn when_held_up(answer: IfBlocked) -> String {
+/// Describes what happens when a PodDisruptionBudget blocks a drain.
+pub(super) fn blocked_drain_outcome(policy: IfBlocked) -> String {
     let minutes = DRAIN_SECONDS / 60;
-    let then = match answer {
+    let outcome = match policy {
         IfBlocked::Wait => "then for a person",
         IfBlocked::Back => "then puts that server back into the pool",
         IfBlocked::Another => {
             "then puts that server back, and the run ends by naming another and the command that takes it"
         }
     };
-    format!("waits up to {minutes} min, {then}")
+    format!("waits up to {minutes} min, {outcome}")
 }
 
-/// Wants the name typed for these reasons, and for what becomes of pods.
-pub(super) fn typed(draft: &mut Draft, pool: &Pool, why: impl Iterator<Item = String>) {
-    let why: Vec<String> = why.chain(draft.effects.pods.why_typed()).collect();
-    if !why.is_empty() {
-        draft.type_name(&pool.name, why.join("; "));
+/// Requires typed confirmation if there is any reason for it, including the impact on pods.
+pub(super) fn require_name_if_risky(draft: &mut Draft, pool: &Pool, reason: impl Iterator<Item = String>) {
+    let reason: Vec<String> = reason.chain(draft.summary.pods.confirmation_reasons()).collect();
+    if !reason.is_empty() {
+        draft.require_name(&pool.name, reason.join("; "));
     }
 }
 
-/// Why it wants the name typed that these go.
-pub(super) fn wants_name<'a>(
+/// Returns why removing these workers requires typed confirmation, if it does.
+pub(super) fn confirmation_reason<'a>(
     pool: &Pool,
     outgoing: impl ExactSizeIterator<Item = (&'a ServerName, Capacity)>,
 ) -> Option<String> {
     let protected =
         || (pool.protected).then(|| format!("{} is protected, and servers go", pool.name));
     let count = outgoing.len();
-    much(pool, count, outgoing.map(|(_, capacity)| capacity).sum()).or_else(protected)
+    large_share(pool, count, outgoing.map(|(_, capacity)| capacity).sum()).or_else(protected)
 }
 
-/// Why so much going wants the name typed; none when it is little.
-fn much(pool: &Pool, outgoing: usize, gone: Capacity) -> Option<String> {
+/// Describes the removed share of the pool if it is large.
+fn large_share(pool: &Pool, outgoing: usize, removed: Capacity) -> Option<String> {
     let all = pool.capacity();
     let workers = pool.with_role(Role::Worker).count();
-    let many = |part: u128, whole: u128| part * MANY >= whole && whole > 0;
+    let is_large = |part: u128, total: u128| part * LARGE_SHARE_DIVISOR >= total && total > 0;
     let [of_workers, of_cores, of_memory] = [
-        many(outgoing as u128, workers as u128),
-        many(gone.cores.into(), all.cores.into()),
-        many(gone.memory.0.into(), all.memory.0.into()),
+        is_large(outgoing as u128, workers as u128),
+        is_large(removed.cores.into(), all.cores.into()),
+        is_large(removed.memory.0.into(), all.memory.0.into()),
     ];
     let parts = [
         of_workers.then(|| format!("{outgoing} of {}", words::count(workers, "worker"))),
-        of_cores.then(|| format!("{} of {}", gone.cores, words::cpus(all.cores))),
-        of_memory.then(|| format!("{} of {}", gone.memory, all.memory)),
+        of_cores.then(|| format!("{} of {}", removed.cores, words::cpus(all.cores))),
+        of_memory.then(|| format!("{} of {}", removed.memory, all.memory)),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     (!parts.is_empty()).then(|| {

@@ -1,5 +1,7 @@
-//! The plan's own linter: what must hold for every plan, whatever was asked. Tests run it on every plan that they make, the captain on every plan that it accepts.
-//! Must never be satisfied by trust: it reads the finished plan only, and shares no code with what made it.
+//! Checks the invariants of a finished plan.
+//!
+//! The captain lints every plan before starting it. The linter shares no code with the planner, so
+//! a planner bug cannot hide itself.
 
 mod order;
 mod people;
@@ -9,24 +11,22 @@ use std::collections::BTreeSet;
 use super::{Plan, Request};
 use crate::fleet::ServerName;
 
-/// Everything that is wrong with a plan, as sentences; empty for a sound one.
-#[must_use]
+/// Describes every violated invariant. Empty for a valid plan.
 pub fn lint(plan: &Plan) -> Vec<String> {
     let mut found = Vec::new();
-    order::check(plan, &mut found);
-    people::check(plan, &mut found);
+    order::check_steps(plan, &mut found);
+    people::check_summary(plan, &mut found);
     found
 }
 
 fn incoming(plan: &Plan) -> BTreeSet<&ServerName> {
-    plan.effects.incoming.iter().map(|it| &it.server).collect()
+    plan.summary.incoming.iter().map(|it| &it.server).collect()
 }
 
 fn outgoing(plan: &Plan) -> BTreeSet<&ServerName> {
-    plan.effects.outgoing.iter().map(|it| &it.server).collect()
+    plan.summary.outgoing.iter().map(|it| &it.server).collect()
 }
 
-/// The server of a clean.
 const fn cleaned(plan: &Plan) -> Option<&ServerName> {
     match &plan.request {
         Request::Clean(clean) => Some(&clean.server),

@@ -1,44 +1,45 @@
-//! A member that people are to work on: its pods go, it stays; and its way back.
-//! Must never empty a pool's only control plane or worker, nor two members of a pool at once.
+//! `server maintain` and `server return`: drain a worker that stays in its pool, and uncordon it
+//! afterwards.
+//!
+//! Only one worker per pool can be in maintenance, and another must be schedulable.
 
 use super::{
     IfBlocked, Maintain, PlanError, Request, Return,
     deadline::DRAIN_SECONDS,
     draft::Draft,
     leaving,
-    pods::{self, Pods},
+    pods::{self, PodImpact},
     steps::aside,
-    world::World,
+    world::PlanContext,
 };
 use crate::fleet::{Capacity, Maintenance, Pool, Role, ServerName};
 
-const EMPTIED: &str = "emptied";
+const DRAINED: &str = "emptied";
 const RETURNED: &str = "returned";
 
-/// Plans that a worker is emptied and left alone.
-pub(super) fn maintain(world: &World<'_>, wish: &Maintain) -> Result<Draft, PlanError> {
-    let (pool, name) = (world.pool(&wish.pool)?, &wish.server);
-    let capacity = may_go(world, pool, name)?;
-    let emptied = [name.clone()];
-    let pods = Pods {
-        aside: true,
-        ..Pods::of(world, pool, &emptied, &[], &[])
+pub(super) fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, PlanError> {
+    let (pool, name) = (context.pool(&request.pool)?, &request.server);
+    let capacity = check_drainable(context, pool, name)?;
+    let drained = [name.clone()];
+    let pods = PodImpact {
+        temporary: true,
+        ..PodImpact::of(context, pool, &drained, &[], &[])
     };
-    let mut draft = Draft::of(
-        Request::Maintain(wish.clone()),
+    let mut draft = Draft::for_pool(
+        Request::Maintain(request.clone()),
         pool.clone(),
-        aside::maintain(pool, name, &pods.may_lose()),
+        aside::maintain(pool, name, &pods.accepted_losses()),
     );
-    let effects = &mut draft.effects;
-    effects.title = format!("put {name} of {} into maintenance", pool.name);
-    (effects.before, effects.after) = (pool.capacity(), pool.capacity().less(capacity));
-    unchanged(&mut draft, world, pool);
-    let effects = &mut draft.effects;
-    effects.pods = pods;
-    effects.blocked = leaving::standing_still(world, pool, emptied.iter());
-    let until = wish.until.strftime("%-d %b %H:%M UTC");
-    effects.notes = vec![
-        format!("until {until}: {}", wish.why),
+    let summary = &mut draft.summary;
+    summary.title = format!("put {name} of {} into maintenance", pool.name);
+    (summary.before, summary.after) = (pool.capacity(), pool.capacity().saturating_sub(capacity));
+    unchanged(&mut draft, context, pool);
+    let summary = &mut draft.summary;
+    summary.pods = pods;
+    summary.blocked = leaving::stalled_drains(context, pool, drained.iter());
+    let until = request.until.strftime("%-d %b %H:%M UTC");
+    summary.notes = vec![
+        format!("until {until}: {}", request.reason),
         format!(
             "{name} stays in {}; nobody but a person brings it back (`pooldeck server return {name}`), also when the time is over",
             pool.name
@@ -48,24 +49,23 @@ pub(super) fn maintain(world: &World<'_>, wish: &Maintain) -> Result<Draft, Plan
             DRAIN_SECONDS / 60
         ),
     ];
-    effects.unknown = pods::unknown(world, pool, &emptied);
-    effects.pods.then = leaving::when_held_up(IfBlocked::Back);
-    let much = leaving::wants_name(pool, [(name, capacity)].into_iter());
-    leaving::typed(&mut draft, pool, much.into_iter());
+    summary.unknown = pods::unknown(context, pool, &drained);
+    summary.pods.if_blocked = leaving::blocked_drain_outcome(IfBlocked::Back);
+    let large = leaving::confirmation_reason(pool, [(name, capacity)].into_iter());
+    leaving::require_name_if_risky(&mut draft, pool, large.into_iter());
     Ok(draft)
 }
 
-/// Plans that its pool uses it again.
-pub(super) fn give_back(world: &World<'_>, wish: &Return) -> Result<Draft, PlanError> {
-    let (pool, name) = (world.pool(&wish.pool)?, &wish.server);
-    let capacity = member(pool, name, RETURNED)?;
-    let cluster = world.cluster(pool)?;
-    let refused = |why: String, hint: String| refused(name, RETURNED, why, hint);
-    let known = world.fleet.maintained.get(name);
+pub(super) fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft, PlanError> {
+    let (pool, name) = (context.pool(&request.pool)?, &request.server);
+    let capacity = worker_capacity(pool, name, RETURNED)?;
+    let cluster = context.cluster(pool)?;
+    let refused = |reason: String, hint: String| refused(name, RETURNED, reason, hint);
+    let record = context.fleet.maintenance_windows.get(name);
     let Some(Maintenance {
         note,
         run: Some(run),
-    }) = known
+    }) = record
     else {
         return Err(refused(
             "it is not in maintenance".to_owned(),
@@ -87,42 +87,42 @@ pub(super) fn give_back(world: &World<'_>, wish: &Return) -> Result<Draft, PlanE
             ),
         ));
     }
-    let mut draft = Draft::of(
-        Request::Return(wish.clone()),
+    let mut draft = Draft::for_pool(
+        Request::Return(request.clone()),
         pool.clone(),
-        aside::give_back(pool, name, *run),
+        aside::end_maintenance(pool, name, *run),
     );
-    let effects = &mut draft.effects;
-    effects.title = format!("return {name} to {} from maintenance", pool.name);
-    (effects.before, effects.after) = (pool.capacity().less(capacity), pool.capacity());
-    effects.notes = vec![
-        format!("it was put aside by {}: {}", note.by, note.why),
+    let summary = &mut draft.summary;
+    summary.title = format!("return {name} to {} from maintenance", pool.name);
+    (summary.before, summary.after) = (pool.capacity().saturating_sub(capacity), pool.capacity());
+    summary.notes = vec![
+        format!("it was put aside by {}: {}", note.by, note.reason),
         format!("only the cordon of run {run} is lifted; pods come when something makes new ones"),
     ];
-    unchanged(&mut draft, world, pool);
+    unchanged(&mut draft, context, pool);
     Ok(draft)
 }
 
-/// What neither way changes.
-fn unchanged(draft: &mut Draft, world: &World<'_>, pool: &Pool) {
-    let effects = &mut draft.effects;
-    (effects.asked, effects.asked_before) = (pool.asked, pool.asked);
-    let healthy = world.healthy(pool);
-    effects.quorum = super::Quorum {
+/// Fills in the desired capacity and quorum, which maintenance does not change.
+fn unchanged(draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool) {
+    let summary = &mut draft.summary;
+    (summary.desired, summary.desired_before) = (pool.desired, pool.desired);
+    let healthy = context.healthy(pool);
+    summary.quorum = super::Quorum {
         before: healthy,
         lowest: healthy,
         after: healthy,
     };
 }
 
-/// The hardware of a worker that can be emptied now.
-fn may_go(world: &World<'_>, pool: &Pool, name: &ServerName) -> Result<Capacity, PlanError> {
-    let capacity = member(pool, name, EMPTIED)?;
-    world.cluster(pool)?;
-    let refused = |why: &str, hint: String| refused(name, EMPTIED, why.to_owned(), hint);
-    let fleet = world.fleet;
+/// Checks that the worker can be drained now and returns its capacity.
+fn check_drainable(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Result<Capacity, PlanError> {
+    let capacity = worker_capacity(pool, name, DRAINED)?;
+    context.cluster(pool)?;
+    let refused = |reason: &str, hint: String| refused(name, DRAINED, reason.to_owned(), hint);
+    let fleet = context.fleet;
     if fleet
-        .maintained
+        .maintenance_windows
         .get(name)
         .is_some_and(|it| it.run.is_some())
     {
@@ -135,8 +135,8 @@ fn may_go(world: &World<'_>, pool: &Pool, name: &ServerName) -> Result<Capacity,
     }
     let others = pool.with_role(Role::Worker).map(|(other, _)| other);
     let others: Vec<&ServerName> = others.filter(|other| *other != name).collect();
-    let aside = |other: &&&ServerName| fleet.maintained.contains_key(**other);
-    if let Some(other) = others.iter().find(aside) {
+    let in_maintenance = |other: &&&ServerName| fleet.maintenance_windows.contains_key(**other);
+    if let Some(other) = others.iter().find(in_maintenance) {
         return Err(refused(
             &format!("{other} of {} is in maintenance: one at a time", pool.name),
             format!("`pooldeck server return {other}` first"),
@@ -151,18 +151,18 @@ fn may_go(world: &World<'_>, pool: &Pool, name: &ServerName) -> Result<Capacity,
             ),
         ));
     }
-    let nodes = world
+    let nodes = context
         .observed
         .pools
         .get(&pool.name)
         .map(|cluster| &cluster.nodes);
     let node = |name: &ServerName| nodes.and_then(|nodes| nodes.get(name.as_str()));
-    // Pods of a reserved node may go to another such.
-    let reserved = node(name).is_some_and(|node| node.reserved);
-    let takes_pods = |other: &&&ServerName| {
-        node(other).is_some_and(|node| node.takes_pods() && (reserved || !node.reserved))
+    // Pods on a tainted node may tolerate another tainted node.
+    let tainted = node(name).is_some_and(|node| node.tainted);
+    let is_schedulable = |other: &&&ServerName| {
+        node(other).is_some_and(|node| node.is_schedulable() && (tainted || !node.tainted))
     };
-    if !others.iter().any(|other| takes_pods(&other)) {
+    if !others.iter().any(|other| is_schedulable(&other)) {
         return Err(refused(
             "no other worker takes pods now: its own would have nowhere to go",
             format!(
@@ -171,7 +171,7 @@ fn may_go(world: &World<'_>, pool: &Pool, name: &ServerName) -> Result<Capacity,
             ),
         ));
     }
-    if world.observed.is_lost(&pool.name, name) {
+    if context.observed.is_lost(&pool.name, name) {
         return Err(refused(
             "it is out of reach and not Ready: its pods cannot be asked to end",
             format!(
@@ -183,8 +183,8 @@ fn may_go(world: &World<'_>, pool: &Pool, name: &ServerName) -> Result<Capacity,
     Ok(capacity)
 }
 
-/// The hardware of a worker of the pool.
-fn member(pool: &Pool, name: &ServerName, what: &'static str) -> Result<Capacity, PlanError> {
+/// Returns the capacity of `name`, which must be a worker of the pool.
+fn worker_capacity(pool: &Pool, name: &ServerName, what: &'static str) -> Result<Capacity, PlanError> {
     match pool.members.get(name) {
         Some(member) if member.role == Role::Worker => Ok(member.capacity),
         Some(_) => Err(refused(
@@ -212,11 +212,11 @@ fn member(pool: &Pool, name: &ServerName, what: &'static str) -> Result<Capacity
     }
 }
 
-fn refused(name: &ServerName, what: &'static str, why: String, hint: String) -> PlanError {
+fn refused(name: &ServerName, what: &'static str, reason: String, hint: String) -> PlanError {
     PlanError::NotUsable {
         server: name.clone(),
         what,
-        why,
+        reason,
         hint,
     }
 }

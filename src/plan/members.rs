@@ -1,26 +1,27 @@
-//! A newcomer's place in its pool: its part of the pods' range, its machine, its address.
-//! Must never give two members one part, nor the part of one that still leaves, or left and may still run.
 
 use std::collections::BTreeSet;
 
 use super::{PlanError, candidates::Candidate, words};
 use crate::fleet::{Fleet, Member, Pool, Role};
 
-/// The first part of the pods' range that nobody has.
-pub(super) fn seat(
+/// Builds the member record of a joining server, with the first free node CIDR.
+///
+/// The CIDR of a server that left without verified cleanup stays reserved, because its pods may
+/// still be running.
+pub(super) fn allocate_node_cidr(
     fleet: &Fleet,
     pool: &Pool,
-    it: &Candidate<'_>,
+    candidate: &Candidate<'_>,
     role: Role,
 ) -> Result<Member, PlanError> {
-    let owing = fleet.debts.values().filter(|debt| debt.pool == pool.name);
-    let members = pool.members.values().map(|member| member.slot);
-    let taken: BTreeSet<u16> = members
-        .chain(owing.filter_map(|debt| debt.slot))
-        .chain(pool.given_up.iter().copied())
+    let pending = fleet.pending_cleanups.values().filter(|cleanup| cleanup.pool == pool.name);
+    let members = pool.members.values().map(|member| member.cidr_index);
+    let used: BTreeSet<u16> = members
+        .chain(pending.filter_map(|cleanup| cleanup.cidr_index))
+        .chain(pool.retired_cidr_indexes.iter().copied())
         .collect();
-    let slot = (0..=u16::MAX).find(|slot| !taken.contains(slot) && pool.node_cidr(*slot).is_some());
-    let Some(slot) = slot else {
+    let cidr_index = (0..=u16::MAX).find(|cidr_index| !used.contains(cidr_index) && pool.node_cidr(*cidr_index).is_some());
+    let Some(cidr_index) = cidr_index else {
         return Err(PlanError::Setting(format!(
             "the range `{}` of the pods of `{}` has room for {} and no more\nhint: a pool that is to grow further needs a larger `--pod-cidr` when it is created",
             pool.pod_cidr,
@@ -30,10 +31,10 @@ pub(super) fn seat(
     };
     Ok(Member {
         role,
-        machine: it.machine.clone(),
-        address: it.address.into(),
-        slot,
-        capacity: it.capacity,
-        missed: None,
+        machine: candidate.machine.clone(),
+        address: candidate.address.into(),
+        cidr_index,
+        capacity: candidate.capacity,
+        stale_routes: None,
     })
 }

@@ -1,5 +1,7 @@
-//! What to do. Pure: the same fleet, the same knowledge and the same request make the same plan, to the byte.
-//! Must never look at a clock, a file or the network, and never leave a choice to the one who executes.
+//! Plans, and the building blocks that operations use to create them.
+//!
+//! Planning is pure: the same fleet, observations and request give the same plan. It reads no
+//! clock, file or network.
 
 mod candidates;
 mod clean;
@@ -46,22 +48,22 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use self::world::World;
+use self::world::PlanContext;
 pub use self::{
-    clean::{cleaning, may_run_beside},
+    clean::{cleanup_steps, accepted_workloads},
     create::CONTROL_PLANES,
-    effects::{Confirm, Effects, LeftOut, Move, Offer, Quorum},
+    effects::{Confirmation, PlanSummary, ExcludedServer, MemberChange, NearMatch, Quorum},
     error::PlanError,
     request::{Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return},
     site::Site,
-    step::{Action, On, Phase, Step, StepId, Undo},
+    step::{Action, RunsOn, Phase, Step, StepId, Undo},
 };
 use crate::fleet::{Fleet, Observed, PlanId, Pool, ServerName};
 
-/// What to do so that `request` comes true, or why it cannot.
+/// Computes the plan for `request`.
 ///
 /// # Errors
-/// [`PlanError`]; its text says what to do next.
+/// [`PlanError`] if the request is invalid or cannot be fulfilled.
 pub fn plan(
     fleet: &Fleet,
     observed: &Observed,
@@ -69,93 +71,85 @@ pub fn plan(
     now: Timestamp,
     site: &Site,
 ) -> Result<Plan, PlanError> {
-    let world = World {
+    let context = PlanContext {
         fleet,
         observed,
         now,
         site,
     };
     let mut draft = match request {
-        Request::Create(wish) => create::create(&world, wish),
-        Request::Resize(wish) => resize::resize(&world, wish),
-        Request::Destroy(wish) => destroy::destroy(&world, wish),
-        Request::Clean(wish) => clean::clean(&world, wish),
-        Request::Maintain(wish) => maintain::maintain(&world, wish),
-        Request::Return(wish) => maintain::give_back(&world, wish),
+        Request::Create(args) => create::create(&context, args),
+        Request::Resize(args) => resize::resize(&context, args),
+        Request::Destroy(args) => destroy::destroy(&context, args),
+        Request::Clean(args) => clean::clean(&context, args),
+        Request::Maintain(args) => maintain::maintain(&context, args),
+        Request::Return(args) => maintain::end_maintenance(&context, args),
     }?;
-    unseen::refuse(&draft, &world)?;
-    unseen::note(&mut draft, &world);
+    unseen::check_host_keys(&draft, &context)?;
+    unseen::warn_unavailable(&mut draft, &context);
     if site.forwarded_agent {
         let note = "this run parks when you log out: the captain's logins hang on a forwarded agent, and it goes on when one is back";
-        draft.effects.notes.insert(0, note.to_owned());
+        draft.summary.notes.insert(0, note.to_owned());
     }
     Ok(draft.finish(fleet))
 }
 
-/// The ordered work that fulfils a request, and what it promises. Immutable; compared, printed and stored whole.
+/// The steps that fulfil a request, with a summary for the operator. Immutable once created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Its fingerprint.
+    /// A fingerprint of the content.
     pub id: PlanId,
-    /// What was wanted.
     pub request: Request,
-    /// What people read.
-    pub effects: Effects,
-    /// What is done, in an order that respects every `needs`.
+    pub summary: PlanSummary,
+    /// In dependency order, indexed by [`StepId`].
     pub steps: Vec<Step>,
-    /// The generation of the pool and of each server that it touches, as it was planned on.
     pub generations: Generations,
-    /// The pool as it is wanted from the moment the run is created (leaving members still in it);
-    /// none for a request that is about no pool.
+    /// The pool record during the run, including joining and leaving members. `None` if the request
+    /// concerns no pool.
     pub pool: Option<Pool>,
-    /// The control planes on which kubectl may run for it.
-    pub executors: Vec<ServerName>,
+    /// Servers on which kubectl may run.
+    pub control_planes: Vec<ServerName>,
 }
 
-/// What a plan was made against.
+/// Change counters at planning time, used to detect a stale plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generations {
-    /// The pool's; 0 for a pool that does not exist yet.
+    /// 0 for a pool that does not exist yet.
     pub pool: u64,
-    /// Each touched server's.
+    /// One entry for each server that a step targets.
     pub servers: BTreeMap<ServerName, u64>,
 }
 
 impl Plan {
-    /// True when there is nothing to do: the world is as was asked.
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    /// Returns whether there is nothing to do.
+        pub const fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// Servers that are only touched while they are offered: newcomers, and one that is cleaned.
-    pub fn wants_offered(&self) -> impl Iterator<Item = &ServerName> {
+    /// Returns the servers that must be enabled in the inventory for the run to change them.
+    pub fn must_be_enabled(&self) -> impl Iterator<Item = &ServerName> {
         let cleaned = match &self.request {
-            Request::Clean(wish) => Some(&wish.server),
+            Request::Clean(args) => Some(&args.server),
             _ => None,
         };
-        let incoming = self.effects.incoming.iter().map(|it| &it.server);
+        let incoming = self.summary.incoming.iter().map(|it| &it.server);
         incoming.chain(cleaned)
     }
 
-    /// The step of that number.
-    #[must_use]
-    pub fn step(&self, id: StepId) -> Option<&Step> {
+        pub fn step(&self, id: StepId) -> Option<&Step> {
         self.steps.get(id.0 as usize)
     }
 
-    /// Servers that it touches, in order of name.
-    #[must_use]
-    pub fn subjects(&self) -> std::collections::BTreeSet<&ServerName> {
-        self.steps.iter().map(|step| &step.subject).collect()
+    /// Returns the servers that the steps change.
+        pub fn targets(&self) -> std::collections::BTreeSet<&ServerName> {
+        self.steps.iter().map(|step| &step.target).collect()
     }
 
-    /// The pool when the run is over: without those that left; none when nobody is left, or when it is about no pool.
-    #[must_use]
-    pub fn pool_after(&self) -> Option<Pool> {
+    /// Returns the pool record after a successful run, or `None` if no member remains.
+        pub fn pool_after(&self) -> Option<Pool> {
         let mut pool = self.pool.clone()?;
-        for gone in &self.effects.outgoing {
-            pool.members.remove(&gone.server);
+        for leaving in &self.summary.outgoing {
+            pool.members.remove(&leaving.server);
         }
         (!pool.members.is_empty()).then_some(pool)
     }

@@ -1,49 +1,48 @@
-//! Who is a worker after a resize: servers named by hand, then the selection.
-//! Must never overrule a name: what was picked by hand comes or goes, or the request is refused.
 
 use super::{
     PlanError, Resize,
-    candidates::{Out, Survey},
+    candidates::{Exclusion, Survey},
     error::Shortage,
-    select::{self, Choice},
-    team::choice,
-    totals::Totals,
-    workers::{self, Ask, Settled},
-    world::World,
+    select::{self, WorkerOption},
+    team::worker_option,
+    totals::ResizeTotals,
+    workers::{self, WorkerQuery, WorkerSelection},
+    world::PlanContext,
 };
 use crate::fleet::{Capacity, Pool, Role, ServerName};
 
-/// Servers named by hand must be spare to come, and workers of this pool to go.
+/// Checks that servers named with `--add` are spare and those named with `--remove` are workers of
+/// the pool.
 pub(super) fn check_names(
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     pool: &Pool,
-    wish: &Resize,
+    request: &Resize,
     survey: &Survey<'_>,
 ) -> Result<(), PlanError> {
-    for name in &wish.add {
-        if wish.remove.contains(name) {
+    for name in &request.add {
+        if request.remove.contains(name) {
             return Err(PlanError::NotUsable {
                 what: "taken",
                 server: name.clone(),
-                why: "it is to be added and removed at once".to_owned(),
+                reason: "it is to be added and removed at once".to_owned(),
                 hint: "name it once".to_owned(),
             });
         }
         if pool.members.contains_key(name) {
             continue;
         }
-        if let Some(out) = survey.left_out.iter().find(|out| out.server == *name) {
+        if let Some(exclusion) = survey.excluded.iter().find(|exclusion| exclusion.server == *name) {
             return Err(PlanError::NotUsable {
                 what: "taken",
                 server: name.clone(),
-                why: out.standing.to_string(),
+                reason: exclusion.state.to_string(),
                 hint: format!("`pooldeck server show {name}` says more; name another"),
             });
         }
-        world.must_be_spare(survey, name)?;
+        context.require_spare(survey, name)?;
     }
-    for name in &wish.remove {
-        let why = match pool.members.get(name).map(|member| member.role) {
+    for name in &request.remove {
+        let reason = match pool.members.get(name).map(|member| member.role) {
             Some(Role::Worker) => continue,
             Some(Role::ControlPlane) if pool.with_role(Role::ControlPlane).count() == 1 => {
                 "it is the control plane, and the only one\nhint: remove a worker, or destroy the pool"
@@ -56,71 +55,71 @@ pub(super) fn check_names(
         return Err(PlanError::NotRemovable {
             server: name.clone(),
             pool: pool.name.clone(),
-            why: why.to_owned(),
+            reason: reason.to_owned(),
         });
     }
     Ok(())
 }
 
-/// Who is a worker afterwards.
-pub(super) fn choose<'a>(
-    world: &World<'a>,
+/// Selects the workers after the resize. Named servers always take precedence.
+pub(super) fn select_workers<'a>(
+    context: &PlanContext<'a>,
     pool: &'a Pool,
-    wish: &Resize,
+    request: &Resize,
     survey: &Survey<'a>,
-) -> Result<Settled<'a>, PlanError> {
-    let zone = |name: &ServerName| world.fleet.servers.get(name)?.zone.as_deref();
-    let nodes = world.observed.pools.get(&pool.name);
-    let rests = |name: &ServerName| {
-        let node = nodes.and_then(|seen| seen.nodes.get(name.as_str()));
-        node.is_some_and(|node| !node.takes_pods())
+) -> Result<WorkerSelection<'a>, PlanError> {
+    let zone = |name: &ServerName| context.fleet.servers.get(name)?.zone.as_deref();
+    let nodes = context.observed.pools.get(&pool.name);
+    let unschedulable = |name: &ServerName| {
+        let node = nodes.and_then(|cluster| cluster.nodes.get(name.as_str()));
+        node.is_some_and(|node| !node.is_schedulable())
     };
-    let bound = |name: &ServerName| {
-        let node = nodes.and_then(|seen| seen.nodes.get(name.as_str()));
-        let leaving = node.and_then(|node| node.leaving.as_ref());
+    let disrupted_pods = |name: &ServerName| {
+        let node = nodes.and_then(|cluster| cluster.nodes.get(name.as_str()));
+        let leaving = node.and_then(|node| node.evictable.as_ref());
         let pods = leaving.into_iter().flat_map(|leaving| &leaving.named);
-        let bound = pods.filter(|pod| pod.loses() || !pod.kept_by.is_empty());
-        bound.count()
+        let disrupted_pods = pods.filter(|pod| pod.loses_data() || !pod.blocked_by.is_empty());
+        disrupted_pods.count()
     };
     let members = pool
         .with_role(Role::Worker)
-        .filter(|(name, _)| !wish.remove.contains(*name))
-        .map(|(name, member)| Choice {
+        .filter(|(name, _)| !request.remove.contains(*name))
+        .map(|(name, member)| WorkerOption {
             name,
             capacity: member.capacity,
             zone: zone(name),
             member: true,
-            rests: rests(name),
-            bound: bound(name),
+            unschedulable: unschedulable(name),
+            disrupted_pods: disrupted_pods(name),
         });
-    let totals = Totals::of(pool, wish);
-    let lowers = totals.as_ref().is_some_and(|totals| totals.lowers);
-    let all = members.chain(survey.candidates.iter().map(choice));
-    let by_hand = |it: &Choice<'_>| wish.add.contains(it.name);
-    // Nothing is done under the hands of whoever works on it, unless they name it.
-    let maintained = |it: &Choice<'_>| world.fleet.maintenance(it.name, world.now).is_some();
-    let (kept, mut free): (Vec<_>, Vec<_>) =
-        all.partition(|it| by_hand(it) || it.member && (!lowers || maintained(it)));
+    let totals = ResizeTotals::of(pool, request);
+    let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks);
+    let all = members.chain(survey.candidates.iter().map(worker_option));
+    let is_named = |it: &WorkerOption<'_>| request.add.contains(it.name);
+    // A worker in maintenance is removed only by name.
+    let in_maintenance = |it: &WorkerOption<'_>| context.fleet.maintenance(it.name, context.now).is_some();
+    let (fixed, mut movable): (Vec<_>, Vec<_>) =
+        all.partition(|it| is_named(it) || it.member && (!shrinks || in_maintenance(it)));
     if totals.is_none() {
-        free.clear();
+        movable.clear();
     }
-    let asked = totals.map_or_else(Capacity::default, |totals| totals.asked);
-    let ask = Ask {
-        asked,
-        lowers,
-        kept: &kept,
-        free: &free,
-        accept_less: wish.accept_less,
+    let desired = totals.map_or_else(Capacity::default, |totals| totals.desired);
+    let query = WorkerQuery {
+        desired,
+        shrinks,
+        fixed: &fixed,
+        movable: &movable,
+        accept_less: request.accept_less,
     };
-    workers::settle(&ask).map_err(|offer| {
-        let all = kept.iter().chain(&free);
+    workers::choose(&query).map_err(|near_match| {
+        let all = fixed.iter().chain(&movable);
         PlanError::Shortage(Box::new(Shortage {
-            asked,
+            desired,
             servers: all.clone().filter(|it| !it.member).count(),
-            have: select::total(all),
-            left_out: survey.left_out.iter().map(Out::words).collect(),
-            beside: " with the workers of now",
-            offer: offer.map(|offer| offer.text),
+            available: select::total(all),
+            excluded: survey.excluded.iter().map(Exclusion::describe).collect(),
+            qualifier: " with the workers of now",
+            near_match: near_match.map(|near_match| near_match.text),
         }))
     })
 }

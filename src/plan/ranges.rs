@@ -1,5 +1,7 @@
-//! Ranges of pods' and services' addresses: a free one where none is asked for, a refusal where one overlaps.
-//! Must never give out a range that any server, any pool or the captain's own host already uses.
+//! Allocates and validates pod, service and node CIDRs.
+//!
+//! A pool's CIDRs must not overlap any network used by a server, another pool or the captain's
+//! host.
 
 use std::net::Ipv4Addr;
 
@@ -8,14 +10,13 @@ use ipnet::Ipv4Net;
 use super::{PlanError, Site};
 use crate::fleet::{Facts, Fleet, Observed, Pool};
 
-/// A node's own part of the pods' range; a bridge of 254 pods, above kubelet's 110.
+/// Prefix length of a node's pod CIDR: 254 addresses, above kubelet's default of 110 pods.
 pub(super) const NODE_PREFIX: u8 = 24;
-/// kube-apiserver takes no service range larger than this.
+/// kube-apiserver rejects a larger service CIDR.
 const LARGEST_SERVICES: u8 = 12;
-/// 254 services: less is of no use.
 const SMALLEST_SERVICES: u8 = 24;
 
-/// Addresses that mean something else everywhere (RFC 6890), and what.
+/// Special-purpose address blocks (RFC 6890).
 const SPECIAL: [(Ipv4Net, &str); 5] = [
     (special([0, 0, 0, 0], 8), "0.0.0.0/8 is no network"),
     (
@@ -35,16 +36,16 @@ const fn special(first: [u8; 4], prefix: u8) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(a, b, c, d), prefix)
 }
 
-/// A network that is taken, and by whom.
-struct Taken {
+/// A network in use, with a description of its owner.
+struct UsedNetwork {
     net: Ipv4Net,
-    by: String,
+    owner: String,
 }
 
-/// The pods' and the services' range of a new pool.
+/// Returns the pod and service CIDRs of a new pool, picking a free /16 for any that is not given.
 ///
 /// # Errors
-/// [`PlanError::Setting`] when a range that was asked for overlaps or has no usable size, or none is free.
+/// If a given CIDR overlaps a network in use or has an unusable size, or if none is free.
 pub(super) fn choose(
     fleet: &Fleet,
     observed: &Observed,
@@ -52,86 +53,86 @@ pub(super) fn choose(
     pods: Option<Ipv4Net>,
     services: Option<Ipv4Net>,
 ) -> Result<(Ipv4Net, Ipv4Net), PlanError> {
-    let mut taken = taken(fleet, observed, site);
-    // What was asked for is judged before anything is chosen beside it.
+    let mut used = used_networks(fleet, observed, site);
+    // Validate explicit CIDRs before picking defaults around them.
     if let Some(net) = services {
         if !(LARGEST_SERVICES..=SMALLEST_SERVICES).contains(&net.prefix_len()) {
-            return Err(unusable("services", net, "it must be between /12 and /24"));
+            return Err(invalid_cidr("services", net, "it must be between /12 and /24"));
         }
-        check("services", net, &taken)?;
+        check("services", net, &used)?;
     }
     let pods = if let Some(net) = pods {
         if net.prefix_len() >= NODE_PREFIX {
-            return Err(unusable(
+            return Err(invalid_cidr(
                 "pods",
                 net,
                 "it has no room for two nodes, which get a /24 each",
             ));
         }
-        check("pods", net, &taken)?
+        check("pods", net, &used)?
     } else {
-        // What was asked for goes first.
-        let by = "the services of the same pool".to_owned();
-        taken.extend(services.map(|net| Taken { net, by }));
-        let free = first_free("pods", "--pod-cidr", &[244..=255, 128..=243], &taken)?;
-        taken.truncate(taken.len() - usize::from(services.is_some()));
+        // Keep clear of an explicit service CIDR.
+        let owner = "the services of the same pool".to_owned();
+        used.extend(services.map(|net| UsedNetwork { net, owner }));
+        let free = first_free("pods", "--pod-cidr", &[244..=255, 128..=243], &used)?;
+        used.truncate(used.len() - usize::from(services.is_some()));
         free
     };
-    taken.push(Taken {
+    used.push(UsedNetwork {
         net: pods,
-        by: "the pods of the same pool".to_owned(),
+        owner: "the pods of the same pool".to_owned(),
     });
     let services = match services {
-        Some(net) => check("services", net, &taken)?,
-        None => first_free("services", "--service-cidr", &[96..=127, 64..=95], &taken)?,
+        Some(net) => check("services", net, &used)?,
+        None => first_free("services", "--service-cidr", &[96..=127, 64..=95], &used)?,
     };
     Ok((pods, services))
 }
 
-/// A network of the server's own that lies in the pool's ranges: in the pool it would lose its way there.
-pub(super) fn own_network<'a>(pool: &Pool, facts: &'a Facts) -> Option<&'a str> {
+/// Returns a network of the server that overlaps the pool's CIDRs and would become unreachable
+/// after joining.
+pub(super) fn conflicting_network<'a>(pool: &Pool, facts: &'a Facts) -> Option<&'a str> {
     let own = facts.routes.iter().chain(&facts.addresses);
-    let mut lies_there = own.filter(|text| {
-        let net = network(text);
-        let of_pool = [pool.pod_cidr, pool.service_cidr];
+    let mut conflicts = own.filter(|text| {
+        let net = parse_network(text);
+        let pool_cidrs = [pool.pod_cidr, pool.service_cidr];
         net.is_some_and(|net| {
-            of_pool
+            pool_cidrs
                 .iter()
                 .any(|it| it.contains(&net) || net.contains(it))
         })
     });
-    lies_there.next().map(String::as_str)
+    conflicts.next().map(String::as_str)
 }
 
-/// `10.0.0.0/24` or a single address; the default route is no network.
-fn network(text: &str) -> Option<Ipv4Net> {
+/// Parses a CIDR or a single address. Returns `None` for the default route.
+fn parse_network(text: &str) -> Option<Ipv4Net> {
     let host = || Some(Ipv4Net::from(text.parse::<Ipv4Addr>().ok()?));
     let net = text.parse::<Ipv4Net>().ok().or_else(host)?;
     (net.prefix_len() > 0).then(|| net.trunc())
 }
 
-/// Everything that is in use anywhere in the fleet.
-fn taken(fleet: &Fleet, observed: &Observed, site: &Site) -> Vec<Taken> {
-    let of = |text: &String, by: &dyn Fn() -> String| {
-        let net = network(text)?;
-        Some(Taken { net, by: by() })
+fn used_networks(fleet: &Fleet, observed: &Observed, site: &Site) -> Vec<UsedNetwork> {
+    let of = |text: &String, owner: &dyn Fn() -> String| {
+        let net = parse_network(text)?;
+        Some(UsedNetwork { net, owner: owner() })
     };
     let captain = site
         .networks
         .iter()
         .filter_map(|text| of(text, &|| format!("the captain's own host (`{text}`)")));
     let pools = fleet.pools.values().flat_map(|pool| {
-        let taken = |net, what| Taken {
+        let used = |net, what| UsedNetwork {
             net,
-            by: format!("the {what} of pool `{}`", pool.name),
+            owner: format!("the {what} of pool `{}`", pool.name),
         };
         [
-            taken(pool.pod_cidr, "pods"),
-            taken(pool.service_cidr, "services"),
+            used(pool.pod_cidr, "pods"),
+            used(pool.service_cidr, "services"),
         ]
     });
-    let servers = observed.servers.iter().flat_map(|(name, seen)| {
-        let facts = seen.facts.as_ref();
+    let servers = observed.servers.iter().flat_map(|(name, status)| {
+        let facts = status.facts.as_ref();
         facts.into_iter().flat_map(move |facts| {
             let routes = facts.routes.iter().chain(&facts.addresses);
             routes.filter_map(move |text| of(text, &|| format!("server `{name}` (`{text}`)")))
@@ -140,31 +141,31 @@ fn taken(fleet: &Fleet, observed: &Observed, site: &Site) -> Vec<Taken> {
     captain.chain(pools).chain(servers).collect()
 }
 
-fn overlap(net: Ipv4Net, taken: &[Taken]) -> Option<&Taken> {
-    taken
+fn overlap(net: Ipv4Net, used: &[UsedNetwork]) -> Option<&UsedNetwork> {
+    used
         .iter()
         .find(|other| other.net.contains(&net) || net.contains(&other.net))
 }
 
-fn check(what: &str, net: Ipv4Net, taken: &[Taken]) -> Result<Ipv4Net, PlanError> {
+fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, PlanError> {
     if net.trunc() != net {
-        return Err(unusable(
+        return Err(invalid_cidr(
             what,
             net,
             &format!("its first address is `{}`", net.trunc()),
         ));
     }
-    if let Some((_, why)) = SPECIAL
+    if let Some((_, reason)) = SPECIAL
         .iter()
         .find(|(special, _)| special.contains(&net) || net.contains(special))
     {
-        return Err(unusable(what, net, why));
+        return Err(invalid_cidr(what, net, reason));
     }
-    match overlap(net, taken) {
-        Some(other) => Err(unusable(
+    match overlap(net, used) {
+        Some(other) => Err(invalid_cidr(
             what,
             net,
-            &format!("it overlaps with `{}` of {}", other.net, other.by),
+            &format!("it overlaps with `{}` of {}", other.net, other.owner),
         )),
         None => Ok(net),
     }
@@ -173,19 +174,19 @@ fn check(what: &str, net: Ipv4Net, taken: &[Taken]) -> Result<Ipv4Net, PlanError
 fn first_free(
     what: &str,
     option: &str,
-    seconds: &[std::ops::RangeInclusive<u8>],
-    taken: &[Taken],
+    second_octets: &[std::ops::RangeInclusive<u8>],
+    used: &[UsedNetwork],
 ) -> Result<Ipv4Net, PlanError> {
-    let tens = seconds
+    let tens = second_octets
         .iter()
         .cloned()
         .flatten()
         .map(|second| Ipv4Addr::new(10, second, 0, 0));
-    // Where all of 10.0.0.0/8 is routed somewhere, the other private block may be free.
+    // Fall back to 172.16.0.0/12 for sites that route all of 10.0.0.0/8.
     let others = (16..=31).map(|second| Ipv4Addr::new(172, second, 0, 0));
     tens.chain(others)
         .filter_map(|first| Ipv4Net::new(first, 16).ok())
-        .find(|net| overlap(*net, taken).is_none())
+        .find(|net| overlap(*net, used).is_none())
         .ok_or_else(|| {
             PlanError::Setting(format!(
                 "no range is free for {what}: every private /16 overlaps with a route in the fleet\nhint: name a smaller one with `{option}`"
@@ -193,13 +194,13 @@ fn first_free(
         })
 }
 
-fn unusable(what: &str, net: Ipv4Net, why: &str) -> PlanError {
+fn invalid_cidr(what: &str, net: Ipv4Net, reason: &str) -> PlanError {
     let option = if what == "pods" {
         "--pod-cidr"
     } else {
         "--service-cidr"
     };
     PlanError::Setting(format!(
-        "`{net}` cannot be the range of {what}: {why}\nhint: choose another with `{option}`, or leave it out and a free one is taken"
+        "`{net}` cannot be the range of {what}: {reason}\nhint: choose another with `{option}`, or leave it out and a free one is taken"
     ))
 }

@@ -1,36 +1,34 @@
-//! Why this server: one sentence for each that comes or goes.
-//! Must never be a code: people decide by it.
 
 use super::{
-    select::{self, Choice},
+    select::{self, WorkerOption},
     words,
 };
 use crate::fleet::{Bytes, Capacity, ServerName};
 
-/// Why a server comes. `workers` are all that are in the pool afterwards.
-pub(super) fn comes(workers: &[Choice<'_>], name: &ServerName, asked: Capacity) -> String {
+/// Explains why a server was selected. `workers` lists all workers after the change.
+pub(super) fn reason_to_add(workers: &[WorkerOption<'_>], name: &ServerName, desired: Capacity) -> String {
     let Some(it) = workers.iter().find(|it| it.name == name) else {
         return "picked by hand".to_owned();
     };
-    let others = workers.iter().filter(|other| !other.member).count();
+    let added = workers.iter().filter(|other| !other.member).count();
     let total = select::total(workers);
-    // Of what was left open nothing is over.
-    let over = match asked.asked() {
-        (Some(_), Some(_)) => total.less(asked),
-        (Some(_), None) => Capacity::new(total.less(asked).cores, Bytes(0)),
-        (None, _) => Capacity::new(0, total.less(asked).memory),
+    // An unconstrained dimension has no surplus.
+    let surplus = match desired.constraints() {
+        (Some(_), Some(_)) => total.saturating_sub(desired),
+        (Some(_), None) => Capacity::new(total.saturating_sub(desired).cores, Bytes(0)),
+        (None, _) => Capacity::new(0, total.saturating_sub(desired).memory),
     };
-    let fit = if others == 1 {
-        format!("the closest fit: {} over", words::amount(over))
+    let fit = if added == 1 {
+        format!("the closest fit: {} over", words::amount(surplus))
     } else {
         format!(
             "{} over; one of {}, the fewest that do",
-            words::amount(over),
-            words::count(others, "server")
+            words::amount(surplus),
+            words::count(added, "server")
         )
     };
     let alone = |zone: &str| {
-        let of = |it: &&Choice<'_>| it.zone == Some(zone);
+        let of = |it: &&WorkerOption<'_>| it.zone == Some(zone);
         workers.iter().filter(of).count() == 1
     };
     match it.zone {
@@ -41,12 +39,12 @@ pub(super) fn comes(workers: &[Choice<'_>], name: &ServerName, asked: Capacity) 
     }
 }
 
-/// Why a server goes. `workers` are all that stay.
-pub(super) fn goes(workers: &[Choice<'_>], gone: usize) -> String {
+/// Explains why a server can be removed. `workers` lists those that remain.
+pub(super) fn reason_to_remove(workers: &[WorkerOption<'_>], removed: usize) -> String {
     let rest = words::size(select::total(workers));
-    if gone == 1 {
+    if removed == 1 {
         format!("{rest} stay without it")
     } else {
-        format!("{rest} stay without these {gone}")
+        format!("{rest} stay without these {removed}")
     }
 }

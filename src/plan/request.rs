@@ -1,4 +1,4 @@
-//! What somebody wants, as a value that can be hashed, stored and shown as a command line.
+//! Operations: each module turns one kind of request into a plan.
 
 use std::collections::BTreeSet;
 
@@ -6,74 +6,61 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::{Bytes, Capacity, Change, PoolName, ServerName, Sources};
+use crate::fleet::{Bytes, Capacity, SizeChange, PoolName, ServerName, Repos};
 
-/// One wish. Every wish, whether of a key, a command or the captain itself, takes the road through `plan`.
+/// An operation with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// A new pool.
     Create(Create),
-    /// Another size, or other servers, for a pool.
     Resize(Resize),
-    /// No pool any more; its servers clean and spare.
     Destroy(Destroy),
-    /// Pay what is owed to a server that has leftovers.
     Clean(Clean),
-    /// Empty a member, and leave it alone while people work on it.
     Maintain(Maintain),
-    /// Its pool uses it again.
     Return(Return),
 }
 
-/// Asks for a new pool.
+/// Creates a pool.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Create {
-    /// Its name.
     pub pool: PoolName,
-    /// Totals of the workers' hardware.
-    pub asked: Capacity,
-    /// How many control planes.
+    /// Total worker capacity. A zero component is unconstrained.
+    pub desired: Capacity,
+    /// 1, 3 or 5.
     pub control_planes: u8,
-    /// `v1.33.13`; the inventory's or the tested default when unset.
+    /// For example `v1.33.13`. Defaults to the inventory's version, then to the tested one.
     pub version: Option<String>,
-    /// Workers picked by hand; chosen when empty.
+    /// Workers by name. Selected automatically if empty.
     pub servers: BTreeSet<ServerName>,
-    /// Range of pods' addresses; a free /16 when unset.
+    /// Defaults to a free /16.
     pub pod_cidr: Option<Ipv4Net>,
-    /// Range of services' addresses; a free /16 when unset.
+    /// Defaults to a free /16.
     pub service_cidr: Option<Ipv4Net>,
-    /// Sources for this pool alone; the inventory's when unset.
-    pub sources: Option<Sources>,
-    /// Take a set that is up to 5 % short.
+    /// Overrides the inventory's repositories.
+    pub sources: Option<Repos>,
+    /// Accept up to 5% less capacity than requested.
     pub accept_less: bool,
 }
 
-/// Asks for another size of a pool: by totals, by steps, by servers, or all at once.
+/// Resizes a pool by absolute or relative capacity, by named servers, or both.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Resize {
-    /// Which pool.
     pub pool: PoolName,
     /// Logical CPUs.
-    pub cores: Option<Change<u32>>,
-    /// Memory.
-    pub memory: Option<Change<Bytes>>,
-    /// Servers to add by name.
+    pub cores: Option<SizeChange<u32>>,
+    pub memory: Option<SizeChange<Bytes>>,
     pub add: BTreeSet<ServerName>,
-    /// Servers to remove by name.
     pub remove: BTreeSet<ServerName>,
-    /// A bare total may be smaller than now.
+    /// Allow an absolute size that removes workers.
     pub shrink: bool,
-    /// Take a set that is up to 5 % short.
+    /// Accept up to 5% less capacity than requested.
     pub accept_less: bool,
-    /// What happens when a drain is blocked until its deadline.
     pub if_blocked: IfBlocked,
 }
 
 impl Resize {
-    /// Asks for no other size and no other server: members that missed the pool's routes are told them.
-    #[must_use]
-    pub const fn as_it_is(pool: PoolName) -> Self {
+    /// Returns a request that keeps the membership and only syncs stale routes.
+        pub const fn unchanged(pool: PoolName) -> Self {
         Self {
             pool,
             cores: None,
@@ -87,70 +74,61 @@ impl Resize {
     }
 }
 
-/// The answer to a blocked drain, chosen beforehand. Force is not among them.
+/// What to do when a drain is still blocked at its timeout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IfBlocked {
-    /// Wait for a person.
+    /// Wait for the operator.
     Wait,
-    /// Put the server back: uncordon it, it stays in the pool.
+    /// Uncordon the server and keep it in the pool.
     #[default]
     Back,
-    /// Put it back, and end by naming another server that would do (a new plan).
+    /// Keep the server and suggest another one to remove.
     Another,
 }
 
-/// Asks for the end of a pool.
+/// Destroys a pool.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Destroy {
-    /// Which pool.
     pub pool: PoolName,
-    /// Do not evict pods first; the only way when the API is gone.
+    /// Skip pod eviction. Required when the Kubernetes API is down.
     pub without_drain: bool,
 }
 
-/// Asks to clean a server of our own leftovers.
+/// Cleans up a server that left a pool without verified cleanup.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Clean {
-    /// Which server.
     pub server: ServerName,
 }
 
-/// Asks to empty a pool's server for a while.
+/// Drains a worker for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Maintain {
-    /// Of which pool.
     pub pool: PoolName,
-    /// Which server.
     pub server: ServerName,
-    /// Until when.
+    /// When the maintenance is expected to end. The worker is not uncordoned automatically.
     pub until: Timestamp,
-    /// Why.
-    pub why: String,
+    pub reason: String,
 }
 
-/// Asks to use a pool's server again that was in maintenance.
+/// Ends the maintenance of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Return {
-    /// Of which pool.
     pub pool: PoolName,
-    /// Which server.
     pub server: ServerName,
 }
 
 impl Request {
-    /// Of what its preview gives the sizes: a member that is set aside stays the pool's hardware.
-    #[must_use]
-    pub const fn measure(&self) -> &'static str {
+    /// Labels the capacity figures of the preview.
+        pub const fn capacity_label(&self) -> &'static str {
         match self {
             Self::Maintain(_) | Self::Return(_) => "in service",
             _ => "hw",
         }
     }
 
-    /// The member that goes into maintenance and stays, or comes back from it.
-    #[must_use]
-    pub const fn set_aside(&self) -> Option<&ServerName> {
+    /// Returns the worker that enters or leaves maintenance.
+        pub const fn maintenance_target(&self) -> Option<&ServerName> {
         match self {
             Self::Maintain(Maintain { server, .. }) | Self::Return(Return { server, .. }) => {
                 Some(server)
@@ -159,9 +137,8 @@ impl Request {
         }
     }
 
-    /// The pool that it is about; none for a server's request.
-    #[must_use]
-    pub const fn pool(&self) -> Option<&PoolName> {
+    /// Returns the pool that the request concerns, if any.
+        pub const fn pool(&self) -> Option<&PoolName> {
         match self {
             Self::Create(Create { pool, .. })
             | Self::Resize(Resize { pool, .. })

@@ -1,32 +1,35 @@
-//! What a node keeps for itself, so that pods cannot starve what carries them.
-//! Must never be left to kubelet's default, which keeps nothing.
+//! Computes kubelet's `systemReserved` and `kubeReserved`. By default kubelet reserves nothing, so
+//! pods could starve the node.
 
 use serde_json::{Value, json};
 
-use crate::fleet::{Bytes, Capacity, pods::Need};
+use crate::fleet::{Bytes, Capacity, pods::Resources};
 
 const MIB: u64 = 1 << 20;
 
-/// Kept back on a node of some size.
+/// The resources of a node that pods cannot use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Reserve {
+pub(super) struct Reservation {
     /// For sshd, journald and the rest of the system.
-    system: Share,
+    system: ReservedShare,
     /// For kubelet and containerd.
-    kube: Share,
+    kube: ReservedShare,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Share {
+struct ReservedShare {
     millicores: u64,
     mib: u64,
 }
 
-impl Reserve {
-    /// By size. Memory: 5 % each, since containers' bookkeeping grows with what runs; the system's part stops at 2 GiB and the
-    /// kubelet's at 4 GiB, because a node holds 110 pods whatever its size; 128 MiB is what each needs when nothing runs.
-    /// CPU: 100 m for the system; for kubelet 60 m of the first core, 10 m of the second, 5 m of the next two and 2.5 m of each
-    /// further one, the rule that the large providers publish for their nodes.
+impl Reservation {
+    /// Scales the reservation to the node's size.
+    ///
+    /// Memory is 5% each, at least 128 MiB (idle usage). It is capped at 2 GiB for the system and 4
+    /// GiB for kubelet, because a node runs at most 110 pods.
+    ///
+    /// CPU is 100m for the system. kubelet gets 60m of the first core, 10m of the second, 5m of the
+    /// next two and 2.5m of each further core, as on GKE and EKS.
     pub fn of(capacity: Capacity) -> Self {
         let cores = u64::from(capacity.cores);
         let further = cores.saturating_sub(4);
@@ -37,31 +40,31 @@ impl Reserve {
             + further * 5 / 2;
         let twentieth = capacity.memory.0 / MIB / 20;
         Self {
-            system: Share {
+            system: ReservedShare {
                 millicores: 100,
                 mib: twentieth.clamp(128, 2048),
             },
-            kube: Share {
+            kube: ReservedShare {
                 millicores: kube,
                 mib: twentieth.clamp(128, 4096),
             },
         }
     }
 
-    /// What pods may have of it: less what is kept, and less the 100 MiB below which kubelet evicts.
-    pub fn left(self, capacity: Capacity) -> Need {
-        let kept = |of: fn(&Share) -> u64| of(&self.system) + of(&self.kube);
-        let all = Need {
+    /// Returns `capacity` minus the reservation and kubelet's 100 MiB eviction threshold.
+    pub fn allocatable(self, capacity: Capacity) -> Resources {
+        let reserved = |of: fn(&ReservedShare) -> u64| of(&self.system) + of(&self.kube);
+        let all = Resources {
             millicores: u64::from(capacity.cores) * 1000,
             memory: capacity.memory,
         };
-        all.less(Need {
-            millicores: kept(|share| share.millicores),
-            memory: Bytes((kept(|share| share.mib) + 100) * MIB),
+        all.saturating_sub(Resources {
+            millicores: reserved(|share| share.millicores),
+            memory: Bytes((reserved(|share| share.mib) + 100) * MIB),
         })
     }
 
-    /// As a merge patch for this node's `KubeletConfiguration`.
+    /// Returns a merge patch for the node's `KubeletConfiguration`.
     pub fn patch(self) -> Value {
         json!({
             "systemReserved": self.system.json(),
@@ -69,18 +72,17 @@ impl Reserve {
         })
     }
 
-    /// For people: `100 m CPU and 256 MiB for the system, 70 m CPU and 205 MiB for kubelet`.
-    pub fn words(self) -> String {
-        let words = |share: Share| format!("{} m CPU and {} MiB", share.millicores, share.mib);
+    pub fn describe(self) -> String {
+        let describe = |share: ReservedShare| format!("{} m CPU and {} MiB", share.millicores, share.mib);
         format!(
             "{} for the system, {} for kubelet",
-            words(self.system),
-            words(self.kube)
+            describe(self.system),
+            describe(self.kube)
         )
     }
 }
 
-impl Share {
+impl ReservedShare {
     fn json(self) -> Value {
         json!({
             "cpu": format!("{}m", self.millicores),
@@ -94,8 +96,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_node_keeps_little_and_a_large_one_no_more_than_its_pods_need() {
-        let of = |cores, gib| Reserve::of(Capacity::new(cores, Bytes::gib(gib))).words();
+    fn reservation_scales_with_node_size_up_to_a_cap() {
+        let of = |cores, gib| Reservation::of(Capacity::new(cores, Bytes::gib(gib))).describe();
         assert_eq!(
             of(1, 2),
             "100 m CPU and 128 MiB for the system, 60 m CPU and 128 MiB for kubelet"

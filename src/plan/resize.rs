@@ -1,140 +1,142 @@
-//! Another size, or other servers, for a pool.
-//! Must never release a server for a wish that lowers nothing, and never take the control plane away.
+//! `pool resize`: adds and removes workers, by capacity or by name.
+//!
+//! Workers are removed only if the request names them or lowers a total. Control planes are never
+//! removed.
 
 use super::{
     PlanError, Request, Resize, Step,
     candidates::Survey,
     draft::Draft,
     leaving,
-    members::seat,
+    members::allocate_node_cidr,
     pick,
-    pods::Pods,
+    pods::PodImpact,
     reasons, room,
-    select::{self, Choice, Worth},
-    settings::{self, Supply},
-    steps::{self, missed::tell},
-    totals::{self, Totals},
+    select::{self, WorkerOption, CapacityWeights},
+    settings::{self, ResolvedRepos},
+    steps::{self, missed::sync_routes},
+    totals::{self, ResizeTotals},
     version, words,
-    workers::Settled,
-    world::World,
+    workers::WorkerSelection,
+    world::PlanContext,
 };
 use crate::fleet::{Capacity, Pool, Role, ServerName};
 
-/// What a resize comes down to.
-struct Turn<'a> {
-    /// The pool of now.
+/// The membership change that a resize resolves to.
+struct Resolution<'a> {
+    /// The pool before the change.
     pool: &'a Pool,
-    wish: &'a Resize,
-    totals: Option<Totals>,
-    /// All workers afterwards.
-    workers: Vec<Choice<'a>>,
+    request: &'a Resize,
+    totals: Option<ResizeTotals>,
+    /// All workers after the change.
+    workers: Vec<WorkerOption<'a>>,
     incoming: Vec<ServerName>,
     outgoing: Vec<ServerName>,
 }
 
-/// Plans another size.
-pub(super) fn resize(world: &World<'_>, wish: &Resize) -> Result<Draft, PlanError> {
-    let pool = world.pool(&wish.pool)?;
-    world.cluster(pool)?;
-    let mut survey = world.survey();
-    room::keep_to(world, pool, &mut survey);
-    pick::check_names(world, pool, wish, &survey)?;
-    let Settled { workers, offer, .. } = pick::choose(world, pool, wish, &survey)?;
-    let turn = turn(pool, wish, workers)?;
-    let next = turn.next(world, &survey)?;
-    let supply = Supply::of(&pool.sources, &settings::version(&next.version)?)?;
-    let lost: Vec<ServerName> = turn
+pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
+    let pool = context.pool(&request.pool)?;
+    context.cluster(pool)?;
+    let mut survey = context.survey();
+    room::retain_compatible(context, pool, &mut survey);
+    pick::check_names(context, pool, request, &survey)?;
+    let WorkerSelection { workers, near_match, .. } = pick::select_workers(context, pool, request, &survey)?;
+    let resolution = resolve(pool, request, workers)?;
+    let next = resolution.pool_during_run(context, &survey)?;
+    let repos = ResolvedRepos::of(&pool.repos, &settings::parse_version(&next.version)?)?;
+    let lost: Vec<ServerName> = resolution
         .outgoing
         .iter()
-        .filter(|name| world.observed.is_lost(&pool.name, name))
+        .filter(|name| context.observed.is_lost(&pool.name, name))
         .cloned()
         .collect();
-    let comes = turn.workers.iter().filter(|it| !it.member);
-    let comes: Vec<Capacity> = comes.map(|it| it.capacity).collect();
-    let pods = Pods::of(world, pool, &turn.outgoing, &lost, &comes);
-    let steps = turn.steps(world, &next, &supply, &lost, &pods);
-    let asked = turn
+    let joining = resolution.workers.iter().filter(|it| !it.member);
+    let joining: Vec<Capacity> = joining.map(|it| it.capacity).collect();
+    let pods = PodImpact::of(context, pool, &resolution.outgoing, &lost, &joining);
+    let steps = resolution.steps(context, &next, &repos, &lost, &pods);
+    let desired = resolution
         .totals
         .as_ref()
-        .map_or(next.asked, |totals| totals.asked);
-    let mut draft = Draft::of(Request::Resize(wish.clone()), next, steps);
-    draft.incoming(&turn.incoming, |name, _| {
-        if wish.add.contains(name) {
+        .map_or(next.desired, |totals| totals.desired);
+    let mut draft = Draft::for_pool(Request::Resize(request.clone()), next, steps);
+    draft.incoming(&resolution.incoming, |name, _| {
+        if request.add.contains(name) {
             "picked by hand".to_owned()
         } else {
-            reasons::comes(&turn.workers, name, asked)
+            reasons::reason_to_add(&resolution.workers, name, desired)
         }
     });
-    draft.outgoing(&turn.outgoing, |name, _| {
-        if wish.remove.contains(name) {
+    draft.outgoing(&resolution.outgoing, |name, _| {
+        if request.remove.contains(name) {
             "picked by hand".to_owned()
         } else {
-            reasons::goes(&turn.workers, turn.outgoing.len())
+            reasons::reason_to_remove(&resolution.workers, resolution.outgoing.len())
         }
     });
-    let effects = &mut draft.effects;
-    effects.title = if turn.moves_nobody() && !draft.steps.is_empty() {
-        let told = draft.steps.iter().map(|step| &step.subject);
-        format!("tell {} the routes of {}", words::some(told, 3), pool.name)
+    let summary = &mut draft.summary;
+    summary.title = if resolution.keeps_membership() && !draft.steps.is_empty() {
+        let targets = draft.steps.iter().map(|step| &step.target);
+        format!("tell {} the routes of {}", words::list(targets, 3), pool.name)
     } else {
-        title(pool, &turn.incoming, &turn.outgoing)
+        title(pool, &resolution.incoming, &resolution.outgoing)
     };
-    effects.before = pool.capacity();
-    effects.after = select::total(&turn.workers);
-    effects.asked = asked;
-    effects.asked_before = pool.asked;
-    effects.quorum.before = world.healthy(pool);
-    effects.quorum.lowest = effects.quorum.before;
-    effects.quorum.after = effects.quorum.before;
-    effects.offer = offer;
+    summary.before = pool.capacity();
+    summary.after = select::total(&resolution.workers);
+    summary.desired = desired;
+    summary.desired_before = pool.desired;
+    summary.quorum.before = context.healthy(pool);
+    summary.quorum.lowest = summary.quorum.before;
+    summary.quorum.after = summary.quorum.before;
+    summary.near_match = near_match;
     draft.note_survey(&survey);
-    // Whoever picks servers by hand says with them what the pool is to have.
-    if turn.totals.is_none() && !turn.moves_nobody() && asked != pool.asked {
-        let (now, before) = (asked.asked_words(), pool.asked.asked_words());
+    // Adding or removing servers by name also changes the desired capacity.
+    if resolution.totals.is_none() && !resolution.keeps_membership() && desired != pool.desired {
+        let (now, before) = (desired.format_desired(), pool.desired.format_desired());
         let note = format!(
             "from then on {} is asked for {now}, no more for {before}",
             pool.name
         );
-        draft.effects.notes.push(note);
+        draft.summary.notes.push(note);
     }
-    if !turn.incoming.is_empty() {
-        draft.note_supply(&supply);
+    if !resolution.incoming.is_empty() {
+        draft.note_repos(&repos);
         draft.note_reservations();
     }
-    if turn.outgoing.is_empty() {
-        draft.effects.nobody_goes = turn.nobody_goes();
+    if resolution.outgoing.is_empty() {
+        draft.summary.cannot_shrink = resolution.explain_no_shrink();
     } else {
-        draft.effects.pods = pods;
-        leaving::note(&mut draft, world, pool, wish.if_blocked, &lost);
+        draft.summary.pods = pods;
+        leaving::summarize(&mut draft, context, pool, request.if_blocked, &lost);
     }
     Ok(draft)
 }
 
-/// Who comes and who goes, refused when a bare number would take servers away unsaid.
-fn turn<'a>(
+/// Derives the joining and leaving servers. Rejects an absolute size that removes workers without
+/// `--shrink`.
+fn resolve<'a>(
     pool: &'a Pool,
-    wish: &'a Resize,
-    workers: Vec<Choice<'a>>,
-) -> Result<Turn<'a>, PlanError> {
-    if workers.is_empty() || totals::takes_all(pool, wish) {
+    request: &'a Resize,
+    workers: Vec<WorkerOption<'a>>,
+) -> Result<Resolution<'a>, PlanError> {
+    if workers.is_empty() || totals::removes_everything(pool, request) {
         return Err(PlanError::NoWorkers {
             hint: format!("`pooldeck pool destroy {}` ends the pool", pool.name),
         });
     }
-    let goes = |name: &&ServerName| !workers.iter().any(|it| it.name == *name);
+    let leaving = |name: &&ServerName| !workers.iter().any(|it| it.name == *name);
     let members = pool.with_role(Role::Worker).map(|(name, _)| name);
-    let outgoing: Vec<ServerName> = members.filter(goes).cloned().collect();
-    let comes = workers.iter().filter(|it| !it.member);
-    let incoming = comes.map(|it| it.name.clone()).collect();
-    let totals = Totals::of(pool, wish);
-    let bare = totals.as_ref().map(|totals| &totals.bare);
-    let unsaid = outgoing.iter().any(|name| !wish.remove.contains(name));
-    if let Some(bare) = bare.filter(|bare| unsaid && !wish.shrink && !bare.is_empty()) {
-        return Err(PlanError::WouldShrink(bare.clone()));
+    let outgoing: Vec<ServerName> = members.filter(leaving).cloned().collect();
+    let joining = workers.iter().filter(|it| !it.member);
+    let incoming = joining.map(|it| it.name.clone()).collect();
+    let totals = ResizeTotals::of(pool, request);
+    let implicit_shrinks = totals.as_ref().map(|totals| &totals.implicit_shrinks);
+    let removes_unnamed = outgoing.iter().any(|name| !request.remove.contains(name));
+    if let Some(implicit_shrinks) = implicit_shrinks.filter(|implicit_shrinks| removes_unnamed && !request.shrink && !implicit_shrinks.is_empty()) {
+        return Err(PlanError::WouldShrink(implicit_shrinks.clone()));
     }
-    Ok(Turn {
+    Ok(Resolution {
         pool,
-        wish,
+        request,
         totals,
         workers,
         incoming,
@@ -142,26 +144,26 @@ fn turn<'a>(
     })
 }
 
-impl Turn<'_> {
-    /// The pool from the run's first moment on: newcomers in it, those who leave still in it.
-    fn next(&self, world: &World<'_>, survey: &Survey<'_>) -> Result<Pool, PlanError> {
+impl Resolution<'_> {
+    /// Returns the pool record during the run, with both joining and leaving members.
+    fn pool_during_run(&self, context: &PlanContext<'_>, survey: &Survey<'_>) -> Result<Pool, PlanError> {
         let mut next = self.pool.clone();
-        if !self.moves_nobody() {
-            next.version = version::by_now(world, self.pool, &self.outgoing)?;
+        if !self.keeps_membership() {
+            next.version = version::current_version(context, self.pool, &self.outgoing)?;
         }
         let after = select::total(&self.workers);
-        next.asked = if let Some(totals) = &self.totals {
-            totals.kept
-        } else if self.moves_nobody() {
-            self.pool.asked
+        next.desired = if let Some(totals) = &self.totals {
+            totals.stored
+        } else if self.keeps_membership() {
+            self.pool.desired
         } else {
-            // Servers that come by hand bring their part of the wish, servers that go take it with them.
-            let asked = self.pool.asked + self.added();
-            Capacity::new(asked.cores.min(after.cores), asked.memory.min(after.memory))
+            // Servers added by name raise the desired capacity; removals cap it at what remains.
+            let desired = self.pool.desired + self.added();
+            Capacity::new(desired.cores.min(after.cores), desired.memory.min(after.memory))
         };
         for name in &self.incoming {
             if let Some(it) = survey.candidates.iter().find(|it| it.name() == name) {
-                let member = seat(world.fleet, &next, it, Role::Worker)?;
+                let member = allocate_node_cidr(context.fleet, &next, it, Role::Worker)?;
                 next.members.insert(name.clone(), member);
             }
         }
@@ -169,74 +171,76 @@ impl Turn<'_> {
     }
 
     fn added(&self) -> Capacity {
-        let comes = self.workers.iter().filter(|it| !it.member);
-        select::total(comes)
+        let joining = self.workers.iter().filter(|it| !it.member);
+        select::total(joining)
     }
 
     fn steps(
         &self,
-        world: &World<'_>,
+        context: &PlanContext<'_>,
         next: &Pool,
-        supply: &Supply,
+        repos: &ResolvedRepos,
         lost: &[ServerName],
-        pods: &Pods,
+        pods: &PodImpact,
     ) -> Vec<Step> {
-        if self.moves_nobody() {
-            return tell(&self.missed(world));
+        if self.keeps_membership() {
+            return sync_routes(&self.stale_routes(context));
         }
-        steps::change(&steps::Change {
+        steps::change(&steps::MembershipChange {
             pool: next,
-            fleet: world.fleet,
-            supply,
+            fleet: context.fleet,
+            repos,
             incoming: &self.incoming,
             outgoing: &self.outgoing,
             lost,
-            aside: &self.aside(world),
-            may_lose: &pods.may_lose(),
+            unavailable: &self.unavailable(context),
+            accepted_losses: &pods.accepted_losses(),
         })
     }
 
-    /// Members that stay and are left alone: people work on them, or they are lost. They hear of the change when they are back.
-    fn aside(&self, world: &World<'_>) -> Vec<ServerName> {
-        let stays = self.pool.members.keys();
-        let stays = stays.filter(|name| !self.outgoing.contains(name));
-        let is_aside = |name: &&ServerName| {
-            world.fleet.maintenance(name, world.now).is_some()
-                || world.observed.is_lost(&self.pool.name, name)
+    /// Returns the remaining members that are in maintenance or lost. Their routes are synced when
+    /// they return.
+    fn unavailable(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
+        let remaining = self.pool.members.keys();
+        let remaining = remaining.filter(|name| !self.outgoing.contains(name));
+        let is_unavailable = |name: &&ServerName| {
+            context.fleet.maintenance(name, context.now).is_some()
+                || context.observed.is_lost(&self.pool.name, name)
         };
-        stays.filter(is_aside).cloned().collect()
+        remaining.filter(is_unavailable).cloned().collect()
     }
 
-    fn moves_nobody(&self) -> bool {
+    fn keeps_membership(&self) -> bool {
         self.incoming.is_empty() && self.outgoing.is_empty()
     }
 
-    /// Members that did not learn the pool's routes when it changed last, and can be told now. Who was withdrawn since is left alone.
-    fn missed(&self, world: &World<'_>) -> Vec<ServerName> {
-        let answers = |name: &ServerName| {
-            let seen = world.observed.servers.get(name);
-            let is_free = world.fleet.maintenance(name, world.now).is_none();
-            let server = world.fleet.servers.get(name);
-            let is_offered = server.is_some_and(|it| it.offered);
-            is_offered && is_free && seen.is_some_and(|seen| seen.trouble.is_none())
+    /// Returns the enabled, reachable members whose routes are out of date.
+    fn stale_routes(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
+        let is_available = |name: &ServerName| {
+            let status = context.observed.servers.get(name);
+            let in_service = context.fleet.maintenance(name, context.now).is_none();
+            let server = context.fleet.servers.get(name);
+            let is_enabled = server.is_some_and(|it| it.enabled);
+            is_enabled && in_service && status.is_some_and(|status| status.error.is_none())
         };
         let members = self.pool.members.iter();
-        let missed = members.filter(|(name, it)| it.missed.is_some() && answers(name));
-        missed.map(|(name, _)| name.clone()).collect()
+        let stale = members.filter(|(name, it)| it.stale_routes.is_some() && is_available(name));
+        stale.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Why a wish to have less takes nobody away, and what would: the worker whose leaving asks for the least more.
-    fn nobody_goes(&self) -> Option<String> {
-        let totals = self.totals.as_ref().filter(|totals| totals.lowers)?;
-        let (asked, all) = (totals.asked, select::total(&self.workers));
-        let worth = Worth::of(asked);
-        let missing = |it: &Choice<'_>| asked.less(all.less(it.capacity));
+    /// Explains why a request to shrink removes nothing, and suggests the worker that comes
+    /// closest.
+    fn explain_no_shrink(&self) -> Option<String> {
+        let totals = self.totals.as_ref().filter(|totals| totals.shrinks)?;
+        let (desired, all) = (totals.desired, select::total(&self.workers));
+        let weights = CapacityWeights::of(desired);
+        let missing = |it: &WorkerOption<'_>| desired.saturating_sub(all.saturating_sub(it.capacity));
         let members = self.workers.iter().filter(|it| it.member);
-        let first = members.min_by_key(|it| (worth.of_capacity(missing(it)), it.name))?;
-        let left = all.less(first.capacity);
+        let first = members.min_by_key(|it| (weights.score(missing(it)), it.name))?;
+        let left = all.saturating_sub(first.capacity);
         let reasons = [
-            (left.cores < asked.cores).then(|| words::cpus(asked.cores)),
-            (left.memory < asked.memory).then(|| asked.memory.to_string()),
+            (left.cores < desired.cores).then(|| words::cpus(desired.cores)),
+            (left.memory < desired.memory).then(|| desired.memory.to_string()),
         ];
         let kept = reasons
             .into_iter()
@@ -250,21 +254,21 @@ impl Turn<'_> {
             let first = first.name;
             format!("`pooldeck pool resize {name} --remove {first}` lets it go all the same")
         };
-        let unnamed = self.unnamed(left, asked);
+        let omitted = self.omitted_dimension(left, desired);
         Some(format!(
-            "no server can go: without {} the pool has {}, less than the {kept} that it is asked for{unnamed}\nhint: {hint}",
+            "no server can go: without {} the pool has {}, less than the {kept} that it is asked for{omitted}\nhint: {hint}",
             first.name,
             words::size(left)
         ))
     }
 
-    /// A total that was not named stays as it was asked.
-    fn unnamed(&self, left: Capacity, asked: Capacity) -> &'static str {
-        match (self.wish.cores, self.wish.memory) {
-            (_, None) if left.memory < asked.memory => {
+    /// Points out when the limiting dimension is one that the request did not mention.
+    fn omitted_dimension(&self, left: Capacity, desired: Capacity) -> &'static str {
+        match (self.request.cores, self.request.memory) {
+            (_, None) if left.memory < desired.memory => {
                 "; memory was not named, so it stays as it was asked"
             }
-            (None, _) if left.cores < asked.cores => {
+            (None, _) if left.cores < desired.cores => {
                 "; CPUs were not named, so they stay as they were asked"
             }
             _ => "",
@@ -272,21 +276,21 @@ impl Turn<'_> {
     }
 }
 
-fn title(pool: &Pool, comes: &[ServerName], goes: &[ServerName]) -> String {
+fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName]) -> String {
     let name = &pool.name;
-    // Months later the history is to say which one it was.
+    // Name a single server, so that the run history identifies it.
     let by = |all: &[ServerName]| match all {
-        [one] => format!("1 server ({one})"),
+        [only] => format!("1 server ({only})"),
         all => words::count(all.len(), "server"),
     };
-    match (comes, goes) {
+    match (joining, leaving) {
         ([], []) => format!("{name} stays as it is"),
         (all, []) => format!("grow {name} by {}", by(all)),
         ([], all) => format!("shrink {name} by {}", by(all)),
-        ([come], [go]) => format!("change {name}: {come} in, {go} out"),
+        ([added], [removed]) => format!("change {name}: {added} in, {removed} out"),
         (all, out) => {
-            let comes = words::count(all.len(), "server");
-            format!("change {name}: {comes} in, {} out", out.len())
+            let joining = words::count(all.len(), "server");
+            format!("change {name}: {joining} in, {} out", out.len())
         }
     }
 }

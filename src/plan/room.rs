@@ -1,5 +1,4 @@
-//! Rooms: servers that can be one pool, by architecture, layer-2 subnet and sources.
-//! Must never let a pool reach over two of them.
+//! Decides which servers can share a pool, and picks the first members of a new one.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -7,88 +6,89 @@ use ipnet::Ipv4Net;
 
 use super::{
     Create, PlanError,
-    candidates::{Candidate, Out, Survey},
+    candidates::{Candidate, Exclusion, Survey},
     ranges, settings, version,
-    world::World,
+    world::PlanContext,
 };
-use crate::fleet::{Pool, Role, Sources};
+use crate::fleet::{Pool, Role, Repos};
 
-/// What all servers of a pool have in common when it is created.
-pub(super) type Room<'a> = (&'a str, Ipv4Net, &'a Sources);
+/// What all members of a pool share: architecture, layer-2 subnet and repositories.
+pub(super) type PlacementGroup<'a> = (&'a str, Ipv4Net, &'a Repos);
 
-/// The room of a candidate; sources named in the request stand for the inventory's.
-pub(super) fn of<'a>(it: &Candidate<'a>, wish: &'a Create) -> Room<'a> {
-    let sources = wish.sources.as_ref().unwrap_or(&it.server.sources);
-    (it.facts.arch.as_str(), it.subnet, sources)
+/// Repositories in the request override those of the inventory.
+pub(super) fn group_of<'a>(candidate: &Candidate<'a>, request: &'a Create) -> PlacementGroup<'a> {
+    let sources = request.sources.as_ref().unwrap_or(&candidate.server.repos);
+    (candidate.facts.arch.as_str(), candidate.subnet, sources)
 }
 
-/// Groups the candidates; with servers picked by hand only their room is left, and they must be in one.
-pub(super) fn split<'a>(
-    wish: &'a Create,
+/// Groups the candidates. Named servers must all be in one group, and only that group is returned.
+pub(super) fn group_candidates<'a>(
+    request: &'a Create,
     survey: &Survey<'a>,
-) -> Result<BTreeMap<Room<'a>, Vec<Candidate<'a>>>, PlanError> {
-    let mut rooms: BTreeMap<Room<'a>, Vec<Candidate<'a>>> = BTreeMap::new();
-    for it in &survey.candidates {
-        rooms.entry(of(it, wish)).or_default().push(it.clone());
+) -> Result<BTreeMap<PlacementGroup<'a>, Vec<Candidate<'a>>>, PlanError> {
+    let mut groups: BTreeMap<PlacementGroup<'a>, Vec<Candidate<'a>>> = BTreeMap::new();
+    for candidate in &survey.candidates {
+        groups.entry(group_of(candidate, request)).or_default().push(candidate.clone());
     }
     let mut picked = survey
         .candidates
         .iter()
-        .filter(|it| wish.servers.contains(it.name()));
+        .filter(|candidate| request.servers.contains(candidate.name()));
     if let Some(first) = picked.next() {
-        let room = of(first, wish);
-        if let Some(stranger) = picked.find(|it| of(it, wish) != room) {
+        let group = group_of(first, request);
+        if let Some(outlier) = picked.find(|candidate| group_of(candidate, request) != group) {
             return Err(PlanError::NotUsable {
-                server: stranger.name().clone(),
+                server: outlier.name().clone(),
                 what: "taken",
-                why: apart(first, stranger),
+                reason: describe_mismatch(first, outlier),
                 hint: "a pool needs one architecture, one subnet and one set of sources".to_owned(),
             });
         }
-        rooms.retain(|other, _| *other == room);
+        groups.retain(|other, _| *other == group);
     }
-    Ok(rooms)
+    Ok(groups)
 }
 
-/// Why two servers cannot be in one pool.
-pub(super) fn apart(one: &Candidate<'_>, other: &Candidate<'_>) -> String {
-    if one.facts.arch != other.facts.arch {
-        let (is, not) = (&other.facts.arch, &one.facts.arch);
-        format!("it is {is}, `{}` is {not}", one.name())
-    } else if one.subnet != other.subnet {
-        let (is, not) = (other.subnet, one.subnet);
-        format!("it is on the subnet {is}, `{}` on {not}", one.name())
+/// Explains why two servers cannot share a pool.
+pub(super) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) -> String {
+    if first.facts.arch != other.facts.arch {
+        let (actual, expected) = (&other.facts.arch, &first.facts.arch);
+        format!("it is {actual}, `{}` is {expected}", first.name())
+    } else if first.subnet != other.subnet {
+        let (actual, expected) = (other.subnet, first.subnet);
+        format!("it is on the subnet {actual}, `{}` on {expected}", first.name())
     } else {
-        format!("its `pooldeck_kubernetes` is not that of `{}`", one.name())
+        format!("its `pooldeck_kubernetes` is not that of `{}`", first.name())
     }
 }
 
-/// Leaves out candidates that cannot join this pool: another architecture, another subnet, unfit for its version.
-pub(super) fn keep_to(world: &World<'_>, pool: &Pool, survey: &mut Survey<'_>) {
-    let Some((name, head)) = pool.with_role(Role::ControlPlane).next() else {
+/// Excludes candidates whose architecture, network or runtime is incompatible with an existing
+/// pool.
+pub(super) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
+    let Some((name, control_plane)) = pool.with_role(Role::ControlPlane).next() else {
         return;
     };
-    let facts = world
+    let facts = context
         .observed
         .servers
         .get(name)
-        .and_then(|seen| seen.facts.as_ref());
+        .and_then(|status| status.facts.as_ref());
     let arch = facts
         .map(|facts| facts.arch.as_str())
         .filter(|arch| !arch.is_empty());
-    let version = version::by_now(world, pool, &[]).unwrap_or_else(|_| pool.version.clone());
-    let version = settings::version(&version).ok();
-    let stranger = |it: &Candidate<'_>| {
-        if let Some(arch) = arch.filter(|arch| *arch != it.facts.arch) {
-            return Some(format!("it is {}, {} is {arch}", it.facts.arch, pool.name));
+    let version = version::current_version(context, pool, &[]).unwrap_or_else(|_| pool.version.clone());
+    let version = settings::parse_version(&version).ok();
+    let incompatibility = |candidate: &Candidate<'_>| {
+        if let Some(arch) = arch.filter(|arch| *arch != candidate.facts.arch) {
+            return Some(format!("it is {}, {} is {arch}", candidate.facts.arch, pool.name));
         }
-        if !matches!(head.address, IpAddr::V4(address) if it.subnet.contains(&address)) {
-            let (is, not) = (it.subnet, head.address);
+        if !matches!(control_plane.address, IpAddr::V4(address) if candidate.subnet.contains(&address)) {
+            let (actual, expected) = (candidate.subnet, control_plane.address);
             return Some(format!(
-                "it is on the subnet {is}, where the control plane {not} is not"
+                "it is on the subnet {actual}, where the control plane {expected} is not"
             ));
         }
-        if let Some(net) = ranges::own_network(pool, it.facts) {
+        if let Some(net) = ranges::conflicting_network(pool, candidate.facts) {
             return Some(format!(
                 "its network {net} lies in the ranges of {}",
                 pool.name
@@ -96,13 +96,13 @@ pub(super) fn keep_to(world: &World<'_>, pool: &Pool, survey: &mut Survey<'_>) {
         }
         version
             .as_ref()
-            .and_then(|version| settings::unfit_for(version, it.facts))
+            .and_then(|version| settings::incompatibility(version, candidate.facts))
     };
     let all = std::mem::take(&mut survey.candidates);
-    for it in all {
-        match stranger(&it) {
-            None => survey.candidates.push(it),
-            Some(why) => survey.left_out.push(Out::unfit(it.name(), why)),
+    for candidate in all {
+        match incompatibility(&candidate) {
+            None => survey.candidates.push(candidate),
+            Some(reason) => survey.excluded.push(Exclusion::ineligible(candidate.name(), reason)),
         }
     }
 }

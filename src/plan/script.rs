@@ -1,46 +1,40 @@
-//! From a step to the script that is sent: the only place where the two meet.
-//! Must never choose: who was left out or put back is the run's fact, what follows from it is the plan's.
+//! Builds the script invocation for a step from the plan and the current state of its run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
 use super::{
-    Action, On, Plan, Step,
+    Action, RunsOn, Plan, Step,
     env::{BESIDE, ETCD},
     told,
 };
-use crate::fleet::{Epoch, FleetId, PoolName, Role, RunId, Script, ServerName, Verb};
+use crate::fleet::{Epoch, FleetId, PoolName, Role, RunId, Script, ServerName, ScriptVerb};
 
-/// What every script of a run is told, whatever its step.
+/// The run-wide values from which script variables are derived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunEnv {
-    /// Whose captain.
     pub fleet: FleetId,
-    /// Its term.
     pub epoch: Epoch,
-    /// The store, for people who read a claim.
+    /// Store location, recorded in claims for operators to read.
     pub store: String,
-    /// Who acts: `ops1 on jump1`.
+    /// User and host of the captain: `ops1 on jump1`.
     pub holder: String,
-    /// Which run.
     pub run: RunId,
-    /// Which pool; the one that is owed to, for a clean.
+    /// For a cleanup, the server's former pool.
     pub pool: Option<PoolName>,
-    /// The captain's clock.
     pub now: Timestamp,
-    /// Servers that the run goes on without.
-    pub left_out: BTreeSet<ServerName>,
-    /// Servers that were to leave and stay.
-    pub put_back: BTreeSet<ServerName>,
-    /// Disruption budgets that a person has overridden, by the server whose pods they keep.
+    /// Servers that the run continues without.
+    pub skipped: BTreeSet<ServerName>,
+    /// Servers whose removal was reverted.
+    pub reverted: BTreeSet<ServerName>,
+    /// PodDisruptionBudgets that the operator has overridden, by drained server.
     pub overridden: BTreeMap<ServerName, BTreeSet<String>>,
 }
 
 impl RunEnv {
-    /// Nobody's yet: whoever acts adds who, when, and what the run knows.
-    #[must_use]
-    pub const fn new(fleet: FleetId, run: RunId, pool: Option<PoolName>) -> Self {
+    /// Creates an environment with no holder, epoch or time; the caller fills those in.
+        pub const fn new(fleet: FleetId, run: RunId, pool: Option<PoolName>) -> Self {
         Self {
             fleet,
             epoch: Epoch(0),
@@ -49,19 +43,18 @@ impl RunEnv {
             run,
             pool,
             now: Timestamp::UNIX_EPOCH,
-            left_out: BTreeSet::new(),
-            put_back: BTreeSet::new(),
+            skipped: BTreeSet::new(),
+            reverted: BTreeSet::new(),
             overridden: BTreeMap::new(),
         }
     }
 
-    /// A script with what every script is told.
-    #[must_use]
-    pub fn script(&self, name: &'static str, verb: Verb, subject: &ServerName, on: On) -> Script {
+    /// Returns a script invocation with the variables that every script receives.
+        pub fn script(&self, name: &'static str, verb: ScriptVerb, target: &ServerName, on: RunsOn) -> Script {
         let pool = self.pool.as_ref().map_or("", PoolName::as_str);
         let on = match on {
-            On::Subject => "subject",
-            On::Executor => "executor",
+            RunsOn::Target => "subject",
+            RunsOn::ControlPlane => "executor",
         };
         Script::new(name, verb)
             .with("POOLDECK_FLEET", &self.fleet)
@@ -70,27 +63,26 @@ impl RunEnv {
             .with("POOLDECK_HOLDER", &self.holder)
             .with("POOLDECK_RUN", &self.run)
             .with("POOLDECK_POOL", &pool)
-            .with("POOLDECK_SERVER", subject)
+            .with("POOLDECK_SERVER", target)
             .with("POOLDECK_ON", &on)
             .with("POOLDECK_AT", &self.now)
     }
 }
 
-/// The script of a step of that plan; `step` may have been given more time.
-#[must_use]
-pub fn script(step: &Step, verb: Verb, env: &RunEnv, plan: &Plan) -> Script {
+/// Returns the script invocation for `step`, whose timeout may differ from the one in `plan`.
+pub fn script(step: &Step, verb: ScriptVerb, env: &RunEnv, plan: &Plan) -> Script {
     let pool = plan.pool.as_ref();
-    let member = pool.and_then(|pool| pool.members.get(&step.subject));
+    let member = pool.and_then(|pool| pool.members.get(&step.target));
     let role = member.map_or(Role::Worker, |member| member.role);
     let mut script = env
-        .script(step.action.script(), verb, &step.subject, step.action.on())
+        .script(step.action.script(), verb, &step.target, step.action.runs_on())
         .with("POOLDECK_STEP", &step.id.0)
-        .with("POOLDECK_ROLE", &role.word())
-        .with("POOLDECK_LIMIT", &step.deadline);
+        .with("POOLDECK_ROLE", &role.as_str())
+        .with("POOLDECK_LIMIT", &step.timeout_s);
     script.env.extend(step.env.clone());
     script.env.remove(BESIDE);
-    told::tell(&mut script.env, step, plan, env);
-    let overridden = env.overridden.get(&step.subject);
+    told::add_peer_env(&mut script.env, step, plan, env);
+    let overridden = env.overridden.get(&step.target);
     if let (Action::Drain, Some(budgets)) = (step.action, overridden) {
         let names: Vec<&str> = budgets.iter().map(String::as_str).collect();
         let names = names.join(" ");
@@ -99,10 +91,9 @@ pub fn script(step: &Step, verb: Verb, env: &RunEnv, plan: &Plan) -> Script {
     script
 }
 
-/// The script that mints what a step needs and nobody keeps; runs on a control plane.
-#[must_use]
+/// Returns the script that creates a step's join token on a control plane, if the step needs one.
 pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
-    // Long enough for a join's own time limits, short enough to be worthless tomorrow.
+    // Longer than the join timeout, but short enough to limit the damage of a leak.
     const TOKEN_SECONDS: u32 = 900;
     (step.action == Action::Join).then(|| {
         let role = if step.env.contains_key(ETCD) {
@@ -110,10 +101,10 @@ pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
         } else {
             Role::Worker
         };
-        env.script("token", Verb::Fetch, &step.subject, On::Executor)
-            .with("POOLDECK_ROLE", &role.word())
+        env.script("token", ScriptVerb::Fetch, &step.target, RunsOn::ControlPlane)
+            .with("POOLDECK_ROLE", &role.as_str())
             .with("POOLDECK_STEP", &step.id.0)
-            .with("POOLDECK_NODE", &step.subject)
+            .with("POOLDECK_NODE", &step.target)
             .with("POOLDECK_TTL", &TOKEN_SECONDS)
     })
 }

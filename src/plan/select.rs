@@ -1,6 +1,7 @@
-//! Selection: which servers move. Fewest moved, least over what was asked, least lost, most alike in size, best spread over zones, name;
-//! and of who goes, those that take no pods now before those that do.
-//! Must never release a server for a wish that lowers nothing, nor keep one that could go for a wish that lowers.
+//! Selects the workers that join or leave a pool to reach a desired capacity.
+//!
+//! [`SelectionRank`] defines the order of preference. A request that lowers nothing removes no
+//! worker; one that shrinks keeps no unnecessary worker.
 
 mod greedy;
 mod search;
@@ -12,170 +13,166 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fleet::{Bytes, Capacity, ServerName};
 
-pub(super) use self::worth::Worth;
+pub(super) use self::worth::CapacityWeights;
 
-/// A server that may be a worker of the pool afterwards.
+/// A current or potential worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Choice<'a> {
-    /// Its name.
+pub(super) struct WorkerOption<'a> {
     pub name: &'a ServerName,
-    /// Its hardware.
     pub capacity: Capacity,
-    /// Servers of one zone may fail together.
     pub zone: Option<&'a str>,
-    /// It is a worker of the pool now: moving it takes it out. Else moving it brings it in.
+    /// Whether it is a worker now. Moving a member removes it; moving any other server adds it.
     pub member: bool,
-    /// It is a worker that takes no pods now.
-    pub rests: bool,
-    /// Pods on it that would lose something, or that a budget keeps there: none leaves it as lightly as the others.
-    pub bound: usize,
+    /// A member that currently accepts no pods.
+    pub unschedulable: bool,
+    /// Number of pods that would lose data or block a drain.
+    pub disrupted_pods: usize,
 }
 
-/// What the selection is held to.
+/// The constraints of one search.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wish<'s, 'a> {
-    /// What the workers' hardware in all should come closest to.
-    pub asked: Capacity,
-    /// What it must not fall below: what was asked, or a little less where that is taken.
+pub(super) struct SelectionGoal<'s, 'a> {
+    /// The total worker capacity to approach.
+    pub desired: Capacity,
+    /// The minimum acceptable total.
     pub floor: Capacity,
-    /// The wish lowers something: afterwards no free server may be one that could go.
-    pub lowers: bool,
-    /// Workers that are in the pool afterwards in any case: members that may not go, servers picked by hand.
-    pub kept: &'s [Choice<'a>],
+    /// Members may be removed, and no unnecessary one may remain.
+    pub shrinks: bool,
+    /// Workers that are part of every solution.
+    pub fixed: &'s [WorkerOption<'a>],
 }
 
-/// What a set of workers is judged by, best first; comparing two is comparing them in this order.
+/// The quality of a solution. Lower is better, compared in field order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Merit<'a> {
-    /// Servers that come or go.
+pub(super) struct SelectionRank<'a> {
+    /// Number of servers that join or leave.
     pub moved: usize,
-    /// Worth of what is above what was asked, or below it.
-    pub off: u128,
-    /// Pods that lose something with who goes, or hold that up.
-    pub lost: usize,
-    /// Worth that lies between the largest and the smallest worker, each dimension for itself.
-    pub apart: u128,
+    /// Weighted distance from the desired capacity.
+    pub distance: u128,
+    /// Pods on leaving workers that would lose data or block a drain.
+    pub disrupted_pods: usize,
+    /// Weighted difference between the largest and smallest worker.
+    pub size_spread: u128,
     /// Workers in the fullest zone.
-    pub crowd: usize,
-    /// Who is in the pool, by name.
+    pub largest_zone: usize,
+    /// Sorted names, as a deterministic tie-breaker.
     pub workers: Vec<&'a ServerName>,
 }
 
-/// Which of `free` move, as indices into it; none when not even all of them reach the floor.
+/// Returns the indices of the servers in `movable` that join or leave, or `None` if the floor is
+/// unreachable.
 ///
-/// Exact while the search stays within its budget, which it always does for ten free servers; beyond it,
-/// the best that greed, improvement and the search so far have found. The same input gives the same answer.
-pub(super) fn select(wish: &Wish<'_, '_>, free: &[Choice<'_>]) -> Option<BTreeSet<usize>> {
-    if !total(wish.kept.iter().chain(free)).covers(wish.floor) {
+/// Deterministic. Optimal if the search finishes within its budget, which it always does for up to
+/// ten servers; otherwise the best solution found.
+pub(super) fn select(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>]) -> Option<BTreeSet<usize>> {
+    if !total(goal.fixed.iter().chain(movable)).covers(goal.floor) {
         return None;
     }
-    let worth = Worth::of(wish.asked);
-    let enough = greedy::moves(wish, free, worth).len();
-    let narrowed = narrow(free, enough);
-    let few: Vec<Choice<'_>> = narrowed.iter().map(|index| free[*index]).collect();
-    let mut first = greedy::moves(wish, &few, worth);
-    greedy::swap(wish, &few, worth, &mut first);
-    let mut best = search::improve(wish, &few, worth, first);
-    keep_who_works(wish, &few, worth, &mut best);
+    let weights = CapacityWeights::of(goal.desired);
+    let enough = greedy::moves(goal, movable, weights).len();
+    let narrowed = narrow(movable, enough);
+    let shortlist: Vec<WorkerOption<'_>> = narrowed.iter().map(|index| movable[*index]).collect();
+    let mut first = greedy::moves(goal, &shortlist, weights);
+    greedy::swap(goal, &shortlist, weights, &mut first);
+    let mut best = search::improve(goal, &shortlist, weights, first);
+    prefer_removing_unschedulable(goal, &shortlist, weights, &mut best);
     Some(best.into_iter().map(|index| narrowed[index]).collect())
 }
 
-/// Lets whoever takes no pods now go in the place of one that does, whatever their sizes: nobody means the one that does the work.
-fn keep_who_works(
-    wish: &Wish<'_, '_>,
-    free: &[Choice<'_>],
-    worth: Worth,
+/// Removes unschedulable workers in place of schedulable ones wherever the constraints allow it.
+fn prefer_removing_unschedulable(
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    weights: CapacityWeights,
     moves: &mut BTreeSet<usize>,
 ) {
     for working in moves.clone() {
-        if !free[working].member || free[working].rests {
+        if !movable[working].member || movable[working].unschedulable {
             continue;
         }
-        let rests = (0..free.len()).filter(|index| free[*index].rests && !moves.contains(index));
-        let instead = rests.map(|index| {
+        let unschedulable = (0..movable.len()).filter(|index| movable[*index].unschedulable && !moves.contains(index));
+        let instead = unschedulable.map(|index| {
             let mut other = moves.clone();
             other.remove(&working);
             other.insert(index);
             other
         });
-        let allowed = instead.filter(|other| allowed(wish, free, other));
-        if let Some(best) = allowed.min_by_key(|other| merit(wish, free, other, worth)) {
+        let allowed = instead.filter(|other| allowed(goal, movable, other));
+        if let Some(best) = allowed.min_by_key(|other| rank(goal, movable, other, weights)) {
             *moves = best;
         }
     }
 }
 
-/// Hardware in all.
-pub(super) fn total<'a>(all: impl IntoIterator<Item = &'a Choice<'a>>) -> Capacity {
+pub(super) fn total<'a>(all: impl IntoIterator<Item = &'a WorkerOption<'a>>) -> Capacity {
     all.into_iter().map(|it| it.capacity).sum()
 }
 
-/// Of spare servers that only their names tell apart, no more than `most` can ever be needed: the first by name.
-fn narrow(free: &[Choice<'_>], most: usize) -> Vec<usize> {
-    let mut order: Vec<usize> = (0..free.len()).collect();
-    order.sort_by_key(|index| free[*index].name);
+/// Keeps only the first `limit` of each set of interchangeable spare servers.
+fn narrow(movable: &[WorkerOption<'_>], limit: usize) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..movable.len()).collect();
+    order.sort_by_key(|index| movable[*index].name);
     let mut taken: BTreeMap<(u32, Bytes, Option<&str>), usize> = BTreeMap::new();
     order.retain(|index| {
-        let it = &free[*index];
+        let it = &movable[*index];
         let alike = taken
             .entry((it.capacity.cores, it.capacity.memory, it.zone))
             .or_default();
         *alike += usize::from(!it.member);
-        it.member || *alike <= most
+        it.member || *alike <= limit
     });
     order
 }
 
 /// The workers after the moves.
 pub(super) fn after<'a>(
-    wish: &Wish<'_, 'a>,
-    free: &[Choice<'a>],
+    goal: &SelectionGoal<'_, 'a>,
+    movable: &[WorkerOption<'a>],
     moves: &BTreeSet<usize>,
-) -> Vec<Choice<'a>> {
-    let stay = free
+) -> Vec<WorkerOption<'a>> {
+    let stay = movable
         .iter()
         .enumerate()
         .filter(|(index, it)| it.member != moves.contains(index))
         .map(|(_, it)| *it);
-    wish.kept.iter().copied().chain(stay).collect()
+    goal.fixed.iter().copied().chain(stay).collect()
 }
 
-/// True when these moves are allowed at all.
-pub(super) fn allowed(wish: &Wish<'_, '_>, free: &[Choice<'_>], moves: &BTreeSet<usize>) -> bool {
-    let sum = total(&after(wish, free, moves));
-    if !sum.covers(wish.floor) || (!wish.lowers && moves.iter().any(|index| free[*index].member)) {
+/// Returns whether the moves satisfy the constraints.
+pub(super) fn allowed(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], moves: &BTreeSet<usize>) -> bool {
+    let sum = total(&after(goal, movable, moves));
+    if !sum.covers(goal.floor) || (!goal.shrinks && moves.iter().any(|index| movable[*index].member)) {
         return false;
     }
-    let spare = sum.less(wish.floor);
-    // What was brought in and could go again is never worth its move, lowered or not.
-    !free.iter().enumerate().any(|(index, it)| {
+    let surplus = sum.saturating_sub(goal.floor);
+    // An unnecessary new server is never acceptable, even when growing.
+    !movable.iter().enumerate().any(|(index, it)| {
         let stays = it.member != moves.contains(&index);
-        stays && (wish.lowers || !it.member) && spare.covers(it.capacity)
+        stays && (goal.shrinks || !it.member) && surplus.covers(it.capacity)
     })
 }
 
-/// How good these moves are.
-pub(super) fn merit<'a>(
-    wish: &Wish<'_, 'a>,
-    free: &[Choice<'a>],
+pub(super) fn rank<'a>(
+    goal: &SelectionGoal<'_, 'a>,
+    movable: &[WorkerOption<'a>],
     moves: &BTreeSet<usize>,
-    worth: Worth,
-) -> Merit<'a> {
-    let workers = after(wish, free, moves);
+    weights: CapacityWeights,
+) -> SelectionRank<'a> {
+    let workers = after(goal, movable, moves);
     let sum = total(&workers);
     let mut names: Vec<&ServerName> = workers.iter().map(|it| it.name).collect();
     names.sort_unstable();
-    Merit {
+    SelectionRank {
         moved: moves.len(),
-        off: worth.off(sum, wish.asked),
-        lost: moves.iter().map(|index| free[*index].bound).sum(),
-        apart: apart(&workers, worth),
-        crowd: crowd(&workers),
+        distance: weights.distance(sum, goal.desired),
+        disrupted_pods: moves.iter().map(|index| movable[*index].disrupted_pods).sum(),
+        size_spread: size_spread(&workers, weights),
+        largest_zone: largest_zone(&workers),
         workers: names,
     }
 }
 
-fn apart(workers: &[Choice<'_>], worth: Worth) -> u128 {
+fn size_spread(workers: &[WorkerOption<'_>], weights: CapacityWeights) -> u128 {
     let cores = || workers.iter().map(|it| it.capacity.cores);
     let memory = || workers.iter().map(|it| it.capacity.memory);
     let largest = Capacity::new(
@@ -186,10 +183,10 @@ fn apart(workers: &[Choice<'_>], worth: Worth) -> u128 {
         cores().min().unwrap_or_default(),
         memory().min().unwrap_or_default(),
     );
-    worth.of_capacity(largest.less(smallest))
+    weights.score(largest.saturating_sub(smallest))
 }
 
-fn crowd(workers: &[Choice<'_>]) -> usize {
+fn largest_zone(workers: &[WorkerOption<'_>]) -> usize {
     let mut zones: Vec<&str> = workers.iter().filter_map(|it| it.zone).collect();
     zones.sort_unstable();
     zones

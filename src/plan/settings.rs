@@ -1,64 +1,62 @@
-//! A pool's version and where its packages and images come from.
-//! Must never take a repository on trust that does not say so.
+//! Validates Kubernetes versions and resolves package and image repositories.
 
 use semver::Version;
 
 use super::PlanError;
-use crate::fleet::{Facts, Sources};
+use crate::fleet::{Facts, Repos};
 
-/// The first minor whose kubeadm reads v1beta4, the only format that is written here.
+/// The first minor version whose kubeadm reads v1beta4 configuration.
 const FIRST_MINOR: u64 = 31;
 /// The first minor that refuses cgroup v1.
 const NO_CGROUP_V1: u64 = 35;
 /// The last minor that runs on containerd 1.x.
 const LAST_CONTAINERD_1: u64 = 35;
-/// The community's image registry.
-const IMAGES: &str = "registry.k8s.io";
+const DEFAULT_REGISTRY: &str = "registry.k8s.io";
 
-/// Where a node's packages and images come from, with every default filled in.
+/// Package and image locations with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Supply {
+pub(super) struct ResolvedRepos {
     /// apt repository.
     pub packages: String,
-    /// URL of its signing key; empty where it has none and that is allowed.
+    /// URL of the signing key. Empty for an unsigned repository.
     pub key: String,
-    /// Registry with prefix.
+    /// Registry host and path prefix.
     pub images: String,
-    /// `images` was named: kubeadm must be told.
-    pub own_images: bool,
+    /// Whether `images` differs from kubeadm's default.
+    pub custom_images: bool,
     /// Plain http and an unsigned repository are allowed.
     pub plain_http: bool,
 }
 
-/// A version as `v1.33.13`.
+/// Parses a version such as `v1.33.13`.
 ///
 /// # Errors
-/// [`PlanError::Setting`] when it is none, or too old.
-pub(super) fn version(text: &str) -> Result<Version, PlanError> {
+/// If it is malformed or unsupported.
+pub(super) fn parse_version(text: &str) -> Result<Version, PlanError> {
     let version = Version::parse(text.trim_start_matches('v')).map_err(|_| {
         PlanError::Setting(format!(
             "`{text}` is not a version of Kubernetes\nhint: write it whole, such as `{}`",
-            super::site::TESTED
+            super::site::TESTED_VERSION
         ))
     })?;
     if version.major > 1 {
         return Err(PlanError::Setting(format!(
             "`{text}` is no version of Kubernetes that there is\nhint: `{}` is tested",
-            super::site::TESTED
+            super::site::TESTED_VERSION
         )));
     }
     if version.major < 1 || version.minor < FIRST_MINOR {
         return Err(PlanError::Setting(format!(
             "`{text}` is too old: kubeadm reads its configuration in the format v1beta4 from v1.{FIRST_MINOR} on\nhint: `{}` is tested",
-            super::site::TESTED
+            super::site::TESTED_VERSION
         )));
     }
     Ok(version)
 }
 
-/// What nobody knows of a version of another minor than the tested one.
+/// Returns a warning if the minor version differs from the tested one.
 pub(super) fn untested(version: &Version) -> Option<String> {
-    let tested = self::version(super::site::TESTED).ok()?;
+    let tested = self::parse_version(super::site::TESTED_VERSION).ok()?;
     (version.minor != tested.minor).then(|| {
         format!(
             "whether Kubernetes v{version} exists and comes up: tested is v{tested}, and v1.{FIRST_MINOR} is the oldest that can be"
@@ -66,8 +64,8 @@ pub(super) fn untested(version: &Version) -> Option<String> {
     })
 }
 
-/// Why a server cannot run this version; none when it can as far as is known.
-pub(super) fn unfit_for(version: &Version, facts: &Facts) -> Option<String> {
+/// Returns why a server cannot run `version`, if a reason is known.
+pub(super) fn incompatibility(version: &Version, facts: &Facts) -> Option<String> {
     if facts.cgroup == 1 && version.minor >= NO_CGROUP_V1 {
         return Some(format!("cgroup v1: Kubernetes v{version} wants cgroup v2"));
     }
@@ -76,23 +74,23 @@ pub(super) fn unfit_for(version: &Version, facts: &Facts) -> Option<String> {
         .then(|| format!("containerd {containerd}: Kubernetes v{version} wants 2.0 or newer"))
 }
 
-impl Supply {
-    /// The defaults of the community where `sources` names nothing; its package repository is one per minor version.
+impl ResolvedRepos {
+    /// Fills in the upstream defaults. pkgs.k8s.io has one repository per minor version.
     ///
     /// # Errors
-    /// [`PlanError::Setting`] when plain http or a missing key is not allowed.
-    pub fn of(sources: &Sources, version: &Version) -> Result<Self, PlanError> {
-        let community = format!(
+    /// If the repository is insecure and `sources` does not allow that.
+    pub fn of(sources: &Repos, version: &Version) -> Result<Self, PlanError> {
+        let upstream = format!(
             "https://pkgs.k8s.io/core:/stable:/v1.{}/deb/",
             version.minor
         );
         let packages = sources
             .packages
             .clone()
-            .unwrap_or_else(|| community.clone());
+            .unwrap_or_else(|| upstream.clone());
         let key = match (&sources.packages_key, &sources.packages) {
             (Some(key), _) => key.clone(),
-            (None, None) => format!("{community}Release.key"),
+            (None, None) => format!("{upstream}Release.key"),
             (None, Some(_)) => String::new(),
         };
         if !sources.plain_http {
@@ -110,15 +108,15 @@ impl Supply {
         Ok(Self {
             packages,
             key,
-            images: sources.images.clone().unwrap_or_else(|| IMAGES.to_owned()),
-            own_images: sources.images.is_some(),
+            images: sources.images.clone().unwrap_or_else(|| DEFAULT_REGISTRY.to_owned()),
+            custom_images: sources.images.is_some(),
             plain_http: sources.plain_http,
         })
     }
 
-    /// URLs that a server must reach before anything is begun.
+    /// Returns the URLs that preflight must reach, separated by spaces.
     pub fn mirrors(&self) -> String {
-        let scheme = if self.plain_http && self.own_images {
+        let scheme = if self.plain_http && self.custom_images {
             "http"
         } else {
             "https"
@@ -130,8 +128,7 @@ impl Supply {
         )
     }
 
-    /// For people: `packages from … images from …`.
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         let trust = if self.key.is_empty() {
             ", unsigned as allowed"
         } else {

@@ -1,24 +1,24 @@
-//! The captain's own place: what the planner must know beside fleet and knowledge, and cannot see in either.
-//! Must never be guessed: an empty site protects nothing, so whoever plans for real fills it in.
+//! Facts about the captain's host that affect planning.
 
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::MachineId;
 
-/// The newest version that the project's lab proves, end to end, on servers that boot.
-pub const TESTED: &str = "v1.33.13";
+/// The newest Kubernetes version tested end to end in the lab.
+pub const TESTED_VERSION: &str = "v1.33.13";
 
-/// Where the captain runs and what it takes when nobody says otherwise.
+/// The captain's host and its defaults. The `Default` value protects no host or network, so
+/// production code must fill it in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Site {
-    /// The captain's own machine: never usable, whatever its name in the inventory.
+    /// This machine is never added to a pool.
     pub machine: Option<MachineId>,
-    /// Its addresses with their prefix (`10.0.0.5/24`) and the destinations of its routes: no pool's range may hold them.
+    /// Its addresses (`10.0.0.5/24`) and route destinations, which pool CIDRs must avoid.
     pub networks: Vec<String>,
-    /// Its logins hang on an agent that goes when somebody logs out.
+    /// SSH authentication depends on a forwarded agent, which disappears at logout.
     pub forwarded_agent: bool,
-    /// The version for new pools where neither the request nor the inventory names one.
+    /// Kubernetes version used when neither the request nor the inventory gives one.
     pub version: String,
 }
 
@@ -28,7 +28,7 @@ impl Default for Site {
             machine: None,
             networks: Vec::new(),
             forwarded_agent: false,
-            version: TESTED.to_owned(),
+            version: TESTED_VERSION.to_owned(),
         }
     }
 }

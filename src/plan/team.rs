@@ -1,205 +1,202 @@
-//! The team of a new pool: the smallest control planes that leave enough, and the workers.
-//! Must never take a server for both.
 
 use semver::Version;
 
 use super::{
-    Create, Offer, PlanError,
-    candidates::{Candidate, Out},
+    Create, NearMatch, PlanError,
+    candidates::{Candidate, Exclusion},
     env::CONTROL_PLANE_DISK,
     error::Shortage,
-    room::Room,
-    select::{Choice, Merit, Worth},
-    settings::{self, Supply},
+    room::PlacementGroup,
+    select::{WorkerOption, SelectionRank, CapacityWeights},
+    settings::{self, ResolvedRepos},
     words,
-    workers::{self, Ask},
-    world::World,
+    workers::{self, WorkerQuery},
+    world::PlanContext,
 };
-use crate::fleet::{Bytes, Capacity, Sources};
+use crate::fleet::{Bytes, Capacity, Repos};
 
-/// What a control plane needs: kubeadm asks for two CPUs and 1,700 MB, which is what a kernel leaves of 2 GiB.
-const CONTROL_PLANE: Capacity = Capacity::new(2, Bytes(1_700 << 20));
+/// kubeadm's minimum: 2 CPUs and 1700 MB, which is what the kernel leaves of 2 GiB.
+const MIN_CONTROL_PLANE: Capacity = Capacity::new(2, Bytes(1_700 << 20));
 
-/// Another zone is worth a control plane that is up to so many times as large as the one that would do.
-const SPREAD: u128 = 2;
+/// A control plane may be this many times larger than necessary if that adds a zone.
+const MAX_OVERSIZE_FOR_ZONE: u128 = 2;
 
-/// The servers of one room that make the pool.
-pub(super) struct Team<'a> {
-    /// By name: the first one makes the cluster, the others join it.
+/// The initial members and settings of a new pool.
+pub(super) struct Placement<'a> {
+    /// Sorted by name. The first runs `kubeadm init`.
     pub control_planes: Vec<Candidate<'a>>,
-    /// No smaller fit ones were needed as workers instead.
+    /// False if smaller eligible servers were needed as workers.
     pub smallest: bool,
     pub workers: Vec<Candidate<'a>>,
-    pub merit: Merit<'a>,
-    pub offer: Option<Offer>,
+    pub rank: SelectionRank<'a>,
+    pub near_match: Option<NearMatch>,
     pub version: Version,
-    pub supply: Supply,
-    pub sources: Sources,
+    pub repos: ResolvedRepos,
+    pub sources: Repos,
 }
 
-/// The pool that one room can give.
-pub(super) fn team<'a>(
-    world: &World<'_>,
-    wish: &Create,
-    (_, _, sources): Room<'a>,
+/// Picks the smallest control planes of a group that leave enough capacity for the workers.
+pub(super) fn place<'a>(
+    context: &PlanContext<'_>,
+    request: &Create,
+    (_, _, sources): PlacementGroup<'a>,
     candidates: Vec<Candidate<'a>>,
-    left_out: &mut Vec<Out>,
-) -> Result<Team<'a>, PlanError> {
-    let named = wish.version.as_ref().or(sources.version.as_ref());
-    let version = settings::version(named.unwrap_or(&world.site.version))?;
-    let supply = Supply::of(sources, &version)?;
-    let able = able(wish, &version, candidates, left_out)?;
-    let picked = |it: &Candidate<'_>| wish.servers.contains(it.name());
-    let mut heads: Vec<&Candidate<'a>> = able
+    excluded: &mut Vec<Exclusion>,
+) -> Result<Placement<'a>, PlanError> {
+    let named = request.version.as_ref().or(sources.version.as_ref());
+    let version = settings::parse_version(named.unwrap_or(&context.site.version))?;
+    let repos = ResolvedRepos::of(sources, &version)?;
+    let compatible = filter_by_version(request, &version, candidates, excluded)?;
+    let picked = |candidate: &Candidate<'_>| request.servers.contains(candidate.name());
+    let mut eligible: Vec<&Candidate<'a>> = compatible
         .iter()
-        .filter(|it| !picked(it) && can_control(it))
+        .filter(|candidate| !picked(candidate) && can_be_control_plane(candidate))
         .collect();
-    let usual = Worth::of(Capacity::default());
-    heads.sort_by_key(|it| (usual.of_capacity(it.capacity), it.name()));
-    let size = |it: &Candidate<'_>| usual.of_capacity(it.capacity);
-    let count = usize::from(wish.control_planes);
-    let Some(smallest) = spread(&heads, count, size) else {
-        return Err(no_head(wish, heads.len(), able.len()));
+    let weights = CapacityWeights::of(Capacity::default());
+    eligible.sort_by_key(|candidate| (weights.score(candidate.capacity), candidate.name()));
+    let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
+    let count = usize::from(request.control_planes);
+    let Some(smallest) = spread_over_zones(&eligible, count, size) else {
+        return Err(too_few_control_planes(request, eligible.len(), compatible.len()));
     };
     let mut short = None;
-    for from in 0..heads.len() {
-        let Some(chosen) = spread(&heads[from..], count, size) else {
+    for from in 0..eligible.len() {
+        let Some(chosen) = spread_over_zones(&eligible[from..], count, size) else {
             break;
         };
-        let rest: Vec<Choice<'a>> = able
+        let rest: Vec<WorkerOption<'a>> = compatible
             .iter()
-            .filter(|it| !has(&chosen, it))
-            .map(choice)
+            .filter(|candidate| !contains(&chosen, candidate))
+            .map(worker_option)
             .collect();
-        match attempt(wish, rest) {
-            Ok(settled) => {
-                let works = |it: &&Candidate<'a>| {
-                    settled
+        match select_workers(request, rest) {
+            Ok(selection) => {
+                let is_worker = |candidate: &&Candidate<'a>| {
+                    selection
                         .workers
                         .iter()
-                        .any(|worker| worker.name == it.name())
+                        .any(|worker| worker.name == candidate.name())
                 };
-                return Ok(Team {
+                return Ok(Placement {
                     smallest: from == 0,
-                    workers: able.iter().filter(works).cloned().collect(),
+                    workers: compatible.iter().filter(is_worker).cloned().collect(),
                     control_planes: chosen.into_iter().cloned().collect(),
-                    merit: settled.merit,
-                    offer: settled.offer,
+                    rank: selection.rank,
+                    near_match: selection.near_match,
                     version,
-                    supply,
+                    repos,
                     sources: sources.clone(),
                 });
             }
-            Err(offer) => short = short.or(offer),
+            Err(near_match) => short = short.or(near_match),
         }
     }
-    let rest = able
+    let rest = compatible
         .iter()
-        .filter(|it| !has(&smallest, it) && (wish.servers.is_empty() || picked(it)));
-    Err(shortage(wish.asked, rest, left_out, short))
+        .filter(|candidate| !contains(&smallest, candidate) && (request.servers.is_empty() || picked(candidate)));
+    Err(shortage(request.desired, rest, excluded, short))
 }
 
-/// As its preflight will ask; a disk of which nothing is known is looked at there.
-fn can_control(it: &Candidate<'_>) -> bool {
-    let disk = it.facts.disk_total.0 == 0 || it.facts.disk_free.0 >= CONTROL_PLANE_DISK;
-    disk && it.capacity.covers(CONTROL_PLANE)
+/// Mirrors the preflight check. An unknown disk size is left for preflight to judge.
+fn can_be_control_plane(candidate: &Candidate<'_>) -> bool {
+    let disk = candidate.facts.disk_total.0 == 0 || candidate.facts.disk_free.0 >= CONTROL_PLANE_DISK;
+    disk && candidate.capacity.covers(MIN_CONTROL_PLANE)
 }
 
-fn has(chosen: &[&Candidate<'_>], it: &Candidate<'_>) -> bool {
-    chosen.iter().any(|other| other.name() == it.name())
+fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> bool {
+    chosen.iter().any(|other| other.name() == candidate.name())
 }
 
-/// The first so many of `heads`, which are sorted by size, but spread over zones: those of one zone fail together, and with more than
-/// half of them the pool does.
-fn spread<'b, 'a>(
-    heads: &[&'b Candidate<'a>],
+/// Picks `count` servers from `eligible`, which is sorted by size. Prefers distinct zones so that a
+/// zone failure keeps quorum.
+fn spread_over_zones<'b, 'a>(
+    eligible: &[&'b Candidate<'a>],
     count: usize,
     size: impl Fn(&Candidate<'_>) -> u128,
 ) -> Option<Vec<&'b Candidate<'a>>> {
-    let largest = SPREAD * size(heads.get(count.checked_sub(1)?)?);
+    let largest = MAX_OVERSIZE_FOR_ZONE * size(eligible.get(count.checked_sub(1)?)?);
     let mut chosen: Vec<&'b Candidate<'a>> = Vec::new();
     while chosen.len() < count {
-        let crowd = |it: &&&Candidate<'_>| {
-            let zone = &it.server.zone;
+        let zone_count = |candidate: &&&Candidate<'_>| {
+            let zone = &candidate.server.zone;
             let same = chosen.iter().filter(|other| other.server.zone == *zone);
             zone.as_ref().map_or(0, |_| same.count())
         };
-        let free = heads.iter().filter(|it| !has(&chosen, it));
-        let next = free.filter(|it| size(it) <= largest).min_by_key(crowd)?;
+        let free = eligible.iter().filter(|candidate| !contains(&chosen, candidate));
+        let next = free.filter(|candidate| size(candidate) <= largest).min_by_key(zone_count)?;
         chosen.push(next);
     }
-    chosen.sort_by_key(|it| it.name());
+    chosen.sort_by_key(|candidate| candidate.name());
     Some(chosen)
 }
 
-/// Workers from the rest of a room: those picked by hand, else chosen.
-fn attempt<'a>(
-    wish: &Create,
-    rest: Vec<Choice<'a>>,
-) -> Result<workers::Settled<'a>, Option<Offer>> {
-    let (kept, free) = if wish.servers.is_empty() {
+/// Uses the named workers, or selects them from `rest`.
+fn select_workers<'a>(
+    request: &Create,
+    rest: Vec<WorkerOption<'a>>,
+) -> Result<workers::WorkerSelection<'a>, Option<NearMatch>> {
+    let (fixed, free) = if request.servers.is_empty() {
         (Vec::new(), rest)
     } else {
-        let picked = rest.into_iter().filter(|it| wish.servers.contains(it.name));
+        let picked = rest.into_iter().filter(|candidate| request.servers.contains(candidate.name));
         (picked.collect(), Vec::new())
     };
-    workers::settle(&Ask {
-        asked: wish.asked,
-        lowers: false,
-        kept: &kept,
-        free: &free,
-        accept_less: wish.accept_less,
+    workers::choose(&WorkerQuery {
+        desired: request.desired,
+        shrinks: false,
+        fixed: &fixed,
+        movable: &free,
+        accept_less: request.accept_less,
     })
 }
 
-/// Candidates that can run the version; one picked by hand that cannot is refused by name.
-fn able<'a>(
-    wish: &Create,
+/// Keeps the candidates that can run `version`. Fails if a named server cannot.
+fn filter_by_version<'a>(
+    request: &Create,
     version: &Version,
     candidates: Vec<Candidate<'a>>,
-    left_out: &mut Vec<Out>,
+    excluded: &mut Vec<Exclusion>,
 ) -> Result<Vec<Candidate<'a>>, PlanError> {
-    let mut able = Vec::new();
-    for it in candidates {
-        match settings::unfit_for(version, it.facts) {
-            None => able.push(it),
-            Some(why) if wish.servers.contains(it.name()) => {
+    let mut filter_by_version = Vec::new();
+    for candidate in candidates {
+        match settings::incompatibility(version, candidate.facts) {
+            None => filter_by_version.push(candidate),
+            Some(reason) if request.servers.contains(candidate.name()) => {
                 return Err(PlanError::NotUsable {
-                    server: it.name().clone(),
+                    server: candidate.name().clone(),
                     what: "taken",
-                    why,
+                    reason,
                     hint: "choose another server, or another version".to_owned(),
                 });
             }
-            Some(why) => left_out.push(Out::unfit(it.name(), why)),
+            Some(reason) => excluded.push(Exclusion::ineligible(candidate.name(), reason)),
         }
     }
-    Ok(able)
+    Ok(filter_by_version)
 }
 
-/// A candidate as the selection sees it.
-pub(super) fn choice<'a>(it: &Candidate<'a>) -> Choice<'a> {
-    Choice {
-        name: &it.server.name,
-        capacity: it.capacity,
-        zone: it.server.zone.as_deref(),
+pub(super) fn worker_option<'a>(candidate: &Candidate<'a>) -> WorkerOption<'a> {
+    WorkerOption {
+        name: &candidate.server.name,
+        capacity: candidate.capacity,
+        zone: candidate.server.zone.as_deref(),
         member: false,
-        rests: false,
-        bound: 0,
+        unschedulable: false,
+        disrupted_pods: 0,
     }
 }
 
-fn no_head(wish: &Create, fit: usize, able: usize) -> PlanError {
-    let rest = words::count(able.saturating_sub(wish.servers.len()), "spare server");
-    let besides = if wish.servers.is_empty() {
+fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) -> PlanError {
+    let rest = words::count(compatible.saturating_sub(request.servers.len()), "spare server");
+    let besides = if request.servers.is_empty() {
         ""
     } else {
         " besides those picked by hand"
     };
-    if fit > 0 {
-        let all = wish.control_planes;
+    if eligible > 0 {
+        let all = request.control_planes;
         return PlanError::Setting(format!(
-            "{all} control planes need as many servers with 2 CPUs, 2 GiB and 6 GiB of free disk each, and {fit} of {rest}{besides} have all\nhint: offer more servers, or create the pool with `--control-planes 1`"
+            "{all} control planes need as many servers with 2 CPUs, 2 GiB and 6 GiB of free disk each, and {eligible} of {rest}{besides} have all\nhint: offer more servers, or create the pool with `--control-planes 1`"
         ));
     }
     PlanError::Setting(format!(
@@ -207,20 +204,19 @@ fn no_head(wish: &Create, fit: usize, able: usize) -> PlanError {
     ))
 }
 
-/// Too few servers for a new pool.
 pub(super) fn shortage<'a>(
-    asked: Capacity,
+    desired: Capacity,
     rest: impl IntoIterator<Item = &'a Candidate<'a>>,
-    left_out: &[Out],
-    offer: Option<Offer>,
+    excluded: &[Exclusion],
+    near_match: Option<NearMatch>,
 ) -> PlanError {
-    let rest: Vec<Capacity> = rest.into_iter().map(|it| it.capacity).collect();
+    let rest: Vec<Capacity> = rest.into_iter().map(|candidate| candidate.capacity).collect();
     PlanError::Shortage(Box::new(Shortage {
-        asked,
+        desired,
         servers: rest.len(),
-        have: rest.into_iter().sum(),
-        left_out: left_out.iter().map(Out::words).collect(),
-        beside: " beside the control plane",
-        offer: offer.map(|offer| offer.text),
+        available: rest.into_iter().sum(),
+        excluded: excluded.iter().map(Exclusion::describe).collect(),
+        qualifier: " beside the control plane",
+        near_match: near_match.map(|near_match| near_match.text),
     }))
 }

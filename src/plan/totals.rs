@@ -1,77 +1,76 @@
-//! What a resize asks for, as totals: steps with a sign count from the hardware of now, what is not named stays as it was asked.
-//! Must never take a bare number for a wish to shrink unless it says so.
 
 use super::Resize;
-use crate::fleet::{Bytes, Capacity, Change, Pool};
+use crate::fleet::{Bytes, Capacity, SizeChange, Pool};
 
-/// The totals of a resize.
+/// A resize as absolute totals. Relative changes count from the current capacity; an omitted
+/// dimension keeps its desired value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Totals {
-    /// The workers' hardware of now.
-    pub now: Capacity,
-    /// What the selection must reach.
-    pub asked: Capacity,
-    /// What the pool is said to be asked for from now on.
-    pub kept: Capacity,
-    /// Something is lowered.
-    pub lowers: bool,
-    /// Bare numbers that lower something: `CPUs 96 → 8: shrink by 88`.
-    pub bare: Vec<String>,
+pub(super) struct ResizeTotals {
+    pub current: Capacity,
+    /// The capacity that the selection must reach.
+    pub desired: Capacity,
+    /// The desired capacity to store in the pool record.
+    pub stored: Capacity,
+    pub shrinks: bool,
+    /// Describes absolute values that lower a total: `CPUs 96 → 8: shrink by 88`.
+    pub implicit_shrinks: Vec<String>,
 }
 
-/// True when a step down is as large as all that is there: nobody means that as a size.
-pub(super) fn takes_all(pool: &Pool, wish: &Resize) -> bool {
-    let now = pool.capacity();
-    let cores = matches!(wish.cores, Some(Change::Less(n)) if n >= now.cores);
-    cores || matches!(wish.memory, Some(Change::Less(n)) if n >= now.memory)
+/// Returns whether a relative decrease is at least the pool's whole capacity.
+pub(super) fn removes_everything(pool: &Pool, request: &Resize) -> bool {
+    let current = pool.capacity();
+    let cores = matches!(request.cores, Some(SizeChange::Less(n)) if n >= current.cores);
+    cores || matches!(request.memory, Some(SizeChange::Less(n)) if n >= current.memory)
 }
 
-impl Totals {
-    /// None when the request names no total.
-    pub fn of(pool: &Pool, wish: &Resize) -> Option<Self> {
-        if wish.cores.is_none() && wish.memory.is_none() {
+impl ResizeTotals {
+    /// Returns `None` if the request gives neither cores nor memory.
+    pub fn of(pool: &Pool, request: &Resize) -> Option<Self> {
+        if request.cores.is_none() && request.memory.is_none() {
             return None;
         }
-        let now = pool.capacity();
-        let cores = wish.cores.map(|change| {
-            let total = change.total(now.cores.into());
+        let current = pool.capacity();
+        let cores = request.cores.map(|change| {
+            let total = change.total(current.cores.into());
             u32::try_from(total).unwrap_or(u32::MAX)
         });
-        let memory = wish.memory.map(|change| Bytes(change.total(now.memory.0)));
-        let fewer = lowers(wish.cores, pool.asked.cores, now.cores);
-        let less = lowers(wish.memory, pool.asked.memory, now.memory);
-        let mut bare = Vec::new();
-        if let (Some(Change::To(to)), true) = (wish.cores, fewer) {
-            let gone = now.cores - to;
-            bare.push(format!("CPUs {} → {to}: shrink by {gone}", now.cores));
+        let memory = request.memory.map(|change| Bytes(change.total(current.memory.0)));
+        let fewer = lowers(request.cores, pool.desired.cores, current.cores);
+        let less = lowers(request.memory, pool.desired.memory, current.memory);
+        let mut implicit_shrinks = Vec::new();
+        if let (Some(SizeChange::To(to)), true) = (request.cores, fewer) {
+            let decrease = current.cores - to;
+            implicit_shrinks.push(format!("CPUs {} → {to}: shrink by {decrease}", current.cores));
         }
-        if let (Some(Change::To(to)), true) = (wish.memory, less) {
-            let gone = Bytes(now.memory.0 - to.0);
-            bare.push(format!("memory {} → {to}: shrink by {gone}", now.memory));
+        if let (Some(SizeChange::To(to)), true) = (request.memory, less) {
+            let decrease = Bytes(current.memory.0 - to.0);
+            implicit_shrinks.push(format!("memory {} → {to}: shrink by {decrease}", current.memory));
         }
         Some(Self {
-            now,
-            // A pool that already has less than was once asked is not mended in passing.
-            asked: Capacity::new(
-                cores.unwrap_or(pool.asked.cores.min(now.cores)),
-                memory.unwrap_or(pool.asked.memory.min(now.memory)),
+            current,
+            // Do not make up an existing shortfall in a dimension that was not requested.
+            desired: Capacity::new(
+                cores.unwrap_or(pool.desired.cores.min(current.cores)),
+                memory.unwrap_or(pool.desired.memory.min(current.memory)),
             ),
-            kept: Capacity::new(
-                cores.unwrap_or(pool.asked.cores),
-                memory.unwrap_or(pool.asked.memory),
+            stored: Capacity::new(
+                cores.unwrap_or(pool.desired.cores),
+                memory.unwrap_or(pool.desired.memory),
             ),
-            lowers: fewer || less,
-            bare,
+            shrinks: fewer || less,
+            implicit_shrinks,
         })
     }
 }
 
-/// Whether a wish lowers a total. A step down always does; a bare number does when it is below both what there is and what was
-/// asked for last: asking for the same again, or for more, releases nobody, however much too large the servers are.
-fn lowers<T: Ord + Copy + Into<u64>>(wish: Option<Change<T>>, asked: T, now: T) -> bool {
-    match wish {
-        Some(Change::To(to)) => to < now && to < asked,
-        Some(Change::Less(by)) => by.into() > 0,
-        Some(Change::More(_)) | None => false,
+/// Returns whether a change lowers a total.
+///
+/// An absolute value must be below both the current and the desired capacity. Repeating a request
+/// therefore never removes a server, however oversized the pool is.
+fn lowers<T: Ord + Copy + Into<u64>>(change: Option<SizeChange<T>>, desired: T, current: T) -> bool {
+    match change {
+        Some(SizeChange::To(to)) => to < current && to < desired,
+        Some(SizeChange::Less(by)) => by.into() > 0,
+        Some(SizeChange::More(_)) | None => false,
     }
 }

@@ -1,33 +1,33 @@
-//! Which Kubernetes a pool has by now: people upgrade it with kubeadm, and no step of ours hears of it.
 
 use std::collections::BTreeSet;
 
-use super::{PlanError, world::World};
+use super::{PlanError, world::PlanContext};
 use crate::fleet::{Pool, ServerName};
 
-/// The version that its nodes have: newcomers get it, and the pool's proof wants it. Who leaves, is lost or in maintenance has no say.
+/// Returns the version that the nodes report, which differs from the record after a manual `kubeadm
+/// upgrade`. Ignores nodes that are leaving, lost or in maintenance.
 ///
 /// # Errors
-/// [`PlanError::Setting`] in the middle of an upgrade: nobody knows yet which version the pool is to have.
-pub(super) fn by_now(
-    world: &World<'_>,
+/// If the nodes report different versions.
+pub(super) fn current_version(
+    context: &PlanContext<'_>,
     pool: &Pool,
     outgoing: &[ServerName],
 ) -> Result<String, PlanError> {
-    let heard = world.observed.pools.get(&pool.name).map(|it| &it.nodes);
-    let counts = pool.members.keys().filter(|name| {
+    let observed = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
+    let relevant = pool.members.keys().filter(|name| {
         !outgoing.contains(name)
-            && !world.fleet.maintained.contains_key(*name)
-            && !world.observed.is_lost(&pool.name, name)
+            && !context.fleet.maintenance_windows.contains_key(*name)
+            && !context.observed.is_lost(&pool.name, name)
     });
-    let nodes = counts.filter_map(|name| heard?.get(name.as_str()));
+    let nodes = relevant.filter_map(|name| observed?.get(name.as_str()));
     let versions: BTreeSet<&str> = nodes.map(|node| node.version.as_str()).collect();
     let mut versions = versions.into_iter().filter(|it| !it.is_empty());
     match (versions.next(), versions.next()) {
         (None, _) => Ok(pool.version.clone()),
-        (Some(one), None) => Ok(one.to_owned()),
-        (Some(one), Some(other)) => Err(PlanError::Setting(format!(
-            "some nodes of `{}` have {one}, and some {other}\nhint: end its upgrade first (`kubeadm upgrade node`, then kubelet); `kubectl get nodes` shows each",
+        (Some(first), None) => Ok(first.to_owned()),
+        (Some(first), Some(other)) => Err(PlanError::Setting(format!(
+            "some nodes of `{}` have {first}, and some {other}\nhint: end its upgrade first (`kubeadm upgrade node`, then kubelet); `kubectl get nodes` shows each",
             pool.name
         ))),
     }

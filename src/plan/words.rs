@@ -1,5 +1,4 @@
-//! Numbers and lists as sentences say them.
-//! Must never abbreviate a unit away.
+//! Formats capacities and lists for plan summaries and errors.
 
 use std::fmt::Display;
 
@@ -26,12 +25,12 @@ pub(super) fn amount(capacity: Capacity) -> String {
     }
 }
 
-/// `s01, s02 and 3 more`: at most `most` of them by name.
-pub(super) fn some<T: Display>(all: impl IntoIterator<Item = T>, most: usize) -> String {
+/// Lists at most `limit` items: `s01, s02 and 3 more`.
+pub(super) fn list<T: Display>(all: impl IntoIterator<Item = T>, limit: usize) -> String {
     let all: Vec<String> = all.into_iter().map(|it| it.to_string()).collect();
-    if all.len() <= most {
+    if all.len() <= limit {
         all.join(", ")
     } else {
-        format!("{} and {} more", all[..most].join(", "), all.len() - most)
+        format!("{} and {} more", all[..limit].join(", "), all.len() - limit)
     }
 }

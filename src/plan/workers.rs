@@ -1,107 +1,104 @@
-//! The workers of a pool: the selection, and the set that is a little short where one exists.
-//! Must never take the short one unless the request says so.
+//! Selects a pool's workers, looks for a slightly smaller alternative, and explains the choice.
 
 use std::collections::BTreeSet;
 
 use super::{
-    Offer,
-    select::{self, Choice, Merit, Wish, Worth},
+    NearMatch,
+    select::{self, WorkerOption, SelectionRank, SelectionGoal, CapacityWeights},
     words,
 };
 use crate::fleet::{Bytes, Capacity};
 
-/// A set may be this much short, in hundredths of what was asked: four "64 GB" servers have 250.8 GiB, not 256.
+/// Allowed shortfall of a near match. Four "64 GB" servers have 250.8 GiB, not 256.
 const SHORT_PERCENT: u64 = 5;
 
-/// What was asked of the workers.
-pub(super) struct Ask<'s, 'a> {
-    /// Totals.
-    pub asked: Capacity,
-    /// It lowers something.
-    pub lowers: bool,
-    /// In the pool in any case.
-    pub kept: &'s [Choice<'a>],
-    /// May come or go.
-    pub free: &'s [Choice<'a>],
-    /// A set that is a little short may be taken.
+/// The input of worker selection.
+pub(super) struct WorkerQuery<'s, 'a> {
+    pub desired: Capacity,
+    /// Whether members may be removed.
+    pub shrinks: bool,
+    /// Workers that are part of every solution.
+    pub fixed: &'s [WorkerOption<'a>],
+    /// Servers that may join or leave.
+    pub movable: &'s [WorkerOption<'a>],
+    /// Prefer a near match if it moves fewer servers.
     pub accept_less: bool,
 }
 
-/// Who is a worker afterwards.
-pub(super) struct Settled<'a> {
-    /// In order of name.
-    pub workers: Vec<Choice<'a>>,
-    /// How good it is.
-    pub merit: Merit<'a>,
-    /// A set that moves fewer servers and is a little short.
-    pub offer: Option<Offer>,
+/// The workers after the change.
+pub(super) struct WorkerSelection<'a> {
+    /// Sorted by name.
+    pub workers: Vec<WorkerOption<'a>>,
+    pub rank: SelectionRank<'a>,
+    pub near_match: Option<NearMatch>,
 }
 
-/// Chooses. On failure: the short set that could be had instead, if there is one.
-pub(super) fn settle<'a>(ask: &Ask<'_, 'a>) -> Result<Settled<'a>, Option<Offer>> {
-    let exact = attempt(ask, ask.asked);
-    let short = attempt(ask, a_little_less(ask.asked));
-    let offer = |set: &Settled<'_>| Offer {
+/// Selects the workers. If the desired capacity is unreachable, the error holds the near match, if
+/// any.
+pub(super) fn choose<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
+    let exact = attempt(query, query.desired);
+    let short = attempt(query, near_match_floor(query.desired));
+    let near_match = |set: &WorkerSelection<'_>| NearMatch {
         servers: set.workers.iter().map(|it| it.name.clone()).collect(),
         capacity: select::total(&set.workers),
-        text: text(ask.asked, set),
+        text: describe_shortfall(query.desired, set),
     };
     match (exact, short) {
-        (Some(exact), Some(short)) if short.merit.moved < exact.merit.moved => {
-            let offer = Some(offer(&short));
-            let taken = if ask.accept_less { short } else { exact };
-            Ok(Settled { offer, ..taken })
+        (Some(exact), Some(short)) if short.rank.moved < exact.rank.moved => {
+            let near_match = Some(near_match(&short));
+            let taken = if query.accept_less { short } else { exact };
+            Ok(WorkerSelection { near_match, ..taken })
         }
         (Some(exact), _) => Ok(exact),
-        (None, Some(short)) if ask.accept_less => Ok(Settled {
-            offer: Some(offer(&short)),
+        (None, Some(short)) if query.accept_less => Ok(WorkerSelection {
+            near_match: Some(near_match(&short)),
             ..short
         }),
-        (None, short) => Err(short.map(|short| offer(&short))),
+        (None, short) => Err(short.map(|short| near_match(&short))),
     }
 }
 
-fn attempt<'a>(ask: &Ask<'_, 'a>, floor: Capacity) -> Option<Settled<'a>> {
-    let wish = Wish {
-        asked: ask.asked,
+fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSelection<'a>> {
+    let goal = SelectionGoal {
+        desired: query.desired,
         floor,
-        lowers: ask.lowers,
-        kept: ask.kept,
+        shrinks: query.shrinks,
+        fixed: query.fixed,
     };
-    let moves: BTreeSet<usize> = select::select(&wish, ask.free)?;
-    let mut workers = select::after(&wish, ask.free, &moves);
+    let moves: BTreeSet<usize> = select::select(&goal, query.movable)?;
+    let mut workers = select::after(&goal, query.movable, &moves);
     workers.sort_by_key(|it| it.name);
-    let merit = select::merit(&wish, ask.free, &moves, Worth::of(ask.asked));
-    Some(Settled {
+    let rank = select::rank(&goal, query.movable, &moves, CapacityWeights::of(query.desired));
+    Some(WorkerSelection {
         workers,
-        merit,
-        offer: None,
+        rank,
+        near_match: None,
     })
 }
 
-fn a_little_less(asked: Capacity) -> Capacity {
+fn near_match_floor(desired: Capacity) -> Capacity {
     let less = |n: u64| {
         let part = (u128::from(n) * u128::from(100 - SHORT_PERCENT)).div_ceil(100);
         u64::try_from(part).unwrap_or(u64::MAX)
     };
     Capacity::new(
-        u32::try_from(less(asked.cores.into())).unwrap_or(u32::MAX),
-        Bytes(less(asked.memory.0)),
+        u32::try_from(less(desired.cores.into())).unwrap_or(u32::MAX),
+        Bytes(less(desired.memory.0)),
     )
 }
 
-/// `3 servers give 188.1 of 192 GiB`: only what falls short.
-fn text(asked: Capacity, set: &Settled<'_>) -> String {
-    let has = select::total(&set.workers);
+/// Describes the dimensions that fall short: `3 servers give 188.1 of 192 GiB`.
+fn describe_shortfall(desired: Capacity, set: &WorkerSelection<'_>) -> String {
+    let total = select::total(&set.workers);
     let mut parts = Vec::new();
-    if has.cores < asked.cores {
-        parts.push(format!("{} of {}", has.cores, words::cpus(asked.cores)));
+    if total.cores < desired.cores {
+        parts.push(format!("{} of {}", total.cores, words::cpus(desired.cores)));
     }
-    if has.memory < asked.memory {
-        parts.push(format!("{:.1} of {}", has.memory.as_gib(), asked.memory));
+    if total.memory < desired.memory {
+        parts.push(format!("{:.1} of {}", total.memory.as_gib(), desired.memory));
     }
     if parts.is_empty() {
-        parts.push(words::size(has));
+        parts.push(words::size(total));
     }
     let count = words::count(set.workers.len(), "server");
     let verb = if set.workers.len() == 1 {

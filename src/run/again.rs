@@ -1,51 +1,46 @@
-//! What was waited for has come: its steps have their whole time again, and a drain that somebody may have undone is done once more.
-//! Must never count a person's time as a step's.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Progress, Run, State};
+use super::{StepProgress, Run, StepState};
 use crate::{
     fleet::{Epoch, ServerName},
     plan::{Action, Step, StepId},
 };
 
-impl Progress {
-    /// A try begins. From the moment at which it might have begun it waited for others, or for leave to go on.
-    pub(super) fn turn_comes(&mut self, at: Timestamp) {
-        self.was_kept(self.waited(at));
+impl StepProgress {
+    /// Extends the deadline by the time a due retry waited to be scheduled.
+    pub(super) fn credit_queue_time(&mut self, at: Timestamp) {
+        self.extend_deadline(self.queue_time(at));
     }
 
-    /// How long that was.
-    fn waited(&self, at: Timestamp) -> SignedDuration {
+    fn queue_time(&self, at: Timestamp) -> SignedDuration {
         match self.state {
-            State::Retrying { after, .. } | State::UndoRetrying { after, .. } => {
+            StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } => {
                 at.duration_since(after).max(SignedDuration::ZERO)
             }
             _ => SignedDuration::ZERO,
         }
     }
 
-    /// What waited for somebody has its whole time again.
-    fn begin_again(&mut self, at: Timestamp) {
+    fn restart_timeout(&mut self, at: Timestamp) {
         match &mut self.state {
-            State::Running | State::Retrying { .. } => {
-                let began = self.began.unwrap_or(at);
-                self.grace = at.duration_since(began);
+            StepState::Running | StepState::Retrying { .. } => {
+                let started_at = self.started_at.unwrap_or(at);
+                self.grace = at.duration_since(started_at);
             }
-            State::Undoing | State::UndoRetrying { .. } => self.undo_began = Some(at),
+            StepState::Undoing | StepState::UndoRetrying { .. } => self.undo_started_at = Some(at),
             _ => (),
         }
-        // What lies before is counted.
-        if let State::Retrying { after, .. } | State::UndoRetrying { after, .. } = &mut self.state {
+        // The time before `at` is already credited and must not count again as queue time.
+        if let StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } = &mut self.state {
             *after = at.max(*after);
         }
     }
 
-    /// So long nobody could work on it: no part of its deadline.
-    pub(super) fn was_kept(&mut self, time: SignedDuration) {
-        if matches!(self.state, State::Undoing | State::UndoRetrying { .. }) {
-            let later = |began: Timestamp| began.checked_add(time).unwrap_or(began);
-            self.undo_began = self.undo_began.map(later);
+    pub(super) fn extend_deadline(&mut self, time: SignedDuration) {
+        if matches!(self.state, StepState::Undoing | StepState::UndoRetrying { .. }) {
+            let later = |started_at: Timestamp| started_at.checked_add(time).unwrap_or(started_at);
+            self.undo_started_at = self.undo_started_at.map(later);
         } else {
             self.grace = self.grace.saturating_add(time);
         }
@@ -53,61 +48,61 @@ impl Progress {
 }
 
 impl Run {
-    /// True when it was held.
-    pub(super) fn wake(&mut self, server: &ServerName) -> bool {
-        self.parked.remove(server);
-        self.held.remove(server)
+    /// Clears a server's wait. Returns whether it was awaiting an operator.
+    pub(super) fn end_wait(&mut self, server: &ServerName) -> bool {
+        self.waiting.remove(server);
+        self.awaiting_operator.remove(server)
     }
 
-    /// What waited for a person has its whole time again: on one server, or on all.
-    pub(super) fn begin_again(&mut self, server: Option<&ServerName>, at: Timestamp) {
+    /// Restarts the timeouts of active steps on one server, or on all.
+    pub(super) fn restart_timeouts(&mut self, server: Option<&ServerName>, at: Timestamp) {
         for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
-            let about = |server: &ServerName| {
-                step.subject == *server || progress.executor.as_ref() == Some(server)
+            let involves = |server: &ServerName| {
+                step.target == *server || progress.executor.as_ref() == Some(server)
             };
-            if server.is_none_or(about) {
-                progress.begin_again(at);
+            if server.is_none_or(involves) {
+                progress.restart_timeout(at);
             }
         }
     }
 
-    /// A step as it stands once a captain of that term begins its next try, at `at`: what it may still take is counted from that, and the
-    /// fact that says so is stored only later.
-    #[must_use]
-    pub fn at_its_turn(&self, step: StepId, epoch: Epoch, at: Timestamp) -> Option<Progress> {
-        let mut progress = self.of(step)?.clone();
-        progress.turn_comes(at);
+    /// Predicts a step's progress if a captain of `epoch` starts its next attempt at `at`.
+    ///
+    /// The remaining timeout is needed before the `Started` event is stored.
+        pub fn progress_at_start(&self, step: StepId, epoch: Epoch, at: Timestamp) -> Option<StepProgress> {
+        let mut progress = self.progress_of(step)?.clone();
+        progress.credit_queue_time(at);
         if self.epoch < epoch {
-            progress.begin_again(at);
+            progress.restart_timeout(at);
         }
         Some(progress)
     }
 
-    /// How long the step has waited for the try that a captain of that term begins at `at`. A new captain gives it its whole time again.
-    #[must_use]
-    pub fn waited(&self, step: StepId, epoch: Epoch, at: Timestamp) -> SignedDuration {
-        let progress = self.of(step).filter(|_| self.epoch == epoch);
-        progress.map_or(SignedDuration::ZERO, |progress| progress.waited(at))
+    /// Returns how long a due retry has waited at `at`. Zero in a new epoch, which restarts the
+    /// timeout anyway.
+        pub fn queue_time(&self, step: StepId, epoch: Epoch, at: Timestamp) -> SignedDuration {
+        let progress = self.progress_of(step).filter(|_| self.epoch == epoch);
+        progress.map_or(SignedDuration::ZERO, |progress| progress.queue_time(at))
     }
 
-    /// Somebody may have lifted the cordon of a server whose kubelet still runs: it is cordoned and drained once more.
-    pub(super) fn drain_again(&mut self, server: &ServerName, at: Timestamp) {
-        let stopped = |(step, progress): (&Step, &Progress)| {
-            step.subject == *server
+    /// Repeats cordon and drain, since the node may have been uncordoned while the run waited.
+    pub(super) fn repeat_drain(&mut self, server: &ServerName, at: Timestamp) {
+        let stopped = |(step, progress): (&Step, &StepProgress)| {
+            step.target == *server
                 && step.action == Action::StopKubelet
-                && progress.state != State::Waiting
+                && progress.state != StepState::Pending
         };
         if self.progress().any(stopped) {
             return;
         }
         for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
-            let again = matches!(step.action, Action::Cordon | Action::Drain);
-            if step.subject == *server && again && progress.state == State::Proved {
-                let why = "a person was waited for".to_owned();
-                progress.state = State::Retrying { why, after: at };
-                progress.grace = at.duration_since(progress.began.unwrap_or(at));
-                progress.ended = None;
-                // What is cordoned now is cordoned by us, whoever had done so before.
+            let repeats = matches!(step.action, Action::Cordon | Action::Drain);
+            if step.target == *server && repeats && progress.state == StepState::Verified {
+                let reason = "a person was waited for".to_owned();
+                progress.state = StepState::Retrying { reason, after: at };
+                progress.grace = at.duration_since(progress.started_at.unwrap_or(at));
+                progress.ended_at = None;
+                // This run owns the new cordon, even if it did not own the first.
                 progress.changes |= step.action == Action::Cordon;
             }
         }

@@ -1,79 +1,69 @@
-//! What a person answers to a run that waits for a server, and what follows from it.
-//! Must never take a word for more than it says: a budget is overridden for one server of one run, where its name was typed.
+//! Operator answers to a run that waits for a blocked drain or an unavailable server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Blockade, Cause, Fact, Kept, Run, block::budgets};
+use super::{BlockedDrain, RollbackCause, EventKind, BlockedPod, Run, block::budgets};
 use crate::{
     fleet::{RunId, ServerName},
     plan::Request,
 };
 
-/// What can be answered.
+/// The choices an operator has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
-    /// The drain has its whole time again, and then waits for a person.
+    /// Restart the drain's timeout, and wait for an operator when it expires.
     Wait,
-    /// The server is uncordoned and stays in its pool; the run goes on with the rest.
+    /// Uncordon the server and keep it in the pool.
     Back,
-    /// The same, and the run ends by naming another server that would do.
+    /// Like `Back`, and suggest another server to remove.
     Another,
-    /// Pods that this budget keeps are deleted all the same: `db/pg`.
+    /// Delete the pods blocked by this PDB (`namespace/name`). Applies to one server in one run.
     Force(String),
-    /// The run goes on without this newcomer.
+    /// Continue without this new server.
     Without,
 }
 
-/// An answer as it is asked for.
+/// An answer submitted by an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Word {
-    /// To which run.
+pub struct AnswerRequest {
     pub run: RunId,
-    /// About which server.
     pub server: ServerName,
-    /// What.
     pub reply: Reply,
-    /// What was typed, where that was wanted.
+    /// The typed confirmation, if the reply requires one.
     pub typed: Option<String>,
 }
 
-/// An answer as it was taken.
+/// An answer recorded in the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answered {
-    /// When.
+pub struct RecordedAnswer {
     pub at: Timestamp,
-    /// Who: `ops1@jump1`.
+    /// The operator, as `user@host`.
     pub by: String,
-    /// About which server.
     pub server: ServerName,
-    /// What.
     pub reply: Reply,
-    /// How often its drain had been begun by then.
-    pub tries: usize,
+    /// Number of drain attempts started before the answer.
+    pub attempts: usize,
 }
 
-impl Answered {
-    /// True when it overrides that budget for that server.
-    #[must_use]
-    pub fn overrides(&self, server: &ServerName, budget: &str) -> bool {
+impl RecordedAnswer {
+    /// Returns whether this answer overrides the given PDB on the given server.
+        pub fn overrides(&self, server: &ServerName, budget: &str) -> bool {
         self.server == *server && matches!(&self.reply, Reply::Force(it) if it == budget)
     }
 }
 
 impl Reply {
-    /// The drain goes on, and has its whole time again.
-    #[must_use]
-    pub const fn gives_time(&self) -> bool {
+    /// Returns whether the drain continues with a fresh timeout.
+        pub const fn restarts_timeout(&self) -> bool {
         matches!(self, Self::Wait | Self::Force(_))
     }
 
-    /// What it means, for the run's history.
-    #[must_use]
-    pub fn words(&self) -> String {
+    /// Describes the reply for the run's history.
+        pub fn describe(&self) -> String {
         match self {
             Self::Wait => "keep waiting".to_owned(),
             Self::Back => "put it back".to_owned(),
@@ -85,9 +75,9 @@ impl Reply {
         }
     }
 
-    /// What has to be typed for it: the budget's name, in a protected pool behind the pool's.
-    #[must_use]
-    pub fn wanted(&self, run: &Run, protected: bool) -> Option<String> {
+    /// Returns the text to type as confirmation: the PDB's name, preceded by the pool's if it is
+    /// protected.
+        pub fn required_confirmation(&self, run: &Run, protected: bool) -> Option<String> {
         let Self::Force(budget) = self else {
             return None;
         };
@@ -97,51 +87,51 @@ impl Reply {
 }
 
 impl Run {
-    /// What an answer means for the run; the reason when it means nothing. `protected`: its pool is, now.
+    /// Validates an answer and returns the events to record. `protected` is the pool's current
+    /// setting.
     ///
     /// # Errors
-    /// The reason, for people.
-    pub fn answer(&self, word: &Word, by: &str, protected: bool) -> Result<Vec<Fact>, String> {
-        let Word { server, reply, .. } = word;
+    /// If the answer does not apply to the run's state or lacks its confirmation.
+    pub fn answer(&self, answer: &AnswerRequest, by: &str, protected: bool) -> Result<Vec<EventKind>, String> {
+        let AnswerRequest { server, reply, .. } = answer;
         let id = self.id();
         if let Some(outcome) = &self.outcome {
             return Err(format!(
                 "run {id} has ended: {}\nhint: `pooldeck run show {id}` shows how",
-                outcome.word()
+                outcome.label()
             ));
         }
-        if let Some((_, by)) = &self.unwinding {
+        if let Some((_, by)) = &self.rollback {
             return Err(format!(
                 "run {id} goes back already: {by}\nhint: `pooldeck run show {id}` shows how far it is"
             ));
         }
-        let follows = match reply {
-            Reply::Wait => self.waiting(server).map(|_| Vec::new()),
-            Reply::Back => self.stays(server, by),
+        let consequences = match reply {
+            Reply::Wait => self.blocked_pods(server).map(|_| Vec::new()),
+            Reply::Back => self.revert_removal(server, by),
             Reply::Another => self
-                .waiting(server)
-                .and_then(|_| self.gives_way(server, by)),
+                .blocked_pods(server)
+                .and_then(|_| self.revert_for_another(server, by)),
             Reply::Force(budget) => self
-                .may_force(server, budget)
-                .and_then(|()| typed(word, reply.wanted(self, protected)))
+                .check_override(server, budget)
+                .and_then(|()| check_confirmation(answer, reply.required_confirmation(self, protected)))
                 .map(|()| Vec::new()),
-            Reply::Without => self.goes_without(server, by),
+            Reply::Without => self.skip_joining(server, by),
         }?;
-        let answered = Fact::Answered {
+        let answered = EventKind::Answered {
             server: server.clone(),
             by: by.to_owned(),
             reply: reply.clone(),
         };
-        let held = reply.gives_time() && self.held.contains(server);
-        let wakes = held.then(|| Fact::Unparked {
+        let awaiting = reply.restarts_timeout() && self.awaiting_operator.contains(server);
+        let resumed = awaiting.then(|| EventKind::WaitEnded {
             server: server.clone(),
         });
-        Ok([answered].into_iter().chain(wakes).chain(follows).collect())
+        Ok([answered].into_iter().chain(resumed).chain(consequences).collect())
     }
 
-    /// Budgets that people have overridden, by the server whose pods they keep.
-    #[must_use]
-    pub fn all_overridden(&self) -> BTreeMap<ServerName, BTreeSet<String>> {
+    /// Returns the PDBs that operators have overridden, by server.
+        pub fn overridden_budgets(&self) -> BTreeMap<ServerName, BTreeSet<String>> {
         let mut all: BTreeMap<ServerName, BTreeSet<String>> = BTreeMap::new();
         for it in &self.answers {
             if let Reply::Force(budget) = &it.reply {
@@ -152,47 +142,43 @@ impl Run {
         all
     }
 
-    /// True when the run can go on without this newcomer.
-    #[must_use]
-    pub fn can_go_without(&self, server: &ServerName) -> bool {
-        self.unwinding.is_none() && self.goes_without(server, "").is_ok()
+    /// Returns whether the run can continue without this new server.
+        pub fn can_skip(&self, server: &ServerName) -> bool {
+        self.rollback.is_none() && self.skip_joining(server, "").is_ok()
     }
 
-    /// True when there may be another server to take instead of one.
-    #[must_use]
-    pub fn can_name_another(&self) -> bool {
+    /// Returns whether another server could be removed instead of a blocked one.
+        pub fn can_suggest_another(&self) -> bool {
         matches!(self.record.plan.request, Request::Resize(_))
     }
 
-    /// How a drain that waits is answered: `pooldeck run answer 13 s11 put-back`, or keep-waiting, another, evict --budget db/pg.
-    #[must_use]
-    pub fn how_to_answer(&self, it: &Blockade<'_>) -> String {
-        let stays = self.can_stay(it.server);
+    /// Lists the `run answer` commands available for a blocked drain.
+        pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> String {
+        let can_revert = self.can_revert(drain.server);
         let plain = [
-            ("put-back", stays),
+            ("put-back", can_revert),
             ("keep-waiting", true),
-            ("another", stays && self.can_name_another()),
+            ("another", can_revert && self.can_suggest_another()),
         ];
-        let plain = plain.into_iter().filter(|(_, may)| *may);
-        let plain = plain.map(|(word, _)| word.to_owned());
-        let evict = budgets(it.kept).into_iter();
+        let plain = plain.into_iter().filter(|(_, allowed)| *allowed);
+        let plain = plain.map(|(answer, _)| answer.to_owned());
+        let evict = budgets(drain.pods).into_iter();
         let evict = evict.map(|budget| format!("evict --budget {budget}"));
         let mut all = plain.chain(evict);
         let first = all.next().unwrap_or_default();
         let others = all.collect::<Vec<_>>().join(", ");
-        let (id, server) = (self.id(), it.server);
+        let (id, server) = (self.id(), drain.server);
         format!("`pooldeck run answer {id} {server} {first}`, or {others}")
     }
 
-    /// True when a server that is to leave can still stay.
-    #[must_use]
-    pub fn can_stay(&self, server: &ServerName) -> bool {
-        self.unwinding.is_none() && self.stays(server, "").is_ok()
+    /// Returns whether the server's removal can still be reverted.
+        pub fn can_revert(&self, server: &ServerName) -> bool {
+        self.rollback.is_none() && self.revert_removal(server, "").is_ok()
     }
 
-    fn waiting(&self, server: &ServerName) -> Result<Vec<Kept>, String> {
-        let blockade = self.blockade(server);
-        blockade.map(|it| it.kept.to_vec()).ok_or_else(|| {
+    fn blocked_pods(&self, server: &ServerName) -> Result<Vec<BlockedPod>, String> {
+        let drain = self.blocked_drain(server);
+        drain.map(|it| it.pods.to_vec()).ok_or_else(|| {
             let id = self.id();
             format!(
                 "no drain of {server} waits in run {id}\nhint: `pooldeck run show {id}` shows what it waits for"
@@ -200,74 +186,74 @@ impl Run {
         })
     }
 
-    fn may_force(&self, server: &ServerName, budget: &str) -> Result<(), String> {
-        let kept = self.waiting(server)?;
-        if kept.iter().any(|it| it.budget == budget) {
+    fn check_override(&self, server: &ServerName, budget: &str) -> Result<(), String> {
+        let pods = self.blocked_pods(server)?;
+        if pods.iter().any(|it| it.budget == budget) {
             return Ok(());
         }
-        let names: Vec<&str> = kept.iter().map(|it| it.budget.as_str()).collect();
+        let names: Vec<&str> = pods.iter().map(|it| it.budget.as_str()).collect();
         let names = names.join(", ");
         Err(format!(
             "the disruption budget {budget} keeps no pod on {server}\nhint: the drain waits for {names}"
         ))
     }
 
-    fn stays(&self, server: &ServerName, by: &str) -> Result<Vec<Fact>, String> {
+    fn revert_removal(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, String> {
         let id = self.id();
-        if !self.is_leaving(server) || self.put_back.contains_key(server) {
+        if !self.is_leaving(server) || self.reverted.contains_key(server) {
             return Err(format!(
                 "{server} does not leave with run {id}\nhint: `pooldeck run show {id}` shows who does"
             ));
         }
-        if self.has_left(server) || self.is_given_up(server) || self.leaves_without_drain() {
+        if self.has_left(server) || self.is_force_removed(server) || self.leaves_without_drain() {
             return Err(format!(
                 "{server} cannot stay: it is past its line\nhint: `pooldeck run show {id}` shows how far it is"
             ));
         }
-        let mut facts = vec![Fact::PutBack {
+        let mut events = vec![EventKind::RemovalReverted {
             server: server.clone(),
-            why: format!("{by} put it back"),
+            reason: format!("{by} put it back"),
         }];
-        // A pool that keeps a worker keeps its control plane.
+        // A remaining worker needs its control plane.
         if matches!(self.plan().request, Request::Destroy(_)) {
-            facts.push(Fact::Unwinding {
+            events.push(EventKind::RollingBack {
                 by: by.to_owned(),
-                cause: Cause::Cancel,
+                cause: RollbackCause::Cancel,
             });
         }
-        Ok(facts)
+        Ok(events)
     }
 
-    fn gives_way(&self, server: &ServerName, by: &str) -> Result<Vec<Fact>, String> {
-        if self.can_name_another() {
-            return self.stays(server, by);
+    fn revert_for_another(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, String> {
+        if self.can_suggest_another() {
+            return self.revert_removal(server, by);
         }
         Err("every server of this pool goes: there is no other one to take\nhint: put it back, and the pool stays".to_owned())
     }
 
-    fn goes_without(&self, server: &ServerName, by: &str) -> Result<Vec<Fact>, String> {
+    fn skip_joining(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, String> {
         let id = self.id();
-        let comes = self.role_of_newcomer(server).is_some()
-            && !self.has_come(server)
-            && !self.left_out.contains_key(server);
-        if !comes {
+        let joining = self.role_of_newcomer(server).is_some()
+            && !self.has_joined(server)
+            && !self.skipped.contains_key(server);
+        if !joining {
             return Err(format!(
                 "{server} is not on its way into a pool with run {id}\nhint: `pooldeck run show {id}` shows who is"
             ));
         }
-        if self.is_needed(server) {
+        if self.is_required(server) {
             return Err(format!(
                 "run {id} cannot do without {server}: there would be no pool\nhint: `pooldeck run cancel {id}` ends it"
             ));
         }
-        Ok(self.leave_out(server, &format!("{by} went on without it")))
+        Ok(self.skip(server, &format!("{by} went on without it")))
     }
 }
 
-fn typed(word: &Word, wanted: Option<String>) -> Result<(), String> {
-    match wanted {
-        Some(wanted) if word.typed.as_ref() != Some(&wanted) => Err(format!(
-            "pods are deleted although their budget says no: `{wanted}` has to be typed\nhint: `--confirm \"{wanted}\"`"
+fn check_confirmation(answer: &AnswerRequest, required: Option<String>) -> Result<(), String> {
+    match required {
+        Some(required) if answer.typed.as_ref() != Some(&required) => Err(format!(
+            "pods are deleted although their budget says no: `{required}` has to be typed\nhint: `--confirm \"{required}\"`"
         )),
         _ => Ok(()),
     }

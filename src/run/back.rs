@@ -1,29 +1,29 @@
-//! What is taken back, and in which order.
-//! Must never take back what something else still stands on.
+//! Rollback: which steps are undone, in what order, and which servers stay in the pool.
 
-use super::{Fate, Run, State};
+use super::{Direction, Run, StepState};
 use crate::{
     fleet::ServerName,
     plan::{Action, Step, StepId, Undo},
 };
 
 impl Run {
-    /// True when nothing stands in the way of taking the step back.
     pub(super) fn may_undo(&self, step: &Step) -> bool {
-        self.to_undo(step)
+        self.needs_undo(step)
             && !self
                 .progress()
-                .any(|(other, _)| self.goes_before(other, step) && self.stands(other))
+                .any(|(other, _)| self.undoes_before(other, step) && self.blocks_undo(other))
     }
 
-    /// True when `other` is taken back before `step`: the last first. But a joined server's Node is deleted once its kubelet has
-    /// stopped, and not before: a living one registers it again within seconds.
-    pub(super) fn goes_before(&self, other: &Step, step: &Step) -> bool {
-        let same = other.subject == step.subject;
+    /// Returns whether `other` must be undone before `step`.
+    ///
+    /// The order is the reverse of the plan, except that a Node is deleted only after its kubelet
+    /// has stopped. A running kubelet registers again within seconds.
+    pub(super) fn undoes_before(&self, other: &Step, step: &Step) -> bool {
+        let same = other.target == step.target;
         match (other.action, step.action) {
             (Action::Join, Action::AwaitReady) if same => return true,
             (Action::AwaitReady, Action::Join) if same => return false,
-            // Nodes are deleted through the API that an undone init ends.
+            // Deleting a Node needs the API server, which undoing init removes.
             (Action::AwaitReady, Action::Init) => return true,
             _ => (),
         }
@@ -32,24 +32,24 @@ impl Run {
             *id == step.id
                 || step.action == Action::Join
                     && need.is_some_and(|need| {
-                        need.action == Action::AwaitReady && need.subject == step.subject
+                        need.action == Action::AwaitReady && need.target == step.target
                     })
         };
         same && other.id > step.id || other.needs.iter().any(needs)
     }
 
-    /// True when the step changed something that is to be taken back and is not yet.
-    fn to_undo(&self, step: &Step) -> bool {
-        // The Node is made by the join, even by one that failed; it is deleted by the step that waits for it.
-        let by_join = step.action == Action::AwaitReady && self.has_begun_to_join(&step.subject);
-        self.of(step.id).is_some_and(|progress| {
-            step.action.undo() == Undo::Undo
+    /// Returns whether the step has changes that are not undone yet.
+    fn needs_undo(&self, step: &Step) -> bool {
+        // Even a failed join can create the Node, which the undo of await-ready deletes.
+        let by_join = step.action == Action::AwaitReady && self.has_begun_to_join(&step.target);
+        self.progress_of(step.id).is_some_and(|progress| {
+            step.action.undo() == Undo::Reversible
                 && match progress.state {
-                    State::Waiting => by_join,
-                    State::Proved
-                    | State::Failed { .. }
-                    | State::Retrying { .. }
-                    | State::UndoRetrying { .. } => by_join || progress.changes,
+                    StepState::Pending => by_join,
+                    StepState::Verified
+                    | StepState::Failed { .. }
+                    | StepState::Retrying { .. }
+                    | StepState::UndoRetrying { .. } => by_join || progress.changes,
                     _ => false,
                 }
         })
@@ -57,46 +57,45 @@ impl Run {
 
     fn has_failed_to_undo(&self, server: &ServerName) -> bool {
         self.progress().any(|(step, progress)| {
-            step.subject == *server && matches!(progress.state, State::UndoFailed { .. })
+            step.target == *server && matches!(progress.state, StepState::UndoFailed { .. })
         })
     }
 
     pub(super) fn has_begun_to_join(&self, server: &ServerName) -> bool {
         self.progress().any(|(step, progress)| {
-            step.subject == *server && step.action == Action::Join && progress.changes
+            step.target == *server && step.action == Action::Join && progress.changes
         })
     }
 
-    /// True while a step stands in the way of undoing one that it was built on.
-    fn stands(&self, step: &Step) -> bool {
-        let running = self.of(step.id).is_some_and(|progress| {
-            // What could not be taken back is there: nothing below it is taken away, and its server keeps its claim.
+    /// Returns whether the step prevents undoing its dependencies.
+    fn blocks_undo(&self, step: &Step) -> bool {
+        let running = self.progress_of(step.id).is_some_and(|progress| {
+            // After a failed undo, earlier steps stay in place and the server keeps its claim.
             matches!(
                 progress.state,
-                State::Running | State::Undoing | State::UndoFailed { .. }
+                StepState::Running | StepState::Undoing | StepState::UndoFailed { .. }
             )
         });
-        running || (self.fate(&step.subject) == Fate::Back && self.to_undo(step))
+        running || (self.direction(&step.target) == Direction::Back && self.needs_undo(step))
     }
 
-    /// True when all that is to be taken back has been: until then the cluster has nodes that are not of the pool. A run that is called
-    /// back never has the pool that was planned.
-    pub(super) fn nobody_goes_back(&self) -> bool {
-        self.unwinding.is_none()
+    /// Returns whether all undo work is finished and the run is not rolling back. Until then the
+    /// cluster can have extra nodes.
+    pub(super) fn no_undo_pending(&self) -> bool {
+        self.rollback.is_none()
             && self.progress().all(|(step, progress)| {
-                let at_work = matches!(progress.state, State::Running | State::Undoing);
-                // Where an undo failed the rest stays: that server owes.
-                let goes = self.to_undo(step) && !self.has_failed_to_undo(&step.subject);
-                self.fate(&step.subject) != Fate::Back || !goes && !at_work
+                let is_active = matches!(progress.state, StepState::Running | StepState::Undoing);
+                // After a failed undo the rest is left for a later cleanup.
+                let pending = self.needs_undo(step) && !self.has_failed_to_undo(&step.target);
+                self.direction(&step.target) != Direction::Back || !pending && !is_active
             })
     }
 
-    /// Which way a step goes: with its server, but for the proof of the pool, which is due as long as the run goes on, whatever became of
-    /// the one that is asked for it.
-    pub(super) fn direction(&self, step: &Step) -> Fate {
-        if step.action == Action::VerifyPool && self.unwinding.is_none() {
-            return Fate::Forward;
+    /// A step follows its server's direction, except for the final pool verification.
+    pub(super) fn step_direction(&self, step: &Step) -> Direction {
+        if step.action == Action::VerifyPool && self.rollback.is_none() {
+            return Direction::Forward;
         }
-        self.fate(&step.subject)
+        self.direction(&step.target)
     }
 }

@@ -1,96 +1,88 @@
-//! A drain that disruption budgets hold up: which pods they keep, since when, until when it waits and what happens then.
-//! Must never guess: what stands here was said by the drain itself.
+//! Tracks drains that are blocked by a PodDisruptionBudget (PDB), as reported by the drain script.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Fact, Fate, Reply, Run, State};
+use super::{EventKind, Direction, Reply, Run, StepState};
 use crate::{
     fleet::ServerName,
     plan::{Action, IfBlocked, Request, Step, StepId},
 };
 
-/// A pod that a disruption budget keeps on its node.
+/// A pod whose eviction a PDB refuses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
-    /// `db/pg-1`.
+pub struct BlockedPod {
+    /// `namespace/name`.
     pub pod: String,
-    /// What made it, so what makes it anew: `StatefulSet pg`.
+    /// The pod's controller, for example `StatefulSet pg`.
     pub owner: String,
-    /// Whose no it is: `db/pg`.
+    /// The PDB, as `namespace/name`.
     pub budget: String,
-    /// How many of the budget's pods are ready.
+    /// Ready pods covered by the PDB.
     pub ready: u32,
-    /// How many it has.
+    /// All pods covered by the PDB.
     pub all: u32,
 }
 
-/// What holds a drain up, as it was said last.
+/// The latest report from a blocked drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blocked {
-    /// Since when it was so without a break.
+pub struct DrainReport {
+    /// Start of the current uninterrupted block.
     pub since: Timestamp,
-    /// By pod and budget, in the order of the drain's words.
-    pub kept: Vec<Kept>,
+    /// One entry per pod and PDB, in the order reported.
+    pub pods: Vec<BlockedPod>,
 }
 
-/// A drain that waits, with all that a person needs for an answer.
+/// A blocked drain, with the details an operator needs to answer it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blockade<'a> {
-    /// Which step.
+pub struct BlockedDrain<'a> {
     pub step: StepId,
-    /// Whose pods.
     pub server: &'a ServerName,
-    /// Since when.
     pub since: Timestamp,
-    /// What keeps them.
-    pub kept: &'a [Kept],
-    /// Until then it is tried again; none where only a person goes on.
+    pub pods: &'a [BlockedPod],
+    /// When retries stop. `None` while the drain waits for an operator.
     pub until: Option<Timestamp>,
-    /// What happens then.
-    pub then: IfBlocked,
+    /// What happens at `until`.
+    pub on_timeout: IfBlocked,
 }
 
-impl Kept {
-    /// The pods that a drain's output says budgets keep, in the words of `assets/steps/drain.sh`; each once, the newest word counts.
-    #[must_use]
-    pub fn read(output: &str) -> Vec<Self> {
+impl BlockedPod {
+    /// Parses the output of `assets/steps/drain.sh`, keeping the latest entry for each pod and PDB.
+        pub fn parse_all(output: &str) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
-        for kept in output.lines().filter_map(Self::of_line) {
+        for blocked in output.lines().filter_map(Self::parse_line) {
             match found
                 .iter_mut()
-                .find(|it| (&it.pod, &it.budget) == (&kept.pod, &kept.budget))
+                .find(|it| (&it.pod, &it.budget) == (&blocked.pod, &blocked.budget))
             {
-                Some(same) => *same = kept,
-                None => found.push(kept),
+                Some(same) => *same = blocked,
+                None => found.push(blocked),
             }
         }
         found
     }
 
     /// `PDB db/pg allows no disruption (1 of 2 ready)`.
-    #[must_use]
-    pub fn words(&self) -> String {
+        pub fn describe(&self) -> String {
         let Self {
             budget, ready, all, ..
         } = self;
         format!("PDB {budget} allows no disruption ({ready} of {all} ready)")
     }
 
-    /// A drain's line as people read it; any other one stays as it is.
-    #[must_use]
-    pub fn spoken(line: String) -> String {
-        match Self::of_line(&line) {
-            Some(it) => format!("{} not evicted: {}", it.pod, it.words()),
+    /// Formats a blocked-pod line for display. Other lines are returned unchanged.
+        pub fn display_line(line: String) -> String {
+        match Self::parse_line(&line) {
+            Some(it) => format!("{} not evicted: {}", it.pod, it.describe()),
             None => line,
         }
     }
 
     /// `db/pg-1 not evicted: budget=db/pg ready=1 all=2 owner=StatefulSet/pg`.
-    fn of_line(line: &str) -> Option<Self> {
+    fn parse_line(line: &str) -> Option<Self> {
         let (pod, rest) = line.split_once(" not evicted: ")?;
-        let mut words = rest.split_whitespace();
-        let mut value = |key: &str| words.next()?.strip_prefix(key)?.strip_prefix('=');
+        let mut fields = rest.split_whitespace();
+        let mut value = |key: &str| fields.next()?.strip_prefix(key)?.strip_prefix('=');
         Some(Self {
             pod: pod.to_owned(),
             budget: value("budget")?.to_owned(),
@@ -100,9 +92,8 @@ impl Kept {
         })
     }
 
-    /// The line that is read as this: the rack's drain says it, too.
-    #[must_use]
-    pub fn line(&self) -> String {
+    /// Formats the pod as the drain script prints it.
+        pub fn to_line(&self) -> String {
         let Self {
             pod,
             owner,
@@ -115,39 +106,35 @@ impl Kept {
     }
 }
 
-/// The budgets that keep something, each once.
-#[must_use]
-pub fn budgets(kept: &[Kept]) -> Vec<&str> {
-    let mut names: Vec<&str> = kept.iter().map(|it| it.budget.as_str()).collect();
+/// Returns the distinct PDB names, sorted.
+pub fn budgets(pods: &[BlockedPod]) -> Vec<&str> {
+    let mut names: Vec<&str> = pods.iter().map(|it| it.budget.as_str()).collect();
     names.sort_unstable();
     names.dedup();
     names
 }
 
-impl Blockade<'_> {
+impl BlockedDrain<'_> {
     /// `s11 drain waits for db/pg`.
-    #[must_use]
-    pub fn words(&self) -> String {
-        let budgets = budgets(self.kept).join(", ");
+        pub fn describe(&self) -> String {
+        let budgets = budgets(self.pods).join(", ");
         format!("{} drain waits for {budgets}", self.server)
     }
 
-    /// What breaks where a budget is overridden: a line for each pod that it keeps.
-    #[must_use]
-    pub fn breaks(&self, budget: &str) -> Vec<String> {
-        let its = self.kept.iter().filter(|it| it.budget == budget);
-        let line = |it: &Kept| {
+    /// Describes each pod that overriding `budget` would delete.
+        pub fn override_effects(&self, budget: &str) -> Vec<String> {
+        let covered = self.pods.iter().filter(|it| it.budget == budget);
+        let line = |it: &BlockedPod| {
             let (pod, owner) = (&it.pod, &it.owner);
-            format!("{pod} of {owner} is deleted, though {}", it.words())
+            format!("{pod} of {owner} is deleted, though {}", it.describe())
         };
-        its.map(line).collect()
+        covered.map(line).collect()
     }
 
-    /// What happens at its deadline, where nobody answers.
-    #[must_use]
-    pub fn otherwise(&self) -> String {
+    /// Describes what happens if the timeout expires without an answer.
+        pub fn timeout_effect(&self) -> String {
         let server = self.server;
-        match self.then {
+        match self.on_timeout {
             IfBlocked::Wait => format!("{server} waits for a person"),
             IfBlocked::Back => format!("{server} is uncordoned and stays in its pool"),
             IfBlocked::Another => {
@@ -158,41 +145,39 @@ impl Blockade<'_> {
 }
 
 impl Run {
-    /// Drains that wait now.
-    pub fn blockades(&self) -> impl Iterator<Item = Blockade<'_>> {
+    /// Returns the drains that are currently blocked.
+    pub fn blocked_drains(&self) -> impl Iterator<Item = BlockedDrain<'_>> {
         self.blocked.iter().filter_map(|(id, blocked)| {
-            let (step, progress) = (self.plan().step(*id)?, self.of(*id)?);
-            let waits = matches!(progress.state, State::Running | State::Retrying { .. });
-            let goes = self.is_open()
-                && self.unwinding.is_none()
-                && self.fate(&step.subject) == Fate::Forward;
-            let by_itself = self.paused.is_none() && !self.held.contains(&step.subject);
-            // A deadline that lies behind the end of time is none.
+            let (step, progress) = (self.plan().step(*id)?, self.progress_of(*id)?);
+            let waits = matches!(progress.state, StepState::Running | StepState::Retrying { .. });
+            let forward = self.is_open()
+                && self.rollback.is_none()
+                && self.direction(&step.target) == Direction::Forward;
+            let unattended = self.paused.is_none() && !self.awaiting_operator.contains(&step.target);
+            // A deadline that overflows is treated as no deadline.
             let until = || {
-                let began = progress.began?.checked_add(progress.grace).ok()?;
-                began.checked_add(allowed(step)).ok()
+                let began = progress.started_at?.checked_add(progress.grace).ok()?;
+                began.checked_add(eviction_timeout(step)).ok()
             };
-            (waits && goes).then(|| Blockade {
+            (waits && forward).then(|| BlockedDrain {
                 step: *id,
-                server: &step.subject,
+                server: &step.target,
                 since: blocked.since,
-                kept: &blocked.kept,
-                until: by_itself.then(until).flatten(),
-                then: self.then(&step.subject),
+                pods: &blocked.pods,
+                until: unattended.then(until).flatten(),
+                on_timeout: self.on_timeout(&step.target),
             })
         })
     }
 
-    /// The drain of that server, where it waits.
-    #[must_use]
-    pub fn blockade(&self, server: &ServerName) -> Option<Blockade<'_>> {
-        self.blockades().find(|it| it.server == server)
+        pub fn blocked_drain(&self, server: &ServerName) -> Option<BlockedDrain<'_>> {
+        self.blocked_drains().find(|it| it.server == server)
     }
 
-    /// What happens when a drain is blocked until its deadline: what a person said last, else what was chosen beforehand.
-    #[must_use]
-    pub fn then(&self, server: &ServerName) -> IfBlocked {
-        let waits = |it: &&super::Answered| it.server == *server && it.reply == Reply::Wait;
+    /// Returns what happens when the server's drain times out. An operator's answer overrides the
+    /// plan.
+        pub fn on_timeout(&self, server: &ServerName) -> IfBlocked {
+        let waits = |it: &&super::RecordedAnswer| it.server == *server && it.reply == Reply::Wait;
         if self.answers.iter().any(|it| waits(&it)) {
             return IfBlocked::Wait;
         }
@@ -202,90 +187,87 @@ impl Run {
         }
     }
 
-    /// True when that is known already.
-    #[must_use]
-    pub fn is_known(&self, step: StepId, kept: &[Kept]) -> bool {
+    /// Returns whether this report equals the one already recorded.
+        pub fn is_reported(&self, step: StepId, pods: &[BlockedPod]) -> bool {
         let known = self.blocked.get(&step);
-        known.map_or(&[][..], |it| &it.kept) == kept
+        known.map_or(&[][..], |it| &it.pods) == pods
     }
 
-    /// True when a person has overridden that budget for the server: it keeps nothing any more, whatever the attempt that began before
-    /// says at its end.
     fn is_overridden(&self, server: &ServerName, budget: &str) -> bool {
         let mut answers = self.answers.iter();
         answers.any(|it| it.overrides(server, budget))
     }
 
-    /// What keeps a drain's pods from now on.
-    fn keep(&mut self, step: StepId, kept: &[Kept], at: Timestamp) {
-        let server = self.plan().step(step).map(|it| it.subject.clone());
-        let counts = |it: &&Kept| {
+    /// Records a report. Overridden PDBs are dropped, since an attempt that predates the override
+    /// still reports them.
+    fn record_blocked(&mut self, step: StepId, pods: &[BlockedPod], at: Timestamp) {
+        let server = self.plan().step(step).map(|it| it.target.clone());
+        let still_blocks = |it: &&BlockedPod| {
             let server = server.as_ref();
             !server.is_some_and(|server| self.is_overridden(server, &it.budget))
         };
-        let kept: Vec<Kept> = kept.iter().filter(counts).cloned().collect();
-        if kept.is_empty() {
+        let pods: Vec<BlockedPod> = pods.iter().filter(still_blocks).cloned().collect();
+        if pods.is_empty() {
             self.blocked.remove(&step);
             return;
         }
-        let fresh = Blocked {
+        let fresh = DrainReport {
             since: at,
-            kept: Vec::new(),
+            pods: Vec::new(),
         };
-        self.blocked.entry(step).or_insert(fresh).kept = kept;
+        self.blocked.entry(step).or_insert(fresh).pods = pods;
     }
 
-    /// Takes in what a drain said, and what a person answered.
-    pub(super) fn hear(&mut self, fact: &Fact, at: Timestamp) {
-        match fact {
-            Fact::Blocked { step, kept } => self.keep(*step, kept, at),
-            Fact::Answered { server, by, reply } => {
+    pub(super) fn apply_drain_event(&mut self, kind: &EventKind, at: Timestamp) {
+        match kind {
+            EventKind::Blocked { step, pods } => self.record_blocked(*step, pods, at),
+            EventKind::Answered { server, by, reply } => {
                 let drain = |(step, _): &(&Step, _)| {
-                    step.action == Action::Drain && step.subject == *server
+                    step.action == Action::Drain && step.target == *server
                 };
                 let drain = self.progress().find(drain);
-                let tries = drain.map_or(0, |(_, progress)| progress.tries.len());
+                let attempts = drain.map_or(0, |(_, progress)| progress.attempt_times.len());
                 let drain = drain.map(|(step, _)| step.id);
-                self.answers.push(super::Answered {
+                self.answers.push(super::RecordedAnswer {
                     at,
                     by: by.clone(),
                     server: server.clone(),
                     reply: reply.clone(),
-                    tries,
+                    attempts,
                 });
-                let known = |drain| Some((drain, self.blocked.get(&drain)?.kept.clone()));
-                if let Some((drain, kept)) = drain.and_then(known) {
-                    self.keep(drain, &kept, at);
+                let known = |drain| Some((drain, self.blocked.get(&drain)?.pods.clone()));
+                if let Some((drain, pods)) = drain.and_then(known) {
+                    self.record_blocked(drain, &pods, at);
                 }
-                if reply.gives_time() {
-                    self.begin_again(Some(server), at);
+                if reply.restarts_timeout() {
+                    self.restart_timeouts(Some(server), at);
                 }
             }
             _ => (),
         }
     }
 
-    /// True when the attempt that is under way began before a person gave its drain more time, or overrode a budget: its end is not
-    /// the drain's.
+    /// Returns whether the running attempt predates an answer that restarted the timeout. Its
+    /// failure is then not final.
     pub(super) fn is_outdated(&self, step: &Step) -> bool {
-        // Counted, not timed: an attempt that fails at once may begin in the moment of the answer. One that fails before its work
-        // begins is nobody's old one: taken for that it was begun again for ever.
-        let running = self.of(step.id).filter(|it| it.state == State::Running);
-        let Some(tries) = running.map(|it| it.tries.len()) else {
+        // Compare attempt counts, since an attempt and an answer can share a timestamp. Requiring
+        // `Running` prevents endless retries of an attempt that fails before it starts.
+        let running = self.progress_of(step.id).filter(|it| it.state == StepState::Running);
+        let Some(attempts) = running.map(|it| it.attempt_times.len()) else {
             return false;
         };
-        let since = |it: &super::Answered| {
-            it.server == step.subject && it.reply.gives_time() && it.tries == tries
+        let since = |it: &super::RecordedAnswer| {
+            it.server == step.target && it.reply.restarts_timeout() && it.attempts == attempts
         };
         step.action == Action::Drain && self.answers.iter().any(since)
     }
 }
 
-/// How long a drain is tried before its answer follows; the script keeps to it.
-fn allowed(step: &Step) -> SignedDuration {
+/// Returns the eviction timeout that the drain script enforces.
+fn eviction_timeout(step: &Step) -> SignedDuration {
     let seconds = step.env.get("POOLDECK_DEADLINE");
     let seconds = seconds.and_then(|text| text.parse().ok());
-    SignedDuration::from_secs(seconds.unwrap_or_else(|| step.deadline.into()))
+    SignedDuration::from_secs(seconds.unwrap_or_else(|| step.timeout_s.into()))
 }
 
 #[cfg(test)]

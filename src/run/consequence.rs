@@ -1,111 +1,104 @@
-//! What follows from a failure, and what a run's end means for its servers. Decided here, once, for captain and simulation alike.
+//! Decides how a run reacts to a failed step and how its results change pool membership.
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::{Cause, Fact, Fate, Outcome, Run, State};
+use super::{RollbackCause, EventKind, Direction, Outcome, Run, StepState};
 use crate::{
     fleet::{Capacity, Pool, Role, ServerName},
     plan::{Action, IfBlocked, Request, Step},
 };
 
-/// What becomes of a server's membership.
+/// How a server leaves its pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Leaving {
-    /// It is in no pool and owes nothing: proved clean, or never touched.
+pub enum Departure {
+    /// Verified clean, or never changed.
     Free(ServerName),
-    /// It is in no pool and was not proved clean; why.
-    Owing(ServerName, String),
+    /// Not verified clean, with the reason.
+    NeedsCleanup(ServerName, String),
 }
 
 impl Run {
-    /// Where a person wanted to be waited for, a drain that cannot go on does not fail: it waits.
-    #[must_use]
-    pub fn waits(&self, step: &Step, why: &str, now: Timestamp) -> Option<Vec<Fact>> {
-        let goes = self.unwinding.is_none() && self.fate(&step.subject) == Fate::Forward;
+    /// Returns the events to record instead of a failure when an operator chose to keep waiting for
+    /// a drain.
+        pub fn defer_failure(&self, step: &Step, reason: &str, now: Timestamp) -> Option<Vec<EventKind>> {
+        let goes = self.rollback.is_none() && self.direction(&step.target) == Direction::Forward;
         if goes && self.is_outdated(step) {
-            return Some(vec![Fact::retrying(step.id, why.to_owned(), now)]);
+            return Some(vec![EventKind::retrying(step.id, reason.to_owned(), now)]);
         }
-        let asks = step.action == Action::Drain && self.then(&step.subject) == IfBlocked::Wait;
+        let asks = step.action == Action::Drain && self.on_timeout(&step.target) == IfBlocked::Wait;
         if !asks || !goes {
             return None;
         }
-        let (server, id) = (step.subject.clone(), self.id());
+        let (server, id) = (step.target.clone(), self.id());
         let hint = format!(
             "see to these pods, then `pooldeck run resume {id}`; `pooldeck run cancel {id}` puts {server} back"
         );
-        let said = why.lines().filter(|line| !line.starts_with("hint:"));
+        let said = reason.lines().filter(|line| !line.starts_with("hint:"));
         let said: Vec<&str> = said.collect();
-        let why = format!("{}\nhint: {hint}", said.join("\n"));
+        let reason = format!("{}\nhint: {hint}", said.join("\n"));
         let step = step.id;
-        let later = Fact::retrying(step, why.clone(), now);
-        Some(vec![later, Fact::Held { server, why }])
+        let later = EventKind::retrying(step, reason.clone(), now);
+        Some(vec![later, EventKind::AwaitingOperator { server, reason }])
     }
 
-    /// What follows at once from the final failure of a step, beside [`Fact::Failed`] itself.
-    #[must_use]
-    pub fn after_failure(&self, step: &Step, why: &str) -> Vec<Fact> {
-        let server = step.subject.clone();
-        let why = format!("{}: {why}", step.action.name());
-        if self.put_back.contains_key(&server) || self.left_out.contains_key(&server) {
-            // That was decided before it failed.
+    /// Returns the events that accompany [`EventKind::Failed`].
+        pub fn after_failure(&self, step: &Step, reason: &str) -> Vec<EventKind> {
+        let server = step.target.clone();
+        let reason = format!("{}: {reason}", step.action.name());
+        if self.reverted.contains_key(&server) || self.skipped.contains_key(&server) {
             return Vec::new();
         }
         if step.action == Action::VerifyPool {
-            // The run ends with it, once nobody works any more.
             return Vec::new();
         }
         if self.is_leaving(&server) && self.leaves_without_drain() {
-            // Nobody stays in a pool that ends: it owes its cleaning.
-            return vec![Fact::LeftOut { server, why }];
+            return vec![EventKind::Skipped { server, reason }];
         }
-        if self.record.plan.request.set_aside() == Some(&server) && self.unwinding.is_none() {
+        if self.record.plan.request.maintenance_target() == Some(&server) && self.rollback.is_none() {
             let by = format!("{server} stays");
-            let cause = Cause::Failure;
-            return vec![Fact::Unwinding { by, cause }];
+            let cause = RollbackCause::Failure;
+            return vec![EventKind::RollingBack { by, cause }];
         }
         if self.is_leaving(&server) && !self.has_left(&server) {
-            let put_back = Fact::PutBack { server, why };
-            // A pool that keeps a worker keeps its control plane.
+            let put_back = EventKind::RemovalReverted { server, reason };
             let whole =
-                matches!(self.record.plan.request, Request::Destroy(_)) && self.unwinding.is_none();
-            let by = format!("{} stays", step.subject);
-            let back = whole.then_some(Fact::Unwinding {
+                matches!(self.record.plan.request, Request::Destroy(_)) && self.rollback.is_none();
+            let by = format!("{} stays", step.target);
+            let back = whole.then_some(EventKind::RollingBack {
                 by,
-                cause: Cause::Failure,
+                cause: RollbackCause::Failure,
             });
             return std::iter::once(put_back).chain(back).collect();
         }
-        if self.is_needed(&server) && self.unwinding.is_none() && !self.crossed(&server) {
+        if self.is_required(&server) && self.rollback.is_none() && !self.is_irreversible(&server) {
             let by = format!("{server} failed");
-            return vec![Fact::Unwinding {
+            return vec![EventKind::RollingBack {
                 by,
-                cause: Cause::Failure,
+                cause: RollbackCause::Failure,
             }];
         }
-        self.leave_out(&server, &why)
+        self.skip(&server, &reason)
     }
 
-    /// The run goes on without a server, and those whom it was to replace stay.
-    pub(super) fn leave_out(&self, server: &ServerName, why: &str) -> Vec<Fact> {
-        let out = Fact::LeftOut {
+    /// Skips a server and reverts the removals that depend on it.
+    pub(super) fn skip(&self, server: &ServerName, reason: &str) -> Vec<EventKind> {
+        let out = EventKind::Skipped {
             server: server.clone(),
-            why: why.to_owned(),
+            reason: reason.to_owned(),
         };
         let stay = self.replaced_by(server).into_iter().map(|stays| {
-            let why = format!("{server}, which was to replace it, did not come");
-            Fact::PutBack { server: stays, why }
+            let reason = format!("{server}, which was to replace it, did not come");
+            EventKind::RemovalReverted { server: stays, reason }
         });
         std::iter::once(out).chain(stay).collect()
     }
 
-    /// Without this newcomer there would be no pool.
-    pub(super) fn is_needed(&self, server: &ServerName) -> bool {
+    pub(super) fn is_required(&self, server: &ServerName) -> bool {
         self.role_of_newcomer(server) == Some(Role::ControlPlane) || self.is_last_newcomer(server)
     }
 
-    /// Servers that were to leave only once this newcomer was there, and have not left: without it they stay.
     fn replaced_by(&self, newcomer: &ServerName) -> BTreeSet<ServerName> {
         if self.role_of_newcomer(newcomer).is_none() {
             return BTreeSet::new();
@@ -116,59 +109,56 @@ impl Run {
                 .needs
                 .iter()
                 .filter_map(|id| self.record.plan.step(*id));
-            needs.any(|need| need.subject == *newcomer)
+            needs.any(|need| need.target == *newcomer)
         };
-        let leaving = steps.iter().filter(needs_it).map(|step| &step.subject);
+        let leaving = steps.iter().filter(needs_it).map(|step| &step.target);
         leaving
             .filter(|server| self.is_leaving(server) && !self.has_left(server))
-            .filter(|server| !self.put_back.contains_key(*server))
+            .filter(|server| !self.reverted.contains_key(*server))
             .cloned()
             .collect()
     }
 
-    /// What a proved or undone step means for its server's membership, at once.
-    #[must_use]
-    pub fn after_step(&self, step: &Step, undone: bool) -> Option<Leaving> {
-        if step.action == Action::RemoveNode && !undone && self.is_given_up(&step.subject) {
-            // From now on it is cleaned as soon as it is seen: its kubelet would register again, and take pods.
-            let server = step.subject.clone();
-            let why = self.why(&server);
-            return Some(Leaving::Owing(server, why));
+    /// Returns the immediate membership change caused by a verified or undone step.
+        pub fn after_step(&self, step: &Step, undone: bool) -> Option<Departure> {
+        if step.action == Action::RemoveNode && !undone && self.is_force_removed(&step.target) {
+            let server = step.target.clone();
+            let reason = self.cleanup_reason(&server);
+            return Some(Departure::NeedsCleanup(server, reason));
         }
         let freed = match step.action {
             Action::Release => !undone,
-            // A clean that was taken back has cleaned nothing: what is owed stays owed.
             Action::Claim => undone && !matches!(self.record.plan.request, Request::Clean(_)),
             _ => false,
         };
-        freed.then(|| Leaving::Free(step.subject.clone()))
+        freed.then(|| Departure::Free(step.target.clone()))
     }
 
-    /// What the run's end means for every server that came or went and is not settled yet.
-    #[must_use]
-    pub fn at_end(&self) -> Vec<Leaving> {
+    /// Returns the membership changes still to be made when the run ends.
+        pub fn at_end(&self) -> Vec<Departure> {
         self.record
             .plan
-            .subjects()
+            .targets()
             .into_iter()
-            .filter_map(|server| self.fate_at_end(server))
+            .filter_map(|server| self.departure_at_end(server))
             .collect()
     }
 
-    /// What its pool is asked for once the run has ended and `pool` is what is left of it: the wish when it was reached, the old
-    /// one when nobody came or went, else as much of the way as was gone.
-    #[must_use]
-    pub fn asked_at_end(&self, pool: &Pool) -> Capacity {
+    /// Returns the desired capacity of `pool` after the run has ended.
+    ///
+    /// This is the requested size on success, the previous size if membership is unchanged, and
+    /// otherwise the size reached, clamped between the two.
+        pub fn desired_at_end(&self, pool: &Pool) -> Capacity {
         let plan = &self.record.plan;
         let wanted = match plan.request {
-            _ if self.outcome == Some(Outcome::Succeeded) => return pool.asked,
-            Request::Clean(_) | Request::Maintain(_) | Request::Return(_) => return pool.asked,
+            _ if self.outcome == Some(Outcome::Succeeded) => return pool.desired,
+            Request::Clean(_) | Request::Maintain(_) | Request::Return(_) => return pool.desired,
             Request::Destroy(_) => Capacity::default(),
             Request::Create(_) | Request::Resize(_) => {
-                plan.pool.as_ref().map_or(pool.asked, |pool| pool.asked)
+                plan.pool.as_ref().map_or(pool.desired, |pool| pool.desired)
             }
         };
-        let before = plan.effects.asked_before;
+        let before = plan.summary.desired_before;
         let planned = plan.pool.iter().flat_map(|pool| pool.members.keys());
         let comes = |name: &&ServerName| self.role_of_newcomer(name).is_some();
         if planned.filter(|name| !comes(name)).eq(pool.members.keys()) {
@@ -181,41 +171,40 @@ impl Run {
         )
     }
 
-    fn fate_at_end(&self, server: &ServerName) -> Option<Leaving> {
-        let done = |action: Action, state: &State| {
+    fn departure_at_end(&self, server: &ServerName) -> Option<Departure> {
+        let done = |action: Action, state: &StepState| {
             self.progress().any(|(step, progress)| {
-                step.subject == *server && step.action == action && progress.state == *state
+                step.target == *server && step.action == action && progress.state == *state
             })
         };
         if self.is_leaving(server) {
-            // Settled when that was so.
-            if done(Action::Release, &State::Proved) || self.is_given_up(server) {
+            if done(Action::Release, &StepState::Verified) || self.is_force_removed(server) {
                 return None;
             }
             let owes = self.has_left(server)
-                || self.leaves_without_drain() && self.left_out.contains_key(server);
-            return owes.then(|| Leaving::Owing(server.clone(), self.why(server)));
+                || self.leaves_without_drain() && self.skipped.contains_key(server);
+            return owes.then(|| Departure::NeedsCleanup(server.clone(), self.cleanup_reason(server)));
         }
         self.role_of_newcomer(server)?;
         let claim = self
             .progress()
-            .find(|(step, _)| step.subject == *server && step.action == Action::Claim);
+            .find(|(step, _)| step.target == *server && step.action == Action::Claim);
         let untouched = claim.is_none_or(|(_, claim)| claim.attempt == 0);
         if untouched {
-            return Some(Leaving::Free(server.clone()));
+            return Some(Departure::Free(server.clone()));
         }
-        let fell = self.left_out.contains_key(server) && !self.has_come(server);
-        let stays = !fell && (self.unwinding.is_none() || self.stays_for_its_swap(server));
-        if stays || done(Action::Claim, &State::Undone) {
+        let fell = self.skipped.contains_key(server) && !self.has_joined(server);
+        let stays = !fell && (self.rollback.is_none() || self.survives_rollback(server));
+        if stays || done(Action::Claim, &StepState::Undone) {
             return None;
         }
-        Some(Leaving::Owing(server.clone(), self.why(server)))
+        Some(Departure::NeedsCleanup(server.clone(), self.cleanup_reason(server)))
     }
 
-    fn why(&self, server: &ServerName) -> String {
-        self.left_out.get(server).cloned().unwrap_or_else(|| {
+    fn cleanup_reason(&self, server: &ServerName) -> String {
+        self.skipped.get(server).cloned().unwrap_or_else(|| {
             let id = self.id();
-            if self.is_given_up(server) {
+            if self.is_force_removed(server) {
                 format!("it was out of reach when run {id} took it out")
             } else {
                 format!("run {id} ended before it was proved clean")
@@ -223,7 +212,6 @@ impl Run {
         })
     }
 
-    /// The server that is only emptied, and takes pods again whenever its run does not reach its end.
     pub(super) fn emptied(&self) -> Option<&ServerName> {
         match &self.record.plan.request {
             Request::Maintain(wish) => Some(&wish.server),
@@ -234,7 +222,7 @@ impl Run {
     pub(super) fn is_leaving(&self, server: &ServerName) -> bool {
         self.record
             .plan
-            .effects
+            .summary
             .outgoing
             .iter()
             .any(|out| out.server == *server)
@@ -243,24 +231,23 @@ impl Run {
     pub(super) fn leaves_without_drain(&self) -> bool {
         let asked =
             matches!(&self.record.plan.request, Request::Destroy(wish) if wish.without_drain);
-        asked && self.unwinding.is_none() || self.ends_whole()
+        asked && self.rollback.is_none() || self.must_finish()
     }
 
     pub(super) fn role_of_newcomer(&self, server: &ServerName) -> Option<Role> {
-        let incoming = &self.record.plan.effects.incoming;
+        let incoming = &self.record.plan.summary.incoming;
         incoming
             .iter()
             .find(|new| new.server == *server)
             .map(|new| new.role)
     }
 
-    /// True when a new pool would be without workers if this one were left out, too.
     fn is_last_newcomer(&self, server: &ServerName) -> bool {
         matches!(self.record.plan.request, Request::Create(_))
-            && !self.record.plan.effects.incoming.iter().any(|new| {
+            && !self.record.plan.summary.incoming.iter().any(|new| {
                 new.role == Role::Worker
                     && new.server != *server
-                    && !self.left_out.contains_key(&new.server)
+                    && !self.skipped.contains_key(&new.server)
             })
     }
 }

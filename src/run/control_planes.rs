@@ -1,29 +1,27 @@
-//! What a run makes of its pool's control planes: which of them answer, and whether the pool has any future.
 
-use super::{Run, State};
+use super::{Run, StepState};
 use crate::{
     fleet::{Role, ServerName},
     plan::{Action, Request, Step},
 };
 
 impl Run {
-    /// True when a control plane answers for its pool: it was there before this run, or was made by it and stands.
-    #[must_use]
-    pub fn serves(&self, control_plane: &ServerName) -> bool {
+    /// Returns whether a control plane can serve the API: it predates this run or was verified by
+    /// it.
+        pub fn serves_api(&self, control_plane: &ServerName) -> bool {
         let made = |step: &Step| matches!(step.action, Action::Init | Action::Join);
         self.progress()
-            .filter(|(step, _)| step.subject == *control_plane && made(step))
-            .all(|(_, progress)| progress.state == State::Proved)
+            .filter(|(step, _)| step.target == *control_plane && made(step))
+            .all(|(_, progress)| progress.state == StepState::Verified)
     }
 
-    /// Its pool ends, and nobody stays in what is left: it has lost a control plane, or, where nobody is drained, anybody, whose dead
-    /// node its API was never asked to forget.
-    pub(super) fn ends_whole(&self) -> bool {
-        let mut leaves = self.record.plan.effects.outgoing.iter();
+    /// Returns whether destroying the pool has gone too far for any server to stay.
+    pub(super) fn must_finish(&self) -> bool {
+        let mut leaves = self.record.plan.summary.outgoing.iter();
         match &self.record.plan.request {
-            Request::Destroy(wish) if wish.without_drain => self.any_crossed(),
+            Request::Destroy(wish) if wish.without_drain => self.any_irreversible(),
             Request::Destroy(_) => {
-                leaves.any(|it| it.role == Role::ControlPlane && self.crossed(&it.server))
+                leaves.any(|it| it.role == Role::ControlPlane && self.is_irreversible(&it.server))
             }
             _ => false,
         }

@@ -1,202 +1,193 @@
-//! How long steps take here: what earlier runs took for the same, and of that what is left of a run or a plan.
-//! Must never say a number that was not measured: one step of a kind that never ran here, and nothing is said.
+//! Estimates durations from earlier runs. There is no estimate if any step has never been measured.
 
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Fate, Progress, Run, State};
+use super::{Direction, StepProgress, Run, StepState};
 use crate::{
     fleet::RunId,
-    plan::{Action, On, Plan, Step},
+    plan::{Action, RunsOn, Plan, Step},
 };
 
-/// As many of the newest runs count: the room changes.
-const NEWEST: usize = 30;
+/// Only recent runs are sampled, because the fleet changes.
+const SAMPLED_RUNS: usize = 30;
 
-/// The shortest and the longest that is to be expected.
+/// The range of an estimated duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Span {
-    /// At least, where all goes as fast as it ever did.
-    pub least: SignedDuration,
-    /// At most, where each step takes as long as it ever did.
-    pub most: SignedDuration,
+pub struct Estimate {
+    /// If every step matches its fastest sample.
+    pub min: SignedDuration,
+    /// If every step matches its slowest sample.
+    pub max: SignedDuration,
 }
 
-/// Less than that nobody waited for a person.
-const A_MOMENT: SignedDuration = SignedDuration::from_secs(10);
+/// A longer deadline extension indicates a pause or outage, which would distort the sample.
+const MAX_SAMPLE_GRACE: SignedDuration = SignedDuration::from_secs(10);
 
-/// What steps took in earlier runs.
+/// Step durations measured in earlier runs.
 #[derive(Debug, Clone, Default)]
-pub struct Times {
-    took: BTreeMap<Action, Vec<SignedDuration>>,
+pub struct StepTimings {
+    samples: BTreeMap<Action, Vec<SignedDuration>>,
 }
 
-impl Span {
-    const NONE: Self = Self {
-        least: SignedDuration::ZERO,
-        most: SignedDuration::ZERO,
+impl Estimate {
+    const ZERO: Self = Self {
+        min: SignedDuration::ZERO,
+        max: SignedDuration::ZERO,
     };
 
-    /// `6-11 min`, `40-50 s`, `7 s`; one number where both ends round to it.
-    #[must_use]
-    pub fn words(self) -> String {
-        let (unit, word) = match self.most.as_secs() {
-            // Else the last seconds would stand still.
+    /// Formats the range as `6-11 min`, `40-50 s` or `7 s`.
+        pub fn describe(self) -> String {
+        let (unit, label) = match self.max.as_secs() {
+            // Keeps the final countdown moving.
             ..20 => (1, "s"),
             20..100 => (10, "s"),
             _ => (60, "min"),
         };
-        let of = |it: SignedDuration| (it.as_secs() + unit / 2) / unit;
-        // What is to come takes at least one of them.
-        let (least, most) = (of(self.least).max(1), of(self.most).max(1));
-        let shown = |n: i64| if word == "s" { n * unit } else { n };
-        if least == most {
-            format!("{} {word}", shown(most))
+        let round = |it: SignedDuration| (it.as_secs() + unit / 2) / unit;
+        // Remaining work is never shown as zero.
+        let (min, max) = (round(self.min).max(1), round(self.max).max(1));
+        let shown = |n: i64| if label == "s" { n * unit } else { n };
+        if min == max {
+            format!("{} {label}", shown(max))
         } else {
-            format!("{}-{} {word}", shown(least), shown(most))
+            format!("{}-{} {label}", shown(min), shown(max))
         }
     }
 }
 
-impl Times {
-    /// What is known from the newest runs, those before `until` where one is named.
-    #[must_use]
-    pub fn of(runs: &BTreeMap<RunId, Run>, until: Option<RunId>) -> Self {
-        let mut took: BTreeMap<Action, Vec<SignedDuration>> = BTreeMap::new();
+impl StepTimings {
+    /// Samples the most recent runs, or the most recent before `until`.
+        pub fn from_runs(runs: &BTreeMap<RunId, Run>, until: Option<RunId>) -> Self {
+        let mut samples: BTreeMap<Action, Vec<SignedDuration>> = BTreeMap::new();
         let before = |run: &&Run| until.is_none_or(|id| run.id() < id);
-        let newest = runs.values().rev().filter(before).take(NEWEST);
+        let newest = runs.values().rev().filter(before).take(SAMPLED_RUNS);
         for (step, progress) in newest.flat_map(Run::progress) {
-            // A person's time is not a step's; between two tries lies a moment.
-            if progress.state == State::Proved
-                && progress.grace < A_MOMENT
-                // One that was tried again waited for somebody's budget.
+            if progress.state == StepState::Verified
+                && progress.grace < MAX_SAMPLE_GRACE
+                // A retried drain was waiting for a PDB.
                 && (step.action != Action::Drain || progress.attempt == 1)
-                && (progress.changes || is_waited_out(step.action))
-                && let (Some(began), Some(ended)) = (progress.began, progress.ended)
+                && (progress.changes || only_waits(step.action))
+                && let (Some(started_at), Some(ended)) = (progress.started_at, progress.ended_at)
             {
-                let all = took.entry(step.action).or_default();
-                all.push(ended.duration_since(began));
+                let all = samples.entry(step.action).or_default();
+                all.push(ended.duration_since(started_at));
             }
         }
-        Self { took }
+        Self { samples }
     }
 
-    /// How long a whole plan takes; none when one of its steps was never measured.
-    #[must_use]
-    pub fn of_plan(&self, plan: &Plan) -> Option<Span> {
-        longest(&plan.steps, |step| self.whole(step.action))
+    /// Estimates a whole plan. `None` if one of its actions has no sample.
+        pub fn for_plan(&self, plan: &Plan) -> Option<Estimate> {
+        critical_path(&plan.steps, |step| self.for_action(step.action))
     }
 
-    /// The same for people, with what it was measured on: `6-11 min, from 9 earlier drains`.
-    #[must_use]
-    pub fn words(&self, plan: &Plan) -> Option<String> {
-        let Some(span) = self.of_plan(plan).map(Span::words) else {
+    /// Formats a plan's estimate with its basis: `6-11 min, from 9 earlier drains`.
+        pub fn describe(&self, plan: &Plan) -> Option<String> {
+        let Some(span) = self.for_plan(plan).map(Estimate::describe) else {
             let unknown = "not known: nothing like it was done here yet";
             return (!plan.is_empty()).then(|| unknown.to_owned());
         };
         let has = |action| plan.steps.iter().any(|step| step.action == action);
         let kinds = [(Action::Drain, "drain"), (Action::Join, "join")];
         let from = kinds.into_iter().find(|(action, _)| has(*action));
-        let from = from.map_or_else(String::new, |(action, word)| {
-            let count = self.took.get(&action).map_or(0, Vec::len);
-            let many = if count == 1 { "" } else { "s" };
-            format!(", from {count} earlier {word}{many}")
+        let from = from.map_or_else(String::new, |(action, label)| {
+            let count = self.samples.get(&action).map_or(0, Vec::len);
+            let plural = if count == 1 { "" } else { "s" };
+            format!(", from {count} earlier {label}{plural}")
         });
         Some(format!("{span}{from}"))
     }
 
-    /// How much of an open run is left at `now`; none when that is not known, or hangs on a person.
-    #[must_use]
-    pub fn left(&self, run: &Run, now: Timestamp) -> Option<Span> {
-        let by_itself = run.is_open()
+    /// Estimates the remaining time of an open run. `None` if unknown or if the run is waiting.
+        pub fn remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
+        let progressing = run.is_open()
             && run.paused.is_none()
-            && run.unwinding.is_none()
-            && run.parked.is_empty()
-            && run.blockades().next().is_none();
-        if !by_itself {
+            && run.rollback.is_none()
+            && run.waiting.is_empty()
+            && run.blocked_drains().next().is_none();
+        if !progressing {
             return None;
         }
-        longest(&run.plan().steps, |step| {
-            let progress = run.of(step.id)?;
-            if run.fate(&step.subject) != Fate::Forward {
-                return Some(Span::NONE);
+        critical_path(&run.plan().steps, |step| {
+            let progress = run.progress_of(step.id)?;
+            if run.direction(&step.target) != Direction::Forward {
+                return Some(Estimate::ZERO);
             }
-            self.rest(step.action, progress, now)
+            self.remaining_for_step(step.action, progress, now)
         })
     }
 
-    fn whole(&self, action: Action) -> Option<Span> {
-        let all = self.took.get(&action)?;
-        Some(Span {
-            least: *all.iter().min()?,
-            most: *all.iter().max()?,
+    fn for_action(&self, action: Action) -> Option<Estimate> {
+        let all = self.samples.get(&action)?;
+        Some(Estimate {
+            min: *all.iter().min()?,
+            max: *all.iter().max()?,
         })
     }
 
-    /// What is left of one step.
-    fn rest(&self, action: Action, progress: &Progress, now: Timestamp) -> Option<Span> {
-        if matches!(progress.state, State::Proved | State::Failed { .. }) {
-            return Some(Span::NONE);
+    fn remaining_for_step(&self, action: Action, progress: &StepProgress, now: Timestamp) -> Option<Estimate> {
+        if matches!(progress.state, StepState::Verified | StepState::Failed { .. }) {
+            return Some(Estimate::ZERO);
         }
-        let whole = self.whole(action)?;
+        let total = self.for_action(action)?;
         let spent = progress
-            .began
-            .map_or(SignedDuration::ZERO, |began| now.duration_since(began));
-        // It takes longer than it ever did: nobody knows how long.
-        let most = whole
-            .most
+            .started_at
+            .map_or(SignedDuration::ZERO, |started_at| now.duration_since(started_at));
+        // A step that has exceeded its slowest sample cannot be estimated.
+        let max = total
+            .max
             .checked_sub(spent)
             .filter(SignedDuration::is_positive);
-        if progress.began.is_some() && most.is_none() {
+        if progress.started_at.is_some() && max.is_none() {
             return None;
         }
-        Some(Span {
-            least: (whole.least - spent).max(SignedDuration::ZERO),
-            most: most.unwrap_or(whole.most),
+        Some(Estimate {
+            min: (total.min - spent).max(SignedDuration::ZERO),
+            max: max.unwrap_or(total.max),
         })
     }
 }
 
-/// Of these each time says how long such a step takes: they look, or wait for what comes by itself. Any other step that found its work done
-/// teaches nothing of how long the work takes.
-const fn is_waited_out(action: Action) -> bool {
+/// Steps that only check or wait yield a valid sample even when they change nothing.
+const fn only_waits(action: Action) -> bool {
     matches!(
         action,
         Action::Preflight | Action::AwaitReady | Action::ProveClean | Action::VerifyPool
     )
 }
 
-/// Steps that ask a pool's API at once, over one control plane: sshd's `MaxSessions` is 10.
-pub const EXECUTED: u8 = 6;
+/// Concurrent steps per control-plane host. Stays below sshd's default `MaxSessions` of 10.
+pub const MAX_KUBECTL_STEPS: u8 = 6;
 
-/// The longest way through the steps, each after what it needs and, on one server, one after the other; where many ask the API, their turns
-/// there may take longer.
-fn longest(steps: &[Step], of: impl Fn(&Step) -> Option<Span>) -> Option<Span> {
-    let mut ends: Vec<Span> = Vec::with_capacity(steps.len());
-    let mut asked = Span::NONE;
+/// Returns the critical path through the steps, or the time that the kubectl concurrency limit
+/// imposes if that is longer.
+fn critical_path(steps: &[Step], estimate: impl Fn(&Step) -> Option<Estimate>) -> Option<Estimate> {
+    let mut ends: Vec<Estimate> = Vec::with_capacity(steps.len());
+    let mut kubectl_time = Estimate::ZERO;
     for (at, step) in steps.iter().enumerate() {
-        let own = of(step)?;
-        if step.action.on() == On::Executor {
-            asked.least += own.least;
-            asked.most += own.most;
+        let own = estimate(step)?;
+        if step.action.runs_on() == RunsOn::ControlPlane {
+            kubectl_time.min += own.min;
+            kubectl_time.max += own.max;
         }
         let before = steps[..at]
             .iter()
             .zip(&ends)
-            .filter(|(other, _)| step.needs.contains(&other.id) || other.subject == step.subject);
-        let from = before.fold(Span::NONE, |latest, (_, end)| Span {
-            least: latest.least.max(end.least),
-            most: latest.most.max(end.most),
+            .filter(|(other, _)| step.needs.contains(&other.id) || other.target == step.target);
+        let from = before.fold(Estimate::ZERO, |latest, (_, end)| Estimate {
+            min: latest.min.max(end.min),
+            max: latest.max.max(end.max),
         });
-        ends.push(Span {
-            least: from.least + own.least,
-            most: from.most + own.most,
+        ends.push(Estimate {
+            min: from.min + own.min,
+            max: from.max + own.max,
         });
     }
-    let latest = |of: fn(&Span) -> SignedDuration| ends.iter().map(of).max();
-    Some(Span {
-        least: latest(|it| it.least)?.max(asked.least / i32::from(EXECUTED)),
-        most: latest(|it| it.most)?.max(asked.most / i32::from(EXECUTED)),
+    let latest = |estimate: fn(&Estimate) -> SignedDuration| ends.iter().map(estimate).max();
+    Some(Estimate {
+        min: latest(|it| it.min)?.max(kubectl_time.min / i32::from(MAX_KUBECTL_STEPS)),
+        max: latest(|it| it.max)?.max(kubectl_time.max / i32::from(MAX_KUBECTL_STEPS)),
     })
 }

@@ -1,175 +1,142 @@
-//! Events: what happened in a run, past tense, stored before anybody may believe it.
+//! Events in a run's journal. An event takes effect only after it is stored.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Kept, Reply};
+use super::{BlockedPod, Reply};
 use crate::{
     fleet::{Epoch, ServerName},
     plan::StepId,
 };
 
-/// One durable fact of a run.
+/// One journal entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// When, by the captain's clock.
+    /// Time on the captain's clock.
     pub at: Timestamp,
-    /// The captain's term.
+    /// Epoch of the captain that wrote the event.
     pub epoch: Epoch,
-    /// What.
-    pub fact: Fact,
+    pub kind: EventKind,
 }
 
-/// What can happen. Additive: old readers skip nothing, new readers know all.
+/// What an [`Event`] records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Fact {
-    /// A step's first check has spoken and its work begins. `changes` is decided here, once: what was
-    /// so before is not ours to undo.
+pub enum EventKind {
+    /// An attempt started, after its initial check.
     Started {
-        /// Which.
         step: StepId,
-        /// From 1.
+        /// Counts from 1.
         attempt: u32,
-        /// The first check of the first attempt said: not so.
+        /// Whether the check was unsatisfied. Only the first attempt's value counts, so state that
+        /// predates the run is never undone.
         changes: bool,
-        /// The control plane that its script runs on, when it is not the subject itself.
+        /// The control-plane host running the script, if it does not run on the target.
         executor: Option<ServerName>,
     },
-    /// The check after it said: so.
-    Proved {
-        /// Which.
+    /// The step's check passed.
+    Verified {
         step: StepId,
     },
-    /// It ended not so and will be tried again.
+    /// An apply or undo attempt failed and will be retried.
     Retrying {
-        /// Which.
         step: StepId,
-        /// Why, for people.
-        why: String,
-        /// Not before.
+        reason: String,
+        /// Earliest time of the next attempt.
         after: Timestamp,
-        /// So long its server was out of reach meanwhile: no part of its deadline.
+        /// Time the server was unreachable, which does not count toward the deadline.
         #[serde(default, skip_serializing_if = "SignedDuration::is_zero")]
-        away: SignedDuration,
+        unreachable_for: SignedDuration,
     },
-    /// It ended not so, for good.
+    /// The step failed permanently.
     Failed {
-        /// Which.
         step: StepId,
-        /// Why, for people, with a `hint:`.
-        why: String,
+        reason: String,
     },
-    /// The run goes on without this server.
-    LeftOut {
-        /// Which.
+    /// The run continues without this server.
+    Skipped {
         server: ServerName,
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// A server that was to leave cannot, or need not: what was begun is taken back, and it stays in the pool.
-    PutBack {
-        /// Which.
+    /// The server's steps are undone and it stays in the pool.
+    RemovalReverted {
         server: ServerName,
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// Undo of a step begins.
     UndoStarted {
-        /// Which.
         step: StepId,
-        /// From 1.
+        /// Counts from 1.
         attempt: u32,
-        /// The control plane that its script runs on, when it is not the subject itself.
+        /// The control-plane host running the script, if it does not run on the target.
         executor: Option<ServerName>,
     },
-    /// What it had done is taken back.
     Undone {
-        /// Which.
         step: StepId,
     },
-    /// It could not be taken back: a human must look.
+    /// The undo failed permanently.
     UndoFailed {
-        /// Which.
         step: StepId,
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// Nothing new starts until somebody resumes it.
+    /// No new step starts until the run is resumed.
     Paused {
-        /// Who, or what rule.
+        /// The operator or automatic rule responsible.
         by: String,
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// It goes on.
     Resumed {
-        /// Who.
         by: String,
     },
-    /// No more forward: each server is undone or, past its line, finished.
-    Unwinding {
-        /// Who, or what rule.
+    /// Every server is rolled back, or finished if it is past its point of no return.
+    RollingBack {
+        /// The operator or automatic rule responsible.
         by: String,
-        /// Why.
-        cause: Cause,
+        cause: RollbackCause,
     },
-    /// A server's steps wait for the world: a key, a server that came back rebooted, disk space.
-    Parked {
-        /// Which.
+    /// The server's steps wait for an external condition, such as an SSH key or disk space.
+    Waiting {
         server: ServerName,
-        /// Why, with what to do.
-        why: String,
+        reason: String,
     },
-    /// A server's steps wait for a person: only `run resume` wakes them.
-    Held {
-        /// Which.
+    /// The server's steps wait for `run resume`.
+    AwaitingOperator {
         server: ServerName,
-        /// Why, with what to do.
-        why: String,
+        reason: String,
     },
-    /// Budgets hold a drain up; none any more when empty.
+    /// PodDisruptionBudgets block a drain. An empty list clears the block.
     Blocked {
-        /// Which.
         step: StepId,
-        /// Which pods, and whose no it is.
-        kept: Vec<Kept>,
+        pods: Vec<BlockedPod>,
     },
-    /// A person said what becomes of a server that was waited for.
+    /// An operator decided what happens to a server that the run waits for.
     Answered {
-        /// Which.
         server: ServerName,
-        /// Who.
         by: String,
-        /// What.
         reply: Reply,
     },
-    /// What would do instead of what could not be done: for a person to confirm, as a plan of its own.
+    /// Suggests a follow-up request, which needs its own confirmation.
     Proposed {
-        /// Which servers, with the command.
+        /// The servers and the command to run.
         text: String,
     },
-    /// They go on.
-    Unparked {
-        /// Which.
+    /// Ends `Waiting` or `AwaitingOperator` for a server.
+    WaitEnded {
         server: ServerName,
     },
-    /// The end.
     Ended {
-        /// How.
         outcome: Outcome,
     },
 }
 
-/// Why a run goes backwards.
+/// Why a run is rolling back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Cause {
-    /// A person cancelled it.
+pub enum RollbackCause {
+    /// An operator cancelled the run.
     Cancel,
-    /// A person wants it undone.
+    /// An operator requested a rollback.
     Rollback,
-    /// A step failed that the rest cannot do without.
+    /// A required step failed.
     Failure,
 }
 
@@ -177,38 +144,34 @@ pub enum Cause {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
-    /// All of it, proved.
+    /// Every step was verified.
     Succeeded,
-    /// All but these servers.
+    /// Succeeded except for these skipped or reverted servers.
     SucceededWithout(Vec<ServerName>),
-    /// Not done; what it had begun is undone or finished.
+    /// Failed; work in progress was undone or finished.
     Failed(String),
-    /// Undone on request.
     RolledBack,
-    /// Stopped on request.
     Cancelled,
-    /// A human must look; what at.
+    /// Ended in a state that an operator must inspect.
     Stuck(String),
 }
 
-impl Fact {
-    /// To be tried again; its server answered all the time.
-    #[must_use]
-    pub const fn retrying(step: StepId, why: String, after: Timestamp) -> Self {
-        let away = SignedDuration::ZERO;
+impl EventKind {
+    /// Builds a `Retrying` event for a server that stayed reachable.
+        pub const fn retrying(step: StepId, reason: String, after: Timestamp) -> Self {
+        let unreachable_for = SignedDuration::ZERO;
         Self::Retrying {
             step,
-            why,
+            reason,
             after,
-            away,
+            unreachable_for,
         }
     }
 }
 
 impl Outcome {
-    /// The word for tables.
-    #[must_use]
-    pub const fn word(&self) -> &'static str {
+    /// Returns the label shown in tables.
+        pub const fn label(&self) -> &'static str {
         match self {
             Self::Succeeded => "succeeded",
             Self::SucceededWithout(_) => "ended without some",

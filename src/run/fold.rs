@@ -1,67 +1,63 @@
-//! The fold: one event at a time, and every illegal one is an error that names the case.
+//! Applies events to a run, rejects invalid transitions and tracks step deadlines.
+//!
+//! Time spent paused, unreachable or without a captain never counts toward a deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Cause, Deed, Event, Fact, Progress, Run, RunRecord, State};
+use super::{RollbackCause, Intervention, Event, EventKind, StepProgress, Run, RunRecord, StepState};
 use crate::{fleet::Epoch, plan::StepId};
 
-/// An event that cannot follow what went before: the store was damaged or two captains wrote.
+/// An event that is invalid in the run's state. The store is corrupt or had two writers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "run {run}: event {number} cannot follow: {why}\nhint: keep the store as it is and report this"
+    "run {run}: event {number} cannot follow: {reason}\nhint: keep the store as it is and report this"
 )]
 pub struct IllegalEvent {
-    /// Which run.
     pub run: u64,
-    /// Which event, from 0.
+    /// Sequence number of the event, from 0.
     pub number: usize,
-    /// What is wrong.
-    pub why: String,
+    pub reason: String,
 }
 
 impl Run {
-    /// A run of which nothing has happened yet.
-    #[must_use]
-    pub fn new(record: RunRecord) -> Self {
-        let fresh = Progress {
-            state: State::Waiting,
+    /// Creates a run with no events.
+        pub fn new(record: RunRecord) -> Self {
+        let pending = StepProgress {
+            state: StepState::Pending,
             attempt: 0,
             changes: false,
             executor: None,
-            began: None,
-            undo_began: None,
-            ended: None,
+            started_at: None,
+            undo_started_at: None,
+            ended_at: None,
             grace: SignedDuration::ZERO,
-            tries: Vec::new(),
+            attempt_times: Vec::new(),
         };
         Self {
-            steps: vec![fresh; record.plan.steps.len()],
-            left_out: BTreeMap::new(),
-            put_back: BTreeMap::new(),
-            parked: BTreeMap::new(),
-            held: BTreeSet::new(),
+            steps: vec![pending; record.plan.steps.len()],
+            skipped: BTreeMap::new(),
+            reverted: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            awaiting_operator: BTreeSet::new(),
             blocked: BTreeMap::new(),
             answers: Vec::new(),
             proposed: None,
             paused: None,
             paused_at: None,
-            unwinding: None,
+            rollback: None,
             failure: None,
-            deeds: Vec::new(),
+            interventions: Vec::new(),
             outcome: None,
             events: 0,
-            last: record.accepted,
+            last_event_at: record.accepted,
             epoch: Epoch::default(),
             record,
         }
     }
 
-    /// The run as its events left it.
-    ///
-    /// # Errors
-    /// [`IllegalEvent`].
+    /// Rebuilds a run from its journal, failing at the first invalid event.
     pub fn replay(
         record: RunRecord,
         events: impl IntoIterator<Item = Event>,
@@ -73,179 +69,177 @@ impl Run {
         Ok(run)
     }
 
-    /// Takes one more event in.
-    ///
-    /// # Errors
-    /// [`IllegalEvent`]; the run is then as before.
+    /// Applies one event. On error the run is unchanged.
     pub fn apply(&mut self, event: &Event) -> Result<(), IllegalEvent> {
         if let Some(outcome) = &self.outcome {
-            return Err(self.illegal(format!("the run has ended: {}", outcome.word())));
+            return Err(self.illegal(format!("the run has ended: {}", outcome.label())));
         }
-        match &event.fact {
-            Fact::Started {
+        match &event.kind {
+            EventKind::Started {
                 step,
                 attempt,
                 changes,
                 executor,
             } => {
-                let progress = self.expect(*step, "started", |state| {
-                    matches!(state, State::Waiting | State::Retrying { .. })
+                let progress = self.transition(*step, "started", |state| {
+                    matches!(state, StepState::Pending | StepState::Retrying { .. })
                 })?;
-                // The first check of the first attempt decides, once; a later one never takes it back.
+                // A retry may find the work of an earlier attempt, which must still be undone.
                 if progress.attempt == 0 {
                     progress.changes = *changes;
                 }
-                progress.turn_comes(event.at);
-                progress.began.get_or_insert(event.at);
+                progress.credit_queue_time(event.at);
+                progress.started_at.get_or_insert(event.at);
                 progress.attempt = *attempt;
-                progress.tries.push(event.at);
+                progress.attempt_times.push(event.at);
                 progress.executor.clone_from(executor);
-                progress.state = State::Running;
+                progress.state = StepState::Running;
             }
-            Fact::Proved { step } => {
-                let progress = self.expect(*step, "proved", |state| *state == State::Running)?;
-                progress.state = State::Proved;
-                progress.ended = Some(event.at);
+            EventKind::Verified { step } => {
+                let progress = self.transition(*step, "proved", |state| *state == StepState::Running)?;
+                progress.state = StepState::Verified;
+                progress.ended_at = Some(event.at);
             }
-            Fact::Retrying {
+            EventKind::Retrying {
                 step,
-                why,
+                reason,
                 after,
-                away,
+                unreachable_for: away,
             } => {
-                let progress = self.expect(*step, "to be tried again", |state| {
-                    // Before its work begins, too: its first check could not tell.
+                let progress = self.transition(*step, "to be tried again", |state| {
+                    // A pending step is retried when its initial check is inconclusive.
                     matches!(
                         state,
-                        State::Waiting | State::Retrying { .. } | State::Running | State::Undoing
+                        StepState::Pending | StepState::Retrying { .. } | StepState::Running | StepState::Undoing
                     )
                 })?;
-                let (why, after) = (why.clone(), *after);
-                progress.began.get_or_insert(event.at);
-                progress.was_kept(*away);
-                progress.state = if progress.state == State::Undoing {
-                    State::UndoRetrying { why, after }
+                let (reason, after) = (reason.clone(), *after);
+                progress.started_at.get_or_insert(event.at);
+                progress.extend_deadline(*away);
+                progress.state = if progress.state == StepState::Undoing {
+                    StepState::UndoRetrying { reason, after }
                 } else {
-                    State::Retrying { why, after }
+                    StepState::Retrying { reason, after }
                 };
             }
-            Fact::Failed { step, why } => {
-                let progress = self.expect(*step, "failed", |state| {
+            EventKind::Failed { step, reason } => {
+                let progress = self.transition(*step, "failed", |state| {
                     matches!(
                         state,
-                        State::Running | State::Retrying { .. } | State::Waiting
+                        StepState::Running | StepState::Retrying { .. } | StepState::Pending
                     )
                 })?;
-                progress.state = State::Failed { why: why.clone() };
-                progress.ended = Some(event.at);
-                self.fail(*step, why);
+                progress.state = StepState::Failed { reason: reason.clone() };
+                progress.ended_at = Some(event.at);
+                self.record_failure(*step, reason);
             }
-            Fact::UndoStarted {
+            EventKind::UndoStarted {
                 step,
                 attempt,
                 executor,
             } => {
-                let progress = self.expect(*step, "undone", |state| {
-                    // A step that never began is taken back, too: what it was to wait for may have come.
+                let progress = self.transition(*step, "undone", |state| {
+                    // A pending step can be undone too: an earlier step may have created what its
+                    // undo removes.
                     !matches!(
                         state,
-                        State::Running | State::Undoing | State::Undone | State::UndoFailed { .. }
+                        StepState::Running | StepState::Undoing | StepState::Undone | StepState::UndoFailed { .. }
                     )
                 })?;
-                progress.turn_comes(event.at);
-                progress.undo_began.get_or_insert(event.at);
+                progress.credit_queue_time(event.at);
+                progress.undo_started_at.get_or_insert(event.at);
                 progress.attempt = *attempt;
                 progress.executor.clone_from(executor);
-                progress.state = State::Undoing;
+                progress.state = StepState::Undoing;
             }
-            Fact::Undone { step } => {
-                let progress = self.expect(*step, "undone", |state| *state == State::Undoing)?;
-                progress.state = State::Undone;
-                progress.ended = Some(event.at);
+            EventKind::Undone { step } => {
+                let progress = self.transition(*step, "undone", |state| *state == StepState::Undoing)?;
+                progress.state = StepState::Undone;
+                progress.ended_at = Some(event.at);
             }
-            Fact::UndoFailed { step, why } => {
+            EventKind::UndoFailed { step, reason } => {
                 let progress =
-                    self.expect(*step, "not undone", |state| *state == State::Undoing)?;
-                progress.state = State::UndoFailed { why: why.clone() };
-                progress.ended = Some(event.at);
+                    self.transition(*step, "not undone", |state| *state == StepState::Undoing)?;
+                progress.state = StepState::UndoFailed { reason: reason.clone() };
+                progress.ended_at = Some(event.at);
             }
-            other => self.take(other, event.at),
+            other => self.apply_run_event(other, event.at),
         }
         if self.epoch < event.epoch {
-            // Nobody acted meanwhile: that is no part of anybody's deadline.
-            self.begin_again(None, event.at);
+            // Time without a captain does not count toward any deadline.
+            self.restart_timeouts(None, event.at);
             self.epoch = event.epoch;
         }
         self.events += 1;
-        self.last = event.at;
+        self.last_event_at = event.at;
         Ok(())
     }
 
-    fn fail(&mut self, step: StepId, why: &str) {
+    fn record_failure(&mut self, step: StepId, reason: &str) {
         if let (Some(step), None) = (self.record.plan.step(step), &self.failure) {
-            let text = format!("{} of {}: {why}", step.action.name(), step.subject);
+            let text = format!("{} of {}: {reason}", step.action.name(), step.target);
             self.failure = Some(text);
         }
     }
 
-    /// Facts that may come at any time.
-    fn take(&mut self, fact: &Fact, at: Timestamp) {
-        self.deeds.extend(Deed::of(fact, at));
-        match fact {
-            Fact::LeftOut { server, why } => {
-                self.left_out.insert(server.clone(), why.clone());
-                self.wake(server);
+    /// Applies an event that is valid in any state.
+    fn apply_run_event(&mut self, kind: &EventKind, at: Timestamp) {
+        self.interventions.extend(Intervention::from_event(kind, at));
+        match kind {
+            EventKind::Skipped { server, reason } => {
+                self.skipped.insert(server.clone(), reason.clone());
+                self.end_wait(server);
             }
-            Fact::PutBack { server, why } => {
-                self.put_back.insert(server.clone(), why.clone());
-                self.wake(server);
+            EventKind::RemovalReverted { server, reason } => {
+                self.reverted.insert(server.clone(), reason.clone());
+                self.end_wait(server);
             }
-            Fact::Paused { by, why } => {
-                self.paused = Some((by.clone(), why.clone()));
+            EventKind::Paused { by, reason } => {
+                self.paused = Some((by.clone(), reason.clone()));
                 self.paused_at = Some(at);
             }
-            Fact::Resumed { .. } => {
+            EventKind::Resumed { .. } => {
                 self.paused = None;
-                self.begin_again(None, at);
+                self.restart_timeouts(None, at);
             }
-            Fact::Unwinding { by, cause } => {
-                self.unwinding = Some((*cause, by.clone()));
-                // What a person paused goes on when a person says so, also backwards.
-                if *cause != Cause::Failure {
+            EventKind::RollingBack { by, cause } => {
+                self.rollback = Some((*cause, by.clone()));
+                // An automatic rollback must not override an operator's pause.
+                if *cause != RollbackCause::Failure {
                     self.paused = None;
                 }
             }
-            Fact::Parked { server, why } => {
-                self.parked.insert(server.clone(), why.clone());
+            EventKind::Waiting { server, reason } => {
+                self.waiting.insert(server.clone(), reason.clone());
             }
-            Fact::Held { server, why } => {
-                self.parked.insert(server.clone(), why.clone());
-                self.held.insert(server.clone());
+            EventKind::AwaitingOperator { server, reason } => {
+                self.waiting.insert(server.clone(), reason.clone());
+                self.awaiting_operator.insert(server.clone());
             }
-            Fact::Unparked { server } => {
-                let was_parked = self.parked.contains_key(server);
-                let was_held = self.wake(server);
-                if was_parked {
-                    self.begin_again(Some(server), at);
+            EventKind::WaitEnded { server } => {
+                let was_waiting = self.waiting.contains_key(server);
+                let awaited_operator = self.end_wait(server);
+                if was_waiting {
+                    self.restart_timeouts(Some(server), at);
                 }
-                if was_held {
-                    self.drain_again(server, at);
+                if awaited_operator {
+                    self.repeat_drain(server, at);
                 }
             }
-            Fact::Proposed { text } => self.proposed = Some(text.clone()),
-            Fact::Ended { outcome } => self.outcome = Some(outcome.clone()),
-            other => self.hear(other, at),
+            EventKind::Proposed { text } => self.proposed = Some(text.clone()),
+            EventKind::Ended { outcome } => self.outcome = Some(outcome.clone()),
+            other => self.apply_drain_event(other, at),
         }
     }
 
-    fn expect(
+    fn transition(
         &mut self,
         step: StepId,
-        what: &str,
-        legal: impl Fn(&State) -> bool,
-    ) -> Result<&mut Progress, IllegalEvent> {
+        transition_name: &str,
+        legal: impl Fn(&StepState) -> bool,
+    ) -> Result<&mut StepProgress, IllegalEvent> {
         let (run, number) = (self.record.id.0, self.events);
-        let illegal = |why: String| IllegalEvent { run, number, why };
+        let illegal = |reason: String| IllegalEvent { run, number, reason };
         let Some(progress) = self.steps.get_mut(step.0 as usize) else {
             return Err(illegal(format!("there is no step {}", step.0)));
         };
@@ -253,17 +247,17 @@ impl Run {
             Ok(progress)
         } else {
             Err(illegal(format!(
-                "step {} cannot be {what} from {:?}",
+                "step {} cannot be {transition_name} from {:?}",
                 step.0, progress.state
             )))
         }
     }
 
-    fn illegal(&self, why: String) -> IllegalEvent {
+    fn illegal(&self, reason: String) -> IllegalEvent {
         IllegalEvent {
             run: self.record.id.0,
             number: self.events,
-            why,
+            reason,
         }
     }
 }

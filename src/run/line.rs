@@ -1,20 +1,19 @@
-//! What stays of a run that ended long ago: who, when, what, and how it ended; the history says the same of it as before.
-//! Must never lose what a person did, nor who did not come along and why.
+//! Reduces an old run to its history entry: the request, servers, operator actions and outcome.
 
-use super::{Event, Fact, Run, RunRecord};
-use crate::plan::{Effects, Generations, Move, Plan};
+use super::{Event, EventKind, Run, RunRecord};
+use crate::plan::{PlanSummary, Generations, MemberChange, Plan};
 
-/// What is said instead of details.
+/// Shown in place of a pruned run's details.
 pub const PRUNED: &str = "its details were pruned: of old runs only the history's line is kept";
 
 impl RunRecord {
-    /// The record without steps, and without all that was foretold but who comes and who goes.
-    #[must_use]
-    pub fn line(&self) -> Self {
-        let names = |moves: &[Move]| {
-            let name = |it: &Move| Move {
-                why: String::new(),
-                undo_line: String::new(),
+    /// Returns the record without steps, keeping only the title and the added and removed servers
+    /// of its summary.
+        pub fn pruned(&self) -> Self {
+        let names = |moves: &[MemberChange]| {
+            let name = |it: &MemberChange| MemberChange {
+                reason: String::new(),
+                rollback: String::new(),
                 ..it.clone()
             };
             moves.iter().map(name).collect()
@@ -22,22 +21,22 @@ impl RunRecord {
         let Plan {
             id,
             request,
-            effects,
+            summary: effects,
             ..
         } = &*self.plan;
         let plan = Plan {
             id: id.clone(),
             request: request.clone(),
-            effects: Effects {
+            summary: PlanSummary {
                 title: effects.title.clone(),
                 incoming: names(&effects.incoming),
                 outgoing: names(&effects.outgoing),
-                ..Effects::default()
+                ..PlanSummary::default()
             },
             steps: Vec::new(),
             generations: Generations::default(),
             pool: None,
-            executors: Vec::new(),
+            control_planes: Vec::new(),
         };
         Self {
             plan: plan.into(),
@@ -47,27 +46,26 @@ impl RunRecord {
 }
 
 impl Event {
-    /// True for what the line tells: all but what is about single steps, and what was waited for.
-    #[must_use]
-    pub const fn is_of_line(&self) -> bool {
+    /// Returns whether the event is kept when its run is pruned.
+        pub const fn survives_pruning(&self) -> bool {
         matches!(
-            self.fact,
-            Fact::LeftOut { .. }
-                | Fact::PutBack { .. }
-                | Fact::Paused { .. }
-                | Fact::Resumed { .. }
-                | Fact::Unwinding { .. }
-                | Fact::Answered { .. }
-                | Fact::Proposed { .. }
-                | Fact::Ended { .. }
+            self.kind,
+            EventKind::Skipped { .. }
+                | EventKind::RemovalReverted { .. }
+                | EventKind::Paused { .. }
+                | EventKind::Resumed { .. }
+                | EventKind::RollingBack { .. }
+                | EventKind::Answered { .. }
+                | EventKind::Proposed { .. }
+                | EventKind::Ended { .. }
         )
     }
 }
 
 impl Run {
-    /// True when only its line is left. A run without steps is never accepted.
-    #[must_use]
-    pub fn is_pruned(&self) -> bool {
+    /// Returns whether the run was pruned. A plan without steps is never accepted, so this is
+    /// unambiguous.
+        pub fn is_pruned(&self) -> bool {
         self.record.plan.steps.is_empty()
     }
 }

@@ -1,5 +1,6 @@
-//! Doing it, as values: a run is a plan plus the fold of its events.
-//! Must never act: it says what is ready, the captain does it.
+//! The state machine of a run: a plan plus the events recorded while executing it.
+//!
+//! This module performs no I/O. It decides which steps are ready, and the captain executes them.
 
 mod again;
 pub mod answer;
@@ -29,164 +30,145 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    answer::{Answered, Reply, Word},
-    block::{Blockade, Blocked, Kept},
-    consequence::Leaving,
-    estimate::{EXECUTED, Span, Times},
-    event::{Cause, Event, Fact, Outcome},
+    answer::{RecordedAnswer, Reply, AnswerRequest},
+    block::{BlockedDrain, DrainReport, BlockedPod},
+    consequence::Departure,
+    estimate::{MAX_KUBECTL_STEPS, Estimate, StepTimings},
+    event::{RollbackCause, Event, EventKind, Outcome},
     fold::IllegalEvent,
     line::PRUNED,
-    ready::{Fate, Job, PUT_OFF},
-    rest::Rest,
-    stands::{Doing, STOOD_STILL},
+    ready::{Direction, Job, MAX_RETRY_DELAY},
+    rest::ResumePreview,
+    stands::{RunActivity, STALE_AFTER},
 };
 use crate::{
     fleet::{Epoch, FleetId, RunId, ServerName},
     plan::{Plan, Step, StepId, script::RunEnv},
 };
 
-/// One run as it was accepted; what happens after that are its events.
+/// The immutable part of a run, stored when its plan is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
-    /// Its number.
     pub id: RunId,
-    /// What it does. Shared: each fact is tried on a copy of the run, and a plan may have a thousand steps.
+    /// Shared, because every event is validated on a clone of the run and a plan can have a
+    /// thousand steps.
     pub plan: Arc<Plan>,
-    /// Who confirmed it: `ops1@jump1`.
+    /// The operator who confirmed the plan, as `user@host`.
     pub by: String,
-    /// When it was accepted.
     pub accepted: Timestamp,
 }
 
-/// One execution of a plan: the record and the fold of its events.
+/// One execution of a plan, rebuilt by replaying its events.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Run {
-    /// What was accepted.
     pub record: RunRecord,
-    /// One for each step of the plan, in its order.
-    pub steps: Vec<Progress>,
-    /// Servers that the run goes on without, and why.
-    pub left_out: BTreeMap<ServerName, String>,
-    /// Servers that were to leave and stay in the pool; why.
-    pub put_back: BTreeMap<ServerName, String>,
-    /// Servers whose steps wait for the world, and for what.
-    pub parked: BTreeMap<ServerName, String>,
-    /// Those of them whom only a person wakes.
-    pub held: BTreeSet<ServerName>,
-    /// Drains that budgets hold up, as they said last.
-    pub blocked: BTreeMap<StepId, Blocked>,
-    /// What people answered, oldest first.
-    pub answers: Vec<Answered>,
-    /// What would do instead of what could not be done.
+    /// Progress of each step, indexed by [`StepId`].
+    pub steps: Vec<StepProgress>,
+    /// Servers that the run continues without, with the reason.
+    pub skipped: BTreeMap<ServerName, String>,
+    /// Servers whose removal was reverted, with the reason. They stay in the pool.
+    pub reverted: BTreeMap<ServerName, String>,
+    /// Servers whose steps wait for an external condition, with the reason.
+    pub waiting: BTreeMap<ServerName, String>,
+    /// The subset of `waiting` that only an operator can resume.
+    pub awaiting_operator: BTreeSet<ServerName>,
+    /// The latest report of each drain blocked by a PodDisruptionBudget (PDB).
+    pub blocked: BTreeMap<StepId, DrainReport>,
+    /// Operator answers, oldest first.
+    pub answers: Vec<RecordedAnswer>,
+    /// A suggested follow-up request for work that could not be done.
     pub proposed: Option<String>,
-    /// Who paused it, and why.
+    /// Who paused the run, and the reason.
     pub paused: Option<(String, String)>,
-    /// Since when.
     pub paused_at: Option<Timestamp>,
-    /// Why it goes backwards, and who wanted it.
-    pub unwinding: Option<(Cause, String)>,
-    /// The first step that failed for good, and why; kept although the step may be undone afterwards.
+    /// The cause of the rollback, and who started it.
+    pub rollback: Option<(RollbackCause, String)>,
+    /// The first permanent step failure. Kept even after that step is undone.
     pub failure: Option<String>,
-    /// What people, and rules, said to it after it was accepted, in order.
-    pub deeds: Vec<Deed>,
-    /// How it ended.
+    /// Pauses, resumes, answers and cancellations, oldest first.
+    pub interventions: Vec<Intervention>,
     pub outcome: Option<Outcome>,
-    /// How many events there are: the next one's number.
+    /// Number of events applied, which is also the next sequence number.
     pub events: usize,
-    /// When something happened last.
-    pub last: Timestamp,
-    /// The term of the captain that recorded it; 0 before anything happened.
+    /// Time of the latest event.
+    pub last_event_at: Timestamp,
+    /// Highest epoch among the events; 0 before the first.
     pub epoch: Epoch,
 }
 
-/// What somebody said to a run.
+/// A pause, resume, answer or cancellation in a run's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deed {
-    /// When.
+pub struct Intervention {
     pub at: Timestamp,
-    /// Who, or what rule.
+    /// The operator or automatic rule responsible.
     pub by: String,
-    /// What, past tense: `paused`.
-    pub what: String,
+    /// Past tense, for example `paused`.
+    pub description: String,
 }
 
-/// How far a step is.
+/// Execution state of one step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Progress {
-    /// Where it stands.
-    pub state: State,
-    /// Tries so far.
+pub struct StepProgress {
+    pub state: StepState,
+    /// The current attempt, from 1; 0 before the step starts.
     pub attempt: u32,
-    /// The first check of its first attempt said `not so`: what it did is ours to undo.
+    /// Whether the first check was unsatisfied. Only such steps are undone.
     pub changes: bool,
-    /// The control plane that its script runs on now, when it is not the subject.
+    /// The control-plane host running the script, if it does not run on the target.
     pub executor: Option<ServerName>,
-    /// When its first attempt began.
-    pub began: Option<Timestamp>,
-    /// When it was first begun to be taken back.
-    pub undo_began: Option<Timestamp>,
-    /// When it ended.
-    pub ended: Option<Timestamp>,
-    /// How much later its deadline is: a person who was waited for gives it the whole time again.
+    /// Start of the first attempt.
+    pub started_at: Option<Timestamp>,
+    /// Start of the first undo attempt.
+    pub undo_started_at: Option<Timestamp>,
+    pub ended_at: Option<Timestamp>,
+    /// Time added to the deadline for pauses, outages and other waits.
     pub grace: SignedDuration,
-    /// When each try to do it began.
-    pub tries: Vec<Timestamp>,
+    /// Start time of each apply attempt.
+    pub attempt_times: Vec<Timestamp>,
 }
 
-/// Where a step stands.
+/// Lifecycle of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum State {
-    /// Not begun.
-    Waiting,
-    /// At work.
+pub enum StepState {
+    Pending,
     Running,
-    /// Will be tried again.
     Retrying {
-        /// Why.
-        why: String,
-        /// Not before.
+        reason: String,
+        /// Earliest time of the next attempt.
         after: Timestamp,
     },
-    /// Seen to be so.
-    Proved,
-    /// Not so, for good.
+    /// The step's check passed.
+    Verified,
+    /// Failed permanently.
     Failed {
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// Being taken back.
     Undoing,
-    /// Will be tried again to be taken back.
     UndoRetrying {
-        /// Why.
-        why: String,
-        /// Not before.
+        reason: String,
+        /// Earliest time of the next attempt.
         after: Timestamp,
     },
-    /// Taken back.
     Undone,
-    /// Could not be taken back.
     UndoFailed {
-        /// Why.
-        why: String,
+        reason: String,
     },
 }
 
-impl Deed {
-    /// What an event says of a person, or of a rule; most say nothing.
-    fn of(fact: &Fact, at: Timestamp) -> Option<Self> {
-        let (by, what) = match fact {
-            Fact::Paused { by, .. } => (by, "paused".to_owned()),
-            Fact::Resumed { by } => (by, "resumed".to_owned()),
-            Fact::Answered { server, by, reply } => {
-                (by, format!("answered for {server}, {}", reply.words()))
+impl Intervention {
+    fn from_event(kind: &EventKind, at: Timestamp) -> Option<Self> {
+        let (by, description) = match kind {
+            EventKind::Paused { by, .. } => (by, "paused".to_owned()),
+            EventKind::Resumed { by } => (by, "resumed".to_owned()),
+            EventKind::Answered { server, by, reply } => {
+                (by, format!("answered for {server}, {}", reply.describe()))
             }
-            Fact::Unwinding { by, cause } => (
+            EventKind::RollingBack { by, cause } => (
                 by,
                 match cause {
-                    Cause::Cancel => "cancelled",
-                    Cause::Rollback => "rolled back",
-                    Cause::Failure => "failed, undone",
+                    RollbackCause::Cancel => "cancelled",
+                    RollbackCause::Rollback => "rolled back",
+                    RollbackCause::Failure => "failed, undone",
                 }
                 .to_owned(),
             ),
@@ -195,70 +177,61 @@ impl Deed {
         Some(Self {
             at,
             by: by.clone(),
-            what,
+            description,
         })
     }
 }
 
 impl Run {
-    /// The run's number.
-    #[must_use]
-    pub const fn id(&self) -> RunId {
+        pub const fn id(&self) -> RunId {
         self.record.id
     }
 
-    /// What it does.
-    #[must_use]
-    pub fn plan(&self) -> &Plan {
+        pub fn plan(&self) -> &Plan {
         &self.record.plan
     }
 
-    /// What every script of it is told, but for who acts, and when.
-    #[must_use]
-    pub fn env(&self, fleet: &FleetId) -> RunEnv {
+    /// Returns the script variables shared by all steps. The caller adds the controller's identity
+    /// and the time.
+        pub fn env(&self, fleet: &FleetId) -> RunEnv {
         let pool = self.plan().pool.as_ref().map(|pool| pool.name.clone());
         RunEnv {
-            left_out: self.absent().cloned().collect(),
-            put_back: self.put_back.keys().cloned().collect(),
-            overridden: self.all_overridden(),
+            skipped: self.failed_to_join().cloned().collect(),
+            reverted: self.reverted.keys().cloned().collect(),
+            overridden: self.overridden_budgets(),
             ..RunEnv::new(fleet.clone(), self.id(), pool)
         }
     }
 
-    /// True while it has no outcome.
-    #[must_use]
-    pub const fn is_open(&self) -> bool {
+    /// Returns whether the run has not ended.
+        pub const fn is_open(&self) -> bool {
         self.outcome.is_none()
     }
 
-    /// True when it stands still, or has ended so, until a person does something.
-    #[must_use]
-    pub fn is_stuck(&self) -> bool {
+    /// Returns whether the run is paused, waits for a server, or ended as [`Outcome::Stuck`].
+        pub fn is_stuck(&self) -> bool {
         match &self.outcome {
             Some(outcome) => matches!(outcome, Outcome::Stuck(_)),
-            None => self.paused.is_some() || !self.parked.is_empty(),
+            None => self.paused.is_some() || !self.waiting.is_empty(),
         }
     }
 
-    /// Steps with their progress, in the plan's order.
-    pub fn progress(&self) -> impl Iterator<Item = (&Step, &Progress)> {
+    /// Iterates over the steps and their progress in plan order.
+    pub fn progress(&self) -> impl Iterator<Item = (&Step, &StepProgress)> {
         self.record.plan.steps.iter().zip(&self.steps)
     }
 
-    /// How far a step is.
-    #[must_use]
-    pub fn of(&self, step: StepId) -> Option<&Progress> {
+        pub fn progress_of(&self, step: StepId) -> Option<&StepProgress> {
         self.steps.get(step.0 as usize)
     }
 
-    /// Steps proved, and steps in all that are still to be proved or are.
-    #[must_use]
-    pub fn done(&self) -> (usize, usize) {
-        let proved = self
+    /// Returns `(verified, total)` step counts.
+        pub fn step_counts(&self) -> (usize, usize) {
+        let verified = self
             .steps
             .iter()
-            .filter(|step| step.state == State::Proved)
+            .filter(|step| step.state == StepState::Verified)
             .count();
-        (proved, self.steps.len())
+        (verified, self.steps.len())
     }
 }

@@ -1,212 +1,204 @@
-//! What is ready: which steps may begin, which are to be taken back, and whether all is over.
+//! Scheduling: which steps can be applied or undone now, and when the run is over.
 
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Cause, Outcome, Progress, Run, State};
+use super::{RollbackCause, Outcome, StepProgress, Run, StepState};
 use crate::{
-    fleet::{ServerName, Verb},
+    fleet::{ServerName, ScriptVerb},
     plan::{Action, Step, StepId, Undo},
 };
 
-/// No try is put off for as long: what lies further ahead was written by a clock that has been set back since.
-pub const PUT_OFF: SignedDuration = SignedDuration::from_mins(1);
+/// Upper bound of a retry delay. A later retry time means that the clock was set back, so the retry
+/// is due.
+pub const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_mins(1);
 
-/// One thing that may begin now.
+/// A step attempt that is ready to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Job {
-    /// Which step.
     pub step: StepId,
     /// Apply or undo.
-    pub verb: Verb,
-    /// From 1.
+    pub verb: ScriptVerb,
+    /// Counts from 1.
     pub attempt: u32,
 }
 
-/// Which way a server's steps go.
+/// Whether a server's steps are applied or undone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// On to the end.
+pub enum Direction {
     Forward,
-    /// What was changed is taken back.
     Back,
-    /// Neither: past its line and given up, a debt remains; or a node by now, which nobody resets under its pods.
+    /// Neither. The server was skipped after its point of no return, or after it became a Ready
+    /// node that may run pods.
     Halted,
 }
 
 impl Run {
-    /// Which way a server's steps go now.
-    #[must_use]
-    pub fn fate(&self, server: &ServerName) -> Fate {
-        if self.put_back.contains_key(server) {
-            return Fate::Back;
+    /// Returns whether a server's steps are currently applied or undone.
+        pub fn direction(&self, server: &ServerName) -> Direction {
+        if self.reverted.contains_key(server) {
+            return Direction::Back;
         }
-        // Asked for each step, and hardly ever needed.
-        let crossed = || self.crossed(server);
-        if self.left_out.contains_key(server) {
-            let keeps = self.unwinding.is_none() || self.stays_for_its_swap(server);
-            let stays = crossed() || keeps && self.has_come(server);
-            return if stays { Fate::Halted } else { Fate::Back };
+        // Lazy, because this function runs for every step and rarely needs the scan.
+        let irreversible = || self.is_irreversible(server);
+        if self.skipped.contains_key(server) {
+            let keeps = self.rollback.is_none() || self.survives_rollback(server);
+            let stays = irreversible() || keeps && self.has_joined(server);
+            return if stays { Direction::Halted } else { Direction::Back };
         }
-        match self.unwinding {
-            Some(_) if !crossed() && !self.ends_whole() && !self.stays_for_its_swap(server) => {
-                Fate::Back
+        match self.rollback {
+            Some(_) if !irreversible() && !self.must_finish() && !self.survives_rollback(server) => {
+                Direction::Back
             }
-            _ => Fate::Forward,
+            _ => Direction::Forward,
         }
     }
 
-    /// True when the server came with this run and was seen as a Ready node.
-    #[must_use]
-    pub fn has_come(&self, server: &ServerName) -> bool {
+    /// Returns whether this run added the server and saw its node Ready.
+        pub fn has_joined(&self, server: &ServerName) -> bool {
         self.progress().any(|(step, progress)| {
-            step.subject == *server
+            step.target == *server
                 && step.action == Action::AwaitReady
-                && progress.state == State::Proved
+                && progress.state == StepState::Verified
         })
     }
 
-    /// Newcomers that never came. A member that a step failed on is left out of what follows, and is a node all the same.
-    pub fn absent(&self) -> impl Iterator<Item = &ServerName> {
-        let incoming = &self.record.plan.effects.incoming;
-        self.left_out.keys().filter(|server| {
-            incoming.iter().any(|new| new.server == **server) && !self.has_come(server)
+    /// Returns the new servers that were skipped before they became Ready nodes.
+    pub fn failed_to_join(&self) -> impl Iterator<Item = &ServerName> {
+        let incoming = &self.record.plan.summary.incoming;
+        self.skipped.keys().filter(|server| {
+            incoming.iter().any(|new| new.server == **server) && !self.has_joined(server)
         })
     }
 
-    /// True when the server is past the line behind which it is finished instead of undone.
-    #[must_use]
-    pub fn crossed(&self, server: &ServerName) -> bool {
+    /// Returns whether an irreversible step has started on the server, so that a rollback finishes
+    /// it instead.
+        pub fn is_irreversible(&self, server: &ServerName) -> bool {
         self.progress().any(|(step, progress)| {
-            step.subject == *server
-                && step.action.undo() == Undo::ForwardOnly
+            step.target == *server
+                && step.action.undo() == Undo::Irreversible
                 && progress.changes
-                && progress.state != State::Undone
+                && progress.state != StepState::Undone
         })
     }
 
-    /// True when it is finished on some server instead of undone.
-    #[must_use]
-    pub fn any_crossed(&self) -> bool {
-        let subjects = self.record.plan.subjects();
-        subjects.into_iter().any(|server| self.crossed(server))
+        pub fn any_irreversible(&self) -> bool {
+        let targets = self.record.plan.targets();
+        targets.into_iter().any(|server| self.is_irreversible(server))
     }
 
-    /// Everything that may begin at `now`, one job for each subject. Steps at work are not among them.
-    #[must_use]
-    pub fn ready(&self, now: Timestamp) -> Vec<Job> {
+    /// Returns the jobs that can start at `now`, at most one per target.
+        pub fn ready(&self, now: Timestamp) -> Vec<Job> {
         if self.outcome.is_some() || self.paused.is_some() {
             return Vec::new();
         }
-        let due = |state: &State| match state {
-            State::Retrying { after, .. } | State::UndoRetrying { after, .. } => {
-                *after <= now || now + PUT_OFF <= *after
+        let due = |state: &StepState| match state {
+            StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } => {
+                *after <= now || now + MAX_RETRY_DELAY <= *after
             }
             _ => true,
         };
-        let mut subjects = BTreeSet::new();
-        self.possible()
+        let mut targets = BTreeSet::new();
+        self.runnable()
             .filter(|(step, job)| {
-                !self.parked.contains_key(&step.subject)
+                !self.waiting.contains_key(&step.target)
                     && self
-                        .of(job.step)
+                        .progress_of(job.step)
                         .is_some_and(|progress| due(&progress.state))
-                    && subjects.insert(&step.subject)
+                    && targets.insert(&step.target)
             })
             .map(|(_, job)| job)
             .collect()
     }
 
-    /// When the earliest step that waits for its next try may begin; those that nobody will try again do not count.
-    #[must_use]
-    pub fn next_try(&self) -> Option<Timestamp> {
-        self.possible()
-            .filter(|(step, _)| self.paused.is_none() && !self.parked.contains_key(&step.subject))
-            .filter_map(|(_, job)| match &self.of(job.step)?.state {
-                State::Retrying { after, .. } | State::UndoRetrying { after, .. } => Some(*after),
+    /// Returns the time of the earliest retry that can be scheduled.
+        pub fn next_retry(&self) -> Option<Timestamp> {
+        self.runnable()
+            .filter(|(step, _)| self.paused.is_none() && !self.waiting.contains_key(&step.target))
+            .filter_map(|(_, job)| match &self.progress_of(job.step)?.state {
+                StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } => Some(*after),
                 _ => None,
             })
             .min()
     }
 
-    /// How it ends, when nothing is at work and nothing can begin any more.
-    #[must_use]
-    pub fn settled(&self) -> Option<Outcome> {
+    /// Returns the outcome once no step is running and none can start.
+        pub fn final_outcome(&self) -> Option<Outcome> {
         if self.outcome.is_some() {
             return self.outcome.clone();
         }
-        let at_work = |state: &State| matches!(state, State::Running | State::Undoing);
-        if self.steps.iter().any(|step| at_work(&step.state)) || self.possible().next().is_some() {
+        let is_active = |state: &StepState| matches!(state, StepState::Running | StepState::Undoing);
+        if self.steps.iter().any(|step| is_active(&step.state)) || self.runnable().next().is_some() {
             return None;
         }
-        if let Some((step, why)) = self.stuck_undo() {
+        if let Some((step, reason)) = self.stuck_undo() {
             let text = format!(
-                "{} of {} could not be undone: {why}",
+                "{} of {} could not be undone: {reason}",
                 step.action.name(),
-                step.subject
+                step.target
             );
             return Some(Outcome::Stuck(text));
         }
-        if let Some((cause, _)) = &self.unwinding {
+        if let Some((cause, _)) = &self.rollback {
             return Some(match cause {
-                // What was past its line was finished: that is no rollback.
-                Cause::Rollback if self.any_crossed() => Outcome::Cancelled,
-                Cause::Cancel => Outcome::Cancelled,
-                Cause::Rollback => Outcome::RolledBack,
-                Cause::Failure => Outcome::Failed(self.first_failure()),
+                // Irreversible work was finished, so the run was not fully rolled back.
+                RollbackCause::Rollback if self.any_irreversible() => Outcome::Cancelled,
+                RollbackCause::Cancel => Outcome::Cancelled,
+                RollbackCause::Rollback => Outcome::RolledBack,
+                RollbackCause::Failure => Outcome::Failed(self.first_failure()),
             });
         }
-        let unproved = self.progress().filter(|(step, progress)| {
-            self.direction(step) == Fate::Forward && progress.state != State::Proved
+        let unverified = self.progress().filter(|(step, progress)| {
+            self.step_direction(step) == Direction::Forward && progress.state != StepState::Verified
         });
         let has_failed =
-            |(_, progress): &(&Step, &Progress)| matches!(progress.state, State::Failed { .. });
-        Some(match unproved.min_by_key(|it| !has_failed(it)) {
+            |(_, progress): &(&Step, &StepProgress)| matches!(progress.state, StepState::Failed { .. });
+        Some(match unverified.min_by_key(|it| !has_failed(it)) {
             Some((step, progress)) => Outcome::Stuck(match &progress.state {
-                State::Failed { why } => format!("{}: {why}", step.action.name()),
-                _ => format!("{} of {} cannot go on", step.action.name(), step.subject),
+                StepState::Failed { reason } => format!("{}: {reason}", step.action.name()),
+                _ => format!("{} of {} cannot go on", step.action.name(), step.target),
             }),
             None if self
                 .record
                 .plan
-                .subjects()
+                .targets()
                 .iter()
-                .all(|server| self.left_out.contains_key(*server))
-                && !self.left_out.is_empty() =>
+                .all(|server| self.skipped.contains_key(*server))
+                && !self.skipped.is_empty() =>
             {
                 Outcome::Failed(self.first_failure())
             }
-            None if self.left_out.is_empty() && self.put_back.is_empty() => Outcome::Succeeded,
+            None if self.skipped.is_empty() && self.reverted.is_empty() => Outcome::Succeeded,
             None => Outcome::SucceededWithout(
-                self.left_out
+                self.skipped
                     .keys()
-                    .chain(self.put_back.keys())
+                    .chain(self.reverted.keys())
                     .cloned()
                     .collect(),
             ),
         })
     }
 
-    /// What may begin, whether or not its time has come, whether or not somebody holds it up.
-    pub(super) fn possible(&self) -> impl Iterator<Item = (&Step, Job)> {
-        // Once for all steps: a pool of hundreds of servers has thousands.
-        let busy = self.busy();
+    /// Returns the jobs whose dependencies are met, ignoring retry delays, pauses and waits.
+    pub(super) fn runnable(&self) -> impl Iterator<Item = (&Step, Job)> {
+        // Computed once, since a large pool has thousands of steps.
+        let busy = self.busy_targets();
         self.progress().filter_map(move |(step, progress)| {
-            if busy.contains(&step.subject) {
+            if busy.contains(&step.target) {
                 return None;
             }
-            let verb = match self.direction(step) {
-                Fate::Forward if self.may_apply(step) => Verb::Apply,
-                Fate::Back if self.may_undo(step) => Verb::Undo,
+            let verb = match self.step_direction(step) {
+                Direction::Forward if self.may_apply(step) => ScriptVerb::Apply,
+                Direction::Back if self.may_undo(step) => ScriptVerb::Undo,
                 _ => return None,
             };
-            let same = match progress.state {
-                State::UndoRetrying { .. } => verb == Verb::Undo,
-                State::Retrying { .. } => verb == Verb::Apply,
+            let is_retry = match progress.state {
+                StepState::UndoRetrying { .. } => verb == ScriptVerb::Undo,
+                StepState::Retrying { .. } => verb == ScriptVerb::Apply,
                 _ => false,
             };
-            let attempt = if same {
+            let attempt = if is_retry {
                 progress.attempt.saturating_add(1)
             } else {
                 1
@@ -223,72 +215,69 @@ impl Run {
     }
 
     fn may_apply(&self, step: &Step) -> bool {
-        let Some(progress) = self.of(step.id) else {
+        let Some(progress) = self.progress_of(step.id) else {
             return false;
         };
-        matches!(progress.state, State::Waiting | State::Retrying { .. })
+        matches!(progress.state, StepState::Pending | StepState::Retrying { .. })
             && step.needs.iter().all(|need| self.is_met(*need))
-            && (step.action != Action::VerifyPool || self.nobody_goes_back())
+            && (step.action != Action::VerifyPool || self.no_undo_pending())
     }
 
-    /// A need is met when it is proved, or when its server no longer goes forward.
+    /// A dependency is met when it is verified or its server no longer moves forward.
     fn is_met(&self, need: StepId) -> bool {
-        let (Some(step), Some(progress)) = (self.record.plan.step(need), self.of(need)) else {
+        let (Some(step), Some(progress)) = (self.record.plan.step(need), self.progress_of(need)) else {
             return false;
         };
-        progress.state == State::Proved || self.fate(&step.subject) != Fate::Forward
+        progress.state == StepState::Verified || self.direction(&step.target) != Direction::Forward
     }
 
-    /// A step of the server is being taken back.
-    #[must_use]
-    pub fn is_undoing(&self, server: &ServerName) -> bool {
+        pub fn is_undoing(&self, server: &ServerName) -> bool {
         self.progress()
-            .any(|(step, progress)| step.subject == *server && progress.state == State::Undoing)
+            .any(|(step, progress)| step.target == *server && progress.state == StepState::Undoing)
     }
 
-    /// An undo that failed, but for a server that the run went on without: that one owes, and the run did what it could.
+    /// Finds a failed undo that leaves the run stuck. A skipped server is marked for cleanup
+    /// instead.
     fn stuck_undo(&self) -> Option<(&Step, &str)> {
-        let owes =
-            |step: &Step| self.unwinding.is_none() && self.left_out.contains_key(&step.subject);
+        let needs_cleanup =
+            |step: &Step| self.rollback.is_none() && self.skipped.contains_key(&step.target);
         self.progress()
             .find_map(|(step, progress)| match &progress.state {
-                State::UndoFailed { why } if !owes(step) => Some((step, why.as_str())),
+                StepState::UndoFailed { reason } if !needs_cleanup(step) => Some((step, reason.as_str())),
                 _ => None,
             })
     }
 
     fn first_failure(&self) -> String {
-        let left_out = || {
-            let (server, why) = self.left_out.first_key_value()?;
-            Some(format!("{server}: {why}"))
+        let skipped = || {
+            let (server, reason) = self.skipped.first_key_value()?;
+            Some(format!("{server}: {reason}"))
         };
-        let failure = self.failure.clone().or_else(left_out);
+        let failure = self.failure.clone().or_else(skipped);
         failure.unwrap_or_else(|| "no reason was kept".to_owned())
     }
 
-    /// It is lost, and leaves without being asked: nothing is done but that its node is deleted.
-    #[must_use]
-    pub fn is_given_up(&self, server: &ServerName) -> bool {
+    /// Returns whether the server is unreachable and is removed only by deleting its Node.
+        pub fn is_force_removed(&self, server: &ServerName) -> bool {
         let plan = self.plan();
-        let leaves = plan.effects.outgoing.iter();
-        let released = |step: &Step| step.subject == *server && step.action == Action::Release;
+        let leaves = plan.summary.outgoing.iter();
+        let released = |step: &Step| step.target == *server && step.action == Action::Release;
         leaves.map(|it| &it.server).any(|name| name == server) && !plan.steps.iter().any(released)
     }
 
-    /// True when the server is past its line by more than a drain: its kubelet was stopped.
-    #[must_use]
-    pub fn has_left(&self, server: &ServerName) -> bool {
-        if self.is_given_up(server) {
-            // Nothing was done on it: it stays as long as its node does.
+    /// Returns whether the removal is past the drain and can no longer be reverted.
+        pub fn has_left(&self, server: &ServerName) -> bool {
+        if self.is_force_removed(server) {
+            // Nothing runs on the server, so it is a member until its Node is deleted.
             return self.progress().any(|(step, progress)| {
-                step.subject == *server
+                step.target == *server
                     && step.action == Action::RemoveNode
-                    && progress.state == State::Proved
+                    && progress.state == StepState::Verified
             });
         }
         self.progress().any(|(step, progress)| {
-            step.subject == *server
-                && step.action.undo() == Undo::ForwardOnly
+            step.target == *server
+                && step.action.undo() == Undo::Irreversible
                 && step.action != Action::Drain
                 && progress.changes
         })

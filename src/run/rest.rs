@@ -1,135 +1,134 @@
-//! What of a run is still ahead, read before a person lets it go on; and what it promised that no longer holds.
-//! Must never call a rest harmless that would work on another server than was confirmed.
+//! The preview shown before resuming a run: remaining steps, and servers that changed since
+//! confirmation.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::{Fate, Run, State};
+use super::{Direction, Run, StepState};
 use crate::{
-    fleet::{Fleet, Observed, ServerName, Standing, standing},
-    plan::Move,
+    fleet::{Fleet, Observed, ServerName, ServerState, server_state},
+    plan::MemberChange,
 };
 
-/// What Linux calls all memory differs from boot to boot and kernel to kernel; a DIMM is more than that.
-const MEMORY_PERCENT: u64 = 98;
+/// `MemTotal` varies slightly between boots and kernels. A missing DIMM exceeds this tolerance.
+const MIN_MEMORY_PERCENT: u64 = 98;
 
-/// The rest of a run.
+/// The remaining work of a run, checked against the current state of the fleet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rest {
-    /// One line for each server: its name, and the steps that it has before it.
-    pub ahead: Vec<(ServerName, String)>,
-    /// What nobody knows now.
+pub struct ResumePreview {
+    /// Each server with a description of its remaining steps.
+    pub remaining: Vec<(ServerName, String)>,
+    /// Servers whose state cannot be checked now.
     pub unknown: Vec<String>,
-    /// What is worse than was confirmed; the run does not go on with it.
-    pub worse: Vec<String>,
+    /// Changes since confirmation that prevent resuming.
+    pub blockers: Vec<String>,
 }
 
 impl Run {
-    /// What is ahead at `now`, against what is known now. `offered`: whether the inventory offers a server.
-    #[must_use]
-    pub fn rest(
+    /// Checks the remaining work against the fleet. `enabled` tells whether the inventory enables a
+    /// server.
+        pub fn resume_preview(
         &self,
         fleet: &Fleet,
         observed: &Observed,
-        offered: &dyn Fn(&ServerName) -> bool,
+        enabled: &dyn Fn(&ServerName) -> bool,
         now: Timestamp,
-    ) -> Rest {
-        let mut rest = Rest {
-            ahead: self.ahead(),
-            ..Rest::default()
+    ) -> ResumePreview {
+        let mut preview = ResumePreview {
+            remaining: self.remaining_steps(),
+            ..ResumePreview::default()
         };
-        let ahead: Vec<ServerName> = rest.ahead.iter().map(|(name, _)| name.clone()).collect();
-        let forward = ahead.iter().filter(|name| self.fate(name) == Fate::Forward);
+        let remaining: Vec<ServerName> = preview.remaining.iter().map(|(name, _)| name.clone()).collect();
+        let forward = remaining.iter().filter(|name| self.direction(name) == Direction::Forward);
         for name in forward {
-            let seen = observed.servers.get(name);
-            let mut incoming = self.plan().effects.incoming.iter();
-            let comes = incoming.any(|it| it.server == *name);
-            let wanted = self.plan().wants_offered().any(|it| it == name);
-            if wanted && !self.has_come(name) && !offered(name) {
-                rest.worse.push(format!("{name} is not offered any more"));
+            let status = observed.servers.get(name);
+            let mut incoming = self.plan().summary.incoming.iter();
+            let joining = incoming.any(|it| it.server == *name);
+            let must_be_enabled = self.plan().must_be_enabled().any(|it| it == name);
+            if must_be_enabled && !self.has_joined(name) && !enabled(name) {
+                preview.blockers.push(format!("{name} is not offered any more"));
                 continue;
             }
-            match seen.and_then(|seen| seen.trouble.as_ref()) {
-                // That it cannot be asked is what was confirmed.
-                Some(_) if self.is_given_up(name) => (),
-                None if self.is_given_up(name) => rest.worse.push(format!(
+            match status.and_then(|status| status.error.as_ref()) {
+                // The confirmed plan already assumed that it is unreachable.
+                Some(_) if self.is_force_removed(name) => (),
+                None if self.is_force_removed(name) => preview.blockers.push(format!(
                     "{name} was to be given up, and can be reached again"
                 )),
-                Some(trouble) => {
-                    let text = format!("{name}: {}", trouble.kind.words());
-                    // A member that is silent was so in the preview, or may be so any time: its steps wait for it.
-                    if comes && !self.touched(name) {
-                        rest.worse.push(text);
+                Some(error) => {
+                    let text = format!("{name}: {}", error.kind.label());
+                    // An unreachable member does not block resuming; its steps wait for it.
+                    if joining && !self.has_started_on(name) {
+                        preview.blockers.push(text);
                     } else {
-                        rest.unknown.push(text);
+                        preview.unknown.push(text);
                     }
                 }
-                None => self.compare(fleet, observed, name, now, &mut rest),
+                None => self.check_server(fleet, observed, name, now, &mut preview),
             }
         }
-        rest
+        preview
     }
 
-    /// Each server with work before it, and its steps.
-    #[must_use]
-    pub fn ahead(&self) -> Vec<(ServerName, String)> {
+    /// Returns each server with a description of its remaining steps.
+        pub fn remaining_steps(&self) -> Vec<(ServerName, String)> {
         let mut found: BTreeMap<&ServerName, Vec<&str>> = BTreeMap::new();
         for (step, progress) in self.progress() {
-            let is_ahead = match self.fate(&step.subject) {
-                Fate::Forward => !matches!(progress.state, State::Proved | State::Failed { .. }),
-                Fate::Back => progress.attempt > 0 && progress.state != State::Undone,
-                Fate::Halted => false,
+            let remains = match self.direction(&step.target) {
+                Direction::Forward => !matches!(progress.state, StepState::Verified | StepState::Failed { .. }),
+                Direction::Back => progress.attempt > 0 && progress.state != StepState::Undone,
+                Direction::Halted => false,
             };
-            if is_ahead {
-                let steps = found.entry(&step.subject).or_default();
+            if remains {
+                let steps = found.entry(&step.target).or_default();
                 steps.push(step.action.name());
             }
         }
         let line = |(server, steps): (&ServerName, Vec<&str>)| {
-            let back = self.fate(server) == Fate::Back;
-            let way = if back { "take back " } else { "" };
-            (server.clone(), format!("{way}{}", steps.join(", ")))
+            let back = self.direction(server) == Direction::Back;
+            let prefix = if back { "take back " } else { "" };
+            (server.clone(), format!("{prefix}{}", steps.join(", ")))
         };
         found.into_iter().map(line).collect()
     }
 
-    /// One server against what was confirmed of it.
-    fn compare(
+    /// Compares a server's identity, capacity and state with the confirmed plan.
+    fn check_server(
         &self,
         fleet: &Fleet,
         observed: &Observed,
         name: &ServerName,
         now: Timestamp,
-        rest: &mut Rest,
+        preview: &mut ResumePreview,
     ) {
-        let seen = observed.servers.get(name);
-        let facts = seen.and_then(|seen| seen.facts.as_ref());
-        let promised = self.plan().pool.as_ref();
-        let promised = promised.and_then(|pool| pool.members.get(name));
+        let status = observed.servers.get(name);
+        let facts = status.and_then(|status| status.facts.as_ref());
+        let planned = self.plan().pool.as_ref();
+        let planned = planned.and_then(|pool| pool.members.get(name));
         let machine = facts.and_then(|facts| facts.machine.as_ref());
-        if let (Some(was), Some(is)) = (promised.map(|member| &member.machine), machine)
-            && was != is
+        if let (Some(expected), Some(actual)) = (planned.map(|member| &member.machine), machine)
+            && expected != actual
         {
-            rest.worse.push(format!("{name} is another machine"));
+            preview.blockers.push(format!("{name} is another machine"));
         }
-        let comes = |it: &&Move| it.server == *name;
-        let Some(comes) = self.plan().effects.incoming.iter().find(comes) else {
+        let joining = |it: &&MemberChange| it.server == *name;
+        let Some(joining) = self.plan().summary.incoming.iter().find(joining) else {
             return;
         };
         if let Some(facts) = facts
-            && (facts.capacity.cores < comes.capacity.cores
-                || facts.capacity.memory.0 < comes.capacity.memory.0 / 100 * MEMORY_PERCENT)
+            && (facts.capacity.cores < joining.capacity.cores
+                || facts.capacity.memory.0 < joining.capacity.memory.0 / 100 * MIN_MEMORY_PERCENT)
         {
-            rest.worse.push(format!(
+            preview.blockers.push(format!(
                 "{name} has {} and {}, not {} and {}",
                 facts.capacity.cpus(),
                 facts.capacity.memory,
-                comes.capacity.cores,
-                comes.capacity.memory
+                joining.capacity.cores,
+                joining.capacity.memory
             ));
         }
-        if self.touched(name) {
+        if self.has_started_on(name) {
             return;
         }
         let mut free = fleet.clone();
@@ -137,16 +136,16 @@ impl Run {
         for pool in free.pools.values_mut() {
             pool.members.remove(name);
         }
-        match standing(&free, seen, name, now) {
-            Standing::Spare => (),
-            other => rest
-                .worse
+        match server_state(&free, status, name, now) {
+            ServerState::Spare => (),
+            other => preview
+                .blockers
                 .push(format!("{name} is no longer spare: {other}")),
         }
     }
 
-    fn touched(&self, server: &ServerName) -> bool {
+    fn has_started_on(&self, server: &ServerName) -> bool {
         let mut steps = self.progress();
-        steps.any(|(step, progress)| step.subject == *server && progress.attempt > 0)
+        steps.any(|(step, progress)| step.target == *server && progress.attempt > 0)
     }
 }

@@ -1,107 +1,99 @@
-//! How a run, and a step of it, stands: the same for tables, JSON and screens.
+//! The current activity of a run and its steps, as shown by the CLI and the dashboard.
 
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 
-use super::{Blockade, Cause, Fate, Progress, Run, State};
+use super::{BlockedDrain, RollbackCause, Direction, StepProgress, Run, StepState};
 use crate::{
     fleet::ServerName,
-    plan::{Action, On, Step},
+    plan::{Action, RunsOn, Step},
 };
 
-/// A run that nobody carried on for longer goes on only after a new preview (PROTOCOL.md section 1).
-pub const STOOD_STILL: SignedDuration = SignedDuration::from_mins(10);
+/// A run without progress for this long continues only after a new preview.
+pub const STALE_AFTER: SignedDuration = SignedDuration::from_mins(10);
 
-/// What an open run does now. Of several things the one that a person has to know first.
+/// What an open run is doing. If several variants apply, the first is reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Doing<'a> {
-    /// A drain waits for an answer.
-    Waits(Blockade<'a>),
-    /// Somebody, or a rule, paused it: who.
+pub enum RunActivity<'a> {
+    DrainBlocked(BlockedDrain<'a>),
+    /// Holds the operator or rule that paused the run.
     Paused(&'a str),
-    /// It waits for that server.
-    Parked(&'a ServerName),
-    /// It goes backwards.
-    Undoes,
-    /// It goes on.
-    GoesOn,
+    Waiting(&'a ServerName),
+    RollingBack,
+    Running,
 }
 
 impl Run {
-    /// What it does, as long as it is open.
-    #[must_use]
-    pub fn doing(&self) -> Doing<'_> {
-        if let Some(blockade) = self.blockades().next() {
-            return Doing::Waits(blockade);
+        pub fn activity(&self) -> RunActivity<'_> {
+        if let Some(drain) = self.blocked_drains().next() {
+            return RunActivity::DrainBlocked(drain);
         }
         if let Some((by, _)) = &self.paused {
-            return Doing::Paused(by);
+            return RunActivity::Paused(by);
         }
-        match self.parked.first_key_value() {
-            Some((server, _)) => Doing::Parked(server),
-            None if self.unwinding.is_some() => Doing::Undoes,
-            None => Doing::GoesOn,
+        match self.waiting.first_key_value() {
+            Some((server, _)) => RunActivity::Waiting(server),
+            None if self.rollback.is_some() => RunActivity::RollingBack,
+            None => RunActivity::Running,
         }
     }
 
-    /// True while a step is at work, also where nothing new begins.
-    #[must_use]
-    pub fn works(&self) -> bool {
-        let works = |it: &Progress| matches!(it.state, State::Running | State::Undoing);
-        let held = |it: &ServerName| self.held.contains(it);
+    /// Returns whether a step is running on a server that is not awaiting an operator.
+        pub fn has_active_step(&self) -> bool {
+        let is_active = |it: &StepProgress| matches!(it.state, StepState::Running | StepState::Undoing);
+        let awaits_operator = |it: &ServerName| self.awaiting_operator.contains(it);
         self.progress().any(|(step, it)| {
-            works(it) && !held(&step.subject) && !it.executor.as_ref().is_some_and(held)
+            is_active(it) && !awaits_operator(&step.target) && !it.executor.as_ref().is_some_and(awaits_operator)
         })
     }
 
-    /// Servers on which a step of it is at work, held ones included.
-    pub(super) fn busy(&self) -> BTreeSet<&ServerName> {
-        let works = |it: &Progress| matches!(it.state, State::Running | State::Undoing);
-        let at_work = self.progress().filter(|(_, it)| works(it));
-        at_work.map(|(step, _)| &step.subject).collect()
+    /// Returns the targets of all running steps.
+    pub(super) fn busy_targets(&self) -> BTreeSet<&ServerName> {
+        let is_active = |it: &StepProgress| matches!(it.state, StepState::Running | StepState::Undoing);
+        let active = self.progress().filter(|(_, it)| is_active(it));
+        active.map(|(step, _)| &step.target).collect()
     }
 
-    /// True when nothing of it goes on before a person says so: it is paused, or all that is left is held.
-    #[must_use]
-    pub fn needs_a_person(&self) -> bool {
-        let held = |it: &ServerName| self.held.contains(it);
-        let executors = &self.plan().executors;
-        let are_held = !executors.is_empty() && executors.iter().all(held);
-        // Who joins needs a control plane's token.
-        let needs_one =
-            |step: &Step| step.action.on() == On::Executor || step.action == Action::Join;
-        let nobody_can = |step: &Step| are_held && needs_one(step);
-        let goes_on = |step: &Step| !held(&step.subject) && !nobody_can(step);
-        let left = self.possible().any(|(step, _)| goes_on(step));
-        let stands = self.paused.is_some() || !self.held.is_empty() && !left;
-        self.is_open() && !self.works() && stands
+    /// Returns whether the run cannot progress until an operator acts.
+        pub fn needs_operator(&self) -> bool {
+        let awaits_operator = |it: &ServerName| self.awaiting_operator.contains(it);
+        let executors = &self.plan().control_planes;
+        let all_await_operator = !executors.is_empty() && executors.iter().all(awaits_operator);
+        // A join needs a token from a control plane.
+        let needs_control_plane =
+            |step: &Step| step.action.runs_on() == RunsOn::ControlPlane || step.action == Action::Join;
+        let lacks_control_plane = |step: &Step| all_await_operator && needs_control_plane(step);
+        let can_run = |step: &Step| !awaits_operator(&step.target) && !lacks_control_plane(step);
+        let any_can_run = self.runnable().any(|(step, _)| can_run(step));
+        let stalled = self.paused.is_some() || !self.awaiting_operator.is_empty() && !any_can_run;
+        self.is_open() && !self.has_active_step() && stalled
     }
 
-    /// `retrying`, `proved` …: where nobody goes on with a step any more, nothing waits and nothing is tried again.
-    #[must_use]
-    pub fn word(&self, step: &Step, progress: &Progress) -> &'static str {
+    /// Returns a step's display state. Steps that will never run are not shown as pending or
+    /// retrying.
+        pub fn step_label(&self, step: &Step, progress: &StepProgress) -> &'static str {
         let ended = !self.is_open();
-        let over = ended || self.fate(&step.subject) != Fate::Forward;
-        let given_up = match self.unwinding {
-            Some((Cause::Cancel, _)) => "cancelled",
+        let over = ended || self.direction(&step.target) != Direction::Forward;
+        let abandoned = match self.rollback {
+            Some((RollbackCause::Cancel, _)) => "cancelled",
             _ => "given-up",
         };
         match progress.state {
-            State::Waiting if over => "not-begun",
-            State::Waiting => "waiting",
-            // Its first check could not tell.
-            State::Retrying { .. } if over && progress.attempt == 0 => "not-begun",
-            State::Retrying { .. } if over => given_up,
-            State::Running | State::Undoing | State::UndoRetrying { .. } if ended => given_up,
-            State::Running => "running",
-            State::Retrying { .. } => "retrying",
-            State::Proved => "proved",
-            State::Failed { .. } => "failed",
-            State::Undoing => "undoing",
-            State::UndoRetrying { .. } => "undo-retrying",
-            State::Undone => "undone",
-            State::UndoFailed { .. } => "undo-failed",
+            StepState::Pending if over => "not-begun",
+            StepState::Pending => "waiting",
+            // The initial check was inconclusive, so nothing was applied.
+            StepState::Retrying { .. } if over && progress.attempt == 0 => "not-begun",
+            StepState::Retrying { .. } if over => abandoned,
+            StepState::Running | StepState::Undoing | StepState::UndoRetrying { .. } if ended => abandoned,
+            StepState::Running => "running",
+            StepState::Retrying { .. } => "retrying",
+            StepState::Verified => "proved",
+            StepState::Failed { .. } => "failed",
+            StepState::Undoing => "undoing",
+            StepState::UndoRetrying { .. } => "undo-retrying",
+            StepState::Undone => "undone",
+            StepState::UndoFailed { .. } => "undo-failed",
         }
     }
 }

@@ -1,62 +1,61 @@
-//! The rack as a window in: what the Kubernetes API of a pool would show.
-//! Must never change anything.
+//! Implements [`ClusterApi`] for simulated clusters.
 
 use std::{sync::Arc, time::Duration};
 
 use secrecy::{ExposeSecret, SecretString};
 
 use super::{
-    cluster::{Cluster, Pod},
+    cluster::{SimCluster, SimPod},
     fault::ApiFault,
-    rack::Rack,
-    world::World,
+    rack::Simulator,
+    world::SimState,
 };
 use crate::{
     cluster::ClusterApi,
-    fleet::{Bytes, ClusterSeen, NodeSeen, Pool, Server, ServerName, cluster::Warning, pods::Need},
+    fleet::{Bytes, ClusterStatus, NodeStatus, Pool, Server, ServerName, cluster::WarningEvent, pods::Resources},
 };
 
-/// An API whose server went away is missed after that.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Time until a watch notices that the API server is gone.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl ClusterApi for Rack {
+impl ClusterApi for Simulator {
     async fn watch(
         &self,
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
-        seen: &mut (dyn FnMut(ClusterSeen) + Send),
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> String {
         let mut last = None;
         loop {
-            let picture = self.with(|world| picture(world, &control_plane.name, &kubeconfig));
-            let Some(picture) = picture else {
-                self.clock.work(PATIENCE).await;
+            let snapshot = self.with(|world| snapshot(world, &control_plane.name, &kubeconfig));
+            let Some(snapshot) = snapshot else {
+                self.clock.sleep(WATCH_TIMEOUT).await;
                 return format!(
                     "the API of `{}` on `{}` does not answer\nhint: is that server up?",
                     pool.name, control_plane.name
                 );
             };
-            let fault = self.with(|world| world.apis.get(pool.name.as_str()).copied());
-            if last.as_ref() != Some(&picture) && fault != Some(ApiFault::Behind) {
-                if fault == Some(ApiFault::Late) {
-                    self.clock.work(ApiFault::LATE).await;
+            let fault = self.with(|world| world.api_faults.get(pool.name.as_str()).copied());
+            if last.as_ref() != Some(&snapshot) && fault != Some(ApiFault::StaleWatch) {
+                if fault == Some(ApiFault::Slow) {
+                    self.clock.sleep(ApiFault::DELAY).await;
                 }
-                seen(picture.clone());
-                last = Some(picture);
+                on_update(snapshot.clone());
+                last = Some(snapshot);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 }
 
-/// The whole picture of a cluster; none when its API does not answer or does not know us.
-fn picture(
-    world: &mut World,
+/// Returns `None` if the API is unavailable or rejects the kubeconfig.
+fn snapshot(
+    world: &mut SimState,
     server: &ServerName,
     kubeconfig: &SecretString,
-) -> Option<ClusterSeen> {
-    world.settle();
+) -> Option<ClusterStatus> {
+    world.advance();
     let id = world.api_on(server)?;
     if !kubeconfig
         .expose_secret()
@@ -66,31 +65,31 @@ fn picture(
     }
     let now = world.now();
     let cluster = world.clusters.get(&id)?;
-    // A change of the time alone is no change: heartbeats come every ten seconds.
-    let beat = jiff::Timestamp::from_second(now.as_second() / 10 * 10).ok();
+    // Round to the ten-second heartbeat, so that time alone does not change the snapshot.
+    let heartbeat = jiff::Timestamp::from_second(now.as_second() / 10 * 10).ok();
     let waiting = || cluster.pods.iter().filter(|pod| pod.node.is_none());
-    Some(ClusterSeen {
-        seen: beat,
-        tried: None,
-        trouble: None,
+    Some(ClusterStatus {
+        last_seen: heartbeat,
+        last_attempt: None,
+        error: None,
         nodes: nodes(cluster, now),
         pending: waiting().map(|_| 1).sum(),
-        queue: waiting().map(|pod| (need(pod), 1)).collect(),
-        waiting: waiting().map(need).fold(Need::default(), Need::plus),
-        warnings: Some(warnings(cluster, beat.unwrap_or(now))),
+        pending_by_size: waiting().map(|pod| (requests(pod), 1)).collect(),
+        pending_requests: waiting().map(requests).fold(Resources::default(), Resources::saturating_add),
+        warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
         budgets: Some(cluster.all_budgets(now)),
-        volumes: true,
+        volumes_known: true,
     })
 }
 
-fn need(pod: &Pod) -> Need {
-    Need::from((pod.millicores, pod.memory))
+fn requests(pod: &SimPod) -> Resources {
+    Resources::from((pod.millicores, pod.memory))
 }
 
-/// What the scheduler says of pods that wait.
-fn warnings(cluster: &Cluster, now: jiff::Timestamp) -> Vec<Warning> {
+/// Returns the scheduler's warning events for pending pods.
+fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
     let waiting = cluster.pods.iter().filter(|pod| pod.node.is_none());
-    let warning = |pod: &super::cluster::Pod| Warning {
+    let warning = |pod: &super::cluster::SimPod| WarningEvent {
         reason: "FailedScheduling".to_owned(),
         object: format!("pod {}", pod.name),
         message: format!(
@@ -103,32 +102,32 @@ fn warnings(cluster: &Cluster, now: jiff::Timestamp) -> Vec<Warning> {
     waiting.take(20).map(warning).collect()
 }
 
-fn nodes(cluster: &Cluster, now: jiff::Timestamp) -> std::collections::BTreeMap<String, NodeSeen> {
-    let (asked, mut leaving) = (cluster.asked(), cluster.leaving(now));
-    let seen = cluster.nodes.iter().map(|(name, node)| {
-        let (req_millicores, req_memory) = asked.get(name).copied().unwrap_or_default();
+fn nodes(cluster: &SimCluster, now: jiff::Timestamp) -> std::collections::BTreeMap<String, NodeStatus> {
+    let (requested, mut leaving) = (cluster.requested(), cluster.evictable(now));
+    let status = cluster.nodes.iter().map(|(name, node)| {
+        let (req_millicores, req_memory) = requested.get(name).copied().unwrap_or_default();
         let pods = cluster
             .pods
             .iter()
             .filter(|pod| pod.node.as_ref() == Some(name));
-        let seen = NodeSeen {
+        let status = NodeStatus {
             ready: node.ready,
             cordoned: node.cordoned.is_some(),
             version: node.version.clone(),
             machine: node.machine.clone(),
-            max_millicores: u64::from(node.allocatable.cores) * 1000,
-            max_memory: node.allocatable.memory,
-            // The simulated scheduler counts none.
+            allocatable_millicores: u64::from(node.allocatable.cores) * 1000,
+            allocatable_memory: node.allocatable.memory,
+            // The simulated scheduler has no pod limit.
             max_pods: 0,
-            req_millicores,
-            req_memory: Bytes(req_memory),
+            requested_millicores: req_millicores,
+            requested_memory: Bytes(req_memory),
             pods: pods.map(|_| 1).sum(),
-            leaving: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
-            not_ready_since: (!node.ready).then_some(node.heard),
+            evictable: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
+            not_ready_since: (!node.ready).then_some(node.last_heartbeat),
             pressures: Vec::new(),
-            reserved: false,
+            tainted: false,
         };
-        (name.clone(), seen)
+        (name.clone(), status)
     });
-    seen.collect()
+    status.collect()
 }

@@ -1,21 +1,23 @@
-//! One cluster of the rack: nodes, pods with owners and budgets, join tokens. As much of Kubernetes as the steps can tell apart.
-//! Must never move a pod that nobody evicted.
+//! A simulated Kubernetes cluster: nodes, etcd members, pods, PDBs and join tokens.
+//!
+//! It models only what the step scripts can observe.
 
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::machine::Machine;
+use super::machine::SimHost;
 use crate::fleet::{Bytes, Capacity, ServerName};
 
-/// A node that was silent for so long is no longer Ready (node-monitor-grace-period).
-const GRACE: SignedDuration = SignedDuration::from_secs(40);
-/// A kubelet whose Node was deleted makes it again after that (tried: PROTOCOL.md section 6).
-const REGISTERS_AGAIN: SignedDuration = SignedDuration::from_secs(8);
+/// Kubernetes' `node-monitor-grace-period`: a node without heartbeats for this long becomes
+/// NotReady.
+const NODE_MONITOR_GRACE: SignedDuration = SignedDuration::from_secs(40);
+/// A running kubelet recreates its deleted Node after this long (measured on kubeadm 1.33).
+const REREGISTER_DELAY: SignedDuration = SignedDuration::from_secs(8);
 
-/// A node as its API holds it.
+/// A Node object.
 #[derive(Debug, Clone, Default)]
-pub struct Node {
+pub struct SimNode {
     /// `status.nodeInfo.machineID`.
     pub machine: String,
     /// `InternalIP`.
@@ -23,86 +25,75 @@ pub struct Node {
     /// kubelet's version.
     pub version: String,
     /// `spec.podCIDR`.
-    pub pods: Option<String>,
-    /// The run that cordoned it; empty: somebody else.
+    pub pod_cidr: Option<String>,
+    /// ID of the run that cordoned the node; an empty string for an external cordon.
     pub cordoned: Option<String>,
-    /// When the drain of that run began.
+    /// Run ID and start time of the current drain.
     pub drain: Option<(String, Timestamp)>,
-    /// Labels of ours.
     pub labels: BTreeMap<String, String>,
-    /// What pods may have.
     pub allocatable: Capacity,
-    /// When its kubelet was heard last.
-    pub heard: Timestamp,
-    /// Its Ready condition.
+    pub last_heartbeat: Timestamp,
     pub ready: bool,
-    /// It runs the control plane.
     pub control_plane: bool,
 }
 
-/// What made a pod, and so what becomes of it.
+/// A pod's controller, which determines what an eviction does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
-    /// A Deployment: another one is made elsewhere.
+pub enum PodController {
+    /// Recreated on another node.
     Deployment,
-    /// A `DaemonSet`, or the kubelet itself: stays on its node.
-    Node,
-    /// Nobody: gone for good once it is evicted.
+    /// A `DaemonSet` or static pod, which is not evicted.
+    SimNode,
+    /// A bare pod, which is not recreated.
     None,
 }
 
-/// A pod.
+/// A Pod object.
 #[derive(Debug, Clone)]
-pub struct Pod {
-    /// `web/shop-3`.
+pub struct SimPod {
+    /// `namespace/name`.
     pub name: String,
-    /// Which set it belongs to: `web/shop`.
-    pub set: String,
-    /// Who made it.
-    pub owner: Owner,
-    /// It has an emptyDir.
+    /// `namespace/name` of the workload.
+    pub workload: String,
+    pub owner: PodController,
+    /// Whether the pod has an emptyDir volume.
     pub local: bool,
-    /// Where; none while it waits for a place.
+    /// `None` while pending.
     pub node: Option<String>,
-    /// Request, in thousandths of a CPU.
+    /// CPU request.
     pub millicores: u64,
-    /// Request.
+    /// Memory request.
     pub memory: Bytes,
-    /// It serves from then on.
-    pub serves: Timestamp,
-    /// It is being ended, and gone then.
-    pub going: Option<Timestamp>,
+    pub ready_at: Timestamp,
+    /// When a terminating pod disappears.
+    pub terminates_at: Option<Timestamp>,
 }
 
-/// A cluster.
+/// The state of one cluster.
 #[derive(Debug, Clone)]
-pub struct Cluster {
-    /// The pool whose name its API has.
+pub struct SimCluster {
     pub pool: String,
-    /// `ClusterConfiguration`, as far as anybody asks for it.
+    /// Selected fields of kubeadm's `ClusterConfiguration`.
     pub config: BTreeMap<&'static str, String>,
-    /// Members of etcd, each with an API beside it; true for those that vote by now.
+    /// etcd members: `true` for voters, `false` for learners.
     pub etcd: BTreeMap<ServerName, bool>,
-    /// By name.
-    pub nodes: BTreeMap<String, Node>,
-    /// All pods.
-    pub pods: Vec<Pod>,
-    /// Disruption budgets: the set and how many of it must serve.
+    pub nodes: BTreeMap<String, SimNode>,
+    pub pods: Vec<SimPod>,
+    /// PDBs, as `minAvailable` by workload.
     pub budgets: BTreeMap<String, usize>,
-    /// Tokens that still join, and until when.
+    /// Join tokens and their expiry.
     pub tokens: BTreeMap<String, Timestamp>,
-    /// So many of the next tokens are over when they arrive.
+    /// Fault injection: this many of the next tokens are created already expired.
     pub stale_tokens: u32,
-    /// When a Node was deleted whose kubelet may still run.
+    /// Deletion time of Nodes whose kubelet may still be running.
     pub deleted: BTreeMap<String, Timestamp>,
-    /// Pods made so far, for their names.
-    pub made: u64,
+    /// Counter for generating pod names.
+    pub pods_created: u64,
 }
 
-impl Cluster {
-    /// An empty one, as init leaves it.
-    #[must_use]
-    pub fn new(pool: String, control_plane: ServerName) -> Self {
+impl SimCluster {
+    /// Creates a cluster with one etcd member and no nodes.
+        pub fn new(pool: String, control_plane: ServerName) -> Self {
         Self {
             pool,
             config: BTreeMap::new(),
@@ -113,16 +104,15 @@ impl Cluster {
             tokens: BTreeMap::new(),
             stale_tokens: 0,
             deleted: BTreeMap::new(),
-            made: 0,
+            pods_created: 0,
         }
     }
 
-    /// True when more than half of etcd's voters are alive: without them no API of the cluster answers.
-    #[must_use]
-    pub fn has_quorum(
+    /// Returns whether a majority of etcd voters is up.
+        pub fn has_quorum(
         &self,
         id: u64,
-        machines: &BTreeMap<ServerName, Machine>,
+        machines: &BTreeMap<ServerName, SimHost>,
         now: Timestamp,
     ) -> bool {
         let voters = || self.etcd.iter().filter(|(_, votes)| **votes);
@@ -133,52 +123,52 @@ impl Cluster {
         voters().filter(|(name, _)| alive(name)).count() * 2 > voters().count()
     }
 
-    /// Adds a pod that a controller wants.
-    pub fn want(&mut self, set: &str, owner: Owner, millicores: u64, memory: Bytes) -> &mut Pod {
-        self.made += 1;
-        self.pods.push(Pod {
-            name: format!("{set}-{:04x}", super::prng::mix(self.made) & 0xffff),
-            set: set.to_owned(),
+    /// Adds a pending pod.
+    pub fn add_pod(&mut self, workload: &str, owner: PodController, millicores: u64, memory: Bytes) -> &mut SimPod {
+        self.pods_created += 1;
+        self.pods.push(SimPod {
+            name: format!("{workload}-{:04x}", super::prng::mix(self.pods_created) & 0xffff),
+            workload: workload.to_owned(),
             owner,
             local: false,
             node: None,
             millicores,
             memory,
-            serves: Timestamp::MAX,
-            going: None,
+            ready_at: Timestamp::MAX,
+            terminates_at: None,
         });
         let last = self.pods.len() - 1;
         &mut self.pods[last]
     }
 
-    /// A kubelet registers.
-    pub fn register(&mut self, machine: &Machine, now: Timestamp) {
+    /// Registers a host's Node and its system pods.
+    pub fn register(&mut self, machine: &SimHost, now: Timestamp) {
         let name = machine.hardware.name.to_string();
         let (size, version) = (machine.hardware.capacity, &machine.disk.packages);
         let control_plane = self.etcd.contains_key(&machine.hardware.name);
-        let node = Node {
+        let node = SimNode {
             machine: machine.hardware.machine.to_string(),
             address: machine.hardware.address.to_string(),
             version: version.clone().unwrap_or_default(),
-            allocatable: reserved_off(size),
-            heard: now,
+            allocatable: allocatable(size),
+            last_heartbeat: now,
             control_plane,
-            ..Node::default()
+            ..SimNode::default()
         };
         self.deleted.remove(&name);
         self.nodes.insert(name.clone(), node);
-        let mut sets = vec!["kube-system/kube-proxy"];
+        let mut workloads = vec!["kube-system/kube-proxy"];
         if control_plane {
-            sets.extend(["kube-system/etcd", "kube-system/kube-apiserver"]);
-            sets.extend([
+            workloads.extend(["kube-system/etcd", "kube-system/kube-apiserver"]);
+            workloads.extend([
                 "kube-system/kube-scheduler",
                 "kube-system/kube-controller-manager",
             ]);
         }
-        for set in sets {
-            let cpu = if set.ends_with("proxy") { 0 } else { 150 };
-            let pod = self.want(set, Owner::Node, cpu, Bytes(0));
-            (pod.node, pod.serves) = (Some(name.clone()), now);
+        for workload in workloads {
+            let cpu = if workload.ends_with("proxy") { 0 } else { 150 };
+            let pod = self.add_pod(workload, PodController::SimNode, cpu, Bytes(0));
+            (pod.node, pod.ready_at) = (Some(name.clone()), now);
         }
     }
 
@@ -192,19 +182,19 @@ impl Cluster {
             .iter_mut()
             .filter(|pod| pod.node.as_deref() == Some(node))
         {
-            pod.going = Some(now);
+            pod.terminates_at = Some(now);
         }
     }
 
-    /// Lets pass what has passed: kubelets are heard or fall silent, pods end, start and find places.
-    pub fn settle(&mut self, id: u64, machines: &BTreeMap<ServerName, Machine>, now: Timestamp) {
-        let again: Vec<String> = self
+    /// Advances heartbeats, pod termination and scheduling to `now`.
+    pub fn advance(&mut self, id: u64, machines: &BTreeMap<ServerName, SimHost>, now: Timestamp) {
+        let reregistering: Vec<String> = self
             .deleted
             .iter()
-            .filter(|(_, since)| now.duration_since(**since) >= REGISTERS_AGAIN)
+            .filter(|(_, since)| now.duration_since(**since) >= REREGISTER_DELAY)
             .map(|(name, _)| name.clone())
             .collect();
-        for name in again {
+        for name in reregistering {
             match machines.get(name.as_str()) {
                 Some(machine) if machine.is_alive_in(id, now) => self.register(machine, now),
                 _ => drop(self.deleted.remove(&name)),
@@ -214,19 +204,19 @@ impl Cluster {
             let machine = machines.get(name.as_str());
             let alive = machine.filter(|machine| machine.is_alive_in(id, now));
             if let Some(machine) = alive {
-                node.heard = now;
-                node.ready = node.pods.is_some() && machine.disk.network.is_some();
-            } else if now.duration_since(node.heard) > GRACE {
+                node.last_heartbeat = now;
+                node.ready = node.pod_cidr.is_some() && machine.disk.network.is_some();
+            } else if now.duration_since(node.last_heartbeat) > NODE_MONITOR_GRACE {
                 node.ready = false;
             }
         }
-        self.end_pods(now);
-        self.place_pods(now);
+        self.reap_pods(now);
+        self.schedule_pods(now);
     }
 }
 
-/// What is left for pods once system and kubelet have theirs.
-fn reserved_off(size: Capacity) -> Capacity {
+/// Subtracts the system and kubelet reservations.
+fn allocatable(size: Capacity) -> Capacity {
     Capacity::new(
         size.cores,
         Bytes(

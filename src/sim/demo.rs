@@ -1,5 +1,6 @@
-//! The demo: a captain at work on a rack in memory, in this process, with a store that every other process can use.
-//! Must never act on a store that is not a demo's.
+//! The demo: an in-process captain and a scripted operator on a simulated fleet.
+//!
+//! The store is real, so other pooldeck processes can attach to it.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -10,29 +11,28 @@ use tokio::{runtime::Runtime, task::JoinHandle};
 
 use super::{
     clock::Clock,
-    fleet::{self, Room},
+    fleet::{self, SimFleet},
     furnish, operator,
 };
 use crate::{
-    captain::{self, Ending, Source, captain},
+    captain::{self, ExitReason, InventoryProvider, captain},
     store::{
         Commit, Store, StoreError,
-        place::{Around, Place},
+        place::{DefaultLocations, StoreLocation},
         record::key,
-        sqlite::NAME,
+        sqlite::FILE_NAME,
     },
 };
 
-/// What a demo is made of; kept in its store, so that it can go on.
+/// Demo parameters, saved in the store so that the demo can be restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Options {
-    /// How many servers.
+pub struct DemoOptions {
     pub servers: usize,
-    /// The same seed makes the same room.
+    /// The same seed generates the same fleet.
     pub seed: u64,
 }
 
-impl Default for Options {
+impl Default for DemoOptions {
     fn default() -> Self {
         Self {
             servers: 24,
@@ -41,53 +41,52 @@ impl Default for Options {
     }
 }
 
-/// A living demo. Ends with this value; its store, too, unless a place was named for it.
+/// A running demo. Dropping it stops the captain and deletes a temporary store.
 pub struct Demo {
-    /// What it shares with every deck and verb.
     pub store: Arc<dyn Store>,
-    /// For `--store` of another process.
-    pub place: String,
+    /// The `--store` value for other processes.
+    pub location: String,
     runtime: Option<Runtime>,
-    captain: JoinHandle<Result<Ending, StoreError>>,
+    captain: JoinHandle<Result<ExitReason, StoreError>>,
     _temporary: Option<TempDir>,
 }
 
-/// Makes a room, or goes on with the one of that store, and sets a captain and an operator to work on it.
+/// Starts a demo, or restarts the one in `store`.
 ///
 /// # Errors
-/// [`StoreError::Place`] for a store that is not a demo's, or when so many servers make no room; else those of the store.
-pub fn demo(options: Options, store: Option<&str>) -> Result<Demo, StoreError> {
+/// If the store belongs to a real fleet or cannot be opened, or the server count is out of range.
+pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreError> {
     let temporary = match store {
         Some(_) => None,
-        None => Some(TempDir::with_prefix("pooldeck-demo-").map_err(broken)?),
+        None => Some(TempDir::with_prefix("pooldeck-demo-").map_err(store_error)?),
     };
-    let place = match &temporary {
-        Some(dir) => named(&dir.path().join(NAME)),
+    let location = match &temporary {
+        Some(dir) => store_url(&dir.path().join(FILE_NAME)),
         None => store.unwrap_or_default().to_owned(),
     };
-    let store = Place::choose(Some(&place), &Around::here()?)?.open()?;
-    let options = mark(store.as_ref(), options)?;
+    let store = StoreLocation::resolve(Some(&location), &DefaultLocations::detect()?)?.open()?;
+    let options = init_store(store.as_ref(), options)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
-        .map_err(broken)?;
+        .map_err(store_error)?;
     let captain = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         let clock = Clock::starting(Timestamp::now(), 1);
-        let mut room =
-            fleet::make(options.servers, options.seed, clock).map_err(StoreError::Place)?;
-        furnish::furnish(&mut room, store.as_ref())?;
+        let mut fleet =
+            fleet::generate_demo(options.servers, options.seed, clock).map_err(StoreError::InvalidLocation)?;
+        furnish::populate(&mut fleet, store.as_ref())?;
         runtime.spawn(operator::operate(
-            room.rack.clone(),
+            fleet.sim.clone(),
             Arc::clone(&store),
             options.seed,
         ));
-        runtime.spawn(at_work(room, Arc::clone(&store)))
+        runtime.spawn(run_captain(fleet, Arc::clone(&store)))
     };
     Ok(Demo {
         store,
-        place,
+        location,
         runtime: Some(runtime),
         captain,
         _temporary: temporary,
@@ -95,17 +94,14 @@ pub fn demo(options: Options, store: Option<&str>) -> Result<Demo, StoreError> {
 }
 
 impl Demo {
-    /// Waits until the captain ends: the process was told to, or the store is gone.
-    ///
-    /// # Errors
-    /// Those of the captain.
-    pub fn wait(&mut self) -> Result<Ending, StoreError> {
+    /// Blocks until the captain exits.
+    pub fn wait(&mut self) -> Result<ExitReason, StoreError> {
         let Some(runtime) = self.runtime.take() else {
-            return Ok(Ending::Terminated);
+            return Ok(ExitReason::Terminated);
         };
         let ended = runtime.block_on(&mut self.captain);
         runtime.shutdown_timeout(Duration::from_millis(200));
-        ended.unwrap_or_else(|error| Err(broken(error)))
+        ended.unwrap_or_else(|error| Err(store_error(error)))
     }
 }
 
@@ -113,60 +109,60 @@ impl Drop for Demo {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             self.captain.abort();
-            // Time for the captain to give the lease back before the store goes.
+            // Lets the captain release its lease before the store is deleted.
             runtime.shutdown_timeout(Duration::from_millis(200));
         }
     }
 }
 
-async fn at_work(room: Room, store: Arc<dyn Store>) -> Result<Ending, StoreError> {
-    let rack = Arc::new(room.rack);
-    let options = captain::Options {
+async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReason, StoreError> {
+    let sim = Arc::new(fleet.sim);
+    let options = captain::ControllerOptions {
         holder: "demo".to_owned(),
         networks: Vec::new(),
         machine: None,
         forwarded_agent: false,
         gateway: Arc::new(|| None),
-        ..captain::Options::here(Source::Fixed(room.listed), false)
+        ..captain::ControllerOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
     };
-    captain(store, Arc::clone(&rack), rack, options).await
+    captain(store, Arc::clone(&sim), sim, options).await
 }
 
-/// Marks an empty store as a demo's; reads the mark of one that is.
-fn mark(store: &dyn Store, options: Options) -> Result<Options, StoreError> {
+/// Marks an empty store as a demo store, or returns the options saved in an existing one.
+fn init_store(store: &dyn Store, options: DemoOptions) -> Result<DemoOptions, StoreError> {
     if let Some(found) = store.get(key::DEMO)? {
-        return serde_json::from_str(&found.value).map_err(broken);
+        return serde_json::from_str(&found.value).map_err(store_error);
     }
     if !store.list("")?.is_empty() {
         let text = format!(
             "{} is not a demo's store\nhint: `--store sqlite:FILE` with a file that does not exist yet",
-            store.place()
+            store.location()
         );
-        return Err(StoreError::Place(text));
+        return Err(StoreError::InvalidLocation(text));
     }
-    // Only once it is certain that a room can be made of it.
-    fleet::make(
+    // Validate the options before saving them.
+    fleet::generate_demo(
         options.servers,
         options.seed,
         Clock::starting(Timestamp::UNIX_EPOCH, 1),
     )
-    .map_err(StoreError::Place)?;
+    .map_err(StoreError::InvalidLocation)?;
     let mut commit = Commit::default();
     commit.reads.insert(key::DEMO.to_owned(), 0);
-    let text = serde_json::to_string(&options).map_err(broken)?;
+    let text = serde_json::to_string(&options).map_err(store_error)?;
     commit.writes.insert(key::DEMO.to_owned(), Some(text));
     store.commit(&commit)?;
     Ok(options)
 }
 
-fn named(file: &Path) -> String {
+fn store_url(file: &Path) -> String {
     format!("sqlite:{}", file.display())
 }
 
 #[expect(
     clippy::needless_pass_by_value,
-    reason = "it is what `map_err` hands over"
+    reason = "passed to `map_err`"
 )]
-fn broken(error: impl ToString) -> StoreError {
-    StoreError::Broken(error.to_string())
+fn store_error(error: impl ToString) -> StoreError {
+    StoreError::Backend(error.to_string())
 }

@@ -1,42 +1,38 @@
-//! What goes wrong, on demand.
-//! Must never go wrong by itself: faults are asked for, by a test or by the demo's script.
+//! Faults that tests and the demo can inject. The simulator never fails spontaneously.
 
 use std::time::Duration;
 
-use crate::fleet::{TroubleKind, Verb};
+use crate::fleet::{ConnectErrorKind, ScriptVerb};
 
-/// How a script goes wrong.
+/// How a script misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lie {
-    /// Does nothing and ends with that code.
+pub enum ScriptFault {
+    /// Exits with this code without doing its work.
     Fails(i32),
-    /// Does its work and ends with that code.
-    DoesButSays(i32),
-    /// Does nothing and ends with 0.
-    SaysButDoesNot,
-    /// Takes so many seconds longer.
-    Takes(u64),
-    /// Never ends.
+    /// Does its work, then exits with this code.
+    FalseFailure(i32),
+    /// Exits 0 without doing its work.
+    FalseSuccess,
+    /// Takes this many extra seconds.
+    Slow(u64),
     Hangs,
-    /// The server is rebooted so many milliseconds after it began, or right after its end.
+    /// The host reboots after this many milliseconds, or when the script ends if that is sooner.
     Reboots(u64),
 }
 
-/// When a connection is cut.
+/// When a connection drops, relative to a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
-    /// Nothing of the command arrives.
+pub enum Disconnect {
+    /// The command never arrives.
     Before,
-    /// It arrives, and the answer breaks off.
+    /// The command starts, but its output is cut off.
     During,
-    /// It is done, and the answer is lost.
+    /// The command completes, but its result is lost.
     After,
 }
 
-impl Cut {
-    /// It in a word.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
+impl Disconnect {
+        pub const fn label(self) -> &'static str {
         match self {
             Self::Before => "before",
             Self::During => "during",
@@ -45,96 +41,88 @@ impl Cut {
     }
 }
 
-/// How a pool's API goes wrong, while its server is well.
+/// A fault of a pool's API server while its host stays healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiFault {
-    /// It answers nobody: neither a watch nor kubectl.
-    Silent,
-    /// Its watch tells nothing new.
-    Behind,
-    /// It answers everybody, but some seconds late.
-    Late,
+    /// Watches and kubectl both fail.
+    Unavailable,
+    /// Watches deliver no updates.
+    StaleWatch,
+    /// Responses are delayed by [`Self::DELAY`].
+    Slow,
 }
 
 impl ApiFault {
-    /// How late the answers are.
-    pub const LATE: Duration = Duration::from_secs(6);
+    pub const DELAY: Duration = Duration::from_secs(6);
 }
 
-/// How a server's sshd, or the way to it, goes wrong.
+/// A fault of a server's sshd or network path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkFault {
-    /// It takes connections and says nothing more.
+    /// Accepts connections but never responds.
     Hangs,
-    /// It has so many sessions at once for us.
+    /// Limits the number of concurrent sessions.
     Sessions(usize),
-    /// Every way there takes so many milliseconds.
+    /// Latency of every command, in milliseconds.
     Slow(u64),
-    /// Probes are lost, other commands are not.
+    /// Drops probes but not other commands.
     LosesProbes,
 }
 
-/// After that a silent peer is given up (`ServerAliveInterval=15`, three times).
-const SILENT: Duration = Duration::from_secs(45);
-/// A connection attempt's own limit.
-const CONNECT: Duration = Duration::from_secs(3);
-/// For so long a free session is asked for.
-const FULL: Duration = Duration::from_millis(750);
+/// Three missed keepalives at `ServerAliveInterval=15`.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(45);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the transport retries when no session is free.
+const SESSION_WAIT: Duration = Duration::from_millis(750);
 
-/// A script that will go wrong.
+/// A fault scheduled for one script and verb.
 #[derive(Debug, Clone)]
-pub struct ScriptFault {
-    /// Its name.
+pub struct ScheduledFault {
     pub script: &'static str,
-    /// Its verb.
-    pub verb: Verb,
-    /// How.
-    pub lie: Lie,
-    /// How many times more.
+    pub verb: ScriptVerb,
+    pub kind: ScriptFault,
+    /// Remaining occurrences.
     pub times: u32,
 }
 
-/// What goes wrong on one server.
+/// The faults active on one server.
 #[derive(Debug, Clone, Default)]
-pub struct Faults {
-    /// Every command ends so.
-    pub trouble: Option<TroubleKind>,
-    /// What is wrong with the way to it.
+pub struct HostFaults {
+    /// Fails every command with this error.
+    pub connect_error: Option<ConnectErrorKind>,
     pub link: Option<LinkFault>,
-    /// Scripts that go wrong.
-    pub scripts: Vec<ScriptFault>,
+    pub scripts: Vec<ScheduledFault>,
 }
 
-impl Faults {
-    /// How long the way there is, and what ends there; `busy`: so many commands are on it already.
-    #[must_use]
-    pub fn link(
+impl HostFaults {
+    /// Returns a command's latency and connection error. `busy` is the number of open sessions.
+        pub fn link(
         &self,
         up: bool,
-        probes: bool,
-        usual: Duration,
+        is_probe: bool,
+        latency: Duration,
         busy: usize,
-    ) -> (Duration, Option<TroubleKind>) {
+    ) -> (Duration, Option<ConnectErrorKind>) {
         match self.link {
-            _ if self.trouble.is_some() => (usual, self.trouble),
-            _ if !up => (CONNECT, Some(TroubleKind::Unreachable)),
-            Some(LinkFault::Hangs) => (SILENT, Some(TroubleKind::Disconnected)),
-            Some(LinkFault::Sessions(most)) if most <= busy => {
-                (FULL, Some(TroubleKind::Disconnected))
+            _ if self.connect_error.is_some() => (latency, self.connect_error),
+            _ if !up => (CONNECT_TIMEOUT, Some(ConnectErrorKind::Unreachable)),
+            Some(LinkFault::Hangs) => (KEEPALIVE_TIMEOUT, Some(ConnectErrorKind::Disconnected)),
+            Some(LinkFault::Sessions(limit)) if limit <= busy => {
+                (SESSION_WAIT, Some(ConnectErrorKind::Disconnected))
             }
             Some(LinkFault::Slow(millis)) => (Duration::from_millis(millis), None),
-            Some(LinkFault::LosesProbes) if probes => (usual, Some(TroubleKind::Disconnected)),
-            _ => (usual, None),
+            Some(LinkFault::LosesProbes) if is_probe => (latency, Some(ConnectErrorKind::Disconnected)),
+            _ => (latency, None),
         }
     }
 
-    /// What happens to this script now; counted down.
-    pub fn take(&mut self, script: &str, verb: Verb) -> Option<Lie> {
+    /// Consumes one occurrence of a matching script fault.
+    pub fn take(&mut self, script: &str, verb: ScriptVerb) -> Option<ScriptFault> {
         let found = self
             .scripts
             .iter_mut()
             .find(|fault| fault.script == script && fault.verb == verb && fault.times > 0)?;
         found.times -= 1;
-        Some(found.lie)
+        Some(found.kind)
     }
 }

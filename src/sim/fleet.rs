@@ -1,6 +1,4 @@
-//! A believable room: racks of servers of a few kinds, and what every room has, from the one that serves something
-//! to the one whose clock is off.
-//! Must never be random: one seed is one room.
+//! Generates a simulated fleet from a seed: hardware, inventory and servers with typical problems.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -8,62 +6,57 @@ use jiff::SignedDuration;
 
 use super::{
     clock::Clock,
-    machine::{Hardware, Machine},
+    machine::{SimHardware, SimHost},
     prng::Prng,
-    rack::Rack,
+    rack::Simulator,
 };
 use crate::fleet::{
-    Access, BootId, Bytes, Capacity, Expect, MachineId, Place, Server, ServerName, Sources,
+    SshAccess, BootId, Bytes, Capacity, ExpectedHardware, MachineId, FileLocation, Server, ServerName, Repos,
 };
 
-/// Fewer than these cannot hold three pools and some spare ones.
-pub const LEAST: usize = 12;
-/// More than these have no addresses in the room's network.
-pub const MOST: usize = 10_000;
+/// The minimum for the demo's three pools and some spares.
+pub const MIN_SERVERS: usize = 12;
+/// Limited by the simulated address range.
+pub const MAX_SERVERS: usize = 10_000;
 
 /// Cores, nominal memory in GiB, sockets, disk in GB.
-const KINDS: [(u32, u64, u32, u64); 4] = [
+const MODELS: [(u32, u64, u32, u64); 4] = [
     (4, 16, 1, 240),
     (16, 64, 1, 960),
     (32, 128, 2, 1_920),
     (24, 256, 2, 960),
 ];
 
-/// A room and the list of its servers as an inventory would have it.
+/// Simulated servers and their inventory.
 #[derive(Debug, Clone)]
-pub struct Room {
-    /// Its servers in memory.
-    pub rack: Rack,
-    /// What the operator wrote down.
-    pub listed: BTreeMap<ServerName, Server>,
-    /// Servers for control planes, in order.
+pub struct SimFleet {
+    pub sim: Simulator,
+    pub inventory: BTreeMap<ServerName, Server>,
+    /// Control-plane candidates, in order.
     pub small: Vec<ServerName>,
-    /// Servers for workers, shuffled.
+    /// Worker candidates, shuffled.
     pub large: Vec<ServerName>,
 }
 
-/// Makes a room of so many servers.
+/// Generates the demo's fleet.
 ///
 /// # Errors
-/// A text with a `hint:` when that many make no room.
-pub fn make(servers: usize, seed: u64, clock: Clock) -> Result<Room, String> {
-    if !(LEAST..=MOST).contains(&servers) {
+/// If `servers` is outside `MIN_SERVERS..=MAX_SERVERS`.
+pub fn generate_demo(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, String> {
+    if !(MIN_SERVERS..=MAX_SERVERS).contains(&servers) {
         return Err(format!(
-            "a demo of {servers} servers cannot be made\nhint: `--servers` takes {LEAST} to {MOST}"
+            "a demo of {servers} servers cannot be made\nhint: `--servers` takes {MIN_SERVERS} to {MAX_SERVERS}"
         ));
     }
-    room(servers, seed, clock)
+    generate(servers, seed, clock)
 }
 
-/// The same, of any size: too small for the pools of the demo, large enough for a history.
-///
-/// # Errors
-/// A text when there is no such name for a server.
-pub fn room(servers: usize, seed: u64, clock: Clock) -> Result<Room, String> {
+/// Generates a fleet of any size.
+pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, String> {
     let mut prng = Prng::new(seed);
-    let mut room = Room {
-        rack: Rack::new(clock, prng.draw()),
-        listed: BTreeMap::new(),
+    let mut fleet = SimFleet {
+        sim: Simulator::new(clock, prng.draw()),
+        inventory: BTreeMap::new(),
         small: Vec::new(),
         large: Vec::new(),
     };
@@ -74,7 +67,7 @@ pub fn room(servers: usize, seed: u64, clock: Clock) -> Result<Room, String> {
         let name: ServerName = format!("r{rack}-{unit:02}")
             .parse()
             .map_err(|error: crate::fleet::name::NameError| error.to_string())?;
-        // A few small ones at the head of each half rack; the others were bought four at a time.
+        // Small servers are spread evenly; the others come in batches of four identical models.
         let small = number % if servers < 24 { 3 } else { 6 } == 0;
         if number % 4 == 0 {
             kind = 1 + usize::try_from(prng.below(3)).unwrap_or(0);
@@ -87,17 +80,17 @@ pub fn room(servers: usize, seed: u64, clock: Clock) -> Result<Room, String> {
             &mut prng,
         );
         let address = machine.hardware.address;
-        room.rack.add(machine);
+        fleet.sim.add(machine);
         if small {
-            room.small.push(name.clone());
+            fleet.small.push(name.clone());
         } else {
-            room.large.push(name.clone());
+            fleet.large.push(name.clone());
         }
-        room.listed
-            .insert(name.clone(), listed(name, address, rack));
+        fleet.inventory
+            .insert(name.clone(), inventory_entry(name, address, rack));
     }
-    shuffle(&mut room.large, &mut prng);
-    Ok(room)
+    shuffle(&mut fleet.large, &mut prng);
+    Ok(fleet)
 }
 
 fn machine(
@@ -106,16 +99,16 @@ fn machine(
     (rack, unit): (usize, usize),
     clock: Clock,
     prng: &mut Prng,
-) -> Machine {
-    let (cores, memory, sockets, disk) = KINDS[kind];
+) -> SimHost {
+    let (cores, memory, sockets, disk) = MODELS[kind];
     let byte = |number: usize| u8::try_from(number % 256).unwrap_or(0);
-    let hardware = Hardware {
+    let hardware = SimHardware {
         name: name.clone(),
-        // Firmware and kernel keep about two of a hundred for themselves.
+        // Firmware and kernel reserve about 2%.
         capacity: Capacity::new(cores, Bytes((memory << 30) / 100 * 98)),
         sockets,
         disk: Bytes(disk * 1_000_000_000),
-        // RFC 2544 keeps this network for tests: a real captain could reach nobody there.
+        // RFC 2544 reserves this range for tests, so it cannot reach a real host.
         address: Ipv4Addr::new(198, 18 + byte(rack / 250), byte(rack % 250), byte(unit)),
         machine: MachineId(prng.hex(32)),
         host_key: format!("SHA256:{}", prng.hex(43)),
@@ -123,14 +116,14 @@ fn machine(
     };
     let hours = i64::try_from(prng.between(30, 9_000)).unwrap_or(30);
     let since = clock.now().checked_sub(SignedDuration::from_hours(hours));
-    let mut machine = Machine::new(hardware, BootId(prng.uuid()), since.unwrap_or(clock.now()));
+    let mut machine = SimHost::new(hardware, BootId(prng.uuid()), since.unwrap_or(clock.now()));
     machine.clock_ahead = f64::from(u8::try_from(prng.below(80)).unwrap_or(0)) / 1000.0;
     machine
 }
 
-fn listed(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
+fn inventory_entry(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
     Server {
-        access: Access {
+        access: SshAccess {
             host: address.to_string(),
             port: None,
             user: None,
@@ -138,13 +131,13 @@ fn listed(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
             sudo: false,
         },
         name,
-        offered: true,
+        enabled: true,
         zone: Some(format!("r{rack}")),
         labels: BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place::default(),
+        repos: Repos::default(),
+        location: FileLocation::default(),
     }
 }
 

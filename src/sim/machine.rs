@@ -1,5 +1,4 @@
-//! One server of the rack: its hardware, what stands on its disk, and what lives only until the next boot.
-//! Must never know what the fleet wants of it.
+//! A simulated host: hardware, persistent disk state, and per-boot state such as systemd units.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,252 +9,216 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::Mutex;
 
-use super::{fault::Faults, unit::Unit};
+use super::{fault::HostFaults, unit::SimUnit};
 use crate::{
     fleet::{BootId, Bytes, Capacity, Claim, MachineId, Role, ServerName},
     ssh::UnitName,
 };
 
-/// After a boot the control plane's pods come later than sshd, for kubelet starts them. How much later differs; this is a guess.
-const STATIC_PODS: SignedDuration = SignedDuration::from_secs(12);
+/// Delay between sshd and the control plane's static pods coming up after a boot. An estimate.
+const STATIC_POD_DELAY: SignedDuration = SignedDuration::from_secs(12);
 
-/// What a server is made of.
+/// A host's fixed properties.
 #[derive(Debug, Clone)]
-pub struct Hardware {
-    /// Its name in the inventory, and its own idea of it.
+pub struct SimHardware {
+    /// Both the inventory name and the hostname.
     pub name: ServerName,
     /// Logical CPUs and MemTotal.
     pub capacity: Capacity,
-    /// Processor packages.
     pub sockets: u32,
-    /// Size of its disk.
     pub disk: Bytes,
-    /// The address that SSH arrives at.
     pub address: Ipv4Addr,
     /// `/etc/machine-id`.
     pub machine: MachineId,
-    /// Fingerprint of its host key.
+    /// SSH host key fingerprint.
     pub host_key: String,
-    /// What makes its load differ from its neighbour's.
+    /// Seeds the host's load curve.
     pub seed: u64,
 }
 
-/// Work of others on a server.
+/// Workloads on a host that pooldeck does not manage.
 #[derive(Debug, Clone, Default)]
-pub struct Strangers {
-    /// `tcp 389 slapd`.
+pub struct SimWorkloads {
+    /// For example `tcp 389 slapd`.
     pub listeners: Vec<String>,
-    /// Running containers.
     pub containers: u32,
-    /// The API of the cluster that it is a node of.
+    /// API URL of a foreign cluster that the host belongs to.
     pub cluster: Option<String>,
 }
 
-/// What a reboot does not take away.
+/// State that survives a reboot.
 #[derive(Debug, Clone, Default)]
-pub struct Disk {
-    /// Free space.
+pub struct SimDisk {
     pub free: Bytes,
     /// `/var/lib/pooldeck/claim`.
     pub claim: Option<Claim>,
     /// `/var/lib/pooldeck/applied`, line by line: `RUN STEP VERB FLEET`.
     pub applied: Vec<String>,
-    /// `/var/lib/pooldeck/epoch`: the highest of that fleet that was here.
+    /// `/var/lib/pooldeck/epoch`: a fleet ID and its highest epoch.
     pub epoch: Option<(String, u64)>,
-    /// `/var/lib/pooldeck/copy.db`, as it was sent.
+    /// `/var/lib/pooldeck/copy.db`, in base64.
     pub copy: Option<String>,
-    /// `/var/lib/pooldeck/copy.of`: whose copy it is, and of which revision.
+    /// `/var/lib/pooldeck/copy.of`: the backup's fleet ID and revision.
     pub copy_of: Option<String>,
-    /// `/var/lib/pooldeck/by-hand`, or the mark that none is wanted any more.
-    pub by_hand: Paper,
-    /// Our line for its own name is in `/etc/hosts`.
+    pub manual: ManualFile,
+    /// Whether preflight added the hostname to `/etc/hosts`.
     pub hosts_name: bool,
-    /// Version of the packages on it; they stay.
+    /// Installed Kubernetes version. Cleanup leaves packages in place.
     pub packages: Option<String>,
-    /// What prepare made, as its variables name it.
     pub prepared: Option<Prepared>,
-    /// What network made.
-    pub network: Option<Network>,
-    /// What kubeadm made.
-    pub kubernetes: Option<Kubernetes>,
+    pub network: Option<PodNetwork>,
+    pub kubernetes: Option<KubeadmState>,
     /// `/var/lib/etcd/member`.
     pub etcd: bool,
     /// `/var/lib/pooldeck/backed-up`.
     pub backed_up: Option<String>,
-    /// kubelet starts at boot.
+    /// Whether kubelet is enabled.
     pub kubelet: bool,
-    /// Notes of `/var/lib/pooldeck/made`.
-    pub made: BTreeSet<&'static str>,
+    /// Marker files in `/var/lib/pooldeck/made`.
+    pub markers: BTreeSet<&'static str>,
 }
 
-/// The text for a person.
+/// The manual procedure stored on a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Paper {
-    /// There is none.
+pub enum ManualFile {
     #[default]
     Absent,
-    /// It lies there.
-    Lies(String),
-    /// The server is clean: whoever comes late with one leaves none.
-    Unwanted,
+    Present(String),
+    /// The host was cleaned, so late uploads are discarded.
+    Refused,
 }
 
-impl Paper {
-    /// What can be read.
-    #[must_use]
-    pub fn text(&self) -> Option<&str> {
+impl ManualFile {
+        pub fn text(&self) -> Option<&str> {
         match self {
-            Self::Lies(text) => Some(text),
-            Self::Absent | Self::Unwanted => None,
+            Self::Present(text) => Some(text),
+            Self::Absent | Self::Refused => None,
         }
     }
 }
 
-/// The state that prepare leaves.
+/// State written by the prepare step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prepared {
-    /// Kubernetes' version.
     pub version: String,
     /// Address and name of the pool's API in `/etc/hosts`.
     pub endpoint: String,
-    /// The role whose images are here.
+    /// The role whose images were pulled.
     pub role: String,
 }
 
-/// The state that network leaves.
+/// State written by the network step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Network {
-    /// The pool's pods.
-    pub pods: String,
-    /// This node's pods.
-    pub own: String,
+pub struct PodNetwork {
+    pub pod_cidr: String,
+    pub node_cidr: String,
     /// `RANGE=ADDRESS`, sorted.
     pub routes: Vec<String>,
 }
 
-/// The state that kubeadm leaves.
+/// State written by kubeadm.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kubernetes {
-    /// Which cluster, by the rack's own count.
+pub struct KubeadmState {
+    /// Key in the simulator's cluster map.
     pub cluster: u64,
-    /// Whose name its API has.
     pub pool: String,
-    /// As what.
     pub role: Role,
-    /// kubeadm came to its end.
+    /// Whether kubeadm ran to completion.
     pub finished: bool,
-    /// When it began: its certificates end a year later.
+    /// When kubeadm started. Certificates expire a year later.
     pub since: Timestamp,
 }
 
-/// What a reboot takes away.
+/// State that a reboot discards.
 #[derive(Debug)]
-pub struct Boot {
-    /// Its id.
+pub struct BootState {
     pub id: BootId,
-    /// When it began.
     pub since: Timestamp,
-    /// kubelet runs.
+    /// Whether kubelet is running.
     pub kubelet: bool,
-    /// Units and their files in `/run`.
-    pub units: BTreeMap<UnitName, Unit>,
+    pub units: BTreeMap<UnitName, SimUnit>,
     /// `/var/lib/pooldeck/lock`.
     pub lock: Arc<Mutex<()>>,
 }
 
-/// One server.
+/// One simulated server.
 #[derive(Debug)]
-pub struct Machine {
-    /// What it is made of.
-    pub hardware: Hardware,
-    /// What others do on it.
-    pub strangers: Strangers,
-    /// What stands on its disk.
-    pub disk: Disk,
-    /// What lives until the next boot.
-    pub boot: Boot,
-    /// It has power.
+pub struct SimHost {
+    pub hardware: SimHardware,
+    pub foreign: SimWorkloads,
+    pub disk: SimDisk,
+    pub boot: BootState,
     pub power: bool,
-    /// The site's DNS knows its name.
+    /// Whether DNS resolves the hostname.
     pub resolves: bool,
-    /// It answers from then on.
+    /// When the current boot completes.
     pub up_from: Timestamp,
-    /// Seconds that its clock is ahead.
+    /// Clock skew in seconds.
     pub clock_ahead: f64,
-    /// What goes wrong.
-    pub faults: Faults,
-    /// Every command that is on its way here, or at work, has a share in it.
+    pub faults: HostFaults,
+    /// Cloned by each command in flight, so the reference count gives the open sessions.
     pub session: Arc<()>,
 }
 
-impl Machine {
-    /// A clean server that has been up for a while.
-    #[must_use]
-    pub fn new(hardware: Hardware, boot: BootId, since: Timestamp) -> Self {
-        let disk = Disk {
+impl SimHost {
+    /// Creates a clean host that booted at `since`.
+        pub fn new(hardware: SimHardware, boot: BootId, since: Timestamp) -> Self {
+        let disk = SimDisk {
             free: Bytes(hardware.disk.0 / 10 * 9),
-            ..Disk::default()
+            ..SimDisk::default()
         };
         Self {
-            strangers: Strangers::default(),
+            foreign: SimWorkloads::default(),
             disk,
-            boot: Boot::new(boot, since),
+            boot: BootState::new(boot, since),
             power: true,
             resolves: true,
             up_from: since,
             clock_ahead: 0.0,
-            faults: Faults::default(),
+            faults: HostFaults::default(),
             session: Arc::default(),
             hardware,
         }
     }
 
-    /// How many commands are on their way here, or at work.
-    #[must_use]
-    pub fn sessions(&self) -> usize {
+        pub fn sessions(&self) -> usize {
         Arc::strong_count(&self.session) - 1
     }
 
-    /// True when it answers.
-    #[must_use]
-    pub fn is_up(&self, now: Timestamp) -> bool {
+        pub fn is_up(&self, now: Timestamp) -> bool {
         self.power && self.up_from <= now
     }
 
-    /// True when its kubelet runs and is a member of that cluster.
-    #[must_use]
-    pub fn is_alive_in(&self, cluster: u64, now: Timestamp) -> bool {
+    /// Returns whether the host runs a kubelet joined to `cluster`.
+        pub fn is_alive_in(&self, cluster: u64, now: Timestamp) -> bool {
         let joined = self.disk.kubernetes.as_ref();
         self.is_up(now)
             && self.boot.kubelet
             && joined.is_some_and(|kubernetes| kubernetes.cluster == cluster)
     }
 
-    /// True when etcd and the API run there as well, where it is a control plane of that cluster.
-    #[must_use]
-    pub fn serves_in(&self, cluster: u64, now: Timestamp) -> bool {
-        let made = self.disk.kubernetes.as_ref().map(|it| it.since);
-        // kubeadm waits for them where it makes them.
-        let made_now = made.is_some_and(|since| self.boot.since <= since);
-        self.is_alive_in(cluster, now) && (made_now || self.up_from + STATIC_PODS <= now)
+    /// Returns whether the host's static pods for `cluster` have also had time to start.
+        pub fn serves_in(&self, cluster: u64, now: Timestamp) -> bool {
+        let created = self.disk.kubernetes.as_ref().map(|it| it.since);
+        // kubeadm itself waits for the static pods that it creates.
+        let created_this_boot = created.is_some_and(|since| self.boot.since <= since);
+        self.is_alive_in(cluster, now) && (created_this_boot || self.up_from + STATIC_POD_DELAY <= now)
     }
 
-    /// The API that its files name.
-    #[must_use]
-    pub fn cluster_here(&self) -> Option<String> {
+    /// Returns the API URL in the host's kubelet configuration.
+        pub fn api_url(&self) -> Option<String> {
         let ours = self.disk.kubernetes.as_ref();
         ours.map(|kubernetes| format!("https://{}.pooldeck.internal:6443", kubernetes.pool))
-            .or_else(|| self.strangers.cluster.clone())
+            .or_else(|| self.foreign.cluster.clone())
     }
 
-    /// One line for each thing of ours or of Kubernetes on it, as `traces` of lib.sh.
-    #[must_use]
-    pub fn traces(&self) -> Vec<String> {
+    /// Lists what pooldeck or Kubernetes left on the host, like `traces` in lib.sh.
+        pub fn traces(&self) -> Vec<String> {
         let disk = &self.disk;
         let found = [
             (self.boot.kubelet, "kubelet runs"),
             (
-                disk.kubernetes.is_some() || self.strangers.cluster.is_some(),
+                disk.kubernetes.is_some() || self.foreign.cluster.is_some(),
                 "`/etc/kubernetes/kubelet.conf` is left",
             ),
             (disk.network.is_some(), "`/etc/pooldeck` is left"),
@@ -270,19 +233,17 @@ impl Machine {
             ),
             (disk.hosts_name, "our marks are in `/etc/hosts`"),
             (
-                disk.by_hand.text().is_some(),
+                disk.manual.text().is_some(),
                 "`/var/lib/pooldeck/by-hand` is left",
             ),
         ];
-        let left = found.into_iter().filter(|(is, _)| *is);
+        let left = found.into_iter().filter(|(present, _)| *present);
         left.map(|(_, what)| what.to_owned()).collect()
     }
 }
 
-impl Boot {
-    /// The first moments of a boot.
-    #[must_use]
-    pub fn new(id: BootId, since: Timestamp) -> Self {
+impl BootState {
+        pub fn new(id: BootId, since: Timestamp) -> Self {
         Self {
             id,
             since,

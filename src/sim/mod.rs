@@ -1,5 +1,4 @@
-//! A rack in memory: servers, clusters and their faults, for the demo and the tests.
-//! Must never be known to anything but `main` and tests.
+//! An in-memory simulator of servers, clusters and faults. Used only by the demo and tests.
 
 mod api;
 pub mod clock;
@@ -22,6 +21,6 @@ pub mod world;
 
 pub use self::{
     clock::Clock,
-    fault::{ApiFault, Cut, Lie, LinkFault},
-    rack::Rack,
+    fault::{ApiFault, Disconnect, ScriptFault, LinkFault},
+    rack::Simulator,
 };

@@ -1,40 +1,38 @@
-//! The odd servers of every room: one that serves something, somebody else's node, one that is off, one whose clock is wrong, and some
-//! that nobody offered.
-//! Must never be one that a pool has.
 
-use super::fleet::Room;
+use super::fleet::SimFleet;
 use crate::fleet::ServerName;
 
-/// Servers that are not as the others.
+/// Servers to make unavailable for pools.
 #[derive(Debug, Clone, Default)]
-pub struct Odd {
-    /// One for each: it serves something (0), it is somebody else's node (1), it is off (2), its clock is wrong (3).
+pub struct Anomalies {
+    /// One entry per server: 0 runs a foreign service, 1 is in a foreign cluster, 2 is powered off,
+    /// 3 has clock skew.
     pub kinds: Vec<usize>,
-    /// So many that nobody offered.
-    pub not_offered: usize,
+    /// Number of servers not enabled in the inventory.
+    pub disabled: usize,
 }
 
-/// Makes those that come next so.
-pub fn oddities(room: &mut Room, free: &mut impl Iterator<Item = ServerName>, odd: &Odd) {
-    let names: Vec<ServerName> = free.take(odd.kinds.len()).collect();
-    for (kind, name) in odd.kinds.iter().zip(&names) {
-        room.rack.machine(name, |machine| match kind {
+/// Applies the anomalies to the next servers in `free`.
+pub fn add_anomalies(fleet: &mut SimFleet, free: &mut impl Iterator<Item = ServerName>, anomalies: &Anomalies) {
+    let names: Vec<ServerName> = free.take(anomalies.kinds.len()).collect();
+    for (kind, name) in anomalies.kinds.iter().zip(&names) {
+        fleet.sim.machine(name, |machine| match kind {
             0 => {
-                machine.strangers.listeners =
+                machine.foreign.listeners =
                     vec!["tcp 389 slapd".to_owned(), "tcp 636 slapd".to_owned()];
             }
             1 => {
-                machine.strangers.cluster = Some("https://k8s.staging.example:6443".to_owned());
-                machine.strangers.containers = 14;
+                machine.foreign.cluster = Some("https://k8s.staging.example:6443".to_owned());
+                machine.foreign.containers = 14;
             }
             2 => machine.power = false,
             _ => machine.clock_ahead = 412.0,
         });
     }
-    let not_offered: Vec<ServerName> = free.take(odd.not_offered).collect();
-    for name in not_offered {
-        if let Some(server) = room.listed.get_mut(&name) {
-            server.offered = false;
+    let disabled: Vec<ServerName> = free.take(anomalies.disabled).collect();
+    for name in disabled {
+        if let Some(server) = fleet.inventory.get_mut(&name) {
+            server.enabled = false;
         }
     }
 }

@@ -1,57 +1,52 @@
-//! The demo's own operator: lets things happen, so that there is something to see. Signs everything as what it is.
-//! Must never do what a person at the deck could not do.
 
 use std::{sync::Arc, time::Duration};
 
-use super::{prng::Prng, rack::Rack};
+use super::{prng::Prng, rack::Simulator};
 use crate::{
-    fleet::{Bytes, Capacity, Change, PoolName, Role, ServerName},
-    plan::{Confirm, IfBlocked, Plan, Request, Resize, Site, plan},
-    sim::cluster::Owner,
+    fleet::{Bytes, Capacity, SizeChange, PoolName, Role, ServerName},
+    plan::{Confirmation, IfBlocked, Plan, Request, Resize, Site, plan},
+    sim::cluster::PodController,
     store::{
         Store, StoreError,
-        record::{Answer, Ask, CaptainSeen, What},
+        record::{CommandResult, Command, ControllerStatus, CommandKind},
         snapshot::Snapshot,
     },
 };
 
-/// Who asks, on every run of its own.
-const BY: &str = "simulated operator";
-/// The pool that it makes larger and smaller.
+const OPERATOR: &str = "simulated operator";
+/// The pool that the scripted operator resizes.
 const POOL: &str = "batch";
-/// A demo's first run begins after that: time to look around.
-const FIRST: Duration = Duration::from_secs(20);
+const FIRST_RUN_DELAY: Duration = Duration::from_secs(20);
 
-/// Lets things happen until the demo ends, or its store does.
-pub async fn operate(rack: Rack, store: Arc<dyn Store>, seed: u64) {
-    let resizing = resize_in_turns(&rack, store.as_ref());
-    let wear = wear(&rack, store.as_ref(), Prng::new(seed));
-    let work = work(&rack, Prng::new(seed ^ 0xff));
-    tokio::join!(resizing, wear, work);
+/// Generates activity until the demo ends, using the same commands as a real operator.
+pub async fn operate(sim: Simulator, store: Arc<dyn Store>, seed: u64) {
+    let resizing = resize_periodically(&sim, store.as_ref());
+    let outages = power_cycle_spares(&sim, store.as_ref(), Prng::new(seed));
+    let load = vary_load(&sim, Prng::new(seed ^ 0xff));
+    tokio::join!(resizing, outages, load);
 }
 
-/// Makes the pool larger by a server, and smaller again.
-async fn resize_in_turns(rack: &Rack, store: &dyn Store) {
-    rack.clock.work(FIRST).await;
+/// Alternately grows and shrinks the pool by one server.
+async fn resize_periodically(sim: &Simulator, store: &dyn Store) {
+    sim.clock.sleep(FIRST_RUN_DELAY).await;
     for turn in 0_u64.. {
-        let Ok(Some(size)) = a_worker(store) else {
-            rack.clock.work(Duration::from_secs(30)).await;
+        let Ok(Some(size)) = worker_capacity(store) else {
+            sim.clock.sleep(Duration::from_secs(30)).await;
             continue;
         };
         let cores = if turn % 2 == 0 {
-            Change::More(size.cores)
+            SizeChange::More(size.cores)
         } else {
-            Change::Less(size.cores)
+            SizeChange::Less(size.cores)
         };
-        if resize(rack, store, cores).await.is_err() {
+        if resize(sim, store, cores).await.is_err() {
             return;
         }
-        rack.clock.work(Duration::from_secs(90)).await;
+        sim.clock.sleep(Duration::from_secs(90)).await;
     }
 }
 
-/// The size of one of the pool's workers.
-fn a_worker(store: &dyn Store) -> Result<Option<Capacity>, StoreError> {
+fn worker_capacity(store: &dyn Store) -> Result<Option<Capacity>, StoreError> {
     let snapshot = Snapshot::read(store)?;
     let pool = snapshot.fleet.pools.get(POOL);
     let mut sizes = pool
@@ -60,7 +55,7 @@ fn a_worker(store: &dyn Store) -> Result<Option<Capacity>, StoreError> {
     Ok(sizes.next().map(|(_, member)| member.capacity))
 }
 
-async fn resize(rack: &Rack, store: &dyn Store, cores: Change<u32>) -> Result<(), StoreError> {
+async fn resize(sim: &Simulator, store: &dyn Store, cores: SizeChange<u32>) -> Result<(), StoreError> {
     let Ok(pool) = POOL.parse::<PoolName>() else {
         return Ok(());
     };
@@ -78,43 +73,43 @@ async fn resize(rack: &Rack, store: &dyn Store, cores: Change<u32>) -> Result<()
     let site = snapshot
         .captain
         .as_ref()
-        .map_or_else(Site::default, CaptainSeen::site);
+        .map_or_else(Site::default, ControllerStatus::site);
     let planned = plan(
         &snapshot.fleet,
         &snapshot.observed,
         &request,
-        rack.clock.now(),
+        sim.clock.now(),
         &site,
     );
     match planned {
-        Ok(plan) if !plan.is_empty() => confirm(rack, store, plan).await,
-        // Somebody else works on it, or there is nothing to take: later.
+        Ok(plan) if !plan.is_empty() => confirm(sim, store, plan).await,
+        // The pool is busy or there is no spare server. Try again next time.
         _ => Ok(()),
     }
 }
 
-/// Confirms a plan as a person would, and waits for the run's end.
-async fn confirm(rack: &Rack, store: &dyn Store, plan: Plan) -> Result<(), StoreError> {
-    let typed = match &plan.effects.confirm {
-        Confirm::Yes => None,
-        Confirm::TypeName { name, .. } => Some(name.clone()),
+/// Confirms a plan and waits for its run to end.
+async fn confirm(sim: &Simulator, store: &dyn Store, plan: Plan) -> Result<(), StoreError> {
+    let typed = match &plan.summary.confirm {
+        Confirmation::Yes => None,
+        Confirmation::TypeName { name, .. } => Some(name.clone()),
     };
-    let ask = Ask {
-        by: BY.to_owned(),
-        at: rack.clock.now(),
-        what: What::Confirm {
+    let command = Command {
+        by: OPERATOR.to_owned(),
+        at: sim.clock.now(),
+        kind: CommandKind::Confirm {
             plan: Box::new(plan),
             typed,
         },
-        answer: None,
+        result: None,
     };
-    let name = ask.put(store)?;
+    let name = command.submit(store)?;
     loop {
-        rack.clock.work(Duration::from_secs(1)).await;
+        sim.clock.sleep(Duration::from_secs(1)).await;
         let snapshot = Snapshot::read(store)?;
-        let answer = snapshot.asks.get(&name).and_then(|ask| ask.answer.clone());
+        let answer = snapshot.commands.get(&name).and_then(|command| command.result.clone());
         let run = match answer {
-            Some(Answer::Run(run)) => snapshot.runs.get(&run),
+            Some(CommandResult::Run(run)) => snapshot.runs.get(&run),
             Some(_) => return Ok(()),
             None => continue,
         };
@@ -124,53 +119,53 @@ async fn confirm(rack: &Rack, store: &dyn Store, plan: Plan) -> Result<(), Store
     }
 }
 
-/// Now and then a server that nobody uses goes away and comes back.
-async fn wear(rack: &Rack, store: &dyn Store, mut prng: Prng) {
+/// Occasionally powers a spare server off and on.
+async fn power_cycle_spares(sim: &Simulator, store: &dyn Store, mut prng: Prng) {
     loop {
-        rack.clock
-            .work(Duration::from_secs(prng.between(45, 100)))
+        sim.clock
+            .sleep(Duration::from_secs(prng.between(45, 100)))
             .await;
-        let Ok(spare) = spare(rack, store) else {
+        let Ok(spare) = spare(sim, store) else {
             return;
         };
         let chosen = spare.get(usize::try_from(prng.below(spare.len() as u64)).unwrap_or(0));
         if let Some(server) = chosen {
-            rack.power_off(server);
-            rack.clock
-                .work(Duration::from_secs(prng.between(15, 40)))
+            sim.power_off(server);
+            sim.clock
+                .sleep(Duration::from_secs(prng.between(15, 40)))
                 .await;
-            rack.power_on(server);
+            sim.power_on(server);
         }
     }
 }
 
-/// Servers in no pool and no run that have power.
-fn spare(rack: &Rack, store: &dyn Store) -> Result<Vec<ServerName>, StoreError> {
+/// Returns the powered-on servers that are in no pool or run.
+fn spare(sim: &Simulator, store: &dyn Store) -> Result<Vec<ServerName>, StoreError> {
     let fleet = Snapshot::read(store)?.fleet;
     let free = fleet.servers.keys().filter(|server| {
         fleet.pool_of(server).is_none()
             && !fleet.busy.contains_key(*server)
-            && rack.machine(server, |machine| machine.power) == Some(true)
+            && sim.machine(server, |machine| machine.power) == Some(true)
     });
     Ok(free.cloned().collect())
 }
 
-/// Work comes and goes: a Deployment of the largest pool breathes.
-async fn work(rack: &Rack, mut prng: Prng) {
+/// Randomly scales a Deployment up and down.
+async fn vary_load(sim: &Simulator, mut prng: Prng) {
     loop {
-        rack.clock
-            .work(Duration::from_secs(prng.between(6, 15)))
+        sim.clock
+            .sleep(Duration::from_secs(prng.between(6, 15)))
             .await;
         let more = prng.chance(50);
-        rack.cluster("web", |cluster| {
+        sim.cluster("web", |cluster| {
             let each = cluster
                 .pods
                 .iter()
-                .find(|pod| pod.set == "shop/frontend")
+                .find(|pod| pod.workload == "shop/frontend")
                 .map(|pod| pod.millicores);
             match each {
                 Some(each) if more => {
-                    cluster.want("shop/frontend", Owner::Deployment, each, Bytes(1 << 30));
+                    cluster.add_pod("shop/frontend", PodController::Deployment, each, Bytes(1 << 30));
                 }
                 _ => cluster.scale_down("shop/frontend", 4),
             }

@@ -1,21 +1,20 @@
-//! Chance that repeats: the same seed gives the same numbers on every machine (`SplitMix64`, public domain).
-//! Must never be asked for a secret.
+//! A deterministic random number generator (`SplitMix64`, public domain). Not cryptographic.
+//!
+//! Changing the algorithm invalidates the regression seeds.
 
-/// Stands in every secret that the rack makes: where it turns up, one was told.
+/// Embedded in every simulated secret, so that tests can detect leaks.
 pub const CANARY: &str = "canary";
 
-/// A stream of numbers.
+/// A seeded stream of pseudo-random numbers.
 #[derive(Debug, Clone)]
 pub struct Prng(u64);
 
 impl Prng {
-    /// The stream of that seed.
-    #[must_use]
-    pub const fn new(seed: u64) -> Self {
+        pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number, evenly spread over all of them.
+    /// Returns a uniformly distributed `u64`.
     pub const fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
@@ -31,12 +30,11 @@ impl Prng {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True `percent` times of a hundred.
+    /// Returns `true` with a probability of `percent`%.
     pub const fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// So many hexadecimal digits.
     pub fn hex(&mut self, digits: usize) -> String {
         (0..digits)
             .filter_map(|_| char::from_digit(u32::try_from(self.below(16)).ok()?, 16))
@@ -57,8 +55,7 @@ impl Prng {
     }
 }
 
-/// Spreads a number's bits over all of its places.
-#[must_use]
+/// The `SplitMix64` output function, also usable as a hash.
 pub const fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -70,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_is_one_history() {
+    fn same_seed_gives_same_stream() {
         let stream = |seed| {
             let mut prng = Prng::new(seed);
             (0..8).map(|_| prng.draw()).collect::<Vec<_>>()
@@ -80,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boot_id_has_the_kernels_shape() {
+    fn uuid_has_kernel_format() {
         let id = Prng::new(1).uuid();
         let parts: Vec<usize> = id.split('-').map(str::len).collect();
         assert_eq!(parts, [8, 4, 4, 4, 12]);

@@ -1,53 +1,52 @@
-//! What a probe prints on a server of the rack: the very lines of `assets/steps/probe.sh`, so that the real parser reads them.
-//! Must never print what the real script could not know.
+//! Generates the output of `assets/steps/probe.sh` for a simulated host, so that the real parser is
+//! exercised.
 
 use std::fmt::{Display, Write};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{machine::Machine, prng::mix, world::World};
+use super::{machine::SimHost, prng::mix, world::SimState};
 use crate::{
     fleet::{Bytes, ServerName},
-    ssh::ProbeText,
+    ssh::ProbeOutput,
 };
 
-/// As long as kubeadm makes certificates for.
-const YEAR: SignedDuration = SignedDuration::from_hours(24 * 365);
+/// kubeadm's default.
+const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 365);
 
-/// Bytes that hold the text of a member.
-const LONG: usize = 2048;
+/// Enough bytes for a pool member's output.
+const OUTPUT_CAPACITY: usize = 2048;
 
-/// The probe's text of one server.
-#[must_use]
-pub fn text(world: &World, server: &ServerName) -> ProbeText {
+/// Returns a server's probe output.
+pub fn text(world: &SimState, server: &ServerName) -> ProbeOutput {
     let Some(machine) = world.machines.get(server) else {
-        return ProbeText {
+        return ProbeOutput {
             text: String::new(),
             host_key: None,
         };
     };
-    let mut lines = Lines(String::with_capacity(LONG));
+    let mut lines = ProbeWriter(String::with_capacity(OUTPUT_CAPACITY));
     lines.0.push_str("pooldeck-probe-1\n");
     machine_lines(&mut lines, machine, world.now());
     network_lines(&mut lines, machine);
-    work_lines(&mut lines, machine);
+    workload_lines(&mut lines, machine);
     lines.0.push_str("pooldeck-probe-end\n");
-    ProbeText {
+    ProbeOutput {
         text: lines.0,
         host_key: Some(machine.hardware.host_key.clone()),
     }
 }
 
-struct Lines(String);
+struct ProbeWriter(String);
 
-impl Lines {
+impl ProbeWriter {
     fn out(&mut self, key: &str, value: impl Display) {
-        // A text takes whatever is written into it.
+        // Writing to a `String` cannot fail.
         writeln!(self.0, "{key}={value}").ok();
     }
 }
 
-fn machine_lines(lines: &mut Lines, machine: &Machine, now: Timestamp) {
+fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     let hardware = &machine.hardware;
     let up = now.duration_since(machine.boot.since).as_secs();
     let (load, memory) = usage(machine, now);
@@ -78,13 +77,13 @@ fn machine_lines(lines: &mut Lines, machine: &Machine, now: Timestamp) {
     lines.out("sudo", "ok");
 }
 
-/// Of which run and moment the text for a person is.
+/// Extracts the run and event number from a manual procedure's first line.
 fn stamp(text: &str) -> Option<&str> {
     let (_, rest) = text.lines().next()?.split_once('(')?;
     rest.split_once(')').map(|(stamp, _)| stamp)
 }
 
-fn network_lines(lines: &mut Lines, machine: &Machine) {
+fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let address = machine.hardware.address;
     lines.out("ssh_address", address);
     lines.out("address", format!("{address}/15"));
@@ -102,21 +101,21 @@ fn network_lines(lines: &mut Lines, machine: &Machine) {
     lines.out("dns_self", if resolves { "ok" } else { "no" });
 }
 
-fn work_lines(lines: &mut Lines, machine: &Machine) {
+fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let disk = &machine.disk;
     let version = disk.packages.as_deref().unwrap_or_default();
     lines.out("containerd", if version.is_empty() { "" } else { "1.6.20" });
     lines.out("kubelet", version);
-    for listener in &machine.strangers.listeners {
+    for listener in &machine.foreign.listeners {
         lines.out("listener", listener);
     }
     let pods = u32::from(disk.kubernetes.is_some() && disk.claim.is_none());
-    lines.out("container", machine.strangers.containers + pods * 4);
-    let joined = disk.kubernetes.is_some() || machine.strangers.cluster.is_some();
+    lines.out("container", machine.foreign.containers + pods * 4);
+    let joined = disk.kubernetes.is_some() || machine.foreign.cluster.is_some();
     let control_plane = disk.etcd && disk.kubernetes.is_some();
-    for (is, trace) in [
+    for (present, trace) in [
         (
-            machine.boot.kubelet || machine.strangers.cluster.is_some(),
+            machine.boot.kubelet || machine.foreign.cluster.is_some(),
             "kubelet-running",
         ),
         (joined, "kubelet.conf"),
@@ -126,23 +125,23 @@ fn work_lines(lines: &mut Lines, machine: &Machine) {
         (disk.network.is_some(), "cni-conf"),
         (disk.network.is_some() && joined, "cni-link"),
     ] {
-        if is {
+        if present {
             lines.out("kubernetes", trace);
         }
     }
-    if let Some(cluster) = machine.cluster_here() {
+    if let Some(cluster) = machine.api_url() {
         lines.out("cluster", cluster);
     }
     if let Some(kubernetes) = disk.kubernetes.as_ref().filter(|_| control_plane) {
-        let ends = kubernetes.since + YEAR;
-        let ends = ends.strftime("%Y%m%d%H%M%S");
+        let expires = kubernetes.since + CERTIFICATE_LIFETIME;
+        let expires = expires.strftime("%Y%m%d%H%M%S");
         for file in ["apiserver.crt", "front-proxy-client.crt", "etcd/server.crt"] {
-            lines.out("certificate", format!("{ends} {file}"));
+            lines.out("certificate", format!("{expires} {file}"));
         }
         let never = || format!("never {}", kubernetes.since);
         lines.out("backup", disk.backed_up.clone().unwrap_or_else(never));
     }
-    for (is, mark) in [
+    for (present, mark) in [
         (disk.hosts_name || disk.prepared.is_some(), "hosts"),
         (disk.prepared.is_some(), "containerd"),
         (disk.prepared.is_some(), "sysctl"),
@@ -150,11 +149,11 @@ fn work_lines(lines: &mut Lines, machine: &Machine) {
         (disk.network.is_some(), "network"),
         (disk.claim.is_some(), "motd"),
     ] {
-        if is {
+        if present {
             lines.out("mark", mark);
         }
     }
-    if let Some(stamp) = disk.by_hand.text().and_then(stamp) {
+    if let Some(stamp) = disk.manual.text().and_then(stamp) {
         lines.out("by_hand", stamp);
     }
     if let Some(claim) = &disk.claim {
@@ -182,28 +181,29 @@ fn work_lines(lines: &mut Lines, machine: &Machine) {
     }
 }
 
-/// Load and memory in use: they breathe, each server in its own time, and a member of a pool breathes deeper.
-fn usage(machine: &Machine, now: Timestamp) -> (f64, Bytes) {
+/// Returns load and used memory. Both oscillate with a per-host period and are higher on pool
+/// members.
+fn usage(machine: &SimHost, now: Timestamp) -> (f64, Bytes) {
     let capacity = machine.hardware.capacity;
     let seed = machine.hardware.seed;
     let busy = if machine.disk.kubernetes.is_some() {
-        0.25 + share(seed) * 0.4
+        0.25 + fraction(seed) * 0.4
     } else {
         0.01
     };
-    let busy = if machine.strangers.containers > 0 || machine.strangers.cluster.is_some() {
+    let busy = if machine.foreign.containers > 0 || machine.foreign.cluster.is_some() {
         0.4
     } else {
         busy
     };
     let seconds = now.as_second();
-    let period = 40.0 + share(mix(seed)) * 80.0;
+    let period = 40.0 + fraction(mix(seed)) * 80.0;
     #[expect(
         clippy::cast_precision_loss,
         reason = "seconds of this century fit 53 bits"
     )]
-    let wave = (seconds as f64 / period * std::f64::consts::TAU + share(seed) * 6.0).sin();
-    let noise = share(mix(seed ^ mix(seconds.unsigned_abs() / 3))) - 0.5;
+    let wave = (seconds as f64 / period * std::f64::consts::TAU + fraction(seed) * 6.0).sin();
+    let noise = fraction(mix(seed ^ mix(seconds.unsigned_abs() / 3))) - 0.5;
     let level = (busy * (1.0 + 0.25 * wave + 0.2 * noise)).clamp(0.0, 1.0);
     #[expect(
         clippy::cast_precision_loss,
@@ -219,14 +219,14 @@ fn usage(machine: &Machine, now: Timestamp) -> (f64, Bytes) {
     (level * f64::from(capacity.cores), memory)
 }
 
-/// A number between 0 and 1 out of a seed.
-fn share(seed: u64) -> f64 {
+/// Maps a seed to `0.0..1.0`.
+fn fraction(seed: u64) -> f64 {
     f64::from(u16::try_from(mix(seed) & 0xffff).unwrap_or_default()) / 65536.0
 }
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "a test's or the demo's own skew"
+    reason = "simulated clock skew is small"
 )]
 fn millis(seconds: f64) -> i64 {
     (seconds * 1000.0) as i64

@@ -1,5 +1,4 @@
-//! The rack as its owner holds it: what can be put in, looked at, and broken.
-//! Must never be handed to anything that runs against real servers.
+//! The simulator's shared state, and the handle that tests use to inspect it and inject faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,51 +7,46 @@ use std::{
 
 use super::{
     clock::Clock,
-    cluster::{Cluster, Owner},
-    fault::{ApiFault, Cut, Lie, LinkFault, ScriptFault},
-    machine::Machine,
-    script::{self, Call},
-    world::{Begun, World},
+    cluster::{SimCluster, PodController},
+    fault::{ApiFault, Disconnect, ScriptFault, LinkFault, ScheduledFault},
+    machine::SimHost,
+    script::{self, ScriptCall},
+    world::{StartedUnit, SimState},
 };
-use crate::fleet::{Bytes, Claim, Script, ServerName, TroubleKind, Verb};
+use crate::fleet::{Bytes, Claim, Script, ServerName, ConnectErrorKind, ScriptVerb};
 
-/// Servers in memory. Clones are the same rack.
+/// A handle to the simulated hosts and clusters. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Rack {
-    world: Arc<Mutex<World>>,
-    /// Its time.
+pub struct Simulator {
+    world: Arc<Mutex<SimState>>,
     pub clock: Clock,
 }
 
-impl Rack {
-    /// An empty rack.
-    #[must_use]
-    pub fn new(clock: Clock, seed: u64) -> Self {
-        let world = Arc::new(Mutex::new(World::new(clock, seed)));
+impl Simulator {
+        pub fn new(clock: Clock, seed: u64) -> Self {
+        let world = Arc::new(Mutex::new(SimState::new(clock, seed)));
         Self { world, clock }
     }
 
-    /// Looks at the world, or changes it; no await can happen inside.
-    pub fn with<R>(&self, look: impl FnOnce(&mut World) -> R) -> R {
-        look(&mut self.world.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Runs `f` with the state locked.
+    pub fn with<R>(&self, f: impl FnOnce(&mut SimState) -> R) -> R {
+        f(&mut self.world.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Looks at one machine, or changes it; none when there is none of that name.
+    /// Runs `f` on a host. `None` if it does not exist.
     pub fn machine<R>(
         &self,
         server: &ServerName,
-        look: impl FnOnce(&mut Machine) -> R,
+        f: impl FnOnce(&mut SimHost) -> R,
     ) -> Option<R> {
-        self.with(|world| world.machines.get_mut(server).map(look))
+        self.with(|world| world.machines.get_mut(server).map(f))
     }
 
-    /// Puts a machine in.
-    pub fn add(&self, machine: Machine) {
+    pub fn add(&self, machine: SimHost) {
         let name = machine.hardware.name.clone();
         self.with(|world| world.machines.insert(name, machine));
     }
 
-    /// Takes its power away.
     pub fn power_off(&self, server: &ServerName) {
         self.with(|world| {
             world.reboot(server, 0);
@@ -62,7 +56,7 @@ impl Rack {
         });
     }
 
-    /// Gives its power back: it boots for some seconds.
+    /// Powers a host on. It is reachable after eight seconds.
     pub fn power_on(&self, server: &ServerName) {
         self.with(|world| {
             world.reboot(server, 8);
@@ -72,70 +66,64 @@ impl Rack {
         });
     }
 
-    /// Reboots it.
     pub fn reboot(&self, server: &ServerName) {
         self.with(|world| world.reboot(server, 8));
     }
 
-    /// From now on every command to it ends so; none: as usual again.
-    pub fn trouble(&self, server: &ServerName, kind: Option<TroubleKind>) {
-        self.machine(server, |machine| machine.faults.trouble = kind);
+    /// Fails every command to the server with `kind`. `None` clears the fault.
+    pub fn set_connect_error(&self, server: &ServerName, kind: Option<ConnectErrorKind>) {
+        self.machine(server, |machine| machine.faults.connect_error = kind);
     }
 
-    /// From now on the way to it goes wrong so; none: as usual again.
-    pub fn link(&self, server: &ServerName, fault: Option<LinkFault>) {
+    /// Sets or clears a network fault.
+    pub fn set_link_fault(&self, server: &ServerName, fault: Option<LinkFault>) {
         self.machine(server, |machine| machine.faults.link = fault);
     }
 
-    /// The next so many runs of that script on that server go wrong.
-    pub fn spoil(
+    /// Injects a fault into the next `times` executions of a script on a server.
+    pub fn inject_fault(
         &self,
         server: &ServerName,
         script: &'static str,
-        verb: Verb,
-        lie: Lie,
+        verb: ScriptVerb,
+        kind: ScriptFault,
         times: u32,
     ) {
-        let fault = ScriptFault {
+        let fault = ScheduledFault {
             script,
             verb,
-            lie,
+            kind,
             times,
         };
         self.machine(server, |machine| machine.faults.scripts.push(fault));
     }
 
-    /// The `command`-th command from the first one (0) on is cut off.
-    pub fn cut(&self, command: u64, cut: Cut) {
-        self.with(|world| world.cuts.insert(command, cut));
+    /// Drops the connection at the command with this index, counted from 0.
+    pub fn disconnect(&self, command: u64, disconnect: Disconnect) {
+        self.with(|world| world.disconnects.insert(command, disconnect));
     }
 
-    /// Commands that were sent so far, probes not counted.
-    #[must_use]
-    pub fn commands(&self) -> u64 {
+    /// Returns the number of commands sent, excluding probes.
+        pub fn commands(&self) -> u64 {
         self.with(|world| world.commands)
     }
 
-    /// So many bytes are free on its disk.
-    pub fn free(&self, server: &ServerName, bytes: Bytes) {
+    pub fn set_free_disk(&self, server: &ServerName, bytes: Bytes) {
         self.machine(server, |machine| machine.disk.free = bytes);
     }
 
-    /// Its clock is so many seconds ahead.
-    pub fn clock_ahead(&self, server: &ServerName, seconds: f64) {
+    /// Sets a host's clock skew.
+    pub fn set_clock_skew(&self, server: &ServerName, seconds: f64) {
         self.machine(server, |machine| machine.clock_ahead = seconds);
     }
 
-    /// Its claim.
-    #[must_use]
-    pub fn claim(&self, server: &ServerName) -> Option<Claim> {
+        pub fn claim(&self, server: &ServerName) -> Option<Claim> {
         self.machine(server, |machine| machine.disk.claim.clone())
             .flatten()
     }
 
-    /// Its counter: `RUN STEP VERB`, one line for each apply and undo.
-    #[must_use]
-    pub fn applied(&self, server: &ServerName) -> Vec<String> {
+    /// Returns one `RUN STEP VERB` line for each apply and undo on the host.
+        pub fn applied(&self, server: &ServerName) -> Vec<String> {
         let step = |line: &String| line.rsplit_once(' ').map(|(step, _)| step.to_owned());
         self.machine(server, |machine| {
             machine.disk.applied.iter().filter_map(step).collect()
@@ -143,94 +131,85 @@ impl Rack {
         .unwrap_or_default()
     }
 
-    /// What of ours or of Kubernetes is on it.
-    #[must_use]
-    pub fn traces(&self, server: &ServerName) -> Vec<String> {
+    /// Lists what pooldeck or Kubernetes left on the host.
+        pub fn traces(&self, server: &ServerName) -> Vec<String> {
         self.machine(server, |machine| machine.traces())
             .unwrap_or_default()
     }
 
-    /// Whether that check's question is answered with yes by the world itself: no fault, no connection, no time in between.
-    #[must_use]
-    pub fn is_so(&self, server: &ServerName, check: &Script) -> bool {
-        self.with(|world| script::is_so(world, &Call::new(server, check)))
+    /// Evaluates a check directly, without faults or latency.
+        pub fn is_satisfied(&self, server: &ServerName, check: &Script) -> bool {
+        self.with(|world| script::is_satisfied(world, &ScriptCall::new(server, check)))
     }
 
-    /// What began its work since this was asked last.
-    #[must_use]
-    pub fn begun(&self) -> Vec<Begun> {
-        self.with(|world| std::mem::take(&mut world.begun))
+    /// Returns the units started since the last call.
+        pub fn take_started(&self) -> Vec<StartedUnit> {
+        self.with(|world| std::mem::take(&mut world.started))
     }
 
-    /// Faults that struck since this was asked last: those that were only asked for, and never met anybody, are not among them.
-    #[must_use]
-    pub fn struck(&self) -> BTreeMap<String, u64> {
-        self.with(|world| std::mem::take(&mut world.struck))
+    /// Returns the faults actually triggered since the last call, counted by kind.
+        pub fn take_triggered(&self) -> BTreeMap<String, u64> {
+        self.with(|world| std::mem::take(&mut world.triggered))
     }
 
-    /// Runs whose drains took something from pods, and what made those, since this was asked last.
-    #[must_use]
-    pub fn taken(&self) -> Vec<(String, String)> {
-        self.with(|world| std::mem::take(&mut world.taken))
+    /// Returns `(run, pod owner)` for each eviction that lost data since the last call.
+        pub fn take_data_losses(&self) -> Vec<(String, String)> {
+        self.with(|world| std::mem::take(&mut world.data_losses))
     }
 
-    /// From now on the pool's API goes wrong so; none: as usual again.
-    pub fn api(&self, pool: &str, fault: Option<ApiFault>) {
+    /// Sets or clears a fault of a pool's API.
+    pub fn set_api_fault(&self, pool: &str, fault: Option<ApiFault>) {
         self.with(|world| match fault {
-            Some(fault) => drop(world.apis.insert(pool.to_owned(), fault)),
-            None => drop(world.apis.remove(pool)),
+            Some(fault) => drop(world.api_faults.insert(pool.to_owned(), fault)),
+            None => drop(world.api_faults.remove(pool)),
         });
     }
 
-    /// Names of all nodes that the pool's API knows; none when it does not answer.
-    #[must_use]
-    pub fn nodes(&self, pool: &str) -> Option<BTreeSet<String>> {
+    /// Returns a pool's node names. `None` if its API is unavailable.
+        pub fn nodes(&self, pool: &str) -> Option<BTreeSet<String>> {
         self.cluster(pool, |cluster| cluster.nodes.keys().cloned().collect())
     }
 
-    /// Looks at the pool's cluster, or changes it; none when its API does not answer.
-    pub fn cluster<R>(&self, pool: &str, look: impl FnOnce(&mut Cluster) -> R) -> Option<R> {
+    /// Runs `f` on a pool's cluster. `None` if its API is unavailable.
+    pub fn cluster<R>(&self, pool: &str, f: impl FnOnce(&mut SimCluster) -> R) -> Option<R> {
         self.with(|world| {
-            world.settle();
+            world.advance();
             let id = world.cluster_of(pool)?;
-            let result = world.clusters.get_mut(&id).map(look);
-            world.settle();
+            let result = world.clusters.get_mut(&id).map(f);
+            world.advance();
             result
         })
     }
 
-    /// A Deployment of so many equal pods; `least` of them must serve at any time.
+    /// Creates a Deployment, with a PDB if `min_available` is set. `requests` is millicores and
+    /// memory per pod.
     pub fn deploy(
         &self,
         pool: &str,
-        set: &str,
+        workload: &str,
         pods: usize,
-        least: Option<usize>,
-        each: (u64, Bytes),
+        min_available: Option<usize>,
+        requests: (u64, Bytes),
     ) {
         self.cluster(pool, |cluster| {
             for _ in 0..pods {
-                cluster.want(set, Owner::Deployment, each.0, each.1);
+                cluster.add_pod(workload, PodController::Deployment, requests.0, requests.1);
             }
-            if let Some(least) = least {
-                cluster.budgets.insert(set.to_owned(), least);
+            if let Some(min_available) = min_available {
+                cluster.budgets.insert(workload.to_owned(), min_available);
             }
         });
     }
 
-    /// Servers without power.
-    #[must_use]
-    pub fn off(&self) -> Vec<ServerName> {
+        pub fn powered_off(&self) -> Vec<ServerName> {
         self.with(|world| {
             let machines = world.machines.iter();
-            let off = machines.filter(|(_, machine)| !machine.power);
-            off.map(|(name, _)| name.clone()).collect()
+            let powered_off = machines.filter(|(_, machine)| !machine.power);
+            powered_off.map(|(name, _)| name.clone()).collect()
         })
     }
 
-    /// All claims of the rack.
-    #[must_use]
-    pub fn claims(&self) -> BTreeMap<ServerName, Claim> {
+        pub fn claims(&self) -> BTreeMap<ServerName, Claim> {
         self.with(|world| {
             let machines = world.machines.iter();
             machines

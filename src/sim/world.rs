@@ -1,5 +1,3 @@
-//! What the rack knows: all machines and clusters, behind one lock, changed only between awaits.
-//! Must never be held across an await.
 
 use std::collections::BTreeMap;
 
@@ -7,163 +5,145 @@ use jiff::Timestamp;
 
 use super::{
     clock::Clock,
-    cluster::{Cluster, Owner},
-    fault::{ApiFault, Cut, Lie},
-    machine::{Boot, Kubernetes, Machine},
+    cluster::{SimCluster, PodController},
+    fault::{ApiFault, Disconnect, ScriptFault},
+    machine::{BootState, KubeadmState, SimHost},
     prng::Prng,
 };
-use crate::fleet::{BootId, Bytes, Role, ServerName, Verb};
+use crate::fleet::{BootId, Bytes, Role, ServerName, ScriptVerb};
 
-/// Everything in the rack.
+/// All simulated state. Its lock is never held across an await.
 #[derive(Debug)]
-pub struct World {
-    /// Its time.
+pub struct SimState {
     pub clock: Clock,
-    /// By name.
-    pub machines: BTreeMap<ServerName, Machine>,
-    /// By the rack's own count: a cluster made anew is another one.
-    pub clusters: BTreeMap<u64, Cluster>,
-    /// Chance.
+    pub machines: BTreeMap<ServerName, SimHost>,
+    /// Keyed by a counter, so that a recreated pool is a different cluster.
+    pub clusters: BTreeMap<u64, SimCluster>,
     pub prng: Prng,
-    /// Commands that were sent so far; probes, which anybody may send at any time, are not counted.
+    /// Number of commands sent. Probes are excluded because their timing varies.
     pub commands: u64,
-    /// Which of them are cut off.
-    pub cuts: BTreeMap<u64, Cut>,
-    /// APIs that go wrong, by pool.
-    pub apis: BTreeMap<String, ApiFault>,
-    /// Faults that struck, by kind: for those who count them, who take them away.
-    pub struck: BTreeMap<String, u64>,
-    /// What began its work, in order: for those who judge it, who take it away.
-    pub begun: Vec<Begun>,
-    /// Whose pods lost something to a drain of which run, taken away alike.
-    pub taken: Vec<(String, String)>,
+    /// Scheduled disconnects, by command index.
+    pub disconnects: BTreeMap<u64, Disconnect>,
+    /// By pool name.
+    pub api_faults: BTreeMap<String, ApiFault>,
+    /// Number of faults triggered, by kind.
+    pub triggered: BTreeMap<String, u64>,
+    pub started: Vec<StartedUnit>,
+    /// `(run, pod owner)` for each eviction that lost data.
+    pub data_losses: Vec<(String, String)>,
 }
 
-/// A unit that its server let begin.
+/// A unit that passed its host's claim and epoch checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Begun {
-    /// Where.
+pub struct StartedUnit {
     pub server: ServerName,
-    /// Which script.
     pub script: &'static str,
-    /// Apply or undo.
-    pub verb: Verb,
-    /// The node that it is about; empty for a script that knows none.
+    pub verb: ScriptVerb,
+    /// The target node; empty if the script has none.
     pub node: String,
-    /// The pool that it is about.
     pub pool: String,
-    /// Of which run.
     pub run: String,
-    /// Which step of it; a word for what is none.
+    /// The step ID, or a name for work outside a plan.
     pub step: String,
-    /// Disruption budgets that it may override.
+    /// PDBs that the unit may override.
     pub overrides: String,
-    /// Its captain's term.
     pub epoch: u64,
-    /// When.
     pub at: Timestamp,
 }
 
-impl World {
-    /// Nothing yet.
-    #[must_use]
-    pub fn new(clock: Clock, seed: u64) -> Self {
+impl SimState {
+        pub fn new(clock: Clock, seed: u64) -> Self {
         Self {
             clock,
             machines: BTreeMap::new(),
             clusters: BTreeMap::new(),
             prng: Prng::new(seed),
             commands: 0,
-            cuts: BTreeMap::new(),
-            apis: BTreeMap::new(),
-            struck: BTreeMap::new(),
-            begun: Vec::new(),
-            taken: Vec::new(),
+            disconnects: BTreeMap::new(),
+            api_faults: BTreeMap::new(),
+            triggered: BTreeMap::new(),
+            started: Vec::new(),
+            data_losses: Vec::new(),
         }
     }
 
-    /// What time it is.
-    #[must_use]
-    pub fn now(&self) -> Timestamp {
+        pub fn now(&self) -> Timestamp {
         self.clock.now()
     }
 
-    /// A command more is sent, unless it is a probe; how it is cut off.
-    pub(super) fn cut(&mut self, counts: bool) -> Option<Cut> {
+    /// Counts a command unless it is a probe, and returns its scheduled disconnect.
+    pub(super) fn next_disconnect(&mut self, counts: bool) -> Option<Disconnect> {
         if !counts {
             return None;
         }
-        let cut = self.cuts.remove(&self.commands);
+        let disconnect = self.disconnects.remove(&self.commands);
         self.commands += 1;
-        if let Some(cut) = cut {
-            self.strikes(format!("cut {}", cut.word()));
+        if let Some(disconnect) = disconnect {
+            self.record_fault(format!("cut {}", disconnect.label()));
         }
-        cut
+        disconnect
     }
 
-    /// What goes wrong with this script now.
-    pub(super) fn lie(&mut self, server: &ServerName, script: &str, verb: Verb) -> Option<Lie> {
+    /// Consumes and records a fault scheduled for this script.
+    pub(super) fn take_fault(&mut self, server: &ServerName, script: &str, verb: ScriptVerb) -> Option<ScriptFault> {
         let machine = self.machines.get_mut(server)?;
-        let lie = machine.faults.take(script, verb)?;
-        let check = if verb == Verb::Check {
+        let fault = machine.faults.take(script, verb)?;
+        let check = if verb == ScriptVerb::Check {
             " cannot tell"
         } else {
             ""
         };
-        self.strikes(format!("script {script}{check}"));
-        Some(lie)
+        self.record_fault(format!("script {script}{check}"));
+        Some(fault)
     }
 
-    /// A fault strikes.
-    pub fn strikes(&mut self, kind: String) {
-        *self.struck.entry(kind).or_default() += 1;
+    pub fn record_fault(&mut self, kind: String) {
+        *self.triggered.entry(kind).or_default() += 1;
     }
 
-    /// Lets all clusters catch up with the time.
-    pub fn settle(&mut self) {
+    /// Advances all clusters to the current time.
+    pub fn advance(&mut self) {
         let now = self.now();
         for (id, cluster) in &mut self.clusters {
-            cluster.settle(*id, &self.machines, now);
+            cluster.advance(*id, &self.machines, now);
         }
     }
 
-    /// A machine loses what lives until the next boot, and answers again after so many seconds.
+    /// Discards a host's per-boot state and makes it unreachable for `seconds`.
     pub fn reboot(&mut self, server: &ServerName, seconds: i64) {
-        self.settle();
+        self.advance();
         let (now, id) = (self.now(), BootId(self.prng.uuid()));
         if let Some(machine) = self.machines.get_mut(server) {
-            machine.boot = Boot::new(id, now);
+            machine.boot = BootState::new(id, now);
             machine.boot.kubelet = machine.disk.kubelet && machine.disk.kubernetes.is_some();
             let wait = jiff::SignedDuration::from_secs(seconds);
             machine.up_from = now.checked_add(wait).unwrap_or(now);
         }
     }
 
-    /// The cluster whose API answers on this server, when it is a control plane.
-    #[must_use]
-    pub fn api_on(&self, server: &ServerName) -> Option<u64> {
+    /// Returns the cluster whose API is available on this server.
+        pub fn api_on(&self, server: &ServerName) -> Option<u64> {
         let machine = self.machines.get(server)?;
-        let Kubernetes {
+        let KubeadmState {
             cluster,
             role,
             finished,
             ..
         } = machine.disk.kubernetes.as_ref()?;
         let (it, now) = (self.clusters.get(cluster)?, self.now());
-        let silent = self.apis.get(&it.pool) == Some(&ApiFault::Silent);
-        let answers = *role == Role::ControlPlane
-            && !silent
+        let unavailable = self.api_faults.get(&it.pool) == Some(&ApiFault::Unavailable);
+        let available = *role == Role::ControlPlane
+            && !unavailable
             && *finished
             && machine.disk.etcd
             && machine.serves_in(*cluster, now)
             && it.etcd.get(server) == Some(&true)
             && it.has_quorum(*cluster, &self.machines, now);
-        answers.then_some(*cluster)
+        available.then_some(*cluster)
     }
 
-    /// The newest cluster of that name whose API answers.
-    #[must_use]
-    pub fn cluster_of(&self, pool: &str) -> Option<u64> {
+    /// Returns the newest cluster of this pool with an available API.
+        pub fn cluster_of(&self, pool: &str) -> Option<u64> {
         let mut ids = self.clusters.iter().rev();
         ids.find(|(id, cluster)| {
             let mut members = cluster.etcd.keys();
@@ -172,14 +152,14 @@ impl World {
         .map(|(id, _)| *id)
     }
 
-    /// A new cluster on that server, CoreDNS in it.
-    pub fn found(&mut self, pool: &str, server: &ServerName) -> u64 {
+    /// Creates a cluster with CoreDNS and returns its ID.
+    pub fn create_cluster(&mut self, pool: &str, server: &ServerName) -> u64 {
         let id = self.clusters.keys().next_back().map_or(1, |last| last + 1);
-        let mut cluster = Cluster::new(pool.to_owned(), server.clone());
+        let mut cluster = SimCluster::new(pool.to_owned(), server.clone());
         for _ in 0..2 {
-            cluster.want(
+            cluster.add_pod(
                 "kube-system/coredns",
-                Owner::Deployment,
+                PodController::Deployment,
                 100,
                 Bytes(70 << 20),
             );
@@ -189,7 +169,7 @@ impl World {
         id
     }
 
-    /// A kubelet registers its Node in its cluster, or is heard again.
+    /// Registers the host's Node if its kubelet is running and the Node is missing.
     pub fn register(&mut self, server: &ServerName) {
         let now = self.now();
         let Some(machine) = self.machines.get(server) else {

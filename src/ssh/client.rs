@@ -1,4 +1,3 @@
-//! What this machine's own ssh says of itself: which options it knows, and which way it takes to a server.
 
 use std::{
     path::Path,
@@ -9,48 +8,48 @@ use std::{
 use tokio::{process::Command, sync::OnceCell, time::timeout};
 
 use super::master::destination;
-use crate::fleet::Access;
+use crate::fleet::SshAccess;
 
-/// Whatever the user's configuration says, ssh stays our child.
-const STAYS: &str = "ForkAfterAuthentication=no";
-/// That option came with it (release notes of OpenSSH 8.7), and an older ssh ends at one that it does not know.
-const SINCE: (u32, u32) = (8, 7);
+/// Keeps ssh a child process regardless of the user's configuration.
+const NO_FORK: &str = "ForkAfterAuthentication=no";
+/// The option was added in OpenSSH 8.7 (release notes). Older clients exit on unknown options.
+const NO_FORK_MIN_VERSION: (u32, u32) = (8, 7);
 
-/// Logins at once through jump hosts: from the tenth unfinished one on sshd drops connections at random (`MaxStartups 10:30:100`).
-pub(super) const THROUGH: usize = 8;
+/// sshd starts dropping connections at ten concurrent logins (`MaxStartups 10:30:100`).
+pub(super) const MAX_PROXIED_LOGINS: usize = 8;
 
-/// The option that keeps ssh our child, where it is known. ssh is asked once.
-pub(super) async fn stays() -> Option<&'static str> {
-    static KNOWS: OnceCell<bool> = OnceCell::const_new();
-    let ask = async || {
+/// Returns [`NO_FORK`] if the installed client supports it. The result is cached.
+pub(super) async fn no_fork_option() -> Option<&'static str> {
+    static SUPPORTED: OnceCell<bool> = OnceCell::const_new();
+    let detect = async || {
         let mut command = Command::new("ssh");
         command.arg("-V");
-        let said = answer(command).await;
-        let said = said.map(|it| String::from_utf8_lossy(&it.stderr).into_owned());
-        said.is_some_and(|it| version(&it).is_some_and(|version| version >= SINCE))
+        let output = query_client(command).await;
+        let output = output.map(|it| String::from_utf8_lossy(&it.stderr).into_owned());
+        output.is_some_and(|it| parse_version(&it).is_some_and(|version| version >= NO_FORK_MIN_VERSION))
     };
-    KNOWS.get_or_init(ask).await.then_some(STAYS)
+    SUPPORTED.get_or_init(detect).await.then_some(NO_FORK)
 }
 
-/// `OpenSSH_9.2p1 Debian-2+deb12u3, OpenSSL …`: major and minor.
-fn version(said: &str) -> Option<(u32, u32)> {
-    let (major, rest) = said.strip_prefix("OpenSSH_")?.split_once('.')?;
+/// Extracts `(9, 2)` from `OpenSSH_9.2p1 Debian-2+deb12u3, OpenSSL …`.
+fn parse_version(output: &str) -> Option<(u32, u32)> {
+    let (major, rest) = output.strip_prefix("OpenSSH_")?.split_once('.')?;
     let minor = rest.split(|it: char| !it.is_ascii_digit()).next()?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// True when ssh's configuration names a jump host, or a command, for the way to a server: that one's sshd lets only a few log in at once,
-/// whoever they want to. It costs a process of a few milliseconds.
-pub(super) async fn leads_through_another(access: &Access, config: Option<&Path>) -> bool {
+/// Returns whether `ProxyJump` or `ProxyCommand` applies to this server. Runs `ssh -G`, which takes
+/// a few milliseconds.
+pub(super) async fn uses_proxy(access: &SshAccess, config: Option<&Path>) -> bool {
     let mut command = Command::new("ssh");
     command.arg("-G");
     destination(command.as_std_mut(), access, config);
-    let said = answer(command).await;
-    said.is_some_and(|said| names_another(&String::from_utf8_lossy(&said.stdout)))
+    let output = query_client(command).await;
+    output.is_some_and(|output| has_proxy_option(&String::from_utf8_lossy(&output.stdout)))
 }
 
-/// What ssh says of itself; none when it does not end. The user's configuration may run commands (`Match exec`) and ask for names.
-async fn answer(mut command: Command) -> Option<Output> {
+/// Runs a local ssh query. It needs a timeout because `Match exec` and DNS lookups can hang.
+async fn query_client(mut command: Command) -> Option<Output> {
     command.stdin(Stdio::null()).kill_on_drop(true);
     timeout(Duration::from_secs(5), command.output())
         .await
@@ -58,8 +57,8 @@ async fn answer(mut command: Command) -> Option<Output> {
         .ok()
 }
 
-fn names_another(said: &str) -> bool {
-    let mut lines = said.lines().filter_map(|line| line.split_once(' '));
+fn has_proxy_option(output: &str) -> bool {
+    let mut lines = output.lines().filter_map(|line| line.split_once(' '));
     lines.any(|(key, value)| ["proxyjump", "proxycommand"].contains(&key) && value != "none")
 }
 
@@ -68,16 +67,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_ssh_is_not_told_what_it_does_not_know() {
-        assert!(version("OpenSSH_8.0p1, OpenSSL 1.1.1k").is_some_and(|it| it < SINCE));
-        assert!(version("OpenSSH_9.2p1 Debian-2+deb12u3").is_some_and(|it| it >= SINCE));
-        assert!(version("OpenSSH_10.0p2").is_some_and(|it| it >= SINCE));
+    fn no_fork_option_requires_openssh_8_7() {
+        assert!(parse_version("OpenSSH_8.0p1, OpenSSL 1.1.1k").is_some_and(|it| it < NO_FORK_MIN_VERSION));
+        assert!(parse_version("OpenSSH_9.2p1 Debian-2+deb12u3").is_some_and(|it| it >= NO_FORK_MIN_VERSION));
+        assert!(parse_version("OpenSSH_10.0p2").is_some_and(|it| it >= NO_FORK_MIN_VERSION));
     }
 
     #[test]
-    fn a_jump_host_or_a_command_is_another_one() {
-        assert!(names_another("user ops\nproxyjump bastion\nport 22"));
-        assert!(names_another("proxycommand nc %h %p"));
-        assert!(!names_another("user ops\nproxyjump none\nport 22"));
+    fn detects_proxy_jump_and_proxy_command() {
+        assert!(has_proxy_option("user ops\nproxyjump bastion\nport 22"));
+        assert!(has_proxy_option("proxycommand nc %h %p"));
+        assert!(!has_proxy_option("user ops\nproxyjump none\nport 22"));
     }
 }

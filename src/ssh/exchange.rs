@@ -1,5 +1,4 @@
-//! One command on a connection: its text goes in, lines come out, and what is missing says what went wrong.
-//! Must never keep more than its bounds, whatever a server prints.
+//! Runs one command on a connection and reads its output with bounded memory.
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
@@ -15,108 +14,102 @@ use tokio::{
     time::timeout,
 };
 
-use super::{TransportError, links::Lane, master::Master, remote, trouble};
-use crate::fleet::{Server, TroubleKind};
+use super::{TransportError, links::SessionPermit, master::SshConnection, remote, trouble};
+use crate::fleet::{Server, ConnectErrorKind};
 
-/// A line longer than this is cut: people read lines.
-const LINE: usize = 16 * 1024;
-/// How much of standard error is kept.
-const SAID: usize = 4 * 1024;
+const MAX_LINE_BYTES: usize = 16 * 1024;
+const MAX_STDERR_BYTES: usize = 4 * 1024;
 
-/// What a session may take to end after its answer; then its turn is given on all the same.
-const ENDING: Duration = Duration::from_secs(2);
+/// How long to wait for a session to close before releasing its permit anyway.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A running command. Dropping it closes its standard input, by which a follower knows that nobody listens.
-pub(super) struct Exchange<'a> {
+/// A running command. Dropping it closes stdin, which tells `follow.sh` to exit.
+pub(super) struct RemoteCommand<'a> {
     server: &'a Server,
-    master: Arc<Master>,
-    mark: String,
+    connection: Arc<SshConnection>,
+    marker: String,
     output: BufReader<ChildStdout>,
-    said: JoinHandle<String>,
-    open: Option<Open>,
+    stderr: JoinHandle<String>,
+    open: Option<OpenSession>,
 }
 
-/// What holds the session open at the server.
-struct Open {
-    lane: Lane,
-    input: ChildStdin,
+/// The handles that keep the SSH session open.
+struct OpenSession {
+    permit: SessionPermit,
+    stdin: ChildStdin,
     child: Child<Arc<Session>>,
 }
 
-/// Why a command was not even begun: on a new connection it may be.
-pub(super) enum NotBegun {
-    /// This connection is gone.
-    Gone(Arc<Master>),
-    /// The server has no session free (`MaxSessions`): others are about to end, or not ours.
-    Full,
+/// The command was not started, so it is safe to retry.
+pub(super) enum SessionError {
+    Disconnected(Arc<SshConnection>),
+    /// sshd's `MaxSessions` limit was reached.
+    SessionLimit,
 }
 
-/// A word that stands in nobody's output by accident.
-pub(super) fn new_mark() -> String {
+/// Returns a random delimiter that does not occur in script output.
+pub(super) fn new_marker() -> String {
     format!(
         "pooldeck-{:016x}",
         RandomState::new().build_hasher().finish()
     )
 }
 
-impl<'a> Exchange<'a> {
-    /// Starts the texts on the lane's connection and waits until the server's shell has begun with them.
-    ///
-    /// # Errors
-    /// [`NotBegun`] when nothing has been sent.
-    pub(super) async fn begin(
+impl<'a> RemoteCommand<'a> {
+    /// Opens a session and writes `message` to its stdin.
+    pub(super) async fn start(
         server: &'a Server,
-        lane: Lane,
-        mark: String,
+        permit: SessionPermit,
+        marker: String,
         message: &str,
-    ) -> Result<Self, NotBegun> {
-        let session = Arc::clone(&lane.master.session);
-        let mut command = session.arc_raw_command(remote::command(lane.sudo));
+    ) -> Result<Self, SessionError> {
+        let session = Arc::clone(&permit.connection.session);
+        let mut command = session.arc_raw_command(remote::command(permit.sudo));
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let Ok(mut child) = command.spawn().await else {
-            return Err(not_begun(&lane).await);
+            return Err(session_error(&permit).await);
         };
-        let (Some(mut input), Some(output), Some(said)) = (
+        let (Some(mut stdin), Some(output), Some(stderr)) = (
             child.stdin().take(),
             child.stdout().take(),
             child.stderr().take(),
         ) else {
-            return Err(NotBegun::Gone(Arc::clone(&lane.master)));
+            return Err(SessionError::Disconnected(Arc::clone(&permit.connection)));
         };
-        // A shell that ends early (no sudo, no login) closes it; what it said tells more than this error does.
-        drop(input.write_all(message.as_bytes()).await);
+        // The write fails if the shell exits early, as when sudo is denied. Its stderr gives a
+        // better error.
+        drop(stdin.write_all(message.as_bytes()).await);
         Ok(Self {
             server,
-            master: Arc::clone(&lane.master),
-            mark,
+            connection: Arc::clone(&permit.connection),
+            marker,
             output: BufReader::new(output),
-            said: tokio::spawn(keep_said(said)),
-            open: Some(Open { lane, input, child }),
+            stderr: tokio::spawn(read_stderr_tail(stderr)),
+            open: Some(OpenSession { permit, stdin, child }),
         })
     }
 
-    /// The fingerprint of the host key of its connection.
     pub(super) fn host_key(&self) -> Option<String> {
-        self.master.host_key.clone()
+        self.connection.host_key.clone()
     }
 
-    /// Skips what a login shell prints before our text.
+    /// Skips whatever the login shell prints before the marker.
     ///
     /// # Errors
-    /// When our text was never reached.
-    pub(super) async fn skip_noise(&mut self) -> Result<(), TransportError> {
+    /// If the output ends first.
+    pub(super) async fn skip_banner(&mut self) -> Result<(), TransportError> {
         while let Some(line) = self.line().await {
-            if line == self.mark {
+            if line == self.marker {
                 return Ok(());
             }
         }
-        Err(self.broken().await)
+        Err(self.diagnose().await)
     }
 
-    /// The next line of its output, cut at 16 KiB; none at its end.
+    /// Returns the next line of stdout, truncated to 16 KiB, or `None` at EOF.
     pub(super) async fn line(&mut self) -> Option<String> {
         let mut line = Vec::new();
         bounded_line(&mut self.output, &mut line)
@@ -124,120 +117,119 @@ impl<'a> Exchange<'a> {
             .then(|| String::from_utf8_lossy(&line).into_owned())
     }
 
-    /// All of its output up to the mark and the exit code behind it. Of longer output than `bound` bytes the end is kept.
+    /// Returns the exit code, the last `max_bytes` of stdout, and stderr.
     ///
     /// # Errors
-    /// When there is no mark: the connection broke, or sudo refused.
-    pub(super) async fn answer(
+    /// If the end marker is missing, because the connection was lost or sudo was denied.
+    pub(super) async fn wait(
         mut self,
-        bound: usize,
+        max_bytes: usize,
     ) -> Result<(i32, Vec<u8>, String), TransportError> {
-        self.skip_noise().await?;
+        self.skip_banner().await?;
         let mut output = Vec::new();
-        let mut piece = [0; 8192];
+        let mut chunk = [0; 8192];
         loop {
-            match self.output.read(&mut piece).await {
-                Ok(n) if n > 0 => output.extend_from_slice(&piece[..n]),
+            match self.output.read(&mut chunk).await {
+                Ok(n) if n > 0 => output.extend_from_slice(&chunk[..n]),
                 _ => break,
             }
-            // What a script left behind in the background may hold its output open.
-            if output.ends_with(b"\n") && read_code(&output, &self.mark).is_some() {
+            // Do not wait for EOF: a background process may keep stdout open.
+            if output.ends_with(b"\n") && parse_exit_code(&output, &self.marker).is_some() {
                 break;
             }
-            if output.len() > 2 * bound + SAID {
-                output.drain(..output.len() - bound - SAID);
+            if output.len() > 2 * max_bytes + MAX_STDERR_BYTES {
+                output.drain(..output.len() - max_bytes - MAX_STDERR_BYTES);
             }
         }
-        let Some((code, length)) = read_code(&output, &self.mark) else {
-            return Err(self.broken().await);
+        let Some((code, length)) = parse_exit_code(&output, &self.marker) else {
+            return Err(self.diagnose().await);
         };
         output.truncate(length);
-        output.drain(..output.len().saturating_sub(bound));
-        Ok((code, output, self.said().await))
+        output.drain(..output.len().saturating_sub(max_bytes));
+        Ok((code, output, self.stderr().await))
     }
 
-    /// Why there is no (whole) answer.
-    pub(super) async fn broken(&mut self) -> TransportError {
-        if !self.master.answers().await {
-            let last = self.master.last_words();
-            return trouble::trouble(self.server, TroubleKind::Disconnected, &last);
+    /// Determines why the output is incomplete.
+    pub(super) async fn diagnose(&mut self) -> TransportError {
+        if !self.connection.is_responsive().await {
+            let last = self.connection.last_error();
+            return trouble::transport_error(self.server, ConnectErrorKind::Disconnected, &last);
         }
-        trouble::of_command(self.server, &self.said().await)
+        trouble::classify_command(self.server, &self.stderr().await)
     }
 
-    /// All of its standard error, or nothing when something holds it open.
-    async fn said(&mut self) -> String {
-        let said = timeout(Duration::from_secs(1), &mut self.said).await;
-        said.map_or_else(|_| String::new(), Result::unwrap_or_default)
+    /// Returns stderr, or an empty string if it stays open.
+    async fn stderr(&mut self) -> String {
+        let stderr = timeout(Duration::from_secs(1), &mut self.stderr).await;
+        stderr.map_or_else(|_| String::new(), Result::unwrap_or_default)
     }
 }
 
-impl Drop for Exchange<'_> {
-    /// Closes its standard input, and gives its turn to the next only when the server's session has ended: sshd
-    /// counts it until then.
+impl Drop for RemoteCommand<'_> {
+    /// Closes stdin. The permit is held until the session ends, because sshd counts it until then.
     fn drop(&mut self) {
         let (Some(open), Ok(runtime)) = (self.open.take(), Handle::try_current()) else {
             return;
         };
         runtime.spawn(async move {
-            let Open { lane, input, child } = open;
-            drop(input);
-            drop(timeout(ENDING, child.wait()).await);
-            drop(lane);
+            let OpenSession { permit, stdin, child } = open;
+            drop(stdin);
+            drop(timeout(CLOSE_TIMEOUT, child.wait()).await);
+            drop(permit);
         });
     }
 }
 
-async fn not_begun(lane: &Lane) -> NotBegun {
-    if lane.master.answers().await {
-        return NotBegun::Full;
+async fn session_error(permit: &SessionPermit) -> SessionError {
+    if permit.connection.is_responsive().await {
+        return SessionError::SessionLimit;
     }
-    NotBegun::Gone(Arc::clone(&lane.master))
+    SessionError::Disconnected(Arc::clone(&permit.connection))
 }
 
-/// The exit code behind the last mark, and where the output before it ends.
-fn read_code(output: &[u8], mark: &str) -> Option<(i32, usize)> {
-    let mark = format!("\n{mark} ");
-    // Behind the mark stands at most `-2147483648`: no need to look further back.
-    let from = output.len().saturating_sub(mark.len() + 16);
+/// Returns the exit code after the final marker, and the length of the output before it.
+fn parse_exit_code(output: &[u8], marker: &str) -> Option<(i32, usize)> {
+    let marker = format!("\n{marker} ");
+    // The marker is followed by at most `-2147483648`.
+    let from = output.len().saturating_sub(marker.len() + 16);
     let tail = &output[from..];
     let at = from
         + tail
-            .windows(mark.len())
-            .rposition(|piece| piece == mark.as_bytes())?;
-    let code = std::str::from_utf8(&output[at + mark.len()..]).ok()?;
+            .windows(marker.len())
+            .rposition(|chunk| chunk == marker.as_bytes())?;
+    let code = std::str::from_utf8(&output[at + marker.len()..]).ok()?;
     Some((code.trim().parse().ok()?, at))
 }
 
-async fn bounded_line(from: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> bool {
-    let mut some = false;
+async fn bounded_line(reader: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> bool {
+    let mut read_any = false;
     loop {
-        let piece = match from.fill_buf().await {
-            Ok(piece) if !piece.is_empty() => piece,
-            _ => return some,
+        let chunk = match reader.fill_buf().await {
+            Ok(chunk) if !chunk.is_empty() => chunk,
+            _ => return read_any,
         };
-        some = true;
-        let end = piece.iter().position(|c| *c == b'\n');
-        let taken = end.unwrap_or(piece.len());
-        let room = LINE.saturating_sub(line.len());
-        line.extend_from_slice(&piece[..taken.min(room)]);
-        from.consume(end.map_or(taken, |end| end + 1));
+        read_any = true;
+        let end = chunk.iter().position(|c| *c == b'\n');
+        let taken = end.unwrap_or(chunk.len());
+        let remaining = MAX_LINE_BYTES.saturating_sub(line.len());
+        line.extend_from_slice(&chunk[..taken.min(remaining)]);
+        reader.consume(end.map_or(taken, |end| end + 1));
         if end.is_some() {
             return true;
         }
     }
 }
 
-async fn keep_said(mut from: ChildStderr) -> String {
-    let mut said = Vec::new();
-    let mut piece = [0; 1024];
-    while let Ok(n) = from.read(&mut piece).await {
+async fn read_stderr_tail(mut reader: ChildStderr) -> String {
+    let mut stderr = Vec::new();
+    let mut chunk = [0; 1024];
+    while let Ok(n) = reader.read(&mut chunk).await {
         if n == 0 {
             break;
         }
-        said.extend_from_slice(&piece[..n]);
-        let surplus = said.len().saturating_sub(SAID);
-        said.drain(..surplus);
+        stderr.extend_from_slice(&chunk[..n]);
+        let surplus = stderr.len().saturating_sub(MAX_STDERR_BYTES);
+        stderr.drain(..surplus);
     }
-    String::from_utf8_lossy(&said).into_owned()
+    String::from_utf8_lossy(&stderr).into_owned()
 }

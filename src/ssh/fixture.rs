@@ -1,24 +1,24 @@
-//! Servers for the tests of this room.
+//! Fixtures for this module's unit tests.
 
-use crate::fleet::{Access, Expect, Place, Server, Sources};
+use crate::fleet::{SshAccess, ExpectedHardware, FileLocation, Server, Repos};
 
-/// An offered server that is reached by its name.
+/// Returns an enabled server with default connection settings.
 pub(super) fn server(name: &str) -> Server {
     Server {
         name: name.parse().unwrap(),
-        access: Access {
+        access: SshAccess {
             host: name.to_owned(),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
         },
-        offered: true,
+        enabled: true,
         zone: None,
         labels: std::collections::BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place::default(),
+        repos: Repos::default(),
+        location: FileLocation::default(),
     }
 }

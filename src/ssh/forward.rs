@@ -1,83 +1,81 @@
-//! A port here that leads through a server's connection to an address that the server reaches.
-//! Must never listen anywhere but on 127.0.0.1.
+//! Local port forwarding (`ssh -L`), bound to 127.0.0.1 only.
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use ::openssh::{ForwardType, Socket};
 use tokio::time::timeout;
 
-use super::{TransportError, master::Master, openssh::OpenSsh, trouble};
-use crate::fleet::{Server, TroubleKind};
+use super::{TransportError, master::SshConnection, openssh::OpenSsh, trouble};
+use crate::fleet::{Server, ConnectErrorKind};
 
-/// An open forward; it ends when this is dropped, or with the connection.
+/// An open port forward, closed on drop.
 #[derive(Debug)]
-pub struct Forward {
+pub struct PortForward {
     /// The port on 127.0.0.1.
     pub port: u16,
     target: (String, u16),
-    master: Arc<Master>,
+    connection: Arc<SshConnection>,
 }
 
 impl OpenSsh {
-    /// Opens a forward to `host:port` as `server` sees it.
+    /// Forwards a local port to `host:port`, as resolved on `server`.
     ///
     /// # Errors
-    /// Why there is no connection, or that it lets no forward through (`AllowTcpForwarding no`).
+    /// If the connection or the forwarding request fails.
     pub async fn forward(
         &self,
         server: &Server,
         host: &str,
         port: u16,
-    ) -> Result<Forward, TransportError> {
-        let master = self.links.connection(server).await?;
-        let mut last = String::new();
-        // A port that was free may be taken before ssh binds it.
+    ) -> Result<PortForward, TransportError> {
+        let connection = self.connections.connection(server).await?;
+        let mut last_error = String::new();
+        // Another process may take the port before ssh binds it.
         for _ in 0..3 {
-            let here = free_port(server)?;
-            let request = master.session.request_port_forward(
+            let local_port = free_port(server)?;
+            let request = connection.session.request_port_forward(
                 ForwardType::Local,
-                Socket::from((Ipv4Addr::LOCALHOST, here)),
+                Socket::from((Ipv4Addr::LOCALHOST, local_port)),
                 Socket::new(host, port),
             );
             match timeout(Duration::from_secs(5), request).await {
                 Ok(Ok(())) => {
-                    return Ok(Forward {
-                        port: here,
+                    return Ok(PortForward {
+                        port: local_port,
                         target: (host.to_owned(), port),
-                        master,
+                        connection,
                     });
                 }
-                Ok(Err(error)) => last = error.to_string(),
-                Err(_) => "it does not answer".clone_into(&mut last),
+                Ok(Err(error)) => last_error = error.to_string(),
+                Err(_) => "it does not answer".clone_into(&mut last_error),
             }
         }
-        if !master.answers().await {
-            self.links.close(server, &master).await;
+        if !connection.is_responsive().await {
+            self.connections.close(server, &connection).await;
         }
-        let line = format!("no forward to {host}:{port}: {last}");
-        Err(trouble::trouble(server, TroubleKind::Disconnected, &line))
+        let cause = format!("no forward to {host}:{port}: {last_error}");
+        Err(trouble::transport_error(server, ConnectErrorKind::Disconnected, &cause))
     }
 }
 
-impl Forward {
-    /// False once its connection is gone.
-    #[must_use]
-    pub fn is_alive(&self) -> bool {
-        self.master.is_alive()
+impl PortForward {
+    /// Returns whether the underlying connection is still open.
+        pub fn is_alive(&self) -> bool {
+        self.connection.is_alive()
     }
 }
 
-impl Drop for Forward {
+impl Drop for PortForward {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
         };
-        let (master, (host, port), here) =
-            (Arc::clone(&self.master), self.target.clone(), self.port);
+        let (connection, (host, port), local_port) =
+            (Arc::clone(&self.connection), self.target.clone(), self.port);
         runtime.spawn(async move {
-            let request = master.session.close_port_forward(
+            let request = connection.session.close_port_forward(
                 ForwardType::Local,
-                Socket::from((Ipv4Addr::LOCALHOST, here)),
+                Socket::from((Ipv4Addr::LOCALHOST, local_port)),
                 Socket::new(&*host, port),
             );
             drop(timeout(Duration::from_secs(2), request).await);
@@ -90,7 +88,7 @@ fn free_port(server: &Server) -> Result<u16, TransportError> {
     free.and_then(|listener| listener.local_addr())
         .map(|address| address.port())
         .map_err(|error| {
-            let line = format!("no free port here: {error}");
-            trouble::trouble(server, TroubleKind::Disconnected, &line)
+            let cause = format!("no free port here: {error}");
+            trouble::transport_error(server, ConnectErrorKind::Disconnected, &cause)
         })
 }

@@ -1,5 +1,6 @@
-//! Host keys that the operator trusts: shown, added to their own known_hosts, imported from another.
-//! Must never replace or remove an entry: a key that changed is for a person to remove.
+//! Appends entries to a `known_hosts` file.
+//!
+//! Existing entries are never replaced or removed. The operator must remove a changed key.
 
 use std::{
     fs,
@@ -8,22 +9,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What an addition did.
+/// The outcome of adding host keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Added {
-    /// Entries that are new now.
+pub struct KeyImport {
     pub added: usize,
-    /// Entries that stood there before.
+    /// Entries that were already present.
     pub known: usize,
-    /// Names whose entry has another key of the same type: left alone.
-    pub differ: Vec<String>,
-    /// Lines (from 1) that are no entries.
-    pub unreadable: Vec<usize>,
+    /// Hosts skipped because the key is revoked, conflicts with an existing one, or the name is a
+    /// wildcard.
+    pub conflicts: Vec<String>,
+    /// 1-based numbers of malformed lines.
+    pub invalid_lines: Vec<usize>,
 }
 
-/// One line of a known_hosts file, as sshd(8) describes it.
+/// One line of `known_hosts`, as described in sshd(8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Entry<'a> {
+struct KnownHost<'a> {
     /// `@cert-authority` or `@revoked`.
     marker: &'a str,
     names: &'a str,
@@ -31,32 +32,33 @@ struct Entry<'a> {
     key: &'a str,
 }
 
-impl<'a> Entry<'a> {
-    fn read(line: &'a str) -> Option<Self> {
-        let mut words = line.split_whitespace().peekable();
-        let marker = words.next_if(|word| word.starts_with('@')).unwrap_or("");
+impl<'a> KnownHost<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let mut fields = line.split_whitespace().peekable();
+        let marker = fields.next_if(|field| field.starts_with('@')).unwrap_or("");
         let entry = Self {
             marker,
-            names: words.next()?,
-            kind: words.next()?,
-            key: words.next()?,
+            names: fields.next()?,
+            kind: fields.next()?,
+            key: fields.next()?,
         };
-        let is_known = ["", "@cert-authority", "@revoked"].contains(&marker);
-        let is_kind = ["ssh-", "ecdsa-", "sk-"]
+        let valid_marker = ["", "@cert-authority", "@revoked"].contains(&marker);
+        let valid_kind = ["ssh-", "ecdsa-", "sk-"]
             .iter()
             .any(|kind| entry.kind.starts_with(kind));
-        // The length of the type's name, in base64, always begins so.
-        let is_key = entry.key.starts_with("AAAA")
+        // A key starts with the 32-bit length of its type name, which is always `AAAA` in base64.
+        let valid_key = entry.key.starts_with("AAAA")
             && entry
                 .key
                 .bytes()
                 .all(|c| c.is_ascii_alphanumeric() || b"+/=".contains(&c));
-        (is_known && is_kind && is_key).then_some(entry)
+        (valid_marker && valid_kind && valid_key).then_some(entry)
     }
 
-    /// True when both are about one name, in the clear, and have keys of one type that are not the same.
-    fn contradicts(&self, other: &Self) -> bool {
-        let shares = |name: &str| other.names.split(',').any(|one| one == name);
+    /// Returns whether the entries share an unhashed host name and key type but have different
+    /// keys.
+    fn conflicts_with(&self, other: &Self) -> bool {
+        let shares = |name: &str| other.names.split(',').any(|candidate| candidate == name);
         self.marker.is_empty()
             && other.marker.is_empty()
             && self.kind == other.kind
@@ -70,21 +72,21 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Adds the entries of `text` that are new to the file, in one write at its end. A file that is not there is made
-/// with mode 0600, its directory with 0700.
+/// Appends the new entries in `text` to the file in a single write. Creates the file (0600) and its
+/// directory (0700) if needed.
 ///
 /// # Errors
-/// When it cannot be read or written; then nothing was added.
-pub fn add(text: &str, into: &Path) -> io::Result<Added> {
-    let named =
-        |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", into.display()));
-    if let Some(folder) = into.parent().filter(|folder| !folder.exists()) {
-        let mut maker = fs::DirBuilder::new();
-        maker
+/// If the file cannot be read or written.
+pub fn add(text: &str, path: &Path) -> io::Result<KeyImport> {
+    let with_path =
+        |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
+    if let Some(dir) = path.parent().filter(|dir| !dir.exists()) {
+        let mut builder = fs::DirBuilder::new();
+        builder
             .recursive(true)
             .mode(0o700)
-            .create(folder)
-            .map_err(named)?;
+            .create(dir)
+            .map_err(with_path)?;
     }
     let mut options = fs::OpenOptions::new();
     let mut file = options
@@ -92,92 +94,91 @@ pub fn add(text: &str, into: &Path) -> io::Result<Added> {
         .append(true)
         .create(true)
         .mode(0o600)
-        .open(into)
-        .map_err(named)?;
-    file.lock().map_err(named)?;
+        .open(path)
+        .map_err(with_path)?;
+    file.lock().map_err(with_path)?;
     let mut old = String::new();
-    file.seek(SeekFrom::Start(0)).map_err(named)?;
-    file.read_to_string(&mut old).map_err(named)?;
-    let (new, added) = compare(&old, text);
+    file.seek(SeekFrom::Start(0)).map_err(with_path)?;
+    file.read_to_string(&mut old).map_err(with_path)?;
+    let (new, added) = new_entries(&old, text);
     if !new.is_empty() {
-        let gap = if old.is_empty() || old.ends_with('\n') {
+        let separator = if old.is_empty() || old.ends_with('\n') {
             ""
         } else {
             "\n"
         };
-        file.write_all(format!("{gap}{new}").as_bytes())
-            .map_err(named)?;
-        file.sync_all().map_err(named)?;
+        file.write_all(format!("{separator}{new}").as_bytes())
+            .map_err(with_path)?;
+        file.sync_all().map_err(with_path)?;
     }
     Ok(added)
 }
 
-/// The names of a line, in the clear.
+/// Returns the host names of an entry.
 pub fn names(line: &str) -> impl Iterator<Item = &str> {
-    let entry = Entry::read(line);
+    let entry = KnownHost::parse(line);
     entry.into_iter().flat_map(|entry| entry.names.split(','))
 }
 
-/// What adding `line` comes to where `there` stands for its names already (as `ssh-keygen -F` finds it, hashed or not): it is known,
-/// or another key of its type is. None: it may be added.
-#[must_use]
-pub fn judge(line: &str, there: &str) -> Option<Added> {
-    let new = Entry::read(line)?;
-    let mut same_kind = there
+/// Compares `line` with the `existing` entries for its host, as printed by `ssh-keygen -F`.
+///
+/// Returns `None` if there is no key of the same type, so the line can be added.
+pub fn check_existing(line: &str, existing: &str) -> Option<KeyImport> {
+    let new = KnownHost::parse(line)?;
+    let mut same_kind = existing
         .lines()
-        .filter_map(Entry::read)
+        .filter_map(KnownHost::parse)
         .filter(|old| old.marker.is_empty() && old.kind == new.kind)
         .peekable();
     same_kind.peek()?;
     Some(if same_kind.all(|old| old.key == new.key) {
-        Added {
+        KeyImport {
             known: 1,
-            ..Added::default()
+            ..KeyImport::default()
         }
     } else {
-        Added {
-            differ: vec![new.names.to_owned()],
-            ..Added::default()
+        KeyImport {
+            conflicts: vec![new.names.to_owned()],
+            ..KeyImport::default()
         }
     })
 }
 
-/// The lines of `text` that `old` lacks and does not contradict.
-fn compare(old: &str, text: &str) -> (String, Added) {
-    let mut there: Vec<Entry> = old.lines().filter_map(Entry::read).collect();
-    let both = old.lines().chain(text.lines()).filter_map(Entry::read);
+/// Returns the lines of `text` that can be appended to `old`.
+fn new_entries(old: &str, text: &str) -> (String, KeyImport) {
+    let mut existing: Vec<KnownHost> = old.lines().filter_map(KnownHost::parse).collect();
+    let both = old.lines().chain(text.lines()).filter_map(KnownHost::parse);
     let revoked: Vec<&str> = both
         .filter(|entry| entry.marker == "@revoked")
         .map(|entry| entry.key)
         .collect();
-    let (mut new, mut done) = (String::new(), Added::default());
+    let (mut new, mut summary) = (String::new(), KeyImport::default());
     for (number, line) in text.lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let Some(entry) = Entry::read(line) else {
-            done.unreadable.push(number + 1);
+        let Some(entry) = KnownHost::parse(line) else {
+            summary.invalid_lines.push(number + 1);
             continue;
         };
-        if there.iter().any(|one| one.is_same(&entry)) {
-            done.known += 1;
+        if existing.iter().any(|candidate| candidate.is_same(&entry)) {
+            summary.known += 1;
         } else if entry.marker.is_empty()
             && (revoked.contains(&entry.key) || entry.names.contains(['*', '?']))
-            || there.iter().any(|one| one.contradicts(&entry))
+            || existing.iter().any(|candidate| candidate.conflicts_with(&entry))
         {
-            // Revoked, for everybody, or another key than the one that stands there: for a person to see to.
-            done.differ.push(entry.names.to_owned());
+            summary.conflicts.push(entry.names.to_owned());
         } else {
             new.extend([line, "\n"]);
-            there.push(entry);
-            done.added += 1;
+            existing.push(entry);
+            summary.added += 1;
         }
     }
-    (new, done)
+    (new, summary)
 }
 
-/// The first of the files that `ssh -G` names for a host: where the operator's ssh itself would add a key.
+/// Returns the first `UserKnownHostsFile` in `ssh -G` output, where ssh itself would add a key.
 pub(super) fn first_file(settings: &str, home: &Path) -> Option<PathBuf> {
     let line = settings
         .lines()
@@ -187,7 +188,7 @@ pub(super) fn first_file(settings: &str, home: &Path) -> Option<PathBuf> {
         .next()
         .filter(|file| *file != "none")?;
     Some(match file.strip_prefix("~/") {
-        Some(below) => home.join(below),
+        Some(relative) => home.join(relative),
         None => PathBuf::from(file),
     })
 }
@@ -208,50 +209,50 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_goes_to_the_end_and_what_is_known_is_not_doubled() {
+    fn appends_only_new_entries() {
         let (_dir, path) = file(OLD.trim_end());
         let text =
             format!("# a comment\n\n{OLD}s02 ssh-ed25519 AAAAtwo\n@revoked * ssh-rsa AAAAbad\n");
         let added = add(&text, &path).unwrap();
         assert_eq!((added.added, added.known), (2, 2));
-        let wanted = format!("{OLD}s02 ssh-ed25519 AAAAtwo\n@revoked * ssh-rsa AAAAbad\n");
-        assert_eq!(fs::read_to_string(&path).unwrap(), wanted);
-        assert_eq!(add(&text, &path).unwrap().added, 0, "twice is once");
+        let expected = format!("{OLD}s02 ssh-ed25519 AAAAtwo\n@revoked * ssh-rsa AAAAbad\n");
+        assert_eq!(fs::read_to_string(&path).unwrap(), expected);
+        assert_eq!(add(&text, &path).unwrap().added, 0, "adding must be idempotent");
     }
 
     #[test]
-    fn a_key_that_differs_is_named_and_nothing_is_replaced() {
+    fn reports_conflicting_key_without_replacing_it() {
         let (_dir, path) = file(OLD);
         let text = "10.0.0.1 ssh-ed25519 AAAAother\n10.0.0.1 ecdsa-sha2-nistp256 AAAAmore\n";
         let added = add(text, &path).unwrap();
         assert_eq!(
-            (added.differ, added.added),
+            (added.conflicts, added.added),
             (vec!["10.0.0.1".to_owned()], 1)
         );
         assert!(!fs::read_to_string(&path).unwrap().contains("AAAAother"));
     }
 
     #[test]
-    fn a_revoked_key_and_a_name_for_everybody_are_left_to_a_person() {
+    fn skips_revoked_keys_and_wildcards() {
         let (_dir, path) = file("@revoked * ssh-ed25519 AAAAgone\n");
         let text = "s01 ssh-ed25519 AAAAgone\n*.lab ssh-ed25519 AAAAall\ns02 ssh-ed25519 AAAAtwo\n@revoked * ssh-ed25519 AAAAtwo\n";
         let added = add(text, &path).unwrap();
-        assert_eq!(added.differ, ["s01", "*.lab", "s02"]);
+        assert_eq!(added.conflicts, ["s01", "*.lab", "s02"]);
         let now = fs::read_to_string(&path).unwrap();
         let revoked = "@revoked * ssh-ed25519 AAAAgone\n@revoked * ssh-ed25519 AAAAtwo\n";
-        assert_eq!(now, revoked, "what is revoked is the only news");
+        assert_eq!(now, revoked, "only the revocation should be added");
     }
 
     #[test]
-    fn a_line_that_is_no_entry_is_named_by_its_number() {
+    fn reports_malformed_line_numbers() {
         let (_dir, path) = file("");
         let text = "s01 ssh-ed25519 AAAAone\nnonsense\ns02 ssh-ed25519 not-base64!\n@other s03 ssh-rsa AAAAx\n";
         let added = add(text, &path).unwrap();
-        assert_eq!((added.added, added.unreadable), (1, vec![2, 3, 4]));
+        assert_eq!((added.added, added.invalid_lines), (1, vec![2, 3, 4]));
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_made_for_its_owner_alone() {
+    fn creates_file_with_private_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(".ssh/known_hosts");
         add("s01 ssh-ed25519 AAAAone\n", &path).unwrap();
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_operators_file_is_the_first_that_ssh_names() {
+    fn uses_first_user_known_hosts_file() {
         let settings = "user ops\nuserknownhostsfile ~/.ssh/fleet /etc/other\n";
         let found = first_file(settings, Path::new("/home/ops"));
         assert_eq!(found, Some(PathBuf::from("/home/ops/.ssh/fleet")));

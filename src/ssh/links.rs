@@ -1,5 +1,4 @@
-//! The connections that are open: one per server at most, warm ones kept, each with its limits.
-//! Must never try a server again by itself that showed another host key than the known one.
+//! Keeps at most one SSH connection per server, and limits concurrent logins and sessions.
 
 use std::{
     collections::HashMap,
@@ -20,248 +19,243 @@ use tokio::{
 
 use super::{
     TransportError,
-    client::{THROUGH, leads_through_another},
+    client::{MAX_PROXIED_LOGINS, uses_proxy},
     control::ControlDir,
-    master::Master,
+    master::SshConnection,
     trouble,
 };
-use crate::fleet::{Access, Server, ServerName, TroubleKind};
+use crate::fleet::{SshAccess, Server, ServerName, ConnectErrorKind};
 
-/// Commands at once on one server. sshd's `MaxSessions` is 10 by default, and refuses the eleventh.
-const COMMANDS: usize = 8;
-/// Logins at once: a login is some 50 ms of CPU on both sides.
-const CONNECTS: usize = 64;
-/// So long a login at the server in between may take: with it the last of sixty probes has its turn before it is given up (15 s).
-const AT_THE_DOOR: Duration = Duration::from_millis(1500);
-/// Connections kept without work; 1.3 MiB of memory each. Fifty looks a second (`pace`) that log in anew would cost more than two CPUs.
-const WARM: usize = 512;
+/// Per server. sshd's `MaxSessions` defaults to 10.
+const MAX_SESSIONS: usize = 8;
+/// Concurrent logins. Each costs about 50 ms of CPU on both sides.
+const MAX_LOGINS: usize = 64;
+/// Time allowed for the login to a jump host. Short enough for 60 queued probes to start within
+/// their 15 s timeout.
+const PROXY_LOGIN_TIME: Duration = Duration::from_millis(1500);
+/// Each idle connection uses 1.3 MiB. Logging in for each of 50 probes per second would use more
+/// than two CPUs.
+const MAX_IDLE_CONNECTIONS: usize = 512;
 
-/// All connections of this process.
+/// All SSH connections of this process.
 #[derive(Debug)]
-pub(super) struct Links {
+pub(super) struct ConnectionPool {
     config: Option<PathBuf>,
     control: ControlDir,
-    by_server: Mutex<HashMap<ServerName, Arc<Link>>>,
-    /// How servers are reached by now, whatever whoever asks still believes.
-    by_now: Mutex<HashMap<ServerName, Access>>,
-    connects: Semaphore,
-    /// Logins whose way leads through another server.
-    through: Semaphore,
+    by_server: Mutex<HashMap<ServerName, Arc<HostConnection>>>,
+    /// The latest connection settings, which override those passed by callers.
+    current_access: Mutex<HashMap<ServerName, SshAccess>>,
+    logins: Semaphore,
+    /// Limits logins through jump hosts.
+    proxied_logins: Semaphore,
     clock: AtomicU64,
 }
 
-/// What is known of the way to one server.
+/// Connection state for one server.
 #[derive(Debug)]
-struct Link {
-    access: Access,
-    commands: Arc<Semaphore>,
-    master: tokio::sync::Mutex<Option<Arc<Master>>>,
-    failed: Mutex<Option<(Instant, TransportError)>>,
-    was_in: AtomicBool,
-    is_behind: OnceCell<bool>,
-    used: AtomicU64,
+struct HostConnection {
+    access: SshAccess,
+    sessions: Arc<Semaphore>,
+    connection: tokio::sync::Mutex<Option<Arc<SshConnection>>>,
+    last_failure: Mutex<Option<(Instant, TransportError)>>,
+    authenticated_before: AtomicBool,
+    is_proxied: OnceCell<bool>,
+    last_used: AtomicU64,
 }
 
-/// The right to run one command on a server.
+/// Permission to run one command on a connection.
 #[derive(Debug)]
-pub(super) struct Lane {
-    /// The connection.
-    pub(super) master: Arc<Master>,
-    /// Who logs in is not root and becomes it.
+pub(super) struct SessionPermit {
+    pub(super) connection: Arc<SshConnection>,
     pub(super) sudo: bool,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Links {
-    /// None yet. `config` is given to ssh as `-F`.
+impl ConnectionPool {
+    /// Creates an empty pool. `config` is passed to `ssh -F`.
     ///
     /// # Errors
-    /// When no directory for control sockets can be made.
+    /// If the control socket directory cannot be created.
     pub(super) fn new(config: Option<PathBuf>) -> io::Result<Self> {
         Ok(Self {
             config,
             control: ControlDir::new()?,
             by_server: Mutex::default(),
-            by_now: Mutex::default(),
-            connects: Semaphore::new(CONNECTS),
-            through: Semaphore::new(THROUGH),
+            current_access: Mutex::default(),
+            logins: Semaphore::new(MAX_LOGINS),
+            proxied_logins: Semaphore::new(MAX_PROXIED_LOGINS),
             clock: AtomicU64::new(0),
         })
     }
 
-    /// Everybody reaches the server so from now on.
-    pub(super) fn readdress(&self, server: &Server) {
-        let mut by_now = self.by_now.lock().unwrap_or_else(PoisonError::into_inner);
-        if by_now.get(&server.name) != Some(&server.access) {
-            by_now.insert(server.name.clone(), server.access.clone());
+    /// Uses the server's current connection settings for all later calls.
+    pub(super) fn update_access(&self, server: &Server) {
+        let mut current_access = self.current_access.lock().unwrap_or_else(PoisonError::into_inner);
+        if current_access.get(&server.name) != Some(&server.access) {
+            current_access.insert(server.name.clone(), server.access.clone());
         }
     }
 
-    /// The server as it is reached by now.
-    fn by_now(&self, server: &Server) -> Server {
-        let by_now = self.by_now.lock().unwrap_or_else(PoisonError::into_inner);
-        let access = by_now.get(&server.name).unwrap_or(&server.access);
+    fn with_current_access(&self, server: &Server) -> Server {
+        let current_access = self.current_access.lock().unwrap_or_else(PoisonError::into_inner);
+        let access = current_access.get(&server.name).unwrap_or(&server.access);
         Server {
             access: access.clone(),
             ..server.clone()
         }
     }
 
-    /// A turn on the server's connection, made when there is none.
-    ///
-    /// # Errors
-    /// Why there is no connection.
-    pub(super) async fn lane(&self, server: &Server) -> Result<Lane, TransportError> {
-        let server = &self.by_now(server);
-        let link = self.link(server);
-        let closed = |_| trouble::trouble(server, TroubleKind::Disconnected, "we are going down");
-        let turn = Arc::clone(&link.commands)
+    /// Waits for a free session, connecting first if necessary.
+    pub(super) async fn acquire(&self, server: &Server) -> Result<SessionPermit, TransportError> {
+        let server = &self.with_current_access(server);
+        let host = self.host(server);
+        let closed = |_| trouble::transport_error(server, ConnectErrorKind::Disconnected, "we are going down");
+        let permit = Arc::clone(&host.sessions)
             .acquire_owned()
             .await
             .map_err(closed)?;
-        let master = self.master(&link, server).await?;
-        Ok(Lane {
-            master,
-            sudo: server.access.becomes_root(),
-            _turn: turn,
+        let connection = self.get_or_connect(&host, server).await?;
+        Ok(SessionPermit {
+            connection,
+            sudo: server.access.needs_sudo(),
+            _permit: permit,
         })
     }
 
-    /// The server's connection, apart from the limit of commands: for forwards, which are none.
-    ///
-    /// # Errors
-    /// Why there is no connection.
-    pub(super) async fn connection(&self, server: &Server) -> Result<Arc<Master>, TransportError> {
-        let server = &self.by_now(server);
-        self.master(&self.link(server), server).await
+    /// Returns the connection without taking a session. Port forwards do not count against
+    /// `MaxSessions`.
+    pub(super) async fn connection(&self, server: &Server) -> Result<Arc<SshConnection>, TransportError> {
+        let server = &self.with_current_access(server);
+        self.get_or_connect(&self.host(server), server).await
     }
 
-    /// Closes the server's connection and forgets what it failed with.
-    pub(super) fn forget(&self, server: &ServerName) {
+    /// Closes the server's connection and clears its last error.
+    pub(super) fn reset(&self, server: &ServerName) {
         self.locked().remove(server);
     }
 
-    /// Gives up a connection that does not answer, unless there is another one already.
-    pub(super) async fn close(&self, server: &Server, gone: &Arc<Master>) {
-        let link = self.link(&self.by_now(server));
-        let mut slot = link.master.lock().await;
+    /// Drops a dead connection unless it has already been replaced.
+    pub(super) async fn close(&self, server: &Server, dead: &Arc<SshConnection>) {
+        let host = self.host(&self.with_current_access(server));
+        let mut slot = host.connection.lock().await;
         if slot
             .as_ref()
-            .is_some_and(|master| Arc::ptr_eq(master, gone))
+            .is_some_and(|connection| Arc::ptr_eq(connection, dead))
         {
             *slot = None;
         }
     }
 
-    async fn master(&self, link: &Link, server: &Server) -> Result<Arc<Master>, TransportError> {
-        let asked = Instant::now();
-        link.used.store(
+    async fn get_or_connect(&self, host: &HostConnection, server: &Server) -> Result<Arc<SshConnection>, TransportError> {
+        let requested_at = Instant::now();
+        host.last_used.store(
             self.clock.fetch_add(1, Ordering::Relaxed),
             Ordering::Relaxed,
         );
-        let mut slot = link.master.lock().await;
-        if let Some(master) = slot.as_ref().filter(|master| master.is_alive()) {
-            return Ok(Arc::clone(master));
+        let mut slot = host.connection.lock().await;
+        if let Some(connection) = slot.as_ref().filter(|connection| connection.is_alive()) {
+            return Ok(Arc::clone(connection));
         }
         *slot = None;
-        link.refuse_again(asked)?;
-        let closed = |_| trouble::trouble(server, TroubleKind::Disconnected, "we are going down");
+        host.check_last_failure(requested_at)?;
+        let closed = |_| trouble::transport_error(server, ConnectErrorKind::Disconnected, "we are going down");
         let config = self.config.as_deref();
-        let is_behind = || leads_through_another(&server.access, config);
-        let through = if *link.is_behind.get_or_init(is_behind).await {
-            Some(self.through.acquire().await.map_err(closed)?)
+        let is_proxied = || uses_proxy(&server.access, config);
+        let proxy_permit = if *host.is_proxied.get_or_init(is_proxied).await {
+            Some(self.proxied_logins.acquire().await.map_err(closed)?)
         } else {
             None
         };
-        let _turn = self.connects.acquire().await.map_err(closed)?;
-        let was_in = link.was_in.load(Ordering::Relaxed);
+        let _permit = self.logins.acquire().await.map_err(closed)?;
+        let authenticated_before = host.authenticated_before.load(Ordering::Relaxed);
         let socket = self.control.socket();
-        let mut login = pin!(Master::connect(server, config, socket, was_in));
-        let made = if let Ok(made) = timeout(AT_THE_DOOR, &mut login).await {
-            made
+        let mut login = pin!(SshConnection::connect(server, config, socket, authenticated_before));
+        let result = if let Ok(result) = timeout(PROXY_LOGIN_TIME, &mut login).await {
+            result
         } else {
-            // The other server has let us in by now: who waits for one that is off holds up nobody.
-            drop(through);
+            // The jump host login should be done. Release the permit so that an offline target does
+            // not block others.
+            drop(proxy_permit);
             login.await
         };
-        match made {
-            Ok(master) => {
-                link.was_in.store(true, Ordering::Relaxed);
-                let master = Arc::new(master);
-                *slot = Some(Arc::clone(&master));
-                self.cool();
-                Ok(master)
+        match result {
+            Ok(connection) => {
+                host.authenticated_before.store(true, Ordering::Relaxed);
+                let connection = Arc::new(connection);
+                *slot = Some(Arc::clone(&connection));
+                self.evict_idle();
+                Ok(connection)
             }
             Err(error) => {
-                *link.failed() = Some((Instant::now(), error.clone()));
+                *host.last_failure() = Some((Instant::now(), error.clone()));
                 Err(error)
             }
         }
     }
 
-    fn link(&self, server: &Server) -> Arc<Link> {
-        let mut links = self.locked();
-        let known = links.get(&server.name);
-        if let Some(link) = known.filter(|link| link.access == server.access) {
-            return Arc::clone(link);
+    fn host(&self, server: &Server) -> Arc<HostConnection> {
+        let mut hosts = self.locked();
+        let known = hosts.get(&server.name);
+        if let Some(host) = known.filter(|host| host.access == server.access) {
+            return Arc::clone(host);
         }
-        let link = Arc::new(Link {
+        let host = Arc::new(HostConnection {
             access: server.access.clone(),
-            commands: Arc::new(Semaphore::new(COMMANDS)),
-            master: tokio::sync::Mutex::default(),
-            failed: Mutex::default(),
-            was_in: AtomicBool::new(false),
-            is_behind: OnceCell::new(),
-            used: AtomicU64::new(0),
+            sessions: Arc::new(Semaphore::new(MAX_SESSIONS)),
+            connection: tokio::sync::Mutex::default(),
+            last_failure: Mutex::default(),
+            authenticated_before: AtomicBool::new(false),
+            is_proxied: OnceCell::new(),
+            last_used: AtomicU64::new(0),
         });
-        links.insert(server.name.clone(), Arc::clone(&link));
-        link
+        hosts.insert(server.name.clone(), Arc::clone(&host));
+        host
     }
 
-    /// Closes connections without work, down to what may stay warm: some of all. Looks go round, so that of those that were not used for
-    /// longest the next one needed would always be the one just closed.
-    fn cool(&self) {
-        let links = self.locked();
-        let mut warm: Vec<_> = links
+    /// Closes idle connections above the limit, chosen pseudo-randomly. Probes are round-robin, so
+    /// LRU would always evict the one needed next.
+    fn evict_idle(&self) {
+        let hosts = self.locked();
+        let mut open: Vec<_> = hosts
             .values()
-            .filter_map(|link| {
+            .filter_map(|host| {
                 Some((
-                    link.used.load(Ordering::Relaxed),
-                    link.master.try_lock().ok()?,
+                    host.last_used.load(Ordering::Relaxed),
+                    host.connection.try_lock().ok()?,
                 ))
             })
             .filter(|(_, slot)| slot.is_some())
             .collect();
-        let surplus = warm.len().saturating_sub(WARM);
-        // Scattered by the golden ratio (Knuth, The Art of Computer Programming 3, 6.4).
-        warm.sort_by_key(|(used, _)| used.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-        let idle = |slot: &Option<Arc<Master>>| {
+        let surplus = open.len().saturating_sub(MAX_IDLE_CONNECTIONS);
+        // Fibonacci hashing (Knuth, The Art of Computer Programming 3, 6.4).
+        open.sort_by_key(|(last_used, _)| last_used.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+        let idle = |slot: &Option<Arc<SshConnection>>| {
             slot.as_ref()
-                .is_some_and(|master| Arc::strong_count(master) == 1)
+                .is_some_and(|connection| Arc::strong_count(connection) == 1)
         };
-        for (_, slot) in warm.iter_mut().filter(|(_, slot)| idle(slot)).take(surplus) {
+        for (_, slot) in open.iter_mut().filter(|(_, slot)| idle(slot)).take(surplus) {
             **slot = None;
         }
     }
 
-    fn locked(&self) -> std::sync::MutexGuard<'_, HashMap<ServerName, Arc<Link>>> {
+    fn locked(&self) -> std::sync::MutexGuard<'_, HashMap<ServerName, Arc<HostConnection>>> {
         self.by_server
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Link {
-    fn failed(&self) -> std::sync::MutexGuard<'_, Option<(Instant, TransportError)>> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
+impl HostConnection {
+    fn last_failure(&self) -> std::sync::MutexGuard<'_, Option<(Instant, TransportError)>> {
+        self.last_failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who waited while a login failed gets that answer, instead of waiting for the next. A changed host key is
-    /// the answer for good.
-    fn refuse_again(&self, asked: Instant) -> Result<(), TransportError> {
-        match self.failed().as_ref() {
-            Some((_, error)) if error.kind == TroubleKind::HostKeyChanged => Err(error.clone()),
-            Some((at, error)) if *at > asked => Err(error.clone()),
+    /// Returns the last error if the host key changed, or if a login failed while this caller was
+    /// waiting.
+    fn check_last_failure(&self, requested_at: Instant) -> Result<(), TransportError> {
+        match self.last_failure().as_ref() {
+            Some((_, error)) if error.kind == ConnectErrorKind::HostKeyChanged => Err(error.clone()),
+            Some((at, error)) if *at > requested_at => Err(error.clone()),
             _ => Ok(()),
         }
     }

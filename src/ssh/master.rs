@@ -1,5 +1,6 @@
-//! One connection: an `ssh` process of our own that logs in and lets commands through its control socket.
-//! Must never ask a question, accept a host key that is not known, or follow the user's configuration in starting commands and forwards.
+//! One SSH connection: an OpenSSH control master process and its socket.
+//!
+//! It never prompts, and ignores commands and port forwards in the user's SSH configuration.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,12 +21,12 @@ use tokio::{
 };
 
 use super::{TransportError, client, spawn, trouble};
-use crate::fleet::{Access, Server, TroubleKind};
+use crate::fleet::{SshAccess, Server, ConnectErrorKind};
 
-/// From the first packet to the login; ssh's own limit (5 s) covers only the connection and the first line.
-const LOGIN: Duration = Duration::from_secs(30);
-/// What ssh must be told whatever the user's configuration says. `UpdateHostKeys` would let 64 processes at once
-/// rewrite one known_hosts; at `DEBUG1` ssh says which host key it met.
+/// Covers authentication too. `ConnectTimeout` only covers the TCP connection and banner.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Options that override the user's configuration. `UpdateHostKeys` would let 64 processes rewrite
+/// `known_hosts` at once. `DEBUG1` makes ssh log the host key.
 const OPTIONS: [&str; 13] = [
     "BatchMode=yes",
     "StrictHostKeyChecking=yes",
@@ -42,93 +43,91 @@ const OPTIONS: [&str; 13] = [
     "LogLevel=DEBUG1",
 ];
 
-/// A living connection. Dropping it ends its process.
+/// An authenticated connection. Dropping it kills the ssh process.
 #[derive(Debug)]
-pub(super) struct Master {
-    /// What commands and forwards go through.
+pub(super) struct SshConnection {
     pub(super) session: Arc<Session>,
-    /// The fingerprint of the host key that it met (`SHA256:…`).
+    /// Host key fingerprint (`SHA256:…`).
     pub(super) host_key: Option<String>,
-    words: Arc<Words>,
+    log: Arc<StderrLog>,
     socket: PathBuf,
     _process: Child,
 }
 
-impl Master {
-    /// Logs in at `server`.
+impl SshConnection {
+    /// Connects and authenticates.
     ///
     /// # Errors
-    /// By kind, with ssh's own words and a hint. `was_in_before` tells a refused login from a lost key.
+    /// Classified from ssh's stderr. With `authenticated_before`, a rejected login is
+    /// `CredentialsLost`.
     pub(super) async fn connect(
         server: &Server,
         config: Option<&Path>,
         socket: PathBuf,
-        was_in_before: bool,
+        authenticated_before: bool,
     ) -> Result<Self, TransportError> {
-        let own = client::stays().await;
-        let command = command(&server.access, config, &socket, own);
-        let no_ssh = |error: std::io::Error| {
-            trouble::trouble(server, TroubleKind::Unreachable, &format!("ssh: {error}"))
+        let extra_option = client::no_fork_option().await;
+        let command = master_command(&server.access, config, &socket, extra_option);
+        let spawn_error = |error: std::io::Error| {
+            trouble::transport_error(server, ConnectErrorKind::Unreachable, &format!("ssh: {error}"))
         };
-        let mut process = spawn::spawn(command).await.map_err(no_ssh)?;
-        let words = Arc::new(Words::default());
-        let listening = process
+        let mut process = spawn::spawn(command).await.map_err(spawn_error)?;
+        let log = Arc::new(StderrLog::default());
+        let reader = process
             .stderr
             .take()
-            .map(|said| tokio::spawn(listen(said, Arc::clone(&words))));
-        match timeout(LOGIN, logged_in(&mut process, &socket)).await {
+            .map(|stderr| tokio::spawn(capture_stderr(stderr, Arc::clone(&log))));
+        match timeout(LOGIN_TIMEOUT, wait_for_login(&mut process, &socket)).await {
             Ok(true) => {}
             Ok(false) => {
-                // A jump host's process may hold standard error open: do not wait for its end.
-                if let Some(listening) = listening {
-                    drop(timeout(Duration::from_secs(1), listening).await);
+                // A `ProxyJump` child may keep stderr open, so bound the wait.
+                if let Some(reader) = reader {
+                    drop(timeout(Duration::from_secs(1), reader).await);
                 }
-                return Err(trouble::of_connect(server, &words.said(), was_in_before));
+                return Err(trouble::classify_connect(server, &log.text(), authenticated_before));
             }
             Err(_) => {
-                let line = format!("the login timed out after {} s", LOGIN.as_secs());
-                return Err(trouble::trouble(server, TroubleKind::Unreachable, &line));
+                let line = format!("the login timed out after {} s", LOGIN_TIMEOUT.as_secs());
+                return Err(trouble::transport_error(server, ConnectErrorKind::Unreachable, &line));
             }
         }
         Ok(Self {
             session: Arc::new(Session::resume_mux(socket.clone().into_boxed_path(), None)),
-            host_key: words.host_key(),
-            words,
+            host_key: log.host_key(),
+            log,
             socket,
             _process: process,
         })
     }
 
-    /// True until its process has ended.
+    /// Returns whether the ssh process is still running.
     pub(super) fn is_alive(&self) -> bool {
-        !self.words.over.load(Ordering::Acquire)
+        !self.log.closed.load(Ordering::Acquire)
     }
 
-    /// True when its process answers at its socket: the connection stands, as far as this side can know.
-    pub(super) async fn answers(&self) -> bool {
+    /// Returns whether the control socket responds. This does not contact the server.
+    pub(super) async fn is_responsive(&self) -> bool {
         let check = timeout(Duration::from_secs(2), self.session.check());
-        self.is_alive() && check.await.is_ok_and(|answer| answer.is_ok())
+        self.is_alive() && check.await.is_ok_and(|result| result.is_ok())
     }
 
-    /// What ssh said last, for people.
-    pub(super) fn last_words(&self) -> String {
-        let said = self.words.said();
-        said.lines()
+    pub(super) fn last_error(&self) -> String {
+        let stderr = self.log.text();
+        stderr.lines()
             .last()
             .unwrap_or("the connection ended")
             .to_owned()
     }
 }
 
-impl Drop for Master {
+impl Drop for SshConnection {
     fn drop(&mut self) {
-        // A killed ssh leaves its socket.
+        // ssh does not remove its socket when killed.
         drop(std::fs::remove_file(&self.socket));
     }
 }
 
-/// The master's command line. The user's configuration is read; what the inventory says goes before it.
-fn command(access: &Access, config: Option<&Path>, socket: &Path, own: Option<&str>) -> Command {
+fn master_command(access: &SshAccess, config: Option<&Path>, socket: &Path, extra_option: Option<&str>) -> Command {
     let mut command = Command::new("ssh");
     command
         .stdin(Stdio::null())
@@ -136,17 +135,17 @@ fn command(access: &Access, config: Option<&Path>, socket: &Path, own: Option<&s
         .stderr(Stdio::piped())
         .args(["-M", "-N", "-T", "-a", "-x", "-S"])
         .arg(socket);
-    for option in OPTIONS.into_iter().chain(own) {
+    for option in OPTIONS.into_iter().chain(extra_option) {
         command.args(["-o", option]);
     }
     destination(command.as_std_mut(), access, config);
     command
 }
 
-/// Says where to, and as whom: the inventory's word where there is one.
+/// Appends the configuration file, port, user, key and host to an ssh command line.
 pub(super) fn destination<'a>(
     command: &'a mut std::process::Command,
-    access: &Access,
+    access: &SshAccess,
     config: Option<&Path>,
 ) -> &'a mut std::process::Command {
     if let Some(config) = config {
@@ -161,12 +160,13 @@ pub(super) fn destination<'a>(
     if let Some(key) = &access.key_file {
         command.arg("-i").arg(key);
     }
-    // A host that begins with `-` is a host all the same.
+    // `--` keeps the host from being parsed as an option.
     command.arg("--").arg(&access.host)
 }
 
-/// Waits for the socket, which ssh makes once it is logged in; false when ssh ends before.
-async fn logged_in(process: &mut Child, socket: &Path) -> bool {
+/// Waits for the control socket, which ssh creates after authenticating. Returns false if ssh exits
+/// first.
+async fn wait_for_login(process: &mut Child, socket: &Path) -> bool {
     loop {
         if UnixStream::connect(socket).await.is_ok() {
             return true;
@@ -178,52 +178,52 @@ async fn logged_in(process: &mut Child, socket: &Path) -> bool {
     }
 }
 
-/// What a master has said so far.
+/// Captured stderr of a control master.
 #[derive(Debug, Default)]
-struct Words {
-    /// The last lines, and the host key's fingerprint.
-    heard: Mutex<(Vec<String>, Option<String>)>,
-    over: AtomicBool,
+struct StderrLog {
+    /// The most recent non-debug lines, and the host key fingerprint.
+    state: Mutex<(Vec<String>, Option<String>)>,
+    closed: AtomicBool,
 }
 
-impl Words {
-    /// Enough for a warning of a changed host key (13 lines) between two jump hosts' words.
-    const KEPT: usize = 40;
+impl StderrLog {
+    /// Fits the 13-line host key warning plus output from two jump hosts.
+    const MAX_LINES: usize = 40;
 
-    fn hear(&self, line: &str) {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+    fn push(&self, line: &str) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(debug) = line.strip_prefix("debug1: ") {
             if let Some(key) = debug.strip_prefix("Server host key: ") {
-                heard.1 = key.split_whitespace().nth(1).map(str::to_owned);
+                state.1 = key.split_whitespace().nth(1).map(str::to_owned);
             }
             return;
         }
-        if heard.0.len() == Self::KEPT {
-            heard.0.remove(0);
+        if state.0.len() == Self::MAX_LINES {
+            state.0.remove(0);
         }
-        heard.0.push(line.chars().take(400).collect());
+        state.0.push(line.chars().take(400).collect());
     }
 
-    fn said(&self) -> String {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.0.join("\n")
+    fn text(&self) -> String {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.0.join("\n")
     }
 
     fn host_key(&self) -> Option<String> {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.1.clone()
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.1.clone()
     }
 }
 
-/// Reads standard error to its end: it would fill its pipe, and its end is the connection's.
-async fn listen(said: ChildStderr, words: Arc<Words>) {
-    let mut said = BufReader::new(said);
+/// Drains stderr so that ssh never blocks on it. EOF means the connection has closed.
+async fn capture_stderr(stderr: ChildStderr, log: Arc<StderrLog>) {
+    let mut stderr = BufReader::new(stderr);
     let mut line = Vec::new();
-    while said.read_until(b'\n', &mut line).await.is_ok_and(|n| n > 0) {
-        words.hear(String::from_utf8_lossy(&line).trim_end());
+    while stderr.read_until(b'\n', &mut line).await.is_ok_and(|n| n > 0) {
+        log.push(String::from_utf8_lossy(&line).trim_end());
         line.clear();
     }
-    words.over.store(true, Ordering::Release);
+    log.closed.store(true, Ordering::Release);
 }
 
 #[cfg(test)]
@@ -231,14 +231,14 @@ mod tests {
     use super::*;
     use crate::ssh::fixture;
 
-    fn arguments(access: &Access, config: Option<&Path>) -> Vec<String> {
-        let command = command(access, config, Path::new("/run/c/1"), None);
+    fn arguments(access: &SshAccess, config: Option<&Path>) -> Vec<String> {
+        let command = master_command(access, config, Path::new("/run/c/1"), None);
         let args = command.as_std().get_args();
         args.map(|arg| arg.to_string_lossy().into_owned()).collect()
     }
 
     #[test]
-    fn what_the_inventory_does_not_say_is_the_users_configuration_to_say() {
+    fn unset_values_defer_to_ssh_config() {
         let args = arguments(&fixture::server("s01").access, None);
         for option in ["-p", "-l", "-i", "-F"] {
             assert!(!args.iter().any(|arg| arg == option), "{args:?}");
@@ -248,28 +248,28 @@ mod tests {
     }
 
     #[test]
-    fn what_the_inventory_says_goes_before_the_users_configuration() {
+    fn inventory_overrides_ssh_config() {
         let mut access = fixture::server("s01").access;
         access.port = Some(2222);
         access.user = Some("ops".to_owned());
         access.key_file = Some("/keys/a b".into());
         let args = arguments(&access, Some(Path::new("/etc/pd.conf"))).join("|");
-        for wanted in ["-p|2222", "-l|ops", "-i|/keys/a b", "-F|/etc/pd.conf"] {
-            assert!(args.contains(wanted), "{args}");
+        for expected in ["-p|2222", "-l|ops", "-i|/keys/a b", "-F|/etc/pd.conf"] {
+            assert!(args.contains(expected), "{args}");
         }
     }
 
     #[test]
-    fn the_host_key_is_heard_and_debugging_words_are_not_kept() {
-        let words = Words::default();
+    fn log_extracts_host_key_and_drops_debug_lines() {
+        let log = StderrLog::default();
         for line in [
             "debug1: Server host key: ssh-ed25519 SHA256:abc",
             "debug1: x",
             "Banner",
         ] {
-            words.hear(line);
+            log.push(line);
         }
-        assert_eq!(words.host_key().as_deref(), Some("SHA256:abc"));
-        assert_eq!(words.said(), "Banner");
+        assert_eq!(log.host_key().as_deref(), Some("SHA256:abc"));
+        assert_eq!(log.text(), "Banner");
     }
 }

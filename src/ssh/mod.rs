@@ -1,5 +1,6 @@
-//! The door out: scripts and probes over SSH.
-//! Must never decide anything, never run what is not in `assets/`, and never accept an unknown host key.
+//! SSH transport: connection pooling, remote execution and host probes.
+//!
+//! Only scripts from `assets/` are run, and unknown host keys are never accepted.
 
 mod client;
 mod control;
@@ -26,10 +27,10 @@ use std::{fmt, future::Future};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
-pub use self::trouble::trouble;
-use crate::fleet::{BootId, Epoch, FleetId, Script, Server, ServerName, TroubleKind};
+pub use self::trouble::transport_error;
+use crate::fleet::{BootId, Epoch, FleetId, Script, Server, ServerName, ConnectErrorKind};
 
-/// The name of one piece of remote work: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB`.
+/// Name of a transient systemd unit: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct UnitName(pub String);
@@ -40,66 +41,63 @@ impl fmt::Display for UnitName {
     }
 }
 
-/// What is to be seen of a unit on its server.
+/// The outcome of following a unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitState {
-    /// It left a result: its exit code and the boot that it ran in.
     Finished {
         /// The script's exit code.
         code: i32,
-        /// The boot in which it ended.
+        /// The boot during which it exited.
         boot: BootId,
     },
-    /// Neither unit nor result: it never ran, or the server was rebooted. Unknown, so check.
+    /// There is no unit or result: it never ran, or the server rebooted. Only a check can tell what
+    /// was applied.
     Absent,
 }
 
-/// How a check ended.
+/// Exit code and output of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
-    /// The script's exit code.
+pub struct ScriptOutput {
     pub code: i32,
-    /// Its output, for people; at most the last 64 KiB.
+    /// The last 64 KiB of stdout and stderr combined.
     pub output: String,
 }
 
-/// A raw probe's text and the clock difference's base.
+/// Unparsed output of the probe script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProbeText {
-    /// What the probe printed.
+pub struct ProbeOutput {
     pub text: String,
-    /// The host key's fingerprint that the connection was made with, when it is known.
+    /// Fingerprint of the connection's host key.
     pub host_key: Option<String>,
 }
 
-/// Why a server could not be talked to. Always worth another try, but for the kinds that say so.
+/// A failure to run a command on a server. Retryable unless the host key changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct TransportError {
-    /// What kind.
-    pub kind: TroubleKind,
-    /// For people, with a `hint:`.
+    pub kind: ConnectErrorKind,
     pub text: String,
 }
 
-/// Talks to servers. Implementations: OpenSSH, and the simulation.
+/// Runs scripts on servers. Implemented by [`openssh::OpenSsh`] and the simulator.
 pub trait Transport: Send + Sync + 'static {
-    /// Runs a check (or any script that changes nothing) and waits for its answer.
+    /// Runs a read-only script and waits for it to exit.
     fn check(
         &self,
         server: &Server,
         script: &Script,
-    ) -> impl Future<Output = Result<Answer, TransportError>> + Send;
+    ) -> impl Future<Output = Result<ScriptOutput, TransportError>> + Send;
 
-    /// Runs a script whose output is a secret. An answer other than exit code 0 is an error of kind
-    /// `Unreadable` whose text holds standard error only.
+    /// Runs a script that prints a secret. A non-zero exit is an `InvalidResponse` error that
+    /// quotes only stderr.
     fn fetch(
         &self,
         server: &Server,
         script: &Script,
     ) -> impl Future<Output = Result<SecretString, TransportError>> + Send;
 
-    /// Starts a unit that outlives the connection. Starting one that is there already is no error and starts nothing.
+    /// Starts a unit that survives the loss of the connection. Does nothing if the unit already
+    /// exists.
     fn start(
         &self,
         server: &Server,
@@ -107,59 +105,59 @@ pub trait Transport: Send + Sync + 'static {
         script: &Script,
     ) -> impl Future<Output = Result<(), TransportError>> + Send;
 
-    /// Follows a unit until it ends or is absent, handing over each line of its output from line `from` (0-based) on.
+    /// Streams a unit's output from line `from` (0-based) until it exits or is found absent.
     fn follow(
         &self,
         server: &Server,
         unit: &UnitName,
         from: u64,
-        line: &mut (dyn FnMut(String) + Send),
+        on_line: &mut (dyn FnMut(String) + Send),
     ) -> impl Future<Output = Result<UnitState, TransportError>> + Send;
 
-    /// Starts a unit and follows it from its first line: [`Self::start`] and [`Self::follow`] in one, and in one
-    /// round trip where the implementation can. Only for a unit whose start is committed: after a crash, a unit
-    /// that may have run before is followed, not run.
+    /// Combines [`Self::start`] and [`Self::follow`], in one round trip if possible.
+    ///
+    /// The start must already be in the journal. After a crash, use `follow` for a unit that may
+    /// have run.
     fn run(
         &self,
         server: &Server,
         unit: &UnitName,
         script: &Script,
-        line: &mut (dyn FnMut(String) + Send),
+        on_line: &mut (dyn FnMut(String) + Send),
     ) -> impl Future<Output = Result<UnitState, TransportError>> + Send {
         async move {
             self.start(server, unit, script).await?;
-            self.follow(server, unit, 0, line).await
+            self.follow(server, unit, 0, on_line).await
         }
     }
 
-    /// Ends units that still run, and removes them and their files. For units whose result is committed, or
-    /// that have outlived their deadline. Units that are not there are no error.
-    fn forget(
+    /// Stops units and deletes their files, ignoring missing ones. Call it once their results are
+    /// in the journal or they have timed out.
+    fn remove_units(
         &self,
         server: &Server,
         units: &[UnitName],
     ) -> impl Future<Output = Result<(), TransportError>> + Send;
 
-    /// One round trip: facts and usage.
+    /// Runs the probe script. Parse the output with [`probe::parse`].
     fn probe(
         &self,
         server: &Server,
-    ) -> impl Future<Output = Result<ProbeText, TransportError>> + Send;
+    ) -> impl Future<Output = Result<ProbeOutput, TransportError>> + Send;
 
-    /// A server is reached so from now on, also by what began before that and still waits for it: addresses are corrected while steps wait.
-    fn readdress(&self, server: &Server) {
+    /// Applies new connection settings, including for steps that are retrying with an older copy of
+    /// `server`.
+    fn update_access(&self, server: &Server) {
         let _ = server;
     }
 
-    /// Forgets that the server showed another host key than the known one: it may be tried again.
-    /// Until then every call answers `HostKeyChanged` without trying.
-    fn retrust(&self, server: &ServerName) {
+    /// Allows connecting again after `HostKeyChanged`. Until then, every call fails immediately.
+    fn clear_host_key_error(&self, server: &ServerName) {
         let _ = server;
     }
 }
 
-/// The name of a unit (PROTOCOL.md section 4). The epoch is not part of it: a later captain finds the same unit.
-#[must_use]
+/// Builds a unit name. It omits the epoch so that a later captain finds the same unit.
 pub fn unit_name(fleet: &FleetId, run: u64, step: u32, attempt: u32, verb: &str) -> UnitName {
     UnitName(format!(
         "pooldeck-{}-{run}-{step}-{attempt}-{verb}",
@@ -167,8 +165,7 @@ pub fn unit_name(fleet: &FleetId, run: u64, step: u32, attempt: u32, verb: &str)
     ))
 }
 
-/// A captain's term and fleet as every fenced script gets them.
-#[must_use]
+/// Returns the variables that scripts compare with the server's claim.
 pub fn fence_env(fleet: &FleetId, epoch: Epoch) -> [(String, String); 2] {
     [
         ("POOLDECK_FLEET".to_owned(), fleet.0.clone()),

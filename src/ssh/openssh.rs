@@ -1,5 +1,4 @@
-//! `Transport` by the operator's own ssh.
-//! Must never start anything on a server but what `assets/` holds, and never follow a unit with more than one command.
+//! The [`Transport`] implementation that uses the system's OpenSSH client.
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -7,132 +6,135 @@ use jiff::Timestamp;
 use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{sleep, timeout};
 
-pub use super::options::Options;
+pub use super::options::SshOptions;
 use super::{
-    Answer, ProbeText, Transport, TransportError, UnitName, UnitState,
-    exchange::{Exchange, NotBegun, new_mark},
-    links::Links,
+    ScriptOutput, ProbeOutput, Transport, TransportError, UnitName, UnitState,
+    exchange::{RemoteCommand, SessionError, new_marker},
+    links::ConnectionPool,
     remote, scripts, spawn,
-    strange::StrangeKeys,
+    strange::UntrustedHostKeys,
     trouble,
 };
-use crate::fleet::{Script, Server, ServerName, TroubleKind, Verb, script::exit};
+use crate::fleet::{Script, Server, ServerName, ConnectErrorKind, ScriptVerb, script::exit};
 
-/// Seconds that a check, a fetch or a probe may take on its server.
-const LIMIT: u64 = 30;
-/// What the way there and back may add to that: a login and a slow link.
-const WAY: u64 = 45;
-/// Of longer output the end is kept.
-const OUTPUT: usize = 64 * 1024;
-/// A probe or a secret longer than this is none.
-const LARGEST: usize = 1024 * 1024;
+/// Server-side timeout for a check, fetch or probe.
+const SCRIPT_TIMEOUT_SECS: u64 = 30;
+/// Extra time allowed for login and a slow network.
+const NETWORK_GRACE_SECS: u64 = 45;
+/// Longer output is truncated from the start.
+const MAX_OUTPUT_BYTES: usize = 64 * 1024;
+/// Size limit for probe output and fetched secrets.
+const MAX_FETCH_BYTES: usize = 1024 * 1024;
 
-/// Talks to servers by OpenSSH, keeping its connections.
+/// Runs scripts over pooled OpenSSH connections.
 #[derive(Debug)]
 pub struct OpenSsh {
-    pub(super) links: Links,
+    pub(super) connections: ConnectionPool,
     config: Option<PathBuf>,
-    strange: StrangeKeys,
-    units: String,
+    untrusted_keys: UntrustedHostKeys,
+    unit_dir: String,
     scripts: fn(&str) -> Option<&'static str>,
 }
 
 impl OpenSsh {
-    /// Without any connection yet. Raises this process' limit of open files.
+    /// Creates the transport and raises the process's open file limit. Connections are opened on
+    /// demand.
     ///
     /// # Errors
-    /// When no directory for control sockets can be made.
-    pub fn new(options: Options) -> io::Result<Self> {
-        spawn::raise_open_files();
+    /// If the control socket directory cannot be created.
+    pub fn new(options: SshOptions) -> io::Result<Self> {
+        spawn::raise_open_file_limit();
         Ok(Self {
-            links: Links::new(options.config.clone())?,
+            connections: ConnectionPool::new(options.config.clone())?,
             config: options.config,
-            strange: StrangeKeys::default(),
-            units: options.units,
+            untrusted_keys: UntrustedHostKeys::default(),
+            unit_dir: options.unit_dir,
             scripts: options.scripts,
         })
     }
 
-    /// Begins a command of these texts on the server's connection, or on a new one where that has died.
-    pub(super) async fn begin<'a>(
+    /// Starts a shell that runs `fragments`, reconnecting if necessary.
+    pub(super) async fn start_command<'a>(
         &self,
         server: &'a Server,
         variables: &[(&str, &str)],
-        texts: &[&str],
-    ) -> Result<Exchange<'a>, TransportError> {
-        let mark = new_mark();
-        let root = [("ROOT", self.units.as_str()), ("MARK", &mark)];
-        let message = remote::message(&mark, &[&root, variables].concat(), texts);
+        fragments: &[&str],
+    ) -> Result<RemoteCommand<'a>, TransportError> {
+        let marker = new_marker();
+        let root = [("ROOT", self.unit_dir.as_str()), ("MARK", &marker)];
+        let message = remote::message(&marker, &[&root, variables].concat(), fragments);
         let mut last = String::new();
-        // The first connection may have died unnoticed while it was idle; a full server has room in a moment.
+        // Retry: an idle connection may have died unnoticed, and sessions free up quickly.
         for wait in [0, 50, 100, 200, 400].map(Duration::from_millis) {
             sleep(wait).await;
-            let lane = self.links.lane(server).await?;
-            match Exchange::begin(server, lane, mark.clone(), &message).await {
-                Ok(exchange) => return Ok(exchange),
-                Err(NotBegun::Full) => {
+            let permit = self.connections.acquire(server).await?;
+            match RemoteCommand::start(server, permit, marker.clone(), &message).await {
+                Ok(command) => return Ok(command),
+                Err(SessionError::SessionLimit) => {
                     "its sshd has no session free (`MaxSessions`)".clone_into(&mut last);
                 }
-                Err(NotBegun::Gone(master)) => {
-                    last = master.last_words();
-                    self.links.close(server, &master).await;
+                Err(SessionError::Disconnected(connection)) => {
+                    last = connection.last_error();
+                    self.connections.close(server, &connection).await;
                 }
             }
         }
-        Err(trouble::trouble(server, TroubleKind::Disconnected, &last))
+        Err(trouble::transport_error(server, ConnectErrorKind::Disconnected, &last))
     }
 
-    /// Runs a text that ends with the mark and an exit code, within the time limit.
-    async fn ask(
+    /// Runs `fragments` with a timeout. Returns the exit code, stdout, stderr and host key
+    /// fingerprint.
+    async fn execute(
         &self,
         server: &Server,
         variables: &[(&str, &str)],
-        texts: &[&str],
-        bound: usize,
+        fragments: &[&str],
+        max_bytes: usize,
     ) -> Result<(i32, Vec<u8>, String, Option<String>), TransportError> {
-        let limit = Duration::from_secs(LIMIT + WAY);
-        let whole = async {
-            let exchange = self.begin(server, variables, texts).await?;
-            let host_key = exchange.host_key();
-            let (code, output, said) = exchange.answer(bound).await?;
-            Ok((code, output, said, host_key))
+        let limit = Duration::from_secs(SCRIPT_TIMEOUT_SECS + NETWORK_GRACE_SECS);
+        let run = async {
+            let command = self.start_command(server, variables, fragments).await?;
+            let host_key = command.host_key();
+            let (code, output, stderr) = command.wait(max_bytes).await?;
+            Ok((code, output, stderr, host_key))
         };
-        timeout(limit, whole).await.unwrap_or_else(|_| {
-            let line = format!("no answer within {} s", limit.as_secs());
-            Err(trouble::trouble(server, TroubleKind::Disconnected, &line))
+        timeout(limit, run).await.unwrap_or_else(|_| {
+            let cause = format!("no answer within {} s", limit.as_secs());
+            Err(trouble::transport_error(server, ConnectErrorKind::Disconnected, &cause))
         })
     }
 
-    async fn ask_script(
+    async fn execute_script(
         &self,
         server: &Server,
         script: &Script,
-        merged: bool,
-        bound: usize,
+        merge_stderr: bool,
+        max_bytes: usize,
     ) -> Result<(i32, Vec<u8>, String, Option<String>), TransportError> {
-        let text = self.text(server, script)?;
-        let limit = LIMIT.to_string();
+        let text = self.render(server, script)?;
+        let limit = SCRIPT_TIMEOUT_SECS.to_string();
         let variables = [
-            ("VERB", script.verb.word()),
+            ("VERB", script.verb.as_str()),
             ("LIMIT", &limit),
             ("SCRIPT", &text),
             ("SECRET", secret(script)),
         ];
-        let merge = if merged { "exec 2>&1" } else { "" };
-        self.ask(
+        let merge = if merge_stderr { "exec 2>&1" } else { "" };
+        self.execute(
             server,
             &variables,
-            &[merge, remote::PROXIES, remote::ASK],
-            bound,
+            &[merge, remote::PROXIES, remote::EXEC],
+            max_bytes,
         )
         .await
     }
 
-    /// The text that a script's name, variables and library make. The time is that of the sending: a job is made long before its last check.
-    pub(super) fn text(&self, server: &Server, script: &Script) -> Result<String, TransportError> {
-        let text = scripts::text(self.scripts, script).ok_or_else(|| {
-            let line = format!("there is no script `{}`", script.name);
-            trouble::trouble(server, TroubleKind::Unreadable, &line)
+    /// Assembles the script text. `POOLDECK_NOW` is set here because a job can be created long
+    /// before it is sent.
+    pub(super) fn render(&self, server: &Server, script: &Script) -> Result<String, TransportError> {
+        let text = scripts::render(self.scripts, script).ok_or_else(|| {
+            let cause = format!("there is no script `{}`", script.name);
+            trouble::transport_error(server, ConnectErrorKind::InvalidResponse, &cause)
         })?;
         let now = Timestamp::now().as_second();
         Ok(format!("export POOLDECK_NOW={now}\n{text}"))
@@ -140,10 +142,10 @@ impl OpenSsh {
 }
 
 impl Transport for OpenSsh {
-    async fn check(&self, server: &Server, script: &Script) -> Result<Answer, TransportError> {
-        let (code, output, ..) = self.ask_script(server, script, true, OUTPUT).await?;
+    async fn check(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
+        let (code, output, ..) = self.execute_script(server, script, true, MAX_OUTPUT_BYTES).await?;
         let output = String::from_utf8_lossy(&output).into_owned();
-        Ok(Answer { code, output })
+        Ok(ScriptOutput { code, output })
     }
 
     async fn fetch(
@@ -151,23 +153,23 @@ impl Transport for OpenSsh {
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        let (code, output, said, _) = self.ask_script(server, script, false, LARGEST).await?;
-        let unreadable = |line: &str| trouble::trouble(server, TroubleKind::Unreadable, line);
+        let (code, output, stderr, _) = self.execute_script(server, script, false, MAX_FETCH_BYTES).await?;
+        let invalid = |cause: &str| trouble::transport_error(server, ConnectErrorKind::InvalidResponse, cause);
         if code != exit::OK {
-            let last = said
+            let last = stderr
                 .lines()
                 .rev()
-                .find(|line| !line.is_empty() && !line.starts_with("hint:"));
-            let line = format!(
+                .find(|cause| !cause.is_empty() && !cause.starts_with("hint:"));
+            let cause = format!(
                 "{} ended with {code}: {}",
                 script.name,
                 last.unwrap_or("no words")
             );
-            return Err(unreadable(&line));
+            return Err(invalid(&cause));
         }
         String::from_utf8(output)
             .map(SecretString::from)
-            .map_err(|_| unreadable(&format!("what {} printed is no text", script.name)))
+            .map_err(|_| invalid(&format!("what {} printed is no text", script.name)))
     }
 
     async fn start(
@@ -176,7 +178,7 @@ impl Transport for OpenSsh {
         unit: &UnitName,
         script: &Script,
     ) -> Result<(), TransportError> {
-        self.unit(server, unit, Some(script), None, &mut |_| {})
+        self.start_or_follow(server, unit, Some(script), None, &mut |_| {})
             .await
             .map(drop)
     }
@@ -186,9 +188,9 @@ impl Transport for OpenSsh {
         server: &Server,
         unit: &UnitName,
         from: u64,
-        line: &mut (dyn FnMut(String) + Send),
+        on_line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        let state = self.unit(server, unit, None, Some(from), line).await?;
+        let state = self.start_or_follow(server, unit, None, Some(from), on_line).await?;
         Ok(state.unwrap_or(UnitState::Absent))
     }
 
@@ -197,47 +199,47 @@ impl Transport for OpenSsh {
         server: &Server,
         unit: &UnitName,
         script: &Script,
-        line: &mut (dyn FnMut(String) + Send),
+        on_line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        let state = self.unit(server, unit, Some(script), Some(0), line).await?;
+        let state = self.start_or_follow(server, unit, Some(script), Some(0), on_line).await?;
         Ok(state.unwrap_or(UnitState::Absent))
     }
 
-    async fn forget(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
+    async fn remove_units(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
         if units.is_empty() {
             return Ok(());
         }
         let names: Vec<&str> = units.iter().map(|unit| unit.0.as_str()).collect();
         let variables = [("UNITS", &*names.join(" "))];
-        self.ask(server, &variables, &[remote::FORGET], OUTPUT)
+        self.execute(server, &variables, &[remote::REMOVE], MAX_OUTPUT_BYTES)
             .await
             .map(drop)
     }
 
-    async fn probe(&self, server: &Server) -> Result<ProbeText, TransportError> {
-        let script = Script::new("probe", Verb::Check);
-        let asked = self.ask_script(server, &script, false, LARGEST).await;
-        let (_, output, _, host_key) = match asked {
-            Err(error) if error.kind == TroubleKind::HostKeyUnknown => {
-                return Err(self.strange.name(server, self.config.clone(), error).await);
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
+        let script = Script::new("probe", ScriptVerb::Check);
+        let result = self.execute_script(server, &script, false, MAX_FETCH_BYTES).await;
+        let (_, output, _, host_key) = match result {
+            Err(error) if error.kind == ConnectErrorKind::HostKeyUnknown => {
+                return Err(self.untrusted_keys.annotate(server, self.config.clone(), error).await);
             }
-            asked => asked?,
+            result => result?,
         };
         let text = String::from_utf8_lossy(&output).into_owned();
-        Ok(ProbeText { text, host_key })
+        Ok(ProbeOutput { text, host_key })
     }
 
-    fn readdress(&self, server: &Server) {
-        self.links.readdress(server);
+    fn update_access(&self, server: &Server) {
+        self.connections.update_access(server);
     }
 
-    fn retrust(&self, server: &ServerName) {
-        self.links.forget(server);
-        self.strange.forget(server);
+    fn clear_host_key_error(&self, server: &ServerName) {
+        self.connections.reset(server);
+        self.untrusted_keys.invalidate(server);
     }
 }
 
-/// What stands on a script's standard input; empty when there is nothing.
+/// Returns the script's stdin, which is empty if it has no secret.
 pub(super) fn secret(script: &Script) -> &str {
     script
         .secret

@@ -1,55 +1,56 @@
-//! The texts that a server's shell is given: `assets/transport/` with its variables before it.
-//! Must never put a secret where `ps` shows it: everything goes over standard input.
+//! Builds the remote shell's command line and input from `assets/transport/`.
+//!
+//! Scripts and variables are sent on stdin, so secrets never appear in `ps`.
 
-/// `proxies.sh`: what a script is told of the way out; before `ask.sh` and `start.sh`.
+/// Loads the HTTP proxy variables. Sent before [`EXEC`] and [`START`].
 pub(super) const PROXIES: &str = include_str!("../../assets/transport/proxies.sh");
-/// `ask.sh`: runs a script that changes nothing.
-pub(super) const ASK: &str = include_str!("../../assets/transport/ask.sh");
-/// `start.sh`: starts a unit once.
+/// Runs a read-only script.
+pub(super) const EXEC: &str = include_str!("../../assets/transport/ask.sh");
+/// Starts a unit unless it exists.
 pub(super) const START: &str = include_str!("../../assets/transport/start.sh");
-/// `follow.sh`: follows a unit.
+/// Streams a unit's output and result.
 pub(super) const FOLLOW: &str = include_str!("../../assets/transport/follow.sh");
-/// `forget.sh`: removes units.
-pub(super) const FORGET: &str = include_str!("../../assets/transport/forget.sh");
-/// `unit.sh`: what a unit runs.
+/// Stops and removes units.
+pub(super) const REMOVE: &str = include_str!("../../assets/transport/forget.sh");
+/// The wrapper that runs inside a unit.
 pub(super) const UNIT: &str = include_str!("../../assets/transport/unit.sh");
 
-/// Reads a text of a length that stands before it, runs it, and leaves standard input open for it. It contains nothing
-/// that bash, dash, zsh, fish and csh read in different ways, because the user's login shell reads it first.
-const LOAD: &str = r#"read -r n && s=$(head -c "$n") && eval "$s""#;
+/// Evaluates a length-prefixed script and leaves stdin open for it. The login shell parses this
+/// first, so it avoids anything that bash, dash, zsh, fish and csh treat differently.
+const LOADER: &str = r#"read -r n && s=$(head -c "$n") && eval "$s""#;
 
-/// The command line for a server: as the one who logged in, or as root by sudo.
+/// Returns the remote command line.
 pub(super) fn command(sudo: bool) -> String {
     if sudo {
-        format!("sudo -n sh -c '{LOAD}'")
+        format!("sudo -n sh -c '{LOADER}'")
     } else {
-        format!("sh -c '{LOAD}'")
+        format!("sh -c '{LOADER}'")
     }
 }
 
-/// What is written to the command's standard input: the text's length, variables and texts; `mark` is printed first,
-/// so that whatever a login shell prints before it can be told from an answer.
-pub(super) fn message(mark: &str, variables: &[(&str, &str)], texts: &[&str]) -> String {
-    let mut body = format!("printf '%s\\n' {}\n", quoted(mark));
+/// Builds the stdin for [`command`]. The script prints `marker` first, to separate its output from
+/// the login shell's.
+pub(super) fn message(marker: &str, variables: &[(&str, &str)], fragments: &[&str]) -> String {
+    let mut body = format!("printf '%s\\n' {}\n", quoted(marker));
     for (key, value) in variables {
         assign(&mut body, key, value);
     }
-    for text in texts {
+    for text in fragments {
         body.push_str(text);
         body.push('\n');
     }
     format!("{}\n{body}", body.len())
 }
 
-/// Writes `export KEY='value'` lines. Keys stand outside of quotes, and come out of a store that others write as well: what is no name of
-/// ours is left out.
+/// Renders `export KEY='value'` lines. Keys are unquoted and come from a shared store, so anything
+/// but `POOLDECK_[A-Z0-9_]*` is dropped to prevent injection.
 pub(super) fn exports<'a>(env: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
     let mut text = String::new();
-    let is_ours = |key: &str| {
-        let plain = |c: u8| c.is_ascii_uppercase() || c.is_ascii_digit() || c == b'_';
-        key.starts_with("POOLDECK_") && key.bytes().all(plain)
+    let is_valid_key = |key: &str| {
+        let allowed = |c: u8| c.is_ascii_uppercase() || c.is_ascii_digit() || c == b'_';
+        key.starts_with("POOLDECK_") && key.bytes().all(allowed)
     };
-    for (key, value) in env.into_iter().filter(|(key, _)| is_ours(key)) {
+    for (key, value) in env.into_iter().filter(|(key, _)| is_valid_key(key)) {
         text.push_str("export ");
         assign(&mut text, key, value);
     }
@@ -66,7 +67,7 @@ fn assign(text: &mut String, key: &str, value: &str) {
     ]);
 }
 
-/// A word for sh that means exactly `value`.
+/// Quotes `value` for a POSIX shell.
 fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }
@@ -96,20 +97,20 @@ mod tests {
     }
 
     #[test]
-    fn a_value_arrives_as_it_was_whatever_is_in_it() {
+    fn quoting_preserves_special_characters() {
         let nasty = "it's $HOME `id` \\ \"x\"\nline two\t* !";
-        let said = run(&message("m", &[("V", nasty)], &["printf %s \"$V\""]));
-        assert_eq!(said, format!("m\n{nasty}"));
+        let output = run(&message("m", &[("V", nasty)], &["printf %s \"$V\""]));
+        assert_eq!(output, format!("m\n{nasty}"));
     }
 
     #[test]
-    fn what_follows_the_text_is_left_for_the_text_to_read() {
+    fn script_can_read_remaining_stdin() {
         let input = message("m", &[], &["read -r rest; printf %s \"$rest\""]) + "the rest\n";
         assert_eq!(run(&input), "m\nthe rest");
     }
 
     #[test]
-    fn the_command_line_is_read_alike_by_every_login_shell() {
+    fn command_line_is_portable_across_login_shells() {
         for sudo in [false, true] {
             let line = command(sudo);
             assert_eq!(line.matches('\'').count(), 2, "{line}");

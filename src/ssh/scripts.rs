@@ -1,12 +1,11 @@
-//! The step scripts as they are sent: variables, the two libraries, the step's file, and the call.
-//! Must never hold a script that is not a file in `assets/steps/`.
+//! Assembles a script from `assets/steps/` with its variables and shared libraries.
 
 use super::remote;
 use crate::fleet::Script;
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => {
-        /// The text of a file in `assets/steps/` by its name without `.sh`.
+        /// Returns the source of `assets/steps/NAME.sh`.
         #[must_use]
         pub fn file(name: &str) -> Option<&'static str> {
             match name {
@@ -49,10 +48,9 @@ files!(
     "witness",
 );
 
-/// The whole text for a server; none when there is no such script. The probe stands alone: it needs no claim, and runs
-/// on servers that never heard of us.
-#[must_use]
-pub fn text(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option<String> {
+/// Returns the complete script text, or `None` for an unknown script. The probe omits the libraries
+/// because it also runs on unclaimed servers.
+pub fn render(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option<String> {
     let step = file(script.name)?;
     let exports = remote::exports(&script.env);
     if script.name == "probe" {
@@ -64,25 +62,26 @@ pub fn text(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option<S
     ))
 }
 
-/// A script for an `ssh` that is not the captain's: the command line, and what is written to its standard input, which stays open for the
-/// script. Its output begins after a line that is `mark`. None when there is no such script.
-#[must_use]
-pub fn for_ssh(script: &Script, sudo: bool, mark: &str) -> Option<(String, String)> {
-    let verb = format!("set -- {}", script.verb.word());
-    let text = text(file, script)?;
-    let message = remote::message(mark, &[], &[&verb, &text]);
+/// Returns the remote command line and stdin for running a script with a plain `ssh`, or `None` for
+/// an unknown script.
+///
+/// The script's output starts after a line equal to `marker`.
+pub fn for_ssh(script: &Script, sudo: bool, marker: &str) -> Option<(String, String)> {
+    let verb = format!("set -- {}", script.verb.as_str());
+    let text = render(file, script)?;
+    let message = remote::message(marker, &[], &[&verb, &text]);
     Some((remote::command(sudo), message))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fleet::Verb, plan::Action};
+    use crate::{fleet::ScriptVerb, plan::Action};
 
     #[test]
     fn every_action_has_its_script() {
         for action in Action::ALL {
-            let text = text(file, &Script::new(action.script(), Verb::Apply));
+            let text = render(file, &Script::new(action.script(), ScriptVerb::Apply));
             assert!(text.is_some(), "{action:?}");
         }
         for fetched in ["token", "kubeconfig"] {
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_of_the_folder_is_known() {
+    fn every_script_file_is_embedded() {
         for entry in std::fs::read_dir("assets/steps").unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
@@ -102,16 +101,16 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_its_variables_the_library_the_file_and_the_call() {
-        let script = Script::new("release", Verb::Apply).with("POOLDECK_RUN", &"it's 7");
-        let text = text(file, &script).unwrap();
+    fn script_starts_with_exports_and_ends_with_main() {
+        let script = Script::new("release", ScriptVerb::Apply).with("POOLDECK_RUN", &"it's 7");
+        let text = render(file, &script).unwrap();
         assert!(text.starts_with("export POOLDECK_RUN='it'\\''s 7'\n"));
         assert!(text.ends_with("main \"$1\"\n"));
     }
 
     #[test]
-    fn the_probe_stands_alone() {
-        let text = text(file, &Script::new("probe", Verb::Check)).unwrap();
+    fn probe_omits_libraries() {
+        let text = render(file, &Script::new("probe", ScriptVerb::Check)).unwrap();
         assert_eq!(Some(text.as_str()), file("probe"));
     }
 }

@@ -1,5 +1,7 @@
-//! Starts ssh processes that die with us, and makes room for their files.
-//! Must never start one from a thread that may end before the process does: `PR_SET_PDEATHSIG` follows the thread.
+//! Spawns ssh processes that exit when pooldeck does.
+//!
+//! `PR_SET_PDEATHSIG` fires when the parent *thread* exits, so all of them are spawned from one
+//! long-lived thread.
 
 use std::{
     io,
@@ -14,57 +16,54 @@ use tokio::{
     sync::oneshot,
 };
 
-struct Job {
+struct SpawnRequest {
     command: Command,
     runtime: Handle,
-    answer: oneshot::Sender<io::Result<Child>>,
+    reply: oneshot::Sender<io::Result<Child>>,
 }
 
-/// Starts `command` from the one thread that lives as long as the process. The child is killed when it is
-/// dropped, and by the kernel when we die in whatever way.
-///
-/// # Errors
-/// What the operating system says: no such program, no more processes.
+/// Spawns `command`. The child is killed when it is dropped or this process dies.
 pub(super) async fn spawn(mut command: Command) -> io::Result<Child> {
-    static SPAWNER: OnceLock<mpsc::Sender<Job>> = OnceLock::new();
+    static SPAWNER: OnceLock<mpsc::Sender<SpawnRequest>> = OnceLock::new();
     command.kill_on_drop(true);
-    die_with_us(&mut command);
-    let (answer, answered) = oneshot::channel();
-    let job = Job {
+    kill_on_parent_exit(&mut command);
+    let (reply, response) = oneshot::channel();
+    let request = SpawnRequest {
         command,
         runtime: Handle::current(),
-        answer,
+        reply,
     };
-    let gone = || io::Error::other("the thread that starts ssh is gone");
+    let gone = || io::Error::other("the ssh spawner thread has exited");
     let spawner = SPAWNER.get_or_init(start_thread);
-    spawner.send(job).map_err(|_| gone())?;
-    answered.await.map_err(|_| gone())?
+    spawner.send(request).map_err(|_| gone())?;
+    response.await.map_err(|_| gone())?
 }
 
-fn start_thread() -> mpsc::Sender<Job> {
-    let (jobs, queue) = mpsc::channel::<Job>();
+fn start_thread() -> mpsc::Sender<SpawnRequest> {
+    let (requests, queue) = mpsc::channel::<SpawnRequest>();
     let thread = thread::Builder::new().name("ssh-masters".to_owned());
     let run = move || {
-        for mut job in queue {
-            let _inside = job.runtime.enter();
-            // tokio panics where the runtime is going down; this thread's end would be every master's end.
-            let child = catch_unwind(AssertUnwindSafe(|| job.command.spawn()));
-            let child = child.unwrap_or_else(|_| Err(io::Error::other("going down")));
-            // When nobody waits any more the child is dropped, and so killed.
-            drop(job.answer.send(child));
+        for mut request in queue {
+            let _guard = request.runtime.enter();
+            // tokio panics if the runtime is shutting down. Losing this thread would kill every
+            // connection.
+            let child = catch_unwind(AssertUnwindSafe(|| request.command.spawn()));
+            let child = child.unwrap_or_else(|_| Err(io::Error::other("shutting down")));
+            // If the caller has gone, the child is dropped and therefore killed.
+            drop(request.reply.send(child));
         }
     };
     if let Err(error) = thread.spawn(run) {
-        tracing::error!(%error, "no thread for ssh");
+        tracing::error!(%error, "failed to start the ssh spawner thread");
     }
-    jobs
+    requests
 }
 
 #[expect(
     unsafe_code,
     reason = "prctl between fork and exec; it is async-signal-safe"
 )]
-fn die_with_us(command: &mut Command) {
+fn kill_on_parent_exit(command: &mut Command) {
     unsafe {
         command.pre_exec(|| {
             if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM) == 0 {
@@ -76,9 +75,9 @@ fn die_with_us(command: &mut Command) {
     }
 }
 
-/// Raises the soft limit of open files to the hard one: each command needs four, and 1024 is the usual soft limit.
+/// Raises the soft limit on open files, usually 1024, to the hard limit. Each command uses four.
 #[expect(unsafe_code, reason = "getrlimit and setrlimit with a valid pointer")]
-pub(super) fn raise_open_files() {
+pub(super) fn raise_open_file_limit() {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,

@@ -1,5 +1,3 @@
-//! Host keys that nobody has trusted yet, as their servers show them: so that a person can compare them before anything else.
-//! Must never be believed, and never be written to a file of the operator's.
 
 use std::{
     collections::BTreeMap,
@@ -11,47 +9,46 @@ use std::{
 use super::{TransportError, trust};
 use crate::fleet::{Server, ServerName};
 
-/// A server that is installed anew shows another one; asking costs a connection.
-const ANEW: Duration = Duration::from_mins(5);
+/// A scan costs a connection, but a reinstall changes the key.
+const SCAN_CACHE_TTL: Duration = Duration::from_mins(5);
 
-/// What was shown, and when.
+/// Cache of the keys presented by untrusted servers. For display only.
 #[derive(Debug, Default)]
-pub(super) struct StrangeKeys(Mutex<BTreeMap<ServerName, (Instant, Option<String>)>>);
+pub(super) struct UntrustedHostKeys(Mutex<BTreeMap<ServerName, (Instant, Option<String>)>>);
 
-impl StrangeKeys {
-    /// The same trouble with the key that the server shows: `ED25519 SHA256:…`.
-    pub(super) async fn name(
+impl UntrustedHostKeys {
+    /// Adds the server's key (`ED25519 SHA256:…`) to a `HostKeyUnknown` error.
+    pub(super) async fn annotate(
         &self,
         server: &Server,
         config: Option<PathBuf>,
-        mut trouble: TransportError,
+        mut error: TransportError,
     ) -> TransportError {
-        let known = |it: &Self| {
-            let all = it.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let last = all.get(&server.name).filter(|(at, _)| at.elapsed() < ANEW);
-            last.map(|(_, shown)| shown.clone())
+        let cached = |it: &Self| {
+            let cache = it.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = cache.get(&server.name).filter(|(at, _)| at.elapsed() < SCAN_CACHE_TTL);
+            last.map(|(_, key)| key.clone())
         };
-        let shown = if let Some(shown) = known(self) {
-            shown
+        let key = if let Some(key) = cached(self) {
+            key
         } else {
             let asked = server.clone();
-            let asked = tokio::task::spawn_blocking(move || trust::show(&asked, config.as_deref()));
-            let shown = asked.await.ok().and_then(Result::ok);
-            let shown = shown.map(|it| format!("{} {}", it.kind, it.fingerprint));
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            all.insert(server.name.clone(), (Instant::now(), shown.clone()));
-            shown
+            let asked = tokio::task::spawn_blocking(move || trust::scan(&asked, config.as_deref()));
+            let key = asked.await.ok().and_then(Result::ok);
+            let key = key.map(|it| format!("{} {}", it.kind, it.fingerprint));
+            let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.insert(server.name.clone(), (Instant::now(), key.clone()));
+            key
         };
-        if let Some(shown) = shown {
-            let (what, hint) = trouble.text.split_once('\n').unwrap_or((&trouble.text, ""));
-            trouble.text = format!("{what}; it shows {shown}\n{hint}");
+        if let Some(key) = key {
+            let (what, hint) = error.text.split_once('\n').unwrap_or((&error.text, ""));
+            error.text = format!("{what}; it shows {key}\n{hint}");
         }
-        trouble
+        error
     }
 
-    /// Somebody has compared it: whatever it shows next is asked for again.
-    pub(super) fn forget(&self, server: &ServerName) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.remove(server);
+    pub(super) fn invalidate(&self, server: &ServerName) {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.remove(server);
     }
 }

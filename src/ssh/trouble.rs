@@ -1,119 +1,118 @@
-//! What went wrong, from what ssh said: a kind for decisions, a sentence and a hint for people.
-//! Must never guess a kind that is retried where the host key is in doubt.
+//! Converts the stderr of ssh and sudo into a [`TransportError`].
 
 use super::TransportError;
-use crate::fleet::{Server, TroubleKind};
+use crate::fleet::{Server, ConnectErrorKind};
 
-/// What ssh says, and the kind that it means; the first that is found counts.
-/// Texts of OpenSSH 8.4 to 10: sshconnect.c, sshconnect2.c, packet.c, and strerror(3) of connect(2).
-const SAYINGS: [(&str, TroubleKind); 20] = [
+/// The first match wins, so host key failures come before anything retryable.
+///
+/// Sources: sshconnect.c, sshconnect2.c and packet.c in OpenSSH 8.4 to 10, and connect(2).
+const PATTERNS: [(&str, ConnectErrorKind); 20] = [
     (
         "REMOTE HOST IDENTIFICATION HAS CHANGED",
-        TroubleKind::HostKeyChanged,
+        ConnectErrorKind::HostKeyChanged,
     ),
-    ("REVOKED HOST KEY DETECTED", TroubleKind::HostKeyChanged),
-    ("Host key verification failed", TroubleKind::HostKeyUnknown),
-    ("Permission denied (", TroubleKind::Authentication),
+    ("REVOKED HOST KEY DETECTED", ConnectErrorKind::HostKeyChanged),
+    ("Host key verification failed", ConnectErrorKind::HostKeyUnknown),
+    ("Permission denied (", ConnectErrorKind::Authentication),
     (
         "Too many authentication failures",
-        TroubleKind::Authentication,
+        ConnectErrorKind::Authentication,
     ),
     (
         "No supported authentication methods",
-        TroubleKind::Authentication,
+        ConnectErrorKind::Authentication,
     ),
-    ("Connection refused", TroubleKind::Refused),
-    ("Could not resolve hostname", TroubleKind::Unreachable),
-    ("timed out", TroubleKind::Unreachable),
-    ("No route to host", TroubleKind::Unreachable),
-    ("Network is unreachable", TroubleKind::Unreachable),
-    ("Connection reset", TroubleKind::Unreachable),
-    ("Connection closed", TroubleKind::Unreachable),
-    ("not responding", TroubleKind::Disconnected),
-    ("Unable to negotiate", TroubleKind::Unreadable),
-    ("Bad configuration option", TroubleKind::Unreadable),
-    ("Bad owner or permissions", TroubleKind::Unreadable),
-    ("Can't open user config file", TroubleKind::Unreadable),
-    ("Invalid format", TroubleKind::Unreadable),
-    ("error in libcrypto", TroubleKind::Unreadable),
+    ("Connection refused", ConnectErrorKind::Refused),
+    ("Could not resolve hostname", ConnectErrorKind::Unreachable),
+    ("timed out", ConnectErrorKind::Unreachable),
+    ("No route to host", ConnectErrorKind::Unreachable),
+    ("Network is unreachable", ConnectErrorKind::Unreachable),
+    ("Connection reset", ConnectErrorKind::Unreachable),
+    ("Connection closed", ConnectErrorKind::Unreachable),
+    ("not responding", ConnectErrorKind::Disconnected),
+    ("Unable to negotiate", ConnectErrorKind::InvalidResponse),
+    ("Bad configuration option", ConnectErrorKind::InvalidResponse),
+    ("Bad owner or permissions", ConnectErrorKind::InvalidResponse),
+    ("Can't open user config file", ConnectErrorKind::InvalidResponse),
+    ("Invalid format", ConnectErrorKind::InvalidResponse),
+    ("error in libcrypto", ConnectErrorKind::InvalidResponse),
 ];
 
-/// Why no connection came about, from everything that ssh wrote to its standard error.
-pub(super) fn of_connect(server: &Server, said: &str, was_in_before: bool) -> TransportError {
-    let found = SAYINGS
+/// Classifies a failed connection attempt.
+pub(super) fn classify_connect(server: &Server, stderr: &str, authenticated_before: bool) -> TransportError {
+    let found = PATTERNS
         .iter()
-        .find_map(|(words, kind)| Some((line_with(said, words)?, *kind)));
+        .find_map(|(pattern, kind)| Some((line_with(stderr, pattern)?, *kind)));
     let (line, kind) = found.unwrap_or_else(|| {
-        let last = said.lines().rev().find(|line| !line.trim().is_empty());
-        (last.unwrap_or("ssh said nothing"), TroubleKind::Unreachable)
+        let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
+        (last.unwrap_or("ssh said nothing"), ConnectErrorKind::Unreachable)
     });
     let kind = match kind {
-        TroubleKind::Authentication if was_in_before => TroubleKind::NeedsKey,
+        ConnectErrorKind::Authentication if authenticated_before => ConnectErrorKind::CredentialsLost,
         kind => kind,
     };
-    trouble(server, kind, line)
+    transport_error(server, kind, line)
 }
 
-/// Why a command on a living connection brought no answer, from its standard error.
-pub(super) fn of_command(server: &Server, said: &str) -> TransportError {
-    let sudo = said
+/// Classifies a command that gave no result although the connection is alive.
+pub(super) fn classify_command(server: &Server, stderr: &str) -> TransportError {
+    let sudo = stderr
         .lines()
         .find(|line| line.starts_with("sudo:") || line.contains("not in the sudoers file"))
-        .or_else(|| line_with(said, "sudo: not found"));
+        .or_else(|| line_with(stderr, "sudo: not found"));
     if let Some(line) = sudo {
-        return trouble(server, TroubleKind::SudoRefused, line);
+        return transport_error(server, ConnectErrorKind::SudoRefused, line);
     }
-    let last = said.lines().rev().find(|line| !line.trim().is_empty());
+    let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
     let last = last.unwrap_or("the command ended without an answer");
-    trouble(server, TroubleKind::Unreadable, last)
+    transport_error(server, ConnectErrorKind::InvalidResponse, last)
 }
 
-/// An error of that kind: what is wrong with whom, ssh's own words, and what to do next.
-#[must_use]
-pub fn trouble(server: &Server, kind: TroubleKind, line: &str) -> TransportError {
+/// Builds an error with the standard message and hint for `kind`.
+pub fn transport_error(server: &Server, kind: ConnectErrorKind, line: &str) -> TransportError {
     let name = &server.name;
     let host = &server.access.host;
     let line = line.trim().trim_end_matches('.');
     let what = match kind {
-        TroubleKind::Unreachable => "cannot be reached",
-        TroubleKind::Refused => "refuses ssh",
-        TroubleKind::Authentication => "refuses the login",
-        TroubleKind::NeedsKey => "refuses the login that it took before",
-        TroubleKind::HostKeyUnknown => "has a host key that is not known",
-        TroubleKind::HostKeyChanged => "shows another host key than the known one",
-        TroubleKind::SudoRefused => "refuses sudo",
-        TroubleKind::Disconnected => "was lost during the work",
-        TroubleKind::Unreadable => "cannot be understood",
-        TroubleKind::Stranger => "is another machine",
+        ConnectErrorKind::Unreachable => "cannot be reached",
+        ConnectErrorKind::Refused => "refuses ssh",
+        ConnectErrorKind::Authentication => "refuses the login",
+        ConnectErrorKind::CredentialsLost => "refuses the login that it took before",
+        ConnectErrorKind::HostKeyUnknown => "has a host key that is not known",
+        ConnectErrorKind::HostKeyChanged => "shows another host key than the known one",
+        ConnectErrorKind::SudoRefused => "refuses sudo",
+        ConnectErrorKind::Disconnected => "was lost during the work",
+        ConnectErrorKind::InvalidResponse => "cannot be understood",
+        ConnectErrorKind::MachineIdMismatch => "is another machine",
     };
     let hint = match kind {
-        TroubleKind::Unreachable => {
+        ConnectErrorKind::Unreachable => {
             format!("look whether it is on and whether `ssh {host}` works from here")
         }
-        TroubleKind::Refused => {
+        ConnectErrorKind::Refused => {
             "start sshd there, or look at `ansible_port` and the firewall".to_owned()
         }
-        TroubleKind::Authentication => format!(
+        ConnectErrorKind::Authentication => format!(
             "`ssh {host}` must log in without a question: look at `ansible_user`, your key and your agent (`ssh-add -l`)"
         ),
-        TroubleKind::NeedsKey => {
+        ConnectErrorKind::CredentialsLost => {
             "a key or agent went away: log in with your agent again, or add the key (`ssh-add`)"
                 .to_owned()
         }
-        TroubleKind::HostKeyUnknown => format!(
+        ConnectErrorKind::HostKeyUnknown => format!(
             "compare its fingerprint at the machine and run `pooldeck server trust {name}`, or import a file with `pooldeck inventory hosts import-keys FILE`"
         ),
-        TroubleKind::HostKeyChanged => format!(
+        ConnectErrorKind::HostKeyChanged => format!(
             "if it was installed anew, `pooldeck server trust {name}` says which old key goes first; if not, somebody may be in between"
         ),
-        TroubleKind::SudoRefused => {
+        ConnectErrorKind::SudoRefused => {
             "allow its user `NOPASSWD: ALL` in sudoers, or set `ansible_user: root`".to_owned()
         }
-        TroubleKind::Disconnected => "nothing to do: it is tried again".to_owned(),
-        TroubleKind::Unreadable => {
+        ConnectErrorKind::Disconnected => "nothing to do: it is tried again".to_owned(),
+        ConnectErrorKind::InvalidResponse => {
             format!("run `ssh {host} true` by hand and look at what it says")
         }
-        TroubleKind::Stranger => {
+        ConnectErrorKind::MachineIdMismatch => {
             format!("if it was replaced on purpose, run `pooldeck server forget {name}`")
         }
     };
@@ -123,9 +122,9 @@ pub fn trouble(server: &Server, kind: TroubleKind, line: &str) -> TransportError
     }
 }
 
-fn line_with<'a>(said: &'a str, words: &str) -> Option<&'a str> {
-    said.lines()
-        .find(|line| line.contains(words))
+fn line_with<'a>(stderr: &'a str, pattern: &str) -> Option<&'a str> {
+    stderr.lines()
+        .find(|line| line.contains(pattern))
         .map(|line| line.trim_matches(['@', ' ', '\r']))
 }
 
@@ -134,14 +133,14 @@ mod tests {
     use super::*;
     use crate::ssh::fixture;
 
-    fn kind(said: &str) -> TroubleKind {
-        of_connect(&fixture::server("s01"), said, false).kind
+    fn kind(stderr: &str) -> ConnectErrorKind {
+        classify_connect(&fixture::server("s01"), stderr, false).kind
     }
 
     #[test]
-    fn each_saying_of_ssh_means_one_kind() {
-        use TroubleKind as K;
-        for (said, wanted) in [
+    fn classifies_ssh_messages() {
+        use ConnectErrorKind as K;
+        for (stderr, expected) in [
             (
                 "ssh: connect to host 10.0.0.9 port 22: Connection refused",
                 K::Refused,
@@ -177,36 +176,36 @@ mod tests {
             ),
             (
                 "Unable to negotiate with 10.0.0.9 port 22: no matching key exchange",
-                K::Unreadable,
+                K::InvalidResponse,
             ),
         ] {
-            assert_eq!(kind(said), wanted, "{said}");
+            assert_eq!(kind(stderr), expected, "{stderr}");
         }
     }
 
     #[test]
-    fn a_login_that_worked_before_needs_a_key() {
-        let said = "ops@10.0.0.9: Permission denied (publickey).";
-        let error = of_connect(&fixture::server("s01"), said, true);
-        assert_eq!(error.kind, TroubleKind::NeedsKey);
+    fn rejection_after_successful_login_is_credentials_lost() {
+        let stderr = "ops@10.0.0.9: Permission denied (publickey).";
+        let error = classify_connect(&fixture::server("s01"), stderr, true);
+        assert_eq!(error.kind, ConnectErrorKind::CredentialsLost);
     }
 
     #[test]
-    fn every_text_names_the_server_and_ends_in_a_hint() {
-        use TroubleKind as K;
+    fn every_error_names_the_server_and_has_a_hint() {
+        use ConnectErrorKind as K;
         for kind in [
             K::Unreachable,
             K::Refused,
             K::Authentication,
-            K::NeedsKey,
+            K::CredentialsLost,
             K::HostKeyUnknown,
             K::HostKeyChanged,
             K::SudoRefused,
             K::Disconnected,
-            K::Unreadable,
-            K::Stranger,
+            K::InvalidResponse,
+            K::MachineIdMismatch,
         ] {
-            let text = trouble(&fixture::server("s01"), kind, "Words of ssh.").text;
+            let text = transport_error(&fixture::server("s01"), kind, "Words of ssh.").text;
             assert!(
                 text.starts_with("`s01` ") && text.contains("\nhint: "),
                 "{text}"
@@ -215,15 +214,15 @@ mod tests {
     }
 
     #[test]
-    fn what_sudo_says_is_a_refusal_of_sudo() {
+    fn classifies_sudo_failures() {
         let server = fixture::server("s01");
-        for said in [
+        for stderr in [
             "sudo: a password is required",
             "sh: 1: sudo: not found",
             "ops is not in the sudoers file.",
         ] {
-            assert_eq!(of_command(&server, said).kind, TroubleKind::SudoRefused);
+            assert_eq!(classify_command(&server, stderr).kind, ConnectErrorKind::SudoRefused);
         }
-        assert_eq!(of_command(&server, "oops").kind, TroubleKind::Unreadable);
+        assert_eq!(classify_command(&server, "oops").kind, ConnectErrorKind::InvalidResponse);
     }
 }

@@ -1,5 +1,4 @@
-//! The key that a server shows, asked for on the way that the operator's ssh takes, so that a person can compare it.
-//! Must never log in, and never write to the operator's files by itself.
+//! Fetches a server's host key, without logging in, so that an operator can verify and trust it.
 
 use std::{
     env, io,
@@ -8,49 +7,49 @@ use std::{
 };
 
 use super::{TransportError, known_hosts, master, trouble};
-use crate::fleet::{Server, TroubleKind};
+use crate::fleet::{Server, ConnectErrorKind};
 
-/// What a server showed.
+/// An unverified host key presented by a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shown {
-    /// `SHA256:…`, as `ssh-keygen -lf` prints it at the machine.
+pub struct HostKey {
+    /// `SHA256:…`, as printed by `ssh-keygen -lf`.
     pub fingerprint: String,
-    /// `ED25519`.
+    /// Key type, such as `ED25519`.
     pub kind: String,
-    /// The line for known_hosts, under the name that ssh will look for.
+    /// The `known_hosts` entry, under the name that ssh looks up.
     pub line: String,
-    /// The operator's ssh hashes names.
-    pub hashes: bool,
-    /// The operator's known_hosts file for this server.
+    /// Whether `HashKnownHosts` is enabled.
+    pub hash_names: bool,
+    /// The `known_hosts` file that applies to this server.
     pub file: PathBuf,
 }
 
-impl Shown {
-    /// Trusts it: adds the line to the operator's file.
+impl HostKey {
+    /// Adds the key to `known_hosts` unless it conflicts with an existing entry.
     ///
     /// # Errors
-    /// When the file cannot be written.
-    pub fn trust(&self) -> io::Result<known_hosts::Added> {
-        // Names are hashed with a salt each: only ssh-keygen finds what stands there for this one.
-        let there = known_hosts::names(&self.line).map(|name| {
+    /// If `ssh-keygen` cannot run or the file cannot be written.
+    pub fn trust(&self) -> io::Result<known_hosts::KeyImport> {
+        // Hashed names are salted, so use ssh-keygen to find existing entries.
+        let existing = known_hosts::names(&self.line).map(|name| {
             let mut keygen = Command::new("ssh-keygen");
             output(keygen.args(["-F", name, "-f"]).arg(&self.file))
         });
-        let there: Vec<(String, String)> = there.collect::<io::Result<_>>()?;
-        let there: String = there.into_iter().map(|(found, _)| found).collect();
-        match known_hosts::judge(&self.line, &there) {
+        let existing: Vec<(String, String)> = existing.collect::<io::Result<_>>()?;
+        let existing: String = existing.into_iter().map(|(found, _)| found).collect();
+        match known_hosts::check_existing(&self.line, &existing) {
             Some(added) => Ok(added),
-            None => known_hosts::add(&self.written()?, &self.file),
+            None => known_hosts::add(&self.entry()?, &self.file),
         }
     }
 
-    /// The line as the operator's ssh would write it.
-    fn written(&self) -> io::Result<String> {
-        if !self.hashes {
+    /// Returns the entry, hashed if `HashKnownHosts` is enabled.
+    fn entry(&self) -> io::Result<String> {
+        if !self.hash_names {
             return Ok(self.line.clone());
         }
-        let folder = tempfile::tempdir()?;
-        let file = folder.path().join("hashed");
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("hashed");
         std::fs::write(&file, &self.line)?;
         output(
             Command::new("ssh-keygen")
@@ -61,16 +60,18 @@ impl Shown {
     }
 }
 
-/// Asks `server` for its host key. It is not believed: whoever shows it to a person says so.
+/// Fetches the host key. Unlike `ssh-keyscan`, this honours the SSH configuration, including jump
+/// hosts.
 ///
 /// # Errors
-/// Why there was no key to see.
-pub fn show(server: &Server, config: Option<&Path>) -> Result<Shown, TransportError> {
-    let failed = |line: String| trouble::trouble(server, TroubleKind::Unreachable, &line);
-    let folder = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
-    let seen = folder.path().join("seen");
+/// If the server cannot be reached.
+pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, TransportError> {
+    let failed = |line: String| trouble::transport_error(server, ConnectErrorKind::Unreachable, &line);
+    let dir = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
+    let scratch_file = dir.path().join("seen");
     let mut ssh = Command::new("ssh");
-    // ssh writes the key that it met before it tries to log in, and with no method left it never does.
+    // ssh records the key before authenticating. With no authentication method enabled, it never
+    // logs in.
     for option in [
         "BatchMode=yes",
         "StrictHostKeyChecking=no",
@@ -85,66 +86,66 @@ pub fn show(server: &Server, config: Option<&Path>) -> Result<Shown, TransportEr
         ssh.args(["-o", option]);
     }
     ssh.arg("-o")
-        .arg(format!("UserKnownHostsFile={}", seen.display()));
-    let said = output(master::destination(&mut ssh, &server.access, config).arg("true"));
-    let said = said.map_err(|error| failed(format!("ssh: {error}")))?;
-    let line = std::fs::read_to_string(&seen).unwrap_or_default();
+        .arg(format!("UserKnownHostsFile={}", scratch_file.display()));
+    let result = output(master::destination(&mut ssh, &server.access, config).arg("true"));
+    let result = result.map_err(|error| failed(format!("ssh: {error}")))?;
+    let line = std::fs::read_to_string(&scratch_file).unwrap_or_default();
     if line.trim().is_empty() {
-        return Err(trouble::of_connect(server, &said.1, false));
+        return Err(trouble::classify_connect(server, &result.1, false));
     }
     let mut keygen = Command::new("ssh-keygen");
-    let print = output(keygen.args(["-l", "-f"]).arg(&seen));
-    let print = print
+    let listing = output(keygen.args(["-l", "-f"]).arg(&scratch_file));
+    let listing = listing
         .map_err(|error| failed(format!("ssh-keygen: {error}")))?
         .0;
     // `256 SHA256:… s01 (ED25519)`
-    let words: Vec<&str> = print
+    let fields: Vec<&str> = listing
         .lines()
         .next()
         .unwrap_or_default()
         .split_whitespace()
         .collect();
-    let [_, fingerprint, .., kind] = words[..] else {
-        return Err(failed(format!("ssh-keygen said `{}`", print.trim())));
+    let [_, fingerprint, .., kind] = fields[..] else {
+        return Err(failed(format!("ssh-keygen said `{}`", listing.trim())));
     };
-    let settings = settings(server, config).map_err(|error| failed(error.to_string()))?;
-    Ok(Shown {
+    let settings = effective_config(server, config).map_err(|error| failed(error.to_string()))?;
+    Ok(HostKey {
         fingerprint: fingerprint.to_owned(),
         kind: kind.trim_matches(['(', ')']).to_owned(),
         line,
-        hashes: settings.lines().any(|line| line == "hashknownhosts yes"),
-        file: file_of(&settings).map_err(|error| failed(error.to_string()))?,
+        hash_names: settings.lines().any(|line| line == "hashknownhosts yes"),
+        file: configured_file(&settings).map_err(|error| failed(error.to_string()))?,
     })
 }
 
-/// The operator's known_hosts file for this server, as their ssh names it.
+/// Returns the `known_hosts` file that ssh uses for this server.
 ///
 /// # Errors
-/// When ssh names none.
-pub fn file(server: &Server, config: Option<&Path>) -> io::Result<PathBuf> {
-    file_of(&settings(server, config)?)
+/// If none is configured.
+pub fn known_hosts_file(server: &Server, config: Option<&Path>) -> io::Result<PathBuf> {
+    configured_file(&effective_config(server, config)?)
 }
 
-fn file_of(settings: &str) -> io::Result<PathBuf> {
+fn configured_file(settings: &str) -> io::Result<PathBuf> {
     let home = env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     known_hosts::first_file(settings, &home)
         .ok_or_else(|| io::Error::other("ssh names no known_hosts file"))
 }
 
-/// What the operator's ssh would do on the way to this server (`ssh -G`).
-fn settings(server: &Server, config: Option<&Path>) -> io::Result<String> {
+/// Returns the output of `ssh -G` for this server.
+fn effective_config(server: &Server, config: Option<&Path>) -> io::Result<String> {
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
-    let (settings, said) = output(master::destination(&mut ssh, &server.access, config))?;
+    let (settings, stderr) = output(master::destination(&mut ssh, &server.access, config))?;
     if settings.is_empty() {
-        return Err(io::Error::other(said.trim().to_owned()));
+        return Err(io::Error::other(stderr.trim().to_owned()));
     }
     Ok(settings)
 }
 
-/// Standard output and standard error of a command that ends soon: ssh has a limit of its own for the connection.
+/// Runs a short command and returns its stdout and stderr.
 fn output(command: &mut Command) -> io::Result<(String, String)> {
-    let done = command.stdin(Stdio::null()).output()?;
+    let result = command.stdin(Stdio::null()).output()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok((text(&done.stdout), text(&done.stderr)))
+    Ok((text(&result.stdout), text(&result.stderr)))
 }

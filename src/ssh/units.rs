@@ -1,66 +1,65 @@
-//! Units over the wire: started and followed by one command each, or by one for both.
-//! Must never start a unit when it was only asked to follow it.
 
 use super::{
     TransportError, UnitName, UnitState,
     openssh::{OpenSsh, secret},
     remote, trouble,
 };
-use crate::fleet::{BootId, Script, Server, TroubleKind};
+use crate::fleet::{BootId, Script, Server, ConnectErrorKind};
 
 impl OpenSsh {
-    /// Starts when `script` is there, follows when `from` is.
-    pub(super) async fn unit(
+    /// Starts the unit if `script` is set, then follows it if `from` is set, in a single SSH
+    /// session.
+    pub(super) async fn start_or_follow(
         &self,
         server: &Server,
         unit: &UnitName,
         script: Option<&Script>,
         from: Option<u64>,
-        line: &mut (dyn FnMut(String) + Send),
+        on_line: &mut (dyn FnMut(String) + Send),
     ) -> Result<Option<UnitState>, TransportError> {
-        let text = script.map(|script| self.text(server, script)).transpose()?;
+        let text = script.map(|script| self.render(server, script)).transpose()?;
         let from_text = from.unwrap_or_default().to_string();
         let mut variables = vec![("UNIT", unit.0.as_str()), ("FROM", &from_text)];
-        let mut texts = Vec::new();
+        let mut fragments = Vec::new();
         if let (Some(script), Some(text)) = (script, &text) {
             variables.extend([
-                ("VERB", script.verb.word()),
+                ("VERB", script.verb.as_str()),
                 ("WRAP", remote::UNIT),
                 ("SCRIPT", text),
                 ("SECRET", secret(script)),
             ]);
-            texts.extend([remote::PROXIES, remote::START, "printf 's\\n'"]);
+            fragments.extend([remote::PROXIES, remote::START, "printf 's\\n'"]);
         }
         if from.is_some() {
-            texts.push(remote::FOLLOW);
+            fragments.push(remote::FOLLOW);
         }
-        let mut exchange = self.begin(server, &variables, &texts).await?;
-        exchange.skip_noise().await?;
-        while let Some(said) = exchange.line().await {
-            match read_line(&said) {
-                Said::Started if from.is_none() => return Ok(None),
-                Said::Output(output) => line(output.to_owned()),
-                Said::State(state) => return Ok(Some(state)),
-                Said::Cannot(why) => {
-                    return Err(trouble::trouble(server, TroubleKind::Unreadable, why));
+        let mut command = self.start_command(server, &variables, &fragments).await?;
+        command.skip_banner().await?;
+        while let Some(raw) = command.line().await {
+            match parse_unit_line(&raw) {
+                UnitLine::Started if from.is_none() => return Ok(None),
+                UnitLine::Output(output) => on_line(output.to_owned()),
+                UnitLine::State(state) => return Ok(Some(state)),
+                UnitLine::Error(reason) => {
+                    return Err(trouble::transport_error(server, ConnectErrorKind::InvalidResponse, reason));
                 }
-                Said::Started | Said::Noise => {}
+                UnitLine::Started | UnitLine::Unrecognized => {}
             }
         }
-        Err(exchange.broken().await)
+        Err(command.diagnose().await)
     }
 }
 
-/// What a line of `start.sh` and `follow.sh` means.
-enum Said<'a> {
+/// A line printed by `start.sh` or `follow.sh`. The first character gives its type.
+enum UnitLine<'a> {
     Started,
     Output(&'a str),
     State(UnitState),
-    Cannot(&'a str),
-    Noise,
+    Error(&'a str),
+    Unrecognized,
 }
 
-fn read_line(line: &str) -> Said<'_> {
+fn parse_unit_line(line: &str) -> UnitLine<'_> {
     let finished = |rest: &str| {
         let (code, boot) = rest.split_once(' ')?;
         Some(UnitState::Finished {
@@ -69,12 +68,12 @@ fn read_line(line: &str) -> Said<'_> {
         })
     };
     match line.split_at_checked(1) {
-        Some(("s", "")) => Said::Started,
-        Some(("o", output)) => Said::Output(output),
-        Some(("a", "")) => Said::State(UnitState::Absent),
-        Some(("f", rest)) => finished(rest).map_or(Said::Noise, Said::State),
-        Some(("e", why)) => Said::Cannot(why),
-        _ => Said::Noise,
+        Some(("s", "")) => UnitLine::Started,
+        Some(("o", output)) => UnitLine::Output(output),
+        Some(("a", "")) => UnitLine::State(UnitState::Absent),
+        Some(("f", rest)) => finished(rest).map_or(UnitLine::Unrecognized, UnitLine::State),
+        Some(("e", reason)) => UnitLine::Error(reason),
+        _ => UnitLine::Unrecognized,
     }
 }
 
@@ -83,17 +82,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_is_told_from_what_is_said_about_it() {
-        assert!(matches!(read_line("of0 boot"), Said::Output("f0 boot")));
-        assert!(matches!(read_line("o"), Said::Output("")));
-        assert!(matches!(read_line("a"), Said::State(UnitState::Absent)));
+    fn distinguishes_unit_output_from_control_lines() {
+        assert!(matches!(parse_unit_line("of0 boot"), UnitLine::Output("f0 boot")));
+        assert!(matches!(parse_unit_line("o"), UnitLine::Output("")));
+        assert!(matches!(parse_unit_line("a"), UnitLine::State(UnitState::Absent)));
         assert!(matches!(
-            read_line("f75 4124"),
-            Said::State(UnitState::Finished { code: 75, .. })
+            parse_unit_line("f75 4124"),
+            UnitLine::State(UnitState::Finished { code: 75, .. })
         ));
-        assert!(matches!(read_line("eno space"), Said::Cannot("no space")));
+        assert!(matches!(parse_unit_line("eno space"), UnitLine::Error("no space")));
         for noise in ["", "f", "fx y", "again", "é", "süß"] {
-            assert!(matches!(read_line(noise), Said::Noise), "{noise}");
+            assert!(matches!(parse_unit_line(noise), UnitLine::Unrecognized), "{noise}");
         }
     }
 }

@@ -1,45 +1,46 @@
-//! Who asks: the login behind sudo and SSH. Must never be the name that somebody merely claims where the kernel knows better.
+//! Identifies the operator for the audit log, looking through sudo and SSH.
+//!
+//! The kernel's login UID takes precedence over environment variables, which can be forged.
 
 use std::{env, fs};
 
-/// Longer names than Linux itself allows come from directories of whole companies.
-const LONGEST: usize = 64;
+/// Directory services allow longer user names than Linux's own limit of 32.
+const MAX_NAME_LEN: usize = 64;
 
-/// The login's name: the audit's login uid, else the user behind sudo, else the user of this process.
-#[must_use]
+/// Returns the login name: the audit login UID's user, else the sudo caller, else the process
+/// owner.
 pub fn login() -> String {
-    Signs::here().login()
+    IdentitySources::current().login()
 }
 
-/// `ops1@jump1`, with the address that the login came from where SSH says so: `ops1@jump1 from 10.0.0.9`.
-#[must_use]
+/// Returns `user@host`, plus the SSH client address if any: `ops1@jump1 from 10.0.0.9`.
 pub fn actor() -> String {
-    Signs::here().actor()
+    IdentitySources::current().actor()
 }
 
-/// What tells who somebody is.
+/// The files and environment variables that identify a user.
 #[derive(Debug, Clone, Default)]
-struct Signs {
-    /// `/proc/self/loginuid`: who logged in; sudo and su leave it as it is.
+struct IdentitySources {
+    /// `/proc/self/loginuid`, which sudo and su do not change.
     login_uid: String,
     /// `/proc/self/status`, for the uid of this process.
     status: String,
     /// `/etc/passwd`.
-    users: String,
+    passwd: String,
     host: String,
     sudo_user: Option<String>,
     user: Option<String>,
     ssh_connection: Option<String>,
 }
 
-impl Signs {
-    fn here() -> Self {
+impl IdentitySources {
+    fn current() -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         Self {
             login_uid: text("/proc/self/loginuid"),
             status: text("/proc/self/status"),
-            users: text("/etc/passwd"),
+            passwd: text("/etc/passwd"),
             host: text("/proc/sys/kernel/hostname"),
             sudo_user: variable("SUDO_USER"),
             user: variable("USER"),
@@ -48,11 +49,11 @@ impl Signs {
     }
 
     fn login(&self) -> String {
-        self.name_of(self.login_uid.trim())
-            .or_else(|| self.behind_sudo())
-            .or_else(|| self.name_of(self.own_uid()?))
-            .or_else(|| self.user.clone().filter(|name| is_plain(name)))
-            .unwrap_or_else(|| "somebody".to_owned())
+        self.user_name(self.login_uid.trim())
+            .or_else(|| self.sudo_caller())
+            .or_else(|| self.user_name(self.own_uid()?))
+            .or_else(|| self.user.clone().filter(|name| is_valid_name(name)))
+            .unwrap_or_else(|| "unknown".to_owned())
     }
 
     fn actor(&self) -> String {
@@ -62,10 +63,10 @@ impl Signs {
         format!("{}@{}{from}", self.login(), self.host.trim())
     }
 
-    /// Only for root: anybody can say so of themselves, and sudo says it of those whom it makes root.
-    fn behind_sudo(&self) -> Option<String> {
+    /// Trusts `SUDO_USER` only when running as root, because any user can set it.
+    fn sudo_caller(&self) -> Option<String> {
         let root = self.own_uid() == Some("0");
-        self.sudo_user.clone().filter(|name| root && is_plain(name))
+        self.sudo_user.clone().filter(|name| root && is_valid_name(name))
     }
 
     fn own_uid(&self) -> Option<&str> {
@@ -73,9 +74,9 @@ impl Signs {
         line.split_whitespace().nth(1)
     }
 
-    /// A user's name; none for the kernel's "unset" (4294967295) and for unknown ones.
-    fn name_of(&self, uid: &str) -> Option<String> {
-        self.users.lines().find_map(|line| {
+    /// Looks up a user name. Returns `None` for unknown UIDs, including "unset" (4294967295).
+    fn user_name(&self, uid: &str) -> Option<String> {
+        self.passwd.lines().find_map(|line| {
             let mut fields = line.split(':');
             let name = fields.next()?;
             (fields.nth(1)? == uid).then(|| name.to_owned())
@@ -83,23 +84,23 @@ impl Signs {
     }
 }
 
-/// One that makes no second line of a history.
-fn is_plain(name: &str) -> bool {
-    let of_a_name = |it: char| it.is_alphanumeric() || "._-@+$\\".contains(it);
-    name.len() <= LONGEST && name.chars().all(of_a_name)
+/// Rejects names that could inject a line into the audit log.
+fn is_valid_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_alphanumeric() || "._-@+$\\".contains(c);
+    name.len() <= MAX_NAME_LEN && name.chars().all(is_allowed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Root's shell behind sudo, in a login of ops1 over SSH.
-    fn behind_sudo() -> Signs {
+    /// A root shell opened with sudo from an SSH session of ops1.
+    fn sudo_session() -> IdentitySources {
         let some = |text: &str| Some(text.to_owned());
-        Signs {
+        IdentitySources {
             login_uid: "1001\n".to_owned(),
             status: "Name:\tpooldeck\nUid:\t0\t0\t0\t0\n".to_owned(),
-            users: "root:x:0:0::/root:/bin/sh\nops1:x:1001:1001::/home/ops1:/bin/sh\n".to_owned(),
+            passwd: "root:x:0:0::/root:/bin/sh\nops1:x:1001:1001::/home/ops1:/bin/sh\n".to_owned(),
             host: "jump1\n".to_owned(),
             sudo_user: some("ops2"),
             user: some("nobody"),
@@ -108,33 +109,33 @@ mod tests {
     }
 
     #[test]
-    fn whom_the_kernel_has_logged_in_counts_for_more_than_what_the_environment_claims() {
-        let mut signs = behind_sudo();
-        assert_eq!(signs.login(), "ops1");
-        // A service, or a kernel without audit, has no login's uid.
+    fn login_uid_takes_precedence_over_environment() {
+        let mut sources = sudo_session();
+        assert_eq!(sources.login(), "ops1");
+        // Services and kernels without auditing have no login UID.
         for unset in ["4294967295", ""] {
-            unset.clone_into(&mut signs.login_uid);
-            assert_eq!(signs.login(), "ops2");
+            unset.clone_into(&mut sources.login_uid);
+            assert_eq!(sources.login(), "ops2");
         }
-        signs.sudo_user = Some("ops2\n12:00 op3".to_owned());
-        assert_eq!(signs.login(), "root", "no name has two lines");
-        signs.sudo_user = Some("ops2".to_owned());
-        signs.status = signs.status.replace('0', "1001");
-        assert_eq!(signs.login(), "ops1", "who is not root may claim it");
-        signs.status = signs.status.replace("1001", "0");
-        signs.sudo_user = None;
-        assert_eq!(signs.login(), "root");
-        signs.users.clear();
-        assert_eq!(signs.login(), "nobody");
-        signs.user = None;
-        assert_eq!(signs.login(), "somebody");
+        sources.sudo_user = Some("ops2\n12:00 op3".to_owned());
+        assert_eq!(sources.login(), "multi-line names are rejected", "no name has two lines");
+        sources.sudo_user = Some("ops2".to_owned());
+        sources.status = sources.status.replace('0', "1001");
+        assert_eq!(sources.login(), "SUDO_USER is ignored unless root", "who is not root may claim it");
+        sources.status = sources.status.replace("1001", "0");
+        sources.sudo_user = None;
+        assert_eq!(sources.login(), "root");
+        sources.passwd.clear();
+        assert_eq!(sources.login(), "nobody");
+        sources.user = None;
+        assert_eq!(sources.login(), "unknown");
     }
 
     #[test]
-    fn an_actor_has_a_host_and_the_address_that_the_login_came_from() {
-        let mut signs = behind_sudo();
-        assert_eq!(signs.actor(), "ops1@jump1 from 10.0.0.9");
-        signs.ssh_connection = None;
-        assert_eq!(signs.actor(), "ops1@jump1");
+    fn actor_includes_host_and_ssh_client() {
+        let mut sources = sudo_session();
+        assert_eq!(sources.actor(), "ops1@jump1 from 10.0.0.9");
+        sources.ssh_connection = None;
+        assert_eq!(sources.actor(), "ops1@jump1");
     }
 }

@@ -1,34 +1,32 @@
-//! What may go on by itself now: who has said stop, and which servers the captain may go to without being asked.
 
 use jiff::Timestamp;
 
-use super::{record::Stop, snapshot::Snapshot};
+use super::{record::EmergencyStop, snapshot::Snapshot};
 use crate::{fleet::ServerName, run::Run};
 
 impl Snapshot {
-    /// Who has said stop to open runs, too: what works on servers ends, and no further step begins.
-    #[must_use]
-    pub fn stopped(&self) -> Option<&Stop> {
+    /// Returns the emergency stop if it also halts open runs.
+        pub fn stopped(&self) -> Option<&EmergencyStop> {
         self.stop.as_ref().filter(|stop| stop.all)
     }
 
-    /// True when the captain may go there on its own account: the server is offered, nobody works on it, and it answers.
-    #[must_use]
-    pub fn may_visit(&self, server: &ServerName, now: Timestamp) -> bool {
-        let seen = self.observed.servers.get(server);
-        self.offers(server)
+    /// Returns whether the controller may start background work on the server: it is enabled,
+    /// reachable and not in maintenance.
+        pub fn allows_background_work(&self, server: &ServerName, now: Timestamp) -> bool {
+        let status = self.observed.servers.get(server);
+        self.is_enabled(server)
             && self.fleet.maintenance(server, now).is_none()
-            && seen.is_some_and(|seen| seen.trouble.is_none())
+            && status.is_some_and(|status| status.error.is_none())
     }
 
-    /// What becomes of an open run while nobody looks, in words that follow `run 7`.
-    #[must_use]
-    pub fn unattended(&self, run: &Run) -> &'static str {
+    /// Describes what an open run does once the operator stops following it. The text follows `run
+    /// 7`.
+        pub fn detached_status(&self, run: &Run) -> &'static str {
         let lease = self.lease.as_ref();
-        let acts = lease.is_some_and(|lease| lease.age <= super::LEASE);
+        let has_controller = lease.is_some_and(|lease| lease.age <= super::LEASE_TTL);
         match () {
             () if self.stopped().is_some() => "stands still until `pooldeck stop --clear`",
-            () if !acts => "stands still until there is a captain",
+            () if !has_controller => "stands still until there is a captain",
             () if run.is_stuck() => "waits for a person",
             () => "goes on",
         }

@@ -1,4 +1,4 @@
-//! What people ask of the captain, and its answer. Must never be asked twice with one key.
+//! The command queue from clients to the controller.
 
 use std::{
     collections::BTreeMap,
@@ -9,39 +9,35 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Commit, Store, StoreError, note::Say, record::key, snapshot};
+use super::{Commit, Store, StoreError, note::MetadataUpdate, record::key, snapshot};
 use crate::{
     fleet::{PoolName, RunId, ServerName},
     plan::Plan,
-    run::Word,
+    run::AnswerRequest,
 };
 
-/// What somebody asks of the captain, and its answer.
+/// A queued command and, once processed, its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
-    /// Who: `ops1@jump1`.
+pub struct Command {
+    /// The operator, such as `ops1@jump1`.
     pub by: String,
-    /// When; what no captain takes within 60 s is void.
+    /// Submission time. The command expires after [`COMMAND_TTL`].
     pub at: Timestamp,
-    /// What.
-    pub what: What,
-    /// The answer; nobody asks twice with one key.
-    pub answer: Option<Answer>,
+    pub kind: CommandKind,
+    /// `None` while the command is pending.
+    pub result: Option<CommandResult>,
 }
 
-impl Ask {
-    /// Writes it under a key that nobody has, so that who asked first is answered first; gives the key.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub fn put(&self, store: &dyn Store) -> Result<String, StoreError> {
-        static ASKED: AtomicU64 = AtomicU64::new(0);
-        let number = ASKED.fetch_add(1, Ordering::Relaxed);
-        // Fifteen digits hold every millisecond until the year 33658, and sort as their numbers do.
+impl Command {
+    /// Queues the command and returns its unique key. Keys sort in submission order.
+    pub fn submit(&self, store: &dyn Store) -> Result<String, StoreError> {
+        static SEQUENCE: AtomicU64 = AtomicU64::new(0);
+        let number = SEQUENCE.fetch_add(1, Ordering::Relaxed);
+        // Zero-padding makes the keys sort numerically; 15 digits last until the year 33658.
         let at = self.at.as_millisecond();
-        let key = key::ask(&format!("{at:015}-{}-{number}", process::id()));
+        let key = key::command(&format!("{at:015}-{}-{number}", process::id()));
         let text = serde_json::to_string(self)
-            .map_err(|error| StoreError::Broken(format!("an ask cannot be written: {error}")))?;
+            .map_err(|error| StoreError::Backend(format!("an ask cannot be written: {error}")))?;
         store.commit(&Commit {
             reads: BTreeMap::from([(key.clone(), 0)]),
             writes: BTreeMap::from([(key.clone(), Some(text))]),
@@ -50,23 +46,20 @@ impl Ask {
         Ok(key)
     }
 
-    /// Takes back what was asked under that key; false when a captain has answered it by now, and its answer counts.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// Removes a pending command. Returns `false` if the controller has already processed it.
     pub fn withdraw(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
         let Some(stored) = store.get(key)? else {
             return Ok(true);
         };
-        if snapshot::read::<Self>(key, &stored.value)?.answer.is_some() {
+        if snapshot::decode::<Self>(key, &stored.value)?.result.is_some() {
             return Ok(false);
         }
-        let taken_back = Commit {
+        let delete = Commit {
             reads: BTreeMap::from([(key.to_owned(), stored.revision)]),
             writes: BTreeMap::from([(key.to_owned(), None)]),
             epoch: None,
         };
-        match store.commit(&taken_back) {
+        match store.commit(&delete) {
             Ok(()) => Ok(true),
             Err(StoreError::Conflict(_)) => Ok(false),
             Err(error) => Err(error),
@@ -74,89 +67,87 @@ impl Ask {
     }
 }
 
-/// How long an ask waits for a captain (PROTOCOL.md section 1).
-pub const ASK_VOID_AFTER: SignedDuration = SignedDuration::from_secs(60);
+/// How long a command waits for a controller before it expires.
+pub const COMMAND_TTL: SignedDuration = SignedDuration::from_secs(60);
 
-/// So long a captain looks at the servers that are to come in before it answers: a probe that hangs ends after 15 s, and one may have been
-/// under way already.
-pub const LOOKED_AT_WITHIN: SignedDuration = SignedDuration::from_secs(35);
+/// How long the controller may probe incoming servers before it accepts a plan. Covers two
+/// 15-second probes, since one may already be running.
+pub const CONFIRM_PROBE_TIMEOUT: SignedDuration = SignedDuration::from_secs(35);
 
-/// So long whoever asked waits: it may be taken in its last second, then its servers are looked at, and five seconds are for the answer.
-pub const ANSWERED_WITHIN: SignedDuration =
-    SignedDuration::from_secs(ASK_VOID_AFTER.as_secs() + LOOKED_AT_WITHIN.as_secs() + 5);
+/// How long a client waits for a result: the command's lifetime, the probes and a margin.
+pub const COMMAND_RESULT_TIMEOUT: SignedDuration =
+    SignedDuration::from_secs(COMMAND_TTL.as_secs() + CONFIRM_PROBE_TIMEOUT.as_secs() + 5);
 
-/// What can be asked.
+/// What a client can ask the controller to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum What {
-    /// Do what the preview showed.
+pub enum CommandKind {
+    /// Start a run for a previewed plan.
     Confirm {
-        /// The preview that was read. The captain plans again and compares; it never runs this one.
+        /// The previewed plan. The controller plans again and compares; it never executes this
+        /// copy.
         plan: Box<Plan>,
-        /// The name that was typed, where one was wanted.
+        /// The name the operator typed, if the plan requires typed confirmation.
         typed: Option<String>,
     },
-    /// Start nothing new in this run.
+    /// Start no further steps in this run.
     Pause(RunId),
-    /// Go on with it. A run that stood still wants the preview of its rest confirmed.
+    /// Continue a paused run.
     Resume(RunId),
-    /// End it: undo each server, or finish it where it is too late for that.
+    /// Roll back each server, or finish it if it is past the point of no return.
     Cancel(RunId),
-    /// Undo what it changed.
+    /// Undo the run's changes.
     Rollback(RunId),
-    /// What becomes of a server that a run waits for.
-    Answer(Word),
-    /// Look at these servers now; all when empty.
+    /// Decide how to proceed with a server that is awaiting the operator.
+    Decide(AnswerRequest),
+    /// Probe these servers now, or all servers if empty.
     Check(Vec<ServerName>),
-    /// A person trusted its host key: it is tried again.
+    /// Reconnect to a server whose host key was just accepted.
     Trust(ServerName),
-    /// Another machine has this name now: forget the old one.
+    /// Forget the machine ID recorded for a server that was replaced.
     Forget(ServerName),
-    /// Taking servers away from this pool wants its name typed, or no longer does.
+    /// Set whether removing servers from a pool requires typed confirmation.
     Protect {
-        /// Which.
         pool: PoolName,
-        /// From now on, or no longer.
         on: bool,
-        /// The pool's name, which taking the protection away wants typed.
+        /// The pool name as typed; required to turn protection off.
         typed: Option<String>,
     },
-    /// Something to be written down, which needs no run.
-    Say(Say),
+    /// Record a change that needs no run.
+    UpdateMetadata(MetadataUpdate),
 }
 
-/// What the captain said.
+/// The controller's response to a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
-    /// Accepted: this run does it.
+pub enum CommandResult {
+    /// The command started this run.
     Run(RunId),
-    /// Done.
+    /// The command completed, with a message for the operator.
     Done(String),
-    /// Refused, and why, with a `hint:`.
-    Refused(String),
+    Rejected(String),
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::memory::Memory;
+    use crate::store::memory::MemoryStore;
 
     #[test]
-    fn what_is_asked_can_be_taken_back_until_it_is_answered() {
-        let store = Memory::new().unwrap();
-        let mut ask = Ask {
+    fn only_pending_commands_can_be_withdrawn() {
+        let store = MemoryStore::new().unwrap();
+        let mut command = Command {
             by: "ops1@jump1".to_owned(),
             at: Timestamp::UNIX_EPOCH,
-            what: What::Pause(RunId(1)),
-            answer: None,
+            kind: CommandKind::Pause(RunId(1)),
+            result: None,
         };
-        let open = ask.put(&store).unwrap();
-        assert!(Ask::withdraw(&store, &open).unwrap());
-        assert_eq!(store.get(&open).unwrap(), None);
-        ask.answer = Some(Answer::Run(RunId(1)));
-        let answered = ask.put(&store).unwrap();
-        assert!(!Ask::withdraw(&store, &answered).unwrap());
-        assert!(store.get(&answered).unwrap().is_some());
+        let pending = command.submit(&store).unwrap();
+        assert!(Command::withdraw(&store, &pending).unwrap());
+        assert_eq!(store.get(&pending).unwrap(), None);
+        command.result = Some(CommandResult::Run(RunId(1)));
+        let completed = command.submit(&store).unwrap();
+        assert!(!Command::withdraw(&store, &completed).unwrap());
+        assert!(store.get(&completed).unwrap().is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! What a captain says of itself: who it is, where, what holds it back, and what it cannot see from there.
+//! Status that the controller publishes in the cache: its heartbeat and its latest state backup.
 
 use std::net::IpAddr;
 
@@ -6,48 +6,44 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    fleet::{Bytes, MachineId, Trouble},
+    fleet::{Bytes, MachineId, ConnectError},
     plan::Site,
 };
 
-/// What the captain says of itself, once a second.
+/// The controller's heartbeat, written once per second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CaptainSeen {
-    /// For people: `ops1 on jump1`.
+pub struct ControllerStatus {
+    /// Display name, such as `ops1 on jump1`.
     pub holder: String,
-    /// Host's name.
     pub host: String,
-    /// Process.
     pub pid: u32,
-    /// When this was written.
+    /// Time of this heartbeat.
     pub at: Timestamp,
-    /// Started only so that somebody can look.
+    /// The controller was started automatically and exits when idle.
     pub until_idle: bool,
-    /// Its logins hang on a forwarded agent: runs park when it goes.
+    /// SSH authentication depends on a forwarded agent; runs wait if it disconnects.
     pub forwarded_agent: bool,
-    /// Ranges that its host has routes to, which no pool's ranges may hold.
+    /// CIDRs routed from the controller's host. Pool CIDRs must not overlap them.
     pub networks: Vec<String>,
-    /// Its own machine-id: never a candidate.
+    /// Machine ID of the controller's host, which is never selected for a pool.
     pub machine: Option<MachineId>,
-    /// Why it starts nothing: `21 of 60 servers vanished at once`.
-    pub holds_back: Option<String>,
-    /// Its own network is in the way: whose silence says nothing.
+    /// Why the controller is not starting new work, if it is not.
+    pub blocked_reason: Option<String>,
     #[serde(default)]
-    pub storm: Option<Storm>,
-    /// Its host's way out; none where that is not known.
+    pub partition: Option<SuspectedPartition>,
+    /// The host's default gateway, if known.
     #[serde(default)]
-    pub gateway: Option<GatewaySeen>,
-    /// Why no server keeps a copy of the store of late.
+    pub gateway: Option<GatewayStatus>,
+    /// Why the latest state backup failed, if it did.
     #[serde(default)]
-    pub uncopied: Option<String>,
-    /// Free space where the store is.
+    pub backup_error: Option<String>,
+    /// Free space on the store's file system.
     pub store_free: Option<Bytes>,
 }
 
-impl CaptainSeen {
-    /// What a planner must know of the captain's place.
-    #[must_use]
-    pub fn site(&self) -> Site {
+impl ControllerStatus {
+    /// Returns the facts about the controller's host that the planner needs.
+        pub fn site(&self) -> Site {
         let mut site = Site::default();
         (site.machine, site.networks) = (self.machine.clone(), self.networks.clone());
         site.forwarded_agent = self.forwarded_agent;
@@ -55,42 +51,38 @@ impl CaptainSeen {
     }
 }
 
-/// Many servers fell silent at once, or the captain's gateway did: that is the captain's own network, and not theirs.
+/// Many servers or the gateway became unreachable at once, which suggests that the controller
+/// itself is cut off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Storm {
-    /// Whoever fell silent from then on is unknown, and not lost.
+pub struct SuspectedPartition {
+    /// Servers that became unreachable from this time on count as unknown, not lost.
     pub since: Timestamp,
-    /// Why nothing new starts, for people.
-    pub why: String,
+    pub reason: String,
 }
 
-impl Storm {
-    /// True when that trouble says nothing of its server.
-    #[must_use]
-    pub fn hides(&self, trouble: &Trouble) -> bool {
-        trouble.kind.is_unheard() && self.since <= trouble.since
+impl SuspectedPartition {
+    /// Returns whether the partition accounts for this connection error.
+        pub fn explains(&self, error: &ConnectError) -> bool {
+        error.kind.may_be_partition() && self.since <= error.since
     }
 }
 
-/// It is looked at every few seconds, and its entry may be made anew in between: one look without an answer is no silence.
-const SILENT: SignedDuration = SignedDuration::from_secs(12);
+/// Spans several checks, because one can miss while the neighbour entry is being refreshed.
+const GATEWAY_TIMEOUT: SignedDuration = SignedDuration::from_secs(12);
 
-/// The gateway of the captain's default route.
+/// Reachability of the controller's default gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GatewaySeen {
-    /// Its address.
+pub struct GatewayStatus {
     pub address: IpAddr,
-    /// When it was looked at last.
-    pub tried: Timestamp,
-    /// When it was there last; none when it never was, and then its silence says nothing.
-    pub seen: Option<Timestamp>,
+    pub last_attempt: Timestamp,
+    /// `None` if the gateway never responded, in which case no outage is inferred.
+    pub last_seen: Option<Timestamp>,
 }
 
-impl GatewaySeen {
-    /// Since when it does not answer; none while it does, or never did.
-    #[must_use]
-    pub fn silent_since(&self) -> Option<Timestamp> {
-        let silent = |seen: &Timestamp| SILENT < self.tried.duration_since(*seen);
-        self.seen.filter(silent)
+impl GatewayStatus {
+    /// Returns when the gateway last responded, if it has since become unreachable.
+        pub fn unreachable_since(&self) -> Option<Timestamp> {
+        let timed_out = |last_seen: &Timestamp| GATEWAY_TIMEOUT < self.last_attempt.duration_since(*last_seen);
+        self.last_seen.filter(timed_out)
     }
 }

@@ -1,4 +1,3 @@
-//! What the captain says of the copies of the store that it keeps on servers.
 
 use std::collections::BTreeSet;
 
@@ -8,27 +7,22 @@ use serde::{Deserialize, Serialize};
 use super::{Revision, Store, StoreError, snapshot};
 use crate::fleet::ServerName;
 
-/// Where it stands among what is only seen.
-pub const KEY: &str = "copies";
+/// Cache key of [`StateBackupStatus`].
+pub const BACKUP_STATUS_KEY: &str = "copies";
 
-/// The newest copies.
+/// When and where the latest state backup was uploaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copies {
-    /// When they were kept.
+pub struct StateBackupStatus {
     pub at: Timestamp,
-    /// Of which revision of the store.
+    /// The store revision that was backed up.
     pub revision: Revision,
-    /// On which servers.
     pub servers: BTreeSet<ServerName>,
 }
 
-impl Copies {
-    /// What was said last; none when no captain has kept any since this machine was started.
-    ///
-    /// # Errors
-    /// Those of the store.
+impl StateBackupStatus {
+    /// Returns `None` if the cache has no record of a backup.
     pub fn read(store: &dyn Store) -> Result<Option<Self>, StoreError> {
-        let said = store.seen(KEY)?.remove(KEY);
-        said.map(|text| snapshot::read(KEY, &text)).transpose()
+        let entry = store.read_cache(BACKUP_STATUS_KEY)?.remove(BACKUP_STATUS_KEY);
+        entry.map(|text| snapshot::decode(BACKUP_STATUS_KEY, &text)).transpose()
     }
 }

@@ -1,5 +1,4 @@
-//! What may carry a store: a local file system with room, a directory that not everybody may write to.
-//! Must never change anything: it looks and refuses.
+//! Read-only checks of the store's directory and files: file system type, free space, permissions.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -7,59 +6,52 @@ use rustix::fs::statfs;
 
 use super::{FREE_TO_COMMIT, StoreError};
 
-/// Free bytes for people who are not root; none when the kernel does not say, or the file system does not count.
-#[must_use]
+/// Returns the bytes available to unprivileged users, or `None` if the file system does not report
+/// them.
 pub fn free_bytes(dir: &Path) -> Option<u64> {
     let stat = statfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
     Some(stat.f_bavail * u64::try_from(stat.f_bsize).ok()?)
 }
 
-/// Refuses a commit when there is next to no room.
-///
-/// # Errors
-/// [`StoreError::Full`].
-pub fn room(dir: &Path, free: Option<u64>) -> Result<(), StoreError> {
+/// Fails with [`StoreError::Full`] if fewer than [`FREE_TO_COMMIT`] bytes are free.
+pub fn require_free_space(dir: &Path, free: Option<u64>) -> Result<(), StoreError> {
     match free {
         Some(free) if free < FREE_TO_COMMIT => Err(StoreError::Full {
-            place: dir.display().to_string(),
+            location: dir.display().to_string(),
             free_mb: free / 1_000_000,
         }),
         _ => Ok(()),
     }
 }
 
-/// Refuses a directory that cannot carry a store: not there, on a network, or open to everybody.
-///
-/// # Errors
-/// [`StoreError::Place`] with the reason.
-pub fn check(dir: &Path) -> Result<(), StoreError> {
+/// Rejects a directory that is missing, world-writable or on a network file system.
+pub fn check_directory(dir: &Path) -> Result<(), StoreError> {
     let shown = dir.display();
     let stat = statfs(dir).map_err(|error| {
-        StoreError::Place(format!(
+        StoreError::InvalidLocation(format!(
             "no store can be at `{shown}`: {error}\nhint: make the directory first: `mkdir -m 700 {shown}`"
         ))
     })?;
-    if let Some(network) = network(i128::from(stat.f_type)) {
-        return Err(StoreError::Place(format!(
-            "no store can be at `{shown}`: it is on {network}, and the store's processes share memory, which needs one machine\nhint: take a local directory with `--store sqlite:DIR`"
+    if let Some(fs_name) = network_fs_name(i128::from(stat.f_type)) {
+        return Err(StoreError::InvalidLocation(format!(
+            "no store can be at `{shown}`: it is on {fs_name}, and the store's processes share memory, which needs one machine\nhint: take a local directory with `--store sqlite:DIR`"
         )));
     }
     let meta = fs::metadata(dir)
-        .map_err(|error| StoreError::Place(format!("`{shown}` cannot be read: {error}")))?;
+        .map_err(|error| StoreError::InvalidLocation(format!("`{shown}` cannot be read: {error}")))?;
     if !meta.is_dir() {
-        return Err(StoreError::Place(format!("`{shown}` is not a directory")));
+        return Err(StoreError::InvalidLocation(format!("`{shown}` is not a directory")));
     }
     if meta.permissions().mode() & 0o002 != 0 {
-        return Err(StoreError::Place(format!(
+        return Err(StoreError::InvalidLocation(format!(
             "no store can be at `{shown}`: everybody may write there\nhint: take a directory of your own, `mkdir -m 700 DIR`, or `chmod o-w {shown}`"
         )));
     }
     Ok(())
 }
 
-/// Names a file system that more than one machine, or a program, stands behind. The numbers are those
-/// of statfs(2) and linux/magic.h.
-fn network(magic: i128) -> Option<&'static str> {
+/// Names a network or FUSE file system by its magic number (statfs(2), `linux/magic.h`).
+fn network_fs_name(magic: i128) -> Option<&'static str> {
     Some(match magic & 0xffff_ffff {
         0x6969 => "NFS",
         0xff53_4d42 | 0xfe53_4d42 | 0x517b => "CIFS",
@@ -83,41 +75,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn network_file_systems_are_known_by_their_numbers_and_local_ones_pass() {
-        assert_eq!(network(0x6969), Some("NFS"));
-        assert_eq!(network(0xff53_4d42), Some("CIFS"));
-        // A 32-bit kernel gives the same number with a sign.
+    fn detects_network_file_systems() {
+        assert_eq!(network_fs_name(0x6969), Some("NFS"));
+        assert_eq!(network_fs_name(0xff53_4d42), Some("CIFS"));
+        // 32-bit kernels report the magic number as signed.
         assert_eq!(
-            network(i128::from(0xff53_4d42_u32.cast_signed())),
+            network_fs_name(i128::from(0xff53_4d42_u32.cast_signed())),
             Some("CIFS")
         );
-        assert_eq!(network(0x6573_5546), Some("FUSE"));
+        assert_eq!(network_fs_name(0x6573_5546), Some("FUSE"));
         for local in [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630] {
-            assert_eq!(network(local), None, "{local:x}");
+            assert_eq!(network_fs_name(local), None, "{local:x}");
         }
     }
 
     #[test]
-    fn a_commit_needs_a_little_room_and_says_what_is_left() {
+    fn commit_requires_free_space() {
         let dir = Path::new("/place");
-        assert!(room(dir, Some(FREE_TO_COMMIT)).is_ok());
-        assert!(room(dir, None).is_ok());
-        let error = room(dir, Some(FREE_TO_COMMIT - 1)).unwrap_err().to_string();
+        assert!(require_free_space(dir, Some(FREE_TO_COMMIT)).is_ok());
+        assert!(require_free_space(dir, None).is_ok());
+        let error = require_free_space(dir, Some(FREE_TO_COMMIT - 1)).unwrap_err().to_string();
         assert!(error.contains("only 19 MB are free at `/place`"), "{error}");
     }
 
     #[test]
-    fn a_file_system_that_does_not_count_is_not_taken_for_a_full_one() {
+    fn unreported_free_space_is_unknown() {
         assert_eq!(free_bytes(Path::new("/proc")), None);
         assert!(free_bytes(Path::new("/")).is_some());
     }
 
     #[test]
-    fn a_directory_that_everybody_may_write_to_is_refused() {
+    fn rejects_world_writable_directory() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(check(dir.path()).is_ok());
+        assert!(check_directory(dir.path()).is_ok());
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1777)).unwrap();
-        let error = check(dir.path()).unwrap_err().to_string();
+        let error = check_directory(dir.path()).unwrap_err().to_string();
         assert!(error.contains("everybody may write there"), "{error}");
     }
 }

@@ -1,5 +1,3 @@
-//! The store's files as they lie on the disk: how large, for whom.
-//! Must never open one: looking at a file that SQLite has locked, and closing it, drops the lock.
 
 use std::{
     fs,
@@ -7,50 +5,47 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::sqlite::{log_beside, seen_beside};
+use super::sqlite::{wal_path, cache_path};
 
-/// One file.
+/// Metadata of one of the store's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OnDisk {
-    /// Where.
+pub struct StoreFile {
     pub path: PathBuf,
-    /// How large.
     pub bytes: u64,
-    /// Permissions, as chmod(1) has them.
+    /// Permission bits, as in chmod(1).
     pub mode: u32,
 }
 
-impl OnDisk {
-    /// True for a write-ahead log, which only grows while somebody reads something old.
-    #[must_use]
-    pub fn is_log(&self) -> bool {
+impl StoreFile {
+    /// Returns whether this is a write-ahead log, which grows while a reader holds an old snapshot.
+        pub fn is_wal(&self) -> bool {
         self.path.to_string_lossy().ends_with("-wal")
     }
 
-    /// True when people may read or write it who are neither its owner nor of its group.
-    #[must_use]
-    pub const fn is_for_all(&self) -> bool {
+    /// Returns whether users outside the owner and group can read or write the file.
+        pub const fn is_world_accessible(&self) -> bool {
         self.mode & 0o006 != 0
     }
 }
 
-/// The durable file at `file` and what belongs to it, as far as it is there.
-#[must_use]
-pub fn files(file: &Path) -> Vec<OnDisk> {
-    let seen = seen_beside(file);
-    let all = [
-        log_beside(file, "-wal"),
+/// Lists the existing database and WAL files of the store at `file`.
+///
+/// The files are not opened: closing any descriptor would release SQLite's POSIX locks.
+pub fn files(file: &Path) -> Vec<StoreFile> {
+    let cache = cache_path(file);
+    let paths = [
+        wal_path(file, "-wal"),
         file.to_owned(),
-        log_beside(&seen, "-wal"),
-        seen,
+        wal_path(&cache, "-wal"),
+        cache,
     ];
-    let look = |path: PathBuf| {
+    let stat = |path: PathBuf| {
         let meta = fs::metadata(&path).ok()?;
-        Some(OnDisk {
+        Some(StoreFile {
             path,
             bytes: meta.len(),
             mode: meta.permissions().mode() & 0o7777,
         })
     };
-    all.into_iter().filter_map(look).collect()
+    paths.into_iter().filter_map(stat).collect()
 }

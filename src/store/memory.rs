@@ -1,5 +1,4 @@
-//! A store in memory: for the simulation and the tests. Gone with its process.
-//! Must never differ from SQLite in what a caller can see; one suite (tests/store.rs) runs against both.
+//! In-memory [`Store`] for the simulator and tests. It passes the same contract tests as SQLite.
 
 use std::{
     collections::BTreeMap,
@@ -7,175 +6,172 @@ use std::{
 };
 
 use super::{
-    Commit, Lease, Lost, Revision, Store, StoreError, Versioned,
+    Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned,
     machine::{self, Clock},
-    term::Term,
+    term::LeaseRecord,
 };
 use crate::fleet::{Epoch, FleetId};
 
-/// A store that several threads share.
-pub struct Memory {
+/// A thread-safe store that lasts as long as the process.
+pub struct MemoryStore {
     clock: Clock,
-    held: Mutex<Held>,
+    contents: Mutex<Contents>,
 }
 
-struct Held {
+struct Contents {
     fleet: FleetId,
-    facts: BTreeMap<String, Versioned>,
-    seen: BTreeMap<String, String>,
+    records: BTreeMap<String, Versioned>,
+    cache: BTreeMap<String, String>,
     revision: Revision,
     version: u64,
-    term: Term,
+    lease: LeaseRecord,
 }
 
-impl Memory {
-    /// An empty store of a new fleet.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`] when the machine tells neither its boot nor chance.
+impl MemoryStore {
+    /// Creates an empty store with a new fleet ID.
     pub fn new() -> Result<Self, StoreError> {
-        Ok(Self::with(machine::new_fleet()?, machine::clock()?))
+        Ok(Self::with(machine::new_fleet_id()?, machine::clock()?))
     }
 
-    /// An empty store of that fleet, whose lease goes by that clock.
-    #[must_use]
-    pub fn with(fleet: FleetId, clock: Clock) -> Self {
+    /// Creates an empty store with the given fleet ID and lease clock.
+        pub fn with(fleet: FleetId, clock: Clock) -> Self {
         Self {
             clock,
-            held: Mutex::new(Held {
+            contents: Mutex::new(Contents {
                 fleet,
-                facts: BTreeMap::new(),
-                seen: BTreeMap::new(),
+                records: BTreeMap::new(),
+                cache: BTreeMap::new(),
                 revision: 0,
                 version: 0,
-                term: Term::default(),
+                lease: LeaseRecord::default(),
             }),
         }
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        // Every change is checked before the first write, so a panic leaves nothing half-done.
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn contents(&self) -> MutexGuard<'_, Contents> {
+        // Changes are validated before the first write, so a poisoned lock still guards consistent
+        // data.
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Store for Memory {
+impl Store for MemoryStore {
     fn fleet(&self) -> FleetId {
-        self.held().fleet.clone()
+        self.contents().fleet.clone()
     }
 
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         "memory".to_owned()
     }
 
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
-        Ok(self.held().facts.get(key).cloned())
+        Ok(self.contents().records.get(key).cloned())
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, Versioned>, StoreError> {
-        Ok(beginning(&self.held().facts, prefix))
+        Ok(with_prefix(&self.contents().records, prefix))
     }
 
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
-        let mut held = self.held();
+        let mut contents = self.contents();
         if let Some(epoch) = commit.epoch {
-            held.term.fence(epoch)?;
+            contents.lease.fence(epoch)?;
         }
-        for (key, read) in &commit.reads {
-            if held.facts.get(key).map_or(0, |fact| fact.revision) != *read {
+        for (key, expected) in &commit.reads {
+            if contents.records.get(key).map_or(0, |record| record.revision) != *expected {
                 return Err(StoreError::Conflict(key.clone()));
             }
         }
-        held.revision += 1;
-        held.version += 1;
-        let revision = held.revision;
+        contents.revision += 1;
+        contents.version += 1;
+        let revision = contents.revision;
         for (key, value) in &commit.writes {
             match value.clone() {
-                Some(value) => held
-                    .facts
+                Some(value) => contents
+                    .records
                     .insert(key.clone(), Versioned { revision, value }),
-                None => held.facts.remove(key),
+                None => contents.records.remove(key),
             };
         }
         Ok(())
     }
 
     fn version(&self) -> Result<u64, StoreError> {
-        Ok(self.held().version)
+        Ok(self.contents().version)
     }
 
     fn revision(&self) -> Result<Revision, StoreError> {
-        Ok(self.held().revision)
+        Ok(self.contents().revision)
     }
 
-    fn see(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
-        let mut held = self.held();
-        held.version += 1;
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+        let mut contents = self.contents();
+        contents.version += 1;
         for (key, value) in values {
             match value.clone() {
-                Some(value) => held.seen.insert(key.clone(), value),
-                None => held.seen.remove(key),
+                Some(value) => contents.cache.insert(key.clone(), value),
+                None => contents.cache.remove(key),
             };
         }
         Ok(())
     }
 
-    fn seen(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        Ok(beginning(&self.held().seen, prefix))
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
+        Ok(with_prefix(&self.contents().cache, prefix))
     }
 
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
-        let mut held = self.held();
-        let Some(term) = held.term.next(holder, (self.clock)()) else {
+        let mut contents = self.contents();
+        let Some(lease) = contents.lease.acquire(holder, (self.clock)()) else {
             return Ok(None);
         };
-        let epoch = term.epoch;
-        held.term = term;
-        held.version += 1;
+        let epoch = lease.epoch;
+        contents.lease = lease;
+        contents.version += 1;
         Ok(Some(epoch))
     }
 
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
-        let mut held = self.held();
-        held.term = held.term.renew(epoch, (self.clock)())?;
-        held.version += 1;
+        let mut contents = self.contents();
+        contents.lease = contents.lease.renew(epoch, (self.clock)())?;
+        contents.version += 1;
         Ok(())
     }
 
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
-        let mut held = self.held();
-        if let Some(term) = held.term.resign(epoch) {
-            held.term = term;
-            held.version += 1;
+        let mut contents = self.contents();
+        if let Some(lease) = contents.lease.resign(epoch) {
+            contents.lease = lease;
+            contents.version += 1;
         }
         Ok(())
     }
 
     fn lease(&self) -> Result<Option<Lease>, StoreError> {
-        Ok(self.held().term.lease(&(self.clock)()))
+        Ok(self.contents().lease.status(&(self.clock)()))
     }
 
-    fn adopt(&self, read: Revision, lost: &Lost) -> Result<(), StoreError> {
-        let mut held = self.held();
-        let term = held.term.adopted(lost.epoch, &(self.clock)());
-        let term = term.ok_or(StoreError::Fenced {
-            now: held.term.epoch,
-            had: lost.epoch,
+    fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError> {
+        let mut contents = self.contents();
+        let lease = contents.lease.restored(state.epoch, &(self.clock)());
+        let lease = lease.ok_or(StoreError::Fenced {
+            current: contents.lease.epoch,
+            stale: state.epoch,
         })?;
-        if held.revision != read {
+        if contents.revision != expected {
             return Err(StoreError::Conflict("the store".to_owned()));
         }
-        held.term = term;
-        held.fleet = lost.fleet.clone();
-        held.revision = held.revision.max(lost.revision) + 1;
-        held.version += 1;
-        let revision = held.revision;
-        let facts = lost.facts.clone().into_iter();
-        held.facts = facts
+        contents.lease = lease;
+        contents.fleet = state.fleet.clone();
+        contents.revision = contents.revision.max(state.revision) + 1;
+        contents.version += 1;
+        let revision = contents.revision;
+        let records = state.records.clone().into_iter();
+        contents.records = records
             .map(|(key, value)| (key, Versioned { revision, value }))
             .collect();
-        // What was seen was judged by another fleet's word.
-        held.seen.clear();
+        // Cached observations belong to the previous fleet ID.
+        contents.cache.clear();
         Ok(())
     }
 
@@ -184,8 +180,8 @@ impl Store for Memory {
     }
 }
 
-fn beginning<V: Clone>(all: &BTreeMap<String, V>, prefix: &str) -> BTreeMap<String, V> {
-    all.range(prefix.to_owned()..)
+fn with_prefix<V: Clone>(map: &BTreeMap<String, V>, prefix: &str) -> BTreeMap<String, V> {
+    map.range(prefix.to_owned()..)
         .take_while(|(key, _)| key.starts_with(prefix))
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()

@@ -1,5 +1,8 @@
-//! What lasts. Keys with revisions, commits that name what they read and the captain's term, a watch, a lease.
-//! Must never hold a secret, and never say "committed" before the disk has it.
+//! Persistent state shared by the controller and its clients.
+//!
+//! A [`Store`] has three parts: durable records with compare-and-swap commits, a cache of
+//! observations, and the controller's lease. It never holds secrets, and a commit returns only
+//! after it is on disk.
 
 pub mod actor;
 mod allowed;
@@ -29,199 +32,156 @@ use serde::{Deserialize, Serialize};
 pub use self::write::json;
 use crate::fleet::{Epoch, FleetId};
 
-/// A key's revision: raised by each commit that writes it; 0 means that the key is not there.
+/// The number of the commit that last wrote a key; 0 if the key does not exist.
 pub type Revision = u64;
 
 /// A value and its revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versioned {
-    /// For compare-and-swap.
     pub revision: Revision,
     /// JSON text.
     pub value: String,
 }
 
-/// A change of several keys, all or nothing.
+/// An atomic change to several keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Commit {
-    /// Keys that the change depends on, with the revision that was read.
+    /// Preconditions: the revision each of these keys must still have.
     pub reads: BTreeMap<String, Revision>,
-    /// New values; none deletes.
+    /// New values; `None` deletes the key.
     pub writes: BTreeMap<String, Option<String>>,
-    /// The captain's term; refused when it was given back or another captain has the lease by now. None for what people
-    /// ask for (confirmations, settings), which needs no captain.
+    /// If set, the commit fails unless this epoch still holds the lease. Clients pass `None`.
     pub epoch: Option<Epoch>,
 }
 
-/// What a store is made again from.
+/// The contents that [`Store::restore`] writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lost {
-    /// Whose it was.
+pub struct RestoredState {
     pub fleet: FleetId,
-    /// The next captain's term is above it.
+    /// The next controller gets a higher epoch than this.
     pub epoch: Epoch,
-    /// Its commits are numbered above it: an older copy that turns up later is not to look like the newest.
+    /// Later commits get higher revisions than this, so that an old backup never looks newest.
     pub revision: Revision,
-    /// All that it holds from then on.
-    pub facts: BTreeMap<String, String>,
+    pub records: BTreeMap<String, String>,
 }
 
-/// Why the store said no. Nothing was written.
+/// A store operation failed. Nothing was written.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// A key that was read has changed since.
+    /// A precondition on this key failed.
     #[error("`{0}` changed in between\nhint: read it again and decide again")]
     Conflict(String),
-    /// Another captain holds the lease.
+    /// Another controller holds the lease.
     #[error(
-        "a later captain (epoch {now}) holds the lease; this one had epoch {had}\nhint: this process must end"
+        "a later captain (epoch {current}) holds the lease; this one had epoch {stale}\nhint: this process must end"
     )]
     Fenced {
-        /// The term that is.
-        now: Epoch,
-        /// The term that the commit named.
-        had: Epoch,
+        current: Epoch,
+        stale: Epoch,
     },
-    /// Less than 200 MB are free where the store is.
+    /// The store's file system is out of space.
     #[error(
-        "only {free_mb} MB are free at `{place}`\nhint: free some space; nothing new starts below 200 MB"
+        "only {free_mb} MB are free at `{location}`\nhint: free some space; nothing new starts below 200 MB"
     )]
     Full {
-        /// Where.
-        place: String,
-        /// What is left.
+        location: String,
         free_mb: u64,
     },
-    /// The place cannot be used.
+    /// The store's path cannot be used.
     #[error("{0}")]
-    Place(String),
-    /// Another process has held it for seconds: one that somebody stopped while it wrote, or a disk that hardly writes.
+    InvalidLocation(String),
+    /// Another process has held the write lock for several seconds.
     #[error(
         "another process keeps the store busy\nhint: it is tried again; a pooldeck that was stopped with Ctrl-Z goes on with `fg`"
     )]
     Busy,
-    /// Its file is not whole.
+    /// The database failed its integrity check.
     #[error(
         "the store is damaged, so nothing in it is believed: {0}\nhint: stop the captain and move the file away together with its `-wal` and `-shm`; then `pooldeck recover --from-servers` makes a store from the newest copy, which lies on the servers as /var/lib/pooldeck/copy.db"
     )]
-    Damaged(String),
-    /// Who asks may read it and not write.
+    Corrupt(String),
+    /// The user lacks write permission.
     #[error(
         "the store may only be read from here\nhint: `--read-only` looks without writing; to change something, be in the group that its file belongs to"
     )]
     ReadOnly,
-    /// The file system or SQLite said no.
+    /// Any other I/O, SQLite or decoding error.
     #[error("the store cannot be used: {0}\nhint: look at the disk and the file's rights")]
-    Broken(String),
+    Backend(String),
 }
 
-/// Who holds the lease.
+/// The controller's lease, as seen by a reader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The captain's term.
     pub epoch: Epoch,
-    /// For people: `ops1 on jump1, pid 812`.
+    /// Display name, such as `ops1 on jump1, pid 812`.
     pub holder: String,
-    /// How long ago it was renewed; above ten seconds it is nobody's. [`Duration::MAX`] when it was given
-    /// back or is from before a reboot.
+    /// Time since the last renewal. [`Duration::MAX`] if the lease was released or predates a
+    /// reboot.
     pub age: Duration,
 }
 
-/// So many lines are kept of each step's output, the newest.
-pub const KEPT_LINES: usize = 200;
+/// Number of most recent output lines kept per step.
+pub const MAX_OUTPUT_LINES: usize = 200;
 
-/// Below this many free bytes nothing new starts, and what runs parks. The captain asks [`Store::free_bytes`].
+/// Free bytes below which the controller starts no new work.
 pub const FREE_TO_START: u64 = 200_000_000;
 
-/// Below this many free bytes every commit is refused: a run that parks must still be able to say so
-/// between the two.
+/// Free bytes below which commits fail. Lower than [`FREE_TO_START`], so that a run can still
+/// record why it is waiting.
 pub const FREE_TO_COMMIT: u64 = 20_000_000;
 
-/// How long a lease lasts without being renewed (PROTOCOL.md section 2).
-pub const LEASE: Duration = Duration::from_secs(10);
+/// How long a lease lasts without renewal.
+pub const LEASE_TTL: Duration = Duration::from_secs(10);
 
-/// What the captain and the decks share. Calls are short (milliseconds) and block.
+/// A storage backend. All calls block, normally for milliseconds.
 pub trait Store: Send + Sync {
-    /// Which fleet it belongs to; made with the store.
+    /// Returns the fleet ID, generated when the store was created.
     fn fleet(&self) -> FleetId;
-    /// Where it is, for people: `/var/lib/pooldeck`, `private store /root/.local/state/pooldeck`.
-    fn place(&self) -> String;
-    /// A key's value.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
+    /// Returns the location for display, such as `/var/lib/pooldeck`.
+    fn location(&self) -> String;
+    /// Reads one durable record.
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError>;
-    /// All keys that begin so, in order.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
+    /// Reads the durable records whose keys start with `prefix`.
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, Versioned>, StoreError>;
-    /// All or nothing; on success each written key has a higher revision.
+    /// Applies a commit atomically and durably.
     ///
     /// # Errors
-    /// [`StoreError::Conflict`], [`StoreError::Fenced`], [`StoreError::Full`], [`StoreError::Broken`].
+    /// [`StoreError::Conflict`] if a precondition fails, [`StoreError::Fenced`] if the epoch is
+    /// stale, [`StoreError::Full`] if disk space is low.
     fn commit(&self, commit: &Commit) -> Result<(), StoreError>;
-    /// A number that changes with every commit of any process (also of `see`). Cheap: polled up to ten times a second.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
+    /// Returns a number that changes whenever any process writes records, cache or lease. Cheap
+    /// enough to poll ten times per second.
     fn version(&self) -> Result<u64, StoreError>;
-    /// The number of the newest commit: raised by one with each, never by `see` or the lease.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
+    /// Returns the latest commit's number. Cache and lease writes do not change it.
     fn revision(&self) -> Result<Revision, StoreError>;
-    /// Writes what was only seen: not synced, last writer wins, none deletes.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
-    fn see(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError>;
-    /// What was seen, for all keys that begin so.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
-    fn seen(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError>;
-    /// Takes the lease when it is nobody's: a new, higher epoch. None when somebody holds it.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
+    /// Writes cache entries without syncing. The last writer wins; `None` deletes.
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError>;
+    /// Reads the cache entries whose keys start with `prefix`.
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError>;
+    /// Acquires the lease and returns a new, higher epoch, or `None` if the lease is held.
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError>;
-    /// Keeps the lease.
-    ///
-    /// # Errors
-    /// [`StoreError::Fenced`] when another has it, [`StoreError::Broken`].
+    /// Extends the lease. Fails with [`StoreError::Fenced`] if `epoch` no longer holds it.
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError>;
-    /// Gives the lease back, so that the next captain need not wait.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
+    /// Releases the lease so that the next controller need not wait for it to expire.
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError>;
-    /// Who holds it, or held it last.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
+    /// Returns the current or most recent lease.
     fn lease(&self) -> Result<Option<Lease>, StoreError>;
-    /// Makes a store that holds no work the store of a fleet that was lost: its id, its facts in place of all that were there, and a
-    /// lease of nobody that goes on above `epoch`. All or nothing. `read` is the newest commit that was looked at.
+    /// Atomically replaces the fleet ID and all records, and clears the cache.
     ///
     /// # Errors
-    /// [`StoreError::Fenced`] while somebody holds the lease, [`StoreError::Conflict`] when something was committed since,
-    /// [`StoreError::Full`], [`StoreError::Broken`].
-    fn adopt(&self, read: Revision, lost: &Lost) -> Result<(), StoreError>;
-    /// Free bytes where it is; none where that has no meaning.
+    /// [`StoreError::Fenced`] if the lease is held, [`StoreError::Conflict`] if the store's
+    /// revision is not `expected`.
+    fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError>;
+    /// Returns the free disk space, or `None` if unknown or not applicable.
     fn free_bytes(&self) -> Option<u64>;
-    /// What is wrong with it by its own rules, in the words of who keeps it; empty when it is sound. Reads all of it.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
-    fn examine(&self) -> Result<Vec<String>, StoreError> {
+    /// Scans the whole store and returns any integrity errors.
+    fn check_integrity(&self) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())
     }
-    /// The whole of what lasts as one file's bytes, from one moment; none where that has no meaning.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`].
-    fn copy(&self) -> Result<Option<Vec<u8>>, StoreError> {
+    /// Returns a consistent copy of the durable database file, or `None` if the backend has no
+    /// file.
+    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(None)
     }
 }

@@ -1,4 +1,4 @@
-//! What people say that lasts and needs no run: a problem that somebody knows of, a server that somebody works on.
+//! Operator metadata that changes without a run: problem acknowledgements and maintenance windows.
 
 use std::{fmt, str::FromStr};
 
@@ -7,78 +7,63 @@ use serde::{Deserialize, Serialize};
 
 use crate::fleet::{Note, ServerName, name::is_label};
 
-/// All [`Acknowledged`], by [`ProblemId`].
+/// Key prefix of [`Acknowledged`] records.
 pub const ACKNOWLEDGED: &str = "acknowledged/";
 
-/// [`Acknowledged`].
-#[must_use]
-pub fn acknowledged(problem: &ProblemId) -> String {
+pub fn acknowledged_key(problem: &ProblemId) -> String {
     format!("{ACKNOWLEDGED}{problem}")
 }
 
-/// All [`crate::fleet::Maintenance`], by server.
+/// Key prefix of maintenance windows.
 pub const MAINTENANCE: &str = "maintenance/";
 
-/// [`crate::fleet::Maintenance`].
-#[must_use]
-pub fn maintenance(server: &ServerName) -> String {
+pub fn maintenance_key(server: &ServerName) -> String {
     format!("{MAINTENANCE}{server}")
 }
 
-/// What a person says, to be written down.
+/// A change to operator metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Say {
-    /// This problem is known until then: it does not count.
+pub enum MetadataUpdate {
+    /// Silence a problem until the given time.
     Acknowledge {
-        /// Which.
         problem: ProblemId,
-        /// How bad it is now; a worse one is another problem.
+        /// Current severity. The acknowledgement does not cover a higher one.
         severity: Severity,
-        /// Until when.
         until: Timestamp,
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// It counts again.
     Unacknowledge(ProblemId),
-    /// Somebody works on this server until then; one that is in maintenance already stays so until then.
+    /// Start a maintenance window, or change the end of the current one.
     Maintain {
-        /// Which.
         server: ServerName,
-        /// Until when.
         until: Timestamp,
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// Nobody works on it any more.
     EndMaintenance(ServerName),
 }
 
-/// A problem that somebody knows of.
+/// An operator's acknowledgement of a problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledged {
-    /// How bad it was then.
+    /// Severity when it was acknowledged.
     pub severity: Severity,
-    /// By whom, until when, why.
     #[serde(flatten)]
     pub note: Note,
 }
 
-/// How bad a problem is.
+/// How serious a problem is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// It works, but something is wrong.
+    /// Degraded but working.
     Warning,
-    /// It does not work.
+    /// Not working.
     Critical,
 }
 
 impl Severity {
-    /// The word for tables.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
+        pub const fn as_str(self) -> &'static str {
         match self {
             Self::Warning => "warning",
             Self::Critical => "critical",
@@ -86,28 +71,26 @@ impl Severity {
     }
 }
 
-/// A problem's name: what it is about and of which kind, such as `s17/no-ssh`. The same as long as it is the same problem.
+/// A stable problem identifier of the form `subject/kind`, such as `s17/no-ssh`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ProblemId(String);
 
 impl ProblemId {
-    /// Of words as people read them.
-    #[must_use]
-    pub fn of(subject: &str, kind: &str) -> Self {
+    /// Builds an ID by converting both parts to slugs.
+        pub fn new(subject: &str, kind: &str) -> Self {
         Self(format!("{}/{}", slug(subject, "."), slug(kind, "")))
     }
 
-    /// As text.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
+        pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Small letters, digits and single `-` of a text, and what else is kept as it is; never nothing.
-fn slug(text: &str, kept: &str) -> String {
-    let is_word = |c: char| c.is_ascii_alphanumeric() || kept.contains(c);
+/// Lowercases `text` and joins its words with `-`. Characters in `extra` count as letters. The
+/// result is never empty.
+fn slug(text: &str, extra: &str) -> String {
+    let is_word = |c: char| c.is_ascii_alphanumeric() || extra.contains(c);
     let words = text.split(|c| !is_word(c)).filter(|word| !word.is_empty());
     let words: Vec<String> = words.map(str::to_ascii_lowercase).collect();
     if words.is_empty() {
@@ -122,8 +105,8 @@ impl FromStr for ProblemId {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let is_id = |(subject, kind): (&str, &str)| {
-            let long = 300 < text.len();
-            !long && subject.split('.').all(is_label) && kind.split('-').all(is_label)
+            let too_long = 300 < text.len();
+            !too_long && subject.split('.').all(is_label) && kind.split('-').all(is_label)
         };
         if text.split_once('/').is_some_and(is_id) {
             return Ok(Self(text.to_owned()));
@@ -162,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_has_a_name_that_can_be_typed() {
+    fn problem_ids_are_slugs() {
         for (subject, kind, id) in [
             ("s17", "no ssh", "s17/no-ssh"),
             (
@@ -173,7 +156,7 @@ mod tests {
             ("run 12", "s05 waits", "run-12/s05-waits"),
             ("web", "…", "web/unnamed"),
         ] {
-            assert_eq!(ProblemId::of(subject, kind).as_str(), id);
+            assert_eq!(ProblemId::new(subject, kind).as_str(), id);
         }
         for bad in ["", "web", "web/", "/x", "Web/x", "web/x y", "a/b/c"] {
             assert!(bad.parse::<ProblemId>().is_err(), "{bad}");
@@ -182,9 +165,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_a_problem_is_called_its_name_is_read_again(subject in "[a-z0-9][a-z0-9.-]{0,20}[a-z0-9]", kind in ".{0,40}") {
+        fn problem_id_round_trips(subject in "[a-z0-9][a-z0-9.-]{0,20}[a-z0-9]", kind in ".{0,40}") {
             prop_assume!(subject.split('.').all(is_label));
-            let id = ProblemId::of(&subject, &kind);
+            let id = ProblemId::new(&subject, &kind);
             prop_assert_eq!(id.as_str().parse(), Ok(id.clone()));
         }
     }

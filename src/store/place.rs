@@ -1,5 +1,5 @@
-//! Where the store is: what was asked for, else the machine's own place, else the user's.
-//! Must never make a store where somebody else could change it.
+//! Resolves the store's location: `--store`, else the system directory, else the user's state
+//! directory.
 
 use std::{
     fs::{self, DirBuilder, Permissions},
@@ -13,46 +13,40 @@ use rustix::fs::{Access, access};
 
 use super::{
     Store, StoreError,
-    memory::Memory,
-    sqlite::{NAME, Sqlite, beside},
+    memory::MemoryStore,
+    sqlite::{FILE_NAME, SqliteStore, companion_path},
 };
 
-/// The group whose members share the machine's store.
+/// Members of this group share the system store.
 const GROUP: &str = "pooldeck";
-/// What the name of the file beside the store ends with.
-const VIEW: &str = "wall.json";
+/// File name suffix of the wall's view file.
+const VIEW_SUFFIX: &str = "wall.json";
 
-/// Who may use a new file in a store's folder: its group, too, where the folder is the group's.
-///
-/// # Errors
-/// When nothing can be learnt of the folder.
-pub fn mode_in(folder: &Path) -> std::io::Result<u32> {
-    let shared = fs::metadata(folder)?.permissions().mode() & 0o020 != 0;
+/// Returns the mode for a new file in `dir`: 0660 if the directory is group-writable, else 0600.
+pub fn file_mode_in(dir: &Path) -> std::io::Result<u32> {
+    let shared = fs::metadata(dir)?.permissions().mode() & 0o020 != 0;
     Ok(if shared { 0o660 } else { 0o600 })
 }
 
-/// What the choice depends on.
+/// The candidate directories when `--store` is not given.
 #[derive(Debug, Clone)]
-pub struct Around {
-    /// The machine's own place.
+pub struct DefaultLocations {
+    /// The system-wide directory.
     pub shared: PathBuf,
-    /// The user's place.
+    /// The user's XDG state directory.
     pub private: PathBuf,
-    /// Whether we may make the machine's place.
+    /// Whether this process runs as root and can create the system directory.
     pub root: bool,
 }
 
-impl Around {
-    /// This machine and this user.
-    ///
-    /// # Errors
-    /// [`StoreError::Place`] when the user has no home.
-    pub fn here() -> Result<Self, StoreError> {
+impl DefaultLocations {
+    /// Returns the defaults for the current user. Fails if the user has no home directory.
+    pub fn detect() -> Result<Self, StoreError> {
         let state = etcetera::choose_base_strategy()
             .ok()
             .and_then(|base| base.state_dir())
             .ok_or_else(|| {
-                StoreError::Place(
+                StoreError::InvalidLocation(
                     "this user has no home, so no store can be in it\nhint: name a place with `--store sqlite:DIR`"
                         .to_owned(),
                 )
@@ -65,135 +59,120 @@ impl Around {
     }
 }
 
-/// A store's place.
+/// Where a store is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
-    /// In this process; gone with it.
+pub enum StoreLocation {
     Memory,
-    /// A durable file in a directory that somebody named.
-    Named(PathBuf),
-    /// The machine's: of group `pooldeck` where that exists.
+    /// A database file given with `--store`.
+    Explicit(PathBuf),
+    /// The system directory, owned by the `pooldeck` group if it exists.
     Shared(PathBuf),
-    /// The user's own.
+    /// The user's state directory.
     Private(PathBuf),
 }
 
-impl Place {
-    /// Chooses by `--store`: `memory:`, `sqlite:FILE`, `sqlite:DIR` (a directory that exists, or ends in `/`);
-    /// without it by what the machine has.
-    ///
-    /// # Errors
-    /// [`StoreError::Place`] when `--store` cannot be read.
-    pub fn choose(asked: Option<&str>, around: &Around) -> Result<Self, StoreError> {
-        let Some(asked) = asked else {
-            let writable = access(&around.shared, Access::WRITE_OK | Access::EXEC_OK).is_ok();
-            return Ok(if around.root || writable {
-                Self::Shared(around.shared.clone())
+impl StoreLocation {
+    /// Parses `--store` (`memory:`, `sqlite:FILE` or `sqlite:DIR`), or picks a default. A path is a
+    /// directory if it exists as one or ends in `/`.
+    pub fn resolve(spec: Option<&str>, defaults: &DefaultLocations) -> Result<Self, StoreError> {
+        let Some(spec) = spec else {
+            let writable = access(&defaults.shared, Access::WRITE_OK | Access::EXEC_OK).is_ok();
+            return Ok(if defaults.root || writable {
+                Self::Shared(defaults.shared.clone())
             } else {
-                Self::Private(around.private.clone())
+                Self::Private(defaults.private.clone())
             });
         };
-        match asked.split_once(':') {
+        match spec.split_once(':') {
             Some(("memory", "")) => Ok(Self::Memory),
-            Some(("sqlite", path)) if !path.is_empty() => Ok(Self::Named(
+            Some(("sqlite", path)) if !path.is_empty() => Ok(Self::Explicit(
                 if path.ends_with('/') || Path::new(path).is_dir() {
-                    Path::new(path).join(NAME)
+                    Path::new(path).join(FILE_NAME)
                 } else {
                     PathBuf::from(path)
                 },
             )),
-            // What stands behind the scheme may hold a password.
-            scheme => Err(StoreError::Place(format!(
+            // Print only the scheme: the rest may contain a password.
+            scheme => Err(StoreError::InvalidLocation(format!(
                 "`{}` is no store\nhint: `--store sqlite:FILE`, `--store sqlite:DIR` or `--store memory:`",
-                scheme.map_or_else(|| asked.to_owned(), |(scheme, _)| format!("{scheme}:…"))
+                scheme.map_or_else(|| spec.to_owned(), |(scheme, _)| format!("{scheme}:…"))
             ))),
         }
     }
 
-    /// Chooses for somebody who only looks: the machine's place as soon as its store can be read.
-    ///
-    /// # Errors
-    /// As [`Place::choose`].
-    pub fn choose_to_look(asked: Option<&str>, around: &Around) -> Result<Self, StoreError> {
-        let readable = access(around.shared.join(NAME), Access::READ_OK).is_ok();
-        match asked {
-            None if readable => Ok(Self::Shared(around.shared.clone())),
-            _ => Self::choose(asked, around),
+    /// Like [`StoreLocation::resolve`], but prefers the system store whenever it is readable.
+    pub fn resolve_read_only(spec: Option<&str>, defaults: &DefaultLocations) -> Result<Self, StoreError> {
+        let readable = access(defaults.shared.join(FILE_NAME), Access::READ_OK).is_ok();
+        match spec {
+            None if readable => Ok(Self::Shared(defaults.shared.clone())),
+            _ => Self::resolve(spec, defaults),
         }
     }
 
-    /// The database file; none for a store in memory.
-    #[must_use]
-    pub fn file(&self) -> Option<PathBuf> {
+    /// Returns the database path, or `None` for an in-memory store.
+        pub fn file(&self) -> Option<PathBuf> {
         match self {
             Self::Memory => None,
-            Self::Named(file) => Some(file.clone()),
-            Self::Shared(dir) | Self::Private(dir) => Some(dir.join(NAME)),
+            Self::Explicit(file) => Some(file.clone()),
+            Self::Shared(dir) | Self::Private(dir) => Some(dir.join(FILE_NAME)),
         }
     }
 
-    /// Opens the store, making what is missing.
-    ///
-    /// # Errors
-    /// As [`Sqlite::open`].
+    /// Opens the store, creating it if necessary.
     pub fn open(&self) -> Result<Arc<dyn Store>, StoreError> {
         Ok(match self {
-            Self::Memory => Arc::new(Memory::new()?),
-            Self::Named(file) => Arc::new(Sqlite::open(file)?),
+            Self::Memory => Arc::new(MemoryStore::new()?),
+            Self::Explicit(file) => Arc::new(SqliteStore::open(file)?),
             Self::Shared(dir) => {
-                make_shared(dir, group(GROUP)).map_err(|error| refused(dir, &error))?;
-                Arc::new(Sqlite::open(&dir.join(NAME))?.shown_as(self.shown()))
+                create_shared_dir(dir, group_id(GROUP)).map_err(|error| create_error(dir, &error))?;
+                Arc::new(SqliteStore::open(&dir.join(FILE_NAME))?.with_display_name(self.display_name()))
             }
             Self::Private(dir) => {
-                let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-                made.map_err(|error| refused(dir, &error))?;
-                Arc::new(Sqlite::open(&dir.join(NAME))?.shown_as(self.shown()))
+                let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+                created.map_err(|error| create_error(dir, &error))?;
+                Arc::new(SqliteStore::open(&dir.join(FILE_NAME))?.with_display_name(self.display_name()))
             }
         })
     }
 
-    /// Opens the store without the right to change it.
-    ///
-    /// # Errors
-    /// As [`Sqlite::open_read_only`].
+    /// Opens an existing store for reading.
     pub fn open_read_only(&self) -> Result<Arc<dyn Store>, StoreError> {
         Ok(match self {
-            Self::Memory => Arc::new(Memory::new()?),
-            Self::Named(file) => Arc::new(Sqlite::open_read_only(file)?),
+            Self::Memory => Arc::new(MemoryStore::new()?),
+            Self::Explicit(file) => Arc::new(SqliteStore::open_read_only(file)?),
             Self::Shared(dir) | Self::Private(dir) => {
-                Arc::new(Sqlite::open_read_only(&dir.join(NAME))?.shown_as(self.shown()))
+                Arc::new(SqliteStore::open_read_only(&dir.join(FILE_NAME))?.with_display_name(self.display_name()))
             }
         })
     }
 
-    /// Where the view of it hangs that a wall reads, unless somebody names another place; none for a store in memory.
-    #[must_use]
-    pub fn view(&self) -> Option<PathBuf> {
+    /// Returns the default path of the wall's view file, or `None` for an in-memory store.
+        pub fn view_path(&self) -> Option<PathBuf> {
         match self {
             Self::Memory => None,
-            Self::Named(file) => Some(beside(file, VIEW)),
-            Self::Shared(dir) | Self::Private(dir) => Some(dir.join(NAME).with_extension(VIEW)),
+            Self::Explicit(file) => Some(companion_path(file, VIEW_SUFFIX)),
+            Self::Shared(dir) | Self::Private(dir) => Some(dir.join(FILE_NAME).with_extension(VIEW_SUFFIX)),
         }
     }
 
-    fn shown(&self) -> String {
+    fn display_name(&self) -> String {
         match self {
             Self::Memory => "memory".to_owned(),
-            Self::Named(path) | Self::Shared(path) => path.display().to_string(),
+            Self::Explicit(path) | Self::Shared(path) => path.display().to_string(),
             Self::Private(path) => format!("private store {}", path.display()),
         }
     }
 }
 
-fn refused(dir: &Path, error: &std::io::Error) -> StoreError {
-    StoreError::Place(format!(
+fn create_error(dir: &Path, error: &std::io::Error) -> StoreError {
+    StoreError::InvalidLocation(format!(
         "no store can be made at `{}`: {error}\nhint: name a place with `--store sqlite:DIR`",
         dir.display()
     ))
 }
 
-/// Without the group the place is root's alone; with it, what is made inside belongs to the group.
-fn make_shared(dir: &Path, group: Option<u32>) -> std::io::Result<()> {
+/// Creates the system directory: setgid and group-writable if `group` is given, else root-only.
+fn create_shared_dir(dir: &Path, group: Option<u32>) -> std::io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -205,14 +184,13 @@ fn make_shared(dir: &Path, group: Option<u32>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// A group's number. A group that only a directory service knows is not found: then the administrator makes the place.
-#[must_use]
-pub fn group(name: &str) -> Option<u32> {
-    group_of(&fs::read_to_string("/etc/group").unwrap_or_default(), name)
+/// Looks up a GID in `/etc/group`. Groups known only to a directory service are not found; the
+/// administrator must then create the directory.
+pub fn group_id(name: &str) -> Option<u32> {
+    parse_group_id(&fs::read_to_string("/etc/group").unwrap_or_default(), name)
 }
 
-/// The same, from the text of group(5).
-fn group_of(groups: &str, name: &str) -> Option<u32> {
+fn parse_group_id(groups: &str, name: &str) -> Option<u32> {
     groups.lines().find_map(|line| {
         let mut fields = line.split(':');
         (fields.next() == Some(name)).then(|| fields.nth(1)?.parse().ok())?

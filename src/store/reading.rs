@@ -1,148 +1,134 @@
-//! The store read again and again by somebody who looks: only what is another text than before is understood anew.
 
 use std::{collections::BTreeMap, panic::resume_unwind, thread};
 
 use super::{
     Store, StoreError,
-    record::Listed,
-    snapshot::{Snapshot, seen_now},
+    record::InventoryRecord,
+    snapshot::{Snapshot, status_entries},
 };
 use crate::fleet::{Fleet, Observed};
 
-/// What was read last.
+/// Keeps a [`Snapshot`] current, decoding only the values that changed.
 #[derive(Debug)]
-pub struct Reading {
+pub struct SnapshotReader {
     snapshot: Snapshot,
-    /// What was seen, as it is written.
-    seen: BTreeMap<String, String>,
+    /// Raw cache entries from the previous refresh.
+    cache: BTreeMap<String, String>,
 }
 
-impl Reading {
-    /// Reads all.
-    ///
-    /// # Errors
-    /// Those of [`Snapshot::read`].
-    pub fn begin(store: &dyn Store) -> Result<Self, StoreError> {
-        let mut it = Self {
-            snapshot: Snapshot::of_what_lasts(store)?,
-            seen: BTreeMap::new(),
+impl SnapshotReader {
+    pub fn new(store: &dyn Store) -> Result<Self, StoreError> {
+        let mut reader = Self {
+            snapshot: Snapshot::read_durable(store)?,
+            cache: BTreeMap::new(),
         };
-        it.see(store)?;
-        Ok(it)
+        reader.refresh_cache(store)?;
+        Ok(reader)
     }
 
-    /// Reads what is new: what lasts only after another commit.
-    ///
-    /// # Errors
-    /// As [`Reading::begin`].
-    pub fn go_on(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+    /// Refreshes the lease and cache, and the durable records if there was a commit.
+    pub fn refresh(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         if store.revision()? != self.snapshot.revision {
-            self.snapshot.go_on(store)?;
+            self.snapshot.refresh(store)?;
         }
         self.snapshot.lease = store.lease()?;
-        self.see(store)
+        self.refresh_cache(store)
     }
 
-    /// What the store says.
-    #[must_use]
-    pub const fn snapshot(&self) -> &Snapshot {
+        pub const fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    fn see(&mut self, store: &dyn Store) -> Result<(), StoreError> {
-        let seen = seen_now(store)?;
-        for name in self.seen.keys().filter(|name| !seen.contains_key(*name)) {
-            self.snapshot.see(name, None)?;
+    fn refresh_cache(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        let cache = status_entries(store)?;
+        for name in self.cache.keys().filter(|name| !cache.contains_key(*name)) {
+            self.snapshot.apply_cache_entry(name, None)?;
         }
-        for (name, text) in &seen {
-            if self.seen.get(name) != Some(text) {
-                self.snapshot.see(name, Some(text))?;
+        for (name, text) in &cache {
+            if self.cache.get(name) != Some(text) {
+                self.snapshot.apply_cache_entry(name, Some(text))?;
             }
         }
-        self.seen = seen;
+        self.cache = cache;
         Ok(())
     }
 }
 
 impl Snapshot {
-    /// Reads what lasts and what is seen on two processors at once: a person waits for it.
-    ///
-    /// # Errors
-    /// As [`Snapshot::read`].
-    pub fn read_quickly(store: &dyn Store) -> Result<Self, StoreError> {
-        thread::scope(|both| {
-            let seen = both.spawn(|| Self::of_what_is_seen(store));
-            let lasts = Self::of_what_lasts(store)?;
-            let seen = seen.join().unwrap_or_else(|fault| resume_unwind(fault))?;
+    /// Like [`Snapshot::read`], but decodes records and cache on two threads to shorten startup.
+    pub fn read_parallel(store: &dyn Store) -> Result<Self, StoreError> {
+        thread::scope(|scope| {
+            let cache = scope.spawn(|| Self::read_cached(store));
+            let durable = Self::read_durable(store)?;
+            let cache = cache.join().unwrap_or_else(|panic| resume_unwind(panic))?;
             Ok(Self {
-                observed: seen.observed,
-                captain: seen.captain,
-                ..lasts
+                observed: cache.observed,
+                captain: cache.captain,
+                ..durable
             })
         })
     }
 
-    fn of_what_is_seen(store: &dyn Store) -> Result<Self, StoreError> {
-        let mut it = Self::empty(store);
-        it.see_all(store)?;
-        Ok(it)
+    fn read_cached(store: &dyn Store) -> Result<Self, StoreError> {
+        let mut snapshot = Self::empty(store);
+        snapshot.load_cache(store)?;
+        Ok(snapshot)
     }
 
-    /// Nothing of it is read yet.
     pub(super) fn empty(store: &dyn Store) -> Self {
         Self {
             fleet: Fleet::empty(store.fleet()),
             observed: Observed::default(),
             runs: BTreeMap::new(),
-            asks: BTreeMap::new(),
-            listed: Listed::default(),
+            commands: BTreeMap::new(),
+            inventory: InventoryRecord::default(),
             records: BTreeMap::new(),
             captain: None,
             lease: None,
             stop: None,
             recovered: None,
             acknowledged: BTreeMap::new(),
-            said: BTreeMap::new(),
-            place: store.place(),
+            audit_log: BTreeMap::new(),
+            location: store.location(),
             revision: 0,
             revisions: BTreeMap::new(),
         }
     }
 
-    /// Reads what was committed since: only values of another revision are understood anew. What is seen stays as it is.
+    /// Applies commits made since the last read. Leaves observed state unchanged.
     ///
     /// # Errors
-    /// As [`Snapshot::read`]; what was not understood is read again the next time.
-    pub fn go_on(&mut self, store: &dyn Store) -> Result<(), StoreError> {
-        // The older number of the two: what is written in between is read again.
+    /// As [`Snapshot::read`]. A value that failed to decode is retried on the next call.
+    pub fn refresh(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        // Read the revision first, so that the next refresh picks up a concurrent commit.
         let revision = store.revision()?;
         let durable = store.list("")?;
         if store.fleet() != self.fleet.id {
-            // Another store was taken over into this one: its numbers say nothing of what is known.
+            // Recovery replaced the store's contents, so revisions are not comparable.
             let observed = std::mem::take(&mut self.observed);
-            *self = Self::of_what_lasts(store)?;
+            *self = Self::read_durable(store)?;
             self.observed = observed;
             return Ok(());
         }
         let known = self.revisions.keys();
-        let gone: Vec<String> = known
-            .filter(|it| !durable.contains_key(*it))
+        let deleted: Vec<String> = known
+            .filter(|entry| !durable.contains_key(*entry))
             .cloned()
             .collect();
-        for name in gone {
-            self.put(&name, None, revision)?;
+        for name in deleted {
+            self.apply_record(&name, None, revision)?;
         }
-        // In order of keys: a run's record comes before its events.
-        for (name, it) in durable {
-            if self.revisions.get(&name) == Some(&it.revision) {
+        // Key order puts a run's record before its events.
+        for (name, entry) in durable {
+            if self.revisions.get(&name) == Some(&entry.revision) {
                 continue;
             }
-            if let Err(error) = self.put(&name, Some(&it.value), it.revision) {
+            if let Err(error) = self.apply_record(&name, Some(&entry.value), entry.revision) {
                 self.revisions.remove(&name);
                 return Err(error);
             }
         }
-        self.join_fleet();
+        self.rebuild_fleet();
         self.revision = revision;
         Ok(())
     }
@@ -155,43 +141,43 @@ mod tests {
     use super::*;
     use crate::{
         fleet::{BootId, FleetId},
-        store::{Commit, machine::Moment, memory::Memory},
+        store::{Commit, machine::BootTime, memory::MemoryStore},
     };
 
-    fn store() -> Memory {
-        let clock = Arc::new(|| Moment {
+    fn store() -> MemoryStore {
+        let clock = Arc::new(|| BootTime {
             boot: BootId("boot".to_owned()),
-            since: Duration::from_secs(1),
+            uptime: Duration::from_secs(1),
         });
-        Memory::with(FleetId("f".to_owned()), clock)
+        MemoryStore::with(FleetId("f".to_owned()), clock)
     }
 
     #[test]
-    fn who_reads_on_knows_what_one_knows_who_reads_all() {
+    fn incremental_refresh_matches_full_read() {
         let store = store();
-        let mut reading = Reading::begin(&store).unwrap();
-        let seen = |values: &[(&str, Option<&str>)]| {
+        let mut reader = SnapshotReader::new(&store).unwrap();
+        let cache = |values: &[(&str, Option<&str>)]| {
             let owned = |(key, value): &(&str, Option<&str>)| {
                 ((*key).to_owned(), value.map(ToOwned::to_owned))
             };
-            store.see(&values.iter().map(owned).collect()).unwrap();
+            store.write_cache(&values.iter().map(owned).collect()).unwrap();
         };
-        let mut agrees = || {
-            reading.go_on(&store).unwrap();
-            let all = Snapshot::read(&store).unwrap();
-            assert_eq!(format!("{:?}", reading.snapshot()), format!("{all:?}"));
-            let quick = Snapshot::read_quickly(&store).unwrap();
-            assert_eq!(format!("{quick:?}"), format!("{all:?}"));
-            all
+        let mut assert_consistent = || {
+            reader.refresh(&store).unwrap();
+            let full = Snapshot::read(&store).unwrap();
+            assert_eq!(format!("{:?}", reader.snapshot()), format!("{full:?}"));
+            let parallel = Snapshot::read_parallel(&store).unwrap();
+            assert_eq!(format!("{parallel:?}"), format!("{full:?}"));
+            full
         };
         let server = r#"{"tried":"2026-11-21T12:41:07Z"}"#;
         let pool = r#"{"seen":null,"tried":null,"trouble":null,"nodes":{},"pending":0}"#;
-        seen(&[("server/s1", Some(server)), ("pool/web", Some(pool))]);
-        agrees();
-        seen(&[("server/s1", Some("{}")), ("server/s2", Some(server))]);
-        assert_eq!(agrees().observed.servers.len(), 2);
-        seen(&[("server/s2", None), ("pool/web", None)]);
-        assert!(agrees().observed.pools.is_empty());
+        cache(&[("server/s1", Some(server)), ("pool/web", Some(pool))]);
+        assert_consistent();
+        cache(&[("server/s1", Some("{}")), ("server/s2", Some(server))]);
+        assert_eq!(assert_consistent().observed.servers.len(), 2);
+        cache(&[("server/s2", None), ("pool/web", None)]);
+        assert!(assert_consistent().observed.pools.is_empty());
         let stop = r#"{"by":"me","at":"2026-11-21T12:41:07Z","all":false}"#;
         let writes = BTreeMap::from([("stop".to_owned(), Some(stop.to_owned()))]);
         store
@@ -200,11 +186,11 @@ mod tests {
                 ..Commit::default()
             })
             .unwrap();
-        assert!(agrees().stop.is_some());
-        let said = r#"{"by":"me","at":"2026-11-21T12:41:07Z","what":"protect web","refused":null}"#;
+        assert!(assert_consistent().stop.is_some());
+        let audit_entry = r#"{"by":"me","at":"2026-11-21T12:41:07Z","action":"protect web","rejection":null}"#;
         let writes = BTreeMap::from([
             ("stop".to_owned(), None),
-            ("said/1".to_owned(), Some(said.to_owned())),
+            ("said/1".to_owned(), Some(audit_entry.to_owned())),
         ]);
         store
             .commit(&Commit {
@@ -212,10 +198,10 @@ mod tests {
                 ..Commit::default()
             })
             .unwrap();
-        assert!(agrees().stop.is_none());
+        assert!(assert_consistent().stop.is_none());
         store.campaign("somebody").unwrap();
-        assert!(agrees().lease.is_some());
-        seen(&[("server/s1", Some("nonsense"))]);
-        assert!(reading.go_on(&store).is_err() && reading.go_on(&store).is_err());
+        assert!(assert_consistent().lease.is_some());
+        cache(&[("server/s1", Some("nonsense"))]);
+        assert!(reader.refresh(&store).is_err() && reader.refresh(&store).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! What stands in the store, as types: the key of each kind and the JSON behind it. Every format is additive.
+//! Store keys and the record types stored under them as JSON.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -6,180 +6,151 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use super::{
-    ask::{ANSWERED_WITHIN, ASK_VOID_AFTER, Answer, Ask, LOOKED_AT_WITHIN, What},
-    captain::CaptainSeen,
+    ask::{COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CommandResult, Command, CONFIRM_PROBE_TIMEOUT, CommandKind},
+    captain::ControllerStatus,
 };
-use crate::fleet::{Debt, MachineId, RunId, Server, ServerName};
+use crate::fleet::{PendingCleanup, MachineId, RunId, Server, ServerName};
 
-/// Keys of the durable part.
+/// Keys of durable records.
 pub mod key {
     use crate::fleet::{PoolName, RunId, ServerName};
 
-    /// [`super::Listed`]: the inventory as the captain read it last.
+    /// Key of [`super::InventoryRecord`].
     pub const INVENTORY: &str = "inventory";
-    /// [`super::Stop`], when somebody said stop.
+    /// Key of [`super::EmergencyStop`].
     pub const STOP: &str = "stop";
-    /// What a demo was made with. A captain of real servers never acts on such a store.
+    /// The demo's parameters. A real controller refuses a store that has this key.
     pub const DEMO: &str = "demo";
-    /// All pools.
     pub const POOLS: &str = "pool/";
-    /// All servers' records.
     pub const SERVERS: &str = "server/";
-    /// All runs and their events.
+    /// Prefix of runs and their events.
     pub const RUNS: &str = "run/";
-    /// All that people ask of the captain.
-    pub const ASKS: &str = "ask/";
+    pub const COMMANDS: &str = "ask/";
 
-    /// [`crate::fleet::Pool`].
-    #[must_use]
-    pub fn pool(name: &PoolName) -> String {
+        pub fn pool(name: &PoolName) -> String {
         format!("{POOLS}{name}")
     }
 
-    /// [`super::ServerRecord`].
-    #[must_use]
-    pub fn server(name: &ServerName) -> String {
+        pub fn server(name: &ServerName) -> String {
         format!("{SERVERS}{name}")
     }
 
-    /// [`crate::run::RunRecord`].
-    #[must_use]
-    pub fn run(id: RunId) -> String {
+        pub fn run(id: RunId) -> String {
         format!("{RUNS}{:08}", id.0)
     }
 
-    /// [`crate::run::Event`], numbered from 0 in each run.
-    #[must_use]
-    pub fn event(id: RunId, number: usize) -> String {
+    /// Key of a run's event. Events are numbered from 0 within each run.
+        pub fn event(id: RunId, number: usize) -> String {
         format!("{RUNS}{:08}/event/{number:06}", id.0)
     }
 
-    /// [`super::Ask`].
-    #[must_use]
-    pub fn ask(id: &str) -> String {
-        format!("{ASKS}{id}")
+        pub fn command(id: &str) -> String {
+        format!("{COMMANDS}{id}")
     }
 }
 
-/// Keys of what is only seen.
+/// Keys of cache entries.
 pub mod seen_key {
     use crate::fleet::{PoolName, RunId, ServerName};
     use crate::plan::StepId;
 
-    /// All servers.
     pub const SERVERS: &str = "server/";
-    /// All clusters.
     pub const POOLS: &str = "pool/";
-    /// [`super::CaptainSeen`].
+    /// The controller's heartbeat.
     pub const CAPTAIN: &str = "captain";
-    /// Who looks, so that a captain that was started for them stays: RFC 3339 of the last look.
+    /// Prefix of client heartbeats, which keep an automatically started controller running.
     pub const READERS: &str = "reader/";
 
-    /// [`crate::fleet::ServerSeen`].
-    #[must_use]
-    pub fn server(name: &ServerName) -> String {
+        pub fn server(name: &ServerName) -> String {
         format!("{SERVERS}{name}")
     }
 
-    /// [`crate::fleet::ClusterSeen`].
-    #[must_use]
-    pub fn pool(name: &PoolName) -> String {
+        pub fn pool(name: &PoolName) -> String {
         format!("{POOLS}{name}")
     }
 
-    /// All output of a run's steps.
-    #[must_use]
-    pub fn run_lines(run: RunId) -> String {
+    /// Prefix of all step output of a run.
+        pub fn run_lines(run: RunId) -> String {
         format!("line/{:08}/", run.0)
     }
 
-    /// A list of [`super::Line`]: the newest output of a step.
-    #[must_use]
-    pub fn lines(run: RunId, step: StepId) -> String {
+    /// Key of a step's latest output, a list of [`super::OutputLine`].
+        pub fn lines(run: RunId, step: StepId) -> String {
         format!("line/{:08}/{:05}", run.0, step.0)
     }
 }
 
-/// The inventory as the captain read it.
+/// The inventory as last loaded by the controller.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Listed {
-    /// The last good reading.
+pub struct InventoryRecord {
+    /// Servers from the last valid load.
     pub servers: BTreeMap<ServerName, Server>,
-    /// Where it was read.
-    pub place: String,
-    /// When it was read.
-    pub read: Option<Timestamp>,
-    /// What is wrong with the files now; the servers above are then of an earlier reading.
+    pub path: String,
+    pub loaded_at: Option<Timestamp>,
+    /// Errors in the current files. If there are any, `servers` is from an earlier load.
     pub problems: Vec<String>,
-    /// The captain's own host, when it stands in the inventory: never usable.
+    /// The controller's own host, if it is in the inventory. It is never enabled.
     pub captain_host: Option<ServerName>,
 }
 
-impl Listed {
-    /// What tells this fleet from another one: its inventory's own name. None where that is what inventories are called.
-    #[must_use]
-    pub fn name(&self) -> Option<&str> {
-        let name = Path::new(&self.place).file_stem()?.to_str()?;
+impl InventoryRecord {
+    /// Returns the inventory's file stem as the fleet's display name, unless it is a generic one.
+        pub fn name(&self) -> Option<&str> {
+        let name = Path::new(&self.path).file_stem()?.to_str()?;
         (!["inventory", "hosts", "simulated"].contains(&name)).then_some(name)
     }
 
-    /// Why nothing new starts: what the files say now may take back what they said before. Every problem with its place.
-    #[must_use]
-    pub fn trouble(&self) -> Option<String> {
-        let all = self.problems.join("\n");
-        (!all.is_empty())
-            .then(|| format!("nothing was changed, for the inventory cannot be read\n{all}"))
+    /// Returns the error that blocks new runs while the inventory is invalid: the unreadable edit
+    /// may have disabled a server.
+        pub fn blocking_error(&self) -> Option<String> {
+        let errors = self.problems.join("\n");
+        (!errors.is_empty())
+            .then(|| format!("nothing was changed, for the inventory cannot be read\n{errors}"))
     }
 }
 
-/// What is remembered of a server.
+/// Durable state of one server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerRecord {
-    /// The machine that the name was first seen on.
+    /// The machine ID first seen under this name.
     pub machine: Option<MachineId>,
-    /// Raised by every accepted run that touches it.
+    /// Incremented by every accepted run that involves the server.
     pub generation: u64,
-    /// The open run that works on it.
+    /// The open run that has reserved the server.
     pub busy: Option<RunId>,
-    /// What we owe to it.
-    pub debt: Option<Debt>,
-    /// When a run last let go of it.
-    pub left: Option<Timestamp>,
-    /// How to reach it, kept for the day on which it is missing from the file while it is in a pool.
-    pub last_listed: Option<Server>,
+    pub pending_cleanup: Option<PendingCleanup>,
+    /// When a run last released the server.
+    pub released_at: Option<Timestamp>,
+    /// Keeps a pool member reachable after it is removed from the inventory.
+    pub last_inventory_entry: Option<Server>,
 }
 
-/// Nothing new starts, also after a restart.
+/// Blocks new work until cleared, including across controller restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stop {
-    /// Who said so.
+pub struct EmergencyStop {
     pub by: String,
-    /// When.
     pub at: Timestamp,
-    /// Open runs start no further step either; without it only new runs are refused.
+    /// Also halt open runs. Otherwise only new runs are rejected.
     pub all: bool,
 }
 
 /// One line of a step's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Line {
-    /// When it was read.
+pub struct OutputLine {
+    /// When the controller received the line.
     pub at: Timestamp,
-    /// Without its newline.
+    /// The text, without the trailing newline.
     pub text: String,
 }
 
-/// What somebody who looks writes under their key, every few seconds.
-#[must_use]
-pub fn looking(at: Timestamp) -> String {
+/// Encodes a client heartbeat as an RFC 3339 timestamp.
+pub fn encode_reader_heartbeat(at: Timestamp) -> String {
     at.to_string()
 }
 
-/// When they did.
-#[must_use]
-pub fn looked(text: &str) -> Option<Timestamp> {
+pub fn decode_reader_heartbeat(text: &str) -> Option<Timestamp> {
     text.parse().ok()
 }
 
@@ -188,8 +159,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_looks_is_known_to_look() {
+    fn reader_heartbeat_round_trips() {
         let now = Timestamp::UNIX_EPOCH;
-        assert_eq!(looked(&looking(now)), Some(now));
+        assert_eq!(decode_reader_heartbeat(&encode_reader_heartbeat(now)), Some(now));
     }
 }

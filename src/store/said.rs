@@ -1,5 +1,4 @@
-//! What people did that no run tells of, and what was refused to them: who, when, what, and how it ended.
-//! Must never hold what was typed to confirm, and never grow without end.
+//! A bounded audit log of rejected commands and of operator actions that create no run.
 
 use std::collections::BTreeMap;
 
@@ -8,64 +7,57 @@ use serde::{Deserialize, Serialize};
 
 use super::{Commit, StoreError};
 
-/// All [`Said`], by the key of what was asked.
-pub const SAID: &str = "said/";
+/// Key prefix of [`AuditEntry`] records.
+pub const AUDIT_PREFIX: &str = "said/";
 
-/// Of so many the newest are kept: a few hundred kilobytes.
-const KEPT: usize = 1000;
-/// And each for a quarter of a year.
-const KEPT_FOR: SignedDuration = SignedDuration::from_hours(24 * 90);
-/// A refusal may name every server of a room.
-const LONGEST: usize = 300;
+/// Limits the log to a few hundred kilobytes.
+const MAX_ENTRIES: usize = 1000;
+const RETENTION: SignedDuration = SignedDuration::from_hours(24 * 90);
+/// Texts are truncated because a rejection can list every server in the fleet.
+const MAX_TEXT_CHARS: usize = 300;
 
-/// One act of a person.
+/// One operator action. Never includes the text typed as confirmation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Said {
-    /// Who: `ops1@jump1`.
+pub struct AuditEntry {
+    /// The operator, such as `ops1@jump1`.
     pub by: String,
-    /// When.
     pub at: Timestamp,
-    /// What, as one tells somebody to do it: `protect web`.
-    pub what: String,
-    /// Why it was not done; none when it was.
-    pub refused: Option<String>,
+    /// The action in the imperative, such as `protect web`.
+    pub action: String,
+    /// Why the action was rejected, or `None` if it succeeded.
+    pub rejection: Option<String>,
 }
 
-impl Said {
-    /// What was done, or refused for that reason: its first line, cut.
-    #[must_use]
-    pub fn new(by: &str, at: Timestamp, what: String, refused: Option<&str>) -> Self {
-        let first = |why: &str| why.lines().next().unwrap_or_default().to_owned();
-        let cut = |text: String| text.chars().take(LONGEST).collect();
+impl AuditEntry {
+    /// Creates an entry, keeping only the first line of `rejection`.
+        pub fn new(by: &str, at: Timestamp, action: String, rejection: Option<&str>) -> Self {
+        let first_line = |reason: &str| reason.lines().next().unwrap_or_default().to_owned();
+        let truncate = |text: String| text.chars().take(MAX_TEXT_CHARS).collect();
         Self {
             by: by.to_owned(),
             at,
-            what: cut(what),
-            refused: refused.map(first).map(cut),
+            action: truncate(action),
+            rejection: rejection.map(first_line).map(truncate),
         }
     }
 
-    /// Writes it down with what it tells of, under a name of its own.
-    ///
-    /// # Errors
-    /// [`StoreError::Broken`] when it cannot be written as JSON.
-    pub fn put(&self, commit: &mut Commit, name: &str) -> Result<(), StoreError> {
+    /// Adds the entry under a unique `name` to the commit that performs the action.
+    pub fn add_to(&self, commit: &mut Commit, name: &str) -> Result<(), StoreError> {
         let text = serde_json::to_string(self);
-        let text = text.map_err(|error| StoreError::Broken(error.to_string()))?;
-        commit.writes.insert(format!("{SAID}{name}"), Some(text));
+        let text = text.map_err(|error| StoreError::Backend(error.to_string()))?;
+        commit.writes.insert(format!("{AUDIT_PREFIX}{name}"), Some(text));
         Ok(())
     }
 }
 
-/// The names of those that are not kept any longer.
-#[must_use]
-pub fn over(all: &BTreeMap<String, Said>, now: Timestamp) -> Vec<&str> {
+/// Returns the names of entries that exceed the age or count limit.
+pub fn expired(entries: &BTreeMap<String, AuditEntry>, now: Timestamp) -> Vec<&str> {
     let mut newest: Vec<(&Timestamp, &str)> =
-        all.iter().map(|(name, it)| (&it.at, &**name)).collect();
+        entries.iter().map(|(name, entry)| (&entry.at, &**name)).collect();
     newest.sort_unstable();
-    let kept = newest.into_iter().rev().enumerate();
-    let over = kept.filter(|(at, (when, _))| KEPT <= *at || KEPT_FOR < now.duration_since(**when));
-    over.map(|(_, (_, name))| name).collect()
+    let ranked = newest.into_iter().rev().enumerate();
+    let expired = ranked.filter(|(rank, (when, _))| MAX_ENTRIES <= *rank || RETENTION < now.duration_since(**when));
+    expired.map(|(_, (_, name))| name).collect()
 }
 
 #[cfg(test)]
@@ -73,16 +65,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_thousand_of_a_quarter_of_a_year_are_kept() {
-        let now = Timestamp::UNIX_EPOCH + KEPT_FOR * 2;
+    fn expires_entries_by_age_and_count() {
+        let now = Timestamp::UNIX_EPOCH + RETENTION * 2;
         let hours = |n: i32| now - SignedDuration::from_hours(1) * n;
-        let said = |n: i32| {
-            let it = Said::new("ops1", hours(n), "protect web".to_owned(), None);
-            (format!("{n}"), it)
+        let entry_aged = |n: i32| {
+            let entry = AuditEntry::new("ops1", hours(n), "protect web".to_owned(), None);
+            (format!("{n}"), entry)
         };
-        let few: BTreeMap<String, Said> = [0, 24 * 90, 24 * 90 + 1].map(said).into();
-        assert_eq!(over(&few, now), ["2161"]);
-        let many: BTreeMap<String, Said> = (0..1002).map(said).collect();
-        assert_eq!(over(&many, now), ["1000", "1001"]);
+        let few: BTreeMap<String, AuditEntry> = [0, 24 * 90, 24 * 90 + 1].map(entry_aged).into();
+        assert_eq!(expired(&few, now), ["2161"]);
+        let many: BTreeMap<String, AuditEntry> = (0..1002).map(entry_aged).collect();
+        assert_eq!(expired(&many, now), ["1000", "1001"]);
     }
 }

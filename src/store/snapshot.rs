@@ -1,5 +1,6 @@
-//! Everything that the store says, read once and kept up to date: what the deck draws, the CLI prints and the captain plans on.
-//! Must never be written back; changes go through commits.
+//! A typed, in-memory view of the whole store that can be refreshed incrementally.
+//!
+//! A snapshot is never written back; changes go through a [`Commit`](super::Commit).
 
 use std::collections::BTreeMap;
 
@@ -8,108 +9,99 @@ use serde::de::DeserializeOwned;
 use super::{
     Lease, Revision, Store, StoreError,
     note::{ACKNOWLEDGED, Acknowledged, MAINTENANCE, ProblemId},
-    record::{Ask, CaptainSeen, Listed, ServerRecord, Stop, key, seen_key},
-    recover::{RECOVERED, Recovered},
-    said::{SAID, Said},
+    record::{Command, ControllerStatus, InventoryRecord, ServerRecord, EmergencyStop, key, seen_key},
+    recover::{RECOVERED, RecoveryRecord},
+    said::{AUDIT_PREFIX, AuditEntry},
 };
 use crate::{
     fleet::{Fleet, Observed, RunId, ServerName},
     run::{Event, Run, RunRecord},
 };
 
-/// One reading of the store.
+/// The store's contents at one revision.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    /// Wanted.
+    /// Desired state: the inventory joined with pools and server records.
     pub fleet: Fleet,
-    /// Seen.
+    /// Observed state from probes and Kubernetes watches.
     pub observed: Observed,
-    /// All runs, open and ended, oldest first.
+    /// Open and finished runs, oldest first.
     pub runs: BTreeMap<RunId, Run>,
-    /// What is asked, by key, answered or not.
-    pub asks: BTreeMap<String, Ask>,
-    /// The inventory as it was read last.
-    pub listed: Listed,
-    /// Servers' records.
+    /// Pending and completed commands, by store key.
+    pub commands: BTreeMap<String, Command>,
+    pub inventory: InventoryRecord,
     pub records: BTreeMap<ServerName, ServerRecord>,
-    /// What the captain said last.
-    pub captain: Option<CaptainSeen>,
-    /// Who holds the lease, or held it last.
+    /// The controller's latest heartbeat.
+    pub captain: Option<ControllerStatus>,
+    /// The current or most recent lease.
     pub lease: Option<Lease>,
-    /// Somebody said stop.
-    pub stop: Option<Stop>,
-    /// It was made again, after it was lost.
-    pub recovered: Option<Recovered>,
-    /// Problems that somebody knows of.
+    /// Set while an emergency stop is in effect.
+    pub stop: Option<EmergencyStop>,
+    /// Set if the store was rebuilt by `pooldeck recover`.
+    pub recovered: Option<RecoveryRecord>,
     pub acknowledged: BTreeMap<ProblemId, Acknowledged>,
-    /// What people did that no run tells of.
-    pub said: BTreeMap<String, Said>,
-    /// Where the store is.
-    pub place: String,
-    /// The newest commit that is in it.
+    pub audit_log: BTreeMap<String, AuditEntry>,
+    /// The store's location, for display.
+    pub location: String,
+    /// The latest commit included.
     pub revision: Revision,
     /// Revision of every durable key.
     pub revisions: BTreeMap<String, Revision>,
 }
 
 impl Snapshot {
-    /// Reads all.
+    /// Reads the durable records and the cache.
     ///
     /// # Errors
-    /// Those of the store, and [`StoreError::Broken`] for a value that cannot be understood.
+    /// Fails if the store cannot be read or a value cannot be decoded.
     pub fn read(store: &dyn Store) -> Result<Self, StoreError> {
-        let mut it = Self::of_what_lasts(store)?;
-        it.see_all(store)?;
-        Ok(it)
+        let mut snapshot = Self::read_durable(store)?;
+        snapshot.load_cache(store)?;
+        Ok(snapshot)
     }
 
-    /// Takes in all that is seen.
-    pub(super) fn see_all(&mut self, store: &dyn Store) -> Result<(), StoreError> {
-        for (name, text) in seen_now(store)? {
-            self.see(&name, Some(&text))?;
+    pub(super) fn load_cache(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        for (name, text) in status_entries(store)? {
+            self.apply_cache_entry(&name, Some(&text))?;
         }
         Ok(())
     }
 
-    /// Reads all but what is seen.
-    pub(super) fn of_what_lasts(store: &dyn Store) -> Result<Self, StoreError> {
-        // The older number of the two: what is written in between is read again.
+    pub(super) fn read_durable(store: &dyn Store) -> Result<Self, StoreError> {
+        // Read the revision first, so that the next refresh picks up a concurrent commit.
         let revision = store.revision()?;
         let durable = store.list("")?;
-        let mut it = Self {
+        let mut snapshot = Self {
             lease: store.lease()?,
             revision,
             ..Self::empty(store)
         };
-        // In order of keys: a run's record comes before its events.
+        // Key order puts a run's record before its events.
         for (name, versioned) in durable {
-            it.put(&name, Some(&versioned.value), versioned.revision)?;
+            snapshot.apply_record(&name, Some(&versioned.value), versioned.revision)?;
         }
-        it.join_fleet();
-        Ok(it)
+        snapshot.rebuild_fleet();
+        Ok(snapshot)
     }
 
-    /// Takes a commit in that came right after the newest one in it.
-    ///
-    /// # Errors
-    /// As [`Snapshot::read`].
-    pub fn take(&mut self, writes: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+    /// Applies the writes of the commit that directly follows this snapshot's revision.
+    pub fn apply_commit(&mut self, writes: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
         self.revision += 1;
         for (name, value) in writes {
-            self.put(name, value.as_deref(), self.revision)?;
+            self.apply_record(name, value.as_deref(), self.revision)?;
         }
-        // Most commits are a run's events, which change nobody's place.
-        let moves = |name: &String| {
+        // Most commits only append run events, which do not affect the fleet.
+        let affects_fleet = |name: &String| {
             name == key::INVENTORY || name.starts_with(key::SERVERS) || name.starts_with(key::POOLS)
         };
-        if writes.keys().any(moves) {
-            self.join_fleet();
+        if writes.keys().any(affects_fleet) {
+            self.rebuild_fleet();
         }
         Ok(())
     }
 
-    /// Takes one key in.
-    pub(super) fn put(
+    /// Applies one durable key; `None` deletes it.
+    pub(super) fn apply_record(
         &mut self,
         name: &str,
         value: Option<&str>,
@@ -121,177 +113,170 @@ impl Snapshot {
             self.revisions.remove(name);
         }
         if name == key::INVENTORY {
-            self.listed = maybe(name, value)?.unwrap_or_default();
+            self.inventory = decode_optional(name, value)?.unwrap_or_default();
         } else if name == key::STOP {
-            self.stop = maybe(name, value)?;
+            self.stop = decode_optional(name, value)?;
         } else if name == RECOVERED {
-            self.recovered = maybe(name, value)?;
+            self.recovered = decode_optional(name, value)?;
         } else if let Some(server) = name.strip_prefix(key::SERVERS) {
-            set(&mut self.records, named(name, server)?, maybe(name, value)?);
+            set(&mut self.records, parse_name(name, server)?, decode_optional(name, value)?);
         } else if let Some(pool) = name.strip_prefix(key::POOLS) {
             set(
                 &mut self.fleet.pools,
-                named(name, pool)?,
-                maybe(name, value)?,
+                parse_name(name, pool)?,
+                decode_optional(name, value)?,
             );
-        } else if name.starts_with(key::ASKS) {
-            set(&mut self.asks, name.to_owned(), maybe(name, value)?);
+        } else if name.starts_with(key::COMMANDS) {
+            set(&mut self.commands, name.to_owned(), decode_optional(name, value)?);
         } else if let Some(server) = name.strip_prefix(MAINTENANCE) {
             set(
-                &mut self.fleet.maintained,
-                named(name, server)?,
-                maybe(name, value)?,
+                &mut self.fleet.maintenance_windows,
+                parse_name(name, server)?,
+                decode_optional(name, value)?,
             );
         } else if let Some(problem) = name.strip_prefix(ACKNOWLEDGED) {
             set(
                 &mut self.acknowledged,
-                named(name, problem)?,
-                maybe(name, value)?,
+                parse_name(name, problem)?,
+                decode_optional(name, value)?,
             );
-        } else if let Some(of) = name.strip_prefix(SAID) {
-            set(&mut self.said, of.to_owned(), maybe(name, value)?);
+        } else if let Some(id) = name.strip_prefix(AUDIT_PREFIX) {
+            set(&mut self.audit_log, id.to_owned(), decode_optional(name, value)?);
         } else if let Some(run) = name.strip_prefix(key::RUNS) {
-            self.put_run(name, run, value)?;
+            self.apply_run_record(name, run, value)?;
         }
         Ok(())
     }
 
-    fn put_run(&mut self, name: &str, rest: &str, value: Option<&str>) -> Result<(), StoreError> {
+    fn apply_run_record(&mut self, name: &str, rest: &str, value: Option<&str>) -> Result<(), StoreError> {
         let (run, event) = rest.split_once("/event/").unzip();
         let number = run.unwrap_or(rest);
         let id = RunId(
             number
                 .parse()
-                .map_err(|_| broken(name, "no run's number"))?,
+                .map_err(|_| decode_error(name, "no run's number"))?,
         );
         if event.is_none() {
-            let record: Option<RunRecord> = maybe(name, value)?;
+            let record: Option<RunRecord> = decode_optional(name, value)?;
             set(&mut self.runs, id, record.map(Run::new));
-        } else if let Some(event) = maybe::<Event>(name, value)? {
+        } else if let Some(event) = decode_optional::<Event>(name, value)? {
             let run = self.runs.get_mut(&id);
-            let run = run.ok_or_else(|| broken(name, "there is no such run"))?;
+            let run = run.ok_or_else(|| decode_error(name, "there is no such run"))?;
             run.apply(&event)
-                .map_err(|error| broken(name, &error.to_string()))?;
+                .map_err(|error| decode_error(name, &error.to_string()))?;
         }
         Ok(())
     }
 
-    /// Takes in what was seen of one server or pool, or what the captain says; none: that is gone.
-    ///
-    /// # Errors
-    /// As [`Snapshot::read`].
-    pub fn see(&mut self, name: &str, text: Option<&str>) -> Result<(), StoreError> {
+    /// Applies one cache entry (server status, cluster status or heartbeat); `None` deletes it.
+    pub fn apply_cache_entry(&mut self, name: &str, text: Option<&str>) -> Result<(), StoreError> {
         let observed = &mut self.observed;
         if let Some(server) = name.strip_prefix(seen_key::SERVERS) {
             set(
                 &mut observed.servers,
-                named(name, server)?,
-                maybe(name, text)?,
+                parse_name(name, server)?,
+                decode_optional(name, text)?,
             );
         } else if let Some(pool) = name.strip_prefix(seen_key::POOLS) {
-            set(&mut observed.pools, named(name, pool)?, maybe(name, text)?);
+            set(&mut observed.pools, parse_name(name, pool)?, decode_optional(name, text)?);
         } else if name == seen_key::CAPTAIN {
-            self.captain = maybe(name, text)?;
+            self.captain = decode_optional(name, text)?;
         }
         Ok(())
     }
 
-    /// Joins inventory, pools and records to one fleet. A member that is missing from the file stays, as it was last listed.
-    pub(super) fn join_fleet(&mut self) {
+    /// Joins the inventory, pools and server records into [`Snapshot::fleet`]. A member that was
+    /// removed from the inventory keeps its last known entry.
+    pub(super) fn rebuild_fleet(&mut self) {
         let fleet = &mut self.fleet;
-        fleet.servers = self.listed.servers.clone();
+        fleet.servers = self.inventory.servers.clone();
         fleet.generations.clear();
         fleet.machines.clear();
-        fleet.debts.clear();
+        fleet.pending_cleanups.clear();
         fleet.busy.clear();
-        fleet.left.clear();
-        if let Some(host) = &self.listed.captain_host
+        fleet.released_at.clear();
+        if let Some(host) = &self.inventory.captain_host
             && let Some(server) = self.fleet.servers.get_mut(host)
         {
-            server.offered = false;
+            server.enabled = false;
         }
         for (name, record) in &self.records {
             if let Some(machine) = &record.machine {
                 self.fleet.machines.insert(name.clone(), machine.clone());
             }
-            if let Some(debt) = &record.debt {
-                self.fleet.debts.insert(name.clone(), debt.clone());
+            if let Some(cleanup) = &record.pending_cleanup {
+                self.fleet.pending_cleanups.insert(name.clone(), cleanup.clone());
             }
             if let Some(run) = record.busy {
                 self.fleet.busy.insert(name.clone(), run);
             }
-            if let Some(left) = record.left {
-                self.fleet.left.insert(name.clone(), left);
+            if let Some(released_at) = record.released_at {
+                self.fleet.released_at.insert(name.clone(), released_at);
             }
             self.fleet
                 .generations
                 .insert(name.clone(), record.generation);
-            let held = record.debt.is_some()
+            let in_use = record.pending_cleanup.is_some()
                 || record.busy.is_some()
                 || self.fleet.pool_of(name).is_some();
-            if let (true, Some(last)) = (held, &record.last_listed) {
-                // Known, so that it can leave; nobody offers it any more.
-                let known = || crate::fleet::Server {
-                    offered: false,
+            if let (true, Some(last)) = (in_use, &record.last_inventory_entry) {
+                // Keep it reachable so that it can be removed, but never select it again.
+                let disabled_entry = || crate::fleet::Server {
+                    enabled: false,
                     ..last.clone()
                 };
-                self.fleet.servers.entry(name.clone()).or_insert_with(known);
+                self.fleet.servers.entry(name.clone()).or_insert_with(disabled_entry);
             }
         }
-        self.fleet.find_twins();
+        self.fleet.find_duplicates();
     }
 
-    /// True when the pool that a run is about is protected now.
-    #[must_use]
-    pub fn is_protected(&self, run: &Run) -> bool {
+    /// Returns whether the run's pool is currently protected.
+        pub fn is_protected(&self, run: &Run) -> bool {
         let pool = run.plan().request.pool();
         pool.and_then(|pool| self.fleet.pools.get(pool))
             .is_some_and(|pool| pool.protected)
     }
 
-    /// True when the inventory offers the server now: a member's record outlives the list, and only the record knows the captain's own
-    /// host.
-    #[must_use]
-    pub fn offers(&self, server: &ServerName) -> bool {
-        let offered = |all: &BTreeMap<ServerName, crate::fleet::Server>| {
-            all.get(server).is_some_and(|it| it.offered)
+    /// Returns whether the server is enabled in the current inventory and is not the controller's
+    /// own host.
+        pub fn is_enabled(&self, server: &ServerName) -> bool {
+        let enabled = |servers: &BTreeMap<ServerName, crate::fleet::Server>| {
+            servers.get(server).is_some_and(|entry| entry.enabled)
         };
-        offered(&self.listed.servers) && offered(&self.fleet.servers)
+        enabled(&self.inventory.servers) && enabled(&self.fleet.servers)
     }
 }
 
-/// All that [`Snapshot::see`] understands, as it is written.
-pub(super) fn seen_now(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError> {
-    let mut seen = store.seen(seen_key::SERVERS)?;
-    seen.append(&mut store.seen(seen_key::POOLS)?);
-    seen.append(&mut store.seen(seen_key::CAPTAIN)?);
-    Ok(seen)
+/// Reads the raw cache entries that [`Snapshot::apply_cache_entry`] decodes.
+pub(super) fn status_entries(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError> {
+    let mut entries = store.read_cache(seen_key::SERVERS)?;
+    entries.append(&mut store.read_cache(seen_key::POOLS)?);
+    entries.append(&mut store.read_cache(seen_key::CAPTAIN)?);
+    Ok(entries)
 }
 
-/// A value of the store as a type.
-///
-/// # Errors
-/// [`StoreError::Broken`] that names the key.
-pub fn read<T: DeserializeOwned>(key: &str, text: &str) -> Result<T, StoreError> {
-    serde_json::from_str(text).map_err(|error| broken(key, &error.to_string()))
+/// Decodes a stored JSON value, naming `key` in the error.
+pub fn decode<T: DeserializeOwned>(key: &str, text: &str) -> Result<T, StoreError> {
+    serde_json::from_str(text).map_err(|error| decode_error(key, &error.to_string()))
 }
 
-fn maybe<T: DeserializeOwned>(key: &str, text: Option<&str>) -> Result<Option<T>, StoreError> {
-    text.map(|text| read(key, text)).transpose()
+fn decode_optional<T: DeserializeOwned>(key: &str, text: Option<&str>) -> Result<Option<T>, StoreError> {
+    text.map(|text| decode(key, text)).transpose()
 }
 
-fn set<K: Ord, V>(all: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
-        Some(value) => drop(all.insert(key, value)),
-        None => drop(all.remove(&key)),
+        Some(value) => drop(map.insert(key, value)),
+        None => drop(map.remove(&key)),
     }
 }
 
-fn named<T: std::str::FromStr>(key: &str, text: &str) -> Result<T, StoreError> {
+fn parse_name<T: std::str::FromStr>(key: &str, text: &str) -> Result<T, StoreError> {
     text.parse()
-        .map_err(|_| broken(key, "its name is not valid"))
+        .map_err(|_| decode_error(key, "its name is not valid"))
 }
 
-fn broken(key: &str, why: &str) -> StoreError {
-    StoreError::Broken(format!("`{key}` cannot be understood: {why}"))
+fn decode_error(key: &str, reason: &str) -> StoreError {
+    StoreError::Backend(format!("`{key}` cannot be understood: {reason}"))
 }

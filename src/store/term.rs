@@ -1,35 +1,32 @@
-//! The lease's rules, the same for every store: who may take it, keep it, give it back, and commit under it.
-//! Must never act: it says what the next term is, the store writes it down.
+//! Lease state transitions, shared by all backends.
 
 use std::time::Duration;
 
-use super::{LEASE, Lease, StoreError, machine::Moment};
+use super::{LEASE_TTL, Lease, StoreError, machine::BootTime};
 use crate::fleet::Epoch;
 
-/// The lease as it is kept. Epoch 0: nobody ever had it.
+/// The stored lease. Epoch 0 means that it was never held.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Term {
-    /// Rises with each holder.
+pub(super) struct LeaseRecord {
+    /// Incremented on every acquisition.
     pub epoch: Epoch,
-    /// For people.
     pub holder: String,
-    /// When it was taken or renewed; none when it was given back.
-    pub renewed: Option<Moment>,
+    /// Time of the last acquisition or renewal; `None` once released.
+    pub renewed: Option<BootTime>,
 }
 
-impl Term {
-    /// The term of a captain that takes the lease now; none while somebody has it.
-    pub fn next(&self, holder: &str, now: Moment) -> Option<Self> {
-        (self.age(&now) > LEASE).then(|| Self {
+impl LeaseRecord {
+    /// Returns the lease for a new holder, or `None` if it is still held.
+    pub fn acquire(&self, holder: &str, now: BootTime) -> Option<Self> {
+        (self.age(&now) > LEASE_TTL).then(|| Self {
             epoch: Epoch(self.epoch.0 + 1),
             holder: holder.to_owned(),
             renewed: Some(now),
         })
     }
 
-    /// The same term for another while. A lapsed one that nobody took may go on: no later epoch exists
-    /// that it could harm.
-    pub fn renew(&self, epoch: Epoch, now: Moment) -> Result<Self, StoreError> {
+    /// Extends the lease. An expired lease can be renewed as long as no later epoch exists.
+    pub fn renew(&self, epoch: Epoch, now: BootTime) -> Result<Self, StoreError> {
         self.fence(epoch)?;
         Ok(Self {
             renewed: Some(now),
@@ -37,7 +34,7 @@ impl Term {
         })
     }
 
-    /// The term given back; none when it is another's.
+    /// Returns the released lease, or `None` if `epoch` does not hold it.
     pub fn resign(&self, epoch: Epoch) -> Option<Self> {
         self.fence(epoch).ok().map(|()| Self {
             renewed: None,
@@ -45,28 +42,27 @@ impl Term {
         })
     }
 
-    /// The lease of nobody above which the next captain of a store that was made again stands; none while somebody has it.
-    pub fn adopted(&self, epoch: Epoch, now: &Moment) -> Option<Self> {
-        (self.age(now) > LEASE).then(|| Self {
+    /// Returns an unheld lease with at least `epoch`, or `None` if the lease is still held.
+    pub fn restored(&self, epoch: Epoch, now: &BootTime) -> Option<Self> {
+        (self.age(now) > LEASE_TTL).then(|| Self {
             epoch: epoch.max(self.epoch),
             holder: String::new(),
             renewed: None,
         })
     }
 
-    /// Refuses every captain but the one of this term.
+    /// Fails unless `epoch` holds the lease.
     pub fn fence(&self, epoch: Epoch) -> Result<(), StoreError> {
         if epoch == self.epoch && self.renewed.is_some() {
             return Ok(());
         }
         Err(StoreError::Fenced {
-            now: self.epoch,
-            had: epoch,
+            current: self.epoch,
+            stale: epoch,
         })
     }
 
-    /// For those who look.
-    pub fn lease(&self, now: &Moment) -> Option<Lease> {
+    pub fn status(&self, now: &BootTime) -> Option<Lease> {
         (self.epoch > Epoch(0)).then(|| Lease {
             epoch: self.epoch,
             holder: self.holder.clone(),
@@ -74,9 +70,9 @@ impl Term {
         })
     }
 
-    fn age(&self, now: &Moment) -> Duration {
+    fn age(&self, now: &BootTime) -> Duration {
         match &self.renewed {
-            Some(renewed) if renewed.boot == now.boot => now.since.saturating_sub(renewed.since),
+            Some(renewed) if renewed.boot == now.boot => now.uptime.saturating_sub(renewed.uptime),
             _ => Duration::MAX,
         }
     }

@@ -1,5 +1,4 @@
-//! A file that is written whole: beside its place and then renamed there, so that nobody ever reads half of it.
-//! Must never decide what may be replaced: whoever writes says so.
+//! Writes a file atomically through a temporary file and a rename.
 
 use std::{
     fs::{File, Permissions},
@@ -8,46 +7,42 @@ use std::{
     path::Path,
 };
 
-/// What becomes of the file.
+/// Permissions and durability of the written file.
 #[derive(Debug, Clone, Copy)]
-pub struct Kept {
-    /// Who may do what with it.
+pub struct WriteOptions {
     pub mode: u32,
-    /// The number of the group that it belongs to; none: that of the folder or of the process.
+    /// Owning GID; `None` uses the directory's or process's default.
     pub group: Option<u32>,
-    /// What lies there may be replaced.
-    pub replaces: bool,
-    /// It outlasts a power cut: it is on the disk when this returns.
-    pub lasts: bool,
+    /// Replace an existing file instead of failing.
+    pub overwrite: bool,
+    /// Sync the file and its directory before returning.
+    pub sync: bool,
 }
 
-/// Writes it.
-///
-/// # Errors
-/// Those of the file system; then what lay there lies there still.
-pub fn put(place: &Path, bytes: &[u8], kept: Kept) -> io::Result<()> {
-    let folder = place.parent().filter(|it| !it.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
-    // Its name begins with a dot: nobody who reads the folder takes the half of it for what it will be.
+/// Writes `bytes` to `path`. Readers see the old or the new contents, never a partial file.
+pub fn write(path: &Path, bytes: &[u8], options: WriteOptions) -> io::Result<()> {
+    let dir = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let dir = dir.unwrap_or(Path::new("."));
+    // The leading dot hides the partial file from programs that scan the directory.
     let mut file = tempfile::Builder::new()
         .prefix(".pooldeck-")
-        .tempfile_in(folder)?;
+        .tempfile_in(dir)?;
     file.write_all(bytes)?;
-    if let Some(group) = kept.group {
+    if let Some(group) = options.group {
         fchown(file.as_file(), None, Some(group))?;
     }
-    let mode = Permissions::from_mode(kept.mode);
+    let mode = Permissions::from_mode(options.mode);
     file.as_file().set_permissions(mode)?;
-    if kept.lasts {
+    if options.sync {
         file.as_file().sync_all()?;
     }
-    if kept.replaces {
-        file.persist(place)?;
+    if options.overwrite {
+        file.persist(path)?;
     } else {
-        file.persist_noclobber(place)?;
+        file.persist_noclobber(path)?;
     }
-    if kept.lasts {
-        File::open(folder)?.sync_all()?;
+    if options.sync {
+        File::open(dir)?.sync_all()?;
     }
     Ok(())
 }
@@ -59,30 +54,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_there_whole_or_as_it_was_and_nothing_is_left_beside_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("view.json");
-        let kept = |replaces| Kept {
+    fn writes_atomically_and_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("view.json");
+        let options = |overwrite| WriteOptions {
             mode: 0o640,
             group: None,
-            replaces,
-            lasts: true,
+            overwrite,
+            sync: true,
         };
-        put(&place, b"one", kept(false)).unwrap();
-        assert!(put(&place, b"two", kept(false)).is_err());
-        assert_eq!(fs::read_to_string(&place).unwrap(), "one");
-        put(&place, b"two", kept(true)).unwrap();
-        assert_eq!(fs::read_to_string(&place).unwrap(), "two");
+        write(&path, b"one", options(false)).unwrap();
+        assert!(write(&path, b"two", options(false)).is_err());
+        assert_eq!(fs::read_to_string(&path).unwrap(), "one");
+        write(&path, b"two", options(true)).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "two");
         assert_eq!(
-            fs::metadata(&place).unwrap().permissions().mode() & 0o777,
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o640
         );
-        let strange = Kept {
+        let foreign_group = WriteOptions {
             group: Some(u32::MAX - 1),
-            ..kept(true)
+            ..options(true)
         };
-        // Only root may give it to a group that is not its own.
-        drop(put(&place, b"three", strange));
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        // This fails unless running as root. Neither outcome may leave a temporary file.
+        drop(write(&path, b"three", foreign_group));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

@@ -1,22 +1,20 @@
-//! Letters of three by five blocks, to be read from the other end of the room.
+//! A 3x5 block font that is readable from across a room.
 
 use ratatui::{buffer::Buffer, layout::Rect, style::Style};
 
-/// Rows of a letter at scale 1.
+/// Glyph height in cells at scale 1.
 pub const ROWS: u16 = 5;
-/// Columns of a letter at scale 1, with the one that parts it from the next.
+/// Glyph width in cells at scale 1, including one column of spacing.
 pub const COLUMNS: u16 = 4;
 
-/// What a letter is made of. The ASCII set has a twin.
 const BLOCK: &str = "█";
 
-/// Columns that so many letters take.
-#[must_use]
+/// Returns the width in cells of `letters` glyphs.
 pub const fn width(letters: u16, scale: u16) -> u16 {
     (letters * COLUMNS).saturating_sub(1) * scale
 }
 
-/// Writes a text from a corner on; what lies outside of `area` is left out.
+/// Draws `text` from the top left corner of `area`, clipped to it.
 pub fn write(buffer: &mut Buffer, area: Rect, text: &str, scale: u16, style: Style) {
     let area = area.intersection(buffer.area);
     for (letter, x) in text
@@ -47,7 +45,7 @@ fn block(buffer: &mut Buffer, area: Rect, (x, y): (u16, u16), scale: u16, style:
     }
 }
 
-/// Five rows of three bits.
+/// Returns five rows of three pixels. Unsupported characters are blank.
 const fn glyph(letter: char) -> [u8; 5] {
     match letter {
         '0' | 'O' => [0b111, 0b101, 0b101, 0b101, 0b111],

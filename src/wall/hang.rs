@@ -1,5 +1,5 @@
-//! Writes the view beside the captain: a thread that reads the store as the deck does, and renames a file into place.
-//! Must never hold up the captain, and never leave half a view where a wall could read it.
+//! Publishes the wall's view file from a background thread in the captain, and locates it for
+//! readers.
 
 use std::{
     fs::{self, File},
@@ -15,184 +15,182 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::view::{Captain, View};
+use super::view::{WallCaptain, WallView};
 use crate::{
-    deck::World,
+    deck::FleetStatus,
     store::{
         Store, StoreError,
-        record::{CaptainSeen, seen_key},
+        record::{ControllerStatus, seen_key},
         snapshot::{self, Snapshot},
-        whole::{self, Kept},
+        whole::{self, WriteOptions},
     },
 };
 
-/// Nobody sees more on a wall.
-const EVERY: Duration = Duration::from_secs(2);
-/// Written at least so often, so that a captain that is gone shows; a little below the five seconds that walls count on.
-const BEAT: Duration = Duration::from_millis(4500);
-/// How often the two are looked at.
-const POLL: Duration = Duration::from_millis(250);
-/// Reading a large fleet takes at most a twentieth of a core.
-const SHARE: u32 = 20;
-/// No reading is followed by a longer pause: walls call a pool stale whose numbers are half a minute old.
-const LONGEST: Duration = Duration::from_secs(10);
-/// With what every view begins: its first field is its format.
-const BEGIN: &[u8; 10] = b"{\"format\":";
-/// For its owner to write and its group to read.
-const MODE: u32 = 0o640;
+const READ_INTERVAL: Duration = Duration::from_secs(2);
+/// An unchanged view is rewritten as a heartbeat, a little faster than the 5 s that readers expect.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(4500);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause for this multiple of the read time, which limits the thread to 5% of a core.
+const IDLE_FACTOR: u32 = 20;
+/// Keeps the view well within the 30 s after which a wall marks a pool stale.
+const MAX_READ_INTERVAL: Duration = Duration::from_secs(10);
+/// Every serialized view starts with its `format` field.
+const VIEW_PREFIX: &[u8; 10] = b"{\"format\":";
+const FILE_MODE: u32 = 0o640;
 
-/// Where the view hangs and who may read it.
+/// Destination and ownership of the view file.
 #[derive(Debug, Clone)]
-pub struct Hook {
-    /// The file.
-    pub file: PathBuf,
-    /// The number of the group that reads it; none: that of the folder or of the process.
+pub struct ViewFile {
+    pub path: PathBuf,
+    /// GID of the readers; `None` keeps the default group.
     pub group: Option<u32>,
-    /// What people call the room.
-    pub room: Option<String>,
+    /// Title shown in the wall's header.
+    pub title: Option<String>,
 }
 
-impl Hook {
-    /// Writes the view whole: beside its place, for its readers, and then renamed there.
+impl ViewFile {
+    /// Atomically replaces the view file.
     ///
     /// # Errors
-    /// Those of the file system.
-    pub fn put(&self, view: &View) -> io::Result<()> {
-        if !self.is_free()? {
-            let why = "something else lies there, and is left as it is";
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+    /// `AlreadyExists` if the path holds something other than a view, or any I/O error.
+    pub fn write(&self, view: &WallView) -> io::Result<()> {
+        if !self.is_replaceable()? {
+            let reason = "something else lies there, and is left as it is";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
         }
-        let kept = Kept {
-            mode: MODE,
+        let options = WriteOptions {
+            mode: FILE_MODE,
             group: self.group,
-            replaces: true,
-            // It is written anew within seconds.
-            lasts: false,
+            overwrite: true,
+            // No fsync: the file is rewritten within seconds.
+            sync: false,
         };
-        whole::put(&self.file, serde_json::to_string(view)?.as_bytes(), kept)
+        whole::write(&self.path, serde_json::to_string(view)?.as_bytes(), options)
     }
 }
 
-impl Hook {
-    /// True where nothing lies, or a view. A place that was mistyped may be somebody's inventory, or the store.
-    fn is_free(&self) -> io::Result<bool> {
-        let mut begin = [0; BEGIN.len()];
-        let about = match fs::symlink_metadata(&self.file) {
+impl ViewFile {
+    /// Returns whether the path is missing, empty or a view. A mistyped path could be the inventory
+    /// or the store.
+    fn is_replaceable(&self) -> io::Result<bool> {
+        let mut prefix = [0; VIEW_PREFIX.len()];
+        let metadata = match fs::symlink_metadata(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
-            about => about?,
+            metadata => metadata?,
         };
-        if !about.is_file() {
+        if !metadata.is_file() {
             return Ok(false);
         }
-        Ok(match File::open(&self.file)?.read_exact(&mut begin) {
-            Ok(()) => begin == *BEGIN,
-            Err(_) => about.len() == 0,
+        Ok(match File::open(&self.path)?.read_exact(&mut prefix) {
+            Ok(()) => prefix == *VIEW_PREFIX,
+            Err(_) => metadata.len() == 0,
         })
     }
 }
 
-/// Writes the view as long as it lives.
+/// Keeps the publisher thread running until dropped.
 #[derive(Debug)]
-pub struct Hanging {
+pub struct PublisherHandle {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Hanging {
+impl Drop for PublisherHandle {
     fn drop(&mut self) {
         self.stop = None;
         if let Some(thread) = self.thread.take() {
-            // It died of a fault: that is in the log.
+            // A panic in the thread has already been logged.
             drop(thread.join());
         }
     }
 }
 
-/// Writes the first view and begins the thread that keeps it current.
+/// Writes the first view, then starts the thread that keeps it current.
 ///
 /// # Errors
-/// Those of the file system, for the first view.
-pub fn hang(store: Arc<dyn Store>, hook: Hook, now: fn() -> Timestamp) -> io::Result<Hanging> {
-    let mut painter = Painter {
+/// If the first view cannot be written. Later failures are logged.
+pub fn spawn(store: Arc<dyn Store>, target: ViewFile, now: fn() -> Timestamp) -> io::Result<PublisherHandle> {
+    let mut publisher = Publisher {
         store,
-        hook,
+        target,
         now,
         view: None,
-        read: None,
-        cost: Duration::ZERO,
-        wrote: None,
+        last_read: None,
+        read_time: Duration::ZERO,
+        last_write: None,
     };
-    painter.turn(Instant::now())?;
+    publisher.tick(Instant::now())?;
     let (stop, stopped) = channel::<()>();
     let thread = thread::Builder::new()
         .name("wall-view".to_owned())
         .spawn(move || {
-            let mut well = true;
-            while stopped.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
-                let done = painter.turn(Instant::now());
-                if let (Err(error), true) = (&done, well) {
-                    tracing::warn!("the wall's view cannot be written: {error}");
+            let mut was_ok = true;
+            while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let result = publisher.tick(Instant::now());
+                if let (Err(error), true) = (&result, was_ok) {
+                    tracing::warn!("failed to write the wall view: {error}");
                 }
-                well = done.is_ok();
+                was_ok = result.is_ok();
             }
         })?;
-    Ok(Hanging {
+    Ok(PublisherHandle {
         stop: Some(stop),
         thread: Some(thread),
     })
 }
 
-struct Painter {
+struct Publisher {
     store: Arc<dyn Store>,
-    hook: Hook,
+    target: ViewFile,
     now: fn() -> Timestamp,
-    view: Option<View>,
-    read: Option<Instant>,
-    cost: Duration,
-    wrote: Option<Instant>,
+    view: Option<WallView>,
+    last_read: Option<Instant>,
+    read_time: Duration,
+    last_write: Option<Instant>,
 }
 
-impl Painter {
-    /// Reads when it is time, and writes when something changed or the last view grows old.
-    fn turn(&mut self, now: Instant) -> io::Result<()> {
+impl Publisher {
+    /// Reads the store if due, and writes the view if it changed or a heartbeat is due.
+    fn tick(&mut self, now: Instant) -> io::Result<()> {
         let since = |at: Instant| now.saturating_duration_since(at);
-        let beat = self.wrote.is_none_or(|at| since(at) >= BEAT);
-        let pause = EVERY.max((self.cost * SHARE).min(LONGEST));
+        let heartbeat_due = self.last_write.is_none_or(|at| since(at) >= HEARTBEAT_INTERVAL);
+        let pause = READ_INTERVAL.max((self.read_time * IDLE_FACTOR).min(MAX_READ_INTERVAL));
         let mut changed = false;
-        if self.read.is_none_or(|at| since(at) >= pause) {
-            let begin = Instant::now();
-            let view = self.look().map_err(io::Error::other)?;
-            (self.cost, self.read) = (begin.elapsed(), Some(now));
+        if self.last_read.is_none_or(|at| since(at) >= pause) {
+            let start = Instant::now();
+            let view = self.read_view().map_err(io::Error::other)?;
+            (self.read_time, self.last_read) = (start.elapsed(), Some(now));
             changed = self
                 .view
                 .as_ref()
-                .is_none_or(|last| !last.shows_the_same_as(&view));
+                .is_none_or(|last| !last.has_same_content(&view));
             self.view = Some(view);
-        } else if beat {
-            self.hear_captain().map_err(io::Error::other)?;
+        } else if heartbeat_due {
+            self.refresh_heartbeat().map_err(io::Error::other)?;
         }
-        if let Some(view) = self.view.as_ref().filter(|_| changed || beat) {
-            self.hook.put(view)?;
-            self.wrote = Some(now);
+        if let Some(view) = self.view.as_ref().filter(|_| changed || heartbeat_due) {
+            self.target.write(view)?;
+            self.last_write = Some(now);
         }
         Ok(())
     }
 
-    fn look(&self) -> Result<View, StoreError> {
+    fn read_view(&self) -> Result<WallView, StoreError> {
         let now = (self.now)();
-        let world = World::of(Snapshot::read(&*self.store)?, now);
-        Ok(View::of(&world, now, self.hook.room.clone()))
+        let status = FleetStatus::new(Snapshot::read(&*self.store)?, now);
+        Ok(WallView::new(&status, now, self.target.title.clone()))
     }
 
-    /// A fleet that takes long to read is read less often than a captain must be heard.
-    fn hear_captain(&mut self) -> Result<(), StoreError> {
-        let said = self
+    /// Updates only the captain's heartbeat. Full reads of a large fleet are too infrequent for
+    /// that.
+    fn refresh_heartbeat(&mut self) -> Result<(), StoreError> {
+        let json = self
             .store
-            .seen(seen_key::CAPTAIN)?
+            .read_cache(seen_key::CAPTAIN)?
             .remove(seen_key::CAPTAIN);
-        if let (Some(view), Some(said)) = (&mut self.view, said) {
-            let seen: CaptainSeen = snapshot::read(seen_key::CAPTAIN, &said)?;
-            (view.at, view.captain) = ((self.now)(), Some(Captain::of(&seen)));
+        if let (Some(view), Some(json)) = (&mut self.view, json) {
+            let captain: ControllerStatus = snapshot::decode(seen_key::CAPTAIN, &json)?;
+            (view.at, view.captain) = ((self.now)(), Some(WallCaptain::new(&captain)));
         }
         Ok(())
     }
@@ -205,16 +203,16 @@ mod tests {
     use super::*;
     use crate::store::{
         Commit,
-        memory::Memory,
-        record::{Stop, key},
+        memory::MemoryStore,
+        record::{EmergencyStop, key},
     };
 
     fn clock() -> Timestamp {
         "2026-11-21T12:41:07Z".parse().unwrap()
     }
 
-    fn say_stop(store: &Memory, by: &str) {
-        let stop = Stop {
+    fn stop_fleet(store: &MemoryStore, by: &str) {
+        let stop = EmergencyStop {
             by: by.to_owned(),
             at: clock(),
             all: false,
@@ -233,65 +231,65 @@ mod tests {
     }
 
     #[test]
-    fn a_view_is_written_every_two_seconds_at_most_and_every_five_at_least() {
+    fn view_is_written_every_2_to_5_seconds() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("view.json");
-        let store = Arc::new(Memory::new().unwrap());
-        let mut painter = Painter {
+        let store = Arc::new(MemoryStore::new().unwrap());
+        let mut publisher = Publisher {
             store: Arc::clone(&store) as Arc<dyn Store>,
-            hook: Hook {
-                file: file.clone(),
+            target: ViewFile {
+                path: file.clone(),
                 group: None,
-                room: None,
+                title: None,
             },
             now: clock,
             view: None,
-            read: None,
-            cost: Duration::ZERO,
-            wrote: None,
+            last_read: None,
+            read_time: Duration::ZERO,
+            last_write: None,
         };
-        let begin = Instant::now();
-        let is_written_after = |painter: &mut Painter, millis: u64| {
+        let start = Instant::now();
+        let is_written_after = |publisher: &mut Publisher, millis: u64| {
             drop(fs::remove_file(&file));
-            painter.turn(begin + Duration::from_millis(millis)).unwrap();
+            publisher.tick(start + Duration::from_millis(millis)).unwrap();
             file.exists()
         };
-        assert!(is_written_after(&mut painter, 0));
-        say_stop(&store, "ops1@jump1");
-        painter.cost = Duration::ZERO;
-        assert!(!is_written_after(&mut painter, 1900), "too early");
-        assert!(is_written_after(&mut painter, 2000), "something changed");
-        painter.cost = Duration::ZERO;
-        assert!(!is_written_after(&mut painter, 4100), "nothing changed");
-        painter.cost = Duration::ZERO;
-        assert!(is_written_after(&mut painter, 6500), "it grew old");
-        // A fleet that takes long to read: the captain is heard in between.
-        painter.cost = Duration::from_mins(1);
-        store.see(&captain(clock())).unwrap();
-        assert!(is_written_after(&mut painter, 11_000), "it grew old");
-        let heard = painter.view.unwrap().captain;
-        assert_eq!(heard.map(|it| it.at), Some(clock()));
+        assert!(is_written_after(&mut publisher, 0));
+        stop_fleet(&store, "ops1@jump1");
+        publisher.read_time = Duration::ZERO;
+        assert!(!is_written_after(&mut publisher, 1900), "too early");
+        assert!(is_written_after(&mut publisher, 2000), "something changed");
+        publisher.read_time = Duration::ZERO;
+        assert!(!is_written_after(&mut publisher, 4100), "nothing changed");
+        publisher.read_time = Duration::ZERO;
+        assert!(is_written_after(&mut publisher, 6500), "heartbeat is due");
+        // When full reads are slow, the heartbeat is still refreshed between them.
+        publisher.read_time = Duration::from_mins(1);
+        store.write_cache(&captain(clock())).unwrap();
+        assert!(is_written_after(&mut publisher, 11_000), "heartbeat is due");
+        let heartbeat = publisher.view.unwrap().captain;
+        assert_eq!(heartbeat.map(|it| it.at), Some(clock()));
     }
 
     #[test]
-    fn what_is_no_view_is_left_as_it_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("hosts.yaml");
-        let hook = |file: &Path| Hook {
-            file: file.to_owned(),
+    fn unrelated_file_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("hosts.yaml");
+        let target = |file: &Path| ViewFile {
+            path: file.to_owned(),
             group: None,
-            room: None,
+            title: None,
         };
         fs::write(&file, "all:\n  hosts:\n    s01:\n").unwrap();
-        let store: Arc<dyn Store> = Arc::new(Memory::new().unwrap());
-        let why = hang(Arc::clone(&store), hook(&file), clock).unwrap_err();
-        assert_eq!(why.kind(), io::ErrorKind::AlreadyExists);
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::new().unwrap());
+        let reason = spawn(Arc::clone(&store), target(&file), clock).unwrap_err();
+        assert_eq!(reason.kind(), io::ErrorKind::AlreadyExists);
         assert!(fs::read_to_string(&file).unwrap().starts_with("all:"));
-        let link = folder.path().join("link");
+        let link = dir.path().join("link");
         std::os::unix::fs::symlink(&file, &link).unwrap();
-        assert!(hang(Arc::clone(&store), hook(&link), clock).is_err());
-        let view = folder.path().join("view.json");
-        drop(hang(Arc::clone(&store), hook(&view), clock).unwrap());
-        drop(hang(store, hook(&view), clock).unwrap());
+        assert!(spawn(Arc::clone(&store), target(&link), clock).is_err());
+        let view = dir.path().join("view.json");
+        drop(spawn(Arc::clone(&store), target(&view), clock).unwrap());
+        drop(spawn(store, target(&view), clock).unwrap());
     }
 }

@@ -1,5 +1,6 @@
-//! The view of another host: one `ssh` that runs `pooldeck wall --feed` there. Whatever goes wrong, it begins again: a new `ssh` looks the
-//! name up anew and reads its keys anew, so months need nothing else.
+//! Reads the feed from another host by running `pooldeck wall --feed` over SSH.
+//!
+//! Every failure starts a new `ssh` process, which also picks up DNS and key changes.
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
@@ -11,21 +12,18 @@ use std::{
     time::Duration,
 };
 
-use super::{runtime::Ear, source::Feed, update::Msg, veil::Veil, view::LARGEST};
-use crate::deck::runtime::Event;
+use super::{runtime::ExitOnDrop, source::FeedMessage, update::WallMsg, veil::Redactor, view::MAX_VIEW_BYTES};
+use crate::deck::runtime::UiEvent;
 
-/// The other end says something every five seconds: after four times that the line is dead, whatever TCP believes.
-const SILENCE: Duration = Duration::from_secs(20);
-/// Tried again after one second, then two, four …, at most a minute.
-const LONGEST: u64 = 60;
-/// What ssh says of itself is one line.
-const WORDS: usize = 200;
-/// A view comes every two seconds; whoever talks without pause is read twenty times a second, and waits meanwhile.
-const LEISURE: Duration = Duration::from_millis(50);
-/// More than that at once is no line.
-const SPOKEN: u64 = 4096;
+/// Four missed heartbeats mean a dead connection, even if TCP has not noticed.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_BACKOFF_SECONDS: u64 = 60;
+const MAX_ERROR_CHARS: usize = 200;
+/// Rate limit for a peer that floods the feed.
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_STDERR_LINE_BYTES: u64 = 4096;
 
-/// `ssh:HOST`: where the view is to be had.
+/// The SSH destination from `--via ssh:HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Via(pub String);
 
@@ -36,69 +34,65 @@ impl FromStr for Via {
         let host = text
             .strip_prefix("ssh:")
             .ok_or("it is written `ssh:HOST`")?;
-        let odd = |c: char| c.is_whitespace() || c.is_control();
-        // ssh would take a host that begins so for an option, and options run commands.
-        if host.is_empty() || host.starts_with('-') || host.contains(odd) {
+        let is_invalid = |c: char| c.is_whitespace() || c.is_control();
+        // ssh would parse a leading `-` as an option, and options can run commands.
+        if host.is_empty() || host.starts_with('-') || host.contains(is_invalid) {
             return Err(format!("`{host}` is no host's name"));
         }
         Ok(Self(host.to_owned()))
     }
 }
 
-/// How long to wait before the next try: twice as long after each, and anywhere in its upper half, so that the walls of a house do not
-/// come back at once.
-#[must_use]
-pub fn pause(tries: u32, chance: u64) -> Duration {
-    let whole = 1000 * (1_u64 << tries.min(6)).min(LONGEST);
-    let half = whole / 2;
-    Duration::from_millis((half + chance % (whole - half + 1)).max(1000))
+/// Returns an exponential backoff of 1 to 60 s. Jitter keeps several walls from reconnecting at
+/// once.
+pub fn backoff(failures: u32, random: u64) -> Duration {
+    let max_millis = 1000 * (1_u64 << failures.min(6)).min(MAX_BACKOFF_SECONDS);
+    let half = max_millis / 2;
+    Duration::from_millis((half + random % (max_millis - half + 1)).max(1000))
 }
 
-/// Starts the thread that keeps the line.
-///
-/// # Errors
-/// When no thread can be had.
-pub fn start(via: Via, events: Sender<Event<Msg>>) -> std::io::Result<()> {
+/// Starts the thread that reads the feed and reconnects indefinitely.
+pub fn start(via: Via, events: Sender<UiEvent<WallMsg>>) -> std::io::Result<()> {
     thread::Builder::new()
         .name("wall-link".to_owned())
         .spawn(move || {
-            let _ear = Ear(events.clone());
-            let mut tries = 0;
+            let _guard = ExitOnDrop(events.clone());
+            let mut failures = 0;
             loop {
-                let mut heard = false;
-                let lost = once(&via, |feed| {
-                    heard = true;
-                    let msg = Msg::Heard(Box::new(feed));
-                    events.send(Event::Msg(msg)).is_ok()
+                let mut received = false;
+                let error = read_session(&via, |feed| {
+                    received = true;
+                    let msg = WallMsg::Feed(Box::new(feed));
+                    events.send(UiEvent::Msg(msg)).is_ok()
                 });
-                if events.send(Event::Msg(Msg::Lost(lost))).is_err() {
+                if events.send(UiEvent::Msg(WallMsg::Disconnected(error))).is_err() {
                     return;
                 }
-                tries = if heard { 0 } else { tries + 1 };
-                thread::sleep(pause(tries, RandomState::new().build_hasher().finish()));
+                failures = if received { 0 } else { failures + 1 };
+                thread::sleep(backoff(failures, RandomState::new().build_hasher().finish()));
             }
         })?;
     Ok(())
 }
 
-/// Listens to one `ssh` until it ends or is silent; why it did.
-fn once(via: &Via, mut say: impl FnMut(Feed) -> bool) -> String {
-    // Who logs in there, and at which address, does not belong on a wall.
+/// Reads from one `ssh` process until it exits or times out, and returns the reason.
+fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> String {
+    // User names and addresses must not appear on the wall.
     let name = via.0.rsplit('@').next().unwrap_or_default();
-    let host = Veil::default().over(name);
+    let host = Redactor::default().redact(name);
     let mut child = match spawn(&via.0) {
         Ok(child) => child,
         Err(error) => return format!("`ssh` cannot be started: {error}"),
     };
-    let (lines, words) = (lines(&mut child), last_words(&mut child));
-    let why = loop {
-        match lines.recv_timeout(SILENCE) {
-            Ok(line) => match serde_json::from_slice::<Feed>(&line) {
+    let (lines, stderr) = (stdout_lines(&mut child), last_stderr_line(&mut child));
+    let reason = loop {
+        match lines.recv_timeout(READ_TIMEOUT) {
+            Ok(line) => match serde_json::from_slice::<FeedMessage>(&line) {
                 Ok(feed) => {
-                    if !say(feed) {
+                    if !on_message(feed) {
                         break String::new();
                     }
-                    thread::sleep(LEISURE);
+                    thread::sleep(MIN_READ_INTERVAL);
                 }
                 Err(error) => break format!("`{host}` says what is no view: {error}"),
             },
@@ -106,24 +100,23 @@ fn once(via: &Via, mut say: impl FnMut(Feed) -> bool) -> String {
             Err(RecvTimeoutError::Disconnected) => break format!("the line to `{host}` ended"),
         }
     };
-    // It may have ended by itself.
+    // The process may have exited already.
     drop(child.kill());
     drop(child.wait());
-    match words.recv_timeout(Duration::from_secs(1)) {
-        // ssh names addresses, which do not belong on a wall.
-        Ok(words) if !words.is_empty() => format!("{why}: {}", Veil::default().over(&words)),
-        _ => why,
+    match stderr.recv_timeout(Duration::from_secs(1)) {
+        // ssh errors contain addresses.
+        Ok(stderr) if !stderr.is_empty() => format!("{reason}: {}", Redactor::default().redact(&stderr)),
+        _ => reason,
     }
 }
 
 fn spawn(host: &str) -> std::io::Result<Child> {
     Command::new("ssh")
-        // A line that died without a word is noticed by ssh, too.
         .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=15"])
         .args(["-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3"])
         .args(["-a", "-x", "-o", "ClearAllForwardings=yes"])
         .args([host, "pooldeck", "wall", "--feed"])
-        // The watchdog is fed by what is drawn, and by nobody else.
+        // Only the render loop may notify the systemd watchdog.
         .env_remove("NOTIFY_SOCKET")
         .env_remove("WATCHDOG_USEC")
         .stdin(Stdio::null())
@@ -132,20 +125,19 @@ fn spawn(host: &str) -> std::io::Result<Child> {
         .spawn()
 }
 
-/// Its lines, none of them longer than a view may be.
-fn lines(child: &mut Child) -> Receiver<Vec<u8>> {
-    // One that talks faster than it is understood waits.
-    let (send, lines) = sync_channel(1);
+/// Streams stdout lines, stopping at one that exceeds the view size limit.
+fn stdout_lines(child: &mut Child) -> Receiver<Vec<u8>> {
+    // The bounded channel applies backpressure.
+    let (sender, lines) = sync_channel(1);
     if let Some(out) = child.stdout.take() {
-        let most = u64::try_from(LARGEST).unwrap_or(u64::MAX);
+        let limit = u64::try_from(MAX_VIEW_BYTES).unwrap_or(u64::MAX);
         let mut out = BufReader::new(out);
-        // Ends with the child's output.
         thread::spawn(move || {
             loop {
                 let mut line = Vec::new();
-                let read = (&mut out).take(most).read_until(b'\n', &mut line);
-                let whole = read.is_ok() && line.ends_with(b"\n");
-                if !whole || send.send(line).is_err() {
+                let read = (&mut out).take(limit).read_until(b'\n', &mut line);
+                let complete = read.is_ok() && line.ends_with(b"\n");
+                if !complete || sender.send(line).is_err() {
                     return;
                 }
             }
@@ -154,27 +146,27 @@ fn lines(child: &mut Child) -> Receiver<Vec<u8>> {
     lines
 }
 
-/// The last line that it said of itself.
-fn last_words(child: &mut Child) -> Receiver<String> {
-    let (send, words) = channel();
+/// Delivers the last non-empty stderr line when the process exits.
+fn last_stderr_line(child: &mut Child) -> Receiver<String> {
+    let (sender, stderr) = channel();
     if let Some(errors) = child.stderr.take() {
         thread::spawn(move || {
             let mut last = String::new();
             let mut errors = BufReader::new(errors);
             loop {
                 let mut line = Vec::new();
-                // A line that never ends is many lines.
-                let read = (&mut errors).take(SPOKEN).read_until(b'\n', &mut line);
+                // Overlong lines are split to bound memory use.
+                let read = (&mut errors).take(MAX_STDERR_LINE_BYTES).read_until(b'\n', &mut line);
                 if !read.is_ok_and(|read| read > 0) {
                     break;
                 }
                 let line = String::from_utf8_lossy(&line);
                 if !line.trim().is_empty() {
-                    last = line.trim().chars().take(WORDS).collect();
+                    last = line.trim().chars().take(MAX_ERROR_CHARS).collect();
                 }
             }
-            drop(send.send(last));
+            drop(sender.send(last));
         });
     }
-    words
+    stderr
 }

@@ -1,120 +1,115 @@
-//! From the deck's rows to the view: the same code works the numbers out, so the two cannot disagree.
 
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
 
 use super::{
-    veil::Veil,
-    view::{Captain, FORMAT, Part, Pool, Problem, Running, Servers, View},
+    veil::Redactor,
+    view::{WallCaptain, FORMAT, Utilization, WallPool, WallProblem, WallRun, ServerCounts, WallView},
 };
 use crate::{
     deck::{
         ui,
-        world::{Four, PoolRow, World},
+        world::{ResourceTotals, PoolRow, FleetStatus},
     },
     run::Run,
-    store::record::CaptainSeen,
+    store::record::ControllerStatus,
 };
 
-/// So many problems and so many runs hang on a wall; how many more there are is said.
-const MOST: usize = 40;
+/// Limit on problems and, separately, on runs.
+const MAX_ITEMS: usize = 40;
 
-/// A quiet API is asked every ten seconds (cluster).
-const ASKED_EVERY: i64 = 10;
+/// Interval at which the cluster watcher polls an idle API server.
+const API_POLL_SECONDS: i64 = 10;
 
-impl View {
-    /// What of the world may hang on a wall.
-    #[must_use]
-    pub fn of(world: &World, now: Timestamp, room: Option<String>) -> Self {
-        let veil = Veil::of(&world.snapshot);
-        let mut pools: Vec<Pool> = world.pools.iter().map(|row| pool(world, row)).collect();
-        let badness = |pool: &Pool| Reverse((pool.light, pool.memory_bytes.pressure()));
-        pools.sort_by(|a, b| (badness(a), &a.name).cmp(&(badness(b), &b.name)));
-        // What somebody knows of is no news to a room.
-        let news = || world.problems.iter().filter(|it| it.acknowledged.is_none());
-        let problems = news().map(|problem| Problem {
-            light: problem.light,
+impl WallView {
+    /// Builds the redacted view of `status`.
+        pub fn new(status: &FleetStatus, now: Timestamp, title: Option<String>) -> Self {
+        let redactor = Redactor::new(&status.snapshot);
+        let mut pools: Vec<WallPool> = status.pools.iter().map(|row| wall_pool(status, row)).collect();
+        let severity = |pool: &WallPool| Reverse((pool.light, pool.memory_bytes.pressure()));
+        pools.sort_by(|a, b| (severity(a), &a.name).cmp(&(severity(b), &b.name)));
+        let unacknowledged = || status.problems.iter().filter(|it| it.acknowledged.is_none());
+        let problems = unacknowledged().map(|problem| WallProblem {
+            light: problem.health,
             subject: problem.subject.clone(),
-            text: veil.over(&problem.text),
+            text: redactor.redact(&problem.message),
             since: problem.since,
         });
-        let open = world.open_runs().count();
+        let open = status.open_runs().count();
         Self {
             format: FORMAT,
             at: now,
-            room,
-            captain: world.snapshot.captain.as_ref().map(Captain::of),
-            servers: Servers {
-                all: world.servers.len(),
-                offered: world.offered,
-                spare: world.spare.0,
-                unseen: world.unseen(),
+            room: title,
+            captain: status.snapshot.captain.as_ref().map(WallCaptain::new),
+            servers: ServerCounts {
+                all: status.servers.len(),
+                offered: status.enabled,
+                spare: status.spare.0,
+                unseen: status.unknown_count(),
             },
             pools,
-            problems: problems.take(MOST).collect(),
-            runs: world
+            problems: problems.take(MAX_ITEMS).collect(),
+            runs: status
                 .open_runs()
-                .take(MOST)
-                .map(|run| running(world, run, &veil))
+                .take(MAX_ITEMS)
+                .map(|run| wall_run(status, run, &redactor))
                 .collect(),
-            left_out: news().count().saturating_sub(MOST) + open.saturating_sub(MOST),
+            left_out: unacknowledged().count().saturating_sub(MAX_ITEMS) + open.saturating_sub(MAX_ITEMS),
         }
     }
 }
 
-impl Captain {
-    /// What of it may hang on a wall.
-    #[must_use]
-    pub fn of(seen: &CaptainSeen) -> Self {
+impl WallCaptain {
+        pub fn new(captain: &ControllerStatus) -> Self {
         Self {
-            host: seen.host.clone(),
-            at: seen.at,
+            host: captain.host.clone(),
+            at: captain.at,
         }
     }
 }
 
-fn pool(world: &World, row: &PoolRow) -> Pool {
-    let heard = world.snapshot.observed.pools.get(&row.name);
-    let members = world.servers.iter();
+fn wall_pool(status: &FleetStatus, row: &PoolRow) -> WallPool {
+    let observed = status.snapshot.observed.pools.get(&row.name);
+    let members = status.servers.iter();
     let members = members.filter(|server| server.pool.as_ref() == Some(&row.name));
-    // One server that is silent is a problem of its own; the pool is not seen any more when the last one is not.
-    let seen = members.filter_map(|server| server.seen).max();
-    let looked = world
+    // One unreachable member is a separate problem. The pool is stale only when all members are.
+    let last_probe = members.filter_map(|server| server.last_seen).max();
+    let probe_interval = status
         .snapshot
         .fleet
-        .looks_every(world.run_of(&row.name).is_some());
-    let pace = looked.as_secs().max(ASKED_EVERY);
-    Pool {
+        .probe_interval(status.open_run_of(&row.name).is_some());
+    let interval = probe_interval.as_secs().max(API_POLL_SECONDS);
+    WallPool {
         name: row.name.to_string(),
         env: row.env.clone(),
-        light: row.light,
+        light: row.health,
         state: row.state.to_owned(),
-        seen: heard.and_then(|cluster| cluster.seen).min(seen),
-        source_seconds: u32::try_from(pace).unwrap_or(u32::MAX),
-        cpu_milli: part(row.cpus),
-        memory_bytes: part(row.memory),
+        seen: observed.and_then(|cluster| cluster.last_seen).min(last_probe),
+        source_seconds: u32::try_from(interval).unwrap_or(u32::MAX),
+        cpu_milli: utilization(row.cpus),
+        memory_bytes: utilization(row.memory),
     }
 }
 
-fn part(four: Four) -> Part {
-    let figures = [four.used, four.max];
-    Part {
-        used: four.used.map(|figure| figure.value),
-        max: four.max.map(|figure| figure.value),
-        partial: figures.into_iter().flatten().any(|figure| figure.partial),
+fn utilization(totals: ResourceTotals) -> Utilization {
+    let values = [totals.used, totals.allocatable];
+    Utilization {
+        used: totals.used.map(|total| total.value),
+        max: totals.allocatable.map(|total| total.value),
+        partial: values.into_iter().flatten().any(|total| total.partial),
     }
 }
 
-fn running(world: &World, run: &Run, veil: &Veil<'_>) -> Running {
-    let (done, all) = run.done();
-    let who = run.record.by.split_whitespace().next();
-    Running {
+fn wall_run(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>) -> WallRun {
+    let (done, all) = run.step_counts();
+    let operator = run.record.by.split_whitespace().next();
+    WallRun {
         light: ui::light(run).0,
-        title: veil.over(&run.plan().effects.title),
-        // Without the address that they came from.
-        by: who.unwrap_or_default().to_owned(),
-        phase: veil.over(&ui::now_doing(&world.snapshot, run)),
+        title: redactor.redact(&run.plan().summary.title),
+        // Drops the client address that follows the name.
+        by: operator.unwrap_or_default().to_owned(),
+        phase: redactor.redact(&ui::now_doing(&status.snapshot, run)),
         done,
         all,
         since: run.record.accepted,

@@ -1,10 +1,8 @@
-//! The wall: a screen that hangs in the room for months, and the view that it reads.
-//! Must never open the store, SSH to a server or an API, and never take a key but those that leave it.
+//! The wall: a read-only status display for an unattended screen.
 //!
-//! - [`view`], [`make`], [`veil`], [`hang`], [`place`]: the captain's side. The store's rows without addresses, users, paths and keys, in one file.
-//! - [`source`], [`link`]: how it comes here: from that file, or over one `ssh` that prints it.
-//! - [`model`], [`update`], [`turn`], [`draw`]: the picture, as functions of the view and the time.
-//! - [`runtime`] with its screen, [`notify`]: the process on the terminal.
+//! The captain builds a redacted [`view`] and writes it to a file ([`publish`]). The wall reads
+//! that file locally ([`feed`]) or over SSH ([`remote`]) and renders it ([`draw`]). It has no
+//! access to the store, the servers or the clusters.
 
 pub mod big;
 pub mod draw;
@@ -23,8 +21,8 @@ pub mod veil;
 pub mod view;
 
 pub use self::{
-    model::{Condition, Model},
-    runtime::{Options, Source, wall},
-    update::{Effect, Msg, update},
-    view::View,
+    model::{Freshness, WallModel},
+    runtime::{WallOptions, ViewSource, wall},
+    update::{WallEffect, WallMsg, update},
+    view::WallView,
 };

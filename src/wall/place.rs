@@ -1,5 +1,3 @@
-//! Where the view hangs: where somebody said, else at the readers' place, else beside the store.
-//! Must never open a store: a wall knows only where its file is.
 
 use std::{
     fs::{self, DirBuilder, Permissions},
@@ -11,109 +9,112 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::hang::{Hanging, Hook, hang};
+use super::hang::{PublisherHandle, ViewFile, spawn};
 use crate::store::{
     Store, StoreError,
-    place::{self, Around, Place},
+    place::{self, DefaultLocations, StoreLocation},
 };
 
-/// Where a group of readers finds the view: they may not even enter the store's folder.
-const READERS: &str = "/run/pooldeck-wall";
-/// The file there.
-const NAME: &str = "view.json";
+/// Default directory when a reader group is set, since that group cannot enter the store's
+/// directory.
+const SHARED_DIR: &str = "/run/pooldeck-wall";
+const FILE_NAME: &str = "view.json";
 
-/// What was said about the view.
+/// Command-line settings for the view file.
 #[derive(Debug, Clone, Default)]
-pub struct Wanted {
-    /// Its file.
+pub struct PublishOptions {
     pub file: Option<PathBuf>,
-    /// Who reads it.
+    /// Name of the Unix group that may read the view.
     pub group: Option<String>,
-    /// What people call the room.
-    pub room: Option<String>,
+    /// Title shown in the wall's header.
+    pub title: Option<String>,
 }
 
-/// Hangs the view of a store. A place that nobody named and that cannot be written keeps no captain from acting.
+/// Starts publishing to the configured file, the shared directory or next to the store, in that
+/// order.
+///
+/// Returns `None` if the default location is unusable, which must not stop the captain.
 ///
 /// # Errors
-/// [`StoreError::Place`] when the place or the group that was named is of no use.
-pub fn hang_for(
+/// If an explicitly configured file or group is unusable.
+pub fn start(
     store: &Arc<dyn Store>,
-    place: &Place,
-    wanted: Wanted,
-) -> Result<Option<Hanging>, StoreError> {
-    let named = wanted.file.is_some() || wanted.group.is_some();
-    let group = wanted.group.as_deref().map(number).transpose()?;
-    let file = match (wanted.file, group) {
+    location: &StoreLocation,
+    options: PublishOptions,
+) -> Result<Option<PublisherHandle>, StoreError> {
+    let explicit = options.file.is_some() || options.group.is_some();
+    let group = options.group.as_deref().map(group_id).transpose()?;
+    let file = match (options.file, group) {
         (Some(file), _) => Some(file),
-        (None, Some(group)) => Some(readers(Path::new(READERS), group)?),
-        (None, None) => place.view(),
+        (None, Some(group)) => Some(shared_path(Path::new(SHARED_DIR), group)?),
+        (None, None) => location.view_path(),
     };
     let Some(file) = file else {
         return Ok(None);
     };
-    let hook = Hook {
-        file: file.clone(),
+    let target = ViewFile {
+        path: file.clone(),
         group,
-        room: wanted.room,
+        title: options.title,
     };
-    match hang(Arc::clone(store), hook, Timestamp::now) {
-        Ok(hanging) => Ok(Some(hanging)),
-        Err(error) if named => Err(StoreError::Place(format!(
+    match spawn(Arc::clone(store), target, Timestamp::now) {
+        Ok(handle) => Ok(Some(handle)),
+        Err(error) if explicit => Err(StoreError::InvalidLocation(format!(
             "the wall's view cannot be written to `{}`: {error}\nhint: `--view FILE` names another place; its folder must be there, and the captain able to write to it",
             file.display()
         ))),
         Err(error) => {
-            tracing::warn!("the wall has no view: {error}");
+            tracing::warn!("not publishing the wall view: {error}");
             Ok(None)
         }
     }
 }
 
-/// Where a wall finds the view: the files at which a captain may write it, the likeliest last.
+/// Returns the paths where a captain may publish the view, most likely last. Does not open the
+/// store.
 ///
 /// # Errors
-/// [`StoreError::Place`] when the store that was named can have none.
-pub fn find(file: Option<PathBuf>, store: Option<&str>) -> Result<Vec<PathBuf>, StoreError> {
+/// If the store location is invalid or in memory.
+pub fn view_paths(file: Option<PathBuf>, store: Option<&str>) -> Result<Vec<PathBuf>, StoreError> {
     if let Some(file) = file {
         return Ok(vec![file]);
     }
-    let place = Place::choose_to_look(store, &Around::here()?)?;
-    let beside = place.view().ok_or_else(|| {
+    let location = StoreLocation::resolve_read_only(store, &DefaultLocations::detect()?)?;
+    let next_to_store = location.view_path().ok_or_else(|| {
         let text = "a store in memory has no view\nhint: `--view FILE` names the file";
-        StoreError::Place(text.to_owned())
+        StoreError::InvalidLocation(text.to_owned())
     })?;
-    let readers = Path::new(READERS).join(NAME);
-    let readers = store.is_none().then_some(readers);
-    Ok(readers.into_iter().chain([beside]).collect())
+    let shared = Path::new(SHARED_DIR).join(FILE_NAME);
+    let shared = store.is_none().then_some(shared);
+    Ok(shared.into_iter().chain([next_to_store]).collect())
 }
 
-fn number(group: &str) -> Result<u32, StoreError> {
-    place::group(group).ok_or_else(|| {
-        StoreError::Place(format!(
+fn group_id(group: &str) -> Result<u32, StoreError> {
+    place::group_id(group).ok_or_else(|| {
+        StoreError::InvalidLocation(format!(
             "there is no group `{group}` that could read the wall's view\nhint: `groupadd --system {group}`"
         ))
     })
 }
 
-/// The readers' place, made for that group where it is not there.
-fn readers(folder: &Path, group: u32) -> Result<PathBuf, StoreError> {
-    make(folder, group).map_err(|error| {
-        StoreError::Place(format!(
+/// Returns the view path in `dir`, creating the directory for `group` if needed.
+fn shared_path(dir: &Path, group: u32) -> Result<PathBuf, StoreError> {
+    create_group_dir(dir, group).map_err(|error| {
+        StoreError::InvalidLocation(format!(
             "`{}` cannot be made for those who read the wall's view: {error}\nhint: `RuntimeDirectory=pooldeck-wall` in the captain's unit makes it, or `--view FILE` names another place",
-            folder.display()
+            dir.display()
         ))
     })?;
-    Ok(folder.join(NAME))
+    Ok(dir.join(FILE_NAME))
 }
 
-fn make(folder: &Path, group: u32) -> io::Result<()> {
-    if folder.is_dir() {
+fn create_group_dir(dir: &Path, group: u32) -> io::Result<()> {
+    if dir.is_dir() {
         return Ok(());
     }
-    DirBuilder::new().mode(0o700).create(folder)?;
-    chown(folder, None, Some(group))?;
-    fs::set_permissions(folder, Permissions::from_mode(0o750))
+    DirBuilder::new().mode(0o700).create(dir)?;
+    chown(dir, None, Some(group))?;
+    fs::set_permissions(dir, Permissions::from_mode(0o750))
 }
 
 #[cfg(test)]
@@ -121,25 +122,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_readers_place_is_the_groups_to_enter_and_nobody_elses() {
+    fn shared_directory_is_restricted_to_the_group() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("pooldeck-wall");
-        let own = rustix::process::getegid().as_raw();
-        let file = readers(&folder, own).unwrap();
+        let gid = rustix::process::getegid().as_raw();
+        let file = shared_path(&folder, gid).unwrap();
         assert_eq!(file, folder.join("view.json"));
         let mode = fs::metadata(&folder).unwrap().permissions().mode();
         assert_eq!(mode & 0o7777, 0o750);
-        assert!(readers(&folder, own).is_ok());
-        let nowhere = readers(&dir.path().join("not/there"), own).unwrap_err();
-        assert!(nowhere.to_string().contains("hint: `RuntimeDirectory="));
+        assert!(shared_path(&folder, gid).is_ok());
+        let error = shared_path(&dir.path().join("not/there"), gid).unwrap_err();
+        assert!(error.to_string().contains("hint: `RuntimeDirectory="));
     }
 
     #[test]
-    fn a_wall_looks_where_it_was_told_and_beside_the_store_that_was_named() {
+    fn view_paths_follow_the_explicit_file_or_store() {
         let file = PathBuf::from("/somewhere/view.json");
-        assert_eq!(find(Some(file.clone()), None).unwrap(), [file]);
-        let beside = find(None, Some("sqlite:/tmp/room.db")).unwrap();
-        assert_eq!(beside, [Path::new("/tmp/room.wall.json")]);
-        assert!(find(None, Some("memory:")).is_err());
+        assert_eq!(view_paths(Some(file.clone()), None).unwrap(), [file]);
+        let next_to_store = view_paths(None, Some("sqlite:/tmp/room.db")).unwrap();
+        assert_eq!(next_to_store, [Path::new("/tmp/room.wall.json")]);
+        assert!(view_paths(None, Some("memory:")).is_err());
     }
 }

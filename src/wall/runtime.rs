@@ -1,5 +1,4 @@
-//! The wall's own thread: it owns the terminal and the clock, and carries messages in and effects out.
-//! Must never end because something cannot be reached: only by a key, a signal, or a terminal that is gone.
+//! The wall's event loop. Feed errors never end it; only a key, a signal or a terminal hangup does.
 
 use std::{
     path::PathBuf,
@@ -15,104 +14,101 @@ use jiff::Timestamp;
 use super::{
     draw,
     link::{self, Via},
-    model::Model,
+    model::WallModel,
     notify::Notify,
     source,
-    update::{Effect, Msg, update},
+    update::{WallEffect, WallMsg, update},
 };
 use crate::deck::{
-    Look,
-    runtime::{Event, Pending, input::Input, screen::Screen, signals, terminal, zone},
+    Appearance,
+    runtime::{UiEvent, PendingWrites, input::InputThread, screen::TerminalScreen, signals, terminal, zone},
 };
 
-/// Where the view comes from.
+/// Where the wall reads its view.
 #[derive(Debug, Clone)]
-pub enum Source {
-    /// A file of this machine, at one of these places.
+pub enum ViewSource {
+    /// The most recently modified of these local files.
     File(Vec<PathBuf>),
-    /// Another host.
+    /// Another host, over SSH.
     Via(Via),
 }
 
-/// How the wall is opened.
+/// Settings for [`wall`].
 #[derive(Debug, Clone)]
-pub struct Options {
-    /// Where the view comes from.
-    pub source: Source,
-    /// How long a page is shown, in seconds.
+pub struct WallOptions {
+    pub source: ViewSource,
+    /// How long each page is shown.
     pub page_seconds: u32,
-    /// Dark at night.
+    /// Dim the display at night.
     pub dim: bool,
-    /// No key ends it.
+    /// Ignore the quit keys.
     pub ignore_keys: bool,
-    /// Colours and symbols.
-    pub look: Look,
-    /// The clock.
+    pub appearance: Appearance,
     pub now: fn() -> Timestamp,
 }
 
-/// Opens the wall and returns when somebody leaves it.
+/// Runs the wall until the user quits.
 ///
 /// # Errors
-/// Where there is no terminal.
-pub fn wall(options: Options) -> Result<()> {
-    if !terminal::is_there() {
+/// If stdin or stdout is not a terminal.
+pub fn wall(options: WallOptions) -> Result<()> {
+    if !terminal::is_interactive() {
         return Err(eyre!(
             "the wall needs a terminal\nhint: `pooldeck wall --feed` prints the view without one"
         ));
     }
-    // As the deck has it: NO_COLOR is a look of our own.
+    // `NO_COLOR` is handled by the theme, as in the dashboard.
     crossterm::style::force_color_output(true);
-    terminal::guard_panics();
-    let ui = thread::Builder::new()
+    terminal::install_panic_hook();
+    let app = thread::Builder::new()
         .name("wall-ui".to_owned())
-        .spawn(move || Ui::open(options)?.run())?;
-    let ended = ui.join();
-    terminal::give_back();
-    ended.unwrap_or_else(|_| {
+        .spawn(move || WallApp::open(options)?.run())?;
+    let result = app.join();
+    terminal::restore();
+    result.unwrap_or_else(|_| {
         Err(eyre!(
             "the wall ended by a fault of its own\nhint: open it again"
         ))
     })
 }
 
-struct Ui {
-    model: Model,
-    screen: Screen,
-    events: Receiver<Event<Msg>>,
+struct WallApp {
+    model: WallModel,
+    screen: TerminalScreen,
+    events: Receiver<UiEvent<WallMsg>>,
     notify: Option<Notify>,
     now: fn() -> Timestamp,
 }
 
-impl Ui {
-    /// Paints first and starts everything else after it.
-    fn open(options: Options) -> Result<Self> {
-        let (send, events) = channel();
-        let shown = match &options.source {
-            Source::File(places) => {
-                let likeliest = places.last().map(|file| file.display().to_string());
+impl WallApp {
+    /// Draws the first frame before starting the input and feed threads.
+    fn open(options: WallOptions) -> Result<Self> {
+        let (sender, events) = channel();
+        let source_name = match &options.source {
+            ViewSource::File(paths) => {
+                let likeliest = paths.last().map(|file| file.display().to_string());
                 likeliest.unwrap_or_default()
             }
-            Source::Via(via) => via.0.clone(),
+            ViewSource::Via(via) => via.0.clone(),
         };
-        let mut model = Model::new(shown, (options.now)(), zone::here(), options.look);
+        let mut model = WallModel::new(source_name, (options.now)(), zone::local(), options.appearance);
         (model.page_seconds, model.dim) = (options.page_seconds, options.dim);
         model.ignore_keys = options.ignore_keys;
-        let mut ui = Self {
+        let mut app = Self {
             model,
-            screen: Screen::open(send.clone())?,
+            screen: TerminalScreen::open(sender.clone())?,
             events,
             notify: Notify::of(|name| std::env::var(name).ok(), process::id()),
             now: options.now,
         };
-        signals::start(send.clone(), Pending::default())?;
-        terminal::take()?;
-        ui.screen.begin_anew()?;
-        ui.draw()?;
-        terminal::guard_death();
-        Input::start(send.clone())?;
-        listen(options.source, options.now, send)?;
-        Ok(ui)
+        signals::start(sender.clone(), PendingWrites::default())?;
+        terminal::acquire()?;
+        app.screen.reset()?;
+        app.draw()?;
+        terminal::restore_on_kill();
+        InputThread::start(sender.clone())?;
+        start_feed(options.source, options.now, sender)?;
+        Ok(app)
     }
 
     fn run(mut self) -> Result<()> {
@@ -120,11 +116,11 @@ impl Ui {
             match self.events.recv_timeout(self.until_next_second()) {
                 Ok(event) => {
                     self.tick()?;
-                    if self.take(event)? {
+                    if self.handle(event)? {
                         return Ok(());
                     }
                     while let Ok(event) = self.events.try_recv() {
-                        if self.take(event)? {
+                        if self.handle(event)? {
                             return Ok(());
                         }
                     }
@@ -136,43 +132,41 @@ impl Ui {
         }
     }
 
-    /// The clock changes once a second, and what grows old grows by it.
     fn until_next_second(&self) -> Duration {
-        let into = (self.now)().subsec_nanosecond().unsigned_abs();
-        Duration::from_nanos(1_000_000_000_u64.saturating_sub(into.into()))
+        let elapsed = (self.now)().subsec_nanosecond().unsigned_abs();
+        Duration::from_nanos(1_000_000_000_u64.saturating_sub(elapsed.into()))
     }
 
     fn tick(&mut self) -> Result<()> {
         let (second, now) = (self.model.now.as_second(), (self.now)());
-        if update(&mut self.model, Msg::Time(now)) == Some(Effect::Repaint) {
+        if update(&mut self.model, WallMsg::Time(now)) == Some(WallEffect::Repaint) {
             self.screen.clear()?;
         }
         if now.as_second() != second {
-            self.screen.changed();
+            self.screen.mark_dirty();
         }
         Ok(())
     }
 
-    /// Takes one event in; true when the wall ends.
-    fn take(&mut self, event: Event<Msg>) -> Result<bool> {
+    /// Handles one event and returns whether to quit.
+    fn handle(&mut self, event: UiEvent<WallMsg>) -> Result<bool> {
         match event {
-            // A wall lends its terminal to nobody.
-            Event::Msg(Msg::Nothing) | Event::Back(_) => (),
-            Event::Msg(msg) => {
-                self.screen.changed();
-                return Ok(update(&mut self.model, msg) == Some(Effect::Quit));
+            UiEvent::Msg(WallMsg::Ignored) | UiEvent::ToolExited(_) => (),
+            UiEvent::Msg(msg) => {
+                self.screen.mark_dirty();
+                return Ok(update(&mut self.model, msg) == Some(WallEffect::Quit));
             }
-            Event::Resized => self.screen.fit()?,
-            Event::Written(_) => {
+            UiEvent::Resized => self.screen.resize()?,
+            UiEvent::FrameWritten(_) => {
                 if let Some(notify) = &mut self.notify {
                     notify.frame_arrived(Instant::now());
                 }
             }
-            Event::Continued => {
-                terminal::take()?;
-                self.screen.begin_anew()?;
+            UiEvent::Continued => {
+                terminal::acquire()?;
+                self.screen.reset()?;
             }
-            Event::Hangup => signals::end(129, &Pending::default()),
+            UiEvent::Hangup => signals::exit(129, &PendingWrites::default()),
         }
         Ok(false)
     }
@@ -182,25 +176,25 @@ impl Ui {
     }
 }
 
-/// Whoever listens ends only by a fault of its own, and a wall that is deaf for good is better started again.
-pub(super) struct Ear(pub(super) Sender<Event<Msg>>);
+/// Exits the process if the feed thread panics, so that the service manager restarts it.
+pub(super) struct ExitOnDrop(pub(super) Sender<UiEvent<WallMsg>>);
 
-impl Drop for Ear {
+impl Drop for ExitOnDrop {
     fn drop(&mut self) {
-        drop(self.0.send(Event::Hangup));
+        drop(self.0.send(UiEvent::Hangup));
     }
 }
 
-fn listen(source: Source, now: fn() -> Timestamp, events: Sender<Event<Msg>>) -> Result<()> {
+fn start_feed(source: ViewSource, now: fn() -> Timestamp, events: Sender<UiEvent<WallMsg>>) -> Result<()> {
     match source {
-        Source::Via(via) => link::start(via, events)?,
-        Source::File(places) => {
+        ViewSource::Via(via) => link::start(via, events)?,
+        ViewSource::File(paths) => {
             thread::Builder::new()
                 .name("wall-view".to_owned())
                 .spawn(move || {
-                    let _ear = Ear(events.clone());
-                    source::follow(places, now, |feed| {
-                        events.send(Event::Msg(Msg::Heard(Box::new(feed)))).is_ok()
+                    let _guard = ExitOnDrop(events.clone());
+                    source::follow(paths, now, |feed| {
+                        events.send(UiEvent::Msg(WallMsg::Feed(Box::new(feed)))).is_ok()
                     });
                 })?;
         }

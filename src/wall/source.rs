@@ -1,5 +1,5 @@
-//! Where the view comes from: a file that is renamed into place, read when it is another one. The same loop feeds the wall beside it, and
-//! prints lines for a wall elsewhere.
+//! Polls the view file and turns it into feed messages, for a local wall or for `pooldeck wall
+//! --feed`.
 
 use std::{
     fs::{self, File},
@@ -13,95 +13,92 @@ use std::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::view::{LARGEST, View};
+use super::view::{MAX_VIEW_BYTES, WallView};
 
-/// So often the file is looked at; the captain writes it every two seconds at most.
-const POLL: Duration = Duration::from_millis(500);
-/// Something is said so often, also when nothing is new: whoever hears nothing knows that the line is dead.
-const BEAT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A message is sent at least this often, so that a remote wall can detect a dead connection.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One thing that a source says; as JSON, one line of `pooldeck wall --feed`.
+/// One JSON line of `pooldeck wall --feed`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Feed {
-    /// What time it is there.
+pub struct FeedMessage {
+    /// The sender's clock, used to correct for clock offset.
     pub sent: Timestamp,
-    /// The view, when it is a new one.
+    /// Present only when the file changed.
     #[serde(default)]
-    pub view: Option<View>,
-    /// Why there is none.
+    pub view: Option<WallView>,
+    /// Why the file cannot be read.
     #[serde(default)]
     pub trouble: Option<String>,
 }
 
-/// Reads the view for ever, wherever it is written; ends when `say` answers false.
-pub fn follow(places: Vec<PathBuf>, now: fn() -> Timestamp, mut say: impl FnMut(Feed) -> bool) {
-    let mut reader = Reader::new(places);
-    let mut said: Option<Instant> = None;
+/// Polls `paths` until `on_message` returns false.
+pub fn follow(paths: Vec<PathBuf>, now: fn() -> Timestamp, mut on_message: impl FnMut(FeedMessage) -> bool) {
+    let mut reader = ViewReader::new(paths);
+    let mut last_sent: Option<Instant> = None;
     loop {
-        let view = reader.look();
-        if view.is_some() || said.is_none_or(|at| at.elapsed() >= BEAT) {
-            said = Some(Instant::now());
-            let feed = Feed {
+        let view = reader.poll();
+        if view.is_some() || last_sent.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL) {
+            last_sent = Some(Instant::now());
+            let feed = FeedMessage {
                 sent: now(),
                 view,
-                trouble: reader.trouble.clone(),
+                trouble: reader.error.clone(),
             };
-            if !say(feed) {
+            if !on_message(feed) {
                 return;
             }
         }
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Which file it was: renamed into place, each has a number of its own.
-type Stamp = (u64, u64, i64, i64);
+/// Inode, size and modification time (seconds, nanoseconds).
+type FileStamp = (u64, u64, i64, i64);
 
-/// Reads a file when it is another one.
+/// Reads the view file whenever it changes.
 #[derive(Debug)]
-pub struct Reader {
-    /// Where it may be. A captain may come later than the wall, or be started in another way than the last one.
-    places: Vec<PathBuf>,
-    stamp: Option<Stamp>,
-    /// What is wrong with the file now: a sentence.
-    pub trouble: Option<String>,
+pub struct ViewReader {
+    /// All are checked on every poll, because the captain may restart with different options.
+    paths: Vec<PathBuf>,
+    stamp: Option<FileStamp>,
+    /// Why the last read failed.
+    pub error: Option<String>,
 }
 
-impl Reader {
-    /// One that has read nothing.
-    #[must_use]
-    pub const fn new(places: Vec<PathBuf>) -> Self {
+impl ViewReader {
+        pub const fn new(paths: Vec<PathBuf>) -> Self {
         Self {
-            places,
+            paths,
             stamp: None,
-            trouble: None,
+            error: None,
         }
     }
 
-    /// The file that was written last; the likeliest one where there is none.
+    /// Returns the most recently modified path, or the last one if none exists.
     fn file(&self) -> &Path {
-        let written = |file: &&PathBuf| fs::metadata(file).and_then(|meta| meta.modified()).ok();
-        let newest = self.places.iter().max_by_key(written);
+        let modified = |file: &&PathBuf| fs::metadata(file).and_then(|meta| meta.modified()).ok();
+        let newest = self.paths.iter().max_by_key(modified);
         newest.map_or(Path::new(""), PathBuf::as_path)
     }
 
-    /// Its name without its folder: in whose home it lies does not belong on a wall.
-    fn name(&self) -> String {
-        let name = self.file().file_name().unwrap_or_default();
-        name.to_string_lossy().into_owned()
+    /// Omits the directory, which could reveal a user name.
+    fn file_name(&self) -> String {
+        let file_name = self.file().file_name().unwrap_or_default();
+        file_name.to_string_lossy().into_owned()
     }
 
-    /// The view, when it is a new one.
-    pub fn look(&mut self) -> Option<View> {
-        match self.read() {
+    /// Returns the view if the file changed and is valid.
+    pub fn poll(&mut self) -> Option<WallView> {
+        match self.read_if_changed() {
             Ok(None) => None,
-            Ok(Some(text)) => match View::read(&text) {
+            Ok(Some(text)) => match WallView::parse(&text) {
                 Ok(view) => {
-                    self.trouble = None;
+                    self.error = None;
                     Some(view)
                 }
-                Err(why) => {
-                    self.trouble = Some(format!("`{}`: {why}", self.name()));
+                Err(reason) => {
+                    self.error = Some(format!("`{}`: {reason}", self.file_name()));
                     None
                 }
             },
@@ -116,18 +113,17 @@ impl Reader {
                     }
                     _ => "`--view FILE` names another place",
                 };
-                self.trouble = Some(format!(
+                self.error = Some(format!(
                     "`{}` cannot be read: {error}\nhint: {hint}",
-                    self.name()
+                    self.file_name()
                 ));
                 None
             }
         }
     }
 
-    /// The text, when the file is another one.
-    fn read(&mut self) -> io::Result<Option<String>> {
-        // Somebody's pipe at that place must not hold us up.
+    fn read_if_changed(&mut self) -> io::Result<Option<String>> {
+        // Opening a FIFO would otherwise block.
         let nonblock = libc::O_NONBLOCK;
         let file = File::options()
             .read(true)
@@ -142,9 +138,9 @@ impl Reader {
             return Ok(None);
         }
         let mut text = String::new();
-        let most = u64::try_from(LARGEST).unwrap_or(u64::MAX);
-        let read = file.take(most + 1).read_to_string(&mut text)?;
-        if read > LARGEST {
+        let limit = u64::try_from(MAX_VIEW_BYTES).unwrap_or(u64::MAX);
+        let read = file.take(limit + 1).read_to_string(&mut text)?;
+        if read > MAX_VIEW_BYTES {
             return Err(io::Error::other("it is larger than any view"));
         }
         self.stamp = Some(stamp);

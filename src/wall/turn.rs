@@ -1,57 +1,49 @@
-//! What the wall does by the clock alone: which page, where the picture begins, when it is night. Pure functions of the time, so a wall
-//! that was restarted, or has hung for a year, shows the same.
+//! Page rotation, burn-in prevention and night dimming, as pure functions of the time.
 
 use jiff::{Timestamp, tz::TimeZone};
 
-/// The picture moves by one cell so often, and is painted anew: a screen that shows the same for a year keeps it, and line noise heals.
-pub const MOVE_SECONDS: i64 = 600;
+/// Interval between one-cell shifts. Each shift repaints the screen, which also repairs line noise.
+pub const SHIFT_SECONDS: i64 = 600;
 
-/// The corners that the picture begins at, each one cell from the next.
-const CORNERS: [(u16, u16); 4] = [(0, 0), (1, 0), (1, 1), (0, 1)];
+const OFFSETS: [(u16, u16); 4] = [(0, 0), (1, 0), (1, 1), (0, 1)];
 
-/// Where the picture begins now.
-#[must_use]
+/// Returns the current offset of the display, in cells.
 pub fn origin(now: Timestamp) -> (u16, u16) {
-    CORNERS[place(now.as_second().div_euclid(MOVE_SECONDS), CORNERS.len())]
+    OFFSETS[wrap_index(now.as_second().div_euclid(SHIFT_SECONDS), OFFSETS.len())]
 }
 
-/// True when the whole screen is to be painted anew between the two.
-#[must_use]
-pub fn repaints(before: Timestamp, now: Timestamp) -> bool {
-    before.as_second().div_euclid(MOVE_SECONDS) != now.as_second().div_euclid(MOVE_SECONDS)
+/// Returns whether a shift happened between the two times.
+pub fn needs_repaint(before: Timestamp, now: Timestamp) -> bool {
+    before.as_second().div_euclid(SHIFT_SECONDS) != now.as_second().div_euclid(SHIFT_SECONDS)
 }
 
-/// The line with the clock is above in one hour and below in the next: nothing shines at one place for a year.
-#[must_use]
+/// The header and footer swap places every hour to prevent burn-in.
 pub fn clock_is_below(now: Timestamp) -> bool {
     now.as_second().div_euclid(3600).rem_euclid(2) == 1
 }
 
-/// Which page is shown, of those that are. While something is down only the first ones are, which hold it.
-#[must_use]
-pub fn page(now: Timestamp, every: u32, pages: usize, held: usize) -> usize {
-    let shown = if held > 0 { held.min(pages) } else { pages };
-    place(
-        now.as_second().div_euclid(i64::from(every.max(1))),
+/// Returns the page to show. If `pinned` is not zero, only the first `pinned` pages rotate.
+pub fn page(now: Timestamp, page_seconds: u32, pages: usize, pinned: usize) -> usize {
+    let shown = if pinned > 0 { pinned.min(pages) } else { pages };
+    wrap_index(
+        now.as_second().div_euclid(i64::from(page_seconds.max(1))),
         shown.max(1),
     )
 }
 
-/// When the next page has its turn.
-#[must_use]
-pub fn next_page(now: Timestamp, every: u32) -> Timestamp {
-    let every = i64::from(every.max(1));
-    let next = now.as_second().div_euclid(every).saturating_add(1);
-    Timestamp::from_second(next.saturating_mul(every)).unwrap_or(now)
+/// Returns the time of the next page change.
+pub fn next_page(now: Timestamp, page_seconds: u32) -> Timestamp {
+    let page_seconds = i64::from(page_seconds.max(1));
+    let next = now.as_second().div_euclid(page_seconds).saturating_add(1);
+    Timestamp::from_second(next.saturating_mul(page_seconds)).unwrap_or(now)
 }
 
-/// From nine in the evening to seven in the morning, where the wall hangs.
-#[must_use]
+/// Night is 21:00 to 07:00 in `zone`.
 pub fn is_night(now: Timestamp, zone: &TimeZone) -> bool {
     !(7..21).contains(&zone.to_datetime(now).hour())
 }
 
-fn place(turn: i64, of: usize) -> usize {
-    let many = i64::try_from(of).unwrap_or(i64::MAX);
-    usize::try_from(turn.rem_euclid(many)).unwrap_or(0)
+fn wrap_index(counter: i64, len: usize) -> usize {
+    let modulus = i64::try_from(len).unwrap_or(i64::MAX);
+    usize::try_from(counter.rem_euclid(modulus)).unwrap_or(0)
 }

@@ -1,68 +1,62 @@
-//! Messages in, effects out. The wall takes two keys, both of which leave it, or none.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::Timestamp;
 
-use super::{model::Model, source::Feed, turn};
+use super::{model::WallModel, source::FeedMessage, turn};
 use crate::deck;
 
-/// One thing that happened.
+/// Input to [`update`].
 #[derive(Debug, Clone)]
-pub enum Msg {
-    /// It is that late now.
+pub enum WallMsg {
     Time(Timestamp),
-    /// A key was pressed.
     Key(KeyEvent),
-    /// The source said something.
-    Heard(Box<Feed>),
-    /// The source cannot be heard; why.
-    Lost(String),
-    /// Something that a wall takes no notice of.
-    Nothing,
+    Feed(Box<FeedMessage>),
+    /// The remote feed disconnected, with the reason.
+    Disconnected(String),
+    Ignored,
 }
 
-impl From<deck::Msg> for Msg {
+impl From<deck::Msg> for WallMsg {
     fn from(msg: deck::Msg) -> Self {
         match msg {
             deck::Msg::Key(key) => Self::Key(key),
-            _ => Self::Nothing,
+            _ => Self::Ignored,
         }
     }
 }
 
-/// What is to be done.
+/// An action for the runtime to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
-    /// Leave.
+pub enum WallEffect {
     Quit,
-    /// Paint the whole screen anew.
+    /// Redraw every cell.
     Repaint,
 }
 
-/// Takes one message in.
-pub fn update(model: &mut Model, msg: Msg) -> Option<Effect> {
+/// Applies one message to the model.
+pub fn update(model: &mut WallModel, msg: WallMsg) -> Option<WallEffect> {
     match msg {
-        Msg::Time(now) => {
-            let due = turn::repaints(model.now, now);
+        WallMsg::Time(now) => {
+            let due = turn::needs_repaint(model.now, now);
             model.now = now;
-            return due.then_some(Effect::Repaint);
+            return due.then_some(WallEffect::Repaint);
         }
-        Msg::Key(key) => return (!model.ignore_keys && leaves(key)).then_some(Effect::Quit),
-        Msg::Heard(feed) => {
-            model.heard = Some(model.now);
-            model.ahead = model.now.duration_since(feed.sent);
-            model.trouble = feed.trouble;
+        WallMsg::Key(key) => return (!model.ignore_keys && is_quit_key(key)).then_some(WallEffect::Quit),
+        WallMsg::Feed(feed) => {
+            model.last_message = Some(model.now);
+            model.clock_offset = model.now.duration_since(feed.sent);
+            model.error = feed.trouble;
             if let Some(view) = feed.view {
                 model.view = Some(view);
             }
         }
-        Msg::Lost(why) => model.trouble = Some(why),
-        Msg::Nothing => (),
+        WallMsg::Disconnected(reason) => model.error = Some(reason),
+        WallMsg::Ignored => (),
     }
     None
 }
 
-fn leaves(key: KeyEvent) -> bool {
+fn is_quit_key(key: KeyEvent) -> bool {
     let control = key.modifiers.contains(KeyModifiers::CONTROL);
     match key.code {
         KeyCode::Char('q') => !control,

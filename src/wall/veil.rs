@@ -1,38 +1,36 @@
-//! Takes out of a sentence what must not hang on a wall: what the store knows to be an address, a user, a path or a key, and what looks
-//! like one. Must never be asked to let something through: a kind of problem that is new is veiled like the others.
+//! Removes addresses, user names, paths and keys from text shown on the wall.
 
 use std::{collections::HashSet, net::IpAddr};
 
 use crate::{
-    fleet::{Facts, Server, ServerSeen, Sources},
+    fleet::{Facts, Server, ServerStatus, Repos},
     store::snapshot::Snapshot,
 };
 
-/// Stands where something was.
-const GONE: &str = "…";
+const PLACEHOLDER: &str = "…";
 
-/// Shorter words are no secret and half of every language.
-const SHORTEST: usize = 3;
+/// Shorter values would match ordinary words.
+const MIN_LENGTH: usize = 3;
 
-/// What a fleet does not want to be read.
+/// Redacts sensitive values known from the store, and anything shaped like one.
 #[derive(Debug, Default)]
-pub struct Veil<'a>(HashSet<&'a str>);
+pub struct Redactor<'a>(HashSet<&'a str>);
 
-impl<'a> Veil<'a> {
-    /// All that the store holds of addresses, users, paths, machines, keys and other people's work. Names of servers and pools stay: people know them.
-    #[must_use]
-    pub fn of(snapshot: &'a Snapshot) -> Self {
+impl<'a> Redactor<'a> {
+    /// Collects addresses, users, paths, machine IDs, host keys and foreign workload names. Server
+    /// and pool names stay visible.
+        pub fn new(snapshot: &'a Snapshot) -> Self {
         let mut words = HashSet::new();
-        let listed = snapshot.listed.servers.values();
+        let listed = snapshot.inventory.servers.values();
         let records = snapshot.records.values();
-        let last = records.filter_map(|record| record.last_listed.as_ref());
+        let last = records.filter_map(|record| record.last_inventory_entry.as_ref());
         for server in snapshot.fleet.servers.values().chain(listed).chain(last) {
-            words.extend(of_server(server));
+            words.extend(server_values(server));
         }
-        words.extend(snapshot.observed.servers.values().flat_map(of_seen));
-        let sources = snapshot.fleet.pools.values().map(|pool| &pool.sources);
-        words.extend(sources.flat_map(of_sources));
-        words.retain(|word| word.len() >= SHORTEST);
+        words.extend(snapshot.observed.servers.values().flat_map(probe_values));
+        let sources = snapshot.fleet.pools.values().map(|pool| &pool.repos);
+        words.extend(sources.flat_map(repo_values));
+        words.retain(|word| word.len() >= MIN_LENGTH);
         for name in snapshot.fleet.servers.keys() {
             words.remove(name.as_str());
         }
@@ -42,19 +40,18 @@ impl<'a> Veil<'a> {
         Self(words)
     }
 
-    /// The sentence without them, and without a command line: nobody types at a wall.
-    #[must_use]
-    pub fn over(&self, text: &str) -> String {
+    /// Replaces sensitive words with an ellipsis and drops any suggested command.
+        pub fn redact(&self, text: &str) -> String {
         let text = without_command(text);
         let mut clean = String::with_capacity(text.len());
         let mut rest = text;
-        while let Some(at) = rest.find(|c| !parts(c)) {
+        while let Some(at) = rest.find(|c| !is_separator(c)) {
             clean.push_str(&rest[..at]);
             let word = &rest[at..];
-            let end = word.find(parts).unwrap_or(word.len());
+            let end = word.find(is_separator).unwrap_or(word.len());
             let (word, after) = word.split_at(end);
             let bare = word.trim_end_matches(['.', ':', '!', '?']);
-            clean.push_str(if self.hides(bare) { GONE } else { bare });
+            clean.push_str(if self.is_sensitive(bare) { PLACEHOLDER } else { bare });
             clean.push_str(&word[bare.len()..]);
             rest = after;
         }
@@ -62,21 +59,20 @@ impl<'a> Veil<'a> {
         clean
     }
 
-    fn hides(&self, word: &str) -> bool {
+    fn is_sensitive(&self, word: &str) -> bool {
         let known = |word: &str| self.0.contains(word);
         known(word) || word.split([':', '@', '/']).any(known) || looks_private(word)
     }
 }
 
-/// What stands between words.
-fn parts(c: char) -> bool {
+fn is_separator(c: char) -> bool {
     c.is_whitespace() || "`'\"()[]{}<>,;=".contains(c)
 }
 
-/// Without the clause that ends in a command in backticks.
+/// Truncates `text` before the first clause that contains a command in backticks.
 fn without_command(text: &str) -> &str {
-    let mut begin = 0;
-    while let Some(open) = text[begin..].find('`').map(|at| begin + at) {
+    let mut start = 0;
+    while let Some(open) = text[start..].find('`').map(|at| start + at) {
         let inside = &text[open + 1..];
         let close = inside.find('`').unwrap_or(inside.len());
         if inside[..close].contains(char::is_whitespace) {
@@ -84,7 +80,7 @@ fn without_command(text: &str) -> &str {
             let clause = [", ", ": ", "; "].iter().filter_map(|it| before.rfind(it));
             return before[..clause.max().unwrap_or(open)].trim_end();
         }
-        begin = (open + close + 2).min(text.len());
+        start = (open + close + 2).min(text.len());
     }
     text
 }
@@ -102,24 +98,24 @@ fn looks_private(word: &str) -> bool {
         || word.starts_with(['/', '~'])
         || word.starts_with("SHA256:")
         || (word.contains('/') && word.contains('.') && !number)
-        // A machine's id, a token, a hash.
+        // Machine IDs, tokens and hashes.
         || (word.len() >= 16 && word.chars().all(key))
 }
 
-fn of_server(server: &Server) -> impl Iterator<Item = &str> {
+fn server_values(server: &Server) -> impl Iterator<Item = &str> {
     let access = &server.access;
     [
         Some(access.host.as_str()),
         access.user.as_deref(),
         access.key_file.as_ref().and_then(|file| file.to_str()),
-        server.place.file.to_str(),
+        server.location.file.to_str(),
     ]
     .into_iter()
     .flatten()
-    .chain(of_sources(&server.sources))
+    .chain(repo_values(&server.repos))
 }
 
-fn of_sources(sources: &Sources) -> impl Iterator<Item = &str> {
+fn repo_values(sources: &Repos) -> impl Iterator<Item = &str> {
     [
         sources.packages.as_deref(),
         sources.packages_key.as_deref(),
@@ -129,8 +125,8 @@ fn of_sources(sources: &Sources) -> impl Iterator<Item = &str> {
     .flatten()
 }
 
-fn of_seen(seen: &ServerSeen) -> impl Iterator<Item = &str> {
-    let facts = seen.facts.as_ref();
+fn probe_values(observed: &ServerStatus) -> impl Iterator<Item = &str> {
+    let facts = observed.facts.as_ref();
     let ids = facts.map(|facts| {
         let machine = facts.machine.as_ref().map(|it| it.0.as_str());
         let boot = facts.boot.as_ref().map(|it| it.0.as_str());
@@ -142,6 +138,6 @@ fn of_seen(seen: &ServerSeen) -> impl Iterator<Item = &str> {
         ]
     });
     let ids = ids.into_iter().flatten().flatten();
-    let work = facts.into_iter().flat_map(Facts::strange_listeners);
-    seen.host_key.as_deref().into_iter().chain(ids).chain(work)
+    let workloads = facts.into_iter().flat_map(Facts::foreign_listeners);
+    observed.host_key.as_deref().into_iter().chain(ids).chain(workloads)
 }

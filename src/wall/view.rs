@@ -1,5 +1,7 @@
-//! What hangs on the wall, as one JSON document: names, states, numbers and sentences. The format is additive.
-//! Must never hold more than whoever passes by may read: no address, no user of a server, no path, no key.
+//! The JSON document that the captain publishes and the wall displays.
+//!
+//! It is built from [`FleetStatus`], so the wall and the dashboard agree. Passers-by can read a
+//! wall, so the view holds no addresses, SSH users, paths or keys.
 
 use jiff::Timestamp;
 use serde::{
@@ -7,40 +9,39 @@ use serde::{
     de::{IntoDeserializer, value},
 };
 
-use crate::deck::world::Light;
+use crate::deck::world::Health;
 
-/// Raised only by a change after which an older wall would show something that is not so.
+/// Incremented only when an older wall would misread the view. Adding a field is compatible.
 pub const FORMAT: u32 = 1;
 
-/// A larger file is none of ours: a fleet of ten thousand servers makes about fifty kilobytes.
-pub const LARGEST: usize = 1 << 20;
+/// Size limit for readers. A fleet of 10,000 servers produces about 50 kB.
+pub const MAX_VIEW_BYTES: usize = 1 << 20;
 
-/// The fleet at one moment.
+/// A redacted summary of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct View {
-    /// [`FORMAT`] of whoever wrote it.
+pub struct WallView {
+    /// The writer's [`FORMAT`]. Must stay the first field.
     pub format: u32,
-    /// When it was written. It is written anew every five seconds, changed or not: so a captain that is gone shows.
+    /// Write time. The view is rewritten at least every 5 s as a heartbeat.
     pub at: Timestamp,
-    /// What people call the room.
+    /// Title shown in the header.
     #[serde(default)]
     pub room: Option<String>,
-    /// Who acts; none when nobody ever did.
+    /// `None` if no captain has ever run.
     #[serde(default)]
-    pub captain: Option<Captain>,
-    /// How many servers there are.
+    pub captain: Option<WallCaptain>,
     #[serde(default)]
-    pub servers: Servers,
-    /// Pools, worst first.
+    pub servers: ServerCounts,
+    /// Least healthy first.
     #[serde(default)]
-    pub pools: Vec<Pool>,
-    /// Problems, worst first; the first ones.
+    pub pools: Vec<WallPool>,
+    /// Unacknowledged problems, most severe first, truncated.
     #[serde(default)]
-    pub problems: Vec<Problem>,
-    /// Open runs, oldest first; the first ones.
+    pub problems: Vec<WallProblem>,
+    /// Open runs, oldest first, truncated.
     #[serde(default)]
-    pub runs: Vec<Running>,
-    /// How many problems and runs more there are.
+    pub runs: Vec<WallRun>,
+    /// Number of problems and runs that were truncated.
     #[serde(default)]
     pub left_out: usize,
 }
@@ -49,95 +50,81 @@ const fn ten() -> u32 {
     10
 }
 
-/// Who acts.
+/// The captain's host and last heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Captain {
-    /// On which host.
+pub struct WallCaptain {
     pub host: String,
-    /// When it said something last.
     pub at: Timestamp,
 }
 
-/// How many servers there are.
+/// Server counts for the header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Servers {
-    /// Listed.
+pub struct ServerCounts {
     pub all: usize,
-    /// Offered.
     pub offered: usize,
-    /// Could be taken now.
     pub spare: usize,
-    /// Offered, in no pool, and not seen.
+    /// Enabled servers outside pools whose state is unknown.
     pub unseen: usize,
 }
 
-/// A pool.
+/// The content of a pool tile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pool {
-    /// Which.
+pub struct WallPool {
     pub name: String,
-    /// Its environment's tag.
+    /// Environment tag, such as `prod`.
     #[serde(default)]
     pub env: Option<String>,
-    /// How it is.
     #[serde(deserialize_with = "light")]
-    pub light: Light,
-    /// The same as a word.
+    pub light: Health,
     pub state: String,
-    /// When the older of its sources, API and servers, said something last; none when one never did.
+    /// The older of the last API response and the last member probe; `None` if either is missing.
     #[serde(default)]
     pub seen: Option<Timestamp>,
-    /// How often they do while they are well.
+    /// Expected interval between observations, in seconds.
     #[serde(default = "ten")]
     pub source_seconds: u32,
-    /// CPUs, in thousandths.
     #[serde(default)]
-    pub cpu_milli: Part,
-    /// Memory, in bytes.
+    pub cpu_milli: Utilization,
     #[serde(default)]
-    pub memory_bytes: Part,
+    pub memory_bytes: Utilization,
 }
 
-/// How much is used of what pods may have; none is unknown, never 0.
+/// Usage relative to allocatable resources. `None` means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Part {
-    /// In use now.
+pub struct Utilization {
     pub used: Option<u64>,
-    /// Allocatable of the nodes that take pods.
+    /// Allocatable resources of schedulable nodes.
     pub max: Option<u64>,
-    /// Some server's part is not known.
+    /// At least one server did not report.
     pub partial: bool,
 }
 
-/// How near memory is to its end: what comes before evictions. CPUs in use press nobody.
+/// How close memory usage is to causing evictions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pressure {
-    /// There is room.
+pub enum MemoryLevel {
     None,
-    /// From 85 per cent on.
+    /// At least 85% of allocatable.
     High,
-    /// From 95 per cent on.
+    /// At least 95% of allocatable.
     Full,
 }
 
-impl Part {
-    /// How near it is to its end; what is not known presses nobody.
-    #[must_use]
-    pub fn pressure(self) -> Pressure {
-        // Not rounded, as the deck has it.
-        let part = self.used.zip(self.max);
-        match part.and_then(|(used, max)| used.saturating_mul(100).checked_div(max)) {
-            Some(95..) => Pressure::Full,
-            Some(85..) => Pressure::High,
-            _ => Pressure::None,
+impl Utilization {
+    /// Classifies the utilization. Unknown values count as no pressure.
+        pub fn pressure(self) -> MemoryLevel {
+        // Truncated rather than rounded, to match the dashboard.
+        let values = self.used.zip(self.max);
+        match values.and_then(|(used, max)| used.saturating_mul(100).checked_div(max)) {
+            Some(95..) => MemoryLevel::Full,
+            Some(85..) => MemoryLevel::High,
+            _ => MemoryLevel::None,
         }
     }
 
-    /// Used of max, rounded; none when either is not known, or nothing may be had.
-    #[must_use]
-    pub fn percent(self) -> Option<u64> {
+    /// Returns the rounded percentage; `None` if a value is unknown or nothing is allocatable.
+        pub fn percent(self) -> Option<u64> {
         let (used, max) = (self.used?, self.max?);
         let half = max / 2;
         used.saturating_mul(100)
@@ -146,78 +133,71 @@ impl Part {
     }
 }
 
-/// One thing that is wrong.
+/// A problem with a redacted message and no hint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    /// How bad.
+pub struct WallProblem {
     #[serde(deserialize_with = "light")]
-    pub light: Light,
-    /// The name that stands in front.
+    pub light: Health,
     pub subject: String,
-    /// A sentence.
     pub text: String,
-    /// Since when, where that is known.
     #[serde(default)]
     pub since: Option<Timestamp>,
 }
 
-/// A run that has not ended.
+/// Progress of an open run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
-    /// How it is.
+pub struct WallRun {
     #[serde(deserialize_with = "light")]
-    pub light: Light,
-    /// What it does: `grow batch by 2 servers`.
+    pub light: Health,
     pub title: String,
-    /// Who asked for it.
+    /// The operator who submitted the run.
     pub by: String,
-    /// What it does now: `join s15`.
+    /// Current activity, such as `join s15`.
     #[serde(default)]
     pub phase: String,
-    /// Steps that are proved.
+    /// Number of verified steps.
     #[serde(default)]
     pub done: usize,
-    /// Steps in all.
+    /// Total number of steps.
     #[serde(default)]
     pub all: usize,
-    /// When it was accepted.
+    /// When the run was accepted.
     pub since: Timestamp,
 }
 
-/// A word that a later release adds is unknown to this one.
-fn light<'de, D: Deserializer<'de>>(from: D) -> Result<Light, D::Error> {
-    let word = String::deserialize(from)?;
-    let known: Result<Light, value::Error> = Light::deserialize(word.as_str().into_deserializer());
-    Ok(known.unwrap_or(Light::Unknown))
+/// Maps health levels added by a newer release to `Unknown`.
+fn light<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Health, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    let known: Result<Health, value::Error> = Health::deserialize(name.as_str().into_deserializer());
+    Ok(known.unwrap_or(Health::Unknown))
 }
 
-impl View {
-    /// Reads a document.
+impl WallView {
+    /// Parses a view.
     ///
     /// # Errors
-    /// A sentence: it is of a later format, or no view at all.
-    pub fn read(text: &str) -> Result<Self, String> {
+    /// If the JSON is invalid or has a newer [`FORMAT`].
+    pub fn parse(text: &str) -> Result<Self, String> {
         #[derive(Deserialize)]
-        struct Head {
+        struct Header {
             format: u32,
         }
-        let head: Head = serde_json::from_str(text).map_err(|error| broken(&error))?;
-        if head.format > FORMAT {
+        let header: Header = serde_json::from_str(text).map_err(|error| parse_error(&error))?;
+        if header.format > FORMAT {
             return Err(format!(
                 "the view has format {} and this pooldeck knows {FORMAT}\nhint: use the captain's version of pooldeck here, too",
-                head.format
+                header.format
             ));
         }
-        serde_json::from_str(text).map_err(|error| broken(&error))
+        serde_json::from_str(text).map_err(|error| parse_error(&error))
     }
 
-    /// The same picture, whenever it was written.
-    #[must_use]
-    pub fn shows_the_same_as(&self, other: &Self) -> bool {
+    /// Compares two views, ignoring their heartbeat timestamps.
+        pub fn has_same_content(&self, other: &Self) -> bool {
         let captain = |view: &Self| view.captain.as_ref().map(|captain| captain.host.clone());
-        let of_rows = |view: &Self| (view.servers, view.left_out);
+        let counts = |view: &Self| (view.servers, view.left_out);
         captain(self) == captain(other)
-            && of_rows(self) == of_rows(other)
+            && counts(self) == counts(other)
             && self.room == other.room
             && self.problems == other.problems
             && self.runs == other.runs
@@ -225,7 +205,7 @@ impl View {
     }
 }
 
-fn broken(error: &serde_json::Error) -> String {
+fn parse_error(error: &serde_json::Error) -> String {
     let what = if error.is_eof() {
         "is cut off"
     } else {

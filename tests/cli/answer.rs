@@ -1,34 +1,32 @@
-//! `pooldeck run answer`: what a drain waits for is said, and it goes on as somebody answers.
+//! Reporting and resolving a drain that a PodDisruptionBudget blocks.
 
 use pooldeck::fleet::Bytes;
 
-use crate::room::Room;
+use crate::room::CliFleet;
 
-/// A pool with a worker too many whose pods a budget keeps.
-fn kept() -> Room {
-    with_kept(Room::new(&crate::SIZES).seen())
+fn fleet_with_pdb() -> CliFleet {
+    with_pdb(CliFleet::new(&crate::SIZES).probed())
 }
 
-/// The same, in a room that was used before.
-pub fn with_kept(room: Room) -> Room {
-    let made = room.run("pool create web --cores 16 --memory 64GiB --server s02 s03 --yes --wait");
-    assert_eq!(made.code, 0, "{made:?}");
-    room.well("web");
-    let each = (10, Bytes(1 << 20));
-    room.rack.deploy("web", "db/pg", 4, Some(4), each);
-    // A preview that does not name them yet is refused once the captain has seen them.
-    until("they are seen", || {
-        let preview = room.json("pool resize web --remove s02 --plan-only");
+/// Creates pool `web` on s02 and s03 with pods whose PDB allows no disruption.
+pub fn with_pdb(fleet: CliFleet) -> CliFleet {
+    let created = fleet.run("pool create web --cores 16 --memory 64GiB --server s02 s03 --yes --wait");
+    assert_eq!(created.code, 0, "{created:?}");
+    fleet.await_healthy("web");
+    let requests = (10, Bytes(1 << 20));
+    fleet.rack.deploy("web", "db/pg", 4, Some(4), requests);
+    // The captain would reject a plan that was made before it observed the pods.
+    until("the pods are observed", || {
+        let preview = fleet.json("pool resize web --remove s02 --plan-only");
         let blocked = preview["blocked"].to_string();
         blocked.contains("db/pg").then_some(())
     });
-    room
+    fleet
 }
 
-/// Looks again until there is something to see.
-fn until<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
+fn until<T>(what: &str, poll: impl Fn() -> Option<T>) -> T {
     for _ in 0..300 {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         std::thread::sleep(std::time::Duration::from_millis(100));
@@ -36,41 +34,41 @@ fn until<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
     panic!("never: {what}");
 }
 
-/// Shrinks it; shows the run once its drain waits.
-pub fn waiting(room: &Room) -> serde_json::Value {
-    let run = room.json("pool resize web --remove s02 --confirm web --no-wait");
+/// Starts removing s02 and returns the run once its drain is blocked.
+pub fn start_blocked_drain(fleet: &CliFleet) -> serde_json::Value {
+    let run = fleet.json("pool resize web --remove s02 --confirm web --no-wait");
     let id = run["run"]["id"].as_u64().unwrap_or_else(|| panic!("{run}"));
-    until("its drain waits", || {
-        let shown = room.json(&format!("run show {id}"));
+    until("the drain is blocked", || {
+        let shown = fleet.json(&format!("run show {id}"));
         (shown["blocked"] != serde_json::json!([])).then_some(shown)
     })
 }
 
 #[test]
-fn a_drain_that_waits_is_answered_with_the_budgets_name_or_not_at_all() {
-    let room = kept();
-    let run = waiting(&room);
+fn resolving_a_blocked_drain_requires_confirmation() {
+    let fleet = fleet_with_pdb();
+    let run = start_blocked_drain(&fleet);
     let id = run["id"].as_u64().unwrap();
     assert_eq!(run["state"], "waiting");
     let blocked = &run["blocked"][0];
     assert_eq!(blocked["server"], "s02");
     assert_eq!(blocked["then"], "back");
     assert_eq!(blocked["pods"][0]["budget"], "db/pg");
-    crate::json::is_as_its_page_says(&run, "run show");
+    crate::json::assert_matches_schema(&run, "run show");
 
-    let shown = room.run(&format!("run show {id}"));
+    let shown = fleet.run(&format!("run show {id}"));
     for part in [
         "s02 drain waits for db/pg since",
         "PDB db/pg allows no disruption (4 of 4 ready)",
         "s02 is uncordoned and stays in its pool",
-        // As it was asked: another shell means another fleet.
+        // The printed command must refer to the same store.
         "hint: `pooldeck --store sqlite:",
         &format!(" run answer {id} s02 put-back`, or keep-waiting, another, evict --budget db/pg"),
     ] {
-        assert!(shown.out.contains(part), "{part}: {}", shown.out);
+        assert!(shown.stdout.contains(part), "{part}: {}", shown.stdout);
     }
 
-    for (line, code, why) in [
+    for (line, code, expected) in [
         ("evict", 2, "--budget"),
         ("put-back --budget db/pg", 2, "belongs to `evict`"),
         ("keep-waiting", 1, "add `--yes`"),
@@ -78,26 +76,26 @@ fn a_drain_that_waits_is_answered_with_the_budgets_name_or_not_at_all() {
         ("evict --budget db/pg --yes", 1, "--confirm \"web db/pg\""),
         ("evict --budget db/pg --confirm db/pg", 1, "is not the name"),
     ] {
-        let said = room.run(&format!("run answer {id} s02 {line}"));
-        assert_eq!(said.code, code, "{line}: {said:?}");
-        assert!(said.notes.contains(why), "{line}: {said:?}");
+        let output = fleet.run(&format!("run answer {id} s02 {line}"));
+        assert_eq!(output.code, code, "{line}: {output:?}");
+        assert!(output.stderr.contains(expected), "{line}: {output:?}");
     }
 
-    let waits = room.run(&format!("run answer {id} s02 keep-waiting --yes"));
+    let waits = fleet.run(&format!("run answer {id} s02 keep-waiting --yes"));
     assert_eq!(waits.code, 0, "{waits:?}");
-    let back = room.run(&format!("run answer {id} s02 put-back --yes"));
-    assert_eq!(back.code, 0, "{back:?}");
-    let end = room.run(&format!("run show {id} --wait"));
-    assert!(end.out.contains("s02 stays in its pool"), "{end:?}");
-    let run = room.json(&format!("run show {id}"));
-    crate::json::is_as_its_page_says(&run, "run show");
-    let said: Vec<&str> = run["answers"]
+    let reverted = fleet.run(&format!("run answer {id} s02 put-back --yes"));
+    assert_eq!(reverted.code, 0, "{reverted:?}");
+    let end = fleet.run(&format!("run show {id} --wait"));
+    assert!(end.stdout.contains("s02 stays in its pool"), "{end:?}");
+    let run = fleet.json(&format!("run show {id}"));
+    crate::json::assert_matches_schema(&run, "run show");
+    let output: Vec<&str> = run["answers"]
         .as_array()
         .unwrap()
         .iter()
         .filter_map(|it| it["answer"].as_str())
         .collect();
-    assert_eq!(said, ["keep waiting", "put it back"]);
-    let logs = room.run(&format!("run logs {id}")).out;
+    assert_eq!(output, ["keep waiting", "put it back"]);
+    let logs = fleet.run(&format!("run logs {id}")).stdout;
     assert!(logs.contains("said: put it back"), "{logs}");
 }

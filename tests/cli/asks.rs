@@ -1,56 +1,56 @@
-//! Who is asked before what: the one rule of the help, for every verb of the table.
+//! The confirmation that each command requires.
 
 use std::collections::BTreeSet;
 
 use clap::CommandFactory;
 use pooldeck::cli::Cli;
 
-use crate::{answer, room::Room};
+use crate::{answer, room::CliFleet};
 
-/// Whom a verb asks before it does anything, with words that it can be tried with: in a room with a pool `web` of s02 and s03, which
-/// run 1 made, and a RUN that waits for an answer about s02.
-const VERBS: [(&str, Asks); 35] = [
-    ("server list", Asks::Nobody),
-    ("server show s02", Asks::Nobody),
-    ("server check s02", Asks::Nobody),
-    ("server clean s04", Asks::Elsewhere),
-    ("server maintain s04 --until 2h --reason disk", Asks::Nobody),
-    ("server maintain s02 --until 2h --reason disk", Asks::Name),
-    ("server return s04", Asks::Nobody),
-    ("server trust s02", Asks::Elsewhere),
-    ("server forget s04", Asks::Yes),
-    ("pool list", Asks::Nobody),
-    ("pool show web", Asks::Nobody),
-    ("pool kubeconfig web", Asks::Elsewhere),
-    ("pool backup web --to /tmp", Asks::Elsewhere),
-    ("pool set web --env TEST", Asks::Nobody),
-    ("pool set web --unprotected", Asks::Name),
+/// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
+/// blocked.
+const COMMANDS: [(&str, Requires); 35] = [
+    ("server list", Requires::Nothing),
+    ("server show s02", Requires::Nothing),
+    ("server check s02", Requires::Nothing),
+    ("server clean s04", Requires::TestedElsewhere),
+    ("server maintain s04 --until 2h --reason disk", Requires::Nothing),
+    ("server maintain s02 --until 2h --reason disk", Requires::Name),
+    ("server return s04", Requires::Nothing),
+    ("server trust s02", Requires::TestedElsewhere),
+    ("server forget s04", Requires::Yes),
+    ("pool list", Requires::Nothing),
+    ("pool show web", Requires::Nothing),
+    ("pool kubeconfig web", Requires::TestedElsewhere),
+    ("pool backup web --to /tmp", Requires::TestedElsewhere),
+    ("pool set web --env TEST", Requires::Nothing),
+    ("pool set web --unprotected", Requires::Name),
     (
         "pool create web --cores 16 --memory 64GiB --server s02 s03",
-        Asks::Yes,
+        Requires::Yes,
     ),
-    ("pool resize web --add s04", Asks::Yes),
-    ("pool destroy web", Asks::Name),
-    ("run list", Asks::Nobody),
-    ("run history", Asks::Nobody),
-    ("run show 1", Asks::Nobody),
-    ("run logs 1", Asks::Nobody),
-    ("run by-hand 1", Asks::Nobody),
-    ("doctor", Asks::Nobody),
-    ("recover --from-servers", Asks::Elsewhere),
-    ("run pause RUN", Asks::Nobody),
-    ("run resume RUN", Asks::Yes),
-    ("run answer RUN s02 put-back", Asks::Yes),
-    ("run cancel RUN", Asks::Yes),
-    ("run rollback RUN", Asks::Yes),
-    ("stop", Asks::Nobody),
-    ("problem list", Asks::Nobody),
-    ("problem ack", Asks::Elsewhere),
-    ("problem unack s04/no-ssh", Asks::Nobody),
-    ("stop --clear", Asks::Nobody),
+    ("pool resize web --add s04", Requires::Yes),
+    ("pool destroy web", Requires::Name),
+    ("run list", Requires::Nothing),
+    ("run history", Requires::Nothing),
+    ("run show 1", Requires::Nothing),
+    ("run logs 1", Requires::Nothing),
+    ("run by-hand 1", Requires::Nothing),
+    ("doctor", Requires::Nothing),
+    ("recover --from-servers", Requires::TestedElsewhere),
+    ("run pause RUN", Requires::Nothing),
+    ("run resume RUN", Requires::Yes),
+    ("run answer RUN s02 put-back", Requires::Yes),
+    ("run cancel RUN", Requires::Yes),
+    ("run rollback RUN", Requires::Yes),
+    ("stop", Requires::Nothing),
+    ("problem list", Requires::Nothing),
+    ("problem ack", Requires::TestedElsewhere),
+    ("problem unack s04/no-ssh", Requires::Nothing),
+    ("stop --clear", Requires::Nothing),
 ];
 
-/// Processes, and what reads and writes the operator's own files.
+/// Commands that do not change the fleet.
 const OTHERS: [&str; 6] = [
     "inventory check",
     "inventory offer",
@@ -61,71 +61,70 @@ const OTHERS: [&str; 6] = [
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asks {
-    /// It does what it does at once.
-    Nobody,
+enum Requires {
+    Nothing,
     /// `--yes`.
     Yes,
     /// `--confirm`.
     Name,
-    /// It needs more than a room in memory: a test of its own holds it.
-    Elsewhere,
+    /// Needs real servers or special setup, and has its own test.
+    TestedElsewhere,
 }
 
-fn leaves(command: &clap::Command, before: &str, all: &mut BTreeSet<String>) {
-    for verb in command.get_subcommands() {
-        let typed = format!("{before} {}", verb.get_name());
-        if verb.has_subcommands() {
-            leaves(verb, &typed, all);
+fn leaves(command: &clap::Command, prefix: &str, all: &mut BTreeSet<String>) {
+    for subcommand in command.get_subcommands() {
+        let path = format!("{prefix} {}", subcommand.get_name());
+        if subcommand.has_subcommands() {
+            leaves(subcommand, &path, all);
         } else {
-            all.insert(typed.trim().to_owned());
+            all.insert(path.trim().to_owned());
         }
     }
 }
 
 #[test]
-fn the_rule_who_is_asked_speaks_of_every_verb_there_is() {
+fn table_covers_every_command() {
     let mut all = BTreeSet::new();
     leaves(&Cli::command(), "", &mut all);
     all.remove("captain");
-    let is_in = |verb: &&String| {
-        let begins = |line: &str| line == **verb || line.starts_with(&format!("{verb} "));
-        VERBS.iter().any(|(line, _)| begins(line)) || OTHERS.iter().any(|line| begins(line))
+    let is_covered = |subcommand: &&String| {
+        let begins = |line: &str| line == **subcommand || line.starts_with(&format!("{subcommand} "));
+        COMMANDS.iter().any(|(line, _)| begins(line)) || OTHERS.iter().any(|line| begins(line))
     };
-    let missing: Vec<&String> = all.iter().filter(|verb| !is_in(verb)).collect();
+    let missing: Vec<&String> = all.iter().filter(|subcommand| !is_covered(subcommand)).collect();
     assert_eq!(missing, Vec::<&String>::new());
 }
 
 #[test]
-fn what_lets_something_be_done_on_a_server_asks_first_and_a_note_does_not() {
-    let room = Room::new(&crate::SIZES).seen();
-    let holds = |room: &Room, line: &str, asks: Asks| {
-        let said = room.run(line);
-        let asked = said.notes.contains("--yes") && said.notes.contains("nothing was changed");
-        let named = said.notes.contains("add `--confirm");
-        let wanted = match asks {
-            Asks::Nobody => !asked && !named,
-            Asks::Yes => asked && !named && said.code == 1,
-            Asks::Name => named && said.code == 1,
-            Asks::Elsewhere => return,
+fn commands_that_change_servers_require_confirmation() {
+    let fleet = CliFleet::new(&crate::SIZES).probed();
+    let check = |fleet: &CliFleet, line: &str, requires: Requires| {
+        let output = fleet.run(line);
+        let needs_yes = output.stderr.contains("--yes") && output.stderr.contains("nothing was changed");
+        let needs_name = output.stderr.contains("add `--confirm");
+        let matches = match requires {
+            Requires::Nothing => !needs_yes && !needs_name,
+            Requires::Yes => needs_yes && !needs_name && output.code == 1,
+            Requires::Name => needs_name && output.code == 1,
+            Requires::TestedElsewhere => return,
         };
-        assert!(wanted, "{line}: {asks:?}: {said:?}");
+        assert!(matches, "{line}: {requires:?}: {output:?}");
     };
     let (create, on_runs) = (
         |line: &str| line.starts_with("pool create"),
         |line: &str| line.contains(" RUN"),
     );
-    for (line, asks) in VERBS.into_iter().filter(|(line, _)| create(line)) {
-        holds(&room, line, asks);
+    for (line, requires) in COMMANDS.into_iter().filter(|(line, _)| create(line)) {
+        check(&fleet, line, requires);
     }
-    let room = answer::with_kept(room);
-    let others = VERBS.into_iter().filter(|(line, _)| !create(line));
+    let fleet = answer::with_pdb(fleet);
+    let others = COMMANDS.into_iter().filter(|(line, _)| !create(line));
     let (last, first): (Vec<_>, Vec<_>) = others.partition(|(line, _)| on_runs(line));
-    for (line, asks) in first {
-        holds(&room, line, asks);
+    for (line, requires) in first {
+        check(&fleet, line, requires);
     }
-    let run = answer::waiting(&room)["id"].to_string();
-    for (line, asks) in last {
-        holds(&room, &line.replace("RUN", &run), asks);
+    let run = answer::start_blocked_drain(&fleet)["id"].to_string();
+    for (line, requires) in last {
+        check(&fleet, &line.replace("RUN", &run), requires);
     }
 }

@@ -1,4 +1,4 @@
-//! The demo without a deck: other processes see it and ask it, exactly as they would a real fleet.
+//! The headless demo, used from other processes like a real fleet.
 
 use std::{
     io::{BufRead, BufReader},
@@ -7,10 +7,10 @@ use std::{
 
 use super::room::run;
 
-/// Ends with the test, however that ends.
-struct Demo(Child);
+/// Kills the demo process on drop.
+struct DemoProcess(Child);
 
-impl Drop for Demo {
+impl Drop for DemoProcess {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
@@ -18,9 +18,9 @@ impl Drop for Demo {
 }
 
 #[test]
-fn a_headless_demo_is_a_fleet_for_every_other_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = format!("sqlite:{}", folder.path().join("demo.db").display());
+fn headless_demo_serves_other_processes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = format!("sqlite:{}", dir.path().join("demo.db").display());
     let child = Command::new(env!("CARGO_BIN_EXE_pooldeck"))
         .args([
             "demo",
@@ -35,34 +35,34 @@ fn a_headless_demo_is_a_fleet_for_every_other_process() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut demo = Demo(child);
-    let mut said = String::new();
-    // Kept to the end: whoever closes it breaks what is said next.
-    let mut notes = BufReader::new(demo.0.stderr.take().unwrap());
-    notes.read_line(&mut said).unwrap();
-    assert!(said.contains(&store), "{said}");
+    let mut demo = DemoProcess(child);
+    let mut first_line = String::new();
+    // Keep the pipe open for the demo's later output.
+    let mut stderr = BufReader::new(demo.0.stderr.take().unwrap());
+    stderr.read_line(&mut first_line).unwrap();
+    assert!(first_line.contains(&store), "{first_line}");
 
-    let verb = |line: &str| run(line, &[("--store", &store)], folder.path());
+    let pooldeck = |line: &str| run(line, &[("--store", &store)], dir.path());
     let servers = (0..100).map(|_| {
         std::thread::sleep(std::time::Duration::from_millis(100));
-        verb("server list")
+        pooldeck("server list")
     });
     let list = servers
         .into_iter()
-        .find(|list| list.out.contains("spare"))
+        .find(|list| list.stdout.contains("spare"))
         .unwrap();
-    assert_eq!(list.out.lines().count(), 17, "{}", list.out);
-    let pools = verb("pool list");
-    assert!(pools.out.contains("web"), "{}", pools.out);
-    let nothing = verb("pool destroy web --plan-only");
-    assert!(nothing.out.contains("OUT       "), "{nothing:?}");
-    let refused = verb("pool destroy web --yes");
+    assert_eq!(list.stdout.lines().count(), 17, "{}", list.stdout);
+    let pools = pooldeck("pool list");
+    assert!(pools.stdout.contains("web"), "{}", pools.stdout);
+    let preview = pooldeck("pool destroy web --plan-only");
+    assert!(preview.stdout.contains("OUT       "), "{preview:?}");
+    let refused = pooldeck("pool destroy web --yes");
     assert_eq!(refused.code, 1, "{refused:?}");
-    let look = verb("pool list --read-only");
-    assert_eq!(look.code, 0, "{look:?}");
+    let read_only = pooldeck("pool list --read-only");
+    assert_eq!(read_only.code, 0, "{read_only:?}");
 
     let pid = demo.0.id().to_string();
-    let ended = Command::new("kill").args(["-TERM", &pid]).status().unwrap();
-    assert!(ended.success());
+    let killed = Command::new("kill").args(["-TERM", &pid]).status().unwrap();
+    assert!(killed.success());
     assert_eq!(demo.0.wait().unwrap().code(), Some(0));
 }

@@ -1,4 +1,4 @@
-//! The doctor by the real binary: its exit codes, its words, its document, and that it changes nothing.
+//! `pooldeck doctor`: exit codes, output and absence of side effects.
 
 use std::{
     fs::{self, OpenOptions, Permissions},
@@ -6,87 +6,87 @@ use std::{
     path::Path,
 };
 
-use pooldeck::store::{Commit, Store, sqlite::Sqlite};
+use pooldeck::store::{Commit, Store, sqlite::SqliteStore};
 
 use crate::{
     SIZES,
-    json::is_as_its_page_says,
-    room::{Room, Said, run},
+    json::assert_matches_schema,
+    room::{CliFleet, CliOutput, run},
 };
 
-fn doctor(file: &Path) -> Said {
+fn doctor(file: &Path) -> CliOutput {
     let store = format!("sqlite:{}", file.display());
     run("doctor", &[("--store", &store)], file.parent().unwrap())
 }
 
 #[test]
-fn a_room_that_is_well_is_well_before_and_after_a_run_and_the_document_says_the_same() {
-    let room = Room::new(&SIZES).seen();
-    let well = room.run("doctor");
-    assert_eq!(well.code, 0, "{well:?}");
-    assert!(well.out.contains("nothing is silently wrong"), "{well:?}");
+fn healthy_fleet_has_no_findings() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    let healthy = fleet.run("doctor");
+    assert_eq!(healthy.code, 0, "{healthy:?}");
+    assert!(healthy.stdout.contains("nothing is silently wrong"), "{healthy:?}");
     assert_eq!(
-        room.run("pool create web --cores 16 --memory 64GiB --yes --wait")
+        fleet.run("pool create web --cores 16 --memory 64GiB --yes --wait")
             .code,
         0
     );
-    room.well("web");
-    let well = room.run("doctor --read-only");
-    assert_eq!(well.code, 0, "{well:?}");
-    let document = room.json("doctor");
-    is_as_its_page_says(&document, "doctor");
+    fleet.await_healthy("web");
+    let healthy = fleet.run("doctor --read-only");
+    assert_eq!(healthy.code, 0, "{healthy:?}");
+    let document = fleet.json("doctor");
+    assert_matches_schema(&document, "doctor");
     assert_eq!(document["well"], true);
     assert_eq!(document["looked"]["sound"], true);
 }
 
 #[test]
-fn a_server_that_lost_its_claim_is_named_with_something_to_do() {
-    let room = Room::new(&SIZES).seen();
+fn reports_missing_claim() {
+    let fleet = CliFleet::new(&SIZES).probed();
     let create = "pool create web --cores 16 --memory 64GiB --server s02 s03 --yes --wait";
-    assert_eq!(room.run(create).code, 0);
-    room.well("web");
-    room.rack
+    assert_eq!(fleet.run(create).code, 0);
+    fleet.await_healthy("web");
+    fleet.rack
         .machine(&"s02".parse().unwrap(), |machine| machine.disk.claim = None);
     let found = (0..100).find_map(|_| {
         std::thread::sleep(std::time::Duration::from_millis(100));
-        Some(room.run("doctor")).filter(|said| said.code == 1)
+        Some(fleet.run("doctor")).filter(|output| output.code == 1)
     });
     let found = found.unwrap();
     assert!(
-        found.out.contains("critical s02: it is in pool web"),
+        found.stdout.contains("critical s02: it is in pool web"),
         "{found:?}"
     );
-    assert!(found.out.contains("do: look who removed"), "{found:?}");
-    let document = room.json("doctor");
-    is_as_its_page_says(&document, "doctor");
+    assert!(found.stdout.contains("do: look who removed"), "{found:?}");
+    let document = fleet.json("doctor");
+    assert_matches_schema(&document, "doctor");
     assert_eq!(document["findings"][0]["subject"], "s02");
 }
 
 #[test]
-fn where_no_store_is_none_is_made_and_no_captain_is_started() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("none.db");
-    let said = doctor(&file);
-    assert_eq!(said.code, 1, "{said:?}");
-    assert!(said.out.contains("there is no store at"), "{said:?}");
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+fn creates_no_store_and_starts_no_captain() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("none.db");
+    let output = doctor(&file);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stdout.contains("there is no store at"), "{output:?}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
-    drop(Sqlite::open(&file).unwrap());
-    let said = doctor(&file);
-    assert_eq!(said.code, 1, "{said:?}");
-    assert!(said.out.contains("nobody holds the lease"), "{said:?}");
+    drop(SqliteStore::open(&file).unwrap());
+    let output = doctor(&file);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stdout.contains("nobody holds the lease"), "{output:?}");
     assert_eq!(
-        Sqlite::open(&file).unwrap().lease().unwrap(),
+        SqliteStore::open(&file).unwrap().lease().unwrap(),
         None,
         "a captain was started"
     );
 }
 
 #[test]
-fn a_store_that_others_may_read_and_one_that_is_broken_are_told() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("store.db");
-    let store = Sqlite::open(&file).unwrap();
+fn reports_world_readable_and_corrupt_stores() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("store.db");
+    let store = SqliteStore::open(&file).unwrap();
     let mut commit = Commit::default();
     for n in 0..400 {
         let value = Some("x".repeat(400));
@@ -94,23 +94,23 @@ fn a_store_that_others_may_read_and_one_that_is_broken_are_told() {
     }
     store.commit(&commit).unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
-    let said = doctor(&file);
-    assert!(said.out.contains("everybody may read or write"), "{said:?}");
+    let output = doctor(&file);
+    assert!(output.stdout.contains("everybody may read or write"), "{output:?}");
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     drop(store);
 
-    // As a disk does it: a page in the middle is something else. All of the log is in the file first.
-    let copy = folder.path().join("copy.db");
-    let bytes = Sqlite::open(&file).unwrap().copy().unwrap().unwrap();
+    // Corrupt a page in the middle. Use a copy so that no data is left in the WAL.
+    let copy = dir.path().join("copy.db");
+    let bytes = SqliteStore::open(&file).unwrap().export().unwrap().unwrap();
     fs::write(&copy, bytes).unwrap();
     fs::set_permissions(&copy, Permissions::from_mode(0o600)).unwrap();
-    let sound = doctor(&copy);
-    assert!(sound.out.contains(", sound"), "{sound:?}");
+    let intact = doctor(&copy);
+    assert!(intact.stdout.contains(", sound"), "{intact:?}");
     let broken = OpenOptions::new().write(true).open(&copy).unwrap();
     let middle = broken.metadata().unwrap().len() / 2 / 4096 * 4096;
     broken.write_all_at(&[0x5a; 4096], middle).unwrap();
-    let said = doctor(&copy);
-    assert_eq!(said.code, 1, "{said:?}");
-    assert!(said.out.contains("critical"), "{said:?}");
-    assert!(!said.out.contains("nothing is silently wrong"), "{said:?}");
+    let output = doctor(&copy);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stdout.contains("critical"), "{output:?}");
+    assert!(!output.stdout.contains("nothing is silently wrong"), "{output:?}");
 }

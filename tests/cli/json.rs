@@ -1,12 +1,11 @@
-//! Every document of `-o json` against its page: no field that the page does not name, none missing, each of its type.
+//! Checks `-o json` output against the published schema.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::room::Room;
+use crate::room::CliFleet;
 
-/// Fields and their types, by section.
 type Page = BTreeMap<String, BTreeMap<String, String>>;
 
 fn page() -> Page {
@@ -33,7 +32,6 @@ fn page() -> Page {
     page
 }
 
-/// What is wrong with a value of that type.
 fn wrong(page: &Page, value: &Value, kind: &str, path: &str) -> Vec<String> {
     let is = |so: bool| {
         let text = format!("{path}: {value} is no {kind}");
@@ -92,77 +90,76 @@ fn fields(page: &Page, value: &Value, section: &str, path: &str) -> Vec<String> 
     all
 }
 
-/// A document that another test came by.
-pub fn is_as_its_page_says(document: &Value, section: &str) {
+pub fn assert_matches_schema(document: &Value, section: &str) {
     let found = wrong(&page(), document, section, section);
     assert_eq!(found, Vec::<String>::new());
 }
 
 #[test]
-fn every_document_is_as_its_page_says() {
+fn output_matches_schema() {
     let page = page();
-    let room = Room::new(&crate::SIZES).seen();
-    let holds = |line: &str, section: &str| {
-        let found = wrong(&page, &room.json(line), section, section);
+    let fleet = CliFleet::new(&crate::SIZES).probed();
+    let check = |line: &str, section: &str| {
+        let found = wrong(&page, &fleet.json(line), section, section);
         assert_eq!(found, Vec::<String>::new(), "{line}");
     };
     let create = "pool create web --cores 16 --memory 64GiB --server s02 s03";
-    holds(&format!("{create} --plan-only"), "plan");
-    holds(
+    check(&format!("{create} --plan-only"), "plan");
+    check(
         "pool create lab --cores 8 --memory 33GiB --plan-only --accept-less",
         "plan",
     );
-    holds(&format!("{create} --yes --no-wait"), "accepted");
-    holds("run by-hand 1", "run by-hand");
-    holds("run show 1 --wait", "accepted");
-    let done = room.json("run by-hand 1 --read-only");
+    check(&format!("{create} --yes --no-wait"), "accepted");
+    check("run by-hand 1", "run by-hand");
+    check("run show 1 --wait", "accepted");
+    let done = fleet.json("run by-hand 1 --read-only");
     assert_eq!(done["ways"], serde_json::json!([]), "{done}");
-    room.well("web");
-    holds("inventory offer", "inventory offer");
-    holds("server list", "server list");
-    holds("server show s02", "server show");
-    holds("server show s05", "server show");
-    holds("pool list", "pool list");
-    holds("pool show web", "pool show");
-    holds("pool destroy web --plan-only", "plan");
-    holds("run list", "run list");
-    holds("run history", "run history");
-    let acts = &room.json("run history")["history"];
+    fleet.await_healthy("web");
+    check("inventory offer", "inventory offer");
+    check("server list", "server list");
+    check("server show s02", "server show");
+    check("server show s05", "server show");
+    check("pool list", "pool list");
+    check("pool show web", "pool show");
+    check("pool destroy web --plan-only", "plan");
+    check("run list", "run list");
+    check("run history", "run history");
+    let history = &fleet.json("run history")["history"];
     assert_eq!(
-        acts.as_array().map(Vec::len),
+        history.as_array().map(Vec::len),
         Some(2),
-        "a confirmation and an end: {acts}"
+        "a confirmation and an end: {history}"
     );
-    holds("stop", "written down");
-    holds("stop --clear", "written down");
-    holds("pool set web --env LAB", "written down");
-    holds("run show 1", "run show");
-    holds("run logs 1", "run logs");
-    room.rack.power_off(&"s04".parse().unwrap());
-    let off = || room.json("problem list")["problems"] != serde_json::json!([]);
-    while !off() {
+    check("stop", "written down");
+    check("stop --clear", "written down");
+    check("pool set web --env LAB", "written down");
+    check("run show 1", "run show");
+    check("run logs 1", "run logs");
+    fleet.rack.power_off(&"s04".parse().unwrap());
+    let has_problems = || fleet.json("problem list")["problems"] != serde_json::json!([]);
+    while !has_problems() {
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
-    holds("problem list", "problem list");
-    holds(
+    check("problem list", "problem list");
+    check(
         "server maintain s04 --until 2h --reason disk",
         "written down",
     );
-    holds("server show s04", "server show");
-    assert_eq!(room.json("server show s04")["state"], "maintenance");
-    assert_eq!(room.run("server return s04").code, 0);
-    assert_eq!(room.run("server return s04").code, 1, "returned twice");
-    while !off() {
+    check("server show s04", "server show");
+    assert_eq!(fleet.json("server show s04")["state"], "maintenance");
+    assert_eq!(fleet.run("server return s04").code, 0);
+    assert_eq!(fleet.run("server return s04").code, 1, "returned twice");
+    while !has_problems() {
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
-    let ack = room.run("problem ack s04/no-ssh --until 2h --reason known");
-    assert_eq!(ack.code, 0, "{ack:?} {:?}", room.run("problem list"));
-    holds("problem list", "problem list");
-    holds("server show s04", "server show");
+    let ack = fleet.run("problem ack s04/no-ssh --until 2h --reason known");
+    assert_eq!(ack.code, 0, "{ack:?} {:?}", fleet.run("problem list"));
+    check("problem list", "problem list");
+    check("server show s04", "server show");
 }
 
 #[test]
-fn a_line_of_the_walls_feed_is_as_its_page_says() {
+fn wall_feed_matches_schema() {
     use std::io::{BufRead, BufReader};
     let view = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/deck/wall/view-1.json");
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_pooldeck"));

@@ -1,6 +1,6 @@
-//! The command line, by the real binary: what it prints, what it refuses, how it ends.
+//! End-to-end tests of the `pooldeck` binary against a simulated fleet.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails by it says so")]
+#![expect(clippy::unwrap_used, reason = "panics are test failures")]
 
 mod answer;
 mod asks;
@@ -15,129 +15,129 @@ mod table;
 mod waits;
 
 use pooldeck::fleet::ServerName;
-use room::{Room, run};
+use room::{CliFleet, run};
 
-/// 1 control plane and 2 workers fit, one server is spare beside, one is not offered.
+/// Cores and GiB of s01 to s05: a control plane, two workers, a spare and a disabled server.
 const SIZES: [(u32, u64); 5] = [(2, 4), (8, 32), (8, 32), (16, 64), (4, 8)];
 
 #[test]
-fn a_pool_is_previewed_made_resized_and_ended() {
-    let room = Room::new(&SIZES).seen();
+fn pool_lifecycle() {
+    let fleet = CliFleet::new(&SIZES).probed();
 
     let preview =
-        room.run("pool create web --cores 16 --memory 64GiB --server s02 s03 --plan-only");
+        fleet.run("pool create web --cores 16 --memory 64GiB --server s02 s03 --plan-only");
     assert_eq!(preview.code, 0, "{preview:?}");
     for part in [
         "CPUs hw",
         "QUORUM",
         "IN        ",
         "s02",
-        // As it was asked: another shell means another fleet.
+        // The printed command must refer to the same store.
         "pooldeck --store sqlite:",
         " pool create web",
     ] {
-        assert!(preview.out.contains(part), "{part}: {}", preview.out);
+        assert!(preview.stdout.contains(part), "{part}: {}", preview.stdout);
     }
-    assert_eq!(room.json("pool list")["pools"], serde_json::json!([]));
+    assert_eq!(fleet.json("pool list")["pools"], serde_json::json!([]));
 
-    let plan = room.json("pool create web --cores 16 --memory 64GiB --server s02 s03 --plan-only");
+    let plan = fleet.json("pool create web --cores 16 --memory 64GiB --server s02 s03 --plan-only");
     assert_eq!(plan["capacity"]["after"]["cores"], 16);
     assert!(plan["capacity"]["after"]["memory_bytes"].as_u64().unwrap() >= 64 << 30);
     let id = plan["id"].as_str().unwrap()[..4].to_owned();
 
-    let made = room.run(&format!(
+    let created = fleet.run(&format!(
         "pool create web --cores 16 --memory 64GiB --server s02 s03 --plan {id} --yes --wait"
     ));
-    assert_eq!(made.code, 0, "{made:?}");
-    assert!(made.out.contains("succeeded"), "{made:?}");
-    assert!(made.notes.contains("join: done"), "{made:?}");
+    assert_eq!(created.code, 0, "{created:?}");
+    assert!(created.stdout.contains("succeeded"), "{created:?}");
+    assert!(created.stderr.contains("join: done"), "{created:?}");
 
-    let pool = room.well("web");
+    let pool = fleet.await_healthy("web");
     assert_eq!(pool["control_planes"]["all"], 1);
     assert_eq!(pool["workers"]["all"], 2);
     assert_eq!(pool["protected"], true);
 
-    let shrink = room.run("pool resize web --cores 8 --memory 16GiB --yes");
+    let shrink = fleet.run("pool resize web --cores 8 --memory 16GiB --yes");
     assert_eq!(shrink.code, 1, "{shrink:?}");
-    assert!(shrink.notes.contains("shrink by 8"), "{shrink:?}");
-    assert!(shrink.notes.contains("hint: `--shrink`"), "{shrink:?}");
+    assert!(shrink.stderr.contains("shrink by 8"), "{shrink:?}");
+    assert!(shrink.stderr.contains("hint: `--shrink`"), "{shrink:?}");
 
-    let yes_is_no_name = room.run("pool destroy web --yes");
-    assert_eq!(yes_is_no_name.code, 1);
+    let yes_only = fleet.run("pool destroy web --yes");
+    assert_eq!(yes_only.code, 1);
     assert!(
-        yes_is_no_name.notes.contains("--confirm web"),
-        "{yes_is_no_name:?}"
+        yes_only.stderr.contains("--confirm web"),
+        "{yes_only:?}"
     );
-    let wrong_name = room.run("pool destroy web --confirm lab");
+    let wrong_name = fleet.run("pool destroy web --confirm lab");
     assert_eq!(wrong_name.code, 1);
     assert!(
-        wrong_name.notes.contains("nothing was changed"),
+        wrong_name.stderr.contains("nothing was changed"),
         "{wrong_name:?}"
     );
 
-    let ended = room.run("pool destroy web --confirm web --wait");
-    assert_eq!(ended.code, 0, "{ended:?}");
-    assert_eq!(room.json("pool list")["pools"], serde_json::json!([]));
-    assert!(room.rack.claims().is_empty());
+    let destroyed = fleet.run("pool destroy web --confirm web --wait");
+    assert_eq!(destroyed.code, 0, "{destroyed:?}");
+    assert_eq!(fleet.json("pool list")["pools"], serde_json::json!([]));
+    assert!(fleet.rack.claims().is_empty());
 
-    let runs = room.json("run list");
+    let runs = fleet.json("run list");
     assert_eq!(runs["runs"].as_array().unwrap().len(), 2);
     assert_eq!(runs["runs"][0]["outcome"], "succeeded");
-    let show = room.run("run show 1");
-    assert!(show.out.contains("proved"), "{show:?}");
-    let logs = room.run("run logs 1");
-    assert!(logs.out.contains("claimed for pool web"), "{logs:?}");
+    let show = fleet.run("run show 1");
+    assert!(show.stdout.contains("proved"), "{show:?}");
+    let logs = fleet.run("run logs 1");
+    assert!(logs.stdout.contains("claimed for pool web"), "{logs:?}");
 }
 
 #[test]
-fn whoever_waits_for_a_run_is_told_its_end_also_when_it_ended_before() {
-    let room = Room::new(&SIZES).seen();
+fn wait_returns_exit_code_of_finished_run() {
+    let fleet = CliFleet::new(&SIZES).probed();
     let create = "pool create web --cores 8 --memory 32GiB --yes --no-wait";
-    assert_eq!(room.run(create).code, 0);
-    let cancelled = room.run("run cancel 1 --yes --wait");
+    assert_eq!(fleet.run(create).code, 0);
+    let cancelled = fleet.run("run cancel 1 --yes --wait");
     assert_eq!(cancelled.code, 130, "{cancelled:?}");
-    assert_eq!(room.run("run show 1 --wait").code, 130);
-    assert_eq!(room.run("run show 1 --wait -o json").code, 130);
-    assert_eq!(room.run("run show 1").code, 0);
+    assert_eq!(fleet.run("run show 1 --wait").code, 130);
+    assert_eq!(fleet.run("run show 1 --wait -o json").code, 130);
+    assert_eq!(fleet.run("run show 1").code, 0);
 }
 
 #[test]
-fn nothing_changes_without_a_yes_that_fits() {
-    let room = Room::new(&SIZES).seen();
+fn rejected_operations_change_nothing() {
+    let fleet = CliFleet::new(&SIZES).probed();
     let create = "pool create web --cores 8 --memory 16GiB";
 
-    let unasked = room.run(create);
-    assert_eq!(unasked.code, 1);
-    assert!(unasked.notes.contains("hint: add `--yes`"), "{unasked:?}");
+    let unconfirmed = fleet.run(create);
+    assert_eq!(unconfirmed.code, 1);
+    assert!(unconfirmed.stderr.contains("hint: add `--yes`"), "{unconfirmed:?}");
 
-    let other_plan = room.run(&format!("{create} --yes --plan ffff"));
+    let other_plan = fleet.run(&format!("{create} --yes --plan ffff"));
     assert_eq!(other_plan.code, 1);
     assert!(
-        other_plan.notes.contains("the plan is another one now"),
+        other_plan.stderr.contains("the plan is another one now"),
         "{other_plan:?}"
     );
-    let looked_at = room.run(&format!("{create} --plan-only --plan ffff"));
-    assert_eq!(looked_at.code, 1, "{looked_at:?}");
-    let short = room.run(&format!("{create} --yes --plan f"));
+    let previewed = fleet.run(&format!("{create} --plan-only --plan ffff"));
+    assert_eq!(previewed.code, 1, "{previewed:?}");
+    let short = fleet.run(&format!("{create} --yes --plan f"));
     assert_eq!(short.code, 2);
 
-    let read_only = room.run(&format!("{create} --yes --read-only"));
+    let read_only = fleet.run(&format!("{create} --yes --read-only"));
     assert_eq!(read_only.code, 1);
-    assert!(read_only.notes.contains("--read-only"), "{read_only:?}");
+    assert!(read_only.stderr.contains("--read-only"), "{read_only:?}");
 
-    let too_much = room.run("pool create web --cores 900 --memory 16GiB --yes");
+    let too_much = fleet.run("pool create web --cores 900 --memory 16GiB --yes");
     assert_eq!(too_much.code, 1);
-    assert!(too_much.notes.contains("would fit"), "{too_much:?}");
+    assert!(too_much.stderr.contains("would fit"), "{too_much:?}");
 
-    assert!(room.rack.claims().is_empty());
-    assert_eq!(room.json("run list")["runs"], serde_json::json!([]));
+    assert!(fleet.rack.claims().is_empty());
+    assert_eq!(fleet.json("run list")["runs"], serde_json::json!([]));
 }
 
 #[test]
-fn servers_are_listed_and_one_that_is_not_offered_is_never_spare() {
-    let room = Room::new(&SIZES).seen();
-    let list = room.json("server list");
-    let standing = |name: &str| {
+fn server_list_never_shows_disabled_server_as_spare() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    let list = fleet.json("server list");
+    let state = |name: &str| {
         let servers = list["servers"].as_array().unwrap();
         let server = servers
             .iter()
@@ -145,115 +145,115 @@ fn servers_are_listed_and_one_that_is_not_offered_is_never_spare() {
             .unwrap();
         server["standing"].as_str().unwrap().to_owned()
     };
-    assert_eq!(standing("s01"), "spare");
-    assert_eq!(standing("s05"), "not offered");
-    let table = room.run("server list");
+    assert_eq!(state("s01"), "spare");
+    assert_eq!(state("s05"), "not offered");
+    let table = fleet.run("server list");
     assert!(
-        table.out.starts_with("SERVER  POOL   ROLE"),
+        table.stdout.starts_with("SERVER  POOL   ROLE"),
         "{}",
-        table.out
+        table.stdout
     );
-    assert!(table.out.contains("s04     spare"), "{}", table.out);
-    let one = room.run("server show s04");
-    assert!(one.out.contains("16 in 1 sockets"), "{}", one.out);
-    assert_eq!(room.run("server show nobody").code, 1);
-    assert_eq!(room.run("server check").code, 0);
+    assert!(table.stdout.contains("s04     spare"), "{}", table.stdout);
+    let shown = fleet.run("server show s04");
+    assert!(shown.stdout.contains("16 in 1 sockets"), "{}", shown.stdout);
+    assert_eq!(fleet.run("server show nobody").code, 1);
+    assert_eq!(fleet.run("server check").code, 0);
 }
 
 #[test]
 fn problems_are_a_monitoring_check() {
-    let room = Room::new(&SIZES).seen();
-    let well = room.run("problem list");
-    assert_eq!((well.code, well.out.trim()), (0, "no problems"), "{well:?}");
-    room.rack.power_off(&"s04".parse().unwrap());
-    let troubled = (0..100).map(|_| {
+    let fleet = CliFleet::new(&SIZES).probed();
+    let healthy = fleet.run("problem list");
+    assert_eq!((healthy.code, healthy.stdout.trim()), (0, "no problems"), "{healthy:?}");
+    fleet.rack.power_off(&"s04".parse().unwrap());
+    let attempts = (0..100).map(|_| {
         std::thread::sleep(std::time::Duration::from_millis(100));
-        room.run("problem list")
+        fleet.run("problem list")
     });
-    let said = troubled.into_iter().find(|said| said.code != 0).unwrap();
-    assert_eq!(said.code, 1, "{said:?}");
-    assert!(said.out.contains("s04"), "{said:?}");
+    let output = attempts.into_iter().find(|output| output.code != 0).unwrap();
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stdout.contains("s04"), "{output:?}");
 }
 
 #[test]
-fn a_problem_that_somebody_knows_of_does_not_fail_the_check_until_it_counts_again() {
-    let room = Room::new(&SIZES).seen();
-    room.rack.power_off(&"s04".parse().unwrap());
+fn acknowledged_problem_does_not_fail_the_check() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    fleet.rack.power_off(&"s04".parse().unwrap());
     let until = |code: i32| {
-        let mut said = std::iter::repeat_with(|| {
+        let mut output = std::iter::repeat_with(|| {
             std::thread::sleep(std::time::Duration::from_millis(100));
-            room.run("problem list")
+            fleet.run("problem list")
         });
-        said.by_ref().take(100).find(|said| said.code == code)
+        output.by_ref().take(100).find(|output| output.code == code)
     };
     assert!(until(1).is_some());
     let ack = "problem ack s04/no-ssh --until";
-    let refused = room.run(&format!("{ack} yesterday --reason known"));
+    let refused = fleet.run(&format!("{ack} yesterday --reason known"));
     assert_eq!(refused.code, 2, "{refused:?}");
-    let refused = room.run(&format!("{ack} 2h --reason known --read-only"));
+    let refused = fleet.run(&format!("{ack} 2h --reason known --read-only"));
     assert_eq!(refused.code, 1, "{refused:?}");
-    let refused = room.run("problem ack s03/no-ssh --until 2h --reason known");
-    assert!(refused.notes.contains("there is no problem"), "{refused:?}");
-    let known = room.run(&format!("{ack} 2h --reason known"));
-    assert_eq!(known.code, 0, "{known:?}");
+    let refused = fleet.run("problem ack s03/no-ssh --until 2h --reason known");
+    assert!(refused.stderr.contains("there is no problem"), "{refused:?}");
+    let acknowledged = fleet.run(&format!("{ack} 2h --reason known"));
+    assert_eq!(acknowledged.code, 0, "{acknowledged:?}");
     let listed = until(0).unwrap();
     assert!(
-        listed.out.contains("acknowledged  s04/no-ssh"),
+        listed.stdout.contains("acknowledged  s04/no-ssh"),
         "{listed:?}"
     );
-    assert_eq!(room.run("problem unack s04/no-ssh").code, 0);
+    assert_eq!(fleet.run("problem unack s04/no-ssh").code, 0);
     assert!(until(1).is_some());
 }
 
 #[test]
-fn who_says_stop_after_somebody_stopped_everything_sets_nothing_going() {
-    let room = Room::new(&SIZES).seen();
-    assert!(room.run("stop --all").out.contains("every open run pauses"));
-    let again = room.run("stop");
-    assert!(again.out.contains("every open run pauses"), "{again:?}");
-    assert_eq!(room.run("stop --clear").code, 0);
-    assert!(room.run("stop").out.contains("open ones go on"));
+fn stop_does_not_downgrade_stop_all() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    assert!(fleet.run("stop --all").stdout.contains("every open run pauses"));
+    let again = fleet.run("stop");
+    assert!(again.stdout.contains("every open run pauses"), "{again:?}");
+    assert_eq!(fleet.run("stop --clear").code, 0);
+    assert!(fleet.run("stop").stdout.contains("open ones go on"));
 }
 
 #[test]
-fn stop_keeps_new_runs_from_starting_until_it_is_lifted() {
-    let room = Room::new(&SIZES).seen();
-    assert_eq!(room.run("stop").code, 0);
-    let refused = room.run("pool create web --cores 8 --memory 16GiB --yes");
+fn stop_blocks_new_runs_until_cleared() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    assert_eq!(fleet.run("stop").code, 0);
+    let refused = fleet.run("pool create web --cores 8 --memory 16GiB --yes");
     assert_eq!(refused.code, 1);
-    assert!(refused.notes.contains("said stop"), "{refused:?}");
-    assert_eq!(room.run("stop --clear").code, 0);
-    let accepted = room.run("pool create web --cores 8 --memory 16GiB --yes --wait");
+    assert!(refused.stderr.contains("said stop"), "{refused:?}");
+    assert_eq!(fleet.run("stop --clear").code, 0);
+    let accepted = fleet.run("pool create web --cores 8 --memory 16GiB --yes --wait");
     assert_eq!(accepted.code, 0, "{accepted:?}");
-    let set = room.run("pool set web --env PROD");
-    assert_eq!(set.out.trim(), "web: PROD, protected", "{set:?}");
-    let sentence = room.run("pool set web --env \u{1b}[31mred");
-    assert_eq!(sentence.code, 2, "{sentence:?}");
-    assert!(sentence.notes.contains("is no tag"), "{sentence:?}");
+    let set = fleet.run("pool set web --env PROD");
+    assert_eq!(set.stdout.trim(), "web: PROD, protected", "{set:?}");
+    let invalid = fleet.run("pool set web --env \u{1b}[31mred");
+    assert_eq!(invalid.code, 2, "{invalid:?}");
+    assert!(invalid.stderr.contains("is no tag"), "{invalid:?}");
 }
 
 #[test]
-fn what_no_captain_took_and_was_said_to_have_failed_is_not_done_later() {
-    let mut room = Room::new(&SIZES).seen();
-    room.kill_captain();
-    let failed = room.run("pool create web --cores 8 --memory 16GiB --yes --no-wait");
+fn failed_submission_is_withdrawn() {
+    let mut fleet = CliFleet::new(&SIZES).probed();
+    fleet.kill_captain();
+    let failed = fleet.run("pool create web --cores 8 --memory 16GiB --yes --no-wait");
     assert_eq!(failed.code, 2, "{failed:?}");
-    assert!(failed.notes.contains("there is no inventory"), "{failed:?}");
-    assert_eq!(room.unanswered(), 0, "{failed:?}");
+    assert!(failed.stderr.contains("there is no inventory"), "{failed:?}");
+    assert_eq!(fleet.pending_commands(), 0, "{failed:?}");
 }
 
 #[test]
-fn only_what_could_be_taken_now_is_exported_as_spare() {
-    let room = Room::new(&SIZES).seen();
+fn export_excludes_busy_servers_from_spare() {
+    let fleet = CliFleet::new(&SIZES).probed();
     let busy: ServerName = "s03".parse().unwrap();
     let listens = vec!["tcp 5432 postgres".to_owned()];
-    room.rack.with(|world| {
-        world.machines.get_mut(&busy).unwrap().strangers.listeners = listens;
+    fleet.rack.with(|world| {
+        world.machines.get_mut(&busy).unwrap().foreign.listeners = listens;
     });
-    assert_eq!(room.run("server check").code, 0);
-    let made = room.run("pool create web --cores 8 --memory 16GiB --yes --wait");
-    assert_eq!(made.code, 0, "{made:?}");
-    let export = room.json("inventory export --format ansible --list");
+    assert_eq!(fleet.run("server check").code, 0);
+    let created = fleet.run("pool create web --cores 8 --memory 16GiB --yes --wait");
+    assert_eq!(created.code, 0, "{created:?}");
+    let export = fleet.json("inventory export --format ansible --list");
     let hosts = |group: &str| export[group]["hosts"].to_string();
     let all = |name: &str| export["_meta"]["hostvars"].get(name).is_some();
     assert!(hosts("ungrouped").contains("s03") && all("s03"), "{export}");
@@ -262,94 +262,94 @@ fn only_what_could_be_taken_now_is_exported_as_spare() {
 }
 
 #[test]
-fn without_an_inventory_three_lines_say_what_one_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = format!("sqlite:{}", folder.path().join("store.db").display());
-    let said = run("inventory check", &[("--store", &store)], folder.path());
-    assert_eq!(said.code, 2);
-    assert_eq!(said.notes.lines().count(), 3, "{said:?}");
-    assert!(said.notes.contains("pooldeck demo"), "{said:?}");
-    // Nothing is made by who only looks: an empty store would be taken for an empty fleet.
-    let check = run("problem list", &[("--store", &store)], folder.path());
+fn missing_inventory_is_explained() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = format!("sqlite:{}", dir.path().join("store.db").display());
+    let output = run("inventory check", &[("--store", &store)], dir.path());
+    assert_eq!(output.code, 2);
+    assert_eq!(output.stderr.lines().count(), 3, "{output:?}");
+    assert!(output.stderr.contains("pooldeck demo"), "{output:?}");
+    // These commands must not create a store, which would look like an empty fleet.
+    let check = run("problem list", &[("--store", &store)], dir.path());
     assert_eq!(check.code, 3, "{check:?}");
-    assert!(check.out.contains("there is no inventory"), "{check:?}");
+    assert!(check.stdout.contains("there is no inventory"), "{check:?}");
     for line in ["pool list", "run list"] {
-        let said = run(line, &[("--store", &store)], folder.path());
-        assert_eq!(said.code, 2, "{line}: {said:?}");
+        let output = run(line, &[("--store", &store)], dir.path());
+        assert_eq!(output.code, 2, "{line}: {output:?}");
         assert!(
-            said.notes.contains("there is no inventory"),
-            "{line}: {said:?}"
+            output.stderr.contains("there is no inventory"),
+            "{line}: {output:?}"
         );
     }
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[test]
-fn what_has_no_preview_is_not_done_under_plan_only() {
-    let room = Room::new(&SIZES).seen();
+fn commands_without_a_plan_reject_plan_only() {
+    let fleet = CliFleet::new(&SIZES).probed();
     for line in ["stop", "server check s02"] {
-        let said = room.run(&format!("{line} --plan-only"));
-        assert_ne!(said.code, 0, "{line}: {said:?}");
-        assert!(said.notes.contains("--plan-only"), "{line}: {said:?}");
+        let output = fleet.run(&format!("{line} --plan-only"));
+        assert_ne!(output.code, 0, "{line}: {output:?}");
+        assert!(output.stderr.contains("--plan-only"), "{line}: {output:?}");
     }
-    let problems = room.run("problem list");
-    assert!(!problems.out.contains("said stop"), "{problems:?}");
+    let problems = fleet.run("problem list");
+    assert!(!problems.stdout.contains("said stop"), "{problems:?}");
 }
 
 #[test]
-fn a_store_that_was_not_there_is_made_with_a_word_so_that_a_mistyped_place_shows_itself() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = format!("sqlite:{}", folder.path().join("mistyped.db").display());
-    std::fs::create_dir(folder.path().join("inventory")).unwrap();
-    let first = room::run("run list", &[("--store", &store)], folder.path());
+fn store_creation_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = format!("sqlite:{}", dir.path().join("mistyped.db").display());
+    std::fs::create_dir(dir.path().join("inventory")).unwrap();
+    let first = room::run("run list", &[("--store", &store)], dir.path());
     assert!(
         first
-            .notes
+            .stderr
             .contains("no store was there: made an empty one at"),
         "{first:?}"
     );
-    let second = room::run("run list", &[("--store", &store)], folder.path());
-    assert!(!second.notes.contains("no store was there"), "{second:?}");
+    let second = room::run("run list", &[("--store", &store)], dir.path());
+    assert!(!second.stderr.contains("no store was there"), "{second:?}");
 }
 
 #[test]
-fn without_an_inventory_and_a_store_the_deck_says_so_and_makes_none() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = format!("sqlite:{}", folder.path().join("store.db").display());
-    let said = run("", &[("--store", &store)], folder.path());
-    assert_eq!(said.code, 0, "{said:?}");
-    assert_eq!(said.out.lines().count(), 3, "{said:?}");
-    assert!(said.out.contains("pooldeck demo"), "{said:?}");
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+fn dashboard_without_inventory_creates_no_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = format!("sqlite:{}", dir.path().join("store.db").display());
+    let output = run("", &[("--store", &store)], dir.path());
+    assert_eq!(output.code, 0, "{output:?}");
+    assert_eq!(output.stdout.lines().count(), 3, "{output:?}");
+    assert!(output.stdout.contains("pooldeck demo"), "{output:?}");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[test]
-fn the_lines_that_offer_a_server_are_printed_only_where_nothing_was_found_on_it() {
-    let room = Room::new(&SIZES).seen();
+fn enable_rejects_server_with_foreign_workloads() {
+    let fleet = CliFleet::new(&SIZES).probed();
     let last = format!("s{:02}", SIZES.len());
-    let lines = room.run(&format!("inventory offer {last}"));
+    let lines = fleet.run(&format!("inventory offer {last}"));
     assert_eq!(lines.code, 0, "{lines:?}");
     assert!(
         lines
-            .out
+            .stdout
             .contains(&format!("    {last}: {{ pooldeck_use: true }}")),
         "{lines:?}"
     );
     let name: ServerName = last.parse().unwrap();
-    room.rack.with(|world| {
-        let strangers = &mut world.machines.get_mut(&name).unwrap().strangers;
-        strangers.listeners = vec!["tcp 389 slapd".to_owned()];
+    fleet.rack.with(|world| {
+        let workloads = &mut world.machines.get_mut(&name).unwrap().foreign;
+        workloads.listeners = vec!["tcp 389 slapd".to_owned()];
     });
     let mut refused = lines;
     for _ in 0..50 {
         if refused.code == 0 {
             std::thread::sleep(std::time::Duration::from_millis(100));
-            refused = room.run(&format!("inventory offer {last}"));
+            refused = fleet.run(&format!("inventory offer {last}"));
         }
     }
-    assert_eq!((refused.code, refused.out.as_str()), (1, ""), "{refused:?}");
-    assert!(refused.notes.contains("slapd"), "{refused:?}");
-    let spare = room.json("pool list")["spare"].to_string();
+    assert_eq!((refused.code, refused.stdout.as_str()), (1, ""), "{refused:?}");
+    assert!(refused.stderr.contains("slapd"), "{refused:?}");
+    let spare = fleet.json("pool list")["spare"].to_string();
     assert!(
         !spare.contains(&last),
         "looking makes no candidate: {spare}"
@@ -357,26 +357,26 @@ fn the_lines_that_offer_a_server_are_printed_only_where_nothing_was_found_on_it(
 }
 
 #[test]
-fn a_broken_inventory_names_every_mistake_and_ends_with_2() {
-    let here = std::env::current_dir().unwrap();
+fn invalid_inventory_reports_every_error() {
+    let cwd = std::env::current_dir().unwrap();
     let file = "tests/inventory/invalid/misspelt-keys.yaml";
-    let said = run("inventory check", &[("--inventory", file)], &here);
-    assert_eq!((said.code, said.out.as_str()), (2, ""));
-    assert_eq!(said.notes.matches("hint:").count(), 4, "{said:?}");
-    let well = run("inventory check", &[("--inventory", "inventory")], &here);
-    assert_eq!(well.code, 0, "{well:?}");
+    let output = run("inventory check", &[("--inventory", file)], &cwd);
+    assert_eq!((output.code, output.stdout.as_str()), (2, ""));
+    assert_eq!(output.stderr.matches("hint:").count(), 4, "{output:?}");
+    let healthy = run("inventory check", &[("--inventory", "inventory")], &cwd);
+    assert_eq!(healthy.code, 0, "{healthy:?}");
 }
 
 #[test]
-fn wrong_usage_ends_with_2_and_an_unknown_verb_is_named() {
-    let folder = tempfile::tempdir().unwrap();
+fn usage_errors_exit_with_2() {
+    let dir = tempfile::tempdir().unwrap();
     for line in [
         "pool create",
         "pool resize web",
         "server frobnicate",
         "pool create web --memory 48",
     ] {
-        let said = run(line, &[("--store", "memory:")], folder.path());
-        assert_eq!(said.code, 2, "{line}: {said:?}");
+        let output = run(line, &[("--store", "memory:")], dir.path());
+        assert_eq!(output.code, 2, "{line}: {output:?}");
     }
 }

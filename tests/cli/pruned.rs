@@ -1,25 +1,24 @@
-//! Runs of which only the history's line is left.
 
 use std::{thread, time::Duration};
 
-use pooldeck::{captain::Kept, run::PRUNED};
+use pooldeck::{captain::Retention, run::PRUNED};
 
-use crate::room::Room;
+use crate::room::CliFleet;
 
 #[test]
-fn a_run_that_was_pruned_is_listed_and_says_so_wherever_its_details_were_asked_for() {
-    let kept = Kept {
+fn pruned_run_is_listed_without_details() {
+    let retention = Retention {
         details: 0,
-        ..Kept::default()
+        ..Retention::default()
     };
-    let room = Room::keeping(&[(4, 8), (8, 32), (8, 32)], kept).seen();
+    let fleet = CliFleet::with_retention(&[(4, 8), (8, 32), (8, 32)], retention).probed();
     let create = "pool create web --cores 8 --memory 32GiB --yes --wait";
-    assert_eq!(room.run(create).code, 0);
-    room.well("web");
-    let ended = room.run("pool destroy web --confirm web --wait");
-    assert_eq!(ended.code, 0, "{ended:?}");
+    assert_eq!(fleet.run(create).code, 0);
+    fleet.await_healthy("web");
+    let destroyed = fleet.run("pool destroy web --confirm web --wait");
+    assert_eq!(destroyed.code, 0, "{destroyed:?}");
     let pruned = || {
-        let runs = room.json("run list");
+        let runs = fleet.json("run list");
         let mut runs = runs["runs"].as_array().unwrap().iter();
         runs.all(|run| run["pruned"] == true)
     };
@@ -29,16 +28,16 @@ fn a_run_that_was_pruned_is_listed_and_says_so_wherever_its_details_were_asked_f
         }
         thread::sleep(Duration::from_millis(100));
     }
-    let list = room.run("run list").out;
+    let list = fleet.run("run list").stdout;
     assert!(
         list.contains("create web: 1 control plane and 1 worker  succeeded      -"),
         "{list}"
     );
-    for verb in ["show", "logs", "by-hand"] {
-        let said = room.run(&format!("run {verb} 1"));
-        assert_eq!(said.code, 0, "{said:?}");
-        assert!(said.out.ends_with(&format!("{PRUNED}\n")), "{said:?}");
+    for command in ["show", "logs", "by-hand"] {
+        let output = fleet.run(&format!("run {command} 1"));
+        assert_eq!(output.code, 0, "{output:?}");
+        assert!(output.stdout.ends_with(&format!("{PRUNED}\n")), "{output:?}");
     }
-    let history = room.run("run history").out;
+    let history = fleet.run("run history").stdout;
     assert!(history.contains("confirmed: create web"), "{history}");
 }

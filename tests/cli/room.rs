@@ -1,4 +1,4 @@
-//! A room in memory with a captain at work in this process, and the real binary against its store.
+//! Runs the `pooldeck` binary against a simulated fleet whose captain runs in the test process.
 
 use std::{
     collections::BTreeMap,
@@ -12,50 +12,49 @@ use std::{
 use assert_cmd::Command;
 use jiff::Timestamp;
 use pooldeck::{
-    captain::{Kept, Options, Source, captain},
+    captain::{Retention, ControllerOptions, InventoryProvider, captain},
     fleet::{BootId, Bytes, Capacity, MachineId, Server, ServerName},
     sim::{
-        Clock, Rack,
-        machine::{Hardware, Machine},
+        Clock, Simulator,
+        machine::{SimHardware, SimHost},
     },
-    store::{Store, record::Ask, snapshot::Snapshot, sqlite::Sqlite},
+    store::{Store, record::Command, snapshot::Snapshot, sqlite::SqliteStore},
 };
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// A room; its captain ends with it.
-pub struct Room {
-    pub folder: TempDir,
+/// A simulated fleet. Dropping it stops the captain.
+pub struct CliFleet {
+    pub dir: TempDir,
     runtime: Option<Runtime>,
-    pub rack: Rack,
+    pub rack: Simulator,
 }
 
-/// What a verb said and how it ended.
+/// Exit code and output of a command.
 #[derive(Debug)]
-pub struct Said {
+pub struct CliOutput {
     pub code: i32,
-    pub out: String,
-    pub notes: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
-impl Room {
-    /// Servers s01, s02 … of these sizes (CPUs, GiB), all offered but for the last, which is somebody else's.
+impl CliFleet {
+    /// Creates servers s01, s02, ... with the given cores and GiB. All but the last are enabled.
     pub fn new(sizes: &[(u32, u64)]) -> Self {
-        Self::keeping(sizes, Kept::default())
+        Self::with_retention(sizes, Retention::default())
     }
 
-    /// The same, with a captain that keeps so much of runs that have ended.
-    pub fn keeping(sizes: &[(u32, u64)], kept: Kept) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+    pub fn with_retention(sizes: &[(u32, u64)], retention: Retention) -> Self {
+        let dir = tempfile::tempdir().unwrap();
         let runtime = Runtime::new().unwrap();
         let now = Timestamp::now();
-        // Work takes a hundredth of its time: a pool is there within a second or two.
-        let rack = runtime.block_on(async { Rack::new(Clock::starting(now, 100), 7) });
-        let mut listed = BTreeMap::new();
+        // Simulated steps run at 100 times real speed.
+        let rack = runtime.block_on(async { Simulator::new(Clock::starting(now, 100), 7) });
+        let mut servers = BTreeMap::new();
         for (n, (cores, memory)) in (1_u8..).zip(sizes) {
             let name: ServerName = format!("s{n:02}").parse().unwrap();
             let boot = rack.with(|world| BootId(world.prng.uuid()));
-            let hardware = Hardware {
+            let hardware = SimHardware {
                 name: name.clone(),
                 capacity: Capacity::new(*cores, Bytes::gib(*memory)),
                 sockets: 1,
@@ -65,79 +64,79 @@ impl Room {
                 host_key: "SHA256:x".to_owned(),
                 seed: n.into(),
             };
-            rack.add(Machine::new(hardware, boot, now));
-            listed.insert(name.clone(), server(&name, usize::from(n) < sizes.len()));
+            rack.add(SimHost::new(hardware, boot, now));
+            servers.insert(name.clone(), server(&name, usize::from(n) < sizes.len()));
         }
         let store: Arc<dyn Store> =
-            Arc::new(Sqlite::open(&folder.path().join("store.db")).unwrap());
-        let options = Options {
-            probe_every: Duration::from_millis(100),
-            ..Options::here(Source::Fixed(listed), false)
+            Arc::new(SqliteStore::open(&dir.path().join("store.db")).unwrap());
+        let options = ControllerOptions {
+            probe_interval: Duration::from_millis(100),
+            ..ControllerOptions::for_this_host(InventoryProvider::Fixed(servers), false)
         };
-        let options = Options {
+        let options = ControllerOptions {
             machine: None,
-            kept,
+            retention,
             ..options
         };
         let world = Arc::new(rack.clone());
         runtime.spawn(captain(store, Arc::clone(&world), world, options));
         Self {
-            folder,
+            dir,
             runtime: Some(runtime),
             rack,
         }
     }
 
-    /// Runs a verb as a person would, without a terminal.
-    pub fn run(&self, line: &str) -> Said {
-        let store = format!("sqlite:{}", self.folder.path().join("store.db").display());
-        run(line, &[("--store", &store)], self.folder.path())
+    /// Runs a command line, split at whitespace, without a terminal.
+    pub fn run(&self, line: &str) -> CliOutput {
+        let store = format!("sqlite:{}", self.dir.path().join("store.db").display());
+        run(line, &[("--store", &store)], self.dir.path())
     }
 
-    /// The same, and its JSON.
+    /// Runs a command with `-o json` and parses its output.
     pub fn json(&self, line: &str) -> serde_json::Value {
-        let said = self.run(&format!("{line} -o json"));
-        serde_json::from_str(&said.out).unwrap_or_else(|error| panic!("{error}: {said:?}"))
+        let output = self.run(&format!("{line} -o json"));
+        serde_json::from_str(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
     }
 
-    /// The captain ends as if it was killed: its lease stands until it is old.
+    /// Stops the captain without releasing its lease.
     pub fn kill_captain(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_timeout(Duration::from_secs(5));
         }
     }
 
-    /// Runs a verb that does not end by itself until it has said this; what it said so far.
-    pub fn until(&self, line: &str, wanted: &str) -> String {
-        let store = format!("sqlite:{}", self.folder.path().join("store.db").display());
+    /// Runs a command until its stderr contains `wanted`, then kills it and returns the stderr.
+    pub fn run_until(&self, line: &str, wanted: &str) -> String {
+        let store = format!("sqlite:{}", self.dir.path().join("store.db").display());
         let mut child = process::Command::new(env!("CARGO_BIN_EXE_pooldeck"))
             .args(line.split_whitespace())
             .args(["--store", &store])
             .env_remove("POOLDECK_INVENTORY")
-            .current_dir(self.folder.path())
-            .env("HOME", self.folder.path())
+            .current_dir(self.dir.path())
+            .env("HOME", self.dir.path())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = String::new();
-        let mut notes = BufReader::new(child.stderr.take().unwrap());
-        while !said.contains(wanted) && notes.read_line(&mut said).unwrap() > 0 {}
+        let mut output = String::new();
+        let mut stderr = BufReader::new(child.stderr.take().unwrap());
+        while !output.contains(wanted) && stderr.read_line(&mut output).unwrap() > 0 {}
         child.kill().unwrap();
         child.wait().unwrap();
-        said
+        output
     }
 
-    /// What was asked of a captain and has no answer.
-    pub fn unanswered(&self) -> usize {
-        let store = Sqlite::open_read_only(&self.folder.path().join("store.db")).unwrap();
+    /// Counts the queued commands that have no result.
+    pub fn pending_commands(&self) -> usize {
+        let store = SqliteStore::open_read_only(&self.dir.path().join("store.db")).unwrap();
         let snapshot = Snapshot::read(&store).unwrap();
-        let open = |ask: &&Ask| ask.answer.is_none();
-        snapshot.asks.values().filter(open).count()
+        let open = |command: &&Command| command.result.is_none();
+        snapshot.commands.values().filter(open).count()
     }
 
-    /// Waits until every server was seen.
-    pub fn seen(self) -> Self {
+    /// Waits until every server has been probed.
+    pub fn probed(self) -> Self {
         for _ in 0..100 {
             let list = self.json("server list");
             let servers = list["servers"].as_array().unwrap();
@@ -150,9 +149,9 @@ impl Room {
     }
 }
 
-impl Room {
-    /// Waits until a pool is well, and shows it.
-    pub fn well(&self, pool: &str) -> serde_json::Value {
+impl CliFleet {
+    /// Waits until the pool is healthy and returns its `pool show` document.
+    pub fn await_healthy(&self, pool: &str) -> serde_json::Value {
         for _ in 0..100 {
             let shown = self.json(&format!("pool show {pool}"));
             if shown["state"] == "ok" {
@@ -164,7 +163,7 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for CliFleet {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -172,8 +171,8 @@ impl Drop for Room {
     }
 }
 
-/// Runs the binary with words of a line and some flags, in a folder of its own.
-pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> Said {
+/// Runs the binary with `cwd` as its working and home directory.
+pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
     let mut command = Command::cargo_bin("pooldeck").unwrap();
     command.args(line.split_whitespace());
     for (flag, value) in flags {
@@ -188,17 +187,17 @@ pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> Said {
         .timeout(Duration::from_mins(1))
         .output()
         .unwrap();
-    Said {
+    CliOutput {
         code: output.status.code().unwrap_or(-1),
-        out: String::from_utf8(output.stdout).unwrap(),
-        notes: String::from_utf8(output.stderr).unwrap(),
+        stdout: String::from_utf8(output.stdout).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
     }
 }
 
-fn server(name: &ServerName, offered: bool) -> Server {
+fn server(name: &ServerName, enabled: bool) -> Server {
     serde_json::from_value(serde_json::json!({
         "name": name, "access": {"host": name, "port": null, "user": null, "key_file": null, "sudo": false},
-        "offered": offered, "zone": null, "labels": {}, "expect": {"cores": null, "memory": null},
+        "offered": enabled, "zone": null, "labels": {}, "expect": {"cores": null, "memory": null},
         "node_address": null, "sources": {}, "place": {"file": "", "line": 0, "column": 0},
     }))
     .unwrap()

@@ -1,15 +1,15 @@
-//! The verb table: nothing in it goes without a word. (That the README shows it is a house rule: `tests/tidy.rs`.)
+//! Help text and the generated command reference.
 
 use clap::CommandFactory;
 use pooldeck::cli::Cli;
 
 #[test]
-fn every_verb_and_flag_says_what_it_is() {
+fn every_command_and_flag_has_help() {
     fn walk(command: &clap::Command) {
         assert!(command.get_about().is_some(), "{}", command.get_name());
         for arg in command.get_arguments() {
-            let told = arg.get_help().is_some();
-            assert!(told, "{}: {}", command.get_name(), arg.get_id());
+            let has_help = arg.get_help().is_some();
+            assert!(has_help, "{}: {}", command.get_name(), arg.get_id());
         }
         command.get_subcommands().for_each(walk);
     }

@@ -1,61 +1,61 @@
-//! Whoever waits for a run is told when only a person can go on: a script would wait for ever.
+//! `pooldeck run` on paused, unattended and pruned runs.
 
-use pooldeck::{fleet::Verb, sim::Lie};
+use pooldeck::{fleet::ScriptVerb, sim::ScriptFault};
 
-use crate::{SIZES, room::Room};
+use crate::{SIZES, room::CliFleet};
 
 #[test]
-fn whoever_waits_hears_that_a_run_stands_still_until_a_person_says_how_it_goes_on() {
-    for (stands, lets_go_on) in [
+fn wait_exits_when_the_run_needs_an_operator() {
+    for (pause, hint) in [
         (
             "run pause 1",
             "`pooldeck run show 1` names what it waits for",
         ),
         ("stop --all", "`pooldeck stop --clear` lets it go on"),
     ] {
-        let room = Room::new(&SIZES).seen();
-        // What is at work when somebody says so ends first.
+        let fleet = CliFleet::new(&SIZES).probed();
+        // Slow down a step so that the run is still open when it is paused.
         for server in ["s01", "s02"] {
             let server = server.parse().unwrap();
-            room.rack
-                .spoil(&server, "prepare", Verb::Apply, Lie::Takes(300), 1);
+            fleet.rack
+                .inject_fault(&server, "prepare", ScriptVerb::Apply, ScriptFault::Slow(300), 1);
         }
         let create = "pool create web --cores 8 --memory 32GiB --yes --no-wait";
-        assert_eq!(room.run(create).code, 0);
-        assert_eq!(room.run(stands).code, 0);
-        let said = room.run("run show 1 --wait");
-        assert_eq!(said.code, 3, "{said:?}");
-        let notes = said.notes.replace(&said_store(&said.notes), "");
+        assert_eq!(fleet.run(create).code, 0);
+        assert_eq!(fleet.run(pause).code, 0);
+        let output = fleet.run("run show 1 --wait");
+        assert_eq!(output.code, 3, "{output:?}");
+        let stderr = output.stderr.replace(&store_flag(&output.stderr), "");
         assert!(
-            notes.contains("stands still until a person says"),
-            "{said:?}"
+            stderr.contains("stands still until a person says"),
+            "{output:?}"
         );
-        assert!(notes.contains(lets_go_on), "{notes}");
+        assert!(stderr.contains(hint), "{stderr}");
     }
 }
 
 #[test]
-fn whoever_waits_is_told_when_nobody_acts_any_more() {
-    let mut room = Room::new(&SIZES).seen();
+fn wait_reports_missing_captain() {
+    let mut fleet = CliFleet::new(&SIZES).probed();
     let create = "pool create web --cores 8 --memory 32GiB --yes --no-wait";
-    assert_eq!(room.run(create).code, 0);
-    room.kill_captain();
-    let said = room.until("run show 1 --wait", "no captain acts, so the run stands");
-    assert!(said.contains("so the run stands still"), "{said}");
+    assert_eq!(fleet.run(create).code, 0);
+    fleet.kill_captain();
+    let output = fleet.run_until("run show 1 --wait", "no captain acts, so the run stands");
+    assert!(output.contains("so the run stands still"), "{output}");
 
-    // No captain comes up whose log cannot be written: that is said, and the run is shown all the same.
-    std::fs::create_dir(room.folder.path().join("captain.log")).unwrap();
-    for look in ["run list", "run show 1"] {
-        let said = room.run(&format!("{look} --inventory room.yaml"));
-        assert!(said.notes.contains("no captain can be started"), "{said:?}");
-        assert_eq!(said.code, 0, "{said:?}");
-        assert!(said.out.contains("create web"), "{said:?}");
+    // An unwritable log prevents autostart. The run must still be shown.
+    std::fs::create_dir(fleet.dir.path().join("captain.log")).unwrap();
+    for command in ["run list", "run show 1"] {
+        let output = fleet.run(&format!("{command} --inventory room.yaml"));
+        assert!(output.stderr.contains("no captain can be started"), "{output:?}");
+        assert_eq!(output.code, 0, "{output:?}");
+        assert!(output.stdout.contains("create web"), "{output:?}");
     }
 }
 
-/// Commands name the fleet that they are said of.
-fn said_store(notes: &str) -> String {
-    let from = notes.find("--store ").unwrap();
-    let end = notes[from + 8..].find(' ').unwrap();
-    notes[from..=from + 8 + end].to_owned()
+/// Returns the `--store URL ` part of a printed command.
+fn store_flag(stderr: &str) -> String {
+    let from = stderr.find("--store ").unwrap();
+    let end = stderr[from + 8..].find(' ').unwrap();
+    stderr[from..=from + 8 + end].to_owned()
 }

@@ -1,14 +1,14 @@
-//! A hand that slipped: what was just done is taken back by a key, and that key does nothing by itself.
+//! Undoing the last command, which always needs confirmation.
 
 use pooldeck::{
     deck::{
-        World,
-        command::{Command, Place, TABLE},
+        FleetStatus,
+        command::{UiCommand, KeyContext, TABLE},
     },
     fleet::{Epoch, RunId},
-    run::{Event, Fact},
+    run::{Event, EventKind},
     store::{
-        record::{Answer, Ask, What, key},
+        record::{CommandResult, Command, CommandKind, key},
         snapshot::Snapshot,
     },
 };
@@ -17,23 +17,23 @@ use crate::{driver::Driver, maintenance::maintained, question::choose, room7};
 
 /// The key as the command table has it.
 fn key_back() -> String {
-    let entry = TABLE.iter().find(|it| it.command == Command::TakeBack);
+    let entry = TABLE.iter().find(|it| it.command == UiCommand::TakeBack);
     entry.unwrap().keys[0].to_string()
 }
 
 /// The captain does what it was asked last, and answers.
-fn done(driver: &mut Driver, answer: Answer, does: impl FnOnce(&mut Snapshot)) {
-    driver.say(pooldeck::deck::Msg::Asked(Ok(key::ask("1"))));
-    let mut snapshot = driver.model.world.snapshot.clone();
+fn done(driver: &mut Driver, answer: CommandResult, does: impl FnOnce(&mut Snapshot)) {
+    driver.say(pooldeck::deck::Msg::Submitted(Ok(key::command("1"))));
+    let mut snapshot = driver.model.status.snapshot.clone();
     does(&mut snapshot);
-    let ask = Ask {
+    let ask = Command {
         by: "me".to_owned(),
         at: room7::now(),
-        what: driver.asked.last().unwrap().what().clone(),
-        answer: Some(answer),
+        kind: driver.asked.last().unwrap().what().clone(),
+        result: Some(answer),
     };
-    snapshot.asks.insert(key::ask("1"), ask);
-    driver.see(World::of(snapshot, room7::now()));
+    snapshot.commands.insert(key::command("1"), ask);
+    driver.see(FleetStatus::new(snapshot, room7::now()));
 }
 
 /// Run 12 was paused a moment ago.
@@ -41,14 +41,14 @@ fn paused() -> Driver {
     let mut driver = Driver::new();
     choose(&mut driver, "", "pause run 12: start nothing new");
     driver.press("y");
-    done(&mut driver, Answer::Run(RunId(12)), |snapshot| {
+    done(&mut driver, CommandResult::Run(RunId(12)), |snapshot| {
         let run = snapshot.runs.get_mut(&RunId(12)).unwrap();
-        let fact = Fact::Paused {
+        let fact = EventKind::Paused {
             by: "me".to_owned(),
-            why: String::new(),
+            reason: String::new(),
         };
         let (at, epoch) = (room7::now(), Epoch(4));
-        run.apply(&Event { at, epoch, fact }).unwrap();
+        run.apply(&Event { at, epoch, kind: fact }).unwrap();
     });
     driver
 }
@@ -68,7 +68,7 @@ fn a_key_opens_the_reverse_of_what_was_just_done_and_does_not_do_it() {
         "{text}"
     );
     driver.press("y");
-    assert_eq!(driver.asked[1].what(), &What::Resume(RunId(12)));
+    assert_eq!(driver.asked[1].what(), &CommandKind::Resume(RunId(12)));
 }
 
 #[test]
@@ -82,14 +82,14 @@ fn a_maintenance_that_was_prolonged_is_not_ended_in_passing() {
     driver.wait(1000);
     driver.type_text("9h");
     driver.press("Tab d i s k Tab Y");
-    done(&mut driver, Answer::Done("it is so".to_owned()), |_| ());
+    done(&mut driver, CommandResult::Done("it is so".to_owned()), |_| ());
     let text = driver.text();
     assert!(
         text.contains("it is so") && !text.contains("takes it back"),
         "{text}"
     );
     driver.press(&key_back());
-    assert_eq!(driver.model.place(), Place::Servers, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Servers, "{}", driver.text());
 }
 
 #[test]
@@ -120,14 +120,14 @@ fn what_wants_words_to_be_taken_back_asks_for_them() {
         pool.protected = on;
     };
     web(&mut snapshot, false);
-    driver.see(World::of(snapshot, room7::now()));
+    driver.see(FleetStatus::new(snapshot, room7::now()));
     let label = "protect web: who takes servers away types its name";
     choose(&mut driver, "j j", label);
     driver.press("y");
-    let answer = Answer::Done("web is protected from now on".to_owned());
+    let answer = CommandResult::Done("web is protected from now on".to_owned());
     done(&mut driver, answer, |snapshot| web(snapshot, true));
     driver.press(&key_back());
-    assert_eq!(driver.model.place(), Place::Field, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
     assert!(driver.text().contains("Take the protection of web away"));
     assert_eq!(driver.asked.len(), 1);
 }

@@ -1,10 +1,10 @@
-//! What the deck writes to a terminal, counted: a slow link and a quiet night are paid for by the byte.
+//! Limits on the bytes written to the terminal.
 
 use std::sync::Arc;
 
 use jiff::SignedDuration;
 use pooldeck::{
-    deck::{Frames, Model, Msg, Quiet, World, view},
+    deck::{FrameBuffer, Model, Msg, BufferedBackend, FleetStatus, view},
     fleet::{Bytes, ServerName, Usage},
 };
 use proptest::prelude::*;
@@ -17,19 +17,19 @@ use ratatui::{
 use crate::{driver::Driver, room7};
 
 /// A terminal on the scales: what is drawn on it is weighed and shown by a terminal emulator.
-struct Scales {
-    terminal: Terminal<Quiet>,
-    frames: Frames,
+struct ByteCounter {
+    terminal: Terminal<BufferedBackend>,
+    frames: FrameBuffer,
     shown: vt100::Parser,
 }
 
-impl Scales {
+impl ByteCounter {
     fn of(width: u16, height: u16) -> Self {
         crossterm::style::force_color_output(true);
-        let frames = Frames::default();
+        let frames = FrameBuffer::default();
         let size = Size { width, height };
         Self {
-            terminal: Terminal::new(Quiet::new(frames.clone(), size)).unwrap(),
+            terminal: Terminal::new(BufferedBackend::new(frames.clone(), size)).unwrap(),
             frames,
             shown: vt100::Parser::new(height.try_into().unwrap(), width.try_into().unwrap(), 0),
         }
@@ -48,7 +48,7 @@ impl Scales {
     }
 
     /// The mean of frames that are two seconds apart, with a frame of the clock alone between them, in bytes a second.
-    fn a_second(&mut self, driver: &mut Driver, change: impl Fn(&mut World, i64)) -> usize {
+    fn a_second(&mut self, driver: &mut Driver, change: impl Fn(&mut FleetStatus, i64)) -> usize {
         let seconds = 60;
         self.weigh(&driver.model);
         let mut bytes = 0;
@@ -58,8 +58,8 @@ impl Scales {
                 let mut world = room7::world();
                 seen_now(&mut world, driver.model.now);
                 change(&mut world, second);
-                let world = World::of(world.snapshot, driver.model.now);
-                driver.say(Msg::World(Arc::new(world)));
+                let world = FleetStatus::new(world.snapshot, driver.model.now);
+                driver.say(Msg::Status(Arc::new(world)));
             }
             bytes += self.weigh(&driver.model);
         }
@@ -68,15 +68,15 @@ impl Scales {
 }
 
 /// Probes and the captain go on: nothing grows old by itself.
-fn seen_now(world: &mut World, now: jiff::Timestamp) {
+fn seen_now(world: &mut FleetStatus, now: jiff::Timestamp) {
     let late = now.duration_since(room7::now());
     let observed = &mut world.snapshot.observed;
     for seen in observed.servers.values_mut() {
-        seen.seen = seen.seen.map(|at| at + late);
-        seen.tried = seen.tried.map(|at| at + late);
+        seen.last_seen = seen.last_seen.map(|at| at + late);
+        seen.last_attempt = seen.last_attempt.map(|at| at + late);
     }
     for seen in observed.pools.values_mut() {
-        seen.seen = seen.seen.map(|at| at + late);
+        seen.last_seen = seen.last_seen.map(|at| at + late);
     }
     if let Some(captain) = &mut world.snapshot.captain {
         captain.at = now;
@@ -84,7 +84,7 @@ fn seen_now(world: &mut World, now: jiff::Timestamp) {
 }
 
 /// Another load and another amount of memory on a server.
-fn stir(world: &mut World, name: &ServerName, by: i64) {
+fn stir(world: &mut FleetStatus, name: &ServerName, by: i64) {
     let by = u32::try_from(by).unwrap();
     if let Some(seen) = world.snapshot.observed.servers.get_mut(name) {
         seen.usage = Some(Usage {
@@ -117,7 +117,7 @@ fn a_whole_screen_is_at_most_four_thousand_bytes_and_a_big_one_eleven() {
         let mut driver = Driver::new();
         driver.press(keys);
         for (width, height, most) in [(80, 24, 4000), (200, 60, 11_000)] {
-            let bytes = Scales::of(width, height).weigh(&driver.model);
+            let bytes = ByteCounter::of(width, height).weigh(&driver.model);
             println!("`{keys}` at {width}x{height}: {bytes} bytes");
             assert!(bytes <= most, "`{keys}` at {width}x{height}: {bytes} bytes");
         }
@@ -129,7 +129,7 @@ fn nothing_is_written_while_nothing_changes() {
     for keys in ["", "2", "j j Enter", "3 Enter", "j j R 7 2 Enter", "?"] {
         let mut driver = Driver::new();
         driver.press(keys);
-        let mut scales = Scales::of(80, 24);
+        let mut scales = ByteCounter::of(80, 24);
         scales.weigh(&driver.model);
         assert_eq!(scales.weigh(&driver.model), 0, "{keys}");
     }
@@ -140,7 +140,7 @@ fn without_a_clock_nothing_is_written_while_nothing_changes_however_late_it_gets
     let mut driver = Driver::new();
     let mut world = room7::world();
     world.snapshot.runs.clear();
-    driver.see(World::of(world.snapshot, room7::now()));
+    driver.see(FleetStatus::new(world.snapshot, room7::now()));
     driver.say(Msg::Link {
         slow: true,
         dropped: 0,
@@ -149,7 +149,7 @@ fn without_a_clock_nothing_is_written_while_nothing_changes_however_late_it_gets
         driver.press(keys);
         // The room's captain is believed to be there for ten seconds.
         driver.model.now = room7::now();
-        let mut scales = Scales::of(80, 24);
+        let mut scales = ByteCounter::of(80, 24);
         scales.weigh(&driver.model);
         for _ in 0..8 {
             driver.wait(1000);
@@ -161,14 +161,14 @@ fn without_a_clock_nothing_is_written_while_nothing_changes_however_late_it_gets
 #[test]
 fn the_clock_alone_costs_at_most_forty_bytes_a_second() {
     let mut driver = servers();
-    let mut scales = Scales::of(80, 24);
+    let mut scales = ByteCounter::of(80, 24);
     scales.weigh(&driver.model);
     for _ in 0..90 {
         driver.wait(1000);
         // The room is read again, as probes do; only the clock is another.
         let mut world = room7::world();
         seen_now(&mut world, driver.model.now);
-        driver.model.world = Arc::new(World::of(world.snapshot, driver.model.now));
+        driver.model.status = Arc::new(FleetStatus::new(world.snapshot, driver.model.now));
         let bytes = scales.weigh(&driver.model);
         assert!(bytes <= 40, "{bytes} bytes");
     }
@@ -178,7 +178,7 @@ fn the_clock_alone_costs_at_most_forty_bytes_a_second() {
 fn a_tenth_of_the_rows_changing_costs_at_most_150_bytes_a_second_and_all_of_them_450() {
     let mut driver = servers();
     let few = driver.model.servers.shown.clone();
-    let bytes = Scales::of(80, 24).a_second(&mut driver, |world, second| {
+    let bytes = ByteCounter::of(80, 24).a_second(&mut driver, |world, second| {
         stir(world, &few[3], second + 1);
         stir(world, &few[11], second + 4);
     });
@@ -187,7 +187,7 @@ fn a_tenth_of_the_rows_changing_costs_at_most_150_bytes_a_second_and_all_of_them
 
     let mut driver = servers();
     let all = driver.model.servers.shown.clone();
-    let bytes = Scales::of(80, 24).a_second(&mut driver, |world, second| {
+    let bytes = ByteCounter::of(80, 24).a_second(&mut driver, |world, second| {
         for (n, name) in (0..).zip(&all) {
             stir(world, name, second * 3 + n);
         }
@@ -199,7 +199,7 @@ fn a_tenth_of_the_rows_changing_costs_at_most_150_bytes_a_second_and_all_of_them
 #[test]
 fn the_cursor_goes_one_row_for_less_than_two_rows_of_text() {
     let mut driver = servers();
-    let mut scales = Scales::of(80, 24);
+    let mut scales = ByteCounter::of(80, 24);
     scales.weigh(&driver.model);
     driver.press("j");
     let bytes = scales.weigh(&driver.model);
@@ -229,7 +229,7 @@ proptest! {
     )) {
         let mut driver = Driver::new();
         driver.plan = Some(room7::shrink());
-        let mut scales = Scales::of(80, 24);
+        let mut scales = ByteCounter::of(80, 24);
         scales.weigh(&driver.model);
         for key in keys {
             driver.press(key);

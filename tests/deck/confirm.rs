@@ -1,24 +1,24 @@
-//! From a dialog to what the captain is asked: read, confirmed, answered.
+//! Preview, confirmation and submission of plans.
 
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    deck::{Effect, Msg, World, command::Place, model::Screen},
+    deck::{Effect, Msg, FleetStatus, command::KeyContext, model::Screen},
     fleet::RunId,
-    plan::{Confirm, IfBlocked, Request},
+    plan::{Confirmation, IfBlocked, Request},
     store::{
-        record::{ANSWERED_WITHIN, Answer, Ask, What, key},
+        record::{COMMAND_RESULT_TIMEOUT, CommandResult, Command, CommandKind, key},
         snapshot::Snapshot,
     },
 };
 
 use crate::{driver::Driver, question::choose, room7};
 
-fn confirmed(driver: &Driver) -> Vec<&What> {
+fn confirmed(driver: &Driver) -> Vec<&CommandKind> {
     driver
         .asked
         .iter()
-        .map(pooldeck::deck::effect::Asked::what)
+        .map(pooldeck::deck::effect::ConfirmedCommand::what)
         .collect()
 }
 
@@ -26,10 +26,10 @@ fn confirmed(driver: &Driver) -> Vec<&What> {
 fn a_plan_is_confirmed_by_its_capital_y_and_the_ask_carries_what_was_read() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
-    let [What::Confirm { plan, typed: None }] = confirmed(&driver)[..] else {
+    let [CommandKind::Confirm { plan, typed: None }] = confirmed(&driver)[..] else {
         panic!("{:?}", driver.asked);
     };
-    assert_eq!(plan.effects.after.cores, 112);
+    assert_eq!(plan.summary.after.cores, 112);
     assert!(driver.text().contains("asked the captain"));
 }
 
@@ -58,7 +58,7 @@ fn enter_never_confirms_and_a_name_that_is_wanted_has_to_be_typed() {
     assert!(driver.asked.is_empty(), "a wrong name or Enter confirmed");
     driver.press("Tab Y");
     let [
-        What::Confirm {
+        CommandKind::Confirm {
             plan,
             typed: Some(name),
         },
@@ -67,7 +67,7 @@ fn enter_never_confirms_and_a_name_that_is_wanted_has_to_be_typed() {
         panic!("{:?} {}", driver.asked, driver.text());
     };
     assert_eq!(name, "web");
-    assert!(matches!(plan.effects.confirm, Confirm::TypeName { .. }));
+    assert!(matches!(plan.summary.confirm, Confirmation::TypeName { .. }));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_name_that_confirms_cannot_be_pasted() {
 fn a_paste_of_keys_does_nothing() {
     let mut driver = Driver::new();
     driver.say(Msg::Paste("RA\u{1b}qqY\n".to_owned()));
-    assert_eq!(driver.model.place(), Place::Pools);
+    assert_eq!(driver.model.place(), KeyContext::Pools);
     assert!(driver.effects.is_empty());
 }
 
@@ -171,7 +171,7 @@ fn what_becomes_of_a_drain_that_is_held_up_is_chosen_in_the_preview_and_planned_
     let text = driver.text_at(132, 43);
     assert!(text.contains("--if-blocked another"), "{text}");
     driver.press("Tab w e b Y");
-    let [What::Confirm { plan, .. }] = confirmed(&driver)[..] else {
+    let [CommandKind::Confirm { plan, .. }] = confirmed(&driver)[..] else {
         panic!("{}", driver.text());
     };
     let Request::Resize(wish) = &plan.request else {
@@ -196,22 +196,22 @@ fn a_menu_item_that_changes_something_wants_enter_and_then_another_key() {
     assert!(driver.asked.is_empty(), "Enter twice asked");
     let mut other = Driver::on(driver.model.clone());
     driver.press("y");
-    assert_eq!(confirmed(&driver), [&What::Pause(RunId(12))]);
+    assert_eq!(confirmed(&driver), [&CommandKind::Pause(RunId(12))]);
     other.press("Y");
-    assert_eq!(confirmed(&other), [&What::Pause(RunId(12))]);
+    assert_eq!(confirmed(&other), [&CommandKind::Pause(RunId(12))]);
 }
 
 /// The room in whose store the captain has answered so.
-fn answered(driver: &Driver, answer: Answer) -> World {
+fn answered(driver: &Driver, answer: CommandResult) -> FleetStatus {
     let store = room7::store();
-    let ask = Ask {
+    let ask = Command {
         by: "me".to_owned(),
         at: room7::now(),
-        what: driver.asked[0].what().clone(),
-        answer: Some(answer),
+        kind: driver.asked[0].what().clone(),
+        result: Some(answer),
     };
-    room7::write(&store, [(key::ask("1"), ask)]);
-    World::of(Snapshot::read(&store).unwrap(), room7::now())
+    room7::write(&store, [(key::command("1"), ask)]);
+    FleetStatus::new(Snapshot::read(&store).unwrap(), room7::now())
 }
 
 #[test]
@@ -219,16 +219,16 @@ fn an_accepted_plan_leads_to_its_run_and_a_refused_one_says_why_in_its_place() {
     let ask = || {
         let mut driver = Driver::new();
         driver.press("j j R 1 1 2 Enter Y");
-        driver.say(Msg::Asked(Ok(key::ask("1"))));
+        driver.say(Msg::Submitted(Ok(key::command("1"))));
         driver
     };
     let mut driver = ask();
-    driver.see(answered(&driver, Answer::Run(RunId(12))));
-    assert_eq!(driver.model.place(), Place::Run);
+    driver.see(answered(&driver, CommandResult::Run(RunId(12))));
+    assert_eq!(driver.model.place(), KeyContext::Run);
     let mut driver = ask();
-    let why = "changed since the preview: s24 left\nhint: look at it again";
-    driver.see(answered(&driver, Answer::Refused(why.to_owned())));
-    assert_eq!(driver.model.place(), Place::Preview);
+    let reason = "changed since the preview: s24 left\nhint: look at it again";
+    driver.see(answered(&driver, CommandResult::Rejected(reason.to_owned())));
+    assert_eq!(driver.model.place(), KeyContext::Preview);
     assert!(driver.text().contains("s24 left"), "{}", driver.text());
     driver.press("Y");
     assert_eq!(driver.asked.len(), 1, "a refused plan was confirmed again");
@@ -239,10 +239,10 @@ fn an_answer_takes_nobody_away_who_has_gone_on_and_no_marks() {
     let mut driver = Driver::new();
     choose(&mut driver, "3", "pause run 12: start nothing new");
     driver.press("y");
-    driver.say(Msg::Asked(Ok(key::ask("1"))));
+    driver.say(Msg::Submitted(Ok(key::command("1"))));
     driver.press("2 Space");
-    driver.see(answered(&driver, Answer::Run(RunId(12))));
-    assert_eq!(driver.model.place(), Place::Servers);
+    driver.see(answered(&driver, CommandResult::Run(RunId(12))));
+    assert_eq!(driver.model.place(), KeyContext::Servers);
     assert_eq!(driver.model.servers.marks.len(), 1);
     assert!(driver.text().contains("accepted"), "{}", driver.text());
 }
@@ -261,11 +261,11 @@ fn whoever_turns_away_from_what_no_captain_has_taken_takes_it_back() {
     for (result, waits, said) in said {
         let mut driver = Driver::new();
         driver.press("j j R 1 1 2 Enter Y");
-        driver.say(Msg::Asked(Ok(key::ask("1"))));
+        driver.say(Msg::Submitted(Ok(key::command("1"))));
         // Half a minute without a word of the captain; a key takes its moment, too.
         driver.wait(30_000);
         driver.press("Esc");
-        let back = Effect::Withdraw(key::ask("1"));
+        let back = Effect::Withdraw(key::command("1"));
         assert_eq!(driver.effects.last(), Some(&back));
         driver.say(Msg::Withdrawn(result));
         assert!(driver.text().contains(said), "{}", driver.text());
@@ -279,9 +279,9 @@ fn whoever_turns_away_before_it_is_written_takes_it_back_as_soon_as_it_is() {
     driver.press("j j R 1 1 2 Enter Y");
     driver.wait(30_000);
     driver.press("Esc");
-    let back = Effect::Withdraw(key::ask("1"));
+    let back = Effect::Withdraw(key::command("1"));
     assert!(!driver.effects.contains(&back));
-    driver.say(Msg::Asked(Ok(key::ask("1"))));
+    driver.say(Msg::Submitted(Ok(key::command("1"))));
     assert_eq!(driver.effects.last(), Some(&back));
 }
 
@@ -289,19 +289,19 @@ fn whoever_turns_away_before_it_is_written_takes_it_back_as_soon_as_it_is() {
 fn whoever_goes_elsewhere_by_a_key_takes_it_back_as_well() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
-    driver.say(Msg::Asked(Ok(key::ask("1"))));
+    driver.say(Msg::Submitted(Ok(key::command("1"))));
     driver.wait(30_000);
     driver.press("? 1");
-    assert!(driver.effects.contains(&Effect::Withdraw(key::ask("1"))));
+    assert!(driver.effects.contains(&Effect::Withdraw(key::command("1"))));
 }
 
 #[test]
 fn whoever_turns_away_while_the_captain_lives_stays_and_hears_its_answer() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
-    driver.say(Msg::Asked(Ok(key::ask("1"))));
+    driver.say(Msg::Submitted(Ok(key::command("1"))));
     driver.press("Esc");
-    assert_eq!(driver.model.place(), Place::Preview);
+    assert_eq!(driver.model.place(), KeyContext::Preview);
     let withdrawn = |it: &Effect| matches!(it, Effect::Withdraw(_));
     assert!(!driver.effects.iter().any(withdrawn));
 }
@@ -310,8 +310,8 @@ fn whoever_turns_away_while_the_captain_lives_stays_and_hears_its_answer() {
 fn an_ask_that_no_captain_answers_is_void() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
-    driver.say(Msg::Asked(Ok(key::ask("1"))));
-    driver.wait((ANSWERED_WITHIN.as_secs() + 1) * 1000);
+    driver.say(Msg::Submitted(Ok(key::command("1"))));
+    driver.wait((COMMAND_RESULT_TIMEOUT.as_secs() + 1) * 1000);
     driver.see(room7::world());
     assert!(driver.model.waiting.is_none());
     assert!(driver.text().contains("void"), "{}", driver.text());
@@ -329,11 +329,11 @@ fn ticking_by_hand_counts_and_the_suggestion_comes_back_with_one_key() {
         driver.text()
     );
     driver.press("Space Enter Y");
-    let [What::Confirm { plan, .. }] = confirmed(&driver)[..] else {
+    let [CommandKind::Confirm { plan, .. }] = confirmed(&driver)[..] else {
         panic!("{}", driver.text());
     };
     let come: Vec<&str> = plan
-        .effects
+        .summary
         .incoming
         .iter()
         .map(|it| it.server.as_str())
@@ -356,13 +356,13 @@ fn a_server_that_is_in_use_cannot_be_ticked_and_says_why() {
 fn marked_spares_ask_for_their_pool_and_go_there() {
     let mut driver = Driver::new();
     driver.press("2 / s 2 3 Enter Space R");
-    assert_eq!(driver.model.place(), Place::Menu);
+    assert_eq!(driver.model.place(), KeyContext::Menu);
     assert!(driver.text().contains("add to web"), "{}", driver.text());
     driver.press("j j Enter Enter Y");
-    let [What::Confirm { plan, .. }] = confirmed(&driver)[..] else {
+    let [CommandKind::Confirm { plan, .. }] = confirmed(&driver)[..] else {
         panic!("{}", driver.text());
     };
-    assert_eq!(plan.effects.incoming[0].server, room7::name("s23"));
+    assert_eq!(plan.summary.incoming[0].server, room7::name("s23"));
 }
 
 #[test]

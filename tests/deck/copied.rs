@@ -1,17 +1,17 @@
-//! The command line of a preview, as a person pastes it into a shell: the real command line makes the same plan of it.
+//! The command copied from a preview produces the same plan in the CLI.
 
 use std::{cell::Cell, process::Command, sync::Arc};
 
 use clap::Parser;
 use jiff::Timestamp;
 use pooldeck::{
-    cli::{self, Cli, Exit, Shell},
+    cli::{self, Cli, CliExit, CliContext},
     deck::Effect,
-    fleet::{Bytes, Capacity, Change},
+    fleet::{Bytes, Capacity, SizeChange},
     plan::{
         Clean, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize, Return, Site, plan,
     },
-    store::record::CaptainSeen,
+    store::record::ControllerStatus,
 };
 use proptest::prelude::*;
 
@@ -23,7 +23,7 @@ use crate::{
 fn plan_of(files: &Files, request: &Request) -> Option<Plan> {
     let snapshot = &files.world.snapshot;
     let site = snapshot.captain.as_ref();
-    let site = site.map_or_else(Site::default, CaptainSeen::site);
+    let site = site.map_or_else(Site::default, ControllerStatus::site);
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let plan = plan(fleet, observed, request, files.now, &site).ok();
     plan.filter(|plan| !plan.is_empty())
@@ -46,16 +46,16 @@ fn typed(files: &Files, line: &str) -> Result<String, String> {
     let words = words.trim_end_matches('\0').split('\0').chain(more);
     let read = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
     let (mut out, mut notes) = (Vec::new(), Vec::new());
-    let mut shell = Shell {
+    let mut shell = CliContext {
         common: read.common,
-        out: &mut out,
-        notes: &mut notes,
-        input: &mut &b""[..],
-        terminal: false,
+        stdout: &mut out,
+        stderr: &mut notes,
+        stdin: &mut &b""[..],
+        interactive: false,
     };
-    let done = cli::run(&mut shell, &read.verb.unwrap()).unwrap();
+    let done = cli::dispatch(&mut shell, &read.command.unwrap()).unwrap();
     let done = done.map_err(|failure| failure.to_string())?;
-    assert_eq!(done, Exit::Done);
+    assert_eq!(done, CliExit::Success);
     let plan: serde_json::Value = serde_json::from_slice(&out).unwrap();
     Ok(plan["id"].as_str().unwrap_or_default().to_owned())
 }
@@ -64,11 +64,11 @@ fn pools() -> impl Strategy<Value = pooldeck::fleet::PoolName> {
     prop::sample::select(vec!["web", "lab"]).prop_map(|name| name.parse().unwrap())
 }
 
-fn changes(most: u32) -> impl Strategy<Value = Option<Change<u32>>> {
+fn changes(most: u32) -> impl Strategy<Value = Option<SizeChange<u32>>> {
     prop::option::of(prop_oneof![
-        (1..most).prop_map(Change::To),
-        (0..40_u32).prop_map(Change::More),
-        (0..40_u32).prop_map(Change::Less),
+        (1..most).prop_map(SizeChange::To),
+        (0..40_u32).prop_map(SizeChange::More),
+        (0..40_u32).prop_map(SizeChange::Less),
     ])
 }
 
@@ -87,9 +87,9 @@ fn resizes() -> impl Strategy<Value = Request> {
         |(pool, cores, memory, (add, remove), (shrink, accept_less, if_blocked))| {
             let mib = |n: u32| Bytes((u64::from(n) * 1023) << 20);
             let memory = memory.map(|change| match change {
-                Change::To(n) => Change::To(mib(n)),
-                Change::More(n) => Change::More(mib(n)),
-                Change::Less(n) => Change::Less(mib(n)),
+                SizeChange::To(n) => SizeChange::To(mib(n)),
+                SizeChange::More(n) => SizeChange::More(mib(n)),
+                SizeChange::Less(n) => SizeChange::Less(mib(n)),
             });
             Request::Resize(Resize {
                 pool,
@@ -110,7 +110,7 @@ fn requests() -> impl Strategy<Value = Request> {
     let creates = creates.prop_map(|(cores, gib, servers, accept_less)| {
         Request::Create(Create {
             pool: "new".parse().unwrap(),
-            asked: Capacity::new(cores, Bytes::gib(gib)),
+            desired: Capacity::new(cores, Bytes::gib(gib)),
             control_planes: 1,
             version: None,
             servers,
@@ -121,7 +121,7 @@ fn requests() -> impl Strategy<Value = Request> {
         })
     });
     let others = (pools(), any::<bool>(), 1..80_i64, "-?[ -~]{0,12}[!-~]");
-    let others = others.prop_flat_map(|(pool, without_drain, hours, why)| {
+    let others = others.prop_flat_map(|(pool, without_drain, hours, reason)| {
         let server = room7::name("s05");
         let web = || "web".parse().unwrap();
         let now = Timestamp::now().as_second() + hours * 3600;
@@ -129,7 +129,7 @@ fn requests() -> impl Strategy<Value = Request> {
             pool: web(),
             server: server.clone(),
             until: Timestamp::from_second(now).unwrap(),
-            why: why.trim().to_owned(),
+            reason: reason.trim().to_owned(),
         };
         prop::sample::select(vec![
             Request::Destroy(Destroy {
@@ -185,7 +185,7 @@ fn what_is_copied_from_the_preview_of_any_resize_is_taken_by_the_command_line() 
     let keys = prop::collection::vec(keys, 1..9);
     proptest!(ProptestConfig::with_cases(100), |(keys in keys)| {
         let mut model = room7::model();
-        (model.now, model.world) = (files.now, Arc::clone(&world));
+        (model.now, model.status) = (files.now, Arc::clone(&world));
         let mut driver = Driver::on(model);
         driver.press("j j R");
         driver.press(&keys.join(" "));

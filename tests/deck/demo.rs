@@ -1,4 +1,4 @@
-//! A simulated fleet with its captain, as a process of its own, and people who come to it with the real program.
+//! Test support: a demo fleet in a separate process.
 
 use std::{
     fs,

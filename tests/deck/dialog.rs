@@ -1,9 +1,9 @@
-//! The resize dialog: one key changes what is under it, both numbers that were typed stand, and it says why nobody goes.
+//! The resize dialog.
 
 use pooldeck::{
     deck::{
-        World,
-        form::{Form, Spot},
+        FleetStatus,
+        form::{Form, FormFocus},
         model::Screen,
     },
     fleet::Role,
@@ -46,7 +46,7 @@ fn a_backspace_too_many_loses_neither_who_was_picked_nor_the_dialog() {
     let picked = form(&driver).ticked.clone();
     assert_eq!(picked.len(), 9, "{}", driver.text());
     driver.press("Backspace Up Up Backspace");
-    assert!(matches!(form(&driver).cursor, Spot::Cores));
+    assert!(matches!(form(&driver).cursor, FormFocus::Cores));
     assert_eq!(form(&driver).ticked, picked);
 }
 
@@ -80,7 +80,7 @@ fn it_says_which_number_keeps_more_servers_than_the_typed_one_wants() {
     for (n, member) in workers.enumerate() {
         member.capacity.cores = if n % 2 == 0 { 4 } else { 20 };
     }
-    let world = World::of(snapshot, room7::now());
+    let world = FleetStatus::new(snapshot, room7::now());
     let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
     driver.press("j j R 2 0");
     let text = driver.text();
@@ -111,8 +111,8 @@ fn a_new_pool_that_was_asked_for_cpus_wants_no_memory_of_its_own() {
 fn a_total_that_nobody_ever_asked_for_is_any_and_no_number() {
     let mut snapshot = room7::world().snapshot;
     let web = snapshot.fleet.pools.get_mut("web").unwrap();
-    web.asked.memory.0 = 0;
-    let world = World::of(snapshot, room7::now());
+    web.desired.memory.0 = 0;
+    let world = FleetStatus::new(snapshot, room7::now());
     let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
     for keys in ["j j R", "7 2"] {
         driver.press(keys);
@@ -127,7 +127,7 @@ fn a_total_that_nobody_ever_asked_for_is_any_and_no_number() {
 fn on_a_server_more_and_less_tick_it_and_say_that_the_numbers_do_not_count() {
     let mut driver = Driver::new();
     driver.press("j j R Down Down");
-    let Spot::Server(name) = form(&driver).cursor.clone() else {
+    let FormFocus::Server(name) = form(&driver).cursor.clone() else {
         panic!("{}", driver.text());
     };
     let ticked = form(&driver).ticked.contains(&name);
@@ -172,7 +172,7 @@ fn the_dialog_and_the_preview_say_the_same_overshoot() {
     for member in pool.members.values_mut() {
         member.capacity.memory.0 += 820 << 20;
     }
-    let world = World::of(snapshot, room7::now());
+    let world = FleetStatus::new(snapshot, room7::now());
     let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
     driver.press("j j R Down 3 0 0");
     let dialog = over(&driver.text(), "memory GiB");
@@ -196,10 +196,10 @@ proptest! {
             driver.press(key);
             let Screen::Form(after) = driver.model.screen() else { break };
             // A number typed on a server goes to the CPUs, with the cursor.
-            let number = matches!(before.cursor, Spot::Server(_)) && after.cursor == Spot::Cores;
-            let cpus = before.cursor == Spot::Cores || number;
+            let number = matches!(before.cursor, FormFocus::Server(_)) && after.cursor == FormFocus::Cores;
+            let cpus = before.cursor == FormFocus::Cores || number;
             prop_assert!(before.cores == after.cores || cpus, "{}", key);
-            prop_assert!(before.memory == after.memory || before.cursor == Spot::Memory, "{}", key);
+            prop_assert!(before.memory == after.memory || before.cursor == FormFocus::Memory, "{}", key);
         }
     }
 }

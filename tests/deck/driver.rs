@@ -1,12 +1,12 @@
-//! A person at the deck, without a terminal: presses keys, lets time pass, plans at once.
+//! Test support: drives the dashboard without a terminal.
 
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
-    deck::{Effect, Model, Msg, World, effect::Asked, update, view},
+    deck::{Effect, Model, Msg, FleetStatus, effect::ConfirmedCommand, update, view},
     plan::{Plan, Request, Site, plan},
-    store::record::CaptainSeen,
+    store::record::ControllerStatus,
 };
 use ratatui::{Terminal, backend::TestBackend};
 
@@ -17,7 +17,7 @@ pub struct Driver {
     /// The deck.
     pub model: Model,
     /// What the captain was asked.
-    pub asked: Vec<Asked>,
+    pub asked: Vec<ConfirmedCommand>,
     /// Every effect, in order.
     pub effects: Vec<Effect>,
     /// The answer to every question, where the planner's own words do not matter.
@@ -52,9 +52,9 @@ impl Driver {
                     Some(unanswered) => unanswered.push((ticket, request)),
                     None => self.planned(ticket, &request),
                 },
-                Effect::Ask(asked) => self.asked.push(asked),
+                Effect::Submit(asked) => self.asked.push(asked),
                 Effect::Follow(Some((run, step))) => {
-                    self.say(Msg::Printed(run, step, room7::lines()));
+                    self.say(Msg::StepOutput(run, step, room7::lines()));
                 }
                 _ => (),
             }
@@ -62,11 +62,11 @@ impl Driver {
     }
 
     fn planned(&mut self, ticket: u64, request: &Request) {
-        let snapshot = &self.model.world.snapshot;
+        let snapshot = &self.model.status.snapshot;
         let site = snapshot
             .captain
             .as_ref()
-            .map_or_else(Site::default, CaptainSeen::site);
+            .map_or_else(Site::default, ControllerStatus::site);
         let now = self.model.now;
         let made = plan(&snapshot.fleet, &snapshot.observed, request, now, &site);
         let made = self.plan.clone().map_or(made, Ok);
@@ -103,8 +103,8 @@ impl Driver {
     }
 
     /// The store says something else now.
-    pub fn see(&mut self, world: World) {
-        self.say(Msg::World(Arc::new(world)));
+    pub fn see(&mut self, world: FleetStatus) {
+        self.say(Msg::Status(Arc::new(world)));
     }
 
     /// The screen as it is drawn.

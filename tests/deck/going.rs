@@ -1,11 +1,11 @@
-//! Going from screen to screen: by keys, by the palette, by what a line is about; and what leaves the deck.
+//! Navigation by keys and by the palette.
 
 use pooldeck::{
     deck::{
         Effect, Msg,
-        command::{Command, Place, TABLE},
+        command::{UiCommand, KeyContext, TABLE},
         model::Screen,
-        world::Target,
+        world::ProblemTarget,
     },
     fleet::RunId,
 };
@@ -24,35 +24,35 @@ fn typed(text: &str) -> Driver {
 fn every_command_of_a_screen_is_in_its_palette_by_name() {
     let driver = typed("");
     let entries = TABLE.iter();
-    for entry in entries.filter(|it| it.on.contains(&Place::Pools)) {
-        if entry.command != Command::Palette {
+    for entry in entries.filter(|it| it.on.contains(&KeyContext::Pools)) {
+        if entry.command != UiCommand::Palette {
             let there = typed(entry.name).text_at(132, 43);
             assert!(there.contains(entry.name), "{}: {there}", entry.name);
         }
     }
-    assert_eq!(driver.model.place(), Place::Palette);
+    assert_eq!(driver.model.place(), KeyContext::Palette);
 }
 
 #[test]
 fn the_palette_leads_to_pools_servers_and_runs_by_their_names() {
     for (name, target) in [
-        ("pool lab", Target::Pool("lab".parse().unwrap())),
-        ("server s17", Target::Server(room7::name("s17"))),
-        ("run 12", Target::Run(RunId(12))),
+        ("pool lab", ProblemTarget::Pool("lab".parse().unwrap())),
+        ("server s17", ProblemTarget::Server(room7::name("s17"))),
+        ("run 12", ProblemTarget::Run(RunId(12))),
     ] {
         let mut driver = typed(name);
         driver.press("Enter");
         assert_eq!(driver.model.target(), Some(target));
         driver.press("Esc");
-        assert_eq!(driver.model.place(), Place::Pools, "{name}");
+        assert_eq!(driver.model.place(), KeyContext::Pools, "{name}");
     }
 }
 
 #[test]
 fn a_name_alone_leads_to_what_is_called_so_before_what_can_be_done_with_it() {
     for (typed_so, target) in [
-        ("lab", Target::Pool("lab".parse().unwrap())),
-        ("s17", Target::Server(room7::name("s17"))),
+        ("lab", ProblemTarget::Pool("lab".parse().unwrap())),
+        ("s17", ProblemTarget::Server(room7::name("s17"))),
     ] {
         let mut driver = typed(typed_so);
         driver.press("Enter");
@@ -101,21 +101,21 @@ fn a_run_leads_to_the_size_of_its_pool() {
     for keys in ["3 R", "3 Enter R"] {
         let mut driver = Driver::new();
         driver.press(keys);
-        assert_eq!(driver.model.place(), Place::Resize, "{}", driver.text());
+        assert_eq!(driver.model.place(), KeyContext::Resize, "{}", driver.text());
     }
 }
 
 #[test]
 fn letters_in_the_palette_are_text_and_what_it_opens_still_wants_its_confirmation() {
     let mut driver = typed("qRAoY");
-    assert_eq!(driver.model.place(), Place::Palette);
+    assert_eq!(driver.model.place(), KeyContext::Palette);
     driver.press("Enter");
     assert!(driver.text().contains("nothing is called `qRAoY`"));
     let mut driver = Driver::new();
     driver.press(":");
     driver.type_text("pause run");
     driver.press("Enter");
-    assert_eq!(driver.model.place(), Place::Menu);
+    assert_eq!(driver.model.place(), KeyContext::Menu);
     driver.press("y");
     assert!(driver.asked.is_empty(), "a palette's Enter armed the item");
     driver.press("Enter y");
@@ -130,13 +130,13 @@ fn tab_takes_the_chosen_words_over_and_backspace_takes_letters_away() {
     driver.press("Backspace Backspace Backspace");
     driver.type_text("web");
     driver.press("Enter");
-    assert_eq!(driver.model.place(), Place::Pool);
+    assert_eq!(driver.model.place(), KeyContext::Pool);
     let mut driver = typed("");
     driver.say(Msg::Paste("server s17\nq".to_owned()));
     driver.press("Enter");
     assert_eq!(
         driver.model.target(),
-        Some(Target::Server(room7::name("s17")))
+        Some(ProblemTarget::Server(room7::name("s17")))
     );
 }
 
@@ -147,7 +147,7 @@ fn an_item_that_is_gone_when_it_is_chosen_opens_nothing() {
     driver.type_text("pause run");
     driver.see(room7::world_without_runs());
     driver.press("Enter");
-    assert_eq!(driver.model.place(), Place::Pools);
+    assert_eq!(driver.model.place(), KeyContext::Pools);
     assert!(
         driver.text().contains("is not possible any more"),
         "{}",
@@ -163,7 +163,7 @@ fn problems_and_history_open_what_their_line_is_about() {
     driver.press("Enter");
     assert_eq!(driver.model.target(), Some(about));
     driver.press("5 Enter");
-    assert_eq!(driver.model.place(), Place::Run);
+    assert_eq!(driver.model.place(), KeyContext::Run);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn the_menu_on_a_problem_is_about_what_the_problem_is_about() {
     let mut driver = Driver::new();
     driver.press("Tab j j");
     let about = driver.model.target();
-    assert_eq!(about, Some(Target::Server(room7::name("s17"))));
+    assert_eq!(about, Some(ProblemTarget::Server(room7::name("s17"))));
     driver.press("A");
     assert!(
         driver.text().contains("look at s17 now"),
@@ -254,7 +254,7 @@ fn k9s_opens_on_the_pool_that_is_meant_and_never_from_a_deck_that_only_reads() {
         let mut driver = Driver::on(model);
         driver.press(keys);
         driver.effects.iter().find_map(|effect| match effect {
-            Effect::Visit(pool) => Some(pool.to_string()),
+            Effect::LaunchTool(pool) => Some(pool.to_string()),
             _ => None,
         })
     };
@@ -289,7 +289,7 @@ fn the_wheel_moves_only_while_the_mouse_is_the_decks() {
 
 #[test]
 fn the_help_of_every_place_is_whole_on_the_narrowest_screen() {
-    for place in Place::ALL.into_iter().filter(|place| !place.is_text()) {
+    for place in KeyContext::ALL.into_iter().filter(|place| !place.is_text()) {
         let mut driver = Driver::new();
         driver
             .model
@@ -348,7 +348,7 @@ fn no_other_item_slides_under_a_cursor_whose_own_is_gone_and_keys_on_their_way_a
     driver.press("j Enter");
     assert_eq!(
         driver.model.place(),
-        Place::Resize,
+        KeyContext::Resize,
         "the first move goes to the top"
     );
 }
@@ -369,13 +369,13 @@ fn what_was_asked_from_a_menu_is_answered_beside_a_preview_and_not_in_it() {
     let mut driver = Driver::new();
     driver.plan = Some(room7::shrink());
     driver.press("A j j Enter y Esc j j R 7 2 Enter Tab");
-    assert_eq!(driver.model.place(), Place::Preview);
-    driver.say(Msg::Asked(Err("the store is full".to_owned())));
+    assert_eq!(driver.model.place(), KeyContext::Preview);
+    driver.say(Msg::Submitted(Err("the store is full".to_owned())));
     let text = driver.text();
     assert!(text.contains("the store is full"), "{text}");
     assert!(!text.contains("CHANGED since"), "{text}");
     driver.press("Esc");
-    assert_eq!(driver.model.place(), Place::Resize);
+    assert_eq!(driver.model.place(), KeyContext::Resize);
 }
 
 #[test]
@@ -391,7 +391,7 @@ fn a_captain_whose_word_is_from_the_future_is_not_believed_to_be_there() {
         )],
     );
     let snapshot = pooldeck::store::snapshot::Snapshot::read(&store).unwrap();
-    let world = pooldeck::deck::World::of(snapshot, room7::now());
+    let world = pooldeck::deck::FleetStatus::new(snapshot, room7::now());
     let text = Driver::on(room7::model_of(world, room7::PALETTE)).text();
     assert!(text.contains("NO CAPTAIN since"), "{text}");
 }

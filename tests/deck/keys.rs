@@ -1,4 +1,4 @@
-//! Whatever is pressed, wherever: nothing is asked, written or handed out that was not shown first.
+//! No key sequence submits or writes anything that was not displayed first.
 
 use std::cell::Cell;
 
@@ -6,54 +6,54 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     deck::{
         Effect, Model, Msg,
-        command::{Command, Place, TABLE},
-        menu::Does,
+        command::{UiCommand, KeyContext, TABLE},
+        menu::MenuAction,
         model::Screen,
-        question::End,
+        question::PromptResult,
         update::perform,
     },
-    fleet::{PlanId, inventory::offer::Lines},
-    store::record::What,
+    fleet::{PlanId, inventory::offer::EnableFile},
+    store::record::CommandKind,
 };
 use proptest::prelude::*;
 
 use crate::{driver::Driver, offer, room7};
 
 /// Every place, reached as a person reaches it.
-pub const PLACES: [(Place, &str); 21] = [
-    (Place::Pools, ""),
-    (Place::Pool, "Enter"),
-    (Place::Servers, "2 j"),
-    (Place::Server, "2 j Enter"),
-    (Place::Runs, "3"),
-    (Place::Run, "3 Enter"),
-    (Place::Log, "3 Enter l"),
-    (Place::Problems, "4"),
-    (Place::History, "5"),
-    (Place::Help, "?"),
-    (Place::Resize, "j j R 1 1 2"),
-    (Place::Create, "A j Enter d Enter 1 6"),
-    (Place::Preview, "j j R 1 1 2 Enter"),
-    (Place::Menu, "A"),
-    (Place::Palette, ":"),
-    (Place::Text, "2 /"),
-    (Place::Field, "j j A j j j Enter"),
-    (Place::Question, "j j A j j j Enter w e b Tab"),
-    (Place::Offer, "O"),
-    (Place::Lines, "j Space w"),
-    (Place::ToDo, "O A"),
+pub const PLACES: [(KeyContext, &str); 21] = [
+    (KeyContext::Pools, ""),
+    (KeyContext::Pool, "Enter"),
+    (KeyContext::Servers, "2 j"),
+    (KeyContext::Server, "2 j Enter"),
+    (KeyContext::Runs, "3"),
+    (KeyContext::Run, "3 Enter"),
+    (KeyContext::Log, "3 Enter l"),
+    (KeyContext::Problems, "4"),
+    (KeyContext::History, "5"),
+    (KeyContext::Help, "?"),
+    (KeyContext::Resize, "j j R 1 1 2"),
+    (KeyContext::Create, "A j Enter d Enter 1 6"),
+    (KeyContext::Preview, "j j R 1 1 2 Enter"),
+    (KeyContext::Menu, "A"),
+    (KeyContext::Palette, ":"),
+    (KeyContext::Text, "2 /"),
+    (KeyContext::Field, "j j A j j j Enter"),
+    (KeyContext::Question, "j j A j j j Enter w e b Tab"),
+    (KeyContext::Offer, "O"),
+    (KeyContext::Lines, "j Space w"),
+    (KeyContext::ToDo, "O A"),
 ];
 
 /// Somebody who is there.
-pub fn at(place: Place, way: &str, read_only: bool) -> Model {
+pub fn at(place: KeyContext, way: &str, read_only: bool) -> Model {
     let mut model = match place {
-        Place::Lines => offer::model(),
+        KeyContext::Lines => offer::model(),
         _ => room7::model(),
     };
     model.read_only = read_only;
     let mut driver = Driver::on(model);
     driver.press(way);
-    if place == Place::Lines {
+    if place == KeyContext::Lines {
         composed(&mut driver);
     }
     driver.wait(1000);
@@ -66,12 +66,12 @@ fn composed(driver: &mut Driver) {
     let names = driver.model.offer.ticked.clone();
     driver.say(Msg::Composed(
         names,
-        Ok(Box::new(Lines {
+        Ok(Box::new(EnableFile {
             file: "offer.yaml".into(),
             text: "all: {}".to_owned(),
-            before: None,
-            single: None,
-            left_alone: None,
+            previous: None,
+            single_file: None,
+            edited_file: None,
         })),
     ));
 }
@@ -87,19 +87,19 @@ fn keys() -> Vec<String> {
 
 /// What reaches the world, a file, or a cluster's administrator.
 fn reaches(effect: &Effect) -> bool {
-    matches!(effect, Effect::Ask(_) | Effect::Write(_) | Effect::Visit(_))
+    matches!(effect, Effect::Submit(_) | Effect::Write(_) | Effect::LaunchTool(_))
 }
 
 #[test]
 fn at_every_place_no_single_key_asks_or_writes_but_the_yes_to_what_is_shown() {
     assert!(
-        Place::ALL
+        KeyContext::ALL
             .iter()
             .all(|it| PLACES.iter().any(|(place, _)| place == it))
     );
     let visit = TABLE
         .iter()
-        .find(|it| it.command == Command::Visit)
+        .find(|it| it.command == UiCommand::Visit)
         .unwrap();
     for (place, way) in PLACES {
         let model = at(place, way, false);
@@ -108,7 +108,7 @@ fn at_every_place_no_single_key_asks_or_writes_but_the_yes_to_what_is_shown() {
             driver.say(Msg::Key(room7::key_of(&key)));
             let reached = driver.effects.iter().any(reaches);
             let may = match (place, key.as_str()) {
-                (Place::Preview | Place::Question | Place::Lines, "Y") | (Place::Lines, "y") => {
+                (KeyContext::Preview | KeyContext::Question | KeyContext::Lines, "Y") | (KeyContext::Lines, "y") => {
                     true
                 }
                 (place, "o") => visit.on.contains(&place),
@@ -160,18 +160,18 @@ impl Sight {
     /// True when that is what was on the screen, long enough to be read.
     fn was_shown(&self, before: &Model, effect: &Effect) -> bool {
         let asked = match effect {
-            Effect::Visit(pool) => return before.world.pool(pool).is_some(),
+            Effect::LaunchTool(pool) => return before.status.pool(pool).is_some(),
             Effect::Write(offered) => {
                 let Screen::Lines(draft) = before.screen() else {
                     return false;
                 };
                 return matches!(&draft.lines, Some(Ok(lines)) if **lines == *offered.lines());
             }
-            Effect::Ask(asked) => asked.what(),
+            Effect::Submit(asked) => asked.what(),
             _ => return true,
         };
         match (before.screen(), asked) {
-            (Screen::Preview(it), What::Confirm { plan, typed }) => {
+            (Screen::Preview(it), CommandKind::Confirm { plan, typed }) => {
                 let read = SignedDuration::from_millis(400);
                 let shown = self.0.as_ref();
                 it.stale.is_empty()
@@ -182,11 +182,11 @@ impl Sight {
             }
             (Screen::Menu(menu), what) => {
                 let chosen = menu.chosen().map(|item| &item.does);
-                menu.armed && chosen == Some(&Does::Ask(what.clone()))
+                menu.armed && chosen == Some(&MenuAction::Ask(what.clone()))
             }
             (Screen::Question(it), what) => {
                 let end = it.end(before.now, &before.zone);
-                it.field().is_none() && end == Ok(End::Ask(what.clone()))
+                it.field().is_none() && end == Ok(PromptResult::Ask(what.clone()))
             }
             _ => false,
         }
@@ -239,7 +239,7 @@ fn whatever_is_pressed_each_ask_is_the_plan_the_item_or_the_words_that_were_show
                 driver.say(Msg::Key(room7::key_of(key)));
                 sight.look(&driver.model);
                 for effect in driver.effects.iter().skip(done).filter(|it| reaches(it)) {
-                    asks.set(asks.get() + usize::from(!matches!(effect, Effect::Visit(_))));
+                    asks.set(asks.get() + usize::from(!matches!(effect, Effect::LaunchTool(_))));
                     prop_assert!(sight.was_shown(&before, effect) , "{} in {}: {:?}", key, way, effect);
                 }
                 // The next one is no answer to the last.

@@ -1,4 +1,4 @@
-//! Ends of the deck after which nothing of it is left to tidy up.
+//! The terminal is restored when the dashboard is killed.
 
 use std::{
     process::Command,

@@ -1,11 +1,11 @@
-//! What is known, how old it is, and what nobody can know now: on every screen that says something of it.
+//! Display of stale and unknown data.
 
 use pooldeck::{
-    deck::{Model, Msg, World, world::Four},
-    fleet::{Trouble, TroubleKind},
+    deck::{Model, Msg, FleetStatus, world::ResourceTotals},
+    fleet::{ConnectError, ConnectErrorKind},
     store::{
-        captain::{GatewaySeen, Storm},
-        said::Said,
+        captain::{GatewayStatus, SuspectedPartition},
+        said::AuditEntry,
         snapshot::Snapshot,
     },
 };
@@ -25,27 +25,27 @@ fn in_a_storm() -> Model {
             .observed
             .servers
             .get_mut(&name(&format!("s{n:02}")));
-        seen.unwrap().trouble = Some(Trouble {
-            kind: TroubleKind::Unreachable,
+        seen.unwrap().error = Some(ConnectError {
+            kind: ConnectErrorKind::Unreachable,
             text: "no answer within 5 s\nhint: is it on?".to_owned(),
             since: ago(120),
         });
     }
     let web = snapshot.observed.pools.get_mut("lab").unwrap();
-    web.trouble = Some("no way to s19".to_owned());
+    web.error = Some("no way to s19".to_owned());
     let captain = snapshot.captain.as_mut().unwrap();
-    let why = "this host's gateway 10.7.0.1 is silent: look at this host's own network first";
-    captain.holds_back = Some(why.to_owned());
-    captain.storm = Some(Storm {
+    let reason = "this host's gateway 10.7.0.1 is silent: look at this host's own network first";
+    captain.blocked_reason = Some(reason.to_owned());
+    captain.partition = Some(SuspectedPartition {
         since: ago(180),
-        why: why.to_owned(),
+        reason: reason.to_owned(),
     });
-    captain.gateway = Some(GatewaySeen {
+    captain.gateway = Some(GatewayStatus {
         address: "10.7.0.1".parse().unwrap(),
-        tried: ago(3),
-        seen: Some(ago(120)),
+        last_attempt: ago(3),
+        last_seen: Some(ago(120)),
     });
-    room7::model_of(World::of(snapshot, room7::now()), room7::PALETTE)
+    room7::model_of(FleetStatus::new(snapshot, room7::now()), room7::PALETTE)
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn read_only_stands_first_on_every_screen_at_every_size_with_or_without_a_captai
         (gone, "NO CAPTAIN since"),
     ] {
         for keys in ["", "2", "2 Enter", "3 Enter", "4", "5", "?", "O", "Enter"] {
-            let world = World::of(snapshot.clone(), room7::now());
+            let world = FleetStatus::new(snapshot.clone(), room7::now());
             let mut model = room7::model_of(world, room7::PALETTE);
             model.read_only = true;
             let mut driver = Driver::on(model);
@@ -103,7 +103,7 @@ fn read_only_stands_first_on_every_screen_at_every_size_with_or_without_a_captai
 #[test]
 fn a_store_that_cannot_be_read_is_an_alarm_until_it_can() {
     let mut driver = Driver::new();
-    driver.say(Msg::StoreTrouble("the disk is gone".to_owned()));
+    driver.say(Msg::StoreError("the disk is gone".to_owned()));
     for keys in ["", "2", "3 Enter"] {
         driver.press(keys);
         for (width, height) in SIZES {
@@ -121,8 +121,8 @@ fn a_store_that_cannot_be_read_is_an_alarm_until_it_can() {
 fn seen_last(seconds: i64) -> Model {
     let mut snapshot = room7::world().snapshot;
     let seen = snapshot.observed.servers.get_mut("s20").unwrap();
-    seen.seen = Some(ago(seconds));
-    room7::model_of(World::of(snapshot, room7::now()), room7::PALETTE)
+    seen.last_seen = Some(ago(seconds));
+    room7::model_of(FleetStatus::new(snapshot, room7::now()), room7::PALETTE)
 }
 
 /// LOAD and USED of s20 with their looks, and the whole line.
@@ -185,7 +185,7 @@ fn a_servers_node_is_a_fact_of_its_own() {
     let node = |change: Change| {
         let mut snapshot = room7::world().snapshot;
         change(&mut snapshot);
-        let world = World::of(snapshot, room7::now());
+        let world = FleetStatus::new(snapshot, room7::now());
         let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
         driver.press("2 / s 0 4 Enter Enter");
         let text = driver.text_at(132, 43);
@@ -218,7 +218,7 @@ fn a_servers_node_is_a_fact_of_its_own() {
         (
             |it| {
                 let pool = it.observed.pools.get_mut("web").unwrap();
-                pool.trouble = Some("no way".to_owned());
+                pool.error = Some("no way".to_owned());
             },
             "? was Ready",
         ),
@@ -238,24 +238,24 @@ fn a_server_whose_pool_does_not_answer_is_not_called_well() {
     let state = |change: fn(&mut Snapshot)| {
         let mut snapshot = room7::world().snapshot;
         change(&mut snapshot);
-        let world = World::of(snapshot, room7::now());
+        let world = FleetStatus::new(snapshot, room7::now());
         let row = world.servers.iter().find(|it| it.name.as_str() == "s04");
-        row.unwrap().state.clone()
+        row.unwrap().condition.clone()
     };
     assert_eq!(state(|_| ()), "ok");
     let silent = |it: &mut Snapshot| {
-        it.observed.pools.get_mut("web").unwrap().trouble = Some("no way".to_owned());
+        it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
     };
     assert_eq!(state(silent), "no API");
     // What its node said last is no more known than that it was well.
     let cordoned = |it: &mut Snapshot| {
         of_s04(it).cordoned = true;
-        it.observed.pools.get_mut("web").unwrap().trouble = Some("no way".to_owned());
+        it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
     };
     assert_eq!(state(cordoned), "no API");
 }
 
-fn of_s04(snapshot: &mut Snapshot) -> &mut pooldeck::fleet::NodeSeen {
+fn of_s04(snapshot: &mut Snapshot) -> &mut pooldeck::fleet::NodeStatus {
     let pool = snapshot.observed.pools.get_mut("web").unwrap();
     pool.nodes.get_mut("s04").unwrap()
 }
@@ -268,7 +268,7 @@ fn colour(used: u64, requested: u64, column: &str) -> Color {
         .iter_mut()
         .find(|it| it.name.as_str() == "web")
         .unwrap();
-    let Four { max, .. } = web.memory;
+    let ResourceTotals { allocatable: max, .. } = web.memory;
     let part = |percent: u64| {
         max.map(|mut it| {
             // Rounded up, so that it is no hair below.
@@ -276,7 +276,7 @@ fn colour(used: u64, requested: u64, column: &str) -> Color {
             it
         })
     };
-    (web.memory.used, web.memory.req) = (part(used), part(requested));
+    (web.memory.used, web.memory.requested) = (part(used), part(requested));
     let driver = Driver::on(room7::model_of(world, room7::PALETTE));
     let text = driver.text_at(132, 43);
     let lines: Vec<&str> = text.lines().collect();
@@ -326,14 +326,14 @@ fn the_trend_stands_there_from_110_columns_on() {
 fn what_people_did_stands_among_what_runs_did() {
     let mut snapshot = room7::world().snapshot;
     let refused = "run 7 has ended\nhint: `pooldeck run list`";
-    for (name, seconds, what, why) in [
+    for (name, seconds, what, reason) in [
         ("1", 600, "protect lab", None),
         ("2", 60, "pause run 7", Some(refused)),
     ] {
-        let it = Said::new("op2@jump1", ago(seconds), what.to_owned(), why);
-        snapshot.said.insert(name.to_owned(), it);
+        let it = AuditEntry::new("op2@jump1", ago(seconds), what.to_owned(), reason);
+        snapshot.audit_log.insert(name.to_owned(), it);
     }
-    let world = World::of(snapshot, room7::now());
+    let world = FleetStatus::new(snapshot, room7::now());
     let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
     driver.press("5");
     insta::assert_snapshot!("acts_80x24", driver.text());

@@ -1,8 +1,8 @@
-//! The planner's answers that come late: to whoever asked, also when another screen stands over it by then.
+//! Planner results that arrive after the screen changed.
 
 use std::collections::BTreeSet;
 
-use pooldeck::deck::{command::Place, model::Screen};
+use pooldeck::deck::{command::KeyContext, model::Screen};
 
 use crate::{driver::Driver, room7};
 
@@ -45,7 +45,7 @@ fn what_got_worse_while_the_help_was_read_is_said_afterwards_and_is_looked_at_ag
 #[test]
 fn a_suggestion_that_comes_while_the_preview_is_open_is_in_the_dialog_afterwards() {
     let mut driver = unanswered("j j R", "7 2 Enter");
-    assert_eq!(driver.model.place(), Place::Preview);
+    assert_eq!(driver.model.place(), KeyContext::Preview);
     driver.answer();
     driver.press("Esc");
     let Screen::Form(form) = driver.model.screen() else {
@@ -67,8 +67,8 @@ fn a_suggestion_for_a_number_that_was_taken_away_again_is_not_taken() {
 #[test]
 fn a_refusal_that_comes_while_the_help_is_read_stands_in_the_preview_afterwards() {
     let mut driver = unanswered("j j R 1 1 2 Enter Y ?", "");
-    let why = "the store is full\nhint: free some space";
-    driver.say(pooldeck::deck::Msg::Asked(Err(why.to_owned())));
+    let reason = "the store is full\nhint: free some space";
+    driver.say(pooldeck::deck::Msg::Submitted(Err(reason.to_owned())));
     driver.press("Esc");
     assert!(
         driver.text().contains("the store is full"),

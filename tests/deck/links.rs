@@ -1,4 +1,4 @@
-//! Bad links and long nights: a reader that stalls, a bomb of text, a fault in the work, a login that ends in a run.
+//! Stalled terminals, oversized input, panics and lost sessions.
 
 use std::{
     fs,
@@ -9,8 +9,8 @@ use std::{
 };
 
 use pooldeck::{
-    deck::World,
-    store::{snapshot::Snapshot, sqlite::Sqlite},
+    deck::FleetStatus,
+    store::{snapshot::Snapshot, sqlite::SqliteStore},
 };
 use portable_pty::CommandBuilder;
 
@@ -178,7 +178,7 @@ fn the_first_picture_waits_for_no_captain_and_says_that_one_is_started() {
         !text.contains("NO CAPTAIN") && !text.contains("starting"),
         "{text}"
     );
-    let store = Sqlite::open_read_only(&folder.path().join("room.db")).unwrap();
+    let store = SqliteStore::open_read_only(&folder.path().join("room.db")).unwrap();
     let captain = Snapshot::read(&store).unwrap().captain.unwrap();
     let told = Command::new("kill").arg(captain.pid.to_string()).status();
     assert!(told.unwrap().success());
@@ -187,13 +187,13 @@ fn the_first_picture_waits_for_no_captain_and_says_that_one_is_started() {
 #[test]
 fn a_captain_that_was_started_and_then_fell_silent_is_none_and_not_one_that_still_starts() {
     let mut driver = Driver::new();
-    let spoke = driver.model.world.snapshot.clone();
+    let spoke = driver.model.status.snapshot.clone();
     let mut silent = spoke.clone();
     silent.captain = None;
-    driver.model.summoned = Some(driver.model.now);
-    driver.see(World::of(silent, driver.model.now));
+    driver.model.autostarted = Some(driver.model.now);
+    driver.see(FleetStatus::new(silent, driver.model.now));
     assert!(driver.text().contains("starting a captain"));
-    driver.see(World::of(spoke, driver.model.now));
+    driver.see(FleetStatus::new(spoke, driver.model.now));
     driver.wait(11_000);
     assert!(
         driver.text().contains("NO CAPTAIN since"),

@@ -1,11 +1,11 @@
-//! What a person does to a list: filter it, sort it, hold it, mark a part of it.
+//! Filtering, sorting and marking lists.
 
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    deck::{Theme, command::Place, model::Screen, world::ServerRow},
+    deck::{Theme, command::KeyContext, model::Screen, world::ServerRow},
     fleet::ServerName,
-    store::record::Line,
+    store::record::OutputLine,
 };
 
 use crate::{driver::Driver, room7};
@@ -23,7 +23,7 @@ fn on_every_list_a_filter_shows_what_holds_its_text_and_how_many_of_how_many() {
         driver.press(list);
         driver.press("/");
         driver.type_text(text);
-        assert_eq!(driver.model.place(), Place::Text);
+        assert_eq!(driver.model.place(), KeyContext::Text);
         driver.press("Enter");
         let part = driver.text_at(132, 60);
         let said = format!("(filter: {text})");
@@ -55,7 +55,7 @@ fn what_is_opened_from_a_filtered_list_is_what_the_cursor_stands_on() {
     driver.press("1");
     assert_eq!(
         driver.model.problem_keys().len(),
-        driver.model.world.problems.len()
+        driver.model.status.problems.len()
     );
 }
 
@@ -88,7 +88,7 @@ fn a_log_shows_every_line_whole_and_the_one_under_the_cursor_always() {
     driver.press("3 Enter l");
     let printed = driver.model.printed.as_mut().unwrap();
     let last = printed.2.last().unwrap().clone();
-    let long = |n: usize| Line {
+    let long = |n: usize| OutputLine {
         text: format!("first{n} {}last{n}", "and so on ".repeat(n)),
         ..last.clone()
     };
@@ -122,13 +122,13 @@ fn each_order_puts_the_most_first() {
     let mut values = |of: fn(&ServerRow) -> f64| {
         driver.press("s");
         let rows = shown(&driver).into_iter();
-        let rows = rows.map(|name| of(driver.model.world.server(&name).unwrap()));
+        let rows = rows.map(|name| of(driver.model.status.server(&name).unwrap()));
         rows.collect::<Vec<f64>>()
     };
     for (what, of) in [
         (
             "state",
-            (|row| f64::from(row.light as u8)) as fn(&ServerRow) -> f64,
+            (|row| f64::from(row.health as u8)) as fn(&ServerRow) -> f64,
         ),
         ("cpus", |row| row.capacity.unwrap_or_default().cores.into()),
         ("memory", |row| {
@@ -202,10 +202,10 @@ fn rows_that_are_held_stay_until_they_are_let_go() {
 fn the_next_set_of_colours_is_a_key_away_and_says_its_name() {
     let mut driver = Driver::new();
     driver.press("t");
-    assert_eq!(driver.model.look.theme, Theme::LIGHT);
+    assert_eq!(driver.model.appearance.theme, Theme::LIGHT);
     assert!(driver.text().contains("--theme light"), "{}", driver.text());
     driver.press("t t t t");
-    assert_eq!(driver.model.look.theme, Theme::PALETTE);
+    assert_eq!(driver.model.appearance.theme, Theme::PALETTE);
 }
 
 #[test]
@@ -268,8 +268,8 @@ fn a_menu_names_every_server_that_it_is_about_and_whose_they_are() {
 fn letters_behind_a_slash_are_text_also_where_no_list_is_filtered() {
     let mut driver = Driver::new();
     driver.press("/");
-    assert_eq!(driver.model.place(), Place::Palette);
+    assert_eq!(driver.model.place(), KeyContext::Palette);
     driver.press("b a t c h Enter");
-    assert_eq!(driver.model.place(), Place::Pool, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Pool, "{}", driver.text());
     assert!(driver.text().contains("batch"), "{}", driver.text());
 }

@@ -1,4 +1,4 @@
-//! The deck, from messages to bytes: what it shows, what it asks, what it writes to a terminal.
+//! Tests of the dashboard.
 #![expect(
     clippy::unwrap_used,
     reason = "a fixture that is wrong should stop every test"

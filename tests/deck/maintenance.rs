@@ -1,11 +1,11 @@
-//! Servers that people work on: how they stand on the screens, and how one gets there and back.
+//! Starting, displaying and ending server maintenance.
 
 use jiff::SignedDuration;
 use pooldeck::{
-    deck::{Model, World, command::Place, world::Light},
+    deck::{Model, FleetStatus, command::KeyContext, world::Health},
     fleet::{Maintenance, Note, RunId, ServerName},
     plan::Request,
-    store::{note::Say, record::What, snapshot::Snapshot},
+    store::{note::MetadataUpdate, record::CommandKind, snapshot::Snapshot},
 };
 
 use crate::{driver::Driver, question::choose, room7};
@@ -16,7 +16,7 @@ fn until(minutes: i64) -> Maintenance {
             by: "ops1@jump1".to_owned(),
             at: room7::ago(60),
             until: room7::now() + SignedDuration::from_mins(minutes),
-            why: "a new disk".to_owned(),
+            reason: "a new disk".to_owned(),
         },
         run: None,
     }
@@ -29,13 +29,13 @@ fn spare() -> ServerName {
 /// The room in which people work on s23.
 fn room(minutes: i64) -> Snapshot {
     let mut snapshot = room7::world().snapshot;
-    snapshot.fleet.maintained.insert(spare(), until(minutes));
+    snapshot.fleet.maintenance_windows.insert(spare(), until(minutes));
     snapshot
 }
 
 /// Its deck.
 pub fn maintained() -> Model {
-    room7::model_of(World::of(room(349), room7::now()), room7::PALETTE)
+    room7::model_of(FleetStatus::new(room(349), room7::now()), room7::PALETTE)
 }
 
 const TO_SPARE: &str = "2 / s 2 3 Enter";
@@ -48,24 +48,24 @@ fn a_spare_server_is_put_aside_with_a_time_and_a_reason() {
     driver.type_text("2h");
     driver.press("Tab d i s k Tab Y");
     let said = driver.asked[0].what().clone();
-    let What::Say(Say::Maintain { server, until, why }) = said else {
+    let CommandKind::UpdateMetadata(MetadataUpdate::Maintain { server, until, reason }) = said else {
         panic!("{said:?}");
     };
     let hours = until.duration_since(driver.model.now);
-    assert_eq!((server, why.as_str()), (spare(), "disk"));
+    assert_eq!((server, reason.as_str()), (spare(), "disk"));
     assert_eq!(hours, SignedDuration::from_hours(2));
 }
 
 #[test]
 fn what_is_put_aside_counts_as_neither_spare_nor_wrong_and_cannot_be_taken() {
     let before = room7::world();
-    let world = World::of(room(60), room7::now());
+    let world = FleetStatus::new(room(60), room7::now());
     assert_eq!(world.spare.0, before.spare.0 - 1);
     assert_eq!(world.problems, before.problems);
     let mut driver = Driver::on(maintained());
     driver.press(TO_SPARE);
     driver.press("R");
-    assert_eq!(driver.model.place(), Place::Servers);
+    assert_eq!(driver.model.place(), KeyContext::Servers);
     let text = driver.text_at(132, 43);
     assert!(
         text.contains("s23 cannot be taken: maintenance until"),
@@ -84,11 +84,11 @@ fn its_end_wants_a_y_and_its_time_can_be_prolonged() {
     );
     assert!(driver.asked.is_empty());
     driver.press("y");
-    let end = What::Say(Say::EndMaintenance(spare()));
+    let end = CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(spare()));
     assert_eq!(driver.asked[0].what(), &end);
     let mut driver = Driver::on(maintained());
     choose(&mut driver, TO_SPARE, "prolong maintenance of s23 …");
-    assert_eq!(driver.model.place(), Place::Field);
+    assert_eq!(driver.model.place(), KeyContext::Field);
 }
 
 /// A worker of web.
@@ -105,16 +105,16 @@ fn to(server: &ServerName) -> String {
 }
 
 /// The room in which run 11 has emptied a worker of web.
-fn aside(minutes: i64) -> World {
+fn aside(minutes: i64) -> FleetStatus {
     let mut snapshot = room7::world().snapshot;
     let record = Maintenance {
         run: Some(RunId(11)),
         ..until(minutes)
     };
-    snapshot.fleet.maintained.insert(worker(), record);
+    snapshot.fleet.maintenance_windows.insert(worker(), record);
     let nodes = &mut snapshot.observed.pools.get_mut("web").unwrap().nodes;
     nodes.get_mut(worker().as_str()).unwrap().cordoned = true;
-    World::of(snapshot, room7::now())
+    FleetStatus::new(snapshot, room7::now())
 }
 
 /// The preview of a worker's maintenance.
@@ -132,21 +132,21 @@ fn a_worker_is_emptied_only_after_its_preview_and_enter_never_confirms() {
     driver.press("2 h Tab d i s k Tab");
     assert!(driver.text().contains("Preview"), "{}", driver.text());
     driver.press("Enter");
-    assert_eq!(driver.model.place(), Place::Text, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Text, "{}", driver.text());
     assert!(driver.asked.is_empty());
     // The pool is protected: its name is typed.
     driver.press("Y");
     assert!(driver.asked.is_empty(), "a key press emptied a server");
     driver.press("w e b Y");
-    let What::Confirm { plan, typed } = driver.asked[0].what() else {
+    let CommandKind::Confirm { plan, typed } = driver.asked[0].what() else {
         panic!("{:?}", driver.asked);
     };
-    assert_eq!(plan.request.set_aside(), Some(&server));
+    assert_eq!(plan.request.maintenance_target(), Some(&server));
     assert_eq!(typed.as_deref(), Some("web"));
     let Request::Maintain(wish) = &plan.request else {
         panic!("{:?}", plan.request);
     };
-    assert_eq!(wish.why, "disk");
+    assert_eq!(wish.reason, "disk");
 }
 
 #[test]
@@ -154,18 +154,18 @@ fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview(
     let world = aside(60);
     let row = world.server(&worker()).unwrap();
     assert_eq!(
-        (row.light, row.state.as_str()),
-        (Light::Maintenance, "maintenance")
+        (row.health, row.condition.as_str()),
+        (Health::Maintenance, "maintenance")
     );
     assert_eq!(world.pool(&"web".parse().unwrap()).unwrap().state, "ok");
     let before = room7::world();
     assert_eq!(world.problems, before.problems);
-    let max = |world: &World| {
+    let max = |world: &FleetStatus| {
         let row = world.pool(&"web".parse().unwrap()).unwrap();
-        row.cpus.max.unwrap().value
+        row.cpus.allocatable.unwrap().value
     };
     assert!(max(&world) < max(&before), "max counts what takes no pods");
-    let used = |world: &World| {
+    let used = |world: &FleetStatus| {
         let row = world.pool(&"web".parse().unwrap()).unwrap();
         row.cpus.used.unwrap().value
     };
@@ -177,9 +177,9 @@ fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview(
     let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
     let label = format!("return {} to web …", worker());
     choose(&mut driver, &to(&worker()), &label);
-    assert_eq!(driver.model.place(), Place::Preview, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Preview, "{}", driver.text());
     driver.press("Y");
-    let What::Confirm { plan, typed: None } = driver.asked[0].what() else {
+    let CommandKind::Confirm { plan, typed: None } = driver.asked[0].what() else {
         panic!("{} {:?}", driver.text(), driver.asked);
     };
     assert!(matches!(plan.request, Request::Return(_)));
@@ -191,7 +191,7 @@ fn a_maintenance_that_is_over_is_a_problem_that_names_the_command() {
     let id = format!("{}/maintenance-over", worker()).parse().unwrap();
     let problem = world.problem(&id).unwrap();
     let command = format!("`pooldeck server return {}`", worker());
-    assert!(problem.todo.contains(&command), "{}", problem.todo);
+    assert!(problem.hint.contains(&command), "{}", problem.hint);
     assert_eq!(problem.since, Some(until(-1).note.until));
 }
 
@@ -199,11 +199,11 @@ fn a_maintenance_that_is_over_is_a_problem_that_names_the_command() {
 fn a_server_that_was_just_given_back_is_not_called_cordoned_on_old_news() {
     let state = |left: Option<i64>| {
         let mut snapshot = aside(60).snapshot;
-        snapshot.fleet.maintained.clear();
+        snapshot.fleet.maintenance_windows.clear();
         let left = left.map(|seconds| (worker(), room7::ago(seconds)));
-        snapshot.fleet.left.extend(left);
-        let world = World::of(snapshot, room7::now());
-        world.server(&worker()).unwrap().state.clone()
+        snapshot.fleet.released_at.extend(left);
+        let world = FleetStatus::new(snapshot, room7::now());
+        world.server(&worker()).unwrap().condition.clone()
     };
     assert_eq!(state(None), "cordoned");
     assert_eq!(state(Some(300)), "cordoned");
@@ -225,7 +225,7 @@ fn the_palette_finds_the_maintenance_of_every_server_from_wherever_it_is_opened(
     driver.press(":");
     driver.type_text("maint s23");
     driver.press("Enter");
-    assert_eq!(driver.model.place(), Place::Field, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
     assert!(driver.text().contains("s23"), "{}", driver.text());
     let mut driver = Driver::on(maintained());
     driver.press(":");
@@ -247,7 +247,7 @@ fn a_deck_that_only_reads_shows_the_preview_and_asks_for_nothing() {
     model.read_only = true;
     let mut driver = Driver::on(model);
     driver.press(TO_PREVIEW);
-    assert_eq!(driver.model.place(), Place::Preview, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Preview, "{}", driver.text());
     driver.press("Tab w e b Y Esc Y");
     assert!(driver.asked.is_empty());
 }

@@ -1,4 +1,4 @@
-//! A line of 64 kbit/s and 300 ms, as a person has it on a train.
+//! Responsiveness at 64 kbit/s with 300 ms latency.
 
 use std::{
     thread,

@@ -1,8 +1,8 @@
-//! The same number is the same on every screen: read off what is drawn, compared with what is drawn elsewhere.
+//! Numbers agree across screens.
 
 use std::collections::BTreeMap;
 
-use pooldeck::deck::World;
+use pooldeck::deck::FleetStatus;
 
 use crate::{driver::Driver, room7};
 
@@ -261,7 +261,7 @@ fn spare_and_not_usable_are_the_same_two_counts_everywhere() {
         .servers
         .retain(|name, _| ["s17", "s18", "s23"].contains(&name.as_str()));
     let mut driver = Driver::new();
-    driver.see(World::of(snapshot, room7::now()));
+    driver.see(FleetStatus::new(snapshot, room7::now()));
     let first = lines(&driver);
     let said = first
         .iter()

@@ -1,17 +1,17 @@
-//! The first hour: which servers may be used, asked before anything is touched, answered with lines beside the inventory.
+//! Enabling servers from the dashboard.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use pooldeck::{
     deck::{
-        Effect, Model, Msg, World,
-        command::{Place, TABLE},
+        Effect, Model, Msg, FleetStatus,
+        command::{KeyContext, TABLE},
         model::Screen,
         update::perform,
-        world::May,
+        world::Readiness,
     },
-    fleet::{ServerName, ServerSeen, Standing, Trouble, TroubleKind, inventory, standing},
-    store::{memory::Memory, record::key, snapshot::Snapshot},
+    fleet::{ServerName, ServerStatus, ServerState, ConnectError, ConnectErrorKind, inventory, server_state},
+    store::{memory::MemoryStore, record::key, snapshot::Snapshot},
 };
 use proptest::prelude::*;
 
@@ -22,16 +22,16 @@ use crate::{
 };
 
 /// The room as it was before anybody offered anything: seen, and with all that a room has on it.
-pub fn world() -> World {
-    World::of(Snapshot::read(&store("inventory")).unwrap(), room7::now())
+pub fn world() -> FleetStatus {
+    FleetStatus::new(Snapshot::read(&store("inventory")).unwrap(), room7::now())
 }
 
 /// A store in which nobody offered anything, of the inventory there.
-pub fn store(place: &str) -> Memory {
+pub fn store(place: &str) -> MemoryStore {
     let store = room7::empty();
     room7::list(&store, false);
-    let mut listed = Snapshot::read(&store).unwrap().listed;
-    place.clone_into(&mut listed.place);
+    let mut listed = Snapshot::read(&store).unwrap().inventory;
+    place.clone_into(&mut listed.path);
     room7::write(&store, [(key::INVENTORY.to_owned(), listed)]);
     store
 }
@@ -50,7 +50,7 @@ fn it_opens_by_itself_where_nothing_is_offered_and_nothing_was_made() {
     assert!(matches!(model().screen(), Screen::Offer));
     assert!(matches!(room7::model().screen(), Screen::Pools));
     // The inventory may be read only after the deck was opened.
-    let nothing = World::of(Snapshot::read(&room7::empty()).unwrap(), room7::now());
+    let nothing = FleetStatus::new(Snapshot::read(&room7::empty()).unwrap(), room7::now());
     let mut late = Driver::on(room7::model_of(nothing, room7::PALETTE));
     assert!(matches!(late.model.screen(), Screen::Pools));
     late.see(world());
@@ -66,14 +66,14 @@ fn it_opens_by_itself_where_nothing_is_offered_and_nothing_was_made() {
 fn every_server_is_listed_at_once_with_its_reason_when_the_network_is_down() {
     let mut snapshot = world().snapshot;
     for (name, seen) in &mut snapshot.observed.servers {
-        *seen = ServerSeen {
-            tried: Some(room7::ago(5)),
-            trouble: Some(Trouble {
-                kind: TroubleKind::Unreachable,
+        *seen = ServerStatus {
+            last_attempt: Some(room7::ago(5)),
+            error: Some(ConnectError {
+                kind: ConnectErrorKind::Unreachable,
                 text: format!("`{name}` cannot be reached: No route to host\nhint: look"),
                 since: room7::ago(5),
             }),
-            ..ServerSeen::default()
+            ..ServerStatus::default()
         };
     }
     snapshot
@@ -81,7 +81,7 @@ fn every_server_is_listed_at_once_with_its_reason_when_the_network_is_down() {
         .servers
         .retain(|name, _| name.as_str() != "s02");
     let mut driver = Driver::on(room7::model_of(
-        World::of(snapshot, room7::now()),
+        FleetStatus::new(snapshot, room7::now()),
         room7::PALETTE,
     ));
     assert_eq!(driver.model.offer.rows.len(), 60);
@@ -139,8 +139,8 @@ fn what_is_found_on_a_server_that_is_not_offered_makes_it_no_candidate() {
     let world = world();
     let now = room7::now();
     for (name, seen) in &world.snapshot.observed.servers {
-        let it = standing(&world.snapshot.fleet, Some(seen), name, now);
-        assert_eq!(it, Standing::NotOffered, "{name}");
+        let it = server_state(&world.snapshot.fleet, Some(seen), name, now);
+        assert_eq!(it, ServerState::Disabled, "{name}");
     }
     assert_eq!(world.spares().count(), 0);
 }
@@ -158,7 +158,7 @@ fn a_tick_stays_on_its_name_and_goes_when_something_is_found_there() {
         .get_mut(&room7::name("s01"))
         .unwrap();
     seen.facts.as_mut().unwrap().listeners = vec!["tcp 5432 postgres".to_owned()];
-    driver.see(World::of(snapshot, room7::now()));
+    driver.see(FleetStatus::new(snapshot, room7::now()));
     let after = &driver.model.offer.ticked;
     let gone: Vec<&ServerName> = before.difference(after).collect();
     assert_eq!(gone, [&room7::name("s01")]);
@@ -180,7 +180,7 @@ fn on_disk() -> (tempfile::TempDir, Driver) {
     )
     .unwrap();
     let mut world = world();
-    world.snapshot.listed.place = folder.path().display().to_string();
+    world.snapshot.inventory.path = folder.path().display().to_string();
     (folder, Driver::on(room7::model_of(world, room7::PALETTE)))
 }
 
@@ -188,8 +188,8 @@ fn compose(driver: &mut Driver) -> Option<BTreeSet<ServerName>> {
     let Some(Effect::Compose(names)) = driver.effects.last().cloned() else {
         return None;
     };
-    let place = driver.model.world.snapshot.listed.place.clone();
-    let lines = inventory::offer::compose(place.as_ref(), &names).map(Box::new);
+    let place = driver.model.status.snapshot.inventory.path.clone();
+    let lines = inventory::offer::generate(place.as_ref(), &names).map(Box::new);
     driver.say(Msg::Composed(names.clone(), lines));
     Some(names)
 }
@@ -236,7 +236,7 @@ fn on_a_terminal_the_question_is_there_at_once_and_its_lines_reach_the_disk() {
     pty.press("y");
     pty.until("Written to");
     let offered = inventory::read(folder.path()).unwrap();
-    let offered: Vec<_> = offered.servers.values().filter(|it| it.offered).collect();
+    let offered: Vec<_> = offered.servers.values().filter(|it| it.enabled).collect();
     assert_eq!(offered.len(), 1);
     assert_eq!(offered[0].name, room7::name("s01"));
     pty.press("\x03");
@@ -256,7 +256,7 @@ fn read_only_writes_no_lines_by_any_command() {
         driver.model.read_only = true;
         driver.press("* w");
         compose(&mut driver);
-        let effects = perform(&mut driver.model, Place::Lines, entry.command);
+        let effects = perform(&mut driver.model, KeyContext::Lines, entry.command);
         let write = effects.iter().any(|it| matches!(it, Effect::Write(_)));
         assert!(!write, "{}", entry.name);
         driver.press("y Y Enter y");
@@ -280,7 +280,7 @@ proptest! {
             if let Effect::Write(offered) = effect {
                 for name in offered.names() {
                     let row = driver.model.offer.row(name).unwrap();
-                    prop_assert_eq!(row.may, May::Offer, "{}", name);
+                    prop_assert_eq!(row.readiness, Readiness::Ready, "{}", name);
                 }
             }
         }

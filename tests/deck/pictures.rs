@@ -1,5 +1,4 @@
-//! The README's pictures are screens of the room, drawn by the deck itself: they cannot show what is not so.
-//! `POOLDECK_PICTURES=write cargo test --test deck pictures` writes them anew.
+//! Checks the documentation's screenshots. `POOLDECK_PICTURES=write` regenerates them.
 
 use std::fmt::Write;
 

@@ -1,11 +1,11 @@
-//! What somebody who sees the deck for the first time must not have to guess.
+//! Labels and explanations that a first-time user needs.
 
 use jiff::SignedDuration;
 use pooldeck::{
-    deck::{Effect, Msg, World, model::Screen},
+    deck::{Effect, Msg, FleetStatus, model::Screen},
     fleet::{Bytes, Epoch, Maintenance, Note, RunId},
     plan::StepId,
-    run::{Event, Fact},
+    run::{Event, EventKind},
 };
 
 use crate::{driver::Driver, room7};
@@ -14,7 +14,7 @@ fn on(change: impl FnOnce(&mut pooldeck::store::snapshot::Snapshot)) -> Driver {
     let mut snapshot = room7::world().snapshot;
     change(&mut snapshot);
     Driver::on(room7::model_of(
-        World::of(snapshot, room7::now()),
+        FleetStatus::new(snapshot, room7::now()),
         room7::PALETTE,
     ))
 }
@@ -27,10 +27,10 @@ fn home_names_every_server_that_people_work_on_also_where_its_pool_is_well() {
                 by: "ops1@jump1".to_owned(),
                 at: room7::ago(60),
                 until: room7::now() + SignedDuration::from_hours(2),
-                why: "a new disk".to_owned(),
+                reason: "a new disk".to_owned(),
             };
             let it = Maintenance { note, run: None };
-            snapshot.fleet.maintained.insert(room7::name(name), it);
+            snapshot.fleet.maintenance_windows.insert(room7::name(name), it);
             let web = snapshot.observed.pools.get_mut("web").unwrap();
             if let Some(node) = web.nodes.get_mut(name) {
                 node.cordoned = true;
@@ -86,20 +86,20 @@ fn a_pool_and_its_dialog_count_the_same_zones() {
 #[test]
 fn a_runs_screen_goes_with_the_step_that_is_at_work_until_somebody_moves() {
     let next = |driver: &mut Driver| {
-        let mut snapshot = driver.model.world.snapshot.clone();
+        let mut snapshot = driver.model.status.snapshot.clone();
         let run = snapshot.runs.get_mut(&RunId(12)).unwrap();
         let (step, attempt, changes) = (StepId(4), 1, true);
-        let begun = Fact::Started {
+        let begun = EventKind::Started {
             step: StepId(5),
             attempt,
             changes,
             executor: None,
         };
-        for fact in [Fact::Proved { step }, begun] {
+        for fact in [EventKind::Verified { step }, begun] {
             let (at, epoch) = (room7::now(), Epoch(4));
-            run.apply(&Event { at, epoch, fact }).unwrap();
+            run.apply(&Event { at, epoch, kind: fact }).unwrap();
         }
-        driver.see(World::of(snapshot, room7::now()));
+        driver.see(FleetStatus::new(snapshot, room7::now()));
         let Screen::Run(_, steps) = driver.model.screen() else {
             panic!("{}", driver.text());
         };
@@ -179,10 +179,10 @@ fn one_backspace_too_many_keeps_the_dialog() {
 #[test]
 fn the_cursor_of_home_goes_where_rows_are_when_the_last_run_has_gone() {
     let mut driver = Driver::new();
-    driver.model.home.section = pooldeck::deck::model::Section::Runs;
+    driver.model.home.section = pooldeck::deck::model::HomeSection::Runs;
     let mut snapshot = room7::world().snapshot;
     snapshot.runs.clear();
-    driver.say(Msg::World(World::of(snapshot, room7::now()).into()));
+    driver.say(Msg::Status(FleetStatus::new(snapshot, room7::now()).into()));
     let section = driver.model.home.section;
-    assert_eq!(section, pooldeck::deck::model::Section::Pools);
+    assert_eq!(section, pooldeck::deck::model::HomeSection::Pools);
 }

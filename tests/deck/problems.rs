@@ -1,14 +1,14 @@
-//! Problems that somebody knows of: what they are called, when they stand last and do not count, when they come back.
+//! Problem IDs and acknowledgements.
 
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 use pooldeck::{
-    deck::{Model, World, model::Screen},
-    fleet::{Note, TroubleKind},
+    deck::{Model, FleetStatus, model::Screen},
+    fleet::{Note, ConnectErrorKind},
     store::{
-        note::{Acknowledged, ProblemId, Say, Severity},
-        record::What,
+        note::{Acknowledged, ProblemId, MetadataUpdate, Severity},
+        record::CommandKind,
         snapshot::Snapshot,
     },
 };
@@ -26,13 +26,13 @@ fn known(severity: Severity) -> Acknowledged {
             by: "ops1@jump1".to_owned(),
             at: room7::ago(60),
             until: room7::now() + SignedDuration::from_mins(349),
-            why: "its disk is on the way".to_owned(),
+            reason: "its disk is on the way".to_owned(),
         },
     }
 }
 
-fn told(snapshot: &Snapshot, minutes: i64) -> World {
-    World::of(
+fn told(snapshot: &Snapshot, minutes: i64) -> FleetStatus {
+    FleetStatus::new(
         snapshot.clone(),
         room7::now() + SignedDuration::from_mins(minutes),
     )
@@ -52,7 +52,7 @@ pub fn acknowledged() -> Model {
     room7::model_of(told(&room(), 0), room7::PALETTE)
 }
 
-fn is_known(world: &World) -> bool {
+fn is_known(world: &FleetStatus) -> bool {
     world
         .problem(&silent())
         .is_some_and(|it| it.acknowledged.is_some())
@@ -67,9 +67,9 @@ fn every_problem_has_a_name_of_its_own() {
 
 #[test]
 fn what_somebody_knows_of_stands_last_and_is_counted_apart_until_its_time_is_over() {
-    let before = room7::world().wrong();
+    let before = room7::world().problem_counts();
     let world = told(&room(), 0);
-    assert_eq!(world.wrong(), (before.0 - 1, 1));
+    assert_eq!(world.problem_counts(), (before.0 - 1, 1));
     assert!(world.problems.last().unwrap().acknowledged.is_some());
     assert!(is_known(&told(&room(), 348)));
     assert!(!is_known(&told(&room(), 349)), "its time is over");
@@ -79,7 +79,7 @@ fn what_somebody_knows_of_stands_last_and_is_counted_apart_until_its_time_is_ove
 fn a_problem_that_became_another_or_a_worse_one_is_not_the_one_that_was_known() {
     let mut other = room();
     let seen = other.observed.servers.get_mut("s17").unwrap();
-    seen.trouble.as_mut().unwrap().kind = TroubleKind::HostKeyChanged;
+    seen.error.as_mut().unwrap().kind = ConnectErrorKind::HostKeyChanged;
     let world = told(&other, 0);
     let of_it = world.problems.iter().find(|it| it.subject == "s17");
     let of_it = of_it.unwrap();
@@ -120,11 +120,11 @@ fn a_problem_is_acknowledged_from_its_menu_with_a_time_and_a_reason() {
     let [asked] = &driver.asked[..] else {
         panic!("{}", driver.text());
     };
-    let What::Say(Say::Acknowledge {
+    let CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
         problem,
         severity,
         until,
-        why,
+        reason,
     }) = asked.what()
     else {
         panic!("{asked:?}");
@@ -132,7 +132,7 @@ fn a_problem_is_acknowledged_from_its_menu_with_a_time_and_a_reason() {
     assert_eq!((problem, *severity), (&silent(), Severity::Warning));
     let hour = SignedDuration::from_hours(1);
     assert_eq!(until.duration_since(driver.model.now), hour);
-    assert_eq!(why, "New Y");
+    assert_eq!(reason, "New Y");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn what_is_known_can_be_made_to_count_again_and_nothing_is_acknowledged_twice() 
     );
     assert!(driver.asked.is_empty(), "Enter asked");
     driver.press("y");
-    let back = What::Say(Say::Unacknowledge(silent()));
+    let back = CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(silent()));
     assert_eq!(driver.asked[0].what(), &back);
 }
 
@@ -155,7 +155,7 @@ fn the_menu_of_a_problem_is_about_what_it_is_about_and_about_nothing_else() {
     let mut driver = Driver::new();
     driver.press("Tab");
     for at in 0..driver.model.problem_keys().len() {
-        let subject = driver.model.world.problems[at].subject.clone();
+        let subject = driver.model.status.problems[at].subject.clone();
         driver.press("A");
         let Screen::Menu(menu) = driver.model.screen() else {
             panic!("{}", driver.text());
@@ -192,7 +192,7 @@ fn a_menu_that_is_longer_than_its_box_shows_the_row_under_its_cursor_and_how_man
         panic!("no menu");
     };
     let item = menu.items[0].clone();
-    let more = (0..12).map(|n| pooldeck::deck::menu::Item {
+    let more = (0..12).map(|n| pooldeck::deck::menu::MenuItem {
         label: format!("number {n}"),
         ..item.clone()
     });

@@ -1,4 +1,4 @@
-//! The deck in a terminal of its own, which answers no question.
+//! Test support: runs the dashboard in a pseudo-terminal.
 
 use std::{
     io::{Read, Write},

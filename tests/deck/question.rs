@@ -1,9 +1,9 @@
-//! The question for a few words: typed, corrected, confirmed on its last line and nowhere else.
+//! Editing and confirming prompts.
 
 use pooldeck::{
-    deck::{Msg, World, command::Place, model::Screen},
+    deck::{Msg, FleetStatus, command::KeyContext, model::Screen},
     store::{
-        record::{Answer, Ask, What, key},
+        record::{CommandResult, Command, CommandKind, key},
         snapshot::Snapshot,
     },
 };
@@ -34,15 +34,15 @@ pub fn choose(driver: &mut Driver, way: &str, label: &str) {
 #[test]
 fn words_are_typed_and_confirmed_by_y_on_the_last_line_only() {
     let mut driver = unprotecting();
-    assert_eq!(driver.model.place(), Place::Field);
+    assert_eq!(driver.model.place(), KeyContext::Field);
     driver.press("w e b");
     assert!(driver.asked.is_empty());
     driver.press("Enter");
-    assert_eq!(driver.model.place(), Place::Question);
+    assert_eq!(driver.model.place(), KeyContext::Question);
     driver.press("Y");
     assert_eq!(
         driver.asked[0].what(),
-        &What::Protect {
+        &CommandKind::Protect {
             pool: "web".parse().unwrap(),
             on: false,
             typed: Some("web".to_owned())
@@ -66,7 +66,7 @@ fn a_yes_that_comes_too_soon_to_have_been_meant_confirms_nothing_and_says_so() {
 fn backspace_on_the_last_line_goes_back_to_what_was_written() {
     let mut driver = unprotecting();
     driver.press("w e x Enter Backspace");
-    assert_eq!(driver.model.place(), Place::Field, "{}", driver.text());
+    assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
     driver.press("Backspace b Enter Y");
     assert_eq!(driver.asked.len(), 1, "{}", driver.text());
 }
@@ -76,14 +76,14 @@ fn enter_on_the_last_line_never_confirms_and_drops_nothing_that_was_written() {
     let mut driver = unprotecting();
     driver.press("w e b Enter Enter Enter");
     assert!(driver.asked.is_empty());
-    assert_eq!(driver.model.place(), Place::Question);
+    assert_eq!(driver.model.place(), KeyContext::Question);
     assert!(driver.text().contains("Y confirms"), "{}", driver.text());
     driver.press("Esc");
-    assert_eq!(driver.model.place(), Place::Pools);
+    assert_eq!(driver.model.place(), KeyContext::Pools);
     let mut empty = unprotecting();
     empty.press("Enter Enter");
     assert!(empty.asked.is_empty());
-    assert_eq!(empty.model.place(), Place::Pools);
+    assert_eq!(empty.model.place(), KeyContext::Pools);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_wrong_word_is_said_beside_its_field_and_y_leads_back_to_it() {
     );
     driver.press("Y");
     assert!(driver.asked.is_empty(), "a wrong name confirmed");
-    assert_eq!(driver.model.place(), Place::Field);
+    assert_eq!(driver.model.place(), KeyContext::Field);
     driver.press("b Tab Y");
     assert_eq!(driver.asked.len(), 1);
 }
@@ -148,36 +148,36 @@ fn a_name_that_is_wanted_cannot_be_pasted() {
 
 #[test]
 fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
-    let answered = |answer: Answer| {
+    let answered = |answer: CommandResult| {
         let mut driver = unprotecting();
         driver.press("w e b Tab Y");
-        driver.say(Msg::Asked(Ok(key::ask("1"))));
+        driver.say(Msg::Submitted(Ok(key::command("1"))));
         driver.see(room7::world());
         driver.model.now = room7::now();
         driver.say(Msg::Key(room7::key_of("Esc")));
-        assert_eq!(driver.model.place(), Place::Question, "asked is asked");
+        assert_eq!(driver.model.place(), KeyContext::Question, "asked is asked");
         let store = room7::store();
-        let ask = Ask {
+        let ask = Command {
             by: "me".to_owned(),
             at: room7::now(),
-            what: driver.asked[0].what().clone(),
-            answer: Some(answer),
+            kind: driver.asked[0].what().clone(),
+            result: Some(answer),
         };
-        room7::write(&store, [(key::ask("1"), ask)]);
-        driver.see(World::of(Snapshot::read(&store).unwrap(), room7::now()));
+        room7::write(&store, [(key::command("1"), ask)]);
+        driver.see(FleetStatus::new(Snapshot::read(&store).unwrap(), room7::now()));
         driver
     };
-    let refused = answered(Answer::Refused(
+    let refused = answered(CommandResult::Rejected(
         "somebody was faster\nhint: look".to_owned(),
     ));
-    assert_eq!(refused.model.place(), Place::Question);
+    assert_eq!(refused.model.place(), KeyContext::Question);
     assert!(
         refused.text().contains("somebody was faster"),
         "{}",
         refused.text()
     );
-    let done = answered(Answer::Done("web is not protected from now on".to_owned()));
-    assert_eq!(done.model.place(), Place::Pools);
+    let done = answered(CommandResult::Done("web is not protected from now on".to_owned()));
+    assert_eq!(done.model.place(), KeyContext::Pools);
     assert!(
         done.text().contains("not protected from now on"),
         "{}",
@@ -189,10 +189,10 @@ fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
 fn a_pool_without_protection_is_protected_by_one_y() {
     let mut driver = Driver::new();
     let label = "protect batch: who takes servers away types its name";
-    let unprotected = |world: World| {
+    let unprotected = |world: FleetStatus| {
         let mut snapshot = world.snapshot;
         snapshot.fleet.pools.get_mut("batch").unwrap().protected = false;
-        World::of(snapshot, room7::now())
+        FleetStatus::new(snapshot, room7::now())
     };
     driver.see(unprotected(room7::world()));
     let at = driver
@@ -202,7 +202,7 @@ fn a_pool_without_protection_is_protected_by_one_y() {
         .position(|it| it.as_str() == "batch");
     choose(&mut driver, &"j ".repeat(at.unwrap()), label);
     driver.press("y");
-    let on = What::Protect {
+    let on = CommandKind::Protect {
         pool: "batch".parse().unwrap(),
         on: true,
         typed: None,

@@ -1,11 +1,11 @@
-//! A run as people read it: what it waits for and how that is answered, its steps, its log, its end.
+//! The run screens.
 
 use pooldeck::{
-    deck::{Look, Msg, model::Screen},
+    deck::{Appearance, Msg, model::Screen},
     fleet::RunId,
     plan::StepId,
-    run::{Cause, Outcome, Reply, State, Word},
-    store::record::{Answer, Ask, Line, What, key, seen_key},
+    run::{RollbackCause, Outcome, Reply, StepState, AnswerRequest},
+    store::record::{CommandResult, Command, OutputLine, CommandKind, key, seen_key},
 };
 
 use crate::{
@@ -69,7 +69,7 @@ fn a_run_that_was_pruned_says_so_and_how_it_ended() {
     let model = || {
         let mut world = room7::world();
         let run = world.snapshot.runs.get_mut(&RunId(11)).unwrap();
-        run.record = run.record.line();
+        run.record = run.record.pruned();
         run.steps.clear();
         room7::model_of(world, room7::PALETTE)
     };
@@ -95,9 +95,9 @@ fn a_run_that_was_cancelled_before_it_changed_anything_says_of_nothing_that_it_i
     let mut world = room7::world();
     let run = world.snapshot.runs.get_mut(&RunId(11)).unwrap();
     run.outcome = Some(Outcome::Cancelled);
-    run.unwinding = Some((Cause::Cancel, "ops2@jump1".to_owned()));
+    run.rollback = Some((RollbackCause::Cancel, "ops2@jump1".to_owned()));
     for step in &mut run.steps {
-        step.state = State::Waiting;
+        step.state = StepState::Pending;
     }
     let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
     driver.press("3 G Enter");
@@ -140,7 +140,7 @@ fn an_answer_is_asked_for_only_after_enter_and_y() {
     assert!(driver.asked.is_empty());
     driver.press("y");
     let word = |reply, typed| {
-        What::Answer(Word {
+        CommandKind::Decide(AnswerRequest {
             run: RunId(13),
             server: room7::name("s11"),
             reply,
@@ -173,15 +173,15 @@ fn an_answer_stands_on_the_run_with_who_gave_it_and_back_leads_to_where_it_was_o
     let store = Story::answered().store();
     let mut driver = Driver::on(room7::waits::model_at(&store, room7::now()));
     driver.press("3 g Enter A Enter y");
-    driver.say(Msg::Asked(Ok(key::ask("1"))));
-    let mut world = pooldeck::deck::World::clone(&driver.model.world);
-    let ask = Ask {
+    driver.say(Msg::Submitted(Ok(key::command("1"))));
+    let mut world = pooldeck::deck::FleetStatus::clone(&driver.model.status);
+    let ask = Command {
         by: "ops1@jump1".to_owned(),
         at: room7::now(),
-        what: driver.asked[0].what().clone(),
-        answer: Some(Answer::Run(RunId(13))),
+        kind: driver.asked[0].what().clone(),
+        result: Some(CommandResult::Run(RunId(13))),
     };
-    world.snapshot.asks.insert(key::ask("1"), ask);
+    world.snapshot.commands.insert(key::command("1"), ask);
     driver.see(world);
     let text = driver.text();
     let said = "s11: ops2@jump1 said at 12:40: evict by force the pods that the disruption";
@@ -219,7 +219,7 @@ fn no_column_of_a_run_is_cut_and_where_all_do_not_fit_the_cursors_is_shown() {
         driver.press("3 g Enter g");
         for _ in 0..driver
             .model
-            .world
+            .status
             .run(RunId(13))
             .unwrap()
             .plan()
@@ -250,10 +250,10 @@ fn no_column_of_a_run_is_cut_and_where_all_do_not_fit_the_cursors_is_shown() {
             let Screen::Run(_, steps) = driver.model.screen() else {
                 panic!("{text}")
             };
-            let run = driver.model.world.run(RunId(13)).unwrap();
+            let run = driver.model.status.run(RunId(13)).unwrap();
             let step = run.plan().step(*steps.selected().unwrap()).unwrap();
             assert!(
-                shown.contains(&step.action.phase().word()),
+                shown.contains(&step.action.phase().label()),
                 "{width}: {heading}"
             );
             driver.press("j");
@@ -263,12 +263,12 @@ fn no_column_of_a_run_is_cut_and_where_all_do_not_fit_the_cursors_is_shown() {
 
 #[test]
 fn a_run_has_an_ascii_twin_for_every_symbol() {
-    let look = Look {
+    let look = Appearance {
         theme: pooldeck::deck::Theme::MONO,
         ascii: true,
     };
     let mut model = Story::wide().model();
-    model.look = look;
+    model.appearance = look;
     let mut driver = Driver::on(model);
     driver.press("3 g Enter");
     for (width, height) in SIZES {
@@ -287,7 +287,7 @@ fn a_run_has_an_ascii_twin_for_every_symbol() {
 fn a_step_without_lines_says_why() {
     let mut driver = blocked();
     driver.press("3 g Enter G");
-    driver.say(Msg::Printed(RunId(13), StepId(16), Vec::new()));
+    driver.say(Msg::StepOutput(RunId(13), StepId(16), Vec::new()));
     let text = driver.text();
     assert!(text.contains("s01 proof of the pool"), "{text}");
     assert!(
@@ -298,8 +298,8 @@ fn a_step_without_lines_says_why() {
 
 #[test]
 fn the_cursor_in_a_log_stays_on_its_line_while_others_come_and_go() {
-    let lines = |from: usize, to: usize| -> Vec<Line> {
-        let line = |n: usize| Line {
+    let lines = |from: usize, to: usize| -> Vec<OutputLine> {
+        let line = |n: usize| OutputLine {
             at: room7::now(),
             text: format!("line {n}"),
         };
@@ -309,7 +309,7 @@ fn the_cursor_in_a_log_stays_on_its_line_while_others_come_and_go() {
     driver.press("3 g Enter l");
     let step = StepId(9);
     let say = |driver: &mut Driver, from, to| {
-        driver.say(Msg::Printed(RunId(13), step, lines(from, to)));
+        driver.say(Msg::StepOutput(RunId(13), step, lines(from, to)));
     };
     say(&mut driver, 0, 200);
     let text = driver.text();

@@ -1,7 +1,7 @@
-//! Every screen at four sizes, as people see it, and which cells stand out: text alone hides what a cursor does.
+//! Snapshots of each screen's text and styles.
 
-use pooldeck::deck::{Look, Msg, Theme, World};
-use pooldeck::fleet::inventory::offer::{Lines, text};
+use pooldeck::deck::{Appearance, Msg, Theme, FleetStatus};
+use pooldeck::fleet::inventory::offer::{EnableFile, render};
 use pooldeck::store::{
     record::{key, seen_key},
     snapshot::Snapshot,
@@ -52,7 +52,7 @@ pub fn snapshots(name: &str, model: impl Fn() -> pooldeck::deck::Model, keys: &s
 fn looks(driver: &Driver, width: u16, height: u16) {
     let shown = |theme, ascii| {
         let mut other = Driver::on(driver.model.clone());
-        other.model.look = Look { theme, ascii };
+        other.model.appearance = Appearance { theme, ascii };
         other.draw(width, height).backend().buffer().clone()
     };
     let palette = shown(Theme::PALETTE, false);
@@ -126,7 +126,7 @@ fn home_has_room_for_twelve_pools_the_worst_problems_and_what_runs_at_80x24() {
         pool.members.clear();
         snapshot.fleet.pools.insert(pool.name.clone(), pool);
     }
-    let world = World::of(snapshot, room7::now());
+    let world = FleetStatus::new(snapshot, room7::now());
     let text = Driver::on(room7::model_of(world, room7::PALETTE)).text();
     for n in 4..=12 {
         assert!(text.contains(&format!("\npool{n:02} ")), "{n}: {text}");
@@ -240,8 +240,8 @@ fn help_is_made_of_the_command_table() {
     snapshots("help", room7::model, "2 ?");
 }
 
-fn read(store: &dyn pooldeck::store::Store) -> World {
-    World::of(Snapshot::read(store).unwrap(), room7::now())
+fn read(store: &dyn pooldeck::store::Store) -> FleetStatus {
+    FleetStatus::new(Snapshot::read(store).unwrap(), room7::now())
 }
 
 #[test]
@@ -280,15 +280,15 @@ fn the_lines_are_shown_with_the_file_that_they_would_stand_in() {
     let mut driver = Driver::on(offer::model());
     driver.press("j Space j Space w");
     let names = driver.model.offer.ticked.clone();
-    let text = text(&names);
+    let text = render(&names);
     driver.say(Msg::Composed(
         names,
-        Ok(Box::new(Lines {
+        Ok(Box::new(EnableFile {
             file: "/etc/pooldeck/inventory/pooldeck-offer.yaml".into(),
             text,
-            before: None,
-            single: Some("/etc/pooldeck/inventory/room7.yaml".into()),
-            left_alone: None,
+            previous: None,
+            single_file: Some("/etc/pooldeck/inventory/room7.yaml".into()),
+            edited_file: None,
         })),
     ));
     insta::assert_snapshot!("offer_lines_80x24", picture(&driver, 80, 24));
@@ -308,7 +308,7 @@ fn without_a_captain_nothing_claims_to_be_current() {
 
 #[test]
 fn ascii_has_a_twin_for_every_symbol() {
-    let look = Look {
+    let look = Appearance {
         theme: Theme::MONO,
         ascii: true,
     };

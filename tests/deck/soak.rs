@@ -1,4 +1,4 @@
-//! A deck that is left open for a month: nothing stays behind in memory, no thread and no file stays open.
+//! A simulated month leaks no memory, threads or file descriptors.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -9,8 +9,8 @@ use std::{
 };
 
 use pooldeck::{
-    deck::{World, view},
-    store::{reading::Reading, record::seen_key},
+    deck::{FleetStatus, view},
+    store::{reading::SnapshotReader, record::seen_key},
 };
 use ratatui::{Terminal, backend::TestBackend};
 
@@ -72,7 +72,7 @@ fn month() {
     }
     assert_eq!(KEYS.split(' ').count(), DAY);
     let store = room7::store();
-    let mut reading = Reading::begin(&store).unwrap();
+    let mut reading = SnapshotReader::new(&store).unwrap();
     let mut driver = Driver::new();
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
     let mut days = |count: usize| {
@@ -84,11 +84,11 @@ fn month() {
             room7::see(&store, [(seen_key::CAPTAIN.to_owned(), captain)]);
             let server = room7::name("s04");
             let mut seen = reading.snapshot().observed.servers[&server].clone();
-            (seen.tried, seen.seen) = (Some(now), Some(now));
+            (seen.last_attempt, seen.last_seen) = (Some(now), Some(now));
             seen.usage.as_mut().unwrap().load = f64::from(hour % 7);
             room7::see(&store, [(seen_key::server(&server), seen)]);
-            reading.go_on(&store).unwrap();
-            driver.see(World::of(reading.snapshot().clone(), now));
+            reading.refresh(&store).unwrap();
+            driver.see(FleetStatus::new(reading.snapshot().clone(), now));
             driver.press(key);
             driver.effects = Vec::new();
             terminal

@@ -1,4 +1,4 @@
-//! A person at the real program, and another one who is faster.
+//! Two operators change the same fleet at once.
 
 use std::{
     thread,

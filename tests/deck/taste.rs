@@ -1,10 +1,10 @@
-//! A person's own colours and keys: they count, they are shown, and a mistake changes nothing.
+//! Custom themes and key maps.
 
 use std::{fs, path::Path, thread, time::Duration};
 
 use pooldeck::deck::{
     Msg, Theme,
-    taste::{Taste, keys, theme},
+    taste::{UserConfig, keys, theme},
 };
 
 use crate::{
@@ -16,9 +16,9 @@ use crate::{
 fn liking(keymap: &str) -> Driver {
     let mut driver = Driver::new();
     let keys = keys(Path::new("keys.yaml"), keymap).unwrap();
-    driver.say(Msg::Taste(Box::new(Taste {
+    driver.say(Msg::Config(Box::new(UserConfig {
         keys: Some(keys),
-        ..Taste::default()
+        ..UserConfig::default()
     })));
     driver
 }
@@ -58,18 +58,18 @@ fn keys_of_ones_own_work_and_every_line_that_names_a_key_names_them() {
 fn a_mistake_is_said_below_and_whole_in_the_help_and_everything_stays_as_it_was() {
     let mut driver = liking("confirm: W\n");
     let before = driver.model.clone();
-    driver.say(Msg::Taste(Box::new(Taste {
-        mistakes: vec![
+    driver.say(Msg::Config(Box::new(UserConfig {
+        errors: vec![
             "theme.yaml:1:5: `gren` is no colour\nhint: did you mean `green`?".to_owned(),
         ],
-        ..Taste::default()
+        ..UserConfig::default()
     })));
     assert!(
         driver
             .text()
             .contains("theme.yaml:1:5: `gren` is no colour   ? says more")
     );
-    assert_eq!(driver.model.look, before.look);
+    assert_eq!(driver.model.appearance, before.appearance);
     assert_eq!(driver.model.keys, before.keys);
     driver.press("? G");
     assert!(
@@ -91,7 +91,7 @@ fn the_readmes_files_can_be_read() {
     assert_ne!(mine, Theme::DARK);
     assert_ne!(
         keys(file, block("# keys.yaml")).unwrap(),
-        pooldeck::deck::command::Keys::default()
+        pooldeck::deck::command::KeyMap::default()
     );
 }
 
@@ -121,7 +121,7 @@ fn every_set_of_colours_draws_the_same_text() {
     for (name, theme) in Theme::NAMED {
         let mut driver = Driver::new();
         let text = driver.text();
-        driver.model.look.theme = theme;
+        driver.model.appearance.theme = theme;
         assert_eq!(driver.text(), text, "{name}");
         screens::cursor_differs(&driver);
     }

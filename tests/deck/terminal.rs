@@ -1,4 +1,4 @@
-//! The whole deck in a pty: first paint, keys, sizes, and every way in which a terminal or a process can end.
+//! Startup, input, resizing and shutdown in a pseudo-terminal.
 
 use std::{
     collections::BTreeMap,
@@ -12,9 +12,9 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck::{
-    deck::{Options, deck},
+    deck::{DashboardOptions, dashboard},
     fleet::{Epoch, FleetId},
-    store::{Commit, Lease, Lost, Revision, Store, StoreError, Versioned, memory::Memory},
+    store::{Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, memory::MemoryStore},
 };
 use portable_pty::CommandBuilder;
 
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// A store with a fault: whoever asks for its version dies of it, or whoever writes.
-struct Faulty(Memory, Fault);
+struct Faulty(MemoryStore, Fault);
 
 /// Which fault.
 #[derive(PartialEq)]
@@ -38,8 +38,8 @@ impl Store for Faulty {
     fn fleet(&self) -> FleetId {
         self.0.fleet()
     }
-    fn place(&self) -> String {
-        self.0.place()
+    fn location(&self) -> String {
+        self.0.location()
     }
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
         self.0.get(key)
@@ -58,11 +58,11 @@ impl Store for Faulty {
     fn revision(&self) -> Result<Revision, StoreError> {
         self.0.revision()
     }
-    fn see(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
-        self.0.see(values)
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+        self.0.write_cache(values)
     }
-    fn seen(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        self.0.seen(prefix)
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
+        self.0.read_cache(prefix)
     }
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
         self.0.campaign(holder)
@@ -70,8 +70,8 @@ impl Store for Faulty {
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
         self.0.renew(epoch)
     }
-    fn adopt(&self, read: Revision, lost: &Lost) -> Result<(), StoreError> {
-        self.0.adopt(read, lost)
+    fn restore(&self, read: Revision, lost: &RestoredState) -> Result<(), StoreError> {
+        self.0.restore(read, lost)
     }
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
         self.0.resign(epoch)
@@ -107,7 +107,7 @@ fn child() {
     let Ok(mode) = std::env::var("DECK_CHILD") else {
         return;
     };
-    let mut options = Options::new("me@here".to_owned());
+    let mut options = DashboardOptions::new("me@here".to_owned());
     options.now = match mode.as_str() {
         "panic" => broken_clock,
         "clock" | "slow" => Timestamp::now,
@@ -126,7 +126,7 @@ fn child() {
         "offer" => Arc::new(offer::store(&std::env::var("DECK_INVENTORY").unwrap())),
         _ => Arc::new(room7::store()),
     };
-    if let Err(report) = deck(store, options) {
+    if let Err(report) = dashboard(store, options) {
         println!("{report}");
         std::process::exit(9);
     }

@@ -1,11 +1,11 @@
-//! What a person is told at once instead of later, and where a key leads that had led past it.
+//! Immediate feedback for user actions.
 
 use pooldeck::{
     deck::{
-        World,
-        command::Place,
+        FleetStatus,
+        command::KeyContext,
         form::Form,
-        menu::Does,
+        menu::MenuAction,
         model::{Model, Screen},
     },
     fleet::{Bytes, Capacity, RunId},
@@ -34,7 +34,7 @@ fn the_dialog_of_a_pool_that_a_run_works_on_says_so_at_once_and_enter_leads_to_t
         driver.press("Esc");
         assert_eq!(
             driver.model.place(),
-            Place::Resize,
+            KeyContext::Resize,
             "back to what was typed"
         );
     }
@@ -66,17 +66,17 @@ fn a_palette_entry_leads_to_what_it_names_and_only_what_needs_a_y_stays_in_the_m
             driver.type_text(&item.label);
             driver.press("Enter");
             let there = match (&item.does, driver.model.screen()) {
-                (Does::Ask(_), Screen::Menu(menu)) => menu.chosen() == Some(&item) && !menu.armed,
-                (Does::Resize(pool, _), Screen::Form(form)) => form.pool.as_ref() == Some(pool),
-                (Does::Create(_), Screen::Form(form)) => form.pool.is_none(),
-                (Does::Preview(_), Screen::Preview(_))
-                | (Does::Question(_), Screen::Question(_)) => true,
+                (MenuAction::Ask(_), Screen::Menu(menu)) => menu.chosen() == Some(&item) && !menu.armed,
+                (MenuAction::Resize(pool, _), Screen::Form(form)) => form.pool.as_ref() == Some(pool),
+                (MenuAction::Create(_), Screen::Form(form)) => form.pool.is_none(),
+                (MenuAction::Preview(_), Screen::Preview(_))
+                | (MenuAction::Question(_), Screen::Question(_)) => true,
                 _ => false,
             };
             assert!(there, "{}: {}", item.label, driver.text());
             assert!(driver.asked.is_empty(), "{}", item.label);
             driver.press("Esc");
-            assert_eq!(driver.model.place(), Place::Pools, "{}", item.label);
+            assert_eq!(driver.model.place(), KeyContext::Pools, "{}", item.label);
         }
     }
 }
@@ -90,7 +90,7 @@ fn resize_on_a_problem_opens_the_dialog_of_its_pool_or_says_why_there_is_none() 
             let mut driver = Driver::new();
             driver.press(open);
             driver.press(&"j ".repeat(at));
-            let of_one = pooldeck::deck::world::Target::Fleet;
+            let of_one = pooldeck::deck::world::ProblemTarget::Fleet;
             let target = driver.model.target().unwrap_or(of_one);
             driver.press("R");
             if matches!(driver.model.screen(), Screen::Form(_)) {
@@ -148,7 +148,7 @@ fn the_line_below_names_the_keys_that_count_there() {
         let at = menu
             .items
             .iter()
-            .position(|it| matches!(it.does, Does::Ask(_)));
+            .position(|it| matches!(it.does, MenuAction::Ask(_)));
         driver.press(&"j ".repeat(at.unwrap()));
         driver.press("Enter");
     }
@@ -193,8 +193,8 @@ proptest! {
 fn what_was_left_open_is_never_shown_as_nothing_asked() {
     let mut snapshot = room7::world().snapshot;
     let pool = snapshot.fleet.pools.get_mut("web").unwrap();
-    pool.asked = Capacity::new(24, Bytes(0));
-    let world = World::of(snapshot, room7::now());
+    pool.desired = Capacity::new(24, Bytes(0));
+    let world = FleetStatus::new(snapshot, room7::now());
     let mut driver = Driver::on(room7::model_of(world, room7::PALETTE));
     driver.press("j j Enter");
     let text = driver.text();
@@ -204,7 +204,7 @@ fn what_was_left_open_is_never_shown_as_nothing_asked() {
     );
     assert!(!text.contains("asked 0"), "{text}");
     assert_eq!(
-        Capacity::new(0, Bytes::gib(64)).asked_words(),
+        Capacity::new(0, Bytes::gib(64)).format_desired(),
         "any CPUs, 64 GiB"
     );
 }

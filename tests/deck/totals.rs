@@ -1,4 +1,4 @@
-//! A total is the sum of the rows that a person sees, and a run says the same of itself wherever it stands.
+//! Totals match the displayed rows.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
-//! What keys and the world do to the deck, and what the deck may ask for.
+//! Model updates and the effects that they return.
 
 use std::collections::BTreeSet;
 
 use pooldeck::{
     deck::{
-        Effect, World,
-        command::{self, Command, Keys, Place, TABLE},
+        Effect, FleetStatus,
+        command::{self, UiCommand, KeyMap, KeyContext, TABLE},
         model::Screen,
     },
     fleet::ServerName,
@@ -74,14 +74,14 @@ proptest! {
         }
         if !driver.model.hidden_marks().is_empty() {
             driver.press("R A");
-            prop_assert!(matches!(driver.model.place(), Place::Servers), "an action with hidden marks opened");
+            prop_assert!(matches!(driver.model.place(), KeyContext::Servers), "an action with hidden marks opened");
         }
     }
 }
 
 #[test]
 fn within_a_place_no_key_means_two_things_and_everywhere_a_key_means_the_same() {
-    for place in Place::ALL {
+    for place in KeyContext::ALL {
         let mut seen = BTreeSet::new();
         for entry in TABLE.iter().filter(|entry| entry.on.contains(&place)) {
             for key in entry.keys {
@@ -126,8 +126,8 @@ fn no_command_hangs_on_a_key_that_tmux_screen_or_a_shell_takes() {
 
 #[test]
 fn a_key_of_the_footer_is_a_key_of_the_table() {
-    for place in Place::ALL {
-        for (key, word) in command::footer(&Keys::default(), place) {
+    for place in KeyContext::ALL {
+        for (key, word) in command::footer(&KeyMap::default(), place) {
             let entry = TABLE
                 .iter()
                 .find(|entry| entry.keys.first().is_some_and(|it| it.to_string() == key));
@@ -153,8 +153,8 @@ fn quit_is_said_once_and_only_by_its_keys() {
     assert!(!leave("2 q"));
     assert!(leave("2 q q"));
     assert_eq!(
-        command::at(&Keys::default(), Place::Pools, &room7::key_of("q")),
-        Some(Command::Close)
+        command::at(&KeyMap::default(), KeyContext::Pools, &room7::key_of("q")),
+        Some(UiCommand::Close)
     );
 }
 
@@ -232,7 +232,7 @@ fn the_screen_of_a_pool_that_ended_says_so_and_changes_nothing() {
         panic!("{}", driver.text());
     };
     snapshot.fleet.pools.remove(pool);
-    driver.see(World::of(snapshot, room7::now()));
+    driver.see(FleetStatus::new(snapshot, room7::now()));
     driver.press("A");
     let Screen::Menu(menu) = driver.model.screen() else {
         panic!("{}", driver.text());
@@ -262,7 +262,7 @@ fn the_dialog_of_a_pool_that_changed_meanwhile_begins_anew_and_says_so() {
     let members = &mut snapshot.fleet.pools.get_mut(&pool).unwrap().members;
     let worker = members.keys().next_back().unwrap().clone();
     members.remove(&worker);
-    driver.see(World::of(snapshot, room7::now()));
+    driver.see(FleetStatus::new(snapshot, room7::now()));
     let Screen::Form(form) = driver.model.screen() else {
         panic!("{}", driver.text());
     };
@@ -301,7 +301,7 @@ fn the_first_pool_that_appears_is_selected() {
     let mut driver = Driver::new();
     let mut none = room7::world().snapshot;
     none.fleet.pools.clear();
-    driver.see(World::of(none, room7::now()));
+    driver.see(FleetStatus::new(none, room7::now()));
     driver.see(room7::world());
     driver.press("Enter");
     assert!(
@@ -316,7 +316,7 @@ fn the_first_run_that_appears_is_selected_so_that_enter_opens_it() {
     let mut driver = Driver::new();
     let mut none = room7::world().snapshot;
     none.runs.clear();
-    driver.see(World::of(none, room7::now()));
+    driver.see(FleetStatus::new(none, room7::now()));
     driver.press("3");
     driver.model.runs = pooldeck::deck::list::List::default();
     driver.see(room7::world());

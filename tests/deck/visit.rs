@@ -1,4 +1,4 @@
-//! The deck lends its terminal to k9s and takes it back; and what it sends to the terminal itself.
+//! Handing the terminal to k9s, and terminal control sequences.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 

@@ -1,15 +1,15 @@
-//! Every kind of problem has a next action.
+//! Every kind of problem has a hint.
 
 use pooldeck::{
-    deck::World,
+    deck::FleetStatus,
     fleet::{
-        Bytes, Expect, Maintenance, Note, RunId, Trouble, TroubleKind,
+        Bytes, ExpectedHardware, Maintenance, Note, RunId, ConnectError, ConnectErrorKind,
         cluster::{Pressure, PressureKind},
     },
     run::Outcome,
     store::{
-        captain::{GatewaySeen, Storm},
-        record::Stop,
+        captain::{GatewayStatus, SuspectedPartition},
+        record::EmergencyStop,
         snapshot::Snapshot,
     },
 };
@@ -18,14 +18,14 @@ use crate::room7::{self, ago, name, waits::Story};
 
 type Plant = fn(&mut Snapshot);
 
-fn node(it: &mut Snapshot) -> &mut pooldeck::fleet::NodeSeen {
+fn node(it: &mut Snapshot) -> &mut pooldeck::fleet::NodeStatus {
     let lab = it.observed.pools.get_mut("lab").unwrap();
     lab.nodes.get_mut("s22").unwrap()
 }
 
 fn ended(it: &mut Snapshot, outcome: Outcome) {
     let run = it.runs.get_mut(&RunId(12)).unwrap();
-    (run.outcome, run.last) = (Some(outcome), ago(60));
+    (run.outcome, run.last_event_at) = (Some(outcome), ago(60));
 }
 
 fn maintained(it: &mut Snapshot, until: i64) {
@@ -33,11 +33,11 @@ fn maintained(it: &mut Snapshot, until: i64) {
         by: "ops1".to_owned(),
         at: ago(7200),
         until: ago(until),
-        why: "fans".to_owned(),
+        reason: "fans".to_owned(),
     };
     let run = None;
     it.fleet
-        .maintained
+        .maintenance_windows
         .insert(name("s22"), Maintenance { note, run });
 }
 
@@ -45,7 +45,7 @@ fn maintained(it: &mut Snapshot, until: i64) {
 const PLANTS: [(&str, Plant); 25] = [
     ("fleet/stopped", |it| {
         let by = "ops1".to_owned();
-        it.stop = Some(Stop {
+        it.stop = Some(EmergencyStop {
             by,
             at: ago(9),
             all: true,
@@ -53,30 +53,30 @@ const PLANTS: [(&str, Plant); 25] = [
     }),
     ("fleet/network", |it| {
         let captain = it.captain.as_mut().unwrap();
-        captain.storm = Some(Storm {
+        captain.partition = Some(SuspectedPartition {
             since: ago(60),
-            why: String::new(),
+            reason: String::new(),
         });
-        captain.gateway = Some(GatewaySeen {
+        captain.gateway = Some(GatewayStatus {
             address: "10.7.0.1".parse().unwrap(),
-            tried: ago(1),
-            seen: Some(ago(60)),
+            last_attempt: ago(1),
+            last_seen: Some(ago(60)),
         });
     }),
     ("fleet/no-copy", |it| {
-        it.captain.as_mut().unwrap().uncopied = Some("s01 is full".to_owned());
+        it.captain.as_mut().unwrap().backup_error = Some("s01 is full".to_owned());
     }),
     ("fleet/store-full", |it| {
         it.captain.as_mut().unwrap().store_free = Some(Bytes(1));
     }),
     ("fleet/inventory", |it| {
-        it.listed.problems = vec!["a.yaml:3:1: a tab".to_owned()];
+        it.inventory.problems = vec!["a.yaml:3:1: a tab".to_owned()];
     }),
     ("lab/below-asked", |it| {
-        it.fleet.pools.get_mut("lab").unwrap().asked.cores = 500;
+        it.fleet.pools.get_mut("lab").unwrap().desired.cores = 500;
     }),
     ("lab/api-silent", |it| {
-        it.observed.pools.get_mut("lab").unwrap().trouble = Some("no way to s19".to_owned());
+        it.observed.pools.get_mut("lab").unwrap().error = Some("no way to s19".to_owned());
     }),
     ("lab/pods-wait", |_| ()),
     ("web/memory-over", |it| {
@@ -98,14 +98,14 @@ const PLANTS: [(&str, Plant); 25] = [
             .remove("s22");
     }),
     ("s22/not-listed", |it| {
-        it.listed.servers.remove("s22");
+        it.inventory.servers.remove("s22");
     }),
     ("s22/down", |it| {
         node(it).ready = false;
-        trouble(it, TroubleKind::Unreachable);
+        trouble(it, ConnectErrorKind::Unreachable);
     }),
     ("s22/not-as-expected", |it| {
-        it.fleet.servers.get_mut("s22").unwrap().expect = Expect {
+        it.fleet.servers.get_mut("s22").unwrap().expected = ExpectedHardware {
             cores: Some(64),
             memory: None,
         };
@@ -127,23 +127,23 @@ const PLANTS: [(&str, Plant); 25] = [
     }),
     ("run-12/s15-waits", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
-        run.parked.insert(name("s15"), "no ssh".to_owned());
+        run.waiting.insert(name("s15"), "no ssh".to_owned());
     }),
     ("s15/parked", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
-        run.parked.insert(name("s15"), "no ssh".to_owned());
+        run.waiting.insert(name("s15"), "no ssh".to_owned());
     }),
     ("s26/not-as-expected", |it| {
-        it.fleet.servers.get_mut("s26").unwrap().expect = Expect {
+        it.fleet.servers.get_mut("s26").unwrap().expected = ExpectedHardware {
             cores: None,
             memory: Some(Bytes::gib(900)),
         };
     }),
 ];
 
-fn trouble(it: &mut Snapshot, kind: TroubleKind) {
+fn trouble(it: &mut Snapshot, kind: ConnectErrorKind) {
     let seen = it.observed.servers.get_mut("s22").unwrap();
-    seen.trouble = Some(Trouble {
+    seen.error = Some(ConnectError {
         kind,
         text: String::new(),
         since: ago(40),
@@ -151,11 +151,11 @@ fn trouble(it: &mut Snapshot, kind: TroubleKind) {
 }
 
 fn todo(snapshot: Snapshot, id: &str) -> String {
-    let world = World::of(snapshot, room7::now());
+    let world = FleetStatus::new(snapshot, room7::now());
     let found = world.problems.iter().find(|it| it.id.as_str() == id);
     let all: Vec<&str> = world.problems.iter().map(|it| it.id.as_str()).collect();
     let found = found.unwrap_or_else(|| panic!("no {id} in {all:?}"));
-    found.todo.clone()
+    found.hint.clone()
 }
 
 fn is_an_action(id: &str, todo: &str) {
@@ -175,27 +175,27 @@ fn every_kind_of_problem_has_a_next_action() {
         plant(&mut snapshot);
         is_an_action(id, &todo(snapshot, id));
     }
-    for kind in TroubleKind::ALL {
+    for kind in ConnectErrorKind::ALL {
         let mut snapshot = calm.clone();
         trouble(&mut snapshot, kind);
         // One that boots again and again is refused in turns with silence: one problem, of which somebody knows.
-        let one = if kind.is_silent() {
-            TroubleKind::Unreachable
+        let one = if kind.is_offline() {
+            ConnectErrorKind::Unreachable
         } else {
             kind
         };
-        let id = format!("s22/{}", one.words().replace(' ', "-"));
+        let id = format!("s22/{}", one.label().replace(' ', "-"));
         is_an_action(&id, &todo(snapshot, &id));
     }
     for kind in PressureKind::ALL {
         let mut snapshot = calm.clone();
         node(&mut snapshot).pressures = vec![Pressure { kind, since: None }];
-        let id = format!("s22/{}", kind.words().replace(' ', "-").to_lowercase());
+        let id = format!("s22/{}", kind.label().replace(' ', "-").to_lowercase());
         is_an_action(&id, &todo(snapshot, &id));
     }
-    let blocked = Story::blocked().model().world.problems.clone();
+    let blocked = Story::blocked().model().status.problems.clone();
     let blocked = blocked
         .iter()
         .find(|it| it.id.as_str().ends_with("-blocked"));
-    is_an_action("blocked", &blocked.unwrap().todo);
+    is_an_action("blocked", &blocked.unwrap().hint);
 }

@@ -1,44 +1,44 @@
-//! What kubectl, kubeadm and a cluster's API answer: a drain's lines, lists as JSON, amounts, the ends of certificates.
+//! Fuzzes the parsers for cluster output: drain results, API lists, quantities and certificates.
 
 use pooldeck::{
-    cluster::{amount::thousandths, seen},
+    cluster::{amount::parse_milli, seen},
     fleet::cluster::{Certificate, PressureKind},
-    run::{Kept, block::budgets},
-    store::recover::{Knows, Told},
+    run::{BlockedPod, block::budgets},
+    store::recover::{HostHistory, ClusterDescription},
 };
 
 use super::{now, text};
 
-/// Reads it as each of them. Two JSON lists are parted by a line `---`.
+/// Feeds the input to every parser. A `---` line separates the node list from the pod list.
 pub fn answers(data: &[u8]) {
     let text = text(data);
-    let kept = Kept::read(&text);
-    let said: Vec<String> = kept.iter().map(Kept::line).collect();
-    assert_eq!(Kept::read(&said.join("\n")), kept, "a drain's words");
-    assert!(budgets(&kept).len() <= kept.len());
+    let blocked = BlockedPod::parse_all(&text);
+    let lines: Vec<String> = blocked.iter().map(BlockedPod::to_line).collect();
+    assert_eq!(BlockedPod::parse_all(&lines.join("drain output must round-trip")), blocked, "a drain's words");
+    assert!(budgets(&blocked).len() <= blocked.len());
     for line in text.lines() {
-        if let Some(certificate) = Certificate::read(line) {
-            let ends = certificate.ends.strftime("%Y%m%d%H%M%S");
-            let again = Certificate::read(&format!("{ends} {}", certificate.file));
-            assert_eq!(again, Some(certificate), "a certificate's end");
+        if let Some(certificate) = Certificate::parse(line) {
+            let expires = certificate.expires.strftime("%Y%m%d%H%M%S");
+            let reparsed = Certificate::parse(&format!("{expires} {}", certificate.file));
+            assert_eq!(reparsed, Some(certificate), "certificate must round-trip");
         }
-        if let Some(amount) = thousandths(line) {
-            assert_eq!(thousandths(&format!("{amount}m")), Some(amount), "{line}");
+        if let Some(amount) = parse_milli(line) {
+            assert_eq!(parse_milli(&format!("{amount}m")), Some(amount), "{line}");
         }
-        assert!(PressureKind::of_condition(line).is_none() || !line.is_empty());
+        assert!(PressureKind::from_condition(line).is_none() || !line.is_empty());
     }
-    let knows = Knows::read(&text);
-    assert!(knows.work.len() + knows.applied.len() <= text.lines().count());
+    let evidence = HostHistory::parse(&text);
+    assert!(evidence.running_units.len() + evidence.applied.len() <= text.lines().count());
     let pool = "web".parse();
-    if let Ok(Ok(told)) = pool.map(|pool| Told::read(&text, &pool)) {
-        assert!(told.nodes.len() <= text.lines().count());
+    if let Ok(Ok(description)) = pool.map(|pool| ClusterDescription::parse(&text, &pool)) {
+        assert!(description.nodes.len() <= text.lines().count());
     }
     let (nodes, pods) = text.split_once("\n---\n").unwrap_or((&text, "{}"));
-    if let Ok(seen) = seen::read(nodes, pods, now()) {
-        let pods: u32 = seen.nodes.values().map(|node| node.pods).sum();
-        assert!(pods as usize <= text.len() && seen.pending as usize <= text.len());
-        let printed = serde_json::to_string(&seen).unwrap_or_default();
-        let again = serde_json::from_str(&printed).ok();
-        assert_eq!(again, Some(seen), "a cluster's picture");
+    if let Ok(status) = seen::from_json(nodes, pods, now()) {
+        let pods: u32 = status.nodes.values().map(|node| node.pods).sum();
+        assert!(pods as usize <= text.len() && status.pending as usize <= text.len());
+        let printed = serde_json::to_string(&status).unwrap_or_default();
+        let reparsed = serde_json::from_str(&printed).ok();
+        assert_eq!(reparsed, Some(status), "cluster status must round-trip");
     }
 }

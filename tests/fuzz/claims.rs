@@ -1,13 +1,13 @@
-//! A claim, as it stands on a server.
+//! Fuzzes the claim file parser.
 
 use pooldeck::fleet::{Claim, FleetId};
 
 use super::text;
 
-/// Reads it, writes it as the script does, and reads that.
+/// Checks that a parsed claim round-trips through the format that `claim.sh` writes.
 pub fn claims(data: &[u8]) {
     let text = text(data);
-    let claim = Claim::read(text.lines());
+    let claim = Claim::parse(text.lines());
     let mut lines = vec![
         format!("fleet={}", claim.fleet),
         format!("epoch={}", claim.epoch),
@@ -21,13 +21,12 @@ pub fn claims(data: &[u8]) {
     ];
     lines.extend(
         claim
-            .rest
+            .extra
             .iter()
             .map(|(key, value)| format!("{key}={value}")),
     );
-    let again = Claim::read(lines.iter().map(String::as_str));
-    assert_eq!(again, claim);
-    // A claim that nobody signed is nobody's; one that cannot be read is never older than ours.
-    assert!(claim.is_of(&FleetId(claim.fleet.clone())));
-    assert!(claim.by_name().starts_with("claimed by fleet "));
+    let reparsed = Claim::parse(lines.iter().map(String::as_str));
+    assert_eq!(reparsed, claim);
+    assert!(claim.belongs_to(&FleetId(claim.fleet.clone())));
+    assert!(claim.describe().starts_with("claimed by fleet "));
 }

@@ -1,4 +1,4 @@
-//! What stands in a store: records and events, folded to runs, and the rows that people see of it.
+//! Fuzzes store records, run replay and the status derived from them.
 
 use std::{
     collections::BTreeMap,
@@ -7,86 +7,86 @@ use std::{
 };
 
 use pooldeck::{
-    deck::world::World,
+    deck::world::FleetStatus,
     fleet::{BootId, FleetId},
-    run::{Event, Run, estimate::Times},
+    run::{Event, Run, estimate::StepTimings},
     store::{
         Commit, Store,
-        machine::{Clock, Moment},
-        memory::Memory,
+        machine::{Clock, BootTime},
+        memory::MemoryStore,
         snapshot::Snapshot,
     },
 };
 
 use super::{now, text};
 
-/// Lines `fact KEY JSON` and `seen KEY JSON`: read as a store, then worked out to what a deck shows.
+/// Loads `fact KEY JSON` (durable) and `seen KEY JSON` (cached) lines into a store and derives the
+/// fleet status.
 pub fn events(data: &[u8]) {
     let text = text(data);
-    let store = Memory::with(FleetId("91c2aa00bb11cc22".to_owned()), clock());
+    let store = MemoryStore::with(FleetId("91c2aa00bb11cc22".to_owned()), frozen_clock());
     let mut commit = Commit::default();
-    let mut seen = BTreeMap::new();
+    let mut cache = BTreeMap::new();
     for line in text.lines() {
-        let mut words = line.splitn(3, ' ');
-        let (Some(kind), Some(key), Some(value)) = (words.next(), words.next(), words.next())
+        let mut fields = line.splitn(3, ' ');
+        let (Some(kind), Some(key), Some(value)) = (fields.next(), fields.next(), fields.next())
         else {
             continue;
         };
         if let Ok(event) = serde_json::from_str::<Event>(value) {
             let printed = serde_json::to_string(&event).unwrap_or_default();
-            assert_eq!(serde_json::from_str(&printed).ok(), Some(event), "an event");
+            assert_eq!(serde_json::from_str(&printed).ok(), Some(event), "event must round-trip");
         }
         match kind {
             "fact" => drop(commit.writes.insert(key.to_owned(), Some(value.to_owned()))),
-            _ => drop(seen.insert(key.to_owned(), Some(value.to_owned()))),
+            _ => drop(cache.insert(key.to_owned(), Some(value.to_owned()))),
         }
     }
-    assert!(store.commit(&commit).is_ok() && store.see(&seen).is_ok());
-    // What cannot be read is refused by name; what can be read can be shown.
+    assert!(store.commit(&commit).is_ok() && store.write_cache(&cache).is_ok());
+    // A store must either be rejected as corrupt or be displayable.
     match Snapshot::read(&store) {
-        Err(refused) => assert!(
-            refused.to_string().contains("cannot be understood"),
-            "{refused}"
+        Err(error) => assert!(
+            error.to_string().contains("cannot be understood"),
+            "{error}"
         ),
-        Ok(snapshot) => shown(snapshot),
+        Ok(snapshot) => check_status(snapshot),
     }
 }
 
-fn shown(snapshot: Snapshot) {
+fn check_status(snapshot: Snapshot) {
     for run in snapshot.runs.values() {
-        folded(run);
+        check_run(run);
     }
-    drop(Times::of(&snapshot.runs, None));
-    let world = World::of(snapshot, now());
-    let (wrong, known) = world.wrong();
-    assert_eq!(wrong + known, world.problems.len());
+    drop(StepTimings::from_runs(&snapshot.runs, None));
+    let status = FleetStatus::new(snapshot, now());
+    let (active, acknowledged) = status.problem_counts();
+    assert_eq!(active + acknowledged, status.problems.len());
 }
 
-/// What a captain asks of each run that it finds.
-fn folded(run: &Run) {
+/// Runs the queries that a captain makes on a replayed run.
+fn check_run(run: &Run) {
     let ready = run.ready(now());
     assert!(
         run.is_open() || ready.is_empty(),
-        "a run that has ended does nothing"
+        "a finished run must have no ready steps"
     );
     for job in ready {
-        assert!(run.plan().step(job.step).is_some(), "a step that there is");
+        assert!(run.plan().step(job.step).is_some(), "ready step is not in the plan");
     }
-    drop(run.settled());
+    drop(run.final_outcome());
     drop(run.at_end());
-    assert!(run.blockades().count() <= run.plan().steps.len());
-    let (proved, all) = run.done();
-    assert!(proved <= all);
+    assert!(run.blocked_drains().count() <= run.plan().steps.len());
+    let (verified, total) = run.step_counts();
+    assert!(verified <= total);
 }
 
-/// A clock that stands still: the lease of such a store is nobody's.
-fn clock() -> Clock {
+fn frozen_clock() -> Clock {
     static CLOCK: OnceLock<Clock> = OnceLock::new();
-    let still = || -> Clock {
-        Arc::new(|| Moment {
+    let frozen = || -> Clock {
+        Arc::new(|| BootTime {
             boot: BootId("boot".to_owned()),
-            since: Duration::from_secs(1),
+            uptime: Duration::from_secs(1),
         })
     };
-    CLOCK.get_or_init(still).clone()
+    CLOCK.get_or_init(frozen).clone()
 }

@@ -1,14 +1,14 @@
-//! What people type and other programs print in place of a name, an amount or a time.
+//! Fuzzes the parsers for names, quantities and expiry times.
 
 use jiff::tz::TimeZone;
 use pooldeck::{
-    fleet::{Bytes, Change, PoolName, ServerName, until::until},
+    fleet::{Bytes, SizeChange, PoolName, ServerName, until::parse_expiry},
     store::note::ProblemId,
 };
 
 use super::{now, text};
 
-/// The first line is read as each of them. A name that is accepted is one for Kubernetes, too.
+/// Feeds the first line to every parser. Accepted names must be valid in Kubernetes.
 pub fn names(data: &[u8]) {
     let text = text(data);
     let text = text.lines().next().unwrap_or_default();
@@ -25,23 +25,23 @@ pub fn names(data: &[u8]) {
     if let Ok(bytes) = text.parse::<Bytes>() {
         assert_eq!(bytes.exact().parse(), Ok(bytes), "{text}");
     }
-    if let Ok(change) = text.parse::<Change<u32>>() {
+    if let Ok(change) = text.parse::<SizeChange<u32>>() {
         assert!(u32::try_from(change.total(0)).is_ok(), "{text}");
     }
-    if let Ok(change) = text.parse::<Change<Bytes>>() {
+    if let Ok(change) = text.parse::<SizeChange<Bytes>>() {
         assert!(change.total(0) <= change.total(u64::MAX), "{text}");
     }
-    if let Ok(at) = until(text, now(), &TimeZone::UTC) {
+    if let Ok(at) = parse_expiry(text, now(), &TimeZone::UTC) {
         assert!(now() < at);
         assert_eq!(
-            until(&at.to_string(), now(), &TimeZone::UTC),
+            parse_expiry(&at.to_string(), now(), &TimeZone::UTC),
             Ok(at),
             "{text}"
         );
     }
 }
 
-/// By the words of the RFC, in other code than the one that is looked at.
+/// An independent implementation to compare against.
 fn is_rfc_1123(label: &str) -> bool {
     let bytes = label.as_bytes();
     let end = |c: Option<&u8>| c.is_some_and(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9'));

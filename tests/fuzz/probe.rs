@@ -1,4 +1,4 @@
-//! What a server's probe printed.
+//! Fuzzes the probe output parser.
 
 use pooldeck::{
     fleet::{Facts, Usage, fit},
@@ -7,27 +7,28 @@ use pooldeck::{
 
 use super::{now, text};
 
-/// More than this of one fact would be a server that fills our memory: 256 values of 512 characters, of up to four bytes.
-const LARGEST: usize = 256 * 512 * 4 * 2;
+/// 256 values of 512 four-byte characters, doubled for JSON escaping.
+const MAX_FACT_BYTES: usize = 256 * 512 * 4 * 2;
 
-/// Reads it. What was read is bounded, moves no cursor, and noise before and behind it changes nothing.
+/// Checks that the result is bounded, has no control characters and ignores text outside the
+/// markers.
 pub fn probe(data: &[u8]) {
     let text = text(data);
-    let read = parse(&text, now());
+    let parsed = parse(&text, now());
     let framed = format!("pooldeck-probe-1\n{text}\npooldeck-probe-end\n");
-    let (facts, usage) = parse(&framed, now()).expect("it has its marks");
-    sound(&facts, usage);
+    let (facts, usage) = parse(&framed, now()).expect("both markers are present");
+    assert_sane(&facts, usage);
     assert_eq!(
         parse(&format!("login\n{framed}bye\n"), now()),
         Ok((facts, usage))
     );
-    match read {
-        Ok((facts, usage)) => sound(&facts, usage),
-        Err(ProbeError::Silent | ProbeError::CutOff) => (),
+    match parsed {
+        Ok((facts, usage)) => assert_sane(&facts, usage),
+        Err(ProbeError::NoOutput | ProbeError::Truncated) => (),
     }
 }
 
-fn sound(facts: &Facts, usage: Usage) {
+fn assert_sane(facts: &Facts, usage: Usage) {
     assert!(facts.clock_ahead.is_finite() && usage.load.is_finite() && 0.0 <= usage.load);
     for list in [
         &facts.addresses,
@@ -38,19 +39,19 @@ fn sound(facts: &Facts, usage: Usage) {
     ] {
         assert!(list.len() <= 256);
     }
-    let printed = serde_json::to_string(facts).expect("facts are JSON");
-    assert!(printed.len() <= LARGEST * 8);
+    let printed = serde_json::to_string(facts).expect("serialize facts");
+    assert!(printed.len() <= MAX_FACT_BYTES * 8);
     assert!(
         !printed.contains("\\u00") && !printed.contains("\\u001b"),
         "{printed}"
     );
-    let again: Facts = serde_json::from_str(&printed).expect("what we wrote");
-    // A number with a point may lose its last digit on the way; all else is the same.
+    let reparsed: Facts = serde_json::from_str(&printed).expect("deserialize facts");
+    // Floats may lose their last digit in a JSON round trip.
     let clock_ahead = facts.clock_ahead;
     assert_eq!(
         Facts {
             clock_ahead,
-            ..again
+            ..reparsed
         },
         *facts
     );

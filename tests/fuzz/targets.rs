@@ -1,5 +1,6 @@
-//! What every input must leave true, one function for each kind of text that comes from outside. Fuzzing calls them with what it
-//! thinks up (`tests/fuzz/run`), `cargo test` with what is kept in `corpus`.
+//! Fuzz targets, one per kind of untrusted input.
+//!
+//! `tests/fuzz/run` drives them with libFuzzer, and `cargo test` replays `corpus/`.
 
 mod answers;
 mod claims;
@@ -16,10 +17,10 @@ pub use self::{
     known_hosts::known_hosts, names::names, probe::probe,
 };
 
-/// A target: must return, and must not panic.
+/// A fuzz target. It panics if an invariant is violated.
 pub type Target = fn(&[u8]);
 
-/// All of them, by the name of their corpus.
+/// All targets, by corpus directory name.
 pub const TARGETS: [(&str, Target); 7] = [
     ("answers", answers),
     ("claims", claims),
@@ -30,12 +31,12 @@ pub const TARGETS: [(&str, Target); 7] = [
     ("probe", probe),
 ];
 
-/// What comes over a connection is made text so before anybody reads it.
+/// Decodes bytes the way the transport does.
 fn text(data: &[u8]) -> String {
     String::from_utf8_lossy(data).into_owned()
 }
 
-/// An hour at which something was heard: the same for all.
+/// A fixed time, for reproducibility.
 fn now() -> Timestamp {
     Timestamp::from_second(1_795_000_000).unwrap_or_default()
 }

@@ -1,12 +1,12 @@
-//! Growing, shrinking and ending a pool.
+//! Resizing and destroying pools, and cleaning up servers.
 
-use pooldeck::plan::{Confirm, Effects, Request};
+use pooldeck::plan::{Confirmation, PlanSummary, Request};
 
 use crate::{preview::text, room::*};
 
 #[test]
-fn a_pool_grows_by_the_closest_fit() {
-    let room = room([
+fn grow_selects_closest_fit() {
+    let fixture = fleet_of([
         server("s01").size(2, 4),
         server("s02"),
         server("s03"),
@@ -14,12 +14,12 @@ fn a_pool_grows_by_the_closest_fit() {
         server("s05"),
     ])
     .pool("web", "s01", &["s02"]);
-    let wish = Request::Resize(resize("web", "16", ""));
-    insta::assert_snapshot!(text(&room.plan(&wish)));
+    let request = Request::Resize(resize("web", "16", ""));
+    insta::assert_snapshot!(text(&fixture.plan(&request)));
 }
 
-fn web() -> Room {
-    room([
+fn web() -> TestFleet {
+    fleet_of([
         server("s01").size(2, 4),
         server("s02").zone("a"),
         server("s03").zone("b"),
@@ -31,43 +31,43 @@ fn web() -> Room {
 }
 
 #[test]
-fn a_server_with_a_network_of_its_own_in_the_pools_ranges_cannot_join_it() {
-    let mut room = web();
-    let pods = room.fleet.pools[&pool("web")].pod_cidr;
+fn rejects_server_with_overlapping_network() {
+    let mut fixture = web();
+    let pods = fixture.fleet.pools[&pool("web")].pod_cidr;
     let own = pods.subnets(24).unwrap().nth(7).unwrap();
-    room.add(server("s09").routing(&own.to_string()));
-    let mut wish = resize("web", "", "");
-    wish.add = [name("s09")].into();
-    let error = room.plan(&Request::Resize(wish)).unwrap_err().to_string();
+    fixture.add(server("s09").routing(&own.to_string()));
+    let mut request = resize("web", "", "");
+    request.add = [name("s09")].into();
+    let error = fixture.plan(&Request::Resize(request)).unwrap_err().to_string();
     assert!(error.contains("lies in the ranges of web"), "{error}");
 }
 
 #[test]
-fn a_pool_shrinks_by_the_fewest_servers_and_nobody_is_left_who_could_go() {
-    let mut wish = resize("web", "-24", "-90GiB");
-    insta::assert_snapshot!(text(&web().plan(&Request::Resize(wish.clone()))));
-    wish.cores = Some("24".parse().unwrap());
-    wish.memory = Some("100GiB".parse().unwrap());
-    let error = web().plan(&Request::Resize(wish.clone())).unwrap_err();
+fn shrink_removes_fewest_servers() {
+    let mut request = resize("web", "-24", "-90GiB");
+    insta::assert_snapshot!(text(&web().plan(&Request::Resize(request.clone()))));
+    request.cores = Some("24".parse().unwrap());
+    request.memory = Some("100GiB".parse().unwrap());
+    let error = web().plan(&Request::Resize(request.clone())).unwrap_err();
     insta::assert_snapshot!(error.to_string());
-    wish.shrink = true;
-    assert!(web().plan(&Request::Resize(wish)).is_ok());
+    request.shrink = true;
+    assert!(web().plan(&Request::Resize(request)).is_ok());
 }
 
 #[test]
-fn a_wish_for_less_that_frees_nobody_says_why_and_what_would() {
-    let room = room([
+fn explains_shrink_that_removes_nothing() {
+    let fixture = fleet_of([
         server("s01").size(2, 4),
         server("s02").size(8, 31),
         server("s03").size(8, 31),
     ])
     .pool("web", "s01", &["s02", "s03"]);
-    let plan = room
+    let plan = fixture
         .plan(&Request::Resize(resize("web", "-8", "")))
         .unwrap();
     assert!(plan.is_empty());
     assert_eq!(
-        plan.effects.nobody_goes.as_deref(),
+        plan.summary.cannot_shrink.as_deref(),
         Some(
             "no server can go: without s02 the pool has 8 CPUs and 31 GiB, less than the 62 GiB that it is asked for; memory was not named, so it stays as it was asked\nhint: `pooldeck pool resize web --remove s02` lets it go all the same"
         )
@@ -75,76 +75,76 @@ fn a_wish_for_less_that_frees_nobody_says_why_and_what_would() {
 }
 
 #[test]
-fn one_dimension_goes_up_while_the_other_goes_down_and_servers_come_before_they_go() {
-    let room = room([
+fn replacement_joins_before_removal() {
+    let fixture = fleet_of([
         server("s01").size(2, 4),
         server("s02").size(1, 16),
         server("s03").size(2, 4),
     ])
     .pool("web", "s01", &["s02"]);
-    let wish = Request::Resize(resize("web", "+1", "-12GiB"));
-    insta::assert_snapshot!(text(&room.plan(&wish)));
+    let request = Request::Resize(resize("web", "+1", "-12GiB"));
+    insta::assert_snapshot!(text(&fixture.plan(&request)));
 }
 
 #[test]
-fn a_pool_ends_with_its_control_plane_last() {
+fn destroy_removes_control_plane_last() {
     let plan = web().plan(&destroy("web", false));
     insta::assert_snapshot!(text(&plan));
 }
 
 #[test]
-fn a_pool_whose_api_is_gone_can_only_be_ended_without_drain() {
-    let mut room = web();
-    room.observed.pools.clear();
+fn unreachable_api_allows_only_destroy_without_drain() {
+    let mut fixture = web();
+    fixture.observed.pools.clear();
     let grow = Request::Resize(resize("web", "+8", ""));
-    insta::assert_snapshot!(text(&room.plan(&grow)));
-    assert!(room.plan(&destroy("web", false)).is_err());
-    let plan = room.plan(&destroy("web", true)).unwrap();
-    let on_executor =
-        |step: &&pooldeck::plan::Step| step.action.on() == pooldeck::plan::On::Executor;
-    assert_eq!(plan.steps.iter().find(on_executor), None);
+    insta::assert_snapshot!(text(&fixture.plan(&grow)));
+    assert!(fixture.plan(&destroy("web", false)).is_err());
+    let plan = fixture.plan(&destroy("web", true)).unwrap();
+    let on_control_plane =
+        |step: &&pooldeck::plan::Step| step.action.runs_on() == pooldeck::plan::RunsOn::ControlPlane;
+    assert_eq!(plan.steps.iter().find(on_control_plane), None);
 }
 
 #[test]
-fn a_pool_with_an_open_run_takes_no_other_request() {
-    let mut room = web();
-    room.fleet
+fn rejects_pool_with_open_run() {
+    let mut fixture = web();
+    fixture.fleet
         .busy
         .insert(name("s03"), pooldeck::fleet::RunId(12));
-    let wish = Request::Resize(resize("web", "+8", ""));
-    insta::assert_snapshot!(text(&room.plan(&wish)));
+    let request = Request::Resize(resize("web", "+8", ""));
+    insta::assert_snapshot!(text(&fixture.plan(&request)));
 }
 
 #[test]
-fn servers_named_by_hand_come_and_go_as_named_or_are_refused_by_name() {
-    let room = web();
-    let mut wish = resize("web", "", "");
-    wish.add = [name("s06")].into();
-    wish.remove = [name("s04")].into();
-    let plan = room.plan(&Request::Resize(wish)).unwrap();
-    assert_eq!(plan.effects.incoming[0].server, name("s06"));
-    assert_eq!(plan.effects.outgoing[0].server, name("s04"));
-    let refusal = |add: &[&str], remove: &[&str]| {
-        let mut wish = resize("web", "", "");
-        wish.add = add.iter().map(|it| name(it)).collect();
-        wish.remove = remove.iter().map(|it| name(it)).collect();
-        room.plan(&Request::Resize(wish)).unwrap_err().to_string()
+fn named_servers_are_used_or_rejected() {
+    let fixture = web();
+    let mut request = resize("web", "", "");
+    request.add = [name("s06")].into();
+    request.remove = [name("s04")].into();
+    let plan = fixture.plan(&Request::Resize(request)).unwrap();
+    assert_eq!(plan.summary.incoming[0].server, name("s06"));
+    assert_eq!(plan.summary.outgoing[0].server, name("s04"));
+    let rejection = |add: &[&str], remove: &[&str]| {
+        let mut request = resize("web", "", "");
+        request.add = add.iter().map(|it| name(it)).collect();
+        request.remove = remove.iter().map(|it| name(it)).collect();
+        fixture.plan(&Request::Resize(request)).unwrap_err().to_string()
     };
     let all = [
-        refusal(&[], &["s01"]),
-        refusal(&[], &["s06"]),
-        refusal(&["s77"], &[]),
-        refusal(&["s02"], &["s02"]),
-        refusal(&[], &["s02", "s03", "s04", "s05"]),
+        rejection(&[], &["s01"]),
+        rejection(&[], &["s06"]),
+        rejection(&["s77"], &[]),
+        rejection(&["s02"], &["s02"]),
+        rejection(&[], &["s02", "s03", "s04", "s05"]),
     ];
     insta::assert_snapshot!(all.join("\n\n"));
 }
 
 #[test]
-fn leftovers_are_cleaned_only_where_our_record_or_claim_says_they_are_ours() {
+fn clean_requires_own_record_or_claim() {
     let ours = "91c2aabbccddeeff";
-    let room = room([
-        server("s01").owing("old").claimed_by(ours),
+    let fixture = fleet_of([
+        server("s01").pending_cleanup_for("old").claimed_by(ours),
         server("s02").claimed_by(ours),
         server("s03").claimed_by("0011223344556677"),
         server("s04"),
@@ -152,44 +152,44 @@ fn leftovers_are_cleaned_only_where_our_record_or_claim_says_they_are_ours() {
     ]);
     let clean = |text: &str| Request::Clean(pooldeck::plan::Clean { server: name(text) });
     let all: Vec<String> = ["s01", "s02", "s03", "s04", "s05", "s99"]
-        .map(|it| text(&room.plan(&clean(it))))
+        .map(|it| text(&fixture.plan(&clean(it))))
         .into();
     insta::assert_snapshot!(all.join("\n"));
 }
 
 #[test]
-fn who_owes_and_is_no_longer_offered_is_shown_and_not_touched() {
+fn clean_rejects_disabled_server() {
     let ours = "91c2aabbccddeeff";
-    let room = room([server("s01").owing("old").claimed_by(ours).not_offered()]);
-    let seen = room.observed.servers.get(&name("s01"));
-    let standing = pooldeck::fleet::standing(&room.fleet, seen, &name("s01"), now());
-    assert_eq!(standing.word(), "leftovers");
+    let fixture = fleet_of([server("s01").pending_cleanup_for("old").claimed_by(ours).disabled()]);
+    let status = fixture.observed.servers.get(&name("s01"));
+    let state = pooldeck::fleet::server_state(&fixture.fleet, status, &name("s01"), now());
+    assert_eq!(state.label(), "leftovers");
     let clean = Request::Clean(pooldeck::plan::Clean {
         server: name("s01"),
     });
-    let refused = room.plan(&clean).unwrap_err().to_string();
-    assert!(refused.contains("not offered"), "{refused}");
+    let error = fixture.plan(&clean).unwrap_err().to_string();
+    assert!(error.contains("not offered"), "{error}");
 }
 
 #[test]
-fn a_member_that_cannot_be_seen_stands_in_the_preview_and_its_capacity_still_counts() {
-    let mut room = web();
-    let seen = room.observed.servers.get_mut(&name("s04")).unwrap();
-    seen.trouble = server("s04").unreachable().seen.trouble;
-    let nodes = &mut room.observed.pools.get_mut("web").unwrap().nodes;
+fn unreachable_member_is_reported_and_counted() {
+    let mut fixture = web();
+    let status = fixture.observed.servers.get_mut(&name("s04")).unwrap();
+    status.error = server("s04").unreachable().status.error;
+    let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
     nodes.get_mut("s01").unwrap().ready = false;
-    let wish = Request::Resize(resize("web", "+8", ""));
-    let plan = room.plan(&wish).unwrap();
-    assert_eq!(plan.effects.quorum.before, (0, 1));
-    assert_eq!(plan.effects.before.cores, 48);
-    insta::assert_snapshot!(plan.effects.unknown.join("\n"));
+    let request = Request::Resize(resize("web", "+8", ""));
+    let plan = fixture.plan(&request).unwrap();
+    assert_eq!(plan.summary.quorum.before, (0, 1));
+    assert_eq!(plan.summary.before.cores, 48);
+    insta::assert_snapshot!(plan.summary.unknown.join("\n"));
 }
 
 #[test]
-fn a_pool_that_people_have_upgraded_grows_with_the_version_that_its_nodes_have() {
-    let mut room = web();
-    let upgrade = |room: &mut Room, only: &str| {
-        let nodes = &mut room.observed.pools.get_mut("web").unwrap().nodes;
+fn grow_uses_observed_version() {
+    let mut fixture = web();
+    let upgrade = |fixture: &mut TestFleet, only: &str| {
+        let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
         for (name, node) in nodes {
             let version = if name.contains(only) {
                 "v1.33.15"
@@ -199,29 +199,29 @@ fn a_pool_that_people_have_upgraded_grows_with_the_version_that_its_nodes_have()
             node.version = version.to_owned();
         }
     };
-    let wish = Request::Resize(resize("web", "+8", ""));
-    upgrade(&mut room, "s01");
-    let refused = room.plan(&wish).unwrap_err().to_string();
-    assert!(refused.contains("end its upgrade first"), "{refused}");
-    upgrade(&mut room, "");
-    let plan = room.plan(&wish).unwrap();
+    let request = Request::Resize(resize("web", "+8", ""));
+    upgrade(&mut fixture, "s01");
+    let error = fixture.plan(&request).unwrap_err().to_string();
+    assert!(error.contains("end its upgrade first"), "{error}");
+    upgrade(&mut fixture, "");
+    let plan = fixture.plan(&request).unwrap();
     assert_eq!(plan.pool.unwrap().version, "v1.33.15");
     assert!(
-        plan.effects.notes[0].contains("v1.33.15"),
+        plan.summary.notes[0].contains("v1.33.15"),
         "{:?}",
-        plan.effects.notes
+        plan.summary.notes
     );
 }
 
 #[test]
-fn who_answers_without_a_kubelet_is_named_before_a_drain_that_cannot_end() {
-    let mut room = web();
-    let nodes = &mut room.observed.pools.get_mut("web").unwrap().nodes;
+fn warns_before_draining_not_ready_node() {
+    let mut fixture = web();
+    let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
     nodes.get_mut("s04").unwrap().ready = false;
-    let mut wish = resize("web", "", "");
-    wish.remove = [name("s04")].into();
-    let plan = room.plan(&Request::Resize(wish)).unwrap();
-    let blocked = plan.effects.blocked.join("\n");
+    let mut request = resize("web", "", "");
+    request.remove = [name("s04")].into();
+    let plan = fixture.plan(&Request::Resize(request)).unwrap();
+    let blocked = plan.summary.blocked.join("\n");
     assert!(
         blocked.starts_with("s04 is not Ready, and only a kubelet"),
         "{blocked}"
@@ -229,44 +229,44 @@ fn who_answers_without_a_kubelet_is_named_before_a_drain_that_cannot_end() {
 }
 
 #[test]
-fn what_is_owed_to_a_pool_that_nobody_leads_any_more_is_paid_without_its_api() {
-    let servers = [server("s01"), server("s02"), server("s03").owing("web")];
-    let mut room = room(servers).pool("web", "s01", &["s02"]);
+fn clean_skips_api_without_control_plane() {
+    let servers = [server("s01"), server("s02"), server("s03").pending_cleanup_for("web")];
+    let mut fixture = fleet_of(servers).pool("web", "s01", &["s02"]);
     let request = Request::Clean(pooldeck::plan::Clean {
         server: name("s03"),
     });
-    let asks = |room: &crate::room::Room| {
-        let plan = room.plan(&request).unwrap();
+    let deletes_node = |fixture: &crate::room::TestFleet| {
+        let plan = fixture.plan(&request).unwrap();
         let mut steps = plan.steps.iter();
         steps.any(|step| step.action == pooldeck::plan::Action::RemoveNode)
     };
-    assert!(asks(&room));
-    let web = room.fleet.pools.get_mut("web").unwrap();
+    assert!(deletes_node(&fixture));
+    let web = fixture.fleet.pools.get_mut("web").unwrap();
     web.members.remove("s01");
-    assert!(!asks(&room), "nobody could do it");
+    assert!(!deletes_node(&fixture), "no control plane can delete the node");
 }
 
 #[test]
-fn the_last_worker_that_works_does_not_leave_without_a_loud_word_and_a_typed_name() {
+fn removing_last_healthy_worker_requires_name() {
     let servers = ["s01", "s02", "s03"].map(|name| server(name).size(4, 16));
-    let mut room = room(servers).pool("web", "s01", &["s02", "s03"]);
-    let out = |room: &Room| {
-        let mut wish = resize("web", "", "");
-        wish.remove = [name("s02")].into();
-        room.plan(&Request::Resize(wish)).unwrap().effects
+    let mut fixture = fleet_of(servers).pool("web", "s01", &["s02", "s03"]);
+    let remove_s02 = |fixture: &TestFleet| {
+        let mut request = resize("web", "", "");
+        request.remove = [name("s02")].into();
+        fixture.plan(&Request::Resize(request)).unwrap().summary
     };
-    let says = |effects: &Effects| {
-        let lost = effects.lost.iter();
+    let warnings = |summary: &PlanSummary| {
+        let lost = summary.lost.iter();
         lost.filter(|line| line.starts_with("the last worker that works: s03"))
             .count()
     };
-    assert_eq!(says(&out(&room)), 0);
-    let nodes = &mut room.observed.pools.get_mut("web").unwrap().nodes;
+    assert_eq!(warnings(&remove_s02(&fixture)), 0);
+    let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
     nodes.get_mut("s03").unwrap().ready = false;
-    let effects = out(&room);
-    assert_eq!(says(&effects), 1, "{:?}", effects.lost);
-    let Confirm::TypeName { why, .. } = &effects.confirm else {
-        panic!("{:?}", effects.confirm);
+    let summary = remove_s02(&fixture);
+    assert_eq!(warnings(&summary), 1, "{:?}", summary.lost);
+    let Confirmation::TypeName { reason, .. } = &summary.confirm else {
+        panic!("{:?}", summary.confirm);
     };
-    assert!(why.contains("no worker that works would remain"), "{why}");
+    assert!(reason.contains("no worker that works would remain"), "{reason}");
 }

@@ -1,14 +1,14 @@
-//! What the captain compares at confirm: better passes, worse is named.
+//! Comparison of the previewed plan with the one computed at confirmation.
 
 use pooldeck::{
     fleet::MachineId,
-    plan::{Plan, Request, compare::worse},
+    plan::{Plan, Request, compare::regressions},
 };
 
-use crate::room::{Room, create, name, room, server};
+use crate::room::{TestFleet, create, name, fleet_of, server};
 
-fn lab() -> Room {
-    room([
+fn lab() -> TestFleet {
+    fleet_of([
         server("s01").size(2, 4),
         server("s02"),
         server("s03"),
@@ -16,22 +16,22 @@ fn lab() -> Room {
     ])
 }
 
-fn plan(room: &Room) -> Plan {
-    room.plan(&Request::Create(create("web", 16, 64))).unwrap()
+fn plan(fixture: &TestFleet) -> Plan {
+    fixture.plan(&Request::Create(create("web", 16, 64))).unwrap()
 }
 
 #[test]
-fn the_same_world_is_not_worse() {
+fn unrelated_change_is_accepted() {
     let mut later = lab();
     later.add(server("s05").unreachable());
-    assert_eq!(worse(&plan(&lab()), &plan(&later)), Vec::<String>::new());
+    assert_eq!(regressions(&plan(&lab()), &plan(&later)), Vec::<String>::new());
 }
 
 #[test]
-fn another_server_or_another_machine_under_its_name_is_worse() {
+fn different_server_or_machine_is_rejected() {
     let mut gone = lab();
     gone.add(server("s03").unreachable());
-    let found = worse(&plan(&lab()), &plan(&gone));
+    let found = regressions(&plan(&lab()), &plan(&gone));
     assert!(
         found
             .iter()
@@ -43,16 +43,16 @@ fn another_server_or_another_machine_under_its_name_is_worse() {
         "{found:?}"
     );
     let mut swapped = lab();
-    let seen = swapped.observed.servers.get_mut(&name("s03")).unwrap();
-    seen.facts.as_mut().unwrap().machine = Some(MachineId("another".to_owned()));
-    let found = worse(&plan(&lab()), &plan(&swapped));
+    let status = swapped.observed.servers.get_mut(&name("s03")).unwrap();
+    status.facts.as_mut().unwrap().machine = Some(MachineId("another".to_owned()));
+    let found = regressions(&plan(&lab()), &plan(&swapped));
     assert_eq!(found, ["s03 is another machine, or has another address"]);
 }
 
 #[test]
-fn a_server_that_an_accepted_run_has_used_since_is_worse() {
+fn server_used_by_another_run_is_rejected() {
     let mut later = lab();
     later.fleet.generations.insert(name("s02"), 1);
-    let found = worse(&plan(&lab()), &plan(&later));
+    let found = regressions(&plan(&lab()), &plan(&later));
     assert_eq!(found, ["another run has used s02"]);
 }

@@ -1,96 +1,95 @@
-//! Laws that hold for every room and every wish.
+//! Property tests over random fleets and requests.
 
 use pooldeck::{
-    fleet::{Bytes, Capacity, Change, Standing, standing},
+    fleet::{Bytes, Capacity, SizeChange, ServerState, server_state},
     plan::{Plan, Request, Resize, lint::lint},
 };
 use proptest::prelude::*;
 
-use crate::room::{Fixture, Room, create, destroy, name, now, pool, resize, room, server};
+use crate::room::{TestServer, TestFleet, create, destroy, name, now, pool, resize, fleet_of, server};
 
-/// A server: size class, zone, and what is the matter with it (mostly nothing).
-type Made = (usize, u8, u8);
+/// Size class, zone and fault of a generated server.
+type GeneratedServer = (usize, u8, u8);
 
 const SIZES: [(u32, u64); 6] = [(2, 4), (4, 16), (8, 32), (16, 62), (24, 94), (64, 250)];
 
-fn rooms() -> impl Strategy<Value = Room> {
-    proptest::collection::vec((0..SIZES.len(), 0_u8..4, 0_u8..12), 4..24).prop_map(|made| {
-        room(
-            made.iter()
+fn fleets() -> impl Strategy<Value = TestFleet> {
+    proptest::collection::vec((0..SIZES.len(), 0_u8..4, 0_u8..12), 4..24).prop_map(|generated| {
+        fleet_of(
+            generated.iter()
                 .enumerate()
-                .map(|(at, made)| fixture(at + 1, *made)),
+                .map(|(at, generated)| generated_server(at + 1, *generated)),
         )
     })
 }
 
-fn fixture(number: usize, (size, zone, trouble): Made) -> Fixture {
+fn generated_server(number: usize, (size, zone, fault): GeneratedServer) -> TestServer {
     let (cores, gib) = SIZES[size];
     let it = server(&format!("s{number:02}")).size(cores, gib);
     let it = match zone {
         0 => it,
         zone => it.zone(&format!("z{zone}")),
     };
-    match trouble {
+    match fault {
         0 => it.unreachable(),
         1 => it.serving("tcp 389 slapd"),
-        2 => it.not_offered(),
+        2 => it.disabled(),
         3 => it.claimed_by("0011223344556677"),
-        4 => it.owing("old"),
+        4 => it.pending_cleanup_for("old"),
         _ => it,
     }
 }
 
-/// What a resize may be: totals or steps, either or both.
 #[derive(Debug, Clone, Copy)]
-struct Wish {
-    cores: Option<Change<u32>>,
-    gib: Option<Change<u32>>,
+struct ResizeInput {
+    cores: Option<SizeChange<u32>>,
+    gib: Option<SizeChange<u32>>,
     accept_less: bool,
 }
 
-fn wishes() -> impl Strategy<Value = Wish> {
+fn resize_inputs() -> impl Strategy<Value = ResizeInput> {
     let change = || {
         prop_oneof![
-            (0_u32..200).prop_map(Change::To),
-            (0_u32..60).prop_map(Change::More),
-            (0_u32..60).prop_map(Change::Less),
+            (0_u32..200).prop_map(SizeChange::To),
+            (0_u32..60).prop_map(SizeChange::More),
+            (0_u32..60).prop_map(SizeChange::Less),
         ]
     };
     let some = || proptest::option::of(change());
-    (some(), some(), any::<bool>()).prop_map(|(cores, gib, accept_less)| Wish {
+    (some(), some(), any::<bool>()).prop_map(|(cores, gib, accept_less)| ResizeInput {
         cores,
         gib,
         accept_less,
     })
 }
 
-fn request(wish: Wish) -> Resize {
+fn request(input: ResizeInput) -> Resize {
     let bytes = |n: u32| Bytes::gib(u64::from(n) * 4);
     Resize {
-        cores: wish.cores,
-        memory: wish.gib.map(|change| match change {
-            Change::To(n) => Change::To(bytes(n)),
-            Change::More(n) => Change::More(bytes(n)),
-            Change::Less(n) => Change::Less(bytes(n)),
+        cores: input.cores,
+        memory: input.gib.map(|change| match change {
+            SizeChange::To(n) => SizeChange::To(bytes(n)),
+            SizeChange::More(n) => SizeChange::More(bytes(n)),
+            SizeChange::Less(n) => SizeChange::Less(bytes(n)),
         }),
         shrink: true,
-        accept_less: wish.accept_less,
+        accept_less: input.accept_less,
         ..resize("web", "", "")
     }
 }
 
-/// The room with a pool in it, where it has enough for one.
-fn with_pool(room: Room, cores: u32, gib: u64) -> Option<(Room, Plan)> {
-    let plan = room
+/// Creates a pool if the fleet is large enough.
+fn with_pool(fixture: TestFleet, cores: u32, gib: u64) -> Option<(TestFleet, Plan)> {
+    let plan = fixture
         .plan(&Request::Create(create("web", cores, gib)))
         .ok()?;
-    Some((room.done(&plan), plan))
+    Some((fixture.apply(&plan), plan))
 }
 
-fn all_spare(room: &Room, plan: &Plan) -> bool {
-    plan.effects.incoming.iter().all(|it| {
-        let seen = room.observed.servers.get(&it.server);
-        standing(&room.fleet, seen, &it.server, now()) == Standing::Spare
+fn all_spare(fixture: &TestFleet, plan: &Plan) -> bool {
+    plan.summary.incoming.iter().all(|it| {
+        let status = fixture.observed.servers.get(&it.server);
+        server_state(&fixture.fleet, status, &it.server, now()) == ServerState::Spare
     })
 }
 
@@ -98,94 +97,93 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn a_created_pool_obeys_every_law(room in rooms(), cores in 1_u32..80, gib in 1_u64..300) {
-        let wish = Request::Create(create("web", cores, gib));
-        let Ok(plan) = room.plan(&wish) else { return Ok(()) };
+    fn create_satisfies_invariants(fixture in fleets(), cores in 1_u32..80, gib in 1_u64..300) {
+        let input = Request::Create(create("web", cores, gib));
+        let Ok(plan) = fixture.plan(&input) else { return Ok(()) };
         prop_assert_eq!(lint(&plan), Vec::<String>::new());
-        prop_assert!(all_spare(&room, &plan));
-        prop_assert!(plan.effects.after.covers(Capacity::new(cores, Bytes::gib(gib))));
-        prop_assert_eq!(&room.plan(&wish).unwrap(), &plan);
-        // Its id is used up by the run that it becomes.
-        let end = room.clone().done(&plan).plan(&destroy("web", false)).unwrap();
+        prop_assert!(all_spare(&fixture, &plan));
+        prop_assert!(plan.summary.after.covers(Capacity::new(cores, Bytes::gib(gib))));
+        prop_assert_eq!(&fixture.plan(&input).unwrap(), &plan);
+        let end = fixture.clone().apply(&plan).plan(&destroy("web", false)).unwrap();
         prop_assert_eq!(lint(&end), Vec::<String>::new());
         prop_assert_eq!(end.pool_after(), None);
     }
 
     #[test]
-    fn a_resized_pool_obeys_every_law(
-        room in rooms(),
+    fn resize_satisfies_invariants(
+        fixture in fleets(),
         cores in 1_u32..60,
         gib in 1_u64..200,
-        wish in wishes(),
+        input in resize_inputs(),
     ) {
-        let Some((room, made)) = with_pool(room, cores, gib) else { return Ok(()) };
-        let wish = request(wish);
-        let Ok(plan) = room.plan(&Request::Resize(wish.clone())) else { return Ok(()) };
+        let Some((fixture, created)) = with_pool(fixture, cores, gib) else { return Ok(()) };
+        let input = request(input);
+        let Ok(plan) = fixture.plan(&Request::Resize(input.clone())) else { return Ok(()) };
         prop_assert_eq!(lint(&plan), Vec::<String>::new());
-        prop_assert!(all_spare(&room, &plan));
-        let asked = plan.effects.asked;
-        if !wish.accept_less {
-            prop_assert!(plan.effects.after.covers(asked));
+        prop_assert!(all_spare(&fixture, &plan));
+        let desired = plan.summary.desired;
+        if !input.accept_less {
+            prop_assert!(plan.summary.after.covers(desired));
         }
-        let was = made.effects.asked;
-        let less = matches!(wish.cores, Some(Change::Less(1..)))
-            || matches!(wish.memory, Some(Change::Less(Bytes(1..))))
-            || wish.cores.is_some() && asked.cores < was.cores
-            || wish.memory.is_some() && asked.memory < was.memory;
+        let was = created.summary.desired;
+        let less = matches!(input.cores, Some(SizeChange::Less(1..)))
+            || matches!(input.memory, Some(SizeChange::Less(Bytes(1..))))
+            || input.cores.is_some() && desired.cores < was.cores
+            || input.memory.is_some() && desired.memory < was.memory;
         if !less {
-            prop_assert!(plan.effects.outgoing.is_empty(), "a wish that lowers nothing released somebody");
-        } else if !wish.accept_less {
-            // Nobody is left who could go.
+            prop_assert!(plan.summary.outgoing.is_empty(), "removed a worker although no total was lowered");
+        } else if !input.accept_less {
+            // No unnecessary worker remains.
             let after = plan.pool_after().unwrap();
             for (server, member) in after.with_role(pooldeck::fleet::Role::Worker) {
-                let rest = plan.effects.after.less(member.capacity);
-                prop_assert!(!rest.covers(asked), "{} could go", server);
+                let rest = plan.summary.after.saturating_sub(member.capacity);
+                prop_assert!(!rest.covers(desired), "{} could go", server);
             }
         }
     }
 
     #[test]
-    fn a_plan_after_its_plan_is_empty(
-        room in rooms(),
+    fn absolute_resize_is_idempotent(
+        fixture in fleets(),
         cores in 1_u32..60,
         gib in 1_u64..200,
         to in (0_u32..200, 0_u64..800),
         named in (any::<bool>(), any::<bool>()),
         accept_less in any::<bool>(),
     ) {
-        let Some((room, _)) = with_pool(room, cores, gib) else { return Ok(()) };
-        let wish = Request::Resize(Resize {
-            cores: named.0.then_some(Change::To(to.0)),
-            memory: named.1.then_some(Change::To(Bytes::gib(to.1))),
+        let Some((fixture, _)) = with_pool(fixture, cores, gib) else { return Ok(()) };
+        let input = Request::Resize(Resize {
+            cores: named.0.then_some(SizeChange::To(to.0)),
+            memory: named.1.then_some(SizeChange::To(Bytes::gib(to.1))),
             shrink: true,
             accept_less,
             ..resize("web", "", "")
         });
-        let Ok(plan) = room.plan(&wish) else { return Ok(()) };
-        let again = room.done(&plan).plan(&wish).unwrap();
-        prop_assert!(again.is_empty(), "{} and then {}", plan.effects.title, again.effects.title);
+        let Ok(plan) = fixture.plan(&input) else { return Ok(()) };
+        let again = fixture.apply(&plan).plan(&input).unwrap();
+        prop_assert!(again.is_empty(), "{} and then {}", plan.summary.title, again.summary.title);
     }
 }
 
 #[test]
-fn an_accepted_run_uses_a_plan_up() {
-    let room = room([server("s01"), server("s02"), server("s03"), server("s04")]).pool(
+fn plan_id_depends_on_generation_but_not_probe_age() {
+    let fixture = fleet_of([server("s01"), server("s02"), server("s03"), server("s04")]).pool(
         "web",
         "s01",
         &["s02"],
     );
-    let wish = Request::Resize(resize("web", "+8", ""));
-    let plan = room.plan(&wish).unwrap();
-    let mut later = room.clone();
+    let input = Request::Resize(resize("web", "+8", ""));
+    let plan = fixture.plan(&input).unwrap();
+    let mut later = fixture.clone();
     later.fleet.pools.get_mut("web").unwrap().generation += 1;
-    assert_ne!(later.plan(&wish).unwrap().id, plan.id);
-    let mut older = room;
-    older.observed.servers.get_mut("s04").unwrap().seen = "2026-11-21T11:00:00Z".parse().ok();
+    assert_ne!(later.plan(&input).unwrap().id, plan.id);
+    let mut older = fixture;
+    older.observed.servers.get_mut("s04").unwrap().last_seen = "2026-11-21T11:00:00Z".parse().ok();
     assert_eq!(
-        older.plan(&wish).unwrap().id,
+        older.plan(&input).unwrap().id,
         plan.id,
-        "an age that nobody is promised changed the id"
+        "probe age changed the plan ID"
     );
-    assert_eq!(plan.pool.unwrap().members[&name("s03")].slot, 2);
+    assert_eq!(plan.pool.unwrap().members[&name("s03")].cidr_index, 2);
     assert_eq!(plan.request.pool(), Some(&pool("web")));
 }

@@ -1,8 +1,8 @@
-//! The planner: rooms of servers described by adjectives, a wish, and the whole preview as text.
+//! Planner tests.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "fixtures are outside of test functions; what cannot be unwrapped is a broken fixture"
+    reason = "fixture helpers panic on invalid test data"
 )]
 
 mod change;

@@ -1,10 +1,10 @@
-//! A plan as text: all that a person may decide by, and every step with its needs.
+//! Renders plans as text for snapshots.
 
 use std::fmt::Write;
 
-use pooldeck::plan::{Confirm, Move, Plan, PlanError};
+use pooldeck::plan::{Confirmation, MemberChange, Plan, PlanError};
 
-/// The whole preview, or the error.
+/// Renders the summary and steps, or the error.
 pub fn text(plan: &Result<Plan, PlanError>) -> String {
     match plan {
         Ok(plan) => preview(plan) + &steps(plan),
@@ -12,69 +12,67 @@ pub fn text(plan: &Result<Plan, PlanError>) -> String {
     }
 }
 
-/// What people read.
 pub fn preview(plan: &Plan) -> String {
-    let effects = &plan.effects;
-    let mut out = format!("{}\n", effects.title);
+    let summary = &plan.summary;
+    let mut out = format!("{}\n", summary.title);
     let mut line = |label: &str, text: String| writeln!(out, "{label:<9} {text}").unwrap();
-    for lost in effects.all_lost(3) {
+    for lost in summary.all_lost(3) {
         line("LOST", lost);
     }
-    for blocked in effects.all_blocked(3) {
+    for blocked in summary.all_blocked(3) {
         line("BLOCKED", blocked);
     }
-    if let Some(moves) = effects.pods.moves() {
+    if let Some(moves) = summary.pods.moves() {
         line("MOVES", moves);
     }
-    let cells = [effects.pods.requested(), effects.pods.largest_lost()];
+    let cells = [summary.pods.requested(), summary.pods.failover_headroom()];
     for cells in cells.into_iter().flatten() {
         line("req", cells.join(" "));
     }
     let size = |it: pooldeck::fleet::Capacity| format!("{} CPUs, {}", it.cores, it.memory);
-    line("before", size(effects.before));
-    line("after", size(effects.after));
-    line("asked", size(effects.asked));
-    let quorum = effects.quorum;
+    line("before", size(summary.before));
+    line("after", size(summary.after));
+    line("asked", size(summary.desired));
+    let quorum = summary.quorum;
     line(
         "quorum",
         format!("{:?} {:?} {:?}", quorum.before, quorum.lowest, quorum.after),
     );
-    let moved = |it: &Move| {
+    let moved = |it: &MemberChange| {
         format!(
             "{} {} ({}): {}; {}",
             it.server,
             it.role,
             size(it.capacity),
-            it.why,
-            it.undo_line
+            it.reason,
+            it.rollback
         )
     };
-    for it in &effects.incoming {
+    for it in &summary.incoming {
         line("IN", moved(it));
     }
-    for it in &effects.outgoing {
+    for it in &summary.outgoing {
         line("OUT", moved(it));
     }
-    for it in &effects.left_out {
-        line("not", format!("{}: {}", it.server, it.why));
+    for it in &summary.excluded {
+        line("not", format!("{}: {}", it.server, it.reason));
     }
-    for it in &effects.unknown {
+    for it in &summary.unknown {
         line("UNKNOWN", it.clone());
     }
-    for it in &effects.notes {
+    for it in &summary.notes {
         line("note", it.clone());
     }
-    if let Some(offer) = &effects.offer {
+    if let Some(offer) = &summary.near_match {
         line("offer", offer.text.clone());
     }
-    match &effects.confirm {
-        Confirm::Yes => line("confirm", "Y".to_owned()),
-        Confirm::TypeName { name, why } => line("confirm", format!("type `{name}`: {why}")),
+    match &summary.confirm {
+        Confirmation::Yes => line("confirm", "Y".to_owned()),
+        Confirmation::TypeName { name, reason } => line("confirm", format!("type `{name}`: {reason}")),
     }
     out
 }
 
-/// Every step, with what it needs.
 pub fn steps(plan: &Plan) -> String {
     plan.steps.iter().fold(String::new(), |mut out, step| {
         let needs: Vec<String> = step.needs.iter().map(|id| id.0.to_string()).collect();
@@ -83,7 +81,7 @@ pub fn steps(plan: &Plan) -> String {
             "{:>3} {:<12} {:<5} after {}",
             step.id.0,
             step.action.script(),
-            step.subject.as_str(),
+            step.target.as_str(),
             needs.join(" ")
         )
         .unwrap();

@@ -1,4 +1,4 @@
-//! Fixtures: a room of servers, each described by adjectives.
+//! Builders for test fleets and requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,20 +8,20 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::{
     fleet::{
-        Access, Bytes, Capacity, Claim, ClusterSeen, Debt, Facts, Fleet, FleetId, MachineId,
-        NodeSeen, Observed, Place, PoolName, RunId, Server, ServerName, ServerSeen, Sources,
-        Trouble, TroubleKind,
-        pods::{Leaving, Need},
+        SshAccess, Bytes, Capacity, Claim, ClusterStatus, PendingCleanup, Facts, Fleet, FleetId, MachineId,
+        NodeStatus, Observed, FileLocation, PoolName, RunId, Server, ServerName, ServerStatus, Repos,
+        ConnectError, ConnectErrorKind,
+        pods::{EvictablePods, Resources},
     },
     plan::{Create, Destroy, IfBlocked, Plan, PlanError, Request, Resize, Site, plan},
 };
 
-/// A server of the room and what a probe found on it.
+/// A server and its probe result.
 #[derive(Clone)]
-pub struct Fixture {
+pub struct TestServer {
     pub server: Server,
-    pub seen: ServerSeen,
-    pub debt: Option<Debt>,
+    pub status: ServerStatus,
+    pub pending_cleanup: Option<PendingCleanup>,
 }
 
 pub fn now() -> Timestamp {
@@ -36,8 +36,8 @@ pub fn pool(text: &str) -> PoolName {
     text.parse().unwrap()
 }
 
-/// A spare server of 8 CPUs and 32 GiB; the digits of its name make its address.
-pub fn server(text: &str) -> Fixture {
+/// A spare server with 8 CPUs and 32 GiB. Its address is derived from the digits in its name.
+pub fn server(text: &str) -> TestServer {
     let number: u32 = text
         .chars()
         .filter(char::is_ascii_digit)
@@ -45,27 +45,27 @@ pub fn server(text: &str) -> Fixture {
         .parse()
         .unwrap();
     let address = format!("10.77.{}.{}", number / 250, number % 250 + 1);
-    Fixture {
+    TestServer {
         server: Server {
             name: name(text),
-            access: Access {
+            access: SshAccess {
                 host: address.clone(),
                 port: None,
                 user: None,
                 key_file: None,
                 sudo: false,
             },
-            offered: true,
+            enabled: true,
             zone: None,
             labels: BTreeMap::new(),
-            expect: pooldeck::fleet::Expect::default(),
+            expected: pooldeck::fleet::ExpectedHardware::default(),
             node_address: None,
-            sources: Sources::default(),
-            place: Place::default(),
+            repos: Repos::default(),
+            location: FileLocation::default(),
         },
-        seen: ServerSeen {
-            tried: Some(now()),
-            seen: Some(now()),
+        status: ServerStatus {
+            last_attempt: Some(now()),
+            last_seen: Some(now()),
             facts: Some(Facts {
                 hostname: text.to_owned(),
                 machine: Some(MachineId(format!("{number:032x}"))),
@@ -80,15 +80,15 @@ pub fn server(text: &str) -> Fixture {
                 routes: vec!["10.77.0.0/16".to_owned()],
                 ..Facts::default()
             }),
-            ..ServerSeen::default()
+            ..ServerStatus::default()
         },
-        debt: None,
+        pending_cleanup: None,
     }
 }
 
-impl Fixture {
+impl TestServer {
     fn facts(mut self, edit: impl FnOnce(&mut Facts)) -> Self {
-        edit(self.seen.facts.as_mut().unwrap());
+        edit(self.status.facts.as_mut().unwrap());
         self
     }
     pub fn size(self, cores: u32, gib: u64) -> Self {
@@ -101,13 +101,13 @@ impl Fixture {
         self.server.zone = Some(zone.to_owned());
         self
     }
-    pub fn not_offered(mut self) -> Self {
-        self.server.offered = false;
+    pub fn disabled(mut self) -> Self {
+        self.server.enabled = false;
         self
     }
     pub fn unreachable(mut self) -> Self {
-        self.seen.trouble = Some(Trouble {
-            kind: TroubleKind::Unreachable,
+        self.status.error = Some(ConnectError {
+            kind: ConnectErrorKind::Unreachable,
             text: "timeout".to_owned(),
             since: now(),
         });
@@ -130,15 +130,15 @@ impl Fixture {
             });
         })
     }
-    pub fn owing(mut self, to: &str) -> Self {
-        let machine = self.seen.facts.as_ref().unwrap().machine.clone().unwrap();
-        self.debt = Some(Debt {
+    pub fn pending_cleanup_for(mut self, to: &str) -> Self {
+        let machine = self.status.facts.as_ref().unwrap().machine.clone().unwrap();
+        self.pending_cleanup = Some(PendingCleanup {
             pool: pool(to),
             machine,
             run: RunId(7),
             since: now(),
-            why: "left unproved".to_owned(),
-            slot: None,
+            reason: "left unproved".to_owned(),
+            cidr_index: None,
         });
         self
     }
@@ -160,21 +160,21 @@ impl Fixture {
     pub fn clock(self, ahead: f64) -> Self {
         self.facts(|facts| facts.clock_ahead = ahead)
     }
-    pub fn old_cgroups(self) -> Self {
+    pub fn cgroup_v1(self) -> Self {
         self.facts(|facts| facts.cgroup = 1)
     }
 }
 
-/// The fleet, what was seen of it, and the captain's place.
+/// All inputs of the planner.
 #[derive(Debug, Clone)]
-pub struct Room {
+pub struct TestFleet {
     pub fleet: Fleet,
     pub observed: Observed,
     pub site: Site,
 }
 
-pub fn room(all: impl IntoIterator<Item = Fixture>) -> Room {
-    let mut room = Room {
+pub fn fleet_of(all: impl IntoIterator<Item = TestServer>) -> TestFleet {
+    let mut fixture = TestFleet {
         fleet: Fleet::empty(FleetId("91c2aabbccddeeff".to_owned())),
         observed: Observed::default(),
         site: Site {
@@ -184,18 +184,18 @@ pub fn room(all: impl IntoIterator<Item = Fixture>) -> Room {
         },
     };
     for it in all {
-        room.add(it);
+        fixture.add(it);
     }
-    room
+    fixture
 }
 
-impl Room {
-    pub fn add(&mut self, it: Fixture) {
+impl TestFleet {
+    pub fn add(&mut self, it: TestServer) {
         let name = it.server.name.clone();
-        if let Some(debt) = it.debt {
-            self.fleet.debts.insert(name.clone(), debt);
+        if let Some(pending_cleanup) = it.pending_cleanup {
+            self.fleet.pending_cleanups.insert(name.clone(), pending_cleanup);
         }
-        self.observed.servers.insert(name.clone(), it.seen);
+        self.observed.servers.insert(name.clone(), it.status);
         self.fleet.servers.insert(name, it.server);
     }
 
@@ -203,64 +203,64 @@ impl Room {
         plan(&self.fleet, &self.observed, request, now(), &self.site)
     }
 
-    /// The world after the plan was carried out and seen again.
-    pub fn done(mut self, plan: &Plan) -> Self {
+    /// Returns the state after `plan` has run successfully.
+    pub fn apply(mut self, plan: &Plan) -> Self {
         if let Some(before) = &plan.pool {
             self.fleet.pools.remove(&before.name);
             self.observed.pools.remove(&before.name);
         }
-        for server in plan.subjects() {
+        for server in plan.targets() {
             *self.fleet.generations.entry(server.clone()).or_default() += 1;
         }
         if let Some(mut after) = plan.pool_after() {
             after.generation += 1;
             let node = |(name, member): (&ServerName, &pooldeck::fleet::Member)| {
-                let node = NodeSeen {
+                let node = NodeStatus {
                     ready: true,
                     version: after.version.clone(),
                     machine: member.machine.0.clone(),
-                    max_millicores: u64::from(member.capacity.cores) * 1000,
-                    max_memory: member.capacity.memory,
-                    req_millicores: 2500,
-                    req_memory: Bytes::gib(5),
+                    allocatable_millicores: u64::from(member.capacity.cores) * 1000,
+                    allocatable_memory: member.capacity.memory,
+                    requested_millicores: 2500,
+                    requested_memory: Bytes::gib(5),
                     pods: 5,
-                    leaving: Some(Arc::new(Leaving {
-                        asks: vec![(need(500, 1), 5)],
-                        ..Leaving::default()
+                    evictable: Some(Arc::new(EvictablePods {
+                        requests: vec![(resources(500, 1), 5)],
+                        ..EvictablePods::default()
                     })),
-                    ..NodeSeen::default()
+                    ..NodeStatus::default()
                 };
                 (name.to_string(), node)
             };
-            let seen = ClusterSeen {
-                seen: Some(now()),
+            let status = ClusterStatus {
+                last_seen: Some(now()),
                 nodes: after.members.iter().map(node).collect(),
                 budgets: Some(BTreeMap::new()),
-                volumes: true,
-                ..ClusterSeen::default()
+                volumes_known: true,
+                ..ClusterStatus::default()
             };
-            self.observed.pools.insert(after.name.clone(), seen);
+            self.observed.pools.insert(after.name.clone(), status);
             self.fleet.pools.insert(after.name.clone(), after);
         }
         self
     }
 
-    /// With a pool made by hand from these workers, the first server being its control plane.
+    /// Adds a pool with the given members.
     pub fn pool(self, text: &str, control_plane: &str, workers: &[&str]) -> Self {
         let mut only = self.clone();
         let wanted = |server: &ServerName| {
             server.as_str() == control_plane || workers.contains(&server.as_str())
         };
         only.fleet.servers.retain(|server, _| wanted(server));
-        let mut wish = create(text, 0, 0);
-        wish.servers = workers.iter().map(|it| name(it)).collect();
-        let plan = only.plan(&Request::Create(wish)).unwrap();
-        self.done(&plan)
+        let mut request = create(text, 0, 0);
+        request.servers = workers.iter().map(|it| name(it)).collect();
+        let plan = only.plan(&Request::Create(request)).unwrap();
+        self.apply(&plan)
     }
 }
 
-pub fn need(millicores: u64, gib: u64) -> Need {
-    Need {
+pub fn resources(millicores: u64, gib: u64) -> Resources {
+    Resources {
         millicores,
         memory: Bytes::gib(gib),
     }
@@ -269,7 +269,7 @@ pub fn need(millicores: u64, gib: u64) -> Need {
 pub fn create(text: &str, cores: u32, gib: u64) -> Create {
     Create {
         pool: pool(text),
-        asked: Capacity::new(cores, Bytes::gib(gib)),
+        desired: Capacity::new(cores, Bytes::gib(gib)),
         control_planes: 1,
         version: None,
         servers: BTreeSet::new(),

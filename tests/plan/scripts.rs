@@ -1,11 +1,11 @@
-//! From a plan's steps to what is sent to servers.
+//! The variables that step scripts receive.
 
 use pooldeck::{
-    fleet::{Epoch, FleetId, RunId, Script, Verb},
+    fleet::{Epoch, FleetId, RunId, Script, ScriptVerb},
     plan::{Action, Plan, Request, script::RunEnv, script::script},
 };
 
-use crate::room::{Room, create, name, now, pool, resize, room, server};
+use crate::room::{TestFleet, create, name, now, pool, resize, fleet_of, server};
 
 fn env() -> RunEnv {
     RunEnv {
@@ -21,8 +21,8 @@ fn env() -> RunEnv {
     }
 }
 
-fn web() -> Room {
-    room([
+fn web() -> TestFleet {
+    fleet_of([
         server("s01").size(2, 4),
         server("s02"),
         server("s03"),
@@ -30,34 +30,34 @@ fn web() -> Room {
     ])
 }
 
-fn of(plan: &Plan, action: Action, subject: &str, env: &RunEnv) -> Script {
+fn script_for(plan: &Plan, action: Action, target: &str, env: &RunEnv) -> Script {
     let mut steps = plan.steps.iter();
     let step = steps
-        .rfind(|step| step.action == action && step.subject == name(subject))
+        .rfind(|step| step.action == action && step.target == name(target))
         .unwrap();
-    script(step, Verb::Apply, env, plan)
+    script(step, ScriptVerb::Apply, env, plan)
 }
 
-fn shown(script: &Script) -> String {
+fn render(script: &Script) -> String {
     let lines = script
         .env
         .iter()
         .map(|(key, value)| format!("{key}={value}"));
     let mut lines: Vec<String> = lines.collect();
-    lines.insert(0, format!("{} {}", script.name, script.verb.word()));
+    lines.insert(0, format!("{} {}", script.name, script.verb.as_str()));
     lines.join("\n")
 }
 
 #[test]
-fn kubeadm_is_told_every_address_range_and_version_and_nothing_secret() {
+fn kubeadm_config_is_explicit_and_has_no_secrets() {
     let plan = web().plan(&Request::Create(create("web", 16, 64))).unwrap();
-    let init = shown(&of(&plan, Action::Init, "s01", &env()));
-    let join = shown(&of(&plan, Action::Join, "s03", &env()));
+    let init = render(&script_for(&plan, Action::Init, "s01", &env()));
+    let join = render(&script_for(&plan, Action::Join, "s03", &env()));
     insta::assert_snapshot!(format!("{init}\n\n{join}"));
 }
 
 #[test]
-fn every_step_of_a_new_worker_has_what_its_script_asks_for() {
+fn new_worker_variables() {
     let plan = web().plan(&Request::Create(create("web", 24, 96))).unwrap();
     let steps = [
         Action::Preflight,
@@ -66,105 +66,105 @@ fn every_step_of_a_new_worker_has_what_its_script_asks_for() {
         Action::AwaitReady,
     ];
     let texts: Vec<String> = steps
-        .map(|action| shown(&of(&plan, action, "s04", &env())))
+        .map(|action| render(&script_for(&plan, action, "s04", &env())))
         .into();
     insta::assert_snapshot!(texts.join("\n\n"));
 }
 
 #[test]
-fn the_proof_goes_without_whoever_was_left_out() {
+fn verification_ignores_skipped_servers() {
     let plan = web().plan(&Request::Create(create("web", 16, 64))).unwrap();
     let nodes =
-        |env: &RunEnv| of(&plan, Action::VerifyPool, "s01", env).env["POOLDECK_NODES"].clone();
+        |env: &RunEnv| script_for(&plan, Action::VerifyPool, "s01", env).env["POOLDECK_NODES"].clone();
     assert_eq!(nodes(&env()), "s01 s02 s03");
     let without = RunEnv {
-        left_out: [name("s03")].into(),
+        skipped: [name("s03")].into(),
         ..env()
     };
     assert_eq!(nodes(&without), "s01 s02");
 }
 
 #[test]
-fn a_server_that_is_put_back_keeps_its_routes_and_is_proved_with_the_others() {
-    let room = web().pool("web", "s01", &["s02", "s03", "s04"]);
-    let mut wish = resize("web", "", "");
-    wish.remove = [name("s03"), name("s04")].into();
-    let plan = room.plan(&Request::Resize(wish)).unwrap();
+fn reverted_server_keeps_routes_and_is_verified() {
+    let fixture = web().pool("web", "s01", &["s02", "s03", "s04"]);
+    let mut request = resize("web", "", "");
+    request.remove = [name("s03"), name("s04")].into();
+    let plan = fixture.plan(&Request::Resize(request)).unwrap();
     let routes =
-        |env: &RunEnv| of(&plan, Action::Routes, "s02", env).env["POOLDECK_ROUTES"].clone();
+        |env: &RunEnv| script_for(&plan, Action::Routes, "s02", env).env["POOLDECK_ROUTES"].clone();
     assert_eq!(routes(&env()), "10.244.0.0/24=10.77.0.2");
-    let back = RunEnv {
-        put_back: [name("s03")].into(),
+    let reverted = RunEnv {
+        reverted: [name("s03")].into(),
         ..env()
     };
     assert_eq!(
-        routes(&back),
+        routes(&reverted),
         "10.244.0.0/24=10.77.0.2 10.244.2.0/24=10.77.0.4"
     );
-    let proof = of(&plan, Action::VerifyPool, "s01", &back);
-    assert_eq!(proof.env["POOLDECK_NODES"], "s01 s02 s03");
-    assert!(!proof.env.keys().any(|key| key.ends_with("_LEFT")));
+    let verify = script_for(&plan, Action::VerifyPool, "s01", &reverted);
+    assert_eq!(verify.env["POOLDECK_NODES"], "s01 s02 s03");
+    assert!(!verify.env.keys().any(|key| key.ends_with("_LEFT")));
 }
 
 #[test]
-fn members_know_who_comes_and_who_still_goes_until_those_have_left() {
-    let room = web().pool("web", "s01", &["s02", "s03"]);
-    let mut wish = resize("web", "", "");
-    (wish.add, wish.remove) = ([name("s04")].into(), [name("s03")].into());
-    let plan = room.plan(&Request::Resize(wish)).unwrap();
-    let told = plan.steps.iter().filter(|step| step.subject == name("s02"));
-    let told = told.map(|step| script(step, Verb::Apply, &env(), &plan).env);
-    let routes: Vec<String> = told.map(|env| env["POOLDECK_ROUTES"].clone()).collect();
-    let (head, goes, comes) = (
+fn routes_include_leaving_servers_until_removed() {
+    let fixture = web().pool("web", "s01", &["s02", "s03"]);
+    let mut request = resize("web", "", "");
+    (request.add, request.remove) = ([name("s04")].into(), [name("s03")].into());
+    let plan = fixture.plan(&Request::Resize(request)).unwrap();
+    let sent = plan.steps.iter().filter(|step| step.target == name("s02"));
+    let sent = sent.map(|step| script(step, ScriptVerb::Apply, &env(), &plan).env);
+    let routes: Vec<String> = sent.map(|env| env["POOLDECK_ROUTES"].clone()).collect();
+    let (control_plane, leaving, joining) = (
         "10.244.0.0/24=10.77.0.2",
         "10.244.2.0/24=10.77.0.4",
         "10.244.3.0/24=10.77.0.5",
     );
     assert_eq!(
         routes,
-        [[head, goes, comes].join(" "), [head, comes].join(" ")]
+        [[control_plane, leaving, joining].join(" "), [control_plane, joining].join(" ")]
     );
 }
 
 #[test]
-fn a_budget_that_was_overridden_is_told_to_the_drain_of_its_server_alone() {
-    let room = web().pool("web", "s01", &["s02", "s03", "s04"]);
-    let mut wish = resize("web", "", "");
-    wish.remove = [name("s03"), name("s04")].into();
-    let plan = room.plan(&Request::Resize(wish)).unwrap();
-    let one = RunEnv {
+fn budget_override_applies_to_one_drain() {
+    let fixture = web().pool("web", "s01", &["s02", "s03", "s04"]);
+    let mut request = resize("web", "", "");
+    request.remove = [name("s03"), name("s04")].into();
+    let plan = fixture.plan(&Request::Resize(request)).unwrap();
+    let overridden = RunEnv {
         overridden: [(name("s03"), ["db/pg".to_owned()].into())].into(),
         ..env()
     };
-    let told = |action, subject| {
-        let script = of(&plan, action, subject, &one);
+    let sent = |action, target| {
+        let script = script_for(&plan, action, target, &overridden);
         script.env.get("POOLDECK_OVERRIDE").cloned()
     };
-    assert_eq!(told(Action::Drain, "s03").as_deref(), Some("db/pg"));
-    assert_eq!(told(Action::Drain, "s04"), None);
-    assert_eq!(told(Action::Cordon, "s03"), None);
+    assert_eq!(sent(Action::Drain, "s03").as_deref(), Some("db/pg"));
+    assert_eq!(sent(Action::Drain, "s04"), None);
+    assert_eq!(sent(Action::Cordon, "s03"), None);
 }
 
 #[test]
-fn a_clean_knows_whose_leftovers_it_removes_and_claims_first_what_has_lost_its_claim() {
-    let room = room([
-        server("s01").owing("old").claimed_by("91c2aabbccddeeff"),
-        server("s02").owing("old"),
+fn clean_passes_former_pool_and_claims_if_needed() {
+    let fixture = fleet_of([
+        server("s01").pending_cleanup_for("old").claimed_by("91c2aabbccddeeff"),
+        server("s02").pending_cleanup_for("old"),
     ]);
     let clean = |text: &str| {
-        let wish = pooldeck::plan::Clean { server: name(text) };
-        room.plan(&Request::Clean(wish)).unwrap()
+        let request = pooldeck::plan::Clean { server: name(text) };
+        fixture.plan(&Request::Clean(request)).unwrap()
     };
-    let nobody = RunEnv {
+    let no_pool = RunEnv {
         pool: None,
         ..env()
     };
-    for (subject, steps) in [("s01", 5), ("s02", 6)] {
-        let plan = clean(subject);
-        assert_eq!(plan.steps.len(), steps, "{subject}");
+    for (target, steps) in [("s01", 5), ("s02", 6)] {
+        let plan = clean(target);
+        assert_eq!(plan.steps.len(), steps, "{target}");
         assert_eq!(pooldeck::plan::lint::lint(&plan), Vec::<String>::new());
         for step in &plan.steps {
-            let script = script(step, Verb::Apply, &nobody, &plan);
+            let script = script(step, ScriptVerb::Apply, &no_pool, &plan);
             assert_eq!(script.env["POOLDECK_POOL"], "old");
             assert_eq!(script.env["POOLDECK_ROLE"], "worker");
         }

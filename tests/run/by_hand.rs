@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, fs, process::Command};
 
 use pooldeck::{
-    fleet::{Debt, Fleet, RunId, ServerName, Verb},
+    fleet::{PendingCleanup, Fleet, RunId, ServerName, ScriptVerb},
     plan::{Action, Clean, Maintain, Plan, Request, Return, StepId, Undo},
     run::{
-        Cause, Fact, Fate, Outcome, Run, State,
+        RollbackCause, EventKind, Direction, Outcome, Run, StepState,
         by_hand::{End, Way},
     },
 };
@@ -14,8 +14,8 @@ use proptest::prelude::*;
 
 use super::{plans, spare, web};
 use crate::{
-    room::{create, destroy, name, now, pool, resize, room, server},
-    world::{Next, World},
+    room::{create, destroy, name, now, pool, resize, fleet_of, server},
+    world::{Next, RunDriver},
 };
 
 /// A plan of each kind of request.
@@ -26,27 +26,27 @@ fn every_kind() -> Vec<Plan> {
         pool: pool.clone(),
         server: server.clone(),
         until: now() + jiff::SignedDuration::from_hours(2),
-        why: "it's a new disk".to_owned(),
+        reason: "it's a new disk".to_owned(),
     };
     let mut aside = web();
-    let note = pooldeck::fleet::Note::new("ops1", now(), maintain.until, &maintain.why).unwrap();
+    let note = pooldeck::fleet::Note::new("ops1", now(), maintain.until, &maintain.reason).unwrap();
     let maintained = pooldeck::fleet::Maintenance {
         note,
         run: Some(RunId(4)),
     };
-    aside.fleet.maintained.insert(server.clone(), maintained);
+    aside.fleet.maintenance_windows.insert(server.clone(), maintained);
     let mut lost = resize("web", "", "");
     lost.remove = [name("s03")].into();
     let mut gone = web();
     let seen = gone.observed.servers.get_mut(&name("s03")).unwrap();
-    seen.trouble = Some(pooldeck::fleet::Trouble {
-        kind: pooldeck::fleet::TroubleKind::Unreachable,
+    seen.error = Some(pooldeck::fleet::ConnectError {
+        kind: pooldeck::fleet::ConnectErrorKind::Unreachable,
         text: "timeout".to_owned(),
         since: now(),
     });
     let cluster = gone.observed.pools.values_mut().next().unwrap();
     cluster.nodes.get_mut("s03").unwrap().ready = false;
-    let owing = self::room([server_owing()]);
+    let owing = self::fleet_of([server_owing()]);
     let mut three = create("web", 8, 32);
     three.control_planes = 3;
     let clean = Request::Clean(Clean {
@@ -59,7 +59,7 @@ fn every_kind() -> Vec<Plan> {
             .unwrap(),
         web().plan(&destroy("web", true)).unwrap(),
         gone.plan(&Request::Resize(lost)).unwrap(),
-        self::room(["s01", "s02", "s03", "s04"].map(self::server))
+        self::fleet_of(["s01", "s02", "s03", "s04"].map(self::server))
             .plan(&Request::Create(three))
             .unwrap(),
         owing.plan(&clean).unwrap(),
@@ -67,8 +67,8 @@ fn every_kind() -> Vec<Plan> {
     all
 }
 
-fn server_owing() -> crate::room::Fixture {
-    server("s01").owing("web").claimed_by("91c2aabbccddeeff")
+fn server_owing() -> crate::room::TestServer {
+    server("s01").pending_cleanup_for("web").claimed_by("91c2aabbccddeeff")
 }
 
 fn fleet() -> Fleet {
@@ -76,46 +76,46 @@ fn fleet() -> Fleet {
 }
 
 /// All goes well until so many steps are proved.
-fn half_way(plan: Plan, proved: usize) -> World {
-    let mut world = World::new(plan);
-    while world.run.done().0 < proved {
+fn half_way(plan: Plan, proved: usize) -> RunDriver {
+    let mut world = RunDriver::new(plan);
+    while world.run.step_counts().0 < proved {
         match world.options().remove(0) {
-            Next::Facts(facts) => world.record(facts),
+            Next::Events(facts) => world.record(facts),
             Next::Wait(until) => world.now = until,
         }
     }
     world
 }
 
-fn listed(way: &Way) -> BTreeSet<(StepId, Verb)> {
+fn listed(way: &Way) -> BTreeSet<(StepId, ScriptVerb)> {
     let tasks = way.parts.iter().flat_map(|part| &part.tasks);
     tasks.filter_map(|it| Some((it.step?, it.verb))).collect()
 }
 
 /// What is to be done by hand, said once more and otherwise: by looking at each step's state alone.
-fn expected(run: &Run) -> BTreeSet<(StepId, Verb)> {
+fn expected(run: &Run) -> BTreeSet<(StepId, ScriptVerb)> {
     let came = |server: &ServerName| {
-        let mut incoming = run.plan().effects.incoming.iter();
+        let mut incoming = run.plan().summary.incoming.iter();
         incoming.any(|it| it.server == *server)
     };
     let joins = |server: &ServerName| {
         run.progress()
-            .any(|(step, it)| step.subject == *server && step.action == Action::Join && it.changes)
+            .any(|(step, it)| step.target == *server && step.action == Action::Join && it.changes)
     };
     let mut all = BTreeSet::new();
     for (step, progress) in run.progress() {
-        let server = &step.subject;
-        let back = run.fate(server) == Fate::Back;
+        let server = &step.target;
+        let back = run.direction(server) == Direction::Back;
         let of_members = matches!(step.action, Action::Routes | Action::VerifyPool);
-        let stays = of_members && !came(server) && run.unwinding.is_none();
-        if progress.state != State::Proved && (!back || stays) {
-            all.insert((step.id, Verb::Apply));
+        let stays = of_members && !came(server) && run.rollback.is_none();
+        if progress.state != StepState::Verified && (!back || stays) {
+            all.insert((step.id, ScriptVerb::Apply));
         }
         let made_by_join = step.action == Action::AwaitReady && joins(server);
-        let stands = progress.state != State::Undone
-            && (progress.changes && progress.state != State::Waiting || made_by_join);
-        if back && stands && step.action.undo() == Undo::Undo {
-            all.insert((step.id, Verb::Undo));
+        let stands = progress.state != StepState::Undone
+            && (progress.changes && progress.state != StepState::Pending || made_by_join);
+        if back && stands && step.action.undo() == Undo::Reversible {
+            all.insert((step.id, ScriptVerb::Undo));
         }
     }
     all
@@ -127,7 +127,7 @@ fn look(run: &Run, fleet: &Fleet) {
     let open = run.is_open();
     let kept: Vec<&Way> = it.ways.iter().filter(|way| way.end != End::Paid).collect();
     if open {
-        let forward = run.unwinding.is_none();
+        let forward = run.rollback.is_none();
         let end = if forward {
             End::Finished
         } else {
@@ -143,13 +143,13 @@ fn look(run: &Run, fleet: &Fleet) {
         for task in way.parts.iter().flat_map(|part| &part.tasks) {
             let step = run.plan().step(task.step.unwrap()).unwrap();
             assert!(done.insert((step.id, task.verb)), "listed twice: {step:?}");
-            assert_ne!(run.of(step.id).unwrap().state, State::Undone);
-            if task.verb == Verb::Apply {
-                let proved = run.of(step.id).unwrap().state == State::Proved;
+            assert_ne!(run.progress_of(step.id).unwrap().state, StepState::Undone);
+            if task.verb == ScriptVerb::Apply {
+                let proved = run.progress_of(step.id).unwrap().state == StepState::Verified;
                 assert!(!proved, "it is proved: {step:?}");
                 for need in &step.needs {
-                    let later = all.contains(&(*need, Verb::Apply));
-                    let before = !later || done.contains(&(*need, Verb::Apply));
+                    let later = all.contains(&(*need, ScriptVerb::Apply));
+                    let before = !later || done.contains(&(*need, ScriptVerb::Apply));
                     assert!(before, "{need:?} comes after {step:?}");
                 }
             }
@@ -163,8 +163,8 @@ proptest! {
         kind in 0_usize..11, choices in prop::collection::vec(any::<u8>(), 0..60)
     ) {
         let plan = every_kind().swap_remove(kind);
-        let mut world = World::new(plan);
-        world.live(&choices);
+        let mut world = RunDriver::new(plan);
+        world.run_to_end(&choices);
         let fleet = fleet();
         let mut run = Run::new(world.run.record.clone());
         look(&run, &fleet);
@@ -183,14 +183,14 @@ fn what_is_taken_back_is_what_a_cancel_takes_back() {
             let it = world.run.by_hand(&fleet());
             let mut cancelled = world;
             let by = "ops1".to_owned();
-            let cause = Cause::Cancel;
-            cancelled.record(vec![Fact::Unwinding { by, cause }]);
-            for fact in cancelled.run.after_unwinding() {
+            let cause = RollbackCause::Cancel;
+            cancelled.record(vec![EventKind::RollingBack { by, cause }]);
+            for fact in cancelled.run.after_rollback_started() {
                 cancelled.apply(fact);
             }
             let back = it.ways.iter().find(|way| way.end == End::TakenBack);
             let wanted = expected(&cancelled.run);
-            let undone = wanted.iter().any(|(_, verb)| *verb == Verb::Undo);
+            let undone = wanted.iter().any(|(_, verb)| *verb == ScriptVerb::Undo);
             assert_eq!(back.is_some(), undone && cancelled.run.is_open());
             if let Some(back) = back {
                 assert_eq!(listed(back), wanted);
@@ -289,11 +289,11 @@ fn every_command_is_one_that_a_shell_understands() {
 #[test]
 fn in_a_large_run_a_worker_has_its_own_part_and_says_where_the_whole_lies() {
     let names: Vec<String> = (1..=40).map(|n| format!("s{n:02}")).collect();
-    let room = self::room(names.iter().map(|name| server(name)));
+    let room = self::fleet_of(names.iter().map(|name| server(name)));
     let plan = room
         .plan(&Request::Create(create("web", 250, 300)))
         .unwrap();
-    let (head, run) = (plan.executors[0].clone(), half_way(plan, 34).run);
+    let (head, run) = (plan.control_planes[0].clone(), half_way(plan, 34).run);
     let it = run.by_hand(&room.fleet);
     let mut servers = it.ways[0].parts.iter().map(|part| &part.server);
     let worker = servers.rfind(|name| **name != head).unwrap();
@@ -311,15 +311,15 @@ fn in_a_large_run_a_worker_has_its_own_part_and_says_where_the_whole_lies() {
 fn what_came_from_a_server_cannot_become_a_command() {
     let mut world = half_way(every_kind().remove(0), 3);
     let step = StepId(3);
-    let why = "broken\u{1b}[2J\r\nrm -rf /".to_owned();
-    let started = Fact::Started {
+    let reason = "broken\u{1b}[2J\r\nrm -rf /".to_owned();
+    let started = EventKind::Started {
         step,
         attempt: 1,
         changes: true,
         executor: None,
     };
     let after = now();
-    world.record(vec![started, Fact::retrying(step, why, after)]);
+    world.record(vec![started, EventKind::retrying(step, reason, after)]);
     let text = world.run.by_hand(&fleet()).text(None);
     assert!(text.contains("tried, not so yet: broken"), "{text}");
     assert!(!text.contains('\u{1b}') && !text.contains("\nrm -rf /\n"));
@@ -328,20 +328,20 @@ fn what_came_from_a_server_cannot_become_a_command() {
 #[test]
 fn a_run_that_has_ended_says_what_is_owed_or_that_nothing_is() {
     use Action::{Clean, ProveClean, Release, RemoveNode, Reset, StopKubelet};
-    let mut world = World::new(every_kind().remove(0));
-    world.live(&[]);
+    let mut world = RunDriver::new(every_kind().remove(0));
+    world.run_to_end(&[]);
     assert_eq!(world.run.outcome, Some(Outcome::Succeeded));
     assert_eq!(world.run.by_hand(&fleet()).ways, []);
     let mut fleet = fleet();
-    let debt = Debt {
+    let debt = PendingCleanup {
         pool: pool("web"),
         machine: pooldeck::fleet::MachineId("0".repeat(32)),
         run: RunId(1),
         since: now(),
-        why: "left unproved".to_owned(),
-        slot: None,
+        reason: "left unproved".to_owned(),
+        cidr_index: None,
     };
-    fleet.debts.insert(name("s02"), debt);
+    fleet.pending_cleanups.insert(name("s02"), debt);
     let ways = world.run.by_hand(&fleet).ways;
     let [
         Way {
@@ -373,7 +373,7 @@ fn of_create_resize_and_destroy_half_way() {
         .by_hand(&fleet())
         .text(Some(&name("s03")));
     insta::assert_snapshot!("resize_down", text);
-    let small = self::room(["s01", "s02"].map(server)).pool("web", "s01", &["s02"]);
+    let small = self::fleet_of(["s01", "s02"].map(server)).pool("web", "s01", &["s02"]);
     let plan = small.plan(&destroy("web", false)).unwrap();
     insta::assert_snapshot!(
         "destroy",

@@ -1,39 +1,39 @@
-//! A swap is called back in its middle.
+//! Tests of failure and rollback policies.
 
 use pooldeck::{
     plan::{Action, Request},
-    run::{Cause, Fact, Outcome, State},
+    run::{RollbackCause, EventKind, Outcome, StepState},
 };
 
 use super::{
     resize, web,
-    world::{Next, World},
+    world::{Next, RunDriver},
 };
 use crate::room::name;
 
 #[test]
-fn a_swap_that_is_called_back_after_the_first_eviction_keeps_who_came_for_it() {
-    for cause in [Cause::Cancel, Cause::Rollback] {
+fn cancel_after_first_eviction_keeps_the_replacement() {
+    for cause in [RollbackCause::Cancel, RollbackCause::Rollback] {
         let mut swap = resize("web", "", "");
         (swap.add, swap.remove) = ([name("s06")].into(), [name("s02")].into());
-        let mut world = World::new(web().plan(&Request::Resize(swap)).unwrap());
-        let drains = |world: &World| {
-            let mut steps = world.run.progress();
-            steps.any(|(step, at)| step.action == Action::Drain && at.state == State::Running)
+        let mut driver = RunDriver::new(web().plan(&Request::Resize(swap)).unwrap());
+        let drains = |driver: &RunDriver| {
+            let mut steps = driver.run.progress();
+            steps.any(|(step, at)| step.action == Action::Drain && at.state == StepState::Running)
         };
-        while !drains(&world) {
-            match world.options().swap_remove(0) {
-                Next::Facts(facts) => world.record(facts),
-                Next::Wait(until) => world.now = until,
+        while !drains(&driver) {
+            match driver.options().swap_remove(0) {
+                Next::Events(events) => driver.record(events),
+                Next::Wait(until) => driver.now = until,
             }
         }
         let by = "ops1".to_owned();
-        world.record(vec![Fact::Unwinding { by, cause }]);
-        world.live(&[]);
-        assert_eq!(world.run.outcome, Some(Outcome::Cancelled));
-        assert_eq!(world.run.ending(), Some("cancelled too late"));
-        assert!(world.run.has_left(&name("s02")));
-        world.judge();
-        world.cut_everywhere();
+        driver.record(vec![EventKind::RollingBack { by, cause }]);
+        driver.run_to_end(&[]);
+        assert_eq!(driver.run.outcome, Some(Outcome::Cancelled));
+        assert_eq!(driver.run.outcome_label(), Some("cancelled too late"));
+        assert!(driver.run.has_left(&name("s02")));
+        driver.check_membership();
+        driver.check_replay();
     }
 }

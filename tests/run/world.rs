@@ -1,45 +1,45 @@
-//! The servers and the captain of one run, played: what can happen next, what must be so at the end.
+//! Drives a run without a captain or servers, and checks its invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
-    fleet::{Epoch, RunId, ServerName, Verb},
-    plan::{Action, Move, Plan, Request, StepId},
-    run::{Cause, Event, Fact, Job, Leaving, Run, RunRecord, State},
+    fleet::{Epoch, RunId, ServerName, ScriptVerb},
+    plan::{Action, MemberChange, Plan, Request, StepId},
+    run::{RollbackCause, Event, EventKind, Job, Departure, Run, RunRecord, StepState},
 };
 
 use crate::room::now;
 
-/// What happens to the servers of a run, as the captain would write it down.
+/// A server's membership as the captain would store it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum Membership {
     Member,
     Free,
-    Owing,
+    NeedsCleanup,
 }
 
-pub struct World {
+pub struct RunDriver {
     pub run: Run,
     pub events: Vec<Event>,
     pub now: Timestamp,
-    pub places: BTreeMap<ServerName, Place>,
+    pub memberships: BTreeMap<ServerName, Membership>,
 }
 
-/// Something that can happen next.
+/// A possible next transition.
 #[derive(Debug, Clone)]
 pub enum Next {
-    Facts(Vec<Fact>),
+    Events(Vec<EventKind>),
     Wait(Timestamp),
 }
 
-impl World {
+impl RunDriver {
     pub fn new(plan: Plan) -> Self {
         let members = plan
             .pool
             .iter()
             .flat_map(|pool| pool.members.keys().cloned());
-        let places = members.map(|name| (name, Place::Member)).collect();
+        let memberships = members.map(|name| (name, Membership::Member)).collect();
         let record = RunRecord {
             id: RunId(1),
             plan: plan.into(),
@@ -50,80 +50,80 @@ impl World {
             run: Run::new(record),
             events: Vec::new(),
             now: now(),
-            places,
+            memberships,
         }
     }
 
-    pub fn apply(&mut self, fact: Fact) {
+    pub fn apply(&mut self, kind: EventKind) {
         let event = Event {
             at: self.now,
             epoch: Epoch(1),
-            fact,
+            kind,
         };
         self.run.apply(&event).unwrap();
         self.events.push(event);
     }
 
-    /// Stores facts with what follows from them, as the captain does.
-    pub fn record(&mut self, facts: Vec<Fact>) {
+    /// Applies events and their consequences, as the captain does.
+    pub fn record(&mut self, events: Vec<EventKind>) {
         let mut leaving = Vec::new();
-        for fact in facts {
-            let mut all = vec![fact.clone()];
-            if let Fact::Failed { step, why } = &fact {
+        for kind in events {
+            let mut all = vec![kind.clone()];
+            if let EventKind::Failed { step, reason } = &kind {
                 all.extend(
                     self.run
-                        .after_failure(self.run.plan().step(*step).unwrap(), why),
+                        .after_failure(self.run.plan().step(*step).unwrap(), reason),
                 );
             }
-            for fact in all {
-                self.apply(fact);
+            for kind in all {
+                self.apply(kind);
             }
-            if let Fact::Proved { step } | Fact::Undone { step } = fact {
-                let undone = matches!(fact, Fact::Undone { .. });
+            if let EventKind::Verified { step } | EventKind::Undone { step } = kind {
+                let undone = matches!(kind, EventKind::Undone { .. });
                 leaving.extend(
                     self.run
                         .after_step(self.run.plan().step(step).unwrap(), undone),
                 );
             }
         }
-        if let Some(outcome) = self.run.settled() {
+        if let Some(outcome) = self.run.final_outcome() {
             if self.run.is_open() {
-                self.apply(Fact::Ended { outcome });
+                self.apply(EventKind::Ended { outcome });
             }
             leaving.extend(self.run.at_end());
         }
         for end in leaving {
-            let (name, place) = match end {
-                Leaving::Free(name) => (name, Place::Free),
-                Leaving::Owing(name, _) => (name, Place::Owing),
+            let (name, membership) = match end {
+                Departure::Free(name) => (name, Membership::Free),
+                Departure::NeedsCleanup(name, _) => (name, Membership::NeedsCleanup),
             };
-            self.places.insert(name, place);
+            self.memberships.insert(name, membership);
         }
     }
 
-    /// Everything that can happen now; the first is what happens when all goes well.
+    /// Returns every possible transition. The first is the successful one.
     pub fn options(&self) -> Vec<Next> {
-        let mut well = Vec::new();
-        let mut ill = Vec::new();
+        let mut successes = Vec::new();
+        let mut faults = Vec::new();
         for (step, progress) in self.run.progress() {
             let step = step.id;
-            let later = || self.later(step);
+            let retry = || self.retry(step);
             match progress.state {
-                State::Running => {
-                    well.push(vec![Fact::Proved { step }]);
-                    ill.push(vec![Fact::Failed {
+                StepState::Running => {
+                    successes.push(vec![EventKind::Verified { step }]);
+                    faults.push(vec![EventKind::Failed {
                         step,
-                        why: "broken".to_owned(),
+                        reason: "broken".to_owned(),
                     }]);
-                    ill.push(vec![later()]);
+                    faults.push(vec![retry()]);
                 }
-                State::Undoing => {
-                    well.push(vec![Fact::Undone { step }]);
-                    ill.push(vec![Fact::UndoFailed {
+                StepState::Undoing => {
+                    successes.push(vec![EventKind::Undone { step }]);
+                    faults.push(vec![EventKind::UndoFailed {
                         step,
-                        why: "broken".to_owned(),
+                        reason: "broken".to_owned(),
                     }]);
-                    ill.push(vec![later()]);
+                    faults.push(vec![retry()]);
                 }
                 _ => (),
             }
@@ -135,188 +135,188 @@ impl World {
         } in self.run.ready(self.now)
         {
             let executor = None;
-            if verb == Verb::Undo {
-                well.push(vec![Fact::UndoStarted {
+            if verb == ScriptVerb::Undo {
+                successes.push(vec![EventKind::UndoStarted {
                     step,
                     attempt,
                     executor,
                 }]);
                 continue;
             }
-            let started = |changes| Fact::Started {
+            let started = |changes| EventKind::Started {
                 step,
                 attempt,
                 changes,
                 executor: None,
             };
-            well.push(vec![started(true)]);
-            ill.push(vec![self.later(step)]);
-            ill.push(vec![started(false), Fact::Proved { step }]);
-            ill.push(vec![Fact::Failed {
+            successes.push(vec![started(true)]);
+            faults.push(vec![self.retry(step)]);
+            faults.push(vec![started(false), EventKind::Verified { step }]);
+            faults.push(vec![EventKind::Failed {
                 step,
-                why: "unreachable".to_owned(),
+                reason: "unreachable".to_owned(),
             }]);
         }
-        for server in self.run.parked.keys() {
-            well.push(vec![Fact::Unparked {
+        for server in self.run.waiting.keys() {
+            successes.push(vec![EventKind::WaitEnded {
                 server: server.clone(),
             }]);
         }
         if self.run.paused.is_some() {
-            well.push(vec![Fact::Resumed {
+            successes.push(vec![EventKind::Resumed {
                 by: "ops1".to_owned(),
             }]);
         }
-        let mut options: Vec<Next> = well.into_iter().map(Next::Facts).collect();
-        options.extend(self.run.next_try().map(Next::Wait));
+        let mut options: Vec<Next> = successes.into_iter().map(Next::Events).collect();
+        options.extend(self.run.next_retry().map(Next::Wait));
         let server = self
             .run
             .plan()
-            .subjects()
+            .targets()
             .into_iter()
             .next()
             .unwrap()
             .clone();
-        let (by, why) = ("ops1".to_owned(), "look".to_owned());
-        ill.push(vec![Fact::Parked {
+        let (by, reason) = ("ops1".to_owned(), "look".to_owned());
+        faults.push(vec![EventKind::Waiting {
             server,
-            why: why.clone(),
+            reason: reason.clone(),
         }]);
-        ill.push(vec![Fact::Paused {
+        faults.push(vec![EventKind::Paused {
             by: by.clone(),
-            why,
+            reason,
         }]);
-        for cause in [Cause::Cancel, Cause::Rollback] {
-            ill.push(vec![Fact::Unwinding {
+        for cause in [RollbackCause::Cancel, RollbackCause::Rollback] {
+            faults.push(vec![EventKind::RollingBack {
                 by: by.clone(),
                 cause,
             }]);
         }
-        options.extend(ill.into_iter().map(Next::Facts));
+        options.extend(faults.into_iter().map(Next::Events));
         options
     }
 
-    pub fn later(&self, step: StepId) -> Fact {
+    pub fn retry(&self, step: StepId) -> EventKind {
         let after = self.now + SignedDuration::from_secs(2);
-        Fact::retrying(step, "not yet".to_owned(), after)
+        EventKind::retrying(step, "not yet".to_owned(), after)
     }
 
-    /// Lets happen what the choices say until the run has ended; 0 and no choice: all goes well.
-    pub fn live(&mut self, choices: &[u8]) {
+    /// Runs to the end, picking transitions by index. Index 0 is used once `choices` runs out.
+    pub fn run_to_end(&mut self, choices: &[u8]) {
         let mut choices = choices.iter();
         for _ in 0..3_000 {
-            self.look();
+            self.check_invariants();
             if !self.run.is_open() {
                 return;
             }
             let options = self.options();
             let choice = usize::from(choices.next().copied().unwrap_or(0));
             match options[choice % options.len()].clone() {
-                Next::Facts(facts) => self.record(facts),
+                Next::Events(events) => self.record(events),
                 Next::Wait(until) => self.now = self.now.max(until),
             }
         }
-        let facts: Vec<&Fact> = self.events.iter().map(|event| &event.fact).collect();
-        panic!("the run never ends: {:?} {facts:#?}", self.options());
+        let events: Vec<&EventKind> = self.events.iter().map(|event| &event.kind).collect();
+        panic!("the run never ends: {:?} {events:#?}", self.options());
     }
 
-    /// What must hold at every moment.
-    pub fn look(&self) {
+    /// Checks the invariants that hold after every event.
+    pub fn check_invariants(&self) {
         let ready = self.run.ready(self.now);
-        let mut subjects = BTreeSet::new();
+        let mut targets = BTreeSet::new();
         for job in &ready {
-            let subject = &self.run.plan().step(job.step).unwrap().subject;
+            let target = &self.run.plan().step(job.step).unwrap().target;
             assert!(
-                subjects.insert(subject),
-                "two jobs for {subject}: {ready:?}"
+                targets.insert(target),
+                "two jobs for {target}: {ready:?}"
             );
         }
         for (step, progress) in self.run.progress() {
-            let at_work = matches!(progress.state, State::Running | State::Undoing);
+            let is_active = matches!(progress.state, StepState::Running | StepState::Undoing);
             assert!(
-                !at_work || !subjects.contains(&step.subject),
-                "{} has a step at work",
-                step.subject
+                !is_active || !targets.contains(&step.target),
+                "{} has a running step",
+                step.target
             );
         }
-        if self.run.settled().is_some() {
-            assert_eq!(ready, [], "nothing begins once all is over");
+        if self.run.final_outcome().is_some() {
+            assert_eq!(ready, [], "no step starts after the end");
         }
     }
 
-    pub fn state(&self, server: &ServerName, action: Action) -> Option<State> {
+    pub fn state(&self, server: &ServerName, action: Action) -> Option<StepState> {
         let mut steps = self.run.progress();
         steps
-            .find(|(step, _)| step.subject == *server && step.action == action)
+            .find(|(step, _)| step.target == *server && step.action == action)
             .map(|(_, progress)| progress.state.clone())
     }
 
-    /// What must hold at the end: each server that came or went is a member, free or owing, and what it is agrees with what was done.
-    pub fn judge(&self) {
-        let effects = &self.run.plan().effects;
+    /// Checks that each server's final membership agrees with the steps that ran on it.
+    pub fn check_membership(&self) {
+        let effects = &self.run.plan().summary;
         let claimed = |server: &ServerName| {
             self.run.progress().any(|(step, progress)| {
-                step.subject == *server && step.action == Action::Claim && progress.attempt > 0
+                step.target == *server && step.action == Action::Claim && progress.attempt > 0
             })
         };
         for new in &effects.incoming {
-            let place = self.places[&new.server];
-            let ready = self.state(&new.server, Action::AwaitReady) == Some(State::Proved);
+            let membership = self.memberships[&new.server];
+            let ready = self.state(&new.server, Action::AwaitReady) == Some(StepState::Verified);
             let claim = self.state(&new.server, Action::Claim).unwrap();
-            match place {
-                Place::Member => assert!(
+            match membership {
+                Membership::Member => assert!(
                     ready,
-                    "{} is a member and no node: {:?}",
+                    "{} is a member but not Ready: {:?}",
                     new.server, self.run
                 ),
-                Place::Free => assert!(
-                    !claimed(&new.server) || claim == State::Undone,
+                Membership::Free => assert!(
+                    !claimed(&new.server) || claim == StepState::Undone,
                     "{} is free and claimed: {claim:?}",
                     new.server
                 ),
-                Place::Owing => assert!(
-                    claimed(&new.server) && claim != State::Undone,
-                    "{} owes nothing",
+                Membership::NeedsCleanup => assert!(
+                    claimed(&new.server) && claim != StepState::Undone,
+                    "{} does not need cleanup",
                     new.server
                 ),
             }
         }
         for out in &effects.outgoing {
-            let place = self.places[&out.server];
-            let released = self.state(&out.server, Action::Release) == Some(State::Proved);
-            if place != Place::Member && matches!(self.run.plan().request, Request::Resize(_)) {
-                let came = |new: &Move| self.places[&new.server] == Place::Member;
+            let membership = self.memberships[&out.server];
+            let released = self.state(&out.server, Action::Release) == Some(StepState::Verified);
+            if membership != Membership::Member && matches!(self.run.plan().request, Request::Resize(_)) {
+                let joined = |new: &MemberChange| self.memberships[&new.server] == Membership::Member;
                 assert!(
-                    effects.incoming.iter().all(came),
-                    "{} left though its replacement never came",
+                    effects.incoming.iter().all(joined),
+                    "{} left although its replacement did not join",
                     out.server
                 );
             }
             assert_eq!(
-                place == Place::Free,
+                membership == Membership::Free,
                 released,
-                "{} is {place:?}",
+                "{} is {membership:?}",
                 out.server
             );
             assert_eq!(
-                place == Place::Member,
+                membership == Membership::Member,
                 !self.run.has_left(&out.server) && !released,
-                "{} is {place:?}",
+                "{} is {membership:?}",
                 out.server
             );
         }
     }
 
-    /// Cut anywhere, replayed and continued, the run is the same.
-    pub fn cut_everywhere(&self) {
-        let mut live = Run::new(self.run.record.clone());
+    /// Checks that replaying any prefix of the journal reproduces the run.
+    pub fn check_replay(&self) {
+        let mut current = Run::new(self.run.record.clone());
         for (cut, event) in self.events.iter().enumerate() {
             let replayed =
                 Run::replay(self.run.record.clone(), self.events[..cut].to_vec()).unwrap();
-            assert_eq!(replayed, live, "cut before event {cut}");
-            live.apply(event).unwrap();
+            assert_eq!(replayed, current, "cut before event {cut}");
+            current.apply(event).unwrap();
         }
-        assert_eq!(live, self.run);
+        assert_eq!(current, self.run);
         let text = serde_json::to_string(&self.events).unwrap();
         assert_eq!(
             serde_json::from_str::<Vec<Event>>(&text).unwrap(),

@@ -1,60 +1,59 @@
-//! What people do that no run tells of is remembered, with who, when and how it ended; and so is what was refused to them.
 
 use std::time::Duration;
 
 use jiff::SignedDuration;
 use pooldeck::{
-    deck::World,
+    deck::FleetStatus,
     fleet::RunId,
-    store::{note::Say, record::What},
+    store::{note::MetadataUpdate, record::CommandKind},
 };
 
-use crate::site::{Site, create};
+use crate::site::{TestSite, create};
 
-fn history(site: &Site) -> Vec<String> {
+fn audit_log(site: &TestSite) -> Vec<String> {
     let mut snapshot = site.snapshot();
-    // The asks themselves are forgotten after an hour.
-    snapshot.asks.clear();
-    let world = World::of(snapshot, site.rack.clock.now());
-    let acts = world.history.iter().rev();
-    acts.map(|act| format!("{} {}", act.by, act.what)).collect()
+    // Commands are pruned after an hour; the audit log must not depend on them.
+    snapshot.commands.clear();
+    let world = FleetStatus::new(snapshot, site.rack.clock.now());
+    let entries = world.history.iter().rev();
+    entries.map(|entry| format!("{} {}", entry.by, entry.description)).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_act_of_a_person_is_in_the_history_long_after_it_was_answered() {
-    let site = Site::new(18, 3);
+async fn audit_log_outlives_commands() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let member = site.pool("web").unwrap().members.into_keys().next();
     let member = member.unwrap();
     let until = site.rack.clock.now() + SignedDuration::from_hours(2);
-    let why = "fans".to_owned();
-    let spare = site.until("a spare one", |snapshot| {
-        let world = World::of(snapshot.clone(), site.rack.clock.now());
+    let reason = "fans".to_owned();
+    let spare = site.wait_until("a spare one", |snapshot| {
+        let world = FleetStatus::new(snapshot.clone(), site.rack.clock.now());
         world.spares().next().map(|row| row.name.clone())
     });
     let spare = spare.await;
     let pool = "lab".parse().unwrap();
     let (on, typed) = (true, None);
-    let asks = [
-        What::Protect { pool, on, typed },
-        What::Say(Say::Maintain {
+    let commands = [
+        CommandKind::Protect { pool, on, typed },
+        CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
             server: spare.clone(),
             until,
-            why,
+            reason,
         }),
-        What::Check(vec![spare.clone()]),
-        What::Say(Say::EndMaintenance(spare.clone())),
-        What::Forget(member.clone()),
-        What::Pause(RunId(99)),
+        CommandKind::Check(vec![spare.clone()]),
+        CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(spare.clone())),
+        CommandKind::Forget(member.clone()),
+        CommandKind::Pause(RunId(99)),
     ];
-    for what in asks {
-        site.ask(what).await;
+    for command in commands {
+        site.submit(command).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let run = site.start(create("fast", 4, 4)).await;
-    site.ended(run).await;
-    let said = history(&site);
-    let begins = [
+    site.wait_for_outcome(run).await;
+    let lines = audit_log(&site);
+    let prefixes = [
         "ops1@jump1 done: protect lab".to_owned(),
         format!("ops1@jump1 done: put {spare} into maintenance until 5 Jan "),
         format!("ops1@jump1 done: end the maintenance of {spare}"),
@@ -63,9 +62,9 @@ async fn every_act_of_a_person_is_in_the_history_long_after_it_was_answered() {
         "ops1@jump1 confirmed: ".to_owned(),
         "captain succeeded: ".to_owned(),
     ];
-    assert_eq!(said.len(), begins.len(), "{said:#?}");
-    for (line, begin) in said.iter().zip(&begins) {
-        assert!(line.starts_with(begin), "{begin}: {line}");
+    assert_eq!(lines.len(), prefixes.len(), "{lines:#?}");
+    for (line, prefix) in lines.iter().zip(&prefixes) {
+        assert!(line.starts_with(prefix), "{prefix}: {line}");
     }
     captain.abort();
 }

@@ -1,41 +1,39 @@
-//! What people answer to a drain that waits, and to a newcomer that is waited for; also when the captain dies before it has acted on it.
 
 use std::time::Duration;
 
 use pooldeck::{
-    fleet::{Bytes, Role, RunId, ServerName, TroubleKind},
+    fleet::{Bytes, Role, RunId, ServerName, ConnectErrorKind},
     plan::{Action, IfBlocked, Request},
-    run::{Outcome, Reply, State, Word},
-    store::record::{Answer, What},
+    run::{Outcome, Reply, StepState, AnswerRequest},
+    store::record::{CommandResult, CommandKind},
 };
 
 use crate::{
-    crash::without_one,
-    site::{Site, newcomer, resize, story},
+    crash::remove_worker,
+    site::{TestSite, joining_server, resize, describe_run},
 };
 
-/// A worker of web leaves whose pods these budgets keep; once its drain waits.
-async fn blocked(site: &Site, sets: &[&str]) -> (RunId, ServerName) {
+/// Starts removing a worker of `web` and waits until the PDBs of `sets` block its drain.
+async fn drain_until_blocked(site: &TestSite, sets: &[&str]) -> (RunId, ServerName) {
     for set in sets {
         site.rack
             .deploy("web", set, 12, Some(12), (10, Bytes(1 << 20)));
     }
-    let request = without_one(site, "web");
-    let Request::Resize(wish) = &request else {
+    let request = remove_worker(site, "web");
+    let Request::Resize(params) = &request else {
         unreachable!()
     };
-    let server = wish.remove.first().unwrap().clone();
+    let server = params.remove.first().unwrap().clone();
     let run = site.start(request).await;
-    site.until("blocked", |snapshot| {
-        snapshot.runs[&run].blockade(&server).map(|_| ())
+    site.wait_until("blocked", |snapshot| {
+        snapshot.runs[&run].blocked_drain(&server).map(|_| ())
     })
     .await;
     (run, server)
 }
 
-/// A person's word.
-fn word(run: RunId, server: &ServerName, reply: Reply, typed: Option<&str>) -> What {
-    What::Answer(Word {
+fn answer_command(run: RunId, server: &ServerName, reply: Reply, typed: Option<&str>) -> CommandKind {
+    CommandKind::Decide(AnswerRequest {
         run,
         server: server.clone(),
         reply,
@@ -43,20 +41,20 @@ fn word(run: RunId, server: &ServerName, reply: Reply, typed: Option<&str>) -> W
     })
 }
 
-fn force(run: RunId, server: &ServerName, typed: Option<&str>) -> What {
-    word(run, server, Reply::Force("db/hold".to_owned()), typed)
+fn force(run: RunId, server: &ServerName, typed: Option<&str>) -> CommandKind {
+    answer_command(run, server, Reply::Force("db/hold".to_owned()), typed)
 }
 
-async fn refused(site: &Site, what: What) -> String {
-    match site.ask(what).await {
-        Answer::Refused(why) => why,
+async fn expect_rejection(site: &TestSite, command: CommandKind) -> String {
+    match site.submit(command).await {
+        CommandResult::Rejected(reason) => reason,
         other => panic!("{other:?}"),
     }
 }
 
-fn pods_on(site: &Site, server: &ServerName, set: &str) -> usize {
-    let on = |pod: &&pooldeck::sim::cluster::Pod| {
-        pod.set == set && pod.node.as_deref() == Some(server.as_str())
+fn pods_on(site: &TestSite, server: &ServerName, set: &str) -> usize {
+    let on = |pod: &&pooldeck::sim::cluster::SimPod| {
+        pod.workload == set && pod.node.as_deref() == Some(server.as_str())
     };
     site.rack
         .cluster("web", |cluster| cluster.pods.iter().filter(on).count())
@@ -64,158 +62,158 @@ fn pods_on(site: &Site, server: &ServerName, set: &str) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_that_waits_says_for_which_pod_and_budget_since_when_and_until_when() {
-    let site = Site::new(18, 3);
+async fn blocked_drain_reports_pod_pdb_and_deadline() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold"]).await;
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let run = site.run(run);
-    let blockade = run.blockade(&server).unwrap();
-    assert_eq!(blockade.then, IfBlocked::Back);
-    let kept = &blockade.kept[0];
-    assert!(kept.pod.starts_with("db/hold-"), "{kept:?}");
+    let blocked = run.blocked_drain(&server).unwrap();
+    assert_eq!(blocked.on_timeout, IfBlocked::Back);
+    let pod = &blocked.pods[0];
+    assert!(pod.pod.starts_with("db/hold-"), "{pod:?}");
     assert_eq!(
-        (kept.budget.as_str(), kept.owner.as_str()),
+        (pod.budget.as_str(), pod.owner.as_str()),
         ("db/hold", "Deployment hold")
     );
-    assert_eq!((kept.ready, kept.all), (12, 12));
-    let began = run.of(blockade.step).unwrap().began.unwrap();
-    let waits = blockade.until.unwrap().duration_since(began);
-    assert_eq!(waits.as_secs(), 900);
-    assert!(began < blockade.since && blockade.since < blockade.until.unwrap());
+    assert_eq!((pod.ready, pod.all), (12, 12));
+    let began = run.progress_of(blocked.step).unwrap().started_at.unwrap();
+    let timeout = blocked.until.unwrap().duration_since(began);
+    assert_eq!(timeout.as_secs(), 900);
+    assert!(began < blocked.since && blocked.since < blocked.until.unwrap());
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_kept_waiting_has_its_whole_time_again_and_is_then_held_for_a_person() {
-    let site = Site::new(18, 3);
+async fn wait_answer_restarts_timeout_then_awaits_operator() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold"]).await;
-    let first = site.run(run).blockade(&server).unwrap().until.unwrap();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let first = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
     tokio::time::sleep(Duration::from_mins(10)).await;
-    site.ask(word(run, &server, Reply::Wait, None)).await;
+    site.submit(answer_command(run, &server, Reply::Wait, None)).await;
     captain.abort();
     let captain = site.captain();
-    let later = site.run(run).blockade(&server).unwrap().until.unwrap();
+    let later = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
     assert!(later.duration_since(first).as_mins() >= 9, "{later}");
-    site.held(run, &server).await;
+    site.wait_until_awaiting_operator(run, &server).await;
     let now = site.rack.clock.now();
     assert!(first < now && site.run(run).is_open());
-    // Asked once more it is tried again, and goes when the budget lets it.
-    site.ask(word(run, &server, Reply::Wait, None)).await;
+    // A second answer retries the drain, which succeeds once the PDB is gone.
+    site.submit(answer_command(run, &server, Reply::Wait, None)).await;
     site.rack
         .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    site.judge();
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_put_back_is_uncordoned_and_the_run_ends_without_it() {
-    let site = Site::new(18, 3);
+async fn revert_answer_uncordons_and_keeps_server() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold"]).await;
-    site.ask(word(run, &server, Reply::Back, None)).await;
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    site.submit(answer_command(run, &server, Reply::Back, None)).await;
     captain.abort();
     let captain = site.captain();
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
-    assert!(site.run(run).put_back[&server].contains("ops1@jump1"));
+    assert!(site.run(run).reverted[&server].contains("ops1@jump1"));
     assert!(site.pool("web").unwrap().members.contains_key(&server));
     let cordoned = site.rack.cluster("web", |cluster| {
         cluster.nodes[server.as_str()].cordoned.is_some()
     });
     assert_eq!(cordoned, Some(false));
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_server_is_named_where_a_person_wants_one_and_the_drained_one_stays() {
-    let site = Site::new(18, 3);
+async fn another_answer_proposes_alternative_server() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold"]).await;
-    site.ask(word(run, &server, Reply::Another, None)).await;
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    site.submit(answer_command(run, &server, Reply::Another, None)).await;
     captain.abort();
     let captain = site.captain();
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
     let proposed = site.run(run).proposed.unwrap();
     assert!(
         proposed.contains(&format!("would do instead of {server}")),
         "{proposed}"
     );
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn evicting_by_force_wants_the_budgets_name_and_works_also_for_the_next_captain() {
-    let site = Site::new(18, 3);
+async fn force_requires_typed_pdb_name_and_survives_restart() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold"]).await;
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let protected = site.pool("web").unwrap().protected;
     let wanted = if protected { "web db/hold" } else { "db/hold" };
     for typed in [None, Some("db"), Some("db/hold ")] {
-        let why = refused(&site, force(run, &server, typed)).await;
+        let reason = expect_rejection(&site, force(run, &server, typed)).await;
         assert!(
-            why.contains(&format!("`{wanted}` has to be typed")),
-            "{why}"
+            reason.contains(&format!("`{wanted}` has to be typed")),
+            "{reason}"
         );
     }
     assert!(pods_on(&site, &server, "db/hold") > 0);
-    site.ask(force(run, &server, Some(wanted))).await;
-    // Nothing was done yet: the attempt that is under way knows nothing of it.
+    site.submit(force(run, &server, Some(wanted))).await;
+    // The current attempt started before the override, so nothing is evicted yet.
     assert!(pods_on(&site, &server, "db/hold") > 0);
     captain.abort();
     let captain = site.captain();
     assert_eq!(
-        site.ended(run).await,
+        site.wait_for_outcome(run).await,
         Outcome::Succeeded,
         "{}",
-        story(&site.run(run))
+        describe_run(&site.run(run))
     );
     let answers = site.run(run).answers;
     assert_eq!(answers.len(), 1);
     assert_eq!(answers[0].by, "ops1@jump1");
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn force_is_bound_to_its_budget_and_everybody_elses_keeps_its_pods() {
-    let site = Site::new(18, 3);
+async fn force_overrides_only_the_named_pdb() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold", "db/firm"]).await;
-    let why = word(
+    let (run, server) = drain_until_blocked(&site, &["db/hold", "db/firm"]).await;
+    let reason = answer_command(
         run,
         &server,
         Reply::Force("db/none".to_owned()),
         Some("db/none"),
     );
-    let why = refused(&site, why).await;
-    assert!(why.contains("keeps no pod on"), "{why}");
+    let reason = expect_rejection(&site, reason).await;
+    assert!(reason.contains("keeps no pod on"), "{reason}");
     let protected = site.pool("web").unwrap().protected;
     let wanted = if protected { "web db/hold" } else { "db/hold" };
     let firm = pods_on(&site, &server, "db/firm");
-    site.ask(force(run, &server, Some(wanted))).await;
-    site.until("only the other budget holds it up", |snapshot| {
-        let blockade = snapshot.runs[&run].blockade(&server)?;
-        let only = blockade.words() == format!("{server} drain waits for db/firm");
+    site.submit(force(run, &server, Some(wanted))).await;
+    site.wait_until("blocked only by the other PDB", |snapshot| {
+        let blocked = snapshot.runs[&run].blocked_drain(&server)?;
+        let only = blocked.describe() == format!("{server} drain waits for db/firm");
         (only && pods_on(&site, &server, "db/hold") == 0).then_some(())
     })
     .await;
     assert_eq!(pods_on(&site, &server, "db/firm"), firm);
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_in_the_last_seconds_of_a_drain_counts() {
-    let site = Site::new(18, 3);
+async fn answer_just_before_deadline_takes_effect() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold"]).await;
-    let until = site.run(run).blockade(&server).unwrap().until.unwrap();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let until = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
     let left = until.duration_since(site.rack.clock.now());
     let left = Duration::try_from(left).unwrap();
     tokio::time::sleep(left.saturating_sub(Duration::from_secs(3))).await;
@@ -224,85 +222,85 @@ async fn an_answer_in_the_last_seconds_of_a_drain_counts() {
     } else {
         "db/hold"
     };
-    site.ask(force(run, &server, Some(wanted))).await;
+    site.submit(force(run, &server, Some(wanted))).await;
     assert_eq!(
-        site.ended(run).await,
+        site.wait_for_outcome(run).await,
         Outcome::Succeeded,
         "{}",
-        story(&site.run(run))
+        describe_run(&site.run(run))
     );
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_mean_nothing_are_refused_with_the_reason() {
-    let site = Site::new(18, 3);
+async fn inapplicable_answers_are_rejected() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = blocked(&site, &["db/hold"]).await;
-    let stays = site.pool("web").unwrap();
-    let stays = stays.members.keys().find(|it| **it != server).unwrap();
-    let why = refused(&site, word(run, stays, Reply::Wait, None)).await;
-    assert!(why.contains(&format!("no drain of {stays} waits")), "{why}");
-    let why = refused(&site, word(run, stays, Reply::Back, None)).await;
-    assert!(why.contains("does not leave with run"), "{why}");
-    let why = refused(&site, word(run, &server, Reply::Without, None)).await;
-    assert!(why.contains("is not on its way into a pool"), "{why}");
-    site.ask(What::Cancel(run)).await;
-    let why = refused(&site, force(run, &server, Some("db/hold"))).await;
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let remaining = site.pool("web").unwrap();
+    let remaining = remaining.members.keys().find(|it| **it != server).unwrap();
+    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Wait, None)).await;
+    assert!(reason.contains(&format!("no drain of {remaining} waits")), "{reason}");
+    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Back, None)).await;
+    assert!(reason.contains("does not leave with run"), "{reason}");
+    let reason = expect_rejection(&site, answer_command(run, &server, Reply::Without, None)).await;
+    assert!(reason.contains("is not on its way into a pool"), "{reason}");
+    site.submit(CommandKind::Cancel(run)).await;
+    let reason = expect_rejection(&site, force(run, &server, Some("db/hold"))).await;
     assert!(
-        why.contains("goes back already") || why.contains("has ended"),
-        "{why}"
+        reason.contains("goes back already") || reason.contains("has ended"),
+        "{reason}"
     );
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_goes_on_without_a_newcomer_that_refuses_us() {
-    let site = Site::new(18, 3);
+async fn skip_answer_drops_joining_server_without_sudo() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+12")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
-    site.rack.trouble(&server, Some(TroubleKind::SudoRefused));
-    site.until("parked", |snapshot| {
+    let server = joining_server(&site.run(run), Role::Worker);
+    site.rack.set_connect_error(&server, Some(ConnectErrorKind::SudoRefused));
+    site.wait_until("server waiting", |snapshot| {
         let run = &snapshot.runs[&run];
-        run.parked.contains_key(&server).then_some(())
+        run.waiting.contains_key(&server).then_some(())
     })
     .await;
     tokio::time::sleep(Duration::from_mins(20)).await;
-    assert!(site.run(run).is_open(), "it waits as long as it refuses");
-    site.ask(word(run, &server, Reply::Without, None)).await;
+    assert!(site.run(run).is_open(), "the run must wait while sudo is denied");
+    site.submit(answer_command(run, &server, Reply::Without, None)).await;
     captain.abort();
     let captain = site.captain();
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert!(!site.pool("batch").unwrap().members.contains_key(&server));
     assert!(
         matches!(&outcome, Outcome::SucceededWithout(all) if *all == [server.clone()]),
         "{outcome:?}"
     );
-    assert!(site.run(run).left_out.contains_key(&server));
+    assert!(site.run(run).skipped.contains_key(&server));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_goes_on_without_a_newcomer_that_lost_its_power() {
-    let site = Site::new(18, 3);
+async fn skip_answer_drops_powered_off_joining_server() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+12")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
-    site.reaches(run, Action::Claim, &server, &State::Proved)
+    let server = joining_server(&site.run(run), Role::Worker);
+    site.wait_for_step(run, Action::Claim, &server, &StepState::Verified)
         .await;
     site.rack.power_off(&server);
-    site.ask(word(run, &server, Reply::Without, None)).await;
-    assert!(site.run(run).left_out.contains_key(&server));
-    // What was begun on it is tried to be taken back as long as that step may take.
+    site.submit(answer_command(run, &server, Reply::Without, None)).await;
+    assert!(site.run(run).skipped.contains_key(&server));
+    // The undo is retried until the step's timeout.
     tokio::time::sleep(Duration::from_mins(20)).await;
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
     let snapshot = site.snapshot();
     assert!(
-        snapshot.records[&server].debt.is_some(),
-        "it owes its cleaning"
+        snapshot.records[&server].pending_cleanup.is_some(),
+        "the server must be pending cleanup"
     );
     assert!(!snapshot.fleet.pools["batch"].members.contains_key(&server));
     captain.abort();

@@ -1,4 +1,3 @@
-//! What happens to a pool while people work on one of its members: that one is left alone, and told later.
 
 use std::time::Duration;
 
@@ -9,39 +8,39 @@ use pooldeck::{
 };
 
 use crate::{
-    maintenance::setting_aside,
-    site::{Site, resize, story},
+    maintenance::maintenance_request,
+    site::{TestSite, resize, describe_run},
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_grows_while_people_work_on_a_member_that_hears_of_it_when_it_is_back() {
-    let site = Site::new(18, 3);
+async fn resize_skips_member_in_maintenance_and_syncs_it_on_return() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (server, request) = setting_aside(&site);
+    let (server, request) = maintenance_request(&site);
     let run = site.start(request).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     site.rack.power_off(&server);
     tokio::time::sleep(Duration::from_mins(1)).await;
 
     let grows = site.start(resize("web", "+8")).await;
     let run = site.run(grows);
-    assert!(!run.plan().subjects().contains(&&server), "{}", story(&run));
+    assert!(!run.plan().targets().contains(&&server), "{}", describe_run(&run));
     assert_eq!(
-        site.ended(grows).await,
+        site.wait_for_outcome(grows).await,
         Outcome::Succeeded,
         "{}",
-        story(&site.run(grows))
+        describe_run(&site.run(grows))
     );
-    let took = site.run(grows).last.duration_since(run.record.accepted);
+    let elapsed = site.run(grows).last_event_at.duration_since(run.record.accepted);
     assert!(
-        took < SignedDuration::from_mins(10),
-        "it was waited for: {took}"
+        elapsed < SignedDuration::from_mins(10),
+        "the run waited for the server in maintenance: {elapsed}"
     );
-    let missed = |site: &Site| site.pool("web").unwrap().members[&server].missed;
-    assert_eq!(missed(&site), Some(grows));
+    let stale_routes = |site: &TestSite| site.pool("web").unwrap().members[&server].stale_routes;
+    assert_eq!(stale_routes(&site), Some(grows));
 
     site.rack.power_on(&server);
-    site.until("its node is Ready", |snapshot| {
+    site.wait_until("its node is Ready", |snapshot| {
         let node = snapshot.observed.pools["web"].nodes.get(server.as_str())?;
         node.ready.then_some(())
     })
@@ -50,12 +49,12 @@ async fn a_pool_grows_while_people_work_on_a_member_that_hears_of_it_when_it_is_
     let back = site
         .start(Request::Return(Return { pool, server: back }))
         .await;
-    assert_eq!(site.ended(back).await, Outcome::Succeeded);
-    site.until("it was told", |snapshot| {
+    assert_eq!(site.wait_for_outcome(back).await, Outcome::Succeeded);
+    site.wait_until("routes synced", |snapshot| {
         let member = &snapshot.fleet.pools["web"].members[&server];
-        member.missed.is_none().then_some(())
+        member.stale_routes.is_none().then_some(())
     })
     .await;
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }

@@ -1,61 +1,61 @@
-//! Servers that are out of reach for a while, or for good; what could not be taken back.
+//! Unreachable servers and failed rollbacks.
 
 use std::time::Duration;
 
 use pooldeck::{
-    deck::World,
-    fleet::{MachineId, Role, ServerName, Standing, TroubleKind, Verb, standing},
+    deck::FleetStatus,
+    fleet::{MachineId, Role, ServerName, ServerState, ConnectErrorKind, ScriptVerb, server_state},
     plan::{Action, Destroy, Request, Site as Place, plan},
-    run::{Outcome, State},
-    sim::Lie,
-    store::record::{Answer, What},
+    run::{Outcome, StepState},
+    sim::ScriptFault,
+    store::record::{CommandResult, CommandKind},
 };
 
-use crate::site::{Site, create, newcomer, resize, story};
+use crate::site::{TestSite, create, joining_server, resize, describe_run};
 
 #[tokio::test(start_paused = true)]
-async fn a_room_full_of_silent_servers_keeps_nobody_else_from_being_looked_at() {
-    let site = Site::new(160, 3);
+async fn unreachable_servers_do_not_starve_probes() {
+    let site = TestSite::new(160, 3);
     let captain = site.captain();
     let pools = site.snapshot().fleet;
     let names = pools.servers.keys();
     let spare = names.filter(|name| pools.pool_of(name).is_none());
-    // More than are looked at at once.
-    let silent: Vec<&ServerName> = spare.take(80).collect();
-    for name in &silent {
+    // More than the probe concurrency limit.
+    let offline: Vec<&ServerName> = spare.take(80).collect();
+    for name in &offline {
         site.rack.power_off(name);
     }
     tokio::time::sleep(Duration::from_mins(3)).await;
     let now = site.rack.clock.now();
-    let seen = site.snapshot().observed.servers;
+    let observed = site.snapshot().observed.servers;
     for name in pools.servers.keys() {
-        let ago = now.duration_since(seen[name].tried.unwrap());
-        assert!(ago.as_secs() < 90, "{name} was looked at {ago:#} ago");
+        let ago = now.duration_since(observed[name].last_attempt.unwrap());
+        assert!(ago.as_secs() < 90, "{name} was last probed {ago:#} ago");
     }
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_control_plane_that_is_away_for_ten_minutes_fails_nothing() {
-    let mut site = Site::new(18, 3);
-    site.away = Duration::from_mins(15);
+async fn create_survives_ten_minute_control_plane_outage() {
+    let mut site = TestSite::new(18, 3);
+    site.unreachable_timeout = Duration::from_mins(15);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
-    let server = newcomer(&site.run(run), Role::ControlPlane);
-    site.reaches(run, Action::Prepare, &server, &State::Proved)
+    let server = joining_server(&site.run(run), Role::ControlPlane);
+    site.wait_for_step(run, Action::Prepare, &server, &StepState::Verified)
         .await;
-    site.rack.trouble(&server, Some(TroubleKind::Unreachable));
+    site.rack.set_connect_error(&server, Some(ConnectErrorKind::Unreachable));
     tokio::time::sleep(Duration::from_mins(10)).await;
-    site.rack.trouble(&server, None);
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    site.rack.set_connect_error(&server, None);
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_that_is_destroyed_without_drain_keeps_no_dead_server_and_the_dead_one_owes() {
-    let site = Site::new(18, 3);
+async fn destroy_without_drain_leaves_dead_server_pending_cleanup() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let pool = site.pool("lab").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
@@ -66,73 +66,73 @@ async fn a_pool_that_is_destroyed_without_drain_keeps_no_dead_server_and_the_dea
         without_drain: true,
     });
     let run = site.start(request).await;
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![dead.clone()]);
-    assert_eq!(outcome, without, "{}", story(&site.run(run)));
+    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     assert!(site.pool("lab").is_none());
-    assert!(site.snapshot().fleet.debts.contains_key(dead));
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(dead));
     site.rack.power_on(dead);
-    site.paid(dead).await;
-    site.judge();
+    site.wait_for_cleanup(dead).await;
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_whose_undo_failed_keeps_its_claim_and_owes() {
-    let site = Site::new(18, 3);
+async fn failed_undo_keeps_claim_until_cleanup() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
+    let server = joining_server(&site.run(run), Role::Worker);
     site.rack
-        .spoil(&server, "join", Verb::Apply, Lie::Takes(20), 1);
+        .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Slow(20), 1);
     site.rack
-        .spoil(&server, "join", Verb::Undo, Lie::Fails(1), 1);
-    site.reaches(run, Action::Join, &server, &State::Running)
+        .inject_fault(&server, "join", ScriptVerb::Undo, ScriptFault::Fails(1), 1);
+    site.wait_for_step(run, Action::Join, &server, &StepState::Running)
         .await;
-    site.ask(What::Cancel(run)).await;
-    let outcome = site.ended(run).await;
+    site.submit(CommandKind::Cancel(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert!(matches!(outcome, Outcome::Stuck(_)), "{outcome:?}");
-    let told = story(&site.run(run));
-    assert!(site.rack.claim(&server).is_some(), "{told}");
-    let is_said = || {
-        let world = World::of(site.snapshot(), site.rack.clock.now());
+    let details = describe_run(&site.run(run));
+    assert!(site.rack.claim(&server).is_some(), "{details}");
+    let is_reported = || {
+        let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
         let id = format!("run-{run}/stuck").parse().unwrap();
         world.problem(&id).is_some()
     };
-    assert!(is_said(), "{told}");
-    site.until("owed or paid", |snapshot| {
+    assert!(is_reported(), "{details}");
+    site.wait_until("cleanup finished", |snapshot| {
         let fleet = &snapshot.fleet;
-        let paid = snapshot.runs.len() > 1 && !fleet.debts.contains_key(&server);
-        (paid && !fleet.busy.contains_key(&server)).then_some(())
+        let cleaned = snapshot.runs.len() > 1 && !fleet.pending_cleanups.contains_key(&server);
+        (cleaned && !fleet.busy.contains_key(&server)).then_some(())
     })
     .await;
-    assert!(!is_said(), "it was seen to");
-    site.judge();
+    assert!(!is_reported(), "the problem must clear after cleanup");
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_undo_that_says_so_and_is_not_so_is_not_believed() {
-    // Once: a second try does it. Always: a person has to look.
-    for (times, word) in [(1, "cancelled"), (100_000, "stuck")] {
-        let site = Site::new(18, 3);
+async fn undo_is_verified() {
+    // One false success is fixed by a retry; a persistent one leaves the run stuck.
+    for (times, expected) in [(1, "cancelled"), (100_000, "stuck")] {
+        let site = TestSite::new(18, 3);
         let captain = site.captain();
         let run = site.start(resize("batch", "+4")).await;
-        let server = newcomer(&site.run(run), Role::Worker);
+        let server = joining_server(&site.run(run), Role::Worker);
         site.rack
-            .spoil(&server, "network", Verb::Undo, Lie::SaysButDoesNot, times);
-        site.reaches(run, Action::Network, &server, &State::Proved)
+            .inject_fault(&server, "network", ScriptVerb::Undo, ScriptFault::FalseSuccess, times);
+        site.wait_for_step(run, Action::Network, &server, &StepState::Verified)
             .await;
-        site.ask(What::Cancel(run)).await;
-        let outcome = site.ended(run).await;
-        assert_eq!(outcome.word(), word, "{}", story(&site.run(run)));
+        site.submit(CommandKind::Cancel(run)).await;
+        let outcome = site.wait_for_outcome(run).await;
+        assert_eq!(outcome.label(), expected, "{}", describe_run(&site.run(run)));
         captain.abort();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_machine_under_a_second_name_is_nobody_to_be_taken_or_cleaned() {
-    let site = Site::new(18, 3);
+async fn duplicate_host_is_neither_spare_nor_cleanable() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     site.plan(&create("fast", 4, 4)).await.unwrap();
     let mut snapshot = site.snapshot();
@@ -143,72 +143,72 @@ async fn a_machine_under_a_second_name_is_nobody_to_be_taken_or_cleaned() {
     let server = snapshot.fleet.servers[&member].clone();
     snapshot.fleet.servers.insert(second.clone(), server);
     snapshot.fleet.machines.insert(second.clone(), machine);
-    snapshot.fleet.find_twins();
-    let seen = &snapshot.observed.servers[&member];
+    snapshot.fleet.find_duplicates();
+    let observed = &snapshot.observed.servers[&member];
     let now = site.rack.clock.now();
-    let found = standing(&snapshot.fleet, Some(seen), &second, now);
+    let found = server_state(&snapshot.fleet, Some(observed), &second, now);
     assert_eq!(
         found,
-        Standing::Unknown(format!("it is the machine of {member}"))
+        ServerState::Unknown(format!("it is the machine of {member}"))
     );
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_cannot_be_taken_back_owes_and_the_pool_is_proved_without_it() {
-    let site = Site::new(18, 3);
+async fn resize_succeeds_without_server_whose_undo_failed() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+36")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
-    assert!(site.run(run).plan().effects.incoming.len() > 1);
+    let server = joining_server(&site.run(run), Role::Worker);
+    assert!(site.run(run).plan().summary.incoming.len() > 1);
     site.rack
-        .spoil(&server, "join", Verb::Apply, Lie::Fails(1), 1);
+        .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Fails(1), 1);
     site.rack
-        .spoil(&server, "join", Verb::Undo, Lie::Fails(1), 1);
-    let outcome = site.ended(run).await;
+        .inject_fault(&server, "join", ScriptVerb::Undo, ScriptFault::Fails(1), 1);
+    let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![server.clone()]);
-    assert_eq!(outcome, without, "{}", story(&site.run(run)));
-    site.until("paid", |snapshot| {
+    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
+    site.wait_until("cleanup finished", |snapshot| {
         let fleet = &snapshot.fleet;
-        let paid = snapshot.runs.len() > 1 && !fleet.debts.contains_key(&server);
-        (paid && !fleet.busy.contains_key(&server)).then_some(())
+        let cleaned = snapshot.runs.len() > 1 && !fleet.pending_cleanups.contains_key(&server);
+        (cleaned && !fleet.busy.contains_key(&server)).then_some(())
     })
     .await;
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_was_waited_for_in_vain_is_not_waited_for_again_to_be_taken_back() {
-    let mut site = Site::new(18, 3);
-    site.away = Duration::from_mins(5);
+async fn undo_does_not_wait_again_for_unreachable_server() {
+    let mut site = TestSite::new(18, 3);
+    site.unreachable_timeout = Duration::from_mins(5);
     let captain = site.captain();
     let run = site.start(resize("batch", "+36")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
-    site.reaches(run, Action::Prepare, &server, &State::Running)
+    let server = joining_server(&site.run(run), Role::Worker);
+    site.wait_for_step(run, Action::Prepare, &server, &StepState::Running)
         .await;
     site.rack.power_off(&server);
     let off = site.rack.clock.now();
-    let outcome = site.ended(run).await;
-    let took = site.rack.clock.now().duration_since(off);
+    let outcome = site.wait_for_outcome(run).await;
+    let elapsed = site.rack.clock.now().duration_since(off);
     let without = Outcome::SucceededWithout(vec![server.clone()]);
-    assert_eq!(outcome, without, "{}", story(&site.run(run)));
-    // The undo of prepare alone could wait for half an hour.
-    assert!(took.as_mins() < 8, "{took}: {}", story(&site.run(run)));
+    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
+    // The undo of prepare alone has a 30-minute timeout.
+    assert!(elapsed.as_mins() < 8, "{elapsed}: {}", describe_run(&site.run(run)));
     site.rack.power_on(&server);
-    site.paid(&server).await;
-    site.judge();
+    site.wait_for_cleanup(&server).await;
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_whose_control_plane_was_installed_anew_is_ended_without_waiting_for_it() {
-    let site = Site::new(18, 3);
+async fn destroy_does_not_wait_for_reinstalled_control_plane() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let pool = site.pool("lab").unwrap();
-    let (head, _) = pool.with_role(Role::ControlPlane).next().unwrap();
-    // Over ssh it answers, and each script finds that it is another machine.
-    site.rack.machine(head, |machine| {
+    let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
+    // SSH still works, but every script reports a machine ID mismatch.
+    site.rack.machine(control_plane, |machine| {
         machine.hardware.machine = MachineId("0".repeat(32));
     });
     tokio::time::sleep(Duration::from_mins(2)).await;
@@ -216,23 +216,23 @@ async fn a_pool_whose_control_plane_was_installed_anew_is_ended_without_waiting_
         pool: "lab".parse().unwrap(),
         without_drain: true,
     });
-    // Nobody hears its API any more, and nobody has to.
+    // The API server is unreachable, which this request tolerates.
     let it = site.snapshot();
     let now = site.rack.clock.now();
     let plan = plan(&it.fleet, &it.observed, &request, now, &Place::default()).unwrap();
-    let confirmed = What::Confirm {
+    let confirmed = CommandKind::Confirm {
         plan: Box::new(plan),
         typed: Some("lab".to_owned()),
     };
-    let Answer::Run(run) = site.ask(confirmed).await else {
-        panic!("{:?}", site.snapshot().asks);
+    let CommandResult::Run(run) = site.submit(confirmed).await else {
+        panic!("{:?}", site.snapshot().commands);
     };
-    let outcome = site.ended(run).await;
-    let took = site.rack.clock.now().duration_since(now);
-    assert!(took.as_secs() < 45, "{took:?}: a deadline was waited for");
-    let without = Outcome::SucceededWithout(vec![head.clone()]);
-    assert_eq!(outcome, without, "{}", story(&site.run(run)));
+    let outcome = site.wait_for_outcome(run).await;
+    let elapsed = site.rack.clock.now().duration_since(now);
+    assert!(elapsed.as_secs() < 45, "{elapsed:?}: the run waited for a timeout");
+    let without = Outcome::SucceededWithout(vec![control_plane.clone()]);
+    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     assert!(site.pool("lab").is_none());
-    assert!(site.snapshot().fleet.debts.contains_key(head));
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(control_plane));
     captain.abort();
 }

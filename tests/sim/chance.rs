@@ -1,8 +1,10 @@
-//! Everything at once, by seed: histories side by side, each alone in its own time; a broken law names its seed.
+//! Seeded simulations: random fleets, requests and faults.
+//!
+//! `POOLDECK_SEEDS=N` runs N seeds. `POOLDECK_SEED=N` replays one seed and prints its trace.
 
 #![expect(
     clippy::print_stdout,
-    reason = "a seed and its history are what a failure is repeated from"
+    reason = "the seed and trace are needed to reproduce a failure"
 )]
 
 use std::{
@@ -12,19 +14,18 @@ use std::{
 };
 
 use crate::{
-    history::{Told, live},
-    proof::Tally,
+    history::{SimulationResult, simulate},
+    proof::SimulationStats,
 };
 
-/// Histories at once.
 const THREADS: usize = 2;
-/// So many in an ordinary run of the tests, which is to be short.
-const SEEDS: u64 = 60;
-/// After so many broken histories the others say nothing new.
-const ENOUGH: usize = 5;
+/// Small enough to keep `cargo test` fast.
+const DEFAULT_SEEDS: u64 = 60;
+/// Stop after this many failing seeds; more rarely add information.
+const MAX_FAILURES: usize = 5;
 
-/// Seeds that broke a law once.
-fn kept() -> Vec<u64> {
+/// Seeds that found a bug in the past.
+fn regression_seeds() -> Vec<u64> {
     let lines = include_str!("seeds.txt").lines();
     let seeds = lines.filter(|line| !line.starts_with('#'));
     seeds
@@ -32,90 +33,89 @@ fn kept() -> Vec<u64> {
         .collect()
 }
 
-/// A line of a history.
-pub fn print(text: &str) {
+pub fn print_trace(text: &str) {
     println!("{text}");
 }
 
-fn history(seed: u64, talks: bool) -> Told {
-    // Without its own input and output, because asking the kernel between two moments cost a ninth of each life.
+fn run_seed(seed: u64, verbose: bool) -> SimulationResult {
+    // No I/O driver: polling it took a ninth of the run time.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .unwrap();
-    runtime.block_on(live(seed, talks))
+    runtime.block_on(simulate(seed, verbose))
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Lives one history; what it broke, when it did.
-fn judge(seed: u64, talks: bool, all: &Mutex<Tally>) -> Option<String> {
-    let told = catch_unwind(AssertUnwindSafe(|| history(seed, talks)));
-    let broken = match told {
-        Ok(told) => {
-            all.lock().unwrap().add(told.tally);
-            told.broken
+/// Runs one seed and returns a failure report if it violates an invariant.
+fn check_seed(seed: u64, verbose: bool, totals: &Mutex<SimulationStats>) -> Option<String> {
+    let result = catch_unwind(AssertUnwindSafe(|| run_seed(seed, verbose)));
+    let violations = match result {
+        Ok(result) => {
+            totals.lock().unwrap().add(result.stats);
+            result.violations
         }
         Err(panic) => {
             let text = panic.downcast_ref::<String>().cloned();
             vec![text.unwrap_or_else(|| "a panic".to_owned())]
         }
     };
-    (!broken.is_empty()).then(|| {
-        let text = broken.iter().take(3).cloned().collect::<Vec<_>>().join("\n  ");
-        format!("seed {seed}: {text}\n  again: POOLDECK_SEED={seed} cargo test --test sim whatever_goes_wrong -- --nocapture")
+    (!violations.is_empty()).then(|| {
+        let text = violations.iter().take(3).cloned().collect::<Vec<_>>().join("\n  ");
+        format!("seed {seed}: {text}\n  replay: POOLDECK_SEED={seed} cargo test --test sim random_faults -- --nocapture")
     })
 }
 
 #[test]
-fn whatever_goes_wrong_no_law_is_broken_and_every_run_ends() {
-    let (kept, first, count) = match number("POOLDECK_SEED") {
-        Some(seed) => (Vec::new(), seed, number("POOLDECK_SEEDS").unwrap_or(1)),
-        None => (kept(), 0, number("POOLDECK_SEEDS").unwrap_or(SEEDS)),
+fn invariants_hold_under_random_faults() {
+    let (regressions, first, count) = match env_number("POOLDECK_SEED") {
+        Some(seed) => (Vec::new(), seed, env_number("POOLDECK_SEEDS").unwrap_or(1)),
+        None => (regression_seeds(), 0, env_number("POOLDECK_SEEDS").unwrap_or(DEFAULT_SEEDS)),
     };
-    let talks = number("POOLDECK_SEED").is_some() && count == 1;
-    let seeds = Mutex::new(kept.into_iter().chain(first..first + count));
-    let all = Mutex::new(Tally::default());
-    let broken = Mutex::new(Vec::new());
+    let verbose = env_number("POOLDECK_SEED").is_some() && count == 1;
+    let seeds = Mutex::new(regressions.into_iter().chain(first..first + count));
+    let totals = Mutex::new(SimulationStats::default());
+    let violations = Mutex::new(Vec::new());
     thread::scope(|scope| {
         for _ in 0..THREADS.min(usize::try_from(count).unwrap()) {
             scope.spawn(|| {
                 loop {
                     let next = seeds.lock().unwrap().next();
-                    let enough = broken.lock().unwrap().len() >= ENOUGH;
+                    let enough = violations.lock().unwrap().len() >= MAX_FAILURES;
                     let Some(seed) = next.filter(|_| !enough) else {
                         return;
                     };
-                    // Judged before the lock is taken: the other one is not to wait.
-                    let told = judge(seed, talks, &all);
-                    broken.lock().unwrap().extend(told);
+                    // Simulate before taking the lock, so that the threads run in parallel.
+                    let result = check_seed(seed, verbose, &totals);
+                    violations.lock().unwrap().extend(result);
                 }
             });
         }
     });
-    let (all, broken) = (all.into_inner().unwrap(), broken.into_inner().unwrap());
-    println!("{}", all.line(broken.len()));
-    all.keep(broken.len());
+    let (totals, violations) = (totals.into_inner().unwrap(), violations.into_inner().unwrap());
+    println!("{}", totals.summary(violations.len()));
+    totals.write_report(violations.len());
     assert!(
-        broken.is_empty(),
-        "{} of {} histories:\n{}",
-        broken.len(),
-        all.seeds,
-        broken.join("\n")
+        violations.is_empty(),
+        "{} of {} seeds failed:\n{}",
+        violations.len(),
+        totals.seeds,
+        violations.join("\n")
     );
 }
 
 #[test]
-fn one_seed_is_one_history_byte_for_byte() {
+fn same_seed_produces_identical_commits() {
     for seed in (0..11).chain([99]) {
-        let (one, other) = (history(seed, false).log, history(seed, false).log);
-        let first = one.iter().zip(&other).position(|(one, other)| one != other);
+        let (left, right) = (run_seed(seed, false).log, run_seed(seed, false).log);
+        let first = left.iter().zip(&right).position(|(left, right)| left != right);
         assert_eq!(
-            (first.map(|at| (&one[at], &other[at])), one.len()),
-            (None, other.len()),
+            (first.map(|at| (&left[at], &right[at])), left.len()),
+            (None, right.len()),
             "seed {seed}, commit {first:?}"
         );
     }

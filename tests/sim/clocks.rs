@@ -1,4 +1,3 @@
-//! The captain's own clock is wrong, or set right: it still looks, and believes what it sees.
 
 use std::{
     sync::{
@@ -11,85 +10,85 @@ use std::{
 use jiff::SignedDuration;
 use pooldeck::{
     captain::captain,
-    fleet::{MachineId, Standing, TroubleKind, standing},
+    fleet::{MachineId, ServerState, ConnectErrorKind, server_state},
     run::Outcome,
-    sim::machine::Disk,
-    store::record::{Answer, What},
+    sim::machine::SimDisk,
+    store::record::{CommandResult, CommandKind},
 };
 use tokio::time::timeout;
 
 use crate::{
-    crash::without_one,
-    debts::given_up,
-    site::{Site, resize},
+    crash::remove_worker,
+    debts::force_remove_worker,
+    site::{TestSite, resize},
 };
 
 #[tokio::test(start_paused = true)]
-async fn servers_are_still_looked_at_when_the_clock_was_set_back() {
-    let site = Site::new(18, 3);
+async fn probes_continue_after_clock_is_set_back() {
+    let site = TestSite::new(18, 3);
     let ahead = Arc::new(AtomicI64::new(50));
     let mut options = site.options();
-    let (right, off) = (Arc::clone(&options.clock), Arc::clone(&ahead));
+    let (real_clock, offset) = (Arc::clone(&options.clock), Arc::clone(&ahead));
     options.clock =
-        Arc::new(move || right() + SignedDuration::from_secs(off.load(Ordering::SeqCst)));
+        Arc::new(move || real_clock() + SignedDuration::from_secs(offset.load(Ordering::SeqCst)));
     let rack = Arc::new(site.rack.clone());
-    let acts = tokio::spawn(captain(
+    let controller = tokio::spawn(captain(
         site.store.clone(),
         Arc::clone(&rack),
         rack,
         options,
     ));
-    // What it lets go of is let go of in a minute.
-    let run = site.start(without_one(&site, "web")).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    let gone = site.run(run).plan().effects.outgoing[0].server.clone();
+    // The release is recorded with a timestamp 50 seconds in the future.
+    let run = site.start(remove_worker(&site, "web")).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    let removed = site.run(run).plan().summary.outgoing[0].server.clone();
     ahead.store(0, Ordering::SeqCst);
-    let spare = site.until("it is spare", |snapshot| {
-        let seen = snapshot.observed.servers.get(&gone);
+    let spare = site.wait_until("it is spare", |snapshot| {
+        let observed = snapshot.observed.servers.get(&removed);
         let now = site.rack.clock.now();
-        let is = standing(&snapshot.fleet, seen, &gone, now);
-        (is == Standing::Spare).then_some(())
+        let state = server_state(&snapshot.fleet, observed, &removed, now);
+        (state == ServerState::Spare).then_some(())
     });
     timeout(Duration::from_secs(20), spare).await.unwrap();
-    site.rack.power_off(&gone);
-    let seen = site.until("seen to be off", |snapshot| {
-        let seen = snapshot.observed.servers.get(&gone)?;
-        seen.trouble.as_ref().map(drop)
+    site.rack.power_off(&removed);
+    let observed = site.wait_until("seen to be off", |snapshot| {
+        let observed = snapshot.observed.servers.get(&removed)?;
+        observed.error.as_ref().map(drop)
     });
-    timeout(Duration::from_secs(20), seen).await.unwrap();
-    acts.abort();
+    timeout(Duration::from_secs(20), observed).await.unwrap();
+    controller.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_owes_is_forgotten_only_when_its_machine_is_gone_and_its_pods_range_is_nobodys() {
-    let site = Site::new(18, 3);
+async fn forget_with_pending_cleanup_requires_replaced_machine_and_retires_cidr() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let before = site.pool("web").unwrap();
-    let dead = given_up(&site, "web").await;
-    let forget = || site.ask(What::Forget(dead.clone()));
+    let dead = force_remove_worker(&site, "web").await;
+    let forget = || site.submit(CommandKind::Forget(dead.clone()));
     let refused = forget().await;
-    assert!(matches!(&refused, Answer::Refused(why) if why.contains("owes its cleaning")));
-    // Another machine has its name and address by now.
+    assert!(matches!(&refused, CommandResult::Rejected(reason) if reason.contains("owes its cleaning")));
+    // A different machine takes over the name and address.
     site.rack.machine(&dead, |it| {
-        it.disk = Disk {
+        it.disk = SimDisk {
             free: it.disk.free,
-            ..Disk::default()
+            ..SimDisk::default()
         };
         it.hardware.machine = MachineId("feedfacefeedfacefeedfacefeedface".to_owned());
     });
     site.rack.power_on(&dead);
-    let stranger = site.until("another machine", |snapshot| {
-        let seen = snapshot.observed.servers.get(&dead)?;
-        let kind = seen.trouble.as_ref()?.kind;
-        (kind == TroubleKind::Stranger).then_some(())
+    let mismatch = site.wait_until("another machine", |snapshot| {
+        let observed = snapshot.observed.servers.get(&dead)?;
+        let kind = observed.error.as_ref()?.kind;
+        (kind == ConnectErrorKind::MachineIdMismatch).then_some(())
     });
-    stranger.await;
-    assert!(matches!(forget().await, Answer::Done(_)));
-    let slot = before.members[&dead].slot;
-    assert_eq!(site.pool("web").unwrap().given_up, [slot].into());
+    mismatch.await;
+    assert!(matches!(forget().await, CommandResult::Done(_)));
+    let slot = before.members[&dead].cidr_index;
+    assert_eq!(site.pool("web").unwrap().retired_cidr_indexes, [slot].into());
     let run = site.start(resize("web", "+4")).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     let members = site.pool("web").unwrap().members;
-    assert!(members.values().all(|member| member.slot != slot));
+    assert!(members.values().all(|member| member.cidr_index != slot));
     captain.abort();
 }

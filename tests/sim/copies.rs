@@ -1,23 +1,23 @@
-//! Copies of the store on servers: after each run, during a long one, on members only.
+//! Backups of the store on pool members.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use pooldeck::{
-    fleet::{ServerName, Verb},
+    fleet::{ServerName, ScriptVerb},
     run::Outcome,
-    sim::Lie,
+    sim::ScriptFault,
     store::Store,
 };
 
 use crate::{
-    crash::without_one,
-    others::list,
-    site::{Site, resize, story},
+    crash::remove_worker,
+    others::edit_inventory,
+    site::{TestSite, resize, describe_run},
 };
 
-/// Servers with a copy, and of which revision.
-fn copies(site: &Site) -> Vec<(ServerName, String)> {
+/// Returns each server that has a backup, with its contents.
+fn backups(site: &TestSite) -> Vec<(ServerName, String)> {
     let servers = site.snapshot().fleet.servers.into_keys();
     let copy = |server: ServerName| {
         let text = site.rack.machine(&server, |it| it.disk.copy.clone());
@@ -26,28 +26,28 @@ fn copies(site: &Site) -> Vec<(ServerName, String)> {
     servers.filter_map(copy).collect()
 }
 
-fn site() -> Site {
-    let site = Site::new(18, 3);
-    site.store.copies.store(true, Ordering::SeqCst);
+fn site_with_backups() -> TestSite {
+    let site = TestSite::new(18, 3);
+    site.store.stub_backups.store(true, Ordering::SeqCst);
     site
 }
 
-async fn a_moment() {
+async fn wait_for_upload() {
     tokio::time::sleep(Duration::from_secs(40)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_members_keep_a_copy_after_each_run_and_nobody_else_does() {
-    let site = site();
+async fn two_members_get_a_backup_after_each_run() {
+    let site = site_with_backups();
     let captain = site.captain();
-    for request in [resize("batch", "+4"), without_one(&site, "web")] {
+    for request in [resize("batch", "+4"), remove_worker(&site, "web")] {
         let run = site.start(request).await;
-        assert_eq!(site.ended(run).await, Outcome::Succeeded);
-        a_moment().await;
-        let kept = copies(&site);
-        assert_eq!(kept.len(), 2, "{kept:?}");
+        assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+        wait_for_upload().await;
+        let stored = backups(&site);
+        assert_eq!(stored.len(), 2, "{stored:?}");
         let newest = STANDARD.encode(site.store.revision().unwrap().to_string());
-        for (server, copy) in &kept {
+        for (server, copy) in &stored {
             assert_eq!(*copy, newest, "{server}");
             assert!(site.snapshot().fleet.pool_of(server).is_some());
         }
@@ -56,66 +56,66 @@ async fn two_members_keep_a_copy_after_each_run_and_nobody_else_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_run_is_copied_every_five_minutes() {
-    let site = site();
+async fn long_run_is_backed_up_every_five_minutes() {
+    let site = site_with_backups();
     let captain = site.captain();
-    a_moment().await;
+    wait_for_upload().await;
     let plan = site.plan(&resize("batch", "+4")).await.unwrap();
-    let server = &plan.effects.incoming[0].server;
+    let server = &plan.summary.incoming[0].server;
     site.rack
-        .spoil(server, "prepare", Verb::Apply, Lie::Takes(420), 1);
+        .inject_fault(server, "prepare", ScriptVerb::Apply, ScriptFault::Slow(420), 1);
     let run = site.start(resize("batch", "+4")).await;
-    let before = copies(&site);
+    let before = backups(&site);
     tokio::time::sleep(Duration::from_mins(6)).await;
-    assert!(site.run(run).is_open(), "{}", story(&site.run(run)));
-    assert_ne!(copies(&site), before);
+    assert!(site.run(run).is_open(), "{}", describe_run(&site.run(run)));
+    assert_ne!(backups(&site), before);
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_cannot_be_kept_is_said_and_tried_again() {
-    let site = site();
+async fn failed_backup_is_reported_and_retried() {
+    let site = site_with_backups();
     let captain = site.captain();
-    a_moment().await;
-    let kept: Vec<ServerName> = copies(&site)
+    wait_for_upload().await;
+    let stored: Vec<ServerName> = backups(&site)
         .into_iter()
         .map(|(server, _)| server)
         .collect();
-    for server in &kept {
+    for server in &stored {
         site.rack
-            .spoil(server, "keep-copy", Verb::Apply, Lie::Fails(1), 1);
+            .inject_fault(server, "keep-copy", ScriptVerb::Apply, ScriptFault::Fails(1), 1);
         site.rack
             .machine(server, |machine| machine.disk.copy = None);
     }
     site.start(resize("batch", "+4")).await;
-    let said = site.until("said", |snapshot| {
-        snapshot.captain.as_ref()?.uncopied.clone()
+    let error = site.wait_until("error reported", |snapshot| {
+        snapshot.captain.as_ref()?.backup_error.clone()
     });
-    assert!(said.await.contains("it did not work"));
-    a_moment().await;
-    assert_eq!(copies(&site).len(), 2);
-    let said = site.snapshot().captain.and_then(|it| it.uncopied);
-    assert_eq!(said, None);
+    assert!(error.await.contains("it did not work"));
+    wait_for_upload().await;
+    assert_eq!(backups(&site).len(), 2);
+    let error = site.snapshot().captain.and_then(|it| it.backup_error);
+    assert_eq!(error, None);
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_withdrawn_gets_no_newer_copy_and_another_one_does() {
-    let site = site();
+async fn backup_moves_off_disabled_server() {
+    let site = site_with_backups();
     let captain = site.captain();
-    a_moment().await;
-    let before = copies(&site);
-    let (withdrawn, old) = before.first().unwrap().clone();
-    list(&site, |all| {
-        all.get_mut(&withdrawn).unwrap().offered = false;
+    wait_for_upload().await;
+    let before = backups(&site);
+    let (disabled, old) = before.first().unwrap().clone();
+    edit_inventory(&site, |all| {
+        all.get_mut(&disabled).unwrap().enabled = false;
     });
     let run = site.start(resize("batch", "+4")).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    a_moment().await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    wait_for_upload().await;
     let newest = STANDARD.encode(site.store.revision().unwrap().to_string());
-    let kept = copies(&site);
-    assert!(kept.contains(&(withdrawn, old)), "{kept:?}");
-    let news = kept.iter().filter(|(_, copy)| *copy == newest);
-    assert_eq!(news.count(), 2, "{kept:?}");
+    let stored = backups(&site);
+    assert!(stored.contains(&(disabled, old)), "{stored:?}");
+    let current = stored.iter().filter(|(_, copy)| *copy == newest);
+    assert_eq!(current.count(), 2, "{stored:?}");
     captain.abort();
 }

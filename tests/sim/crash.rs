@@ -1,10 +1,9 @@
-//! The captain is killed anywhere, and another one goes on: every history ends as the undisturbed one did.
+//! Crash enumeration: wherever the controller is killed, its successor must reach the same final
+//! state as a run without a crash.
 //!
-//! Killed at every commit (before it is written, and when it is written and nobody has heard of it), at every command (before it
-//! is sent, while it is on its way, when its answer is not read), and at every turn of its own between them; and every connection
-//! is cut at every command. Compared with the undisturbed history are: the run's end and each step's, how often each step was
-//! applied on its server, the pool's members, every server's claim and files, every cluster's nodes and pods. A plain `cargo
-//! test` takes a part of all moments, `POOLDECK_CRASH=all` takes every one, and twice as many pairs of them.
+//! Crash points are every commit (persisted or not), every remote command (before, during, after)
+//! and every poll of the event loop. Each command's connection is also cut. `cargo test` samples
+//! these points; `POOLDECK_CRASH=all` tries all of them and more pairs of crashes.
 
 mod doom;
 pub mod proof;
@@ -14,58 +13,58 @@ pub mod told;
 use std::time::Duration;
 
 use pooldeck::{
-    fleet::{Role, Verb},
+    fleet::{Role, ScriptVerb},
     plan::{Action, Request},
-    run::{Outcome, State},
-    sim::{Cut, Lie, prng::Prng},
+    run::{Outcome, StepState},
+    sim::{Disconnect, ScriptFault, prng::Prng},
 };
 
 use self::{
-    doom::Moment,
-    proof::{Proof, Trial, Undisturbed, undisturbed},
-    tale::{REQUESTS, STEERED, Tale},
+    doom::CrashPoint,
+    proof::{CrashReport, Trial, Baseline, record_baselines},
+    tale::{REQUESTS, INTERACTIVE, Scenario},
 };
-use crate::site::{Site, create, newcomer, resize, state, story};
+use crate::site::{TestSite, create, joining_server, resize, step_state, describe_run};
 
-/// A worker of that pool leaves.
-pub fn without_one(site: &Site, name: &str) -> Request {
+/// Returns a request that removes the first worker of a pool.
+pub fn remove_worker(site: &TestSite, name: &str) -> Request {
     let pool = site.pool(name).unwrap();
     let (server, _) = pool.with_role(Role::Worker).next().unwrap();
-    let Request::Resize(mut wish) = resize(name, "0") else {
+    let Request::Resize(mut params) = resize(name, "0") else {
         unreachable!()
     };
-    (wish.cores, wish.remove) = (None, [server.clone()].into());
-    Request::Resize(wish)
+    (params.cores, params.remove) = (None, [server.clone()].into());
+    Request::Resize(params)
 }
 
-/// All moments are tried, not only some.
-fn is_all() -> bool {
+fn is_exhaustive() -> bool {
     std::env::var("POOLDECK_CRASH").is_ok_and(|value| value == "all")
 }
 
-const CUTS: [Cut; 3] = [Cut::Before, Cut::During, Cut::After];
+const CUTS: [Disconnect; 3] = [Disconnect::Before, Disconnect::During, Disconnect::After];
 
-/// Every moment of a life.
-fn moments(of: &Undisturbed) -> [Vec<Moment>; 4] {
-    let lived = of.lived;
+/// Returns the crash points of a baseline: commits, commands, polls and disconnects.
+fn crash_points(baseline: &Baseline) -> [Vec<CrashPoint>; 4] {
+    let counts = baseline.counts;
     let each = |at: u64| CUTS.map(|cut| (at, cut));
-    let commits = (0..lived.commits).flat_map(|at| [false, true].map(|it| (at, it)));
-    let commands = || (0..lived.commands).flat_map(each);
+    let commits = (0..counts.commits).flat_map(|at| [false, true].map(|it| (at, it)));
+    let commands = || (0..counts.commands).flat_map(each);
     [
-        commits.map(|(at, it)| Moment::Commit(at, it)).collect(),
-        commands().map(|(at, it)| Moment::Command(at, it)).collect(),
-        (0..lived.turns).map(Moment::Turn).collect(),
-        commands().map(|(at, it)| Moment::Link(at, it)).collect(),
+        commits.map(|(at, it)| CrashPoint::Commit(at, it)).collect(),
+        commands().map(|(at, it)| CrashPoint::Command(at, it)).collect(),
+        (0..counts.polls).map(CrashPoint::Poll).collect(),
+        commands().map(|(at, it)| CrashPoint::Disconnect(at, it)).collect(),
     ]
 }
 
-/// Every place with `POOLDECK_CRASH=all`, else every so many.
+/// Returns the sampling step: 1 with `POOLDECK_CRASH=all`, else `otherwise`.
 pub fn stride(otherwise: usize) -> usize {
-    if is_all() { 1 } else { otherwise }
+    if is_exhaustive() { 1 } else { otherwise }
 }
 
-/// So many of them, from the first to the last, or all. The number is made odd to the pattern of before, during and after.
-fn some(all: Vec<Moment>, at_most: usize) -> Vec<Moment> {
+/// Picks evenly spaced points. The step is never a multiple of 3, so that before, during and after
+/// are all covered.
+fn sample(all: Vec<CrashPoint>, at_most: usize) -> Vec<CrashPoint> {
     let stride = all.len().div_ceil(at_most.max(1)).max(1);
     let stride = if stride > 1 && stride.is_multiple_of(3) {
         stride + 1
@@ -75,126 +74,126 @@ fn some(all: Vec<Moment>, at_most: usize) -> Vec<Moment> {
     all.into_iter().step_by(stride).collect()
 }
 
-/// One kill, or one cut, for each of some moments of each kind.
-fn single(of: &Undisturbed, at_most: [usize; 4]) -> Vec<Trial<'_>> {
-    let chosen = moments(of).into_iter().zip(at_most);
-    let chosen = chosen.flat_map(|(all, at_most)| some(all, at_most));
-    let trial = |moment| Trial {
-        of,
-        fate: vec![moment],
+fn single_crashes(baseline: &Baseline, at_most: [usize; 4]) -> Vec<Trial<'_>> {
+    let chosen = crash_points(baseline).into_iter().zip(at_most);
+    let chosen = chosen.flat_map(|(all, at_most)| sample(all, at_most));
+    let trial = |point| Trial {
+        baseline,
+        crashes: vec![point],
     };
     chosen.map(trial).collect()
 }
 
-/// Two kills: the second one hits whoever makes good the first one.
-fn pairs(of: &Undisturbed, count: usize, seed: u64) -> Vec<Trial<'_>> {
+/// Returns trials in which a second crash hits the controller recovering from the first.
+fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>> {
     let mut prng = Prng::new(seed);
-    let [commits, commands, turns, _] = moments(of);
-    let mut draw = |early: usize| {
-        let kinds = [&commits, &commands, &turns];
+    let [commits, commands, polls, _] = crash_points(baseline);
+    let mut draw = |divisor: usize| {
+        let kinds = [&commits, &commands, &polls];
         let kind = kinds[usize::try_from(prng.below(3)).unwrap()];
-        let among = (kind.len() / early).max(1) as u64;
+        let among = (kind.len() / divisor).max(1) as u64;
         kind[usize::try_from(prng.below(among)).unwrap()]
     };
-    // A recovery begins with the fence and with what was under way: that is in its first third.
+    // Fencing and reattaching to running steps happen in the first third.
     let trial = |_| Trial {
-        of,
-        fate: vec![draw(1), draw(3)],
+        baseline,
+        crashes: vec![draw(1), draw(3)],
     };
     (0..count).map(trial).collect()
 }
 
 #[test]
-fn killed_anywhere_the_next_captain_ends_it_as_if_nothing_had_been() {
-    let known = undisturbed(&[&REQUESTS[..], &STEERED[..]].concat());
-    let all = is_all();
-    let (every, steered, two) = if all {
+fn crash_at_any_point_reaches_baseline_state() {
+    let baselines = record_baselines(&[&REQUESTS[..], &INTERACTIVE[..]].concat());
+    let all = is_exhaustive();
+    let (request_limits, interactive_limits, pair_count) = if all {
         ([usize::MAX; 4], [60, 60, 60, 60], 60)
     } else {
         ([5, 8, 4, 3], [2, 2, 2, 1], 3)
     };
     let mut trials = Vec::new();
-    for (number, of) in known.iter().enumerate() {
-        println!("{:?}: {:?}", of.tale, of.lived);
-        let at_most = if REQUESTS.contains(&of.tale) {
-            every
+    for (number, baseline) in baselines.iter().enumerate() {
+        println!("{:?}: {:?}", baseline.scenario, baseline.counts);
+        let at_most = if REQUESTS.contains(&baseline.scenario) {
+            request_limits
         } else {
-            steered
+            interactive_limits
         };
-        trials.extend(single(of, at_most));
-        trials.extend(pairs(of, two, number as u64));
+        trials.extend(single_crashes(baseline, at_most));
+        trials.extend(double_crashes(baseline, pair_count, number as u64));
     }
-    Proof::of(&trials, known.len()).tell();
+    CrashReport::run(&trials, baselines.len()).assert_passed();
 }
 
 #[test]
-fn killed_while_sixty_servers_come_the_next_captain_ends_it_as_if_nothing_had_been() {
-    let known = undisturbed(&[Tale::Large]);
-    println!("{:?}", known[0].lived);
-    let few = if is_all() { [8, 8, 4, 4] } else { [1, 1, 1, 1] };
-    let mut trials = single(&known[0], few);
-    if !is_all() {
-        // One history of so many servers takes seconds: one kill, in the middle of it.
-        let middle = Moment::Command(known[0].lived.commands / 2, Cut::During);
+fn crash_during_large_create_reaches_baseline_state() {
+    let baselines = record_baselines(&[Scenario::Large]);
+    println!("{:?}", baselines[0].counts);
+    let limits = if is_exhaustive() { [8, 8, 4, 4] } else { [1, 1, 1, 1] };
+    let mut trials = single_crashes(&baselines[0], limits);
+    if !is_exhaustive() {
+        // One trial of this size takes seconds, so crash only once, in the middle.
+        let middle = CrashPoint::Command(baselines[0].counts.commands / 2, Disconnect::During);
         trials.truncate(1);
-        trials[0].fate = vec![middle];
+        trials[0].crashes = vec![middle];
     }
-    trials.extend(pairs(&known[0], few[2] / 2, 7));
-    Proof::of(&trials, known.len()).tell();
+    trials.extend(double_crashes(&baselines[0], limits[2] / 2, 7));
+    CrashReport::run(&trials, baselines.len()).assert_passed();
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_takes_long_goes_on_when_the_captain_is_killed() {
-    let site = Site::new(18, 3);
+async fn long_step_survives_controller_crash() {
+    let site = TestSite::new(18, 3);
     for server in site.snapshot().fleet.servers.keys() {
         site.rack
-            .spoil(server, "prepare", Verb::Apply, Lie::Takes(600), 1);
+            .inject_fault(server, "prepare", ScriptVerb::Apply, ScriptFault::Slow(600), 1);
     }
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
-    site.until("prepared", |snapshot| {
+    site.wait_until("prepared", |snapshot| {
         let mut steps = snapshot.runs.get(&run)?.progress();
         steps
-            .any(|(step, at)| step.action == Action::Prepare && at.state == State::Running)
+            .any(|(step, at)| step.action == Action::Prepare && at.state == StepState::Running)
             .then_some(())
     })
     .await;
     captain.abort();
     let next = site.captain();
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
     for (step, _) in site.run(run).progress() {
         let line = format!("{run} {} apply", step.id.0);
-        let done = site.rack.applied(&step.subject);
+        let done = site.rack.applied(&step.target);
         let times = done.iter().filter(|it| **it == line).count();
         assert!(
             times <= 1 || step.action != Action::Prepare,
             "{line} {times} times"
         );
     }
-    site.judge();
+    site.assert_consistent();
     next.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_time_without_a_captain_is_no_part_of_a_steps_deadline() {
-    let site = Site::new(18, 3);
+async fn controller_downtime_does_not_count_toward_step_timeout() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
-    // A minute is all that a network step has: its second try ends long after that, and not well either.
+    let server = joining_server(&site.run(run), Role::Worker);
+    // The network step times out after a minute. Its second attempt fails long after that and must
+    // still be retried.
     site.rack
-        .spoil(&server, "network", Verb::Apply, Lie::Fails(75), 2);
-    site.until("tried once", |snapshot| {
-        let now = state(&snapshot.runs[&run], Action::Network, &server);
-        matches!(now, State::Retrying { .. }).then_some(())
+        .inject_fault(&server, "network", ScriptVerb::Apply, ScriptFault::Fails(75), 2);
+    site.wait_until("tried once", |snapshot| {
+        let now = step_state(&snapshot.runs[&run], Action::Network, &server);
+        matches!(now, StepState::Retrying { .. }).then_some(())
     })
     .await;
     captain.abort();
     tokio::time::sleep(Duration::from_mins(5)).await;
     let next = site.captain();
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     next.abort();
 }

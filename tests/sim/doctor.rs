@@ -1,60 +1,60 @@
-//! The doctor on a whole room: it has nothing to say after any run that went well, and each fault that is planted has its name.
+//! `pooldeck doctor` reports nothing on a healthy fleet and identifies each injected fault.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use jiff::SignedDuration;
 use pooldeck::{
     deck::{
-        World,
-        doctor::{Finding, Looked, findings},
+        FleetStatus,
+        doctor::{Finding, LocalChecks, findings},
     },
-    fleet::{Claim, Debt, MachineId, NodeSeen, RunId, ServerName},
+    fleet::{Claim, PendingCleanup, MachineId, NodeStatus, RunId, ServerName},
     run::Outcome,
     ssh::UnitName,
     store::{
         Lease, Store,
-        copies::Copies,
-        look::OnDisk,
+        copies::StateBackupStatus,
+        look::StoreFile,
         note::{ProblemId, Severity},
-        record::{Answer, Stop},
+        record::{CommandResult, EmergencyStop},
         snapshot::Snapshot,
     },
 };
 
 use crate::{
-    maintenance::{maintain, setting_aside},
-    site::{Site, create, destroy, resize, story},
+    maintenance::{maintain, maintenance_request},
+    site::{TestSite, create, destroy, resize, describe_run},
 };
 
-fn look(site: &Site, snapshot: Snapshot, looked: &Looked) -> Vec<Finding> {
+fn run_doctor(site: &TestSite, snapshot: Snapshot, inspection: &LocalChecks) -> Vec<Finding> {
     let now = site.rack.clock.now();
-    findings(&World::of(snapshot, now), looked, now)
+    findings(&FleetStatus::new(snapshot, now), inspection, now)
 }
 
-fn looked(site: &Site) -> Looked {
-    Looked {
-        copies: Copies::read(site.store.as_ref()).unwrap(),
-        wrong: site.store.examine().unwrap(),
-        ..Looked::default()
+fn inspect_store(site: &TestSite) -> LocalChecks {
+    LocalChecks {
+        backups: StateBackupStatus::read(site.store.as_ref()).unwrap(),
+        integrity_errors: site.store.check_integrity().unwrap(),
+        ..LocalChecks::default()
     }
 }
 
-/// What the doctor says once everything was seen anew.
-async fn says(site: &Site) -> Vec<Finding> {
+/// Waits for fresh probes and returns the findings.
+async fn fresh_findings(site: &TestSite) -> Vec<Finding> {
     tokio::time::sleep(Duration::from_secs(90)).await;
-    look(site, site.snapshot(), &looked(site))
+    run_doctor(site, site.snapshot(), &inspect_store(site))
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_doctor_has_nothing_to_say_before_during_and_after_every_kind_of_run() {
-    let site = Site::new(24, 7);
+async fn no_findings_before_during_or_after_successful_runs() {
+    let site = TestSite::new(24, 7);
     let captain = site.captain();
-    assert_eq!(says(&site).await, [], "before");
+    assert_eq!(fresh_findings(&site).await, [], "before");
     let mut unseen = site.snapshot();
     unseen.observed.servers.clear();
-    let found = look(&site, unseen, &looked(&site));
+    let found = run_doctor(&site, unseen, &inspect_store(&site));
     assert!(
-        found.iter().any(|it| it.text.contains("ever seen")),
+        found.iter().any(|it| it.message.contains("ever seen")),
         "{found:?}"
     );
     let requests = [
@@ -62,7 +62,7 @@ async fn the_doctor_has_nothing_to_say_before_during_and_after_every_kind_of_run
         resize("fast", "+16"),
         resize("fast", "-16"),
         destroy("fast"),
-        setting_aside(&site).1,
+        maintenance_request(&site).1,
     ];
     for request in requests {
         let name = format!("{request:?}");
@@ -70,63 +70,63 @@ async fn the_doctor_has_nothing_to_say_before_during_and_after_every_kind_of_run
         let outcome = loop {
             let snapshot = site.snapshot();
             let outcome = snapshot.runs[&run].outcome.clone();
-            let found = look(&site, snapshot, &looked(&site));
+            let found = run_doctor(&site, snapshot, &inspect_store(&site));
             assert_eq!(found, [], "during {name}");
             if let Some(outcome) = outcome {
                 break outcome;
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         };
-        assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-        assert_eq!(says(&site).await, [], "after {name}");
+        assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+        assert_eq!(fresh_findings(&site).await, [], "after {name}");
     }
-    let spare = free(&site.snapshot());
-    assert!(matches!(maintain(&site, &spare, 60).await, Answer::Done(_)));
-    assert_eq!(says(&site).await, [], "in maintenance");
+    let spare = clean_spare(&site.snapshot());
+    assert!(matches!(maintain(&site, &spare, 60).await, CommandResult::Done(_)));
+    assert_eq!(fresh_findings(&site).await, [], "in maintenance");
     captain.abort();
 }
 
-/// An offered server in no pool that is clean.
-fn free(snapshot: &Snapshot) -> ServerName {
+/// Returns an enabled, clean server that is in no pool.
+fn clean_spare(snapshot: &Snapshot) -> ServerName {
     let clean = |name: &&ServerName| {
-        let seen = &snapshot.observed.servers[*name];
-        let facts = seen.facts.as_ref().filter(|_| seen.trouble.is_none());
+        let observed = &snapshot.observed.servers[*name];
+        let facts = observed.facts.as_ref().filter(|_| observed.error.is_none());
         let empty = facts.is_some_and(|it| {
             it.listeners.is_empty() && it.kubernetes.is_empty() && it.clock_ahead < 1.0
         });
-        empty && snapshot.offers(name) && snapshot.fleet.pool_of(name).is_none()
+        empty && snapshot.is_enabled(name) && snapshot.fleet.pool_of(name).is_none()
     };
     snapshot.fleet.servers.keys().find(clean).unwrap().clone()
 }
 
-fn a_member(snapshot: &Snapshot) -> ServerName {
+fn first_member(snapshot: &Snapshot) -> ServerName {
     let pool = snapshot.fleet.pools.values().next().unwrap();
     pool.members.keys().next().unwrap().clone()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stray_unit_and_an_unexplained_claim_in_the_rack_are_named() {
-    let site = Site::new(24, 7);
+async fn reports_stray_unit_and_unexpected_claim() {
+    let site = TestSite::new(24, 7);
     let captain = site.captain();
-    assert_eq!(says(&site).await, []);
+    assert_eq!(fresh_findings(&site).await, []);
     let snapshot = site.snapshot();
-    let (fleet, spare) = (snapshot.fleet.id.0.clone(), free(&snapshot));
+    let (fleet, spare) = (snapshot.fleet.id.0.clone(), clean_spare(&snapshot));
     let unit = pooldeck::ssh::unit_name(&snapshot.fleet.id, 812, 3, 1, "apply");
-    let plant = |server: &ServerName, unit: UnitName| {
+    let inject = |server: &ServerName, unit: UnitName| {
         let at = site.rack.clock.now();
-        let boot = |machine: &mut pooldeck::sim::machine::Machine| {
-            let left = pooldeck::sim::unit::Unit::new(1, true, at);
+        let boot = |machine: &mut pooldeck::sim::machine::SimHost| {
+            let left = pooldeck::sim::unit::SimUnit::new(1, true, at);
             machine.boot.units.insert(unit, left);
         };
         site.rack.machine(server, boot).unwrap();
     };
-    plant(&spare, unit.clone());
-    let unit_found = says(&site).await;
+    inject(&spare, unit.clone());
+    let unit_found = fresh_findings(&site).await;
     assert_eq!(unit_found.len(), 1, "{unit_found:?}");
-    assert!(unit_found[0].text.contains(&unit.0) && unit_found[0].subject == spare.as_str());
+    assert!(unit_found[0].message.contains(&unit.0) && unit_found[0].subject == spare.as_str());
     assert!(
         unit_found[0]
-            .text
+            .message
             .contains("run 812, which this store does not know"),
         "{unit_found:?}"
     );
@@ -134,38 +134,38 @@ async fn a_stray_unit_and_an_unexplained_claim_in_the_rack_are_named() {
         .machine(&spare, |machine| machine.boot.units.clear());
 
     let mut servers = snapshot.fleet.servers.values();
-    let unoffered = servers.find(|server| !server.offered).unwrap().name.clone();
+    let disabled = servers.find(|server| !server.enabled).unwrap().name.clone();
     let claim = Claim {
         fleet,
         pool: "web".to_owned(),
         run: "3".to_owned(),
         ..Claim::default()
     };
-    site.rack.machine(&unoffered, |machine| {
+    site.rack.machine(&disabled, |machine| {
         machine.disk.claim = Some(claim.clone());
     });
-    let found = says(&site).await;
+    let found = fresh_findings(&site).await;
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(
         (found[0].subject.as_str(), found[0].severity),
-        (unoffered.as_str(), Severity::Critical)
+        (disabled.as_str(), Severity::Critical)
     );
-    assert!(found[0].text.contains("our claim of pool web"), "{found:?}");
+    assert!(found[0].message.contains("our claim of pool web"), "{found:?}");
     captain.abort();
 }
 
-type Plant = fn(&mut Snapshot, &mut Looked);
+type InjectFault = fn(&mut Snapshot, &mut LocalChecks);
 
-/// Each fault by itself in a room that is well: what is planted, of whom it is said, and a word of it.
-const FAULTS: [(&str, Plant); 21] = [
-    ("no server has a copy of the store", |it, looked| {
-        looked.copies = None;
+/// Each fault with a fragment of the finding it must produce.
+const FAULTS: [(&str, InjectFault); 21] = [
+    ("no server has a copy of the store", |it, inspection| {
+        inspection.backups = None;
         it.runs
             .values_mut()
-            .for_each(|run| run.last -= SignedDuration::from_mins(20));
+            .for_each(|run| run.last_event_at -= SignedDuration::from_mins(20));
     }),
     ("integrity check fails: row 3", |_, it| {
-        it.wrong.push("row 3".to_owned());
+        it.integrity_errors.push("row 3".to_owned());
     }),
     ("everybody may read or write `/x`", |_, it| {
         it.files.push(file("/x", 1, 0o644));
@@ -173,58 +173,58 @@ const FAULTS: [(&str, Plant); 21] = [
     ("log `/x-wal` has 70 MB", |_, it| {
         it.files.push(file("/x-wal", 70_000_000, 0o600));
     }),
-    ("900 MB are free", |_, it| it.free = Some(900_000_000)),
+    ("900 MB are free", |_, it| it.free_bytes = Some(900_000_000)),
     ("cannot be read: hosts.yaml:3:1", |_, it| {
-        it.inventory
+        it.inventory_errors
             .push("hosts.yaml:3:1: a tab\nhint: no".to_owned());
     }),
     ("nobody holds the lease", |it, _| {
         lease(it).age = Duration::from_secs(11);
     }),
     ("has not said a word", |it, _| it.captain = None),
-    ("has been silent for 360", |it, _| said(it, -3600)),
-    ("s ahead of this clock", |it, _| said(it, 3600)),
+    ("has been silent for 360", |it, _| shift_heartbeat(it, -3600)),
+    ("s ahead of this clock", |it, _| shift_heartbeat(it, 3600)),
     ("said stop", |it, _| {
         let (by, at) = ("ops1".to_owned(), it.captain.as_ref().unwrap().at);
-        it.stop = Some(Stop { by, at, all: false });
+        it.stop = Some(EmergencyStop { by, at, all: false });
     }),
     ("not looked at for five minutes", |it, _| {
-        let (name, at) = (a_member(it), it.captain.as_ref().unwrap().at);
-        it.listed.read = Some(at - SignedDuration::from_mins(30));
-        it.observed.servers.get_mut(&name).unwrap().tried = None;
+        let (name, at) = (first_member(it), it.captain.as_ref().unwrap().at);
+        it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
+        it.observed.servers.get_mut(&name).unwrap().last_attempt = None;
     }),
     ("its API was not asked", |it, _| {
         let at = it.captain.as_ref().unwrap().at;
-        it.listed.read = Some(at - SignedDuration::from_mins(30));
+        it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
         let pool = it.observed.pools.values_mut().next().unwrap();
-        (pool.seen, pool.tried) = (None, None);
+        (pool.last_seen, pool.last_attempt) = (None, None);
     }),
     ("carries no claim", |it, _| {
-        facts(it, a_member, |it| it.claim = None);
+        edit_facts(it, first_member, |it| it.claim = None);
     }),
     ("its claim says other", |it, _| {
-        facts(it, a_member, |it| {
+        edit_facts(it, first_member, |it| {
             it.claim.as_mut().unwrap().pool = String::from("other");
         });
     }),
     ("claimed by fleet feed", |it, _| {
-        facts(it, a_member, |it| {
+        edit_facts(it, first_member, |it| {
             it.claim.as_mut().unwrap().fleet = String::from("feedfeed");
         });
     }),
     ("is of epoch 99", |it, _| {
-        facts(it, a_member, |it| it.claim.as_mut().unwrap().epoch = 99);
+        edit_facts(it, first_member, |it| it.claim.as_mut().unwrap().epoch = 99);
     }),
     ("has a node `stranger`", |it, _| {
         let pool = it.observed.pools.values_mut().next().unwrap();
-        let node = NodeSeen {
+        let node = NodeStatus {
             ready: true,
-            ..NodeSeen::default()
+            ..NodeStatus::default()
         };
         pool.nodes.insert("stranger".to_owned(), node);
     }),
     ("no node", |it, _| {
-        let name = a_member(it);
+        let name = first_member(it);
         let pool = it.fleet.pool_of(&name).unwrap().name.clone();
         it.observed
             .pools
@@ -234,15 +234,15 @@ const FAULTS: [(&str, Plant); 21] = [
             .remove(name.as_str());
     }),
     ("traces of a pool are on it: hosts", |it, _| {
-        facts(it, free, |it| it.marks.push("hosts".to_owned()));
+        edit_facts(it, clean_spare, |it| it.marks.push("hosts".to_owned()));
     }),
     ("its clock is 7 s behind", |it, _| {
-        facts(it, a_member, |it| it.clock_ahead = -7.2);
+        edit_facts(it, first_member, |it| it.clock_ahead = -7.2);
     }),
 ];
 
-fn file(path: &str, bytes: u64, mode: u32) -> OnDisk {
-    OnDisk {
+fn file(path: &str, bytes: u64, mode: u32) -> StoreFile {
+    StoreFile {
         path: path.into(),
         bytes,
         mode,
@@ -253,36 +253,36 @@ fn lease(snapshot: &mut Snapshot) -> &mut Lease {
     snapshot.lease.as_mut().unwrap()
 }
 
-fn said(snapshot: &mut Snapshot, seconds: i64) {
+fn shift_heartbeat(snapshot: &mut Snapshot, seconds: i64) {
     let captain = snapshot.captain.as_mut().unwrap();
     captain.at += SignedDuration::from_secs(seconds);
 }
 
-fn facts(
+fn edit_facts(
     snapshot: &mut Snapshot,
     of: fn(&Snapshot) -> ServerName,
     change: fn(&mut pooldeck::fleet::Facts),
 ) {
-    let seen = snapshot.observed.servers.get_mut(&of(snapshot)).unwrap();
-    change(seen.facts.as_mut().unwrap());
+    let observed = snapshot.observed.servers.get_mut(&of(snapshot)).unwrap();
+    change(observed.facts.as_mut().unwrap());
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_fault_is_found_once_with_something_to_do_and_a_healthy_room_has_none() {
-    let site = Site::new(24, 7);
+async fn each_fault_yields_one_finding_with_a_hint() {
+    let site = TestSite::new(24, 7);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    assert_eq!(says(&site).await, []);
-    let (healthy, well) = (site.snapshot(), looked(&site));
-    for (text, plant) in FAULTS {
-        let (mut snapshot, mut looked) = (healthy.clone(), well.clone());
-        plant(&mut snapshot, &mut looked);
-        let found = look(&site, snapshot, &looked);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    assert_eq!(fresh_findings(&site).await, []);
+    let (healthy, healthy_inspection) = (site.snapshot(), inspect_store(&site));
+    for (text, inject) in FAULTS {
+        let (mut snapshot, mut inspection) = (healthy.clone(), healthy_inspection.clone());
+        inject(&mut snapshot, &mut inspection);
+        let found = run_doctor(&site, snapshot, &inspection);
         assert_eq!(found.len(), 1, "{text}: {found:?}");
-        assert!(found[0].text.contains(text), "{text}: {found:?}");
+        assert!(found[0].message.contains(text), "{text}: {found:?}");
         assert!(
-            found[0].todo.len() > 10 && found[0].todo.matches('`').count().is_multiple_of(2),
+            found[0].hint.len() > 10 && found[0].hint.matches('`').count().is_multiple_of(2),
             "{found:?}"
         );
     }
@@ -290,85 +290,85 @@ async fn each_fault_is_found_once_with_something_to_do_and_a_healthy_room_has_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn twins_debts_and_a_captain_with_a_wrong_clock_are_told_as_what_they_are() {
-    let site = Site::new(24, 7);
+async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
+    let site = TestSite::new(24, 7);
     let captain = site.captain();
-    assert_eq!(says(&site).await, []);
+    assert_eq!(fresh_findings(&site).await, []);
     let mut snapshot = site.snapshot();
-    let (own, other) = (a_member(&snapshot), free(&snapshot));
-    snapshot.fleet.twins.insert(other, own.clone());
-    let found = look(&site, snapshot, &looked(&site));
+    let (own, other) = (first_member(&snapshot), clean_spare(&snapshot));
+    snapshot.fleet.duplicates.insert(other, own.clone());
+    let found = run_doctor(&site, snapshot, &inspect_store(&site));
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(
         found[0]
-            .text
+            .message
             .contains(&format!("the same machine as {own}")),
         "{found:?}"
     );
 
     let mut snapshot = site.snapshot();
-    let debt = Debt {
+    let cleanup = PendingCleanup {
         pool: "web".parse().unwrap(),
         machine: MachineId("m".to_owned()),
         run: RunId(1),
         since: site.rack.clock.now(),
-        why: "it was gone".to_owned(),
-        slot: None,
+        reason: "it was gone".to_owned(),
+        cidr_index: None,
     };
     let mut servers = snapshot.fleet.servers.values();
-    let withdrawn = servers.find(|it| !it.offered).unwrap().name.clone();
-    snapshot.fleet.debts.insert(withdrawn, debt);
-    let found = look(&site, snapshot, &looked(&site));
+    let disabled = servers.find(|it| !it.enabled).unwrap().name.clone();
+    snapshot.fleet.pending_cleanups.insert(disabled, cleanup);
+    let found = run_doctor(&site, snapshot, &inspect_store(&site));
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].text.contains("owes clean to web"), "{found:?}");
-    assert!(found[0].todo.contains("offer it again"), "{found:?}");
+    assert!(found[0].message.contains("owes clean to web"), "{found:?}");
+    assert!(found[0].hint.contains("offer it again"), "{found:?}");
 
     let mut snapshot = site.snapshot();
-    for seen in snapshot.observed.servers.values_mut() {
-        seen.facts
+    for observed in snapshot.observed.servers.values_mut() {
+        observed.facts
             .iter_mut()
             .for_each(|facts| facts.clock_ahead = 20.0);
     }
-    let found = look(&site, snapshot, &looked(&site));
+    let found = run_doctor(&site, snapshot, &inspect_store(&site));
     let subjects: BTreeSet<&str> = found.iter().map(|it| it.subject.as_str()).collect();
     assert_eq!(subjects, BTreeSet::from(["captain"]), "{found:?}");
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_nobody_carries_on_and_one_that_waits_for_a_person_have_their_commands() {
-    let site = Site::new(24, 7);
+async fn abandoned_and_paused_runs_suggest_resume() {
+    let site = TestSite::new(24, 7);
     let captain = site.captain();
     let run = site.start(create("fast", 16, 32)).await;
     tokio::time::sleep(Duration::from_secs(4)).await;
     captain.abort();
     tokio::time::sleep(Duration::from_mins(1)).await;
-    let found = look(&site, site.snapshot(), &looked(&site));
-    let said = |text: &str| {
+    let found = run_doctor(&site, site.snapshot(), &inspect_store(&site));
+    let mentions = |text: &str| {
         found
             .iter()
-            .any(|it| it.text.contains(text) || it.todo.contains(text))
+            .any(|it| it.message.contains(text) || it.hint.contains(text))
     };
     assert!(
-        said("nobody holds the lease") && said("nothing has happened in it"),
+        mentions("nobody holds the lease") && mentions("nothing has happened in it"),
         "{found:?}"
     );
-    assert!(said(&format!("pooldeck run resume {run}")), "{found:?}");
+    assert!(mentions(&format!("pooldeck run resume {run}")), "{found:?}");
 
-    // More than ten minutes later a captain asks first.
+    // After more than ten minutes, a new controller pauses the run instead of resuming it.
     tokio::time::sleep(Duration::from_mins(15)).await;
     let captain = site.captain();
-    let found = says(&site).await;
+    let found = fresh_findings(&site).await;
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].text.contains("stood still"), "{found:?}");
+    assert!(found[0].message.contains("stood still"), "{found:?}");
     assert!(
         found[0]
-            .todo
+            .hint
             .contains(&format!("pooldeck run resume {run}")),
         "{found:?}"
     );
     let mut known = site.snapshot();
-    let id = ProblemId::of(&format!("run {run}"), "paused");
+    let id = ProblemId::new(&format!("run {run}"), "paused");
     let note = pooldeck::fleet::Note::new(
         "ops1",
         site.rack.clock.now(),
@@ -383,6 +383,6 @@ async fn a_run_that_nobody_carries_on_and_one_that_waits_for_a_person_have_their
             note,
         },
     );
-    assert_eq!(look(&site, known, &looked(&site)), []);
+    assert_eq!(run_doctor(&site, known, &inspect_store(&site)), []);
     captain.abort();
 }

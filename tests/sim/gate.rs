@@ -1,104 +1,105 @@
-//! What may not begin: a step that somebody forbade while it was looked at, anything on another machine, anything under a pause.
+//! Changes made during a run: pause and cancel, inventory edits, reboots, edited claims and
+//! replaced machines.
 
 use std::time::Duration;
 
 use pooldeck::{
-    fleet::{self, MachineId, Role, RunId, ServerName, TroubleKind, Verb},
-    plan::{Action, Move},
-    run::{Outcome, State},
-    sim::Lie,
+    fleet::{self, MachineId, Role, RunId, ServerName, ConnectErrorKind, ScriptVerb},
+    plan::{Action, MemberChange},
+    run::{Outcome, StepState},
+    sim::ScriptFault,
     store::{
-        record::{Answer, What},
+        record::{CommandResult, CommandKind},
         snapshot::Snapshot,
     },
 };
 
 use crate::{
-    crash::without_one,
-    site::{Site, create, newcomer, resize, state, story},
+    crash::remove_worker,
+    site::{TestSite, create, joining_server, resize, step_state, describe_run},
 };
 
-pub fn control_plane(site: &Site, pool: &str) -> ServerName {
+pub fn first_control_plane(site: &TestSite, pool: &str) -> ServerName {
     let pool = site.pool(pool).unwrap();
     let (server, _) = pool.with_role(Role::ControlPlane).next().unwrap();
     server.clone()
 }
 
-/// A worker leaves the pool, and the first look at its drain lasts: the run, the worker and its control plane, at that moment.
-pub async fn looking_at_a_drain(site: &Site) -> (RunId, ServerName) {
-    let executor = control_plane(site, "web");
+/// Starts removing a worker and returns while the drain's first check is in progress.
+pub async fn start_slow_drain_check(site: &TestSite) -> (RunId, ServerName) {
+    let host = first_control_plane(site, "web");
     site.rack
-        .spoil(&executor, "drain", Verb::Check, Lie::Takes(60), 1);
-    let request = without_one(site, "web");
+        .inject_fault(&host, "drain", ScriptVerb::Check, ScriptFault::Slow(60), 1);
+    let request = remove_worker(site, "web");
     let run = site.start(request).await;
-    let leaves = site.run(run).plan().effects.outgoing[0].server.clone();
-    site.reaches(run, Action::Cordon, &leaves, &State::Proved)
+    let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
+    site.wait_for_step(run, Action::Cordon, &leaving, &StepState::Verified)
         .await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    (run, leaves)
+    (run, leaving)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_step_that_is_cancelled_while_it_is_looked_at_never_begins() {
-    let site = Site::new(18, 3);
+async fn step_cancelled_during_check_never_starts() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, leaves) = looking_at_a_drain(&site).await;
-    site.ask(What::Cancel(run)).await;
-    assert_eq!(site.ended(run).await, Outcome::Cancelled);
+    let (run, leaving) = start_slow_drain_check(&site).await;
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     let ended = site.run(run);
-    assert_eq!(state(&ended, Action::Drain, &leaves), State::Waiting);
-    assert!(site.pool("web").unwrap().members.contains_key(&leaves));
-    site.judge();
+    assert_eq!(step_state(&ended, Action::Drain, &leaving), StepState::Pending);
+    assert!(site.pool("web").unwrap().members.contains_key(&leaving));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_step_that_is_paused_while_it_is_looked_at_begins_when_the_run_goes_on() {
-    let site = Site::new(18, 3);
+async fn step_paused_during_check_starts_on_resume() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, leaves) = looking_at_a_drain(&site).await;
-    site.ask(What::Pause(run)).await;
+    let (run, leaving) = start_slow_drain_check(&site).await;
+    site.submit(CommandKind::Pause(run)).await;
     tokio::time::sleep(Duration::from_mins(20)).await;
     let paused = site.run(run);
-    assert_eq!(state(&paused, Action::Drain, &leaves), State::Waiting);
-    site.ask(What::Resume(run)).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    site.judge();
+    assert_eq!(step_state(&paused, Action::Drain, &leaving), StepState::Pending);
+    site.submit(CommandKind::Resume(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_does_not_lift_a_pause() {
-    let site = Site::new(18, 3);
+async fn failure_does_not_clear_pause() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
-    let server = newcomer(&site.run(run), Role::ControlPlane);
-    site.rack.spoil(&server, "init", Verb::Apply, Lie::Hangs, 1);
-    site.reaches(run, Action::Init, &server, &State::Running)
+    let server = joining_server(&site.run(run), Role::ControlPlane);
+    site.rack.inject_fault(&server, "init", ScriptVerb::Apply, ScriptFault::Hangs, 1);
+    site.wait_for_step(run, Action::Init, &server, &StepState::Running)
         .await;
-    site.ask(What::Pause(run)).await;
-    let unwinds = |snapshot: &Snapshot| snapshot.runs[&run].unwinding.as_ref().map(|_| ());
-    site.until("failed", unwinds).await;
+    site.submit(CommandKind::Pause(run)).await;
+    let is_rolling_back = |snapshot: &Snapshot| snapshot.runs[&run].rollback.as_ref().map(|_| ());
+    site.wait_until("failed", is_rolling_back).await;
     tokio::time::sleep(Duration::from_mins(10)).await;
     let paused = site.run(run);
-    assert!(paused.paused.is_some(), "{}", story(&paused));
-    let undone = paused.progress().filter(|(_, it)| it.undo_began.is_some());
-    assert_eq!(undone.count(), 0, "{}", story(&paused));
-    site.ask(What::Resume(run)).await;
-    assert!(matches!(site.ended(run).await, Outcome::Failed(_)));
-    site.judge();
+    assert!(paused.paused.is_some(), "{}", describe_run(&paused));
+    let undone = paused.progress().filter(|(_, it)| it.undo_started_at.is_some());
+    assert_eq!(undone.count(), 0, "{}", describe_run(&paused));
+    site.submit(CommandKind::Resume(run)).await;
+    assert!(matches!(site.wait_for_outcome(run).await, Outcome::Failed(_)));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_machine_at_the_address_of_a_server_is_never_touched() {
-    let site = Site::new(18, 3);
+async fn different_machine_at_same_address_is_not_modified() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
+    let server = joining_server(&site.run(run), Role::Worker);
     site.rack
-        .spoil(&server, "prepare", Verb::Check, Lie::Takes(5), 1);
-    site.until("claimed", |_| site.rack.claim(&server)).await;
+        .inject_fault(&server, "prepare", ScriptVerb::Check, ScriptFault::Slow(5), 1);
+    site.wait_until("claimed", |_| site.rack.claim(&server)).await;
     let before = site.rack.machine(&server, |machine| {
         let other = MachineId("00000000000000000000000000000000".to_owned());
         std::mem::replace(&mut machine.hardware.machine, other)
@@ -109,58 +110,58 @@ async fn another_machine_at_the_address_of_a_server_is_never_touched() {
         site.rack.applied(&server),
         applied,
         "{}",
-        story(&site.run(run))
+        describe_run(&site.run(run))
     );
     site.rack.machine(&server, |machine| {
         machine.hardware.machine = before.unwrap();
     });
-    site.ask(What::Resume(run)).await;
-    site.ended(run).await;
+    site.submit(CommandKind::Resume(run)).await;
+    site.wait_for_outcome(run).await;
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_control_plane_refuses_parks_the_control_plane_and_not_who_joins() {
-    let site = Site::new(18, 3);
+async fn control_plane_login_failure_is_not_blamed_on_joining_server() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let executor = control_plane(&site, "batch");
+    let host = first_control_plane(&site, "batch");
     let run = site.start(resize("batch", "+4")).await;
-    let joins = newcomer(&site.run(run), Role::Worker);
+    let joining = joining_server(&site.run(run), Role::Worker);
     site.rack
-        .spoil(&joins, "join", Verb::Check, Lie::Takes(20), 1);
-    site.reaches(run, Action::Network, &joins, &State::Proved)
+        .inject_fault(&joining, "join", ScriptVerb::Check, ScriptFault::Slow(20), 1);
+    site.wait_for_step(run, Action::Network, &joining, &StepState::Verified)
         .await;
     site.rack
-        .trouble(&executor, Some(TroubleKind::Authentication));
-    let parked = site.until("parked", |snapshot| {
-        let parked = &snapshot.runs[&run].parked;
-        (!parked.is_empty()).then(|| parked.clone())
+        .set_connect_error(&host, Some(ConnectErrorKind::Authentication));
+    let waiting = site.wait_until("server waiting", |snapshot| {
+        let waiting = &snapshot.runs[&run].waiting;
+        (!waiting.is_empty()).then(|| waiting.clone())
     });
-    let parked = parked.await;
-    assert_eq!(parked.keys().collect::<Vec<_>>(), [&executor]);
-    site.rack.trouble(&executor, None);
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    let waiting = waiting.await;
+    assert_eq!(waiting.keys().collect::<Vec<_>>(), [&host]);
+    site.rack.set_connect_error(&host, None);
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_a_run_let_go_of_is_spare_when_it_was_looked_at_again_and_not_before() {
-    let site = Site::new(18, 3);
+async fn released_server_is_spare_only_after_new_probe() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let run = site.start(without_one(&site, "web")).await;
-    let leaves = site.run(run).plan().effects.outgoing[0].server.clone();
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    let run = site.start(remove_worker(&site, "web")).await;
+    let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     let snapshot = site.snapshot();
-    let left = snapshot.fleet.left[&leaves];
+    let left = snapshot.fleet.released_at[&leaving];
     let now = site.rack.clock.now();
-    let mut seen = snapshot.observed.servers[&leaves].clone();
-    seen.seen = Some(left);
-    let standing = |seen| fleet::standing(&snapshot.fleet, Some(seen), &leaves, now);
-    assert_eq!(standing(&seen).word(), "unknown");
-    site.until("looked at again", |snapshot| {
-        (snapshot.observed.servers[&leaves].seen > Some(left)).then_some(())
+    let mut observed = snapshot.observed.servers[&leaving].clone();
+    observed.last_seen = Some(left);
+    let state_of = |observed| fleet::server_state(&snapshot.fleet, Some(observed), &leaving, now);
+    assert_eq!(state_of(&observed).label(), "unknown");
+    site.wait_until("probed again", |snapshot| {
+        (snapshot.observed.servers[&leaving].last_seen > Some(left)).then_some(())
     })
     .await;
     site.start(resize("web", "+1")).await;
@@ -168,91 +169,91 @@ async fn a_server_that_a_run_let_go_of_is_spare_when_it_was_looked_at_again_and_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_somebody_rebooted_meanwhile_waits_for_a_person() {
-    let site = Site::new(18, 3);
+async fn unexpected_reboot_awaits_operator() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
+    let server = joining_server(&site.run(run), Role::Worker);
     site.rack
-        .spoil(&server, "join", Verb::Apply, Lie::Reboots(300), 1);
-    let why = site.held(run, &server).await;
-    let said = format!("it was rebooted while run {run} worked on it\nhint: ");
-    assert!(why.starts_with(&said), "{why}");
+        .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Reboots(300), 1);
+    let reason = site.wait_until_awaiting_operator(run, &server).await;
+    let expected = format!("it was rebooted while run {run} worked on it\nhint: ");
+    assert!(reason.starts_with(&expected), "{reason}");
     tokio::time::sleep(Duration::from_hours(1)).await;
     assert!(site.run(run).is_open());
-    site.ask(What::Resume(run)).await;
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    site.submit(CommandKind::Resume(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_with_a_rebooted_server_can_be_cancelled() {
-    let site = Site::new(18, 3);
+async fn run_with_rebooted_server_can_be_cancelled() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
+    let server = joining_server(&site.run(run), Role::Worker);
     site.rack
-        .spoil(&server, "join", Verb::Apply, Lie::Reboots(300), 1);
-    site.held(run, &server).await;
-    site.ask(What::Cancel(run)).await;
-    assert_eq!(site.ended(run).await, Outcome::Cancelled);
-    site.judge();
+        .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Reboots(300), 1);
+    site.wait_until_awaiting_operator(run, &server).await;
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_cordon_somebody_lifted_waits_for_a_person_and_is_cordoned_again() {
-    let site = Site::new(18, 3);
+async fn external_uncordon_awaits_operator_then_cordons_again() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, leaves) = looking_at_a_drain(&site).await;
+    let (run, leaving) = start_slow_drain_check(&site).await;
     site.rack.cluster("web", |cluster| {
-        cluster.nodes.get_mut(leaves.as_str()).unwrap().cordoned = None;
+        cluster.nodes.get_mut(leaving.as_str()).unwrap().cordoned = None;
     });
-    let why = site.held(run, &leaves).await;
+    let reason = site.wait_until_awaiting_operator(run, &leaving).await;
     assert!(
-        why.starts_with("it was uncordoned by somebody else"),
-        "{why}"
+        reason.starts_with("it was uncordoned by somebody else"),
+        "{reason}"
     );
     tokio::time::sleep(Duration::from_hours(1)).await;
-    let waits = site.run(run);
-    assert_eq!(state(&waits, Action::StopKubelet, &leaves), State::Waiting);
-    site.ask(What::Resume(run)).await;
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    let waiting = site.run(run);
+    assert_eq!(step_state(&waiting, Action::StopKubelet, &leaving), StepState::Pending);
+    site.submit(CommandKind::Resume(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_run_does_not_go_on_where_it_is_worse_than_was_confirmed() {
-    let site = Site::new(18, 3);
+async fn resume_is_rejected_when_server_is_no_longer_spare() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let plan = site.plan(&create("fast", 4, 4)).await.unwrap();
-    let worker = |it: &&Move| it.role == Role::Worker;
-    let server = plan.effects.incoming.iter().find(worker).unwrap();
+    let worker = |it: &&MemberChange| it.role == Role::Worker;
+    let server = plan.summary.incoming.iter().find(worker).unwrap();
     let server = server.server.clone();
     site.rack
-        .spoil(&server, "claim", Verb::Check, Lie::Takes(60), 1);
+        .inject_fault(&server, "claim", ScriptVerb::Check, ScriptFault::Slow(60), 1);
     let run = site.start(create("fast", 4, 4)).await;
-    site.ask(What::Pause(run)).await;
-    let serve = |what: &[&str]| {
+    site.submit(CommandKind::Pause(run)).await;
+    let set_listeners = |listeners: &[&str]| {
         site.rack.machine(&server, |machine| {
-            machine.strangers.listeners = what.iter().map(ToString::to_string).collect();
+            machine.foreign.listeners = listeners.iter().map(ToString::to_string).collect();
         });
     };
-    serve(&["mysqld on 3306"]);
-    let answer = site.ask(What::Resume(run)).await;
-    let Answer::Refused(why) = answer else {
+    set_listeners(&["mysqld on 3306"]);
+    let answer = site.submit(CommandKind::Resume(run)).await;
+    let CommandResult::Rejected(reason) = answer else {
         panic!("{answer:?}");
     };
-    let said = format!("{server} is no longer spare: in use: ");
-    assert!(why.contains(&said), "{why}");
+    let expected = format!("{server} is no longer spare: in use: ");
+    assert!(reason.contains(&expected), "{reason}");
     assert!(site.run(run).paused.is_some());
-    serve(&[]);
-    site.ask(What::Resume(run)).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    site.judge();
+    set_listeners(&[]);
+    site.submit(CommandKind::Resume(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    site.assert_consistent();
     captain.abort();
 }

@@ -1,30 +1,28 @@
-//! A server that leaves one run's pool early, and is another run's before the first one ends.
 
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    fleet::{Role, ServerName, Standing, Verb, standing},
+    fleet::{Role, ServerName, ServerState, ScriptVerb, server_state},
     plan::Request,
-    sim::Lie,
+    sim::ScriptFault,
 };
 
-use crate::site::{Site, resize, story};
+use crate::site::{TestSite, resize, describe_run};
 
-/// These workers leave that pool, or join it.
-fn moves(pool: &str, remove: &[&ServerName], add: &[&ServerName]) -> Request {
-    let Request::Resize(mut wish) = resize(pool, "+0") else {
+fn resize_by_name(pool: &str, remove: &[&ServerName], add: &[&ServerName]) -> Request {
+    let Request::Resize(mut params) = resize(pool, "+0") else {
         unreachable!()
     };
     let named = |names: &[&ServerName]| -> BTreeSet<ServerName> {
         names.iter().map(|name| (*name).clone()).collect()
     };
-    (wish.cores, wish.remove, wish.add) = (None, named(remove), named(add));
-    Request::Resize(wish)
+    (params.cores, params.remove, params.add) = (None, named(remove), named(add));
+    Request::Resize(params)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_ends_lets_go_only_of_those_who_are_still_its_own() {
-    let site = Site::new(18, 3);
+async fn finished_run_does_not_release_server_taken_by_another_run() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let workers: Vec<&ServerName> = pool
@@ -35,54 +33,54 @@ async fn a_run_that_ends_lets_go_only_of_those_who_are_still_its_own() {
     let [early, late] = workers[..] else {
         unreachable!()
     };
-    site.rack.spoil(late, "reset", Verb::Apply, Lie::Hangs, 9);
-    let shrinks = site.start(moves("web", &[early, late], &[])).await;
-    site.until("the first is spare", |snapshot| {
-        let seen = snapshot.observed.servers.get(early);
+    site.rack.inject_fault(late, "reset", ScriptVerb::Apply, ScriptFault::Hangs, 9);
+    let shrinks = site.start(resize_by_name("web", &[early, late], &[])).await;
+    site.wait_until("the first is spare", |snapshot| {
+        let observed = snapshot.observed.servers.get(early);
         let now = site.rack.clock.now();
-        let stands = standing(&snapshot.fleet, seen, early, now);
-        (stands == Standing::Spare).then_some(())
+        let state = server_state(&snapshot.fleet, observed, early, now);
+        (state == ServerState::Spare).then_some(())
     })
     .await;
     site.rack
-        .spoil(early, "prepare", Verb::Apply, Lie::Hangs, 1);
-    let grows = site.start(moves("batch", &[], &[early])).await;
+        .inject_fault(early, "prepare", ScriptVerb::Apply, ScriptFault::Hangs, 1);
+    let grows = site.start(resize_by_name("batch", &[], &[early])).await;
     assert!(site.run(shrinks).is_open(), "it ended too soon");
-    site.ended(shrinks).await;
+    site.wait_for_outcome(shrinks).await;
     let snapshot = site.snapshot();
     let run = &snapshot.runs[&grows];
-    assert!(run.is_open(), "{}", story(run));
+    assert!(run.is_open(), "{}", describe_run(run));
     assert_eq!(snapshot.fleet.busy.get(early), Some(&grows));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_server_that_comes_back_is_cleaned_before_the_run_that_gave_it_up_has_ended() {
-    let site = Site::new(18, 3);
+async fn returning_server_is_cleaned_before_its_removal_run_ends() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
     site.rack.power_off(dead);
-    let spare = site.until("known to be dead, and a spare one", |snapshot| {
+    let spare = site.wait_until("known to be dead, and a spare one", |snapshot| {
         let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
         let now = site.rack.clock.now();
-        let stands = |name: &&ServerName| {
-            standing(fleet, observed.servers.get(*name), name, now) == Standing::Spare
+        let is_spare = |name: &&ServerName| {
+            server_state(fleet, observed.servers.get(*name), name, now) == ServerState::Spare
         };
-        let spare = fleet.servers.keys().find(stands).cloned();
+        let spare = fleet.servers.keys().find(is_spare).cloned();
         spare.filter(|_| observed.is_lost(&pool.name, dead))
     });
     let spare = spare.await;
     site.rack
-        .spoil(&spare, "prepare", Verb::Apply, Lie::Hangs, 9);
-    let run = site.start(moves("web", &[dead], &[&spare])).await;
-    site.until("it owes its cleaning", |snapshot| {
-        snapshot.fleet.debts.get(dead).map(drop)
+        .inject_fault(&spare, "prepare", ScriptVerb::Apply, ScriptFault::Hangs, 9);
+    let run = site.start(resize_by_name("web", &[dead], &[&spare])).await;
+    site.wait_until("pending cleanup", |snapshot| {
+        snapshot.fleet.pending_cleanups.get(dead).map(drop)
     })
     .await;
     assert!(!site.pool("web").unwrap().members.contains_key(dead));
     site.rack.power_on(dead);
-    site.paid(dead).await;
-    assert!(site.run(run).is_open(), "{}", story(&site.run(run)));
+    site.wait_for_cleanup(dead).await;
+    assert!(site.run(run).is_open(), "{}", describe_run(&site.run(run)));
     captain.abort();
 }

@@ -1,27 +1,26 @@
-//! The end of a pool without a drain, called back when somebody has left already.
 
 use std::time::Duration;
 
 use pooldeck::{
-    fleet::{Role, ServerName, Verb},
+    fleet::{Role, ServerName, ScriptVerb},
     plan::{Action, Destroy, Request},
-    run::{Outcome, State},
-    sim::Lie,
-    store::record::What,
+    run::{Outcome, StepState},
+    sim::ScriptFault,
+    store::record::CommandKind,
 };
 
-use crate::site::Site;
+use crate::site::TestSite;
 
-/// The pool's control plane, and its first worker, once all pools are seen.
-async fn members(site: &Site) -> (ServerName, ServerName) {
-    site.until("seen", |it| (it.observed.pools.len() == 3).then_some(()))
+/// Returns the control plane and first worker of `lab` once all pools are observed.
+async fn lab_members(site: &TestSite) -> (ServerName, ServerName) {
+    site.wait_until("pools observed", |it| (it.observed.pools.len() == 3).then_some(()))
         .await;
     let pool = site.pool("lab").unwrap();
-    let one = |role| pool.with_role(role).next().unwrap().0.clone();
-    (one(Role::ControlPlane), one(Role::Worker))
+    let first_with = |role| pool.with_role(role).next().unwrap().0.clone();
+    (first_with(Role::ControlPlane), first_with(Role::Worker))
 }
 
-fn end() -> Request {
+fn destroy_without_drain() -> Request {
     Request::Destroy(Destroy {
         pool: "lab".parse().unwrap(),
         without_drain: true,
@@ -29,46 +28,46 @@ fn end() -> Request {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_stays_in_a_pool_whose_control_plane_has_left_however_late_its_end_is_called_back() {
-    let site = Site::new(18, 3);
+async fn destroy_completes_despite_rollback_once_control_plane_stopped() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (head, hand) = members(&site).await;
-    site.rack.power_off(&hand);
-    let run = site.start(end()).await;
-    site.reaches(run, Action::StopKubelet, &head, &State::Proved)
+    let (control_plane, worker) = lab_members(&site).await;
+    site.rack.power_off(&worker);
+    let run = site.start(destroy_without_drain()).await;
+    site.wait_for_step(run, Action::StopKubelet, &control_plane, &StepState::Verified)
         .await;
 
-    site.ask(What::Rollback(run)).await;
-    assert_eq!(site.ended(run).await, Outcome::Cancelled);
+    site.submit(CommandKind::Rollback(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     assert_eq!(site.pool("lab"), None, "a pool without a control plane");
-    let debt = site.snapshot().records[&hand].debt.clone();
+    let cleanup = site.snapshot().records[&worker].pending_cleanup.clone();
     assert!(
-        debt.is_some(),
-        "{hand} is neither in a pool nor does it owe"
+        cleanup.is_some(),
+        "{worker} is neither in a pool nor pending cleanup"
     );
 
-    site.rack.power_on(&hand);
-    site.until("paid", |it| it.records[&hand].debt.is_none().then_some(()))
+    site.rack.power_on(&worker);
+    site.wait_until("cleanup finished", |it| it.records[&worker].pending_cleanup.is_none().then_some(()))
         .await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_that_a_worker_has_left_without_a_drain_does_not_live_on_with_its_dead_node() {
-    let site = Site::new(18, 3);
+async fn destroy_without_drain_completes_despite_cancel_once_worker_stopped() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (head, hand) = members(&site).await;
-    // It is still looked at when the worker has left already.
-    let slow = Lie::Takes(20);
-    site.rack.spoil(&head, "stop-kubelet", Verb::Check, slow, 1);
-    let run = site.start(end()).await;
-    site.reaches(run, Action::StopKubelet, &hand, &State::Proved)
+    let (control_plane, worker) = lab_members(&site).await;
+    // Delay the control plane so that the worker leaves first.
+    let slow = ScriptFault::Slow(20);
+    site.rack.inject_fault(&control_plane, "stop-kubelet", ScriptVerb::Check, slow, 1);
+    let run = site.start(destroy_without_drain()).await;
+    site.wait_for_step(run, Action::StopKubelet, &worker, &StepState::Verified)
         .await;
-    site.ask(What::Cancel(run)).await;
-    assert_eq!(site.ended(run).await, Outcome::Cancelled);
-    assert_eq!(site.pool("lab"), None, "{hand} has left it");
-    site.judge();
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+    assert_eq!(site.pool("lab"), None, "{worker} has left it");
+    site.assert_consistent();
     captain.abort();
 }

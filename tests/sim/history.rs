@@ -1,4 +1,5 @@
-//! One history by seed: a room, captains, people and faults; then nothing goes wrong any more, and the world is judged.
+//! One seeded simulation: run operators and faults concurrently, stop the faults, then check
+//! convergence.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,82 +11,81 @@ use std::{
 };
 
 use pooldeck::{
-    captain::Source,
+    captain::InventoryProvider,
     fleet::{Bytes, PoolName, Server, ServerName},
     run::Run,
     sim::{
         Clock, fleet,
-        furnish::{self, Wanted},
-        odd::Odd,
+        furnish::{self, PoolTemplate},
+        odd::Anomalies,
         prng::Prng,
     },
     store::{
         Commit, Store, StoreError,
-        record::{Answer, Ask, What, key},
+        record::{CommandResult, Command, CommandKind, key},
         snapshot::Snapshot,
     },
 };
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    laws::Law,
-    meets::meets,
-    payers::payers,
-    proof::Tally,
-    seats::Seats,
-    site::{Site, story},
-    strikes::{cease, strikes},
-    tenants::tenants,
-    wishes::{meddler, operator, patient},
+    laws::Invariant,
+    meets::find_mismatches,
+    payers::finish_cleanup,
+    proof::SimulationStats,
+    seats::Supervisor,
+    site::{TestSite, describe_run},
+    strikes::{clear_faults, inject_faults},
+    tenants::create_pods,
+    wishes::{interrupt_runs, submit_requests, unblock_runs},
 };
 
-type List = Result<BTreeMap<ServerName, Server>, Vec<String>>;
+type InventoryResult = Result<BTreeMap<ServerName, Server>, Vec<String>>;
 
-/// Every so many seeds the room is a large one.
-const LARGE: u64 = 100;
-/// Once nothing goes wrong, every run ends within that.
-const ENDS: Duration = Duration::from_hours(2);
-/// Captains are killed at most so often in a row that an ask waits longer.
-const ANSWERED: Duration = Duration::from_mins(10);
+/// One seed in this many uses a large fleet.
+const LARGE_FLEET_EVERY: u64 = 100;
+/// Every run must finish within this time after faults stop.
+const RUN_TIMEOUT: Duration = Duration::from_hours(2);
+/// Long enough to outlast any sequence of injected controller crashes.
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Where a history happens.
-pub struct Stage {
-    pub site: Site,
+/// State shared by the actors of one simulation.
+pub struct Simulation {
+    pub site: TestSite,
     pub large: bool,
-    pub seats: Mutex<Seats>,
-    pub list: watch::Sender<List>,
-    /// Who never comes back.
+    pub supervisor: Mutex<Supervisor>,
+    pub inventory: watch::Sender<InventoryResult>,
+    /// Servers that lost power permanently.
     pub lost: Mutex<BTreeSet<ServerName>>,
-    /// Who was off from the beginning, and whose clock was wrong.
-    pub odd: BTreeMap<ServerName, (bool, f64)>,
+    /// Initial state per server: whether it was powered off, and its clock offset in seconds.
+    pub initial: BTreeMap<ServerName, (bool, f64)>,
     disks: BTreeMap<ServerName, Bytes>,
-    tally: Mutex<Tally>,
-    asks: AtomicU64,
-    talks: bool,
+    stats: Mutex<SimulationStats>,
+    next_command: AtomicU64,
+    verbose: bool,
 }
 
-impl Stage {
-    /// The room of that seed, with its captains.
-    fn of(seed: u64, talks: bool) -> Self {
+impl Simulation {
+    fn new(seed: u64, verbose: bool) -> Self {
         let mut prng = Prng::new(seed ^ 0x0007_a6e5);
-        let large = seed % LARGE == LARGE - 1;
+        let large = seed % LARGE_FLEET_EVERY == LARGE_FLEET_EVERY - 1;
         let mut site = if large {
-            Site::new(18, seed)
+            TestSite::new(18, seed)
         } else {
-            small(seed, &mut prng)
+            small_site(seed, &mut prng)
         };
-        site.away = Duration::from_secs(if large { 180 } else { 45 });
-        let (list, edited) = watch::channel(Ok(site.room.listed.clone()));
+        site.unreachable_timeout = Duration::from_secs(if large { 180 } else { 45 });
+        let (inventory, edited) = watch::channel(Ok(site.fleet.inventory.clone()));
         let mut options = site.options();
-        options.source = Source::Edited(edited);
-        options.probe_every = Duration::from_secs(prng.between(3, 15));
-        // Rarely enough that most of what happens comes between two looks.
-        options.look_every = Duration::from_millis(500);
-        site.store.copies.store(prng.chance(10), Ordering::SeqCst);
-        let mut seats = Seats::new(site.store.clone(), site.rack.clone(), options);
-        seats.seat();
+        options.source = InventoryProvider::Dynamic(edited);
+        options.probe_interval = Duration::from_secs(prng.between(3, 15));
+        // Slow enough that most events fall between two polls.
+        options.tick_interval = Duration::from_millis(500);
+        site.store.stub_backups.store(prng.chance(10), Ordering::SeqCst);
+        let mut supervisor = Supervisor::new(site.store.clone(), site.rack.clone(), options);
+        supervisor.spawn();
         if prng.chance(15) {
-            seats.seat();
+            supervisor.spawn();
         }
         let machine = |name: &ServerName| {
             let found = site
@@ -93,65 +93,64 @@ impl Stage {
                 .machine(name, |it| (it.power, it.clock_ahead, it.disk.free));
             found.unwrap()
         };
-        let names = || site.room.listed.keys();
+        let names = || site.fleet.inventory.keys();
         Self {
             large,
-            seats: Mutex::new(seats),
-            list,
+            supervisor: Mutex::new(supervisor),
+            inventory,
             lost: Mutex::default(),
-            odd: names()
+            initial: names()
                 .map(|name| (name.clone(), (!machine(name).0, machine(name).1)))
                 .collect(),
             disks: names()
                 .map(|name| (name.clone(), machine(name).2))
                 .collect(),
-            tally: Mutex::default(),
-            asks: AtomicU64::new(0),
-            talks,
+            stats: Mutex::default(),
+            next_command: AtomicU64::new(0),
+            verbose,
             site,
         }
     }
 
-    pub fn fault(&self, kind: &str) {
-        self.say(|| format!("fault: {kind}"));
-        self.tally.lock().unwrap().fault(kind);
+    pub fn record_fault(&self, kind: &str) {
+        self.trace(|| format!("fault: {kind}"));
+        self.stats.lock().unwrap().record_fault(kind);
     }
 
-    pub fn wish(&self, word: &'static str) {
-        self.say(|| format!("wish: {word}"));
-        let mut tally = self.tally.lock().unwrap();
-        tally.requests += 1;
-        *tally.wishes.entry(word).or_default() += 1;
+    pub fn record_request(&self, label: &'static str) {
+        self.trace(|| format!("request: {label}"));
+        let mut stats = self.stats.lock().unwrap();
+        stats.requests += 1;
+        *stats.request_kinds.entry(label).or_default() += 1;
     }
 
-    /// For whoever reads one history.
-    pub fn say(&self, text: impl FnOnce() -> String) {
-        if self.talks {
+    /// Prints a trace line when a single seed is replayed.
+    pub fn trace(&self, text: impl FnOnce() -> String) {
+        if self.verbose {
             let now = self.site.rack.clock.now();
-            crate::chance::print(&format!("{} {}", now.strftime("%H:%M:%S%.3f"), text()));
+            crate::chance::print_trace(&format!("{} {}", now.strftime("%H:%M:%S%.3f"), text()));
         }
     }
 
-    /// Its disk is as free as before anything went wrong.
-    pub fn free(&self, server: &ServerName) {
-        self.site.rack.free(server, self.disks[server]);
+    pub fn restore_disk(&self, server: &ServerName) {
+        self.site.rack.set_free_disk(server, self.disks[server]);
     }
 
-    /// The list as it was, with a change.
-    pub fn edit(&self, change: impl FnOnce(&mut BTreeMap<ServerName, Server>)) {
-        let mut list = self.site.room.listed.clone();
-        change(&mut list);
-        drop(self.list.send_replace(Ok(list)));
+    /// Publishes the original inventory with `change` applied.
+    pub fn edit_inventory(&self, change: impl FnOnce(&mut BTreeMap<ServerName, Server>)) {
+        let mut inventory = self.site.fleet.inventory.clone();
+        change(&mut inventory);
+        drop(self.inventory.send_replace(Ok(inventory)));
     }
 
-    /// Waits until it is so, at most so long; false when it is not by then, or a law is broken.
-    pub async fn wait(&self, most: Duration, so: impl Fn(&Snapshot) -> bool) -> bool {
-        let until = tokio::time::Instant::now() + most;
+    /// Waits for `condition`. Returns false on timeout or an invariant violation.
+    pub async fn wait(&self, timeout: Duration, condition: impl Fn(&Snapshot) -> bool) -> bool {
+        let deadline = tokio::time::Instant::now() + timeout;
         while self.site.store.violations.lock().unwrap().is_empty() {
-            if self.site.store.with(&so) {
+            if self.site.store.with(&condition) {
                 return true;
             }
-            if tokio::time::Instant::now() >= until {
+            if tokio::time::Instant::now() >= deadline {
                 return false;
             }
             sleep(Duration::from_millis(500)).await;
@@ -159,153 +158,152 @@ impl Stage {
         false
     }
 
-    /// Asks the captain, and waits for its answer.
-    pub async fn ask(&self, what: What) -> Option<Answer> {
-        let number = self.asks.fetch_add(1, Ordering::SeqCst);
-        let (name, by) = (key::ask(&format!("test-{number}")), "ops1@jump1".to_owned());
+    /// Queues a command and waits for its result.
+    pub async fn submit(&self, kind: CommandKind) -> Option<CommandResult> {
+        let number = self.next_command.fetch_add(1, Ordering::SeqCst);
+        let (name, by) = (key::command(&format!("test-{number}")), "ops1@jump1".to_owned());
         let at = self.site.rack.clock.now();
-        let ask = Ask {
+        let command = Command {
             by,
             at,
-            what,
-            answer: None,
+            kind,
+            result: None,
         };
         let mut commit = Commit::default();
         commit
             .writes
-            .insert(name.clone(), Some(serde_json::to_string(&ask).unwrap()));
+            .insert(name.clone(), Some(serde_json::to_string(&command).unwrap()));
         while let Err(error) = self.site.store.commit(&commit) {
             assert!(matches!(error, StoreError::Full { .. }), "{error}");
             sleep(Duration::from_secs(1)).await;
         }
-        let answered = |it: &Snapshot| it.asks.get(&name).is_none_or(|ask| ask.answer.is_some());
-        let told = self.wait(ANSWERED, answered).await;
-        let broken = !self.site.store.violations.lock().unwrap().is_empty();
-        self.site.store.must(Law::Answered, told || broken, || {
-            format!("{:?} has no answer", ask.what)
+        let has_result = |it: &Snapshot| it.commands.get(&name).is_none_or(|command| command.result.is_some());
+        let completed = self.wait(COMMAND_TIMEOUT, has_result).await;
+        let violated = !self.site.store.violations.lock().unwrap().is_empty();
+        self.site.store.require(Invariant::CommandsComplete, completed || violated, || {
+            format!("{:?} got no result", command.kind)
         });
         self.site
             .store
-            .with(|it| it.asks.get(&name)?.answer.clone())
+            .with(|it| it.commands.get(&name)?.result.clone())
     }
 
-    /// Nothing is open.
-    pub async fn settled(&self) -> bool {
-        let ends = self
-            .wait(ENDS, |it| !it.runs.values().any(Run::is_open))
+    /// Waits until no run is open. A timeout is an invariant violation.
+    pub async fn wait_until_idle(&self) -> bool {
+        let idle = self
+            .wait(RUN_TIMEOUT, |it| !it.runs.values().any(Run::is_open))
             .await;
-        let broken = !self.site.store.violations.lock().unwrap().is_empty();
+        let violated = !self.site.store.violations.lock().unwrap().is_empty();
         let open = || {
             self.site.store.with(|it| {
                 it.runs
                     .values()
                     .filter(|run| run.is_open())
-                    .map(story)
+                    .map(describe_run)
                     .collect::<Vec<_>>()
                     .join("\n")
             })
         };
-        self.site.store.must(Law::Ends, ends || broken, open);
-        ends
+        self.site.store.require(Invariant::RunsFinish, idle || violated, open);
+        idle
     }
 }
 
-/// A room of a few servers: one pool, a few spare, one that nobody may touch.
-fn small(seed: u64, prng: &mut Prng) -> Site {
+/// Creates a fleet with one pool, a few spares and one unusable server.
+fn small_site(seed: u64, prng: &mut Prng) -> TestSite {
     let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
     let size = usize::try_from(prng.between(6, 9)).unwrap();
-    let room = fleet::room(size, seed, clock).unwrap();
-    let wanted = Wanted {
+    let generated = fleet::generate(size, seed, clock).unwrap();
+    let wanted = PoolTemplate {
         name: "web",
         env: None,
         protected: prng.chance(50),
         workers: usize::try_from(prng.between(1, 3)).unwrap(),
     };
-    let odd = Odd {
+    let unusable = Anomalies {
         kinds: vec![usize::try_from(prng.below(4)).unwrap()],
-        not_offered: usize::from(size > 8),
+        disabled: usize::from(size > 8),
     };
-    Site::furnished(room, |room, store| {
-        furnish::furnish_with(room, store, &[wanted], &odd).unwrap()
+    TestSite::populated(generated, |generated, store| {
+        furnish::populate_with(generated, store, &[wanted], &unusable).unwrap()
     })
 }
 
-/// Nobody owes anything, and every member knows its pool.
-fn is_paid(it: &Snapshot) -> bool {
+/// Returns whether no cleanup or route update is pending.
+fn is_reconciled(it: &Snapshot) -> bool {
     let mut members = it
         .fleet
         .pools
         .values()
         .flat_map(|pool| pool.members.values());
-    it.fleet.debts.is_empty() && members.all(|member| member.missed.is_none())
+    it.fleet.pending_cleanups.is_empty() && members.all(|member| member.stale_routes.is_none())
 }
 
-/// What came of a history: its numbers, what was broken, and all that was ever committed.
-pub struct Told {
-    pub tally: Tally,
-    pub broken: Vec<String>,
+/// Statistics, invariant violations and the commit log of one simulation.
+pub struct SimulationResult {
+    pub stats: SimulationStats,
+    pub violations: Vec<String>,
     pub log: Vec<BTreeMap<String, Option<String>>>,
 }
 
-/// Lives the history of that seed.
-pub async fn live(seed: u64, talks: bool) -> Told {
-    let stage = Stage::of(seed, talks);
-    let chance = |salt: u64| Prng::new(pooldeck::sim::prng::mix(seed) ^ salt);
-    let mut prng = chance(0);
+pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
+    let sim = Simulation::new(seed, verbose);
+    let fork_prng = |salt: u64| Prng::new(pooldeck::sim::prng::mix(seed) ^ salt);
+    let mut prng = fork_prng(0);
     let (first, second) = (prng.between(1, 2), prng.below(4) / 3);
-    let happens = async {
+    let scenario = async {
         tokio::join!(
-            strikes(&stage, chance(1)),
-            operator(&stage, chance(2), first),
-            operator(&stage, chance(3), second * first),
-            meddler(&stage, chance(4)),
-            tenants(&stage, chance(6)),
+            inject_faults(&sim, fork_prng(1)),
+            submit_requests(&sim, fork_prng(2), first),
+            submit_requests(&sim, fork_prng(3), second * first),
+            interrupt_runs(&sim, fork_prng(4)),
+            create_pods(&sim, fork_prng(6)),
         );
-        cease(&stage);
-        stage.say(|| "nothing goes wrong any more".to_owned());
-        if stage.settled().await {
-            // Whoever boots comes up, and debts are paid by themselves where that is possible.
+        clear_faults(&sim);
+        sim.trace(|| "faults stopped".to_owned());
+        if sim.wait_until_idle().await {
+            // Give servers time to boot and the controller time to run automatic cleanups.
             sleep(Duration::from_secs(10)).await;
-            let answers = |pool: &PoolName| stage.site.rack.nodes(pool.as_str()).is_some();
-            let is_well = |it: &Snapshot| is_paid(it) && it.fleet.pools.keys().all(answers);
-            stage.wait(Duration::from_secs(15), is_well).await;
-            stage.settled().await;
-            payers(&stage).await;
+            let api_is_up = |pool: &PoolName| sim.site.rack.nodes(pool.as_str()).is_some();
+            let is_healthy = |it: &Snapshot| is_reconciled(it) && it.fleet.pools.keys().all(api_is_up);
+            sim.wait(Duration::from_secs(15), is_healthy).await;
+            sim.wait_until_idle().await;
+            finish_cleanup(&sim).await;
         }
     };
     tokio::select! {
         biased;
-        () = happens => (),
-        () = patient(&stage, chance(5)) => (),
+        () = scenario => (),
+        () = unblock_runs(&sim, fork_prng(5)) => (),
     }
-    let store = &stage.site.store;
+    let store = &sim.site.store;
     if store.violations.lock().unwrap().is_empty() {
-        let wrong = meets(&stage);
-        store.must(Law::Meets, wrong.is_empty(), || wrong.join("; "));
+        let mismatches = find_mismatches(&sim);
+        store.require(Invariant::Converges, mismatches.is_empty(), || mismatches.join("; "));
     }
-    let broken = store.violations.lock().unwrap().clone();
-    if talks || !broken.is_empty() {
+    let violations = store.violations.lock().unwrap().clone();
+    if verbose || !violations.is_empty() {
         store.with(|it| {
             it.runs
                 .values()
-                .for_each(|run| crate::chance::print(&story(run)));
+                .for_each(|run| crate::chance::print_trace(&describe_run(run)));
         });
     }
-    let mut tally = std::mem::take(&mut *stage.tally.lock().unwrap());
-    tally.seeds = 1;
-    for (kind, count) in stage.site.rack.struck() {
-        *tally.faults.entry(kind).or_default() += count;
+    let mut stats = std::mem::take(&mut *sim.stats.lock().unwrap());
+    stats.seeds = 1;
+    for (kind, count) in sim.site.rack.take_triggered() {
+        *stats.faults.entry(kind).or_default() += count;
     }
-    tally.commits = store.log.lock().unwrap().len() as u64;
-    tally.commands = stage.site.rack.commands();
-    tally.laws = store.laws.looked.lock().unwrap().clone();
+    stats.commits = store.log.lock().unwrap().len() as u64;
+    stats.commands = sim.site.rack.commands();
+    stats.invariants = store.invariants.evaluations.lock().unwrap().clone();
     store.with(|it| {
-        tally.runs = it.runs.len() as u64;
+        stats.runs = it.runs.len() as u64;
         for run in it.runs.values() {
-            let word = run.outcome.as_ref().map_or("open", |it| it.word());
-            *tally.outcomes.entry(word).or_default() += 1;
+            let label = run.outcome.as_ref().map_or("open", |it| it.label());
+            *stats.outcomes.entry(label).or_default() += 1;
         }
     });
     let log = std::mem::take(&mut *store.log.lock().unwrap());
-    Told { tally, broken, log }
+    SimulationResult { stats, violations, log }
 }

@@ -1,4 +1,4 @@
-//! What must hold at every moment, each rule with its name and how often it was looked at: after each commit, and after each command.
+//! Safety properties, checked against the simulated servers after every commit and remote command.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,288 +9,288 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     fleet::{Epoch, PoolName, RunId, Script, ServerName},
     plan::{Action, Request, StepId},
-    run::{Event, Fact, Outcome, Run, State},
-    sim::{Rack, prng::CANARY},
+    run::{Event, EventKind, Outcome, Run, StepState},
+    sim::{Simulator, prng::CANARY},
     store::record::{ServerRecord, key},
 };
 use secrecy::ExposeSecret;
 
-use crate::view::{View, is_drained, is_head, may_go, moves, without_majority};
+use crate::view::{CheckContext, is_drained, is_control_plane, may_leave, changes_membership, quorum_losses};
 
-/// Between a script's answer and the commit that says so: a captain that was stopped in between may say it for as long as its lease lasts.
-const ON_ITS_WAY: SignedDuration = SignedDuration::from_secs(10);
+/// Longest delay between a check and the commit of its result. A suspended controller can still
+/// commit until its lease expires.
+const MAX_COMMIT_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
-/// One rule.
+/// A property that must hold in every simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Law {
-    /// A server is in one pool at most.
+pub enum Invariant {
+    /// A server is in at most one pool.
     OnePool,
-    /// A server that is claimed for us is in that pool, at work, or owes something: somebody knows of it.
-    NoneVanishes,
-    /// Who was never offered, or is not ours, is as it was.
+    /// Every server with our claim is a pool member, part of a run or pending cleanup.
+    NoOrphanedClaim,
+    /// Servers that are disabled or used by others are never modified.
     Untouched,
-    /// A run takes only what is offered when it is accepted.
-    Offered,
-    /// What works on a server is a step of a run whose plan names that server.
+    /// A run adds only servers that are enabled when it is accepted.
+    OnlyEnabled,
+    /// Every change to a server is a step of a plan that names that server.
     Planned,
-    /// Nothing begins whose beginning is not stored.
-    StoredFirst,
-    /// A step is believed only when the world itself is so.
-    Seen,
-    /// One step at a time changes a server.
+    /// A step's start is journaled before it executes.
+    JournaledFirst,
+    /// A step is recorded as verified only if the server really is in that state.
+    Verified,
+    /// At most one step changes a server at a time.
     OneStep,
-    /// One control plane of a pool that lives comes or goes at a time.
+    /// Control planes join and leave one at a time, unless the pool is being destroyed.
     OneControlPlane,
-    /// A pool that lives keeps its only control plane, and a majority of several.
+    /// No run costs a pool its etcd quorum, unless the pool is being destroyed.
     Quorum,
-    /// Nobody leaves a pool before its drain was seen to be done.
+    /// A server leaves its pool only after its drain was verified.
     Drained,
-    /// A disruption budget is overridden only by a person, by its name.
-    Budgets,
-    /// No drain takes data, or a pod that nothing brings back, of which nobody has read.
-    Losses,
-    /// A claim goes only when nothing of ours is left.
-    CleanFirst,
-    /// Where a later captain is at work, no older one begins anything.
+    /// A `PodDisruptionBudget` is overridden only when an operator names it.
+    PdbRespected,
+    /// A drain deletes local data or unmanaged pods only if the preview listed them.
+    LossesConfirmed,
+    /// A claim is released only after the server is clean.
+    CleanBeforeRelease,
+    /// Once a newer controller works on a server, older ones start nothing there.
     Fenced,
-    /// What was stored of a run is never written again; once it has ended details may go, and its line stays.
+    /// Run events are never rewritten. Pruning a finished run keeps its summary events.
     AppendOnly,
-    /// Who failed, or is stuck, says why.
-    Reason,
-    /// No secret is stored, shown, or told in a script's text.
+    /// A failed or stuck run has a reason.
+    FailureHasReason,
+    /// No secret appears in the store, in observations or in a script's variables.
     NoSecret,
-    /// A captain ends only when it is killed, or when a later one is there.
-    Captain,
-    /// Every ask is answered.
-    Answered,
-    /// Every run ends once nothing goes wrong any more.
-    Ends,
-    /// In the end the world is as it is written down.
-    Meets,
+    /// A controller exits only when it is killed or fenced.
+    NoUnexpectedExit,
+    /// Every command gets a result.
+    CommandsComplete,
+    /// Every run finishes once faults stop.
+    RunsFinish,
+    /// At the end, servers and clusters match the store.
+    Converges,
 }
 
-/// How often each rule was looked at, and what the rules remember.
+/// Checks the invariants and counts how often each was evaluated.
 #[derive(Default)]
-pub struct Laws {
-    pub looked: Mutex<BTreeMap<Law, u64>>,
-    held: Mutex<Held>,
+pub struct InvariantChecker {
+    pub evaluations: Mutex<BTreeMap<Invariant, u64>>,
+    tracked: Mutex<TrackedState>,
 }
 
 #[derive(Default)]
-struct Held {
-    /// The newest check of each step, where it ran, and when the world itself said yes to it last.
+struct TrackedState {
+    /// Latest check per (run, step): its host, its script and, if it was really satisfied, when.
     checks: BTreeMap<(String, String), (ServerName, Script, Option<Timestamp>)>,
-    /// The latest term that began something on a server, and since when.
-    terms: BTreeMap<ServerName, (Epoch, Timestamp)>,
+    /// Highest epoch that started a step on each server, and when it first did.
+    epochs: BTreeMap<ServerName, (Epoch, Timestamp)>,
     claimed: BTreeSet<ServerName>,
 }
 
-impl Laws {
-    /// Counts a look at a rule, and writes down that it was broken.
-    pub fn must(
+impl InvariantChecker {
+    /// Counts an evaluation of `invariant` and records a violation unless it holds.
+    pub fn require(
         &self,
-        law: Law,
-        broken: &Mutex<Vec<String>>,
-        so: bool,
-        how: impl FnOnce() -> String,
+        invariant: Invariant,
+        violations: &Mutex<Vec<String>>,
+        holds: bool,
+        describe: impl FnOnce() -> String,
     ) {
-        *self.looked.lock().unwrap().entry(law).or_default() += 1;
-        if !so {
-            broken.lock().unwrap().push(format!("{law:?}: {}", how()));
+        *self.evaluations.lock().unwrap().entry(invariant).or_default() += 1;
+        if !holds {
+            violations.lock().unwrap().push(format!("{invariant:?}: {}", describe()));
         }
     }
 
-    /// A check was sent, and its answer is on the way back.
-    pub fn asked(&self, server: &ServerName, check: &Script, rack: &Rack) {
+    /// Records the true result of a check, ignoring injected faults.
+    pub fn record_check(&self, server: &ServerName, check: &Script, rack: &Simulator) {
         let text = |key: &str| check.env.get(key).cloned().unwrap_or_default();
-        let so = rack.is_so(server, check).then(|| rack.clock.now());
+        let holds = rack.is_satisfied(server, check).then(|| rack.clock.now());
         let key = (text("POOLDECK_RUN"), text("POOLDECK_STEP"));
-        let value = (server.clone(), check.clone(), so);
-        self.held.lock().unwrap().checks.insert(key, value);
+        let value = (server.clone(), check.clone(), holds);
+        self.tracked.lock().unwrap().checks.insert(key, value);
     }
 
-    /// A script goes to a server.
-    pub fn told(&self, script: &Script, broken: &Mutex<Vec<String>>) {
-        // It is kept where it goes, unlike what a step is told.
-        let kept = script
+    /// Checks a script for leaked secrets before it is sent.
+    pub fn check_script(&self, script: &Script, violations: &Mutex<Vec<String>>) {
+        // This script's stdin is written to the server's disk, so it must not contain secrets
+        // either.
+        let persisted = script
             .secret
             .iter()
             .filter(|_| script.name == "keep-by-hand");
-        let kept = kept.map(ExposeSecret::expose_secret);
-        let mut texts = script.env.values().map(String::as_str).chain(kept);
-        let told = texts.any(|text| text.contains(CANARY));
-        self.must(Law::NoSecret, broken, !told, || {
-            format!("the text of {} has one", script.name)
+        let persisted = persisted.map(ExposeSecret::expose_secret);
+        let mut texts = script.env.values().map(String::as_str).chain(persisted);
+        let leaks = texts.any(|text| text.contains(CANARY));
+        self.require(Invariant::NoSecret, violations, !leaks, || {
+            format!("script {} contains a secret", script.name)
         });
     }
 
-    /// What must hold whatever happened last.
-    pub fn look(&self, view: &View<'_>) {
-        self.places(view);
-        self.began(view);
-        self.taken(view);
-        self.majorities(view);
-        let must = |law, so, how: &dyn Fn() -> String| self.must(law, view.broken, so, how);
+    /// Checks the invariants that depend only on the current state.
+    pub fn check_state(&self, view: &CheckContext<'_>) {
+        self.check_membership(view);
+        self.check_executions(view);
+        self.check_evictions(view);
+        self.check_quorum(view);
+        let require = |invariant, holds, describe: &dyn Fn() -> String| self.require(invariant, view.violations, holds, describe);
         let mut busy: BTreeSet<&ServerName> = BTreeSet::new();
         for run in view.snapshot.runs.values().filter(|run| run.is_open()) {
-            let mut heads = 0;
+            let mut control_planes = 0;
             for (step, progress) in run.progress() {
-                if matches!(progress.state, State::Running | State::Undoing) {
-                    must(Law::OneStep, busy.insert(&step.subject), &|| {
-                        format!("two steps change {} at once", step.subject)
+                if matches!(progress.state, StepState::Running | StepState::Undoing) {
+                    require(Invariant::OneStep, busy.insert(&step.target), &|| {
+                        format!("two steps change {} at once", step.target)
                     });
-                    heads += usize::from(moves(step) && is_head(view, run, &step.subject));
+                    control_planes += usize::from(changes_membership(step) && is_control_plane(view, run, &step.target));
                 }
             }
-            let ends = matches!(run.plan().request, Request::Destroy(_));
-            must(Law::OneControlPlane, heads < 2 || ends, &|| {
-                format!("{heads} control planes of run {} at once", run.id())
+            let is_destroy = matches!(run.plan().request, Request::Destroy(_));
+            require(Invariant::OneControlPlane, control_planes < 2 || is_destroy, &|| {
+                format!("{control_planes} control planes of run {} at once", run.id())
             });
         }
     }
 
-    /// No cluster that has nodes left has lost its majority by our hand.
-    fn majorities(&self, view: &View<'_>) {
-        for (pool, lost) in without_majority(view) {
-            self.must(Law::Quorum, view.broken, lost.is_empty(), || {
-                format!("{pool} counts on {lost:?}, which were stopped")
+    fn check_quorum(&self, view: &CheckContext<'_>) {
+        for (pool, stopped) in quorum_losses(view) {
+            self.require(Invariant::Quorum, view.violations, stopped.is_empty(), || {
+                format!("{pool} lost quorum: {stopped:?} were stopped")
             });
         }
     }
 
-    /// Who is where: pools, claims, and those who are nobody's.
-    fn places(&self, view: &View<'_>) {
-        let must = |law, so, how: &dyn Fn() -> String| self.must(law, view.broken, so, how);
-        let mut places: BTreeMap<&ServerName, &PoolName> = BTreeMap::new();
+    fn check_membership(&self, view: &CheckContext<'_>) {
+        let require = |invariant, holds, describe: &dyn Fn() -> String| self.require(invariant, view.violations, holds, describe);
+        let mut membership: BTreeMap<&ServerName, &PoolName> = BTreeMap::new();
         for pool in view.snapshot.fleet.pools.values() {
             for member in pool.members.keys() {
-                let other = places.insert(member, &pool.name);
-                must(Law::OnePool, other.is_none(), &|| {
+                let other = membership.insert(member, &pool.name);
+                require(Invariant::OnePool, other.is_none(), &|| {
                     format!("{member} is in two pools")
                 });
             }
         }
-        let mut held = self.held.lock().unwrap();
+        let mut tracked = self.tracked.lock().unwrap();
         view.rack.with(|world| {
-            let nothing = ServerRecord::default();
+            let no_record = ServerRecord::default();
             let machines = || world.machines.iter();
             let claims =
                 || machines().filter_map(|(name, it)| Some((name, it.disk.claim.as_ref()?)));
             for (server, claim) in claims() {
-                let record = view.snapshot.records.get(server).unwrap_or(&nothing);
-                let known = places
+                let record = view.snapshot.records.get(server).unwrap_or(&no_record);
+                let known = membership
                     .get(server)
                     .is_some_and(|pool| pool.as_str() == claim.pool);
-                let aside = || view.aside.lock().unwrap().contains(server);
-                let held = known || record.busy.is_some() || record.debt.is_some() || aside();
-                must(
-                    Law::NoneVanishes,
-                    claim.fleet != view.fleet || held,
-                    &|| format!("{server} is claimed for {} and nobody knows", claim.pool),
+                let is_unresolved = || view.unresolved.lock().unwrap().contains(server);
+                let tracked = known || record.busy.is_some() || record.pending_cleanup.is_some() || is_unresolved();
+                require(
+                    Invariant::NoOrphanedClaim,
+                    claim.fleet != view.fleet || tracked,
+                    &|| format!("{server} is claimed for {} but the store does not track it", claim.pool),
                 );
             }
-            for server in &held.claimed {
+            for server in &tracked.claimed {
                 let machine = &world.machines[server];
-                let left = machine.disk.claim.is_none().then(|| machine.traces());
-                let left = left.unwrap_or_default();
-                must(Law::CleanFirst, left.is_empty(), &|| {
-                    format!("{server} was given back with {left:?}")
+                let traces = machine.disk.claim.is_none().then(|| machine.traces());
+                let traces = traces.unwrap_or_default();
+                require(Invariant::CleanBeforeRelease, traces.is_empty(), &|| {
+                    format!("{server} was released with {traces:?}")
                 });
             }
-            if !claims().map(|(server, _)| server).eq(&held.claimed) {
-                held.claimed = claims().map(|(server, _)| server.clone()).collect();
+            if !claims().map(|(server, _)| server).eq(&tracked.claimed) {
+                tracked.claimed = claims().map(|(server, _)| server.clone()).collect();
             }
-            for server in view.never {
+            for server in view.off_limits {
                 let disk = &world.machines[server].disk;
                 let clean = disk.applied.is_empty() && disk.claim.is_none();
-                must(Law::Untouched, clean, &|| format!("{server} was touched"));
+                require(Invariant::Untouched, clean, &|| format!("{server} was touched"));
             }
         });
     }
 
-    /// What drains have taken from pods since the last look.
-    fn taken(&self, view: &View<'_>) {
-        for (run, maker) in view.rack.taken() {
+    /// Checks the lossy evictions since the last call.
+    fn check_evictions(&self, view: &CheckContext<'_>) {
+        for (run, workload) in view.rack.take_data_losses() {
             let run = view.snapshot.runs.get(&RunId(run.parse().unwrap()));
-            let read = run.is_some_and(|run| {
-                let mut read = run.plan().effects.pods.losing();
-                let ends = matches!(run.plan().request, Request::Destroy(_));
-                ends || read.any(|it| it.pod.maker() == maker)
+            let confirmed = run.is_some_and(|run| {
+                let mut confirmed = run.plan().summary.pods.losing();
+                let is_destroy = matches!(run.plan().request, Request::Destroy(_));
+                is_destroy || confirmed.any(|it| it.pod.workload_key() == workload)
             });
-            self.must(Law::Losses, view.broken, read, || {
-                format!("{maker} lost something, and nobody has read that it would")
+            self.require(Invariant::LossesConfirmed, view.violations, confirmed, || {
+                format!("{workload} lost data or a pod that the preview did not list")
             });
         }
     }
 
-    /// What began on servers since the last look.
-    fn began(&self, view: &View<'_>) {
-        for deed in view.rack.begun() {
-            let must = |law, so, how: &str| {
-                self.must(law, view.broken, so, || format!("{how}: {deed:?}"));
+    /// Checks the scripts started since the last call.
+    fn check_executions(&self, view: &CheckContext<'_>) {
+        for execution in view.rack.take_started() {
+            let require = |invariant, holds, describe: &str| {
+                self.require(invariant, view.violations, holds, || format!("{describe}: {execution:?}"));
             };
-            if deed.script != "keep-copy" {
-                let term = self.held.lock().unwrap().terms.get(&deed.server).copied();
+            if execution.script != "keep-copy" {
+                let latest = self.tracked.lock().unwrap().epochs.get(&execution.server).copied();
                 let older =
-                    term.is_some_and(|(epoch, since)| deed.epoch < epoch.0 && since < deed.at);
-                must(Law::Fenced, !older, "an older captain's work began");
+                    latest.is_some_and(|(epoch, since)| execution.epoch < epoch.0 && since < execution.at);
+                require(Invariant::Fenced, !older, "a script from an older epoch started");
             }
-            let run = deed
+            let run = execution
                 .run
                 .parse()
                 .ok()
                 .and_then(|id| view.snapshot.runs.get(&RunId(id)));
-            let number = deed.step.parse().ok();
-            let of_none = ["fence", "keep-by-hand", "keep-copy"].contains(&deed.script);
-            must(Law::Planned, number.is_some() || of_none, "it is no step");
+            let number = execution.step.parse().ok();
+            let is_housekeeping = ["fence", "keep-by-hand", "keep-copy"].contains(&execution.script);
+            require(Invariant::Planned, number.is_some() || is_housekeeping, "the script is not part of a step");
             let Some((run, number)) = run.zip(number) else {
                 continue;
             };
-            let server = &deed.server;
+            let server = &execution.server;
             let named =
-                run.plan().subjects().contains(&server) || run.plan().executors.contains(server);
-            must(Law::Planned, named, "the plan does not name that server");
+                run.plan().targets().contains(&server) || run.plan().control_planes.contains(server);
+            require(Invariant::Planned, named, "the plan does not name that server");
             let (Some(step), Some(progress)) =
-                (run.plan().step(StepId(number)), run.of(StepId(number)))
+                (run.plan().step(StepId(number)), run.progress_of(StepId(number)))
             else {
-                must(Law::Planned, false, "the plan has no such step");
+                require(Invariant::Planned, false, "the plan has no such step");
                 continue;
             };
-            let begun = match deed.verb.word() {
-                "undo" => progress.undo_began.is_some(),
-                _ => progress.began.is_some(),
+            let journaled = match execution.verb.as_str() {
+                "undo" => progress.undo_started_at.is_some(),
+                _ => progress.started_at.is_some(),
             };
-            must(Law::StoredFirst, begun, "its beginning is not stored");
+            require(Invariant::JournaledFirst, journaled, "the step started before it was journaled");
             if step.action == Action::Drain {
-                let overridden = run.all_overridden();
-                let of = overridden.get(&step.subject);
-                let mut budgets = deed.overrides.split_whitespace();
-                let person = budgets.all(|name| of.is_some_and(|all| all.contains(name)));
-                must(Law::Budgets, person, "nobody overrode that budget");
+                let overridden = run.overridden_budgets();
+                let allowed = overridden.get(&step.target);
+                let mut budgets = execution.overrides.split_whitespace();
+                let approved = budgets.all(|name| allowed.is_some_and(|all| all.contains(name)));
+                require(Invariant::PdbRespected, approved, "no operator approved overriding this PDB");
             }
-            let leaves = moves(step) && step.action != Action::Init && step.action != Action::Join;
-            if deed.verb.word() == "apply" && leaves {
-                must(
-                    Law::Drained,
+            let leaves = changes_membership(step) && step.action != Action::Init && step.action != Action::Join;
+            if execution.verb.as_str() == "apply" && leaves {
+                require(
+                    Invariant::Drained,
                     is_drained(view, run, step),
                     "its drain is not done",
                 );
-                must(
-                    Law::Quorum,
-                    may_go(view, run, step),
-                    "a pool lives without it no more",
+                require(
+                    Invariant::Quorum,
+                    may_leave(view, run, step),
+                    "the pool still needs this control plane",
                 );
             }
         }
     }
 
-    /// What a commit says, before anybody reads it.
-    pub fn commit(&self, view: &View<'_>, writes: &BTreeMap<String, Option<String>>) {
-        let must = |law, so, how: &dyn Fn() -> String| self.must(law, view.broken, so, how);
+    /// Checks a commit before it is applied to the snapshot in `view`.
+    pub fn check_commit(&self, view: &CheckContext<'_>, writes: &BTreeMap<String, Option<String>>) {
+        let require = |invariant, holds, describe: &dyn Fn() -> String| self.require(invariant, view.violations, holds, describe);
         for (name, value) in writes {
             let text = value.as_deref().unwrap_or_default();
-            must(Law::NoSecret, !text.contains(CANARY), &|| {
-                format!("`{name}` has one")
+            require(Invariant::NoSecret, !text.contains(CANARY), &|| {
+                format!("`{name}` contains a secret")
             });
             let Some((run, event)) = name
                 .strip_prefix(key::RUNS)
@@ -307,93 +307,92 @@ impl Laws {
                 continue;
             };
             if run.is_some_and(|run| !run.is_open()) {
-                let stays = serde_json::from_str::<Event>(text).is_ok_and(|it| it.is_of_line());
-                must(Law::AppendOnly, value.is_none() || stays, &|| {
+                let is_summary = serde_json::from_str::<Event>(text).is_ok_and(|it| it.survives_pruning());
+                require(Invariant::AppendOnly, value.is_none() || is_summary, &|| {
                     format!("`{name}` is written after the end")
                 });
                 continue;
             }
             let next = run.is_some_and(|run| format!("{:06}", run.events) == number);
-            must(
-                Law::AppendOnly,
+            require(
+                Invariant::AppendOnly,
                 next || !view.snapshot.revisions.contains_key(name),
                 &|| format!("`{name}` is written again"),
             );
             if let (Some(run), Ok(event)) = (run, serde_json::from_str::<Event>(text)) {
-                self.fact(view, run, &event);
+                self.check_event(view, run, &event);
             }
         }
     }
 
-    /// What a new fact of a run says, against the world.
-    fn fact(&self, view: &View<'_>, run: &Run, event: &Event) {
-        let must = |law, so, how: &dyn Fn() -> String| self.must(law, view.broken, so, how);
+    /// Compares a new run event with the real state of the servers.
+    fn check_event(&self, view: &CheckContext<'_>, run: &Run, event: &Event) {
+        let require = |invariant, holds, describe: &dyn Fn() -> String| self.require(invariant, view.violations, holds, describe);
         let now = view.rack.clock.now();
-        match &event.fact {
-            Fact::Started { step, executor, .. } | Fact::UndoStarted { step, executor, .. } => {
-                let subject = run.plan().step(*step).map(|step| step.subject.clone());
+        match &event.kind {
+            EventKind::Started { step, executor, .. } | EventKind::UndoStarted { step, executor, .. } => {
+                let subject = run.plan().step(*step).map(|step| step.target.clone());
                 let host = executor.clone().or(subject).unwrap();
-                let mut held = self.held.lock().unwrap();
-                let term = held.terms.entry(host).or_insert((event.epoch, now));
-                if term.0 < event.epoch {
-                    *term = (event.epoch, now);
+                let mut tracked = self.tracked.lock().unwrap();
+                let latest = tracked.epochs.entry(host).or_insert((event.epoch, now));
+                if latest.0 < event.epoch {
+                    *latest = (event.epoch, now);
                 }
             }
-            Fact::Proved { step } => {
-                let held = self.held.lock().unwrap();
-                let check = held.checks.get(&(run.id().to_string(), step.0.to_string()));
-                // What changed while the answer was on its way was still seen.
-                let seen = |at: &Timestamp| now.duration_since(*at) <= ON_ITS_WAY;
-                let so = check.is_some_and(|(server, check, at)| {
-                    at.as_ref().is_some_and(seen) || view.rack.is_so(server, check)
+            EventKind::Verified { step } => {
+                let tracked = self.tracked.lock().unwrap();
+                let check = tracked.checks.get(&(run.id().to_string(), step.0.to_string()));
+                // The state may have changed between the check and the commit.
+                let is_recent = |at: &Timestamp| now.duration_since(*at) <= MAX_COMMIT_DELAY;
+                let holds = check.is_some_and(|(server, check, at)| {
+                    at.as_ref().is_some_and(is_recent) || view.rack.is_satisfied(server, check)
                 });
                 let name = run
                     .plan()
                     .step(*step)
-                    .map(|step| (step.action.name(), &step.subject));
-                // Captains that are stopped between two commands have a way of their own, on which nobody listens.
-                if !held.checks.is_empty() {
-                    must(Law::Seen, so, &|| {
+                    .map(|step| (step.action.name(), &step.target));
+                // Tests with a custom transport record no checks.
+                if !tracked.checks.is_empty() {
+                    require(Invariant::Verified, holds, &|| {
                         let (run, at) = (run.id(), check.map(|it| it.2));
-                        format!("{name:?} of run {run} is not so at {now}, seen {at:?}")
+                        format!("{name:?} of run {run} is unsatisfied at {now}, last satisfied {at:?}")
                     });
                 }
             }
-            Fact::Undone { step } => {
-                let held = self.held.lock().unwrap();
-                let check = held.checks.get(&(run.id().to_string(), step.0.to_string()));
+            EventKind::Undone { step } => {
+                let tracked = self.tracked.lock().unwrap();
+                let check = tracked.checks.get(&(run.id().to_string(), step.0.to_string()));
                 let step = run.plan().step(*step).unwrap();
-                // The world said no when it was asked last, or says so now.
-                let gone = check.is_none_or(|(server, check, yes)| {
-                    // What another fleet has taken is its own.
-                    let theirs = view
+                // The step was unsatisfied at its last check, or is unsatisfied now.
+                let undone = check.is_none_or(|(server, check, satisfied_at)| {
+                    // A server that another fleet has claimed is not ours to undo.
+                    let is_foreign = view
                         .rack
                         .claim(server)
                         .is_some_and(|it| it.fleet != view.fleet);
-                    yes.is_none() || theirs || !view.rack.is_so(server, check)
+                    satisfied_at.is_none() || is_foreign || !view.rack.is_satisfied(server, check)
                 });
-                must(Law::Seen, gone, &|| {
-                    let (name, server) = (step.action.name(), &step.subject);
-                    format!("{name} of {server} is said to be undone, and is so")
+                require(Invariant::Verified, undone, &|| {
+                    let (name, server) = (step.action.name(), &step.target);
+                    format!("{name} on {server} is recorded as undone but still applied")
                 });
             }
-            Fact::Ended {
-                outcome: Outcome::Failed(why) | Outcome::Stuck(why),
+            EventKind::Ended {
+                outcome: Outcome::Failed(reason) | Outcome::Stuck(reason),
             } => {
-                must(Law::Reason, !why.trim().is_empty(), &|| {
-                    format!("run {} says no reason", run.id())
+                require(Invariant::FailureHasReason, !reason.trim().is_empty(), &|| {
+                    format!("run {} failed without a reason", run.id())
                 });
             }
             _ => (),
         }
     }
 
-    /// Whom a new run takes.
-    pub fn accepted(&self, view: &View<'_>, run: &Run) {
-        for new in &run.plan().effects.incoming {
-            let so = view.snapshot.offers(&new.server) && !view.never.contains(&new.server);
-            self.must(Law::Offered, view.broken, so, || {
-                format!("{} is not offered", new.server)
+    pub fn check_new_run(&self, view: &CheckContext<'_>, run: &Run) {
+        for new in &run.plan().summary.incoming {
+            let holds = view.snapshot.is_enabled(&new.server) && !view.off_limits.contains(&new.server);
+            self.require(Invariant::OnlyEnabled, view.violations, holds, || {
+                format!("{} is not enabled", new.server)
             });
         }
     }

@@ -1,37 +1,36 @@
-//! What is said to be taken back and is not.
 
 use pooldeck::{
-    fleet::{Role, Verb},
+    fleet::{Role, ScriptVerb},
     plan::Action,
-    run::{Outcome, State},
-    sim::Lie,
-    store::record::What,
+    run::{Outcome, StepState},
+    sim::ScriptFault,
+    store::record::CommandKind,
 };
 
-use crate::site::{Site, newcomer, resize, story};
+use crate::site::{TestSite, joining_server, resize, describe_run};
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_is_sent_back_leaves_no_node_behind_though_its_deletion_was_only_said() {
-    let site = Site::new(18, 3);
+async fn rollback_verifies_node_deletion() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("web", "+8")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
-    let heads: Vec<_> = site.run(run).plan().executors.clone().into_iter().collect();
-    for head in &heads {
-        // Its node has no range of pods, and is not Ready.
+    let server = joining_server(&site.run(run), Role::Worker);
+    let control_planes: Vec<_> = site.run(run).plan().control_planes.clone().into_iter().collect();
+    for control_plane in &control_planes {
+        // The node never gets a pod CIDR, so it stays `NotReady`.
         site.rack
-            .spoil(head, "await-ready", Verb::Apply, Lie::Fails(75), 100);
+            .inject_fault(control_plane, "await-ready", ScriptVerb::Apply, ScriptFault::Fails(75), 100);
         site.rack
-            .spoil(head, "await-ready", Verb::Undo, Lie::SaysButDoesNot, 1);
+            .inject_fault(control_plane, "await-ready", ScriptVerb::Undo, ScriptFault::FalseSuccess, 1);
     }
-    site.reaches(run, Action::Join, &server, &State::Proved)
+    site.wait_for_step(run, Action::Join, &server, &StepState::Verified)
         .await;
-    site.ask(What::Rollback(run)).await;
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::RolledBack, "{}", story(&site.run(run)));
+    site.submit(CommandKind::Rollback(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::RolledBack, "{}", describe_run(&site.run(run)));
     let node =
-        |cluster: &mut pooldeck::sim::cluster::Cluster| cluster.nodes.contains_key(server.as_str());
+        |cluster: &mut pooldeck::sim::cluster::SimCluster| cluster.nodes.contains_key(server.as_str());
     assert_eq!(site.rack.cluster("web", node), Some(false));
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }

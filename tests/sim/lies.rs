@@ -1,13 +1,12 @@
-//! Scripts that go wrong in a history, by seed.
 
 use pooldeck::{
-    fleet::{ServerName, Verb},
-    sim::{Lie, prng::Prng},
+    fleet::{ServerName, ScriptVerb},
+    sim::{ScriptFault, prng::Prng},
 };
 
-use crate::{history::Stage, strikes::index};
+use crate::{history::Simulation, strikes::random_index};
 
-/// Scripts that change something, with the verbs that they have.
+/// Scripts that can be faulted, and whether each has an undo.
 const SCRIPTS: [(&str, bool); 19] = [
     ("claim", true),
     ("preflight", false),
@@ -30,20 +29,20 @@ const SCRIPTS: [(&str, bool); 19] = [
     ("keep-copy", false),
 ];
 
-/// A script goes wrong once, or twice.
-pub fn lie(stage: &Stage, server: &ServerName, prng: &mut Prng) {
-    let (script, undone) = SCRIPTS[index(prng, SCRIPTS.len())];
-    let rack = &stage.site.rack;
+/// Makes the next one or two executions of a random script misbehave.
+pub fn inject_script_fault(sim: &Simulation, server: &ServerName, prng: &mut Prng) {
+    let (script, has_undo) = SCRIPTS[random_index(prng, SCRIPTS.len())];
+    let rack = &sim.site.rack;
     let times = u32::try_from(prng.between(1, 2)).unwrap();
-    // Where kubectl runs is as often the one that lies.
-    let heads = stage.site.store.with(|it| {
+    // Scripts that use kubectl must be faulted on a control plane, where they run.
+    let control_planes = sim.site.store.with(|it| {
         let pools = it.fleet.pools.values();
         pools
             .flat_map(|pool| pool.with_role(pooldeck::fleet::Role::ControlPlane))
             .map(|(name, _)| name.clone())
             .collect::<Vec<_>>()
     });
-    let executed = [
+    let on_control_plane = [
         "await-ready",
         "cordon",
         "drain",
@@ -52,47 +51,47 @@ pub fn lie(stage: &Stage, server: &ServerName, prng: &mut Prng) {
         "verify-pool",
     ]
     .contains(&script);
-    let server = if executed && !heads.is_empty() {
-        &heads[index(prng, heads.len())]
+    let server = if on_control_plane && !control_planes.is_empty() {
+        &control_planes[random_index(prng, control_planes.len())]
     } else {
         server
     };
     match prng.below(10) {
         0 => {
-            let script = ["token", "kubeconfig"][index(prng, 2)];
-            for head in &heads {
-                rack.spoil(head, script, Verb::Fetch, Lie::Fails(3), times);
+            let script = ["token", "kubeconfig"][random_index(prng, 2)];
+            for control_plane in &control_planes {
+                rack.inject_fault(control_plane, script, ScriptVerb::Fetch, ScriptFault::Fails(3), times);
             }
-            stage.say(|| format!("soon: {script} goes wrong"));
+            sim.trace(|| format!("scheduled: {script} fetch fault"));
         }
         1 => {
-            let lie = if times > 1 { Lie::Hangs } else { Lie::Fails(3) };
-            rack.spoil(server, script, Verb::Check, lie, times);
-            stage.say(|| format!("soon: {script} cannot tell"));
+            let fault = if times > 1 { ScriptFault::Hangs } else { ScriptFault::Fails(3) };
+            rack.inject_fault(server, script, ScriptVerb::Check, fault, times);
+            sim.trace(|| format!("scheduled: {script} check fault"));
         }
         _ => {
-            let lies = [
-                Lie::Fails(1),
-                Lie::Fails(75),
-                Lie::DoesButSays(1),
-                Lie::SaysButDoesNot,
-                Lie::SaysButDoesNot,
-                Lie::Reboots(prng.between(0, 4_000)),
-                Lie::Takes(prng.between(5, 40)),
+            let faults = [
+                ScriptFault::Fails(1),
+                ScriptFault::Fails(75),
+                ScriptFault::FalseFailure(1),
+                ScriptFault::FalseSuccess,
+                ScriptFault::FalseSuccess,
+                ScriptFault::Reboots(prng.between(0, 4_000)),
+                ScriptFault::Slow(prng.between(5, 40)),
                 if prng.chance(20) {
-                    Lie::Hangs
+                    ScriptFault::Hangs
                 } else {
-                    Lie::Fails(75)
+                    ScriptFault::Fails(75)
                 },
             ];
-            let lie = lies[index(prng, lies.len())];
-            let verb = if undone && prng.chance(20) {
-                Verb::Undo
+            let fault = faults[random_index(prng, faults.len())];
+            let verb = if has_undo && prng.chance(20) {
+                ScriptVerb::Undo
             } else {
-                Verb::Apply
+                ScriptVerb::Apply
             };
-            rack.spoil(server, script, verb, lie, times);
-            stage.say(|| format!("soon: {script} goes wrong"));
+            rack.inject_fault(server, script, verb, fault, times);
+            sim.trace(|| format!("scheduled: {script} fault"));
         }
     }
 }

@@ -1,124 +1,124 @@
-//! Workers that are lost, by two signals: they are given up when they are to leave, and only then.
+//! Lost workers (unreachable over SSH and `NotReady`) are force-removed only on request.
 
 use std::time::Duration;
 
 use pooldeck::{
-    fleet::{MachineId, Role, RunId, ServerName, Standing, TroubleKind, Verb, standing},
-    plan::{Action, Confirm, Request},
-    run::{Outcome, State},
-    sim::{Lie, machine::Machine},
+    fleet::{MachineId, Role, RunId, ServerName, ServerState, ConnectErrorKind, ScriptVerb, server_state},
+    plan::{Action, Confirmation, Request},
+    run::{Outcome, StepState},
+    sim::{ScriptFault, machine::SimHost},
     store::{
-        note::Say,
-        record::{Answer, What},
+        note::MetadataUpdate,
+        record::{CommandResult, CommandKind},
         snapshot::Snapshot,
     },
 };
 
 use crate::{
-    crash::without_one,
-    gate::control_plane,
+    crash::remove_worker,
+    gate::first_control_plane,
     maintenance::maintain,
-    site::{Site, destroy, resize, story},
+    site::{TestSite, destroy, resize, describe_run},
 };
 
-fn is_away(snapshot: &Snapshot, server: &ServerName) -> bool {
-    let seen = snapshot.observed.servers.get(server);
-    seen.is_some_and(|seen| seen.trouble.is_some())
+fn is_unreachable(snapshot: &Snapshot, server: &ServerName) -> bool {
+    let observed = snapshot.observed.servers.get(server);
+    observed.is_some_and(|observed| observed.error.is_some())
 }
 
-/// A worker of `web` without power, once both signals say so, and the request that takes it out.
-async fn a_dead_worker(site: &Site) -> (ServerName, Request) {
+/// Powers off a worker of `web` and waits until it is lost. Returns it and a request to remove it.
+async fn lose_worker(site: &TestSite) -> (ServerName, Request) {
     let pool = site.pool("web").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
     site.rack.power_off(dead);
-    site.until("known to be dead", |snapshot| {
+    site.wait_until("server lost", |snapshot| {
         let nodes = &snapshot.observed.pools.get(&pool.name)?.nodes;
         let node = nodes.get(dead.as_str())?;
-        let away = is_away(snapshot, dead);
-        (away && !node.ready).then_some(())
+        let unreachable = is_unreachable(snapshot, dead);
+        (unreachable && !node.ready).then_some(())
     })
     .await;
-    (dead.clone(), without_one(site, "web"))
+    (dead.clone(), remove_worker(site, "web"))
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_worker_is_taken_out_of_its_pool_and_owes_its_cleaning() {
-    let site = Site::new(18, 3);
+async fn lost_worker_is_removed_and_pending_cleanup() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, request) = a_dead_worker(&site).await;
+    let (dead, request) = lose_worker(&site).await;
     let plan = site.plan(&request).await.unwrap();
-    let lost = plan.effects.lost.join("\n");
+    let lost = plan.summary.lost.join("\n");
     assert!(lost.contains(dead.as_str()), "{lost}");
-    assert!(matches!(plan.effects.confirm, Confirm::TypeName { .. }));
+    assert!(matches!(plan.summary.confirm, Confirmation::TypeName { .. }));
     let run = site.start(request).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(!site.pool("web").unwrap().members.contains_key(&dead));
-    assert!(site.snapshot().fleet.debts.contains_key(&dead));
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
     site.rack.power_on(&dead);
-    site.paid(&dead).await;
-    site.judge();
+    site.wait_for_cleanup(&dead).await;
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_worker_that_stays_holds_up_nobody_who_comes_and_hears_of_them_when_it_is_back() {
-    let site = Site::new(18, 3);
+async fn lost_worker_does_not_block_growth_and_is_synced_on_return() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, _) = a_dead_worker(&site).await;
-    let wish = resize("web", "+4");
-    let plan = site.plan(&wish).await.unwrap();
-    let notes = plan.effects.notes.join("\n");
+    let (dead, _) = lose_worker(&site).await;
+    let params = resize("web", "+4");
+    let plan = site.plan(&params).await.unwrap();
+    let notes = plan.summary.notes.join("\n");
     assert!(
         notes.contains(&format!("{dead} is lost: it stays")),
         "{notes}"
     );
-    let run = site.start(wish).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    let run = site.start(params).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(
-        site.pool("web").unwrap().members[&dead].missed.is_some(),
-        "it was told while it was off"
+        site.pool("web").unwrap().members[&dead].stale_routes.is_some(),
+        "a powered-off member must have stale routes"
     );
     site.rack.power_on(&dead);
-    site.until("told", |snapshot| {
+    site.wait_until("routes synced", |snapshot| {
         let member = &snapshot.fleet.pools["web"].members[&dead];
         let free = !snapshot.fleet.busy.contains_key(&dead);
-        (free && member.missed.is_none()).then_some(())
+        (free && member.stale_routes.is_none()).then_some(())
     })
     .await;
-    site.judge();
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_captain_does_not_wait_for_a_dead_server_that_only_its_node_is_deleted_of() {
-    let site = Site::new(18, 3);
+async fn new_controller_does_not_wait_for_force_removed_server() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, request) = a_dead_worker(&site).await;
+    let (dead, request) = lose_worker(&site).await;
     let pool = site.pool("web").unwrap();
-    let (head, _) = pool.with_role(Role::ControlPlane).next().unwrap();
+    let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
     site.rack
-        .spoil(head, "remove-node", Verb::Apply, Lie::Takes(20), 1);
+        .inject_fault(control_plane, "remove-node", ScriptVerb::Apply, ScriptFault::Slow(20), 1);
     let run = site.start(request).await;
-    site.reaches(run, Action::RemoveNode, &dead, &State::Running)
+    site.wait_for_step(run, Action::RemoveNode, &dead, &StepState::Running)
         .await;
     captain.abort();
     let captain = site.captain();
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    assert!(site.snapshot().fleet.debts.contains_key(&dead));
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_with_a_cut_cable_whose_node_is_still_ready_is_not_given_up() {
-    let site = Site::new(18, 3);
+async fn unreachable_worker_with_ready_node_is_not_force_removed() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
-    let (away, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.rack.trouble(away, Some(TroubleKind::Unreachable));
-    site.until("away", |snapshot| is_away(snapshot, away).then_some(()))
+    let (unreachable, _) = pool.with_role(Role::Worker).next().unwrap();
+    site.rack.set_connect_error(unreachable, Some(ConnectErrorKind::Unreachable));
+    site.wait_until("unreachable", |snapshot| is_unreachable(snapshot, unreachable).then_some(()))
         .await;
-    let plan = site.plan(&without_one(&site, "web")).await.unwrap();
-    let steps = plan.steps.iter().filter(|step| step.subject == *away);
+    let plan = site.plan(&remove_worker(&site, "web")).await.unwrap();
+    let steps = plan.steps.iter().filter(|step| step.target == *unreachable);
     let actions: Vec<Action> = steps.map(|step| step.action).collect();
     assert!(
         actions.contains(&Action::Drain) && actions.contains(&Action::Release),
@@ -127,178 +127,178 @@ async fn a_worker_with_a_cut_cable_whose_node_is_still_ready_is_not_given_up() {
     captain.abort();
 }
 
-/// The dead worker is to leave, and the first look at its node lasts.
-async fn looking_at_its_node(site: &Site) -> (RunId, ServerName) {
-    let (dead, request) = a_dead_worker(site).await;
+/// Starts removing a lost worker, with a slow first check of the node deletion.
+async fn start_slow_node_removal(site: &TestSite) -> (RunId, ServerName) {
+    let (dead, request) = lose_worker(site).await;
     let pool = site.pool("web").unwrap();
-    let (head, _) = pool.with_role(Role::ControlPlane).next().unwrap();
+    let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
     site.rack
-        .spoil(head, "remove-node", Verb::Check, Lie::Takes(300), 1);
+        .inject_fault(control_plane, "remove-node", ScriptVerb::Check, ScriptFault::Slow(300), 1);
     (site.start(request).await, dead)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_worker_that_is_back_before_its_node_is_deleted_stays() {
-    let site = Site::new(18, 3);
+async fn lost_worker_that_returns_before_node_deletion_stays() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, dead) = looking_at_its_node(&site).await;
+    let (run, dead) = start_slow_node_removal(&site).await;
     site.rack.power_on(&dead);
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![dead.clone()]);
-    assert_eq!(outcome, without, "{}", story(&site.run(run)));
-    let why = site.run(run).put_back[&dead].clone();
-    assert!(why.contains("is Ready again"), "{why}");
+    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
+    let reason = site.run(run).reverted[&dead].clone();
+    assert!(reason.contains("is Ready again"), "{reason}");
     assert!(site.pool("web").unwrap().members.contains_key(&dead));
-    assert!(site.snapshot().fleet.debts.is_empty());
-    site.judge();
+    assert!(site.snapshot().fleet.pending_cleanups.is_empty());
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_gives_up_a_server_is_paused_and_goes_on() {
-    let site = Site::new(18, 3);
+async fn force_removal_can_be_paused_and_resumed() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, dead) = looking_at_its_node(&site).await;
-    site.ask(What::Pause(run)).await;
+    let (run, dead) = start_slow_node_removal(&site).await;
+    site.submit(CommandKind::Pause(run)).await;
     tokio::time::sleep(Duration::from_hours(1)).await;
-    let resumed = site.ask(What::Resume(run)).await;
-    assert_eq!(resumed, Answer::Run(run));
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    let resumed = site.submit(CommandKind::Resume(run)).await;
+    assert_eq!(resumed, CommandResult::Run(run));
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(!site.pool("web").unwrap().members.contains_key(&dead));
-    let slot = site.snapshot().fleet.debts[&dead].slot;
-    assert!(slot.is_some(), "its part of the range is not given away");
+    let slot = site.snapshot().fleet.pending_cleanups[&dead].cidr_index;
+    assert!(slot.is_some(), "its pod CIDR must stay reserved");
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_worker_goes_even_if_its_replacement_does_not_come() {
-    let site = Site::new(18, 3);
+async fn lost_worker_is_removed_even_if_replacement_fails() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, request) = a_dead_worker(&site).await;
-    let Request::Resize(mut wish) = request else {
+    let (dead, request) = lose_worker(&site).await;
+    let Request::Resize(mut params) = request else {
         unreachable!()
     };
     let spare = site
-        .until("spare", |snapshot| {
+        .wait_until("spare", |snapshot| {
             let fleet = &snapshot.fleet;
             let now = site.rack.clock.now();
             let spare = |name: &&ServerName| {
-                let seen = snapshot.observed.servers.get(*name);
-                standing(fleet, seen, name, now) == Standing::Spare
+                let observed = snapshot.observed.servers.get(*name);
+                server_state(fleet, observed, name, now) == ServerState::Spare
             };
             fleet.servers.keys().find(spare).cloned()
         })
         .await;
-    wish.add = [spare.clone()].into();
+    params.add = [spare.clone()].into();
     site.rack
-        .spoil(&spare, "join", Verb::Apply, Lie::Fails(1), 9);
-    let run = site.start(Request::Resize(wish)).await;
-    let outcome = site.ended(run).await;
+        .inject_fault(&spare, "join", ScriptVerb::Apply, ScriptFault::Fails(1), 9);
+    let run = site.start(Request::Resize(params)).await;
+    let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![spare.clone()]);
-    assert_eq!(outcome, without, "{}", story(&site.run(run)));
+    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     let members = site.pool("web").unwrap().members;
     assert!(!members.contains_key(&dead) && !members.contains_key(&spare));
-    assert!(site.snapshot().fleet.debts.contains_key(&dead));
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_whose_machine_was_replaced_under_its_name_can_leave() {
-    let site = Site::new(18, 3);
+async fn worker_with_replaced_machine_can_be_removed() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, request) = a_dead_worker(&site).await;
-    for kind in [TroubleKind::HostKeyChanged, TroubleKind::Stranger] {
-        site.rack.trouble(&dead, Some(kind));
-        site.until("seen so", |snapshot| {
-            let seen = &snapshot.observed.servers[&dead];
-            let found = seen.trouble.as_ref().map(|trouble| trouble.kind);
+    let (dead, request) = lose_worker(&site).await;
+    for kind in [ConnectErrorKind::HostKeyChanged, ConnectErrorKind::MachineIdMismatch] {
+        site.rack.set_connect_error(&dead, Some(kind));
+        site.wait_until("error observed", |snapshot| {
+            let observed = &snapshot.observed.servers[&dead];
+            let found = observed.error.as_ref().map(|error| error.kind);
             (found == Some(kind)).then_some(())
         })
         .await;
         let plan = site.plan(&request).await.unwrap();
-        let steps = plan.steps.iter().filter(|step| step.subject == dead);
+        let steps = plan.steps.iter().filter(|step| step.target == dead);
         let actions: Vec<Action> = steps.map(|step| step.action).collect();
         assert_eq!(actions, [Action::RemoveNode], "{kind:?}");
     }
     let run = site.start(request).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(!site.pool("web").unwrap().members.contains_key(&dead));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_could_not_be_deleted_stays_in_its_pool() {
-    let site = Site::new(18, 3);
+async fn failed_node_deletion_keeps_member() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, request) = a_dead_worker(&site).await;
+    let (dead, request) = lose_worker(&site).await;
     let pool = site.pool("web").unwrap();
-    let (head, _) = pool.with_role(Role::ControlPlane).next().unwrap();
+    let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
     site.rack
-        .spoil(head, "remove-node", Verb::Apply, Lie::Fails(1), 9);
+        .inject_fault(control_plane, "remove-node", ScriptVerb::Apply, ScriptFault::Fails(1), 9);
     let run = site.start(request).await;
-    let outcome = site.ended(run).await;
+    let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![dead.clone()]);
-    assert_eq!(outcome, without, "{}", story(&site.run(run)));
+    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     assert!(site.pool("web").unwrap().members.contains_key(&dead));
-    assert!(site.snapshot().fleet.debts.is_empty());
+    assert!(site.snapshot().fleet.pending_cleanups.is_empty());
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_control_plane_whose_address_leads_elsewhere_for_a_moment_fails_nobodys_leaving() {
-    let site = Site::new(18, 3);
+async fn removal_survives_transient_control_plane_machine_id_mismatch() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, request) = a_dead_worker(&site).await;
-    let head = control_plane(&site, "web");
+    let (dead, request) = lose_worker(&site).await;
+    let control_plane = first_control_plane(&site, "web");
     site.rack
-        .spoil(&head, "remove-node", Verb::Check, Lie::Takes(20), 1);
+        .inject_fault(&control_plane, "remove-node", ScriptVerb::Check, ScriptFault::Slow(20), 1);
     let run = site.start(request).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     let machine = |it: MachineId| {
-        let put = |machine: &mut Machine| std::mem::replace(&mut machine.hardware.machine, it);
-        site.rack.machine(&head, put).unwrap()
+        let put = |machine: &mut SimHost| std::mem::replace(&mut machine.hardware.machine, it);
+        site.rack.machine(&control_plane, put).unwrap()
     };
     let own = machine(MachineId("00000000000000000000000000000000".to_owned()));
     tokio::time::sleep(Duration::from_secs(30)).await;
     machine(own);
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
     assert!(!site.pool("web").unwrap().members.contains_key(&dead));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_a_pool_with_a_lost_worker_names_the_ways_that_work() {
-    let site = Site::new(18, 3);
+async fn destroy_preview_with_lost_worker_lists_alternatives() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, _) = a_dead_worker(&site).await;
+    let (dead, _) = lose_worker(&site).await;
     let plan = site.plan(&destroy("web")).await.unwrap();
-    let blocked = plan.effects.blocked.join("\n");
-    for way in [
+    let blocked = plan.summary.blocked.join("\n");
+    for command in [
         format!("`pooldeck pool resize web --remove {dead}`"),
         "`--without-drain`".to_owned(),
     ] {
-        assert!(blocked.contains(&way), "{blocked}");
+        assert!(blocked.contains(&command), "{blocked}");
     }
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_owed_to_a_server_waits_until_people_have_done_with_it() {
-    let site = Site::new(18, 3);
+async fn cleanup_waits_for_maintenance_to_end() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (dead, request) = a_dead_worker(&site).await;
+    let (dead, request) = lose_worker(&site).await;
     let run = site.start(request).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    let said = maintain(&site, &dead, 120).await;
-    assert!(matches!(said, Answer::Done(_)), "{said:?}");
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    let result = maintain(&site, &dead, 120).await;
+    assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
     let done = site.rack.applied(&dead);
     site.rack.power_on(&dead);
     tokio::time::sleep(Duration::from_mins(30)).await;
-    assert_eq!(site.rack.applied(&dead), done, "cleaned under their hands");
-    assert!(site.snapshot().fleet.debts.contains_key(&dead));
-    site.ask(What::Say(Say::EndMaintenance(dead.clone()))).await;
-    site.paid(&dead).await;
-    site.judge();
+    assert_eq!(site.rack.applied(&dead), done, "cleaned during maintenance");
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
+    site.submit(CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(dead.clone()))).await;
+    site.wait_for_cleanup(&dead).await;
+    site.assert_consistent();
     captain.abort();
 }

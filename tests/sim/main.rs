@@ -1,10 +1,15 @@
-//! The whole captain on a rack in memory: what must never happen, under every fault that can be asked for.
+//! Runs the real controller against simulated servers in virtual time.
+//!
+//! - `invariants`: safety properties checked after every commit and remote command.
+//! - `seeds`: randomized simulations with fault injection.
+//! - `crash`: enumeration of controller crash points.
+//! - `scenarios`: hand-written tests of specific behaviour.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails by it says so")]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-/// A history is a hundred thousand small pieces of memory: this one gives and takes them a sixth faster.
+/// A simulation makes about 100,000 small allocations; mimalloc makes it a sixth faster.
 #[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 mod acts;
 mod agent;

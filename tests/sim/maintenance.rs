@@ -1,237 +1,236 @@
-//! Servers that people work on: left alone until their time is over, and never taken meanwhile.
+//! Maintenance of spare servers and pool members.
 
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 use pooldeck::{
-    deck::{World, world::Light},
-    fleet::{Bytes, Role, RunId, ServerName, Standing, standing},
+    deck::{FleetStatus, world::Health},
+    fleet::{Bytes, Role, RunId, ServerName, ServerState, server_state},
     plan::{Action, Maintain, Request, Return},
-    run::{Outcome, State},
-    sim::cluster::{Cluster, Owner, Pod},
+    run::{Outcome, StepState},
+    sim::cluster::{SimCluster, PodController, SimPod},
     store::{
-        note::Say,
-        record::{Answer, What},
+        note::MetadataUpdate,
+        record::{CommandResult, CommandKind},
         snapshot::Snapshot,
     },
 };
 
 use std::sync::atomic::Ordering;
 
-use crate::site::{Site, resize, story};
+use crate::site::{TestSite, resize, describe_run};
 
-fn stands(site: &Site, snapshot: &Snapshot, server: &ServerName) -> Standing {
-    let seen = snapshot.observed.servers.get(server);
-    standing(&snapshot.fleet, seen, server, site.rack.clock.now())
+fn state_of(site: &TestSite, snapshot: &Snapshot, server: &ServerName) -> ServerState {
+    let observed = snapshot.observed.servers.get(server);
+    server_state(&snapshot.fleet, observed, server, site.rack.clock.now())
 }
 
-/// A server that could be taken.
-async fn a_spare(site: &Site) -> ServerName {
-    site.until("a spare server", |snapshot| {
+async fn wait_for_spare(site: &TestSite) -> ServerName {
+    site.wait_until("a spare server", |snapshot| {
         let mut servers = snapshot.fleet.servers.keys();
-        let spare = |it: &&ServerName| stands(site, snapshot, it) == Standing::Spare;
+        let spare = |it: &&ServerName| state_of(site, snapshot, it) == ServerState::Spare;
         servers.find(spare).cloned()
     })
     .await
 }
 
-pub async fn maintain(site: &Site, server: &ServerName, minutes: i64) -> Answer {
-    site.ask(What::Say(Say::Maintain {
+pub async fn maintain(site: &TestSite, server: &ServerName, minutes: i64) -> CommandResult {
+    site.submit(CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
         server: server.clone(),
         until: site.rack.clock.now() + SignedDuration::from_mins(minutes),
-        why: "a new disk".to_owned(),
+        reason: "a new disk".to_owned(),
     }))
     .await
 }
 
-fn refused(answer: &Answer, why: &str) {
+fn assert_rejected(answer: &CommandResult, reason: &str) {
     assert!(
-        matches!(answer, Answer::Refused(text) if text.contains(why)),
+        matches!(answer, CommandResult::Rejected(text) if text.contains(reason)),
         "{answer:?}"
     );
 }
 
-/// Adds that server to `batch` by hand.
-fn take(server: &ServerName) -> Request {
-    let Request::Resize(mut wish) = resize("batch", "+1") else {
+/// Returns a request that adds `server` to `batch`.
+fn add_request(server: &ServerName) -> Request {
+    let Request::Resize(mut params) = resize("batch", "+1") else {
         unreachable!()
     };
-    (wish.cores, wish.add) = (None, BTreeSet::from([server.clone()]));
-    Request::Resize(wish)
+    (params.cores, params.add) = (None, BTreeSet::from([server.clone()]));
+    Request::Resize(params)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_spare_server_in_maintenance_is_not_taken_by_hand_nor_chosen_until_it_ends() {
-    let site = Site::new(18, 3);
+async fn spare_in_maintenance_cannot_join_a_pool() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let server = a_spare(&site).await;
+    let server = wait_for_spare(&site).await;
     assert!(matches!(
         maintain(&site, &server, 120).await,
-        Answer::Done(_)
+        CommandResult::Done(_)
     ));
     assert!(matches!(
-        stands(&site, &site.snapshot(), &server),
-        Standing::Maintained(_)
+        state_of(&site, &site.snapshot(), &server),
+        ServerState::Maintenance(_)
     ));
-    let why = site.plan(&take(&server)).await.unwrap_err().to_string();
-    assert!(why.contains("maintenance until"), "{why}");
+    let reason = site.plan(&add_request(&server)).await.unwrap_err().to_string();
+    assert!(reason.contains("maintenance until"), "{reason}");
     let all = site.plan(&resize("batch", "+4")).await.unwrap();
-    assert!(all.effects.incoming.iter().all(|it| it.server != server));
-    let left_out = &all.effects.left_out;
-    let it = left_out.iter().find(|it| it.server == server).unwrap();
-    assert!(it.why.contains("a new disk"), "{}", it.why);
+    assert!(all.summary.incoming.iter().all(|it| it.server != server));
+    let excluded = &all.summary.excluded;
+    let it = excluded.iter().find(|it| it.server == server).unwrap();
+    assert!(it.reason.contains("a new disk"), "{}", it.reason);
 
-    // Whoever works on it switches it off: that is nobody's problem.
+    // Powering off a server in maintenance must not raise a problem.
     site.rack.power_off(&server);
     tokio::time::sleep(std::time::Duration::from_mins(5)).await;
-    let world = World::of(site.snapshot(), site.rack.clock.now());
-    let of_it = |it: &&pooldeck::deck::world::Problem| it.subject == server.as_str();
-    assert_eq!(world.problems.iter().find(of_it), None);
+    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let for_server = |it: &&pooldeck::deck::world::Problem| it.subject == server.as_str();
+    assert_eq!(world.problems.iter().find(for_server), None);
     site.rack.power_on(&server);
 
-    let end = || What::Say(Say::EndMaintenance(server.clone()));
-    assert!(matches!(site.ask(end()).await, Answer::Done(_)));
-    refused(&site.ask(end()).await, "is not in maintenance");
-    site.until("spare again", |snapshot| {
-        (stands(&site, snapshot, &server) == Standing::Spare).then_some(())
+    let end = || CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server.clone()));
+    assert!(matches!(site.submit(end()).await, CommandResult::Done(_)));
+    assert_rejected(&site.submit(end()).await, "is not in maintenance");
+    site.wait_until("spare again", |snapshot| {
+        (state_of(&site, snapshot, &server) == ServerState::Spare).then_some(())
     })
     .await;
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_maintenance_of_a_spare_server_ends_by_itself_at_its_time() {
-    let site = Site::new(18, 3);
+async fn spare_maintenance_expires() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let server = a_spare(&site).await;
+    let server = wait_for_spare(&site).await;
     maintain(&site, &server, 10).await;
-    let until = site.snapshot().fleet.maintained[&server].note.until;
-    site.until("forgotten", |snapshot| {
-        snapshot.fleet.maintained.is_empty().then_some(())
+    let until = site.snapshot().fleet.maintenance_windows[&server].note.until;
+    site.wait_until("expired", |snapshot| {
+        snapshot.fleet.maintenance_windows.is_empty().then_some(())
     })
     .await;
     assert!(until <= site.rack.clock.now(), "forgotten too early");
-    assert_eq!(a_spare(&site).await, server, "the first spare one again");
+    assert_eq!(wait_for_spare(&site).await, server, "the first spare one again");
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_and_a_server_that_is_not_offered_cannot_be_put_aside_by_a_word() {
-    let site = Site::new(18, 3);
+async fn maintenance_update_rejects_members_and_disabled_servers() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    a_spare(&site).await;
+    wait_for_spare(&site).await;
     let member = site.pool("web").unwrap().members.into_keys().next_back();
-    refused(&maintain(&site, &member.unwrap(), 60).await, "is in pool");
+    assert_rejected(&maintain(&site, &member.unwrap(), 60).await, "is in pool");
     let snapshot = site.snapshot();
     let mut servers = snapshot.fleet.servers.values();
-    let other = servers.find(|it| !it.offered).unwrap();
-    refused(&maintain(&site, &other.name, 60).await, "is not offered");
-    let nobody: ServerName = "nobody".parse().unwrap();
-    refused(&maintain(&site, &nobody, 60).await, "there is no server");
+    let other = servers.find(|it| !it.enabled).unwrap();
+    assert_rejected(&maintain(&site, &other.name, 60).await, "is not offered");
+    let unknown: ServerName = "nobody".parse().unwrap();
+    assert_rejected(&maintain(&site, &unknown, 60).await, "there is no server");
     captain.abort();
 }
 
-/// A worker of `web`, and the wish to work on it for two hours.
-pub fn setting_aside(site: &Site) -> (ServerName, Request) {
+/// Returns a worker of `web` and a request that puts it into maintenance.
+pub fn maintenance_request(site: &TestSite) -> (ServerName, Request) {
     let pool = site.pool("web").unwrap();
     let mut workers = pool.with_role(Role::Worker);
     let server = workers.next().unwrap().0.clone();
-    // Whole seconds, as `fleet::until` reads it; the same in every room, since rooms begin at one time.
+    // A fixed time works because every simulation starts at the same instant.
     let until = "2026-01-05T21:00:00Z".parse().unwrap();
-    let wish = Maintain {
+    let params = Maintain {
         pool: pool.name.clone(),
         server: server.clone(),
         until,
-        why: "a new disk".to_owned(),
+        reason: "a new disk".to_owned(),
     };
-    (server, Request::Maintain(wish))
+    (server, Request::Maintain(params))
 }
 
-fn giving_back(server: &ServerName) -> Request {
+fn return_request(server: &ServerName) -> Request {
     let (pool, server) = ("web".parse().unwrap(), server.clone());
     Request::Return(Return { pool, server })
 }
 
-/// Who has cordoned a node of `web`, and how many pods that can move are on it.
-fn node(site: &Site, server: &ServerName) -> (Option<String>, usize) {
-    let on_it = |cluster: &mut Cluster| {
+/// Returns who cordoned a node of `web` and its number of evictable pods.
+fn node_state(site: &TestSite, server: &ServerName) -> (Option<String>, usize) {
+    let read_node = |cluster: &mut SimCluster| {
         let node = &cluster.nodes[server.as_str()];
         let pods = cluster.pods.iter();
-        let moves =
-            |pod: &&Pod| pod.node.as_deref() == Some(server.as_str()) && pod.owner != Owner::Node;
-        let here = pods.filter(moves);
+        let is_evictable =
+            |pod: &&SimPod| pod.node.as_deref() == Some(server.as_str()) && pod.owner != PodController::SimNode;
+        let here = pods.filter(is_evictable);
         (node.cordoned.clone(), here.count())
     };
-    site.rack.cluster("web", on_it).unwrap()
+    site.rack.cluster("web", read_node).unwrap()
 }
 
-/// It is cordoned by that run, empty, a member, and written down as being worked on.
-fn is_aside(site: &Site, server: &ServerName, run: RunId, place: &str) {
-    let (cordoned, pods) = node(site, server);
-    assert_eq!(cordoned, Some(run.to_string()), "{place}");
-    assert_eq!(pods, 0, "{place}: pods are left on {server}");
+/// Asserts that the server is cordoned by `run`, drained, still a member and recorded as in
+/// maintenance.
+fn assert_in_maintenance(site: &TestSite, server: &ServerName, run: RunId, context: &str) {
+    let (cordoned, pods) = node_state(site, server);
+    assert_eq!(cordoned, Some(run.to_string()), "{context}");
+    assert_eq!(pods, 0, "{context}: pods are left on {server}");
     let snapshot = site.snapshot();
-    assert_eq!(snapshot.fleet.maintained[server].run, Some(run), "{place}");
+    assert_eq!(snapshot.fleet.maintenance_windows[server].run, Some(run), "{context}");
     let pool = snapshot.fleet.pool_of(server);
-    assert_eq!(pool.unwrap().name.as_str(), "web", "{place}");
-    site.judge();
+    assert_eq!(pool.unwrap().name.as_str(), "web", "{context}");
+    site.assert_consistent();
 }
 
-/// It takes pods, and nobody is written down as working on it.
-fn is_back(site: &Site, server: &ServerName, place: &str) {
-    assert_eq!(node(site, server).0, None, "{place}: it is cordoned");
+fn assert_in_service(site: &TestSite, server: &ServerName, context: &str) {
+    assert_eq!(node_state(site, server).0, None, "{context}: it is cordoned");
     let snapshot = site.snapshot();
-    assert!(!snapshot.fleet.maintained.contains_key(server), "{place}");
-    assert!(snapshot.fleet.pool_of(server).is_some(), "{place}");
-    site.judge();
+    assert!(!snapshot.fleet.maintenance_windows.contains_key(server), "{context}");
+    assert!(snapshot.fleet.pool_of(server).is_some(), "{context}");
+    site.assert_consistent();
 }
 
-async fn done(site: &Site, request: &Request, place: &str) -> RunId {
+async fn run_to_success(site: &TestSite, request: &Request, context: &str) -> RunId {
     let run = site.start(request.clone()).await;
-    let outcome = site.ended(run).await;
-    let text = story(&site.run(run));
-    assert_eq!(outcome, Outcome::Succeeded, "{place}: {text}");
+    let outcome = site.wait_for_outcome(run).await;
+    let text = describe_run(&site.run(run));
+    assert_eq!(outcome, Outcome::Succeeded, "{context}: {text}");
     run
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_in_maintenance_is_empty_and_stays_a_member_until_it_is_returned() {
-    let site = Site::new(18, 3);
+async fn worker_in_maintenance_stays_drained_until_returned() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (server, request) = setting_aside(&site);
-    assert!(node(&site, &server).1 > 0, "nothing would have to move");
-    let run = done(&site, &request, "to it").await;
-    is_aside(&site, &server, run, "aside");
+    let (server, request) = maintenance_request(&site);
+    assert!(node_state(&site, &server).1 > 0, "the node must have pods to evict");
+    let run = run_to_success(&site, &request, "maintain").await;
+    assert_in_maintenance(&site, &server, run, "aside");
 
-    // Never anything else in between: what was heard before the cordon is no news.
+    // Observations from before the cordon must not make the state flicker.
     for _ in 0..60 {
-        let world = World::of(site.snapshot(), site.rack.clock.now());
+        let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
         let row = world.server(&server).unwrap();
         assert_eq!(
-            (row.light, row.state.as_str()),
-            (Light::Maintenance, "maintenance")
+            (row.health, row.condition.as_str()),
+            (Health::Maintenance, "maintenance")
         );
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }
-    let world = World::of(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
     let pool = world.pool(&"web".parse().unwrap()).unwrap();
-    assert_eq!(pool.state, "ok", "maintenance is no degradation");
+    assert_eq!(pool.state, "maintenance must not degrade the pool", "maintenance is no degradation");
     let hardware = world.server(&server).unwrap().capacity.unwrap();
-    let (max, hw) = (pool.cpus.max.unwrap().value, pool.cpus.hw.unwrap().value);
+    let (max, hw) = (pool.cpus.allocatable.unwrap().value, pool.cpus.capacity.unwrap().value);
     let without = hw - 1000 * u64::from(hardware.cores);
-    assert!(max <= without, "{max} of {hw} counts what takes no pods");
-    let said = world
+    assert!(max <= without, "allocatable {max} of {hw} includes the cordoned node");
+    let reported = world
         .problems
         .iter()
         .find(|it| it.subject == server.as_str());
-    assert_eq!(said, None);
+    assert_eq!(reported, None);
     site.rack.cluster("web", |cluster| {
         cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
     });
     tokio::time::sleep(std::time::Duration::from_mins(1)).await;
-    let world = World::of(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
     let row = world.server(&server).unwrap();
-    assert_eq!(row.state, "not cordoned", "somebody lifted the cordon");
+    assert_eq!(row.condition, "not cordoned", "somebody lifted the cordon");
     site.rack.cluster("web", |cluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
         node.cordoned = Some(run.to_string());
@@ -239,36 +238,36 @@ async fn a_worker_in_maintenance_is_empty_and_stays_a_member_until_it_is_returne
     tokio::time::sleep(std::time::Duration::from_mins(1)).await;
 
     let grown = site.plan(&resize("web", "+4")).await.unwrap();
-    let said = grown.effects.notes.join(" ");
-    assert!(said.contains("it is left alone"), "{said}");
-    let refused = site.plan(&request).await.unwrap_err().to_string();
-    assert!(refused.contains("in maintenance already"), "{refused}");
+    let reported = grown.summary.notes.join(" ");
+    assert!(reported.contains("it is left alone"), "{reported}");
+    let error = site.plan(&request).await.unwrap_err().to_string();
+    assert!(error.contains("in maintenance already"), "{error}");
     let prolonged = maintain(&site, &server, 600).await;
-    assert!(matches!(prolonged, Answer::Done(_)), "{prolonged:?}");
-    let end = What::Say(Say::EndMaintenance(server.clone()));
-    self::refused(&site.ask(end).await, "is cordoned");
-    assert_eq!(site.snapshot().fleet.maintained[&server].run, Some(run));
+    assert!(matches!(prolonged, CommandResult::Done(_)), "{prolonged:?}");
+    let end = CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server.clone()));
+    self::assert_rejected(&site.submit(end).await, "is cordoned");
+    assert_eq!(site.snapshot().fleet.maintenance_windows[&server].run, Some(run));
 
-    done(&site, &giving_back(&server), "back").await;
-    is_back(&site, &server, "returned");
+    run_to_success(&site, &return_request(&server), "back").await;
+    assert_in_service(&site, &server, "returned");
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_time_is_over_nothing_happens_but_that_it_is_a_problem() {
-    let site = Site::new(18, 3);
+async fn overdue_worker_maintenance_only_raises_a_problem() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (server, request) = setting_aside(&site);
-    let run = done(&site, &request, "to it").await;
+    let (server, request) = maintenance_request(&site);
+    let run = run_to_success(&site, &request, "maintain").await;
     maintain(&site, &server, 10).await;
     tokio::time::sleep(std::time::Duration::from_mins(20)).await;
-    is_aside(&site, &server, run, "over");
-    let world = World::of(site.snapshot(), site.rack.clock.now());
-    let of_it = world
+    assert_in_maintenance(&site, &server, run, "over");
+    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let for_server = world
         .problems
         .iter()
         .find(|it| it.subject == server.as_str());
-    let todo = &of_it.unwrap().todo;
+    let todo = &for_server.unwrap().hint;
     assert!(
         todo.contains(&format!("`pooldeck server return {server}`")),
         "{todo}"
@@ -277,122 +276,121 @@ async fn when_the_time_is_over_nothing_happens_but_that_it_is_a_problem() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cordon_of_somebody_else_is_neither_lifted_nor_believed_to_be_a_return() {
-    let site = Site::new(18, 3);
+async fn return_fails_on_foreign_cordon() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (server, request) = setting_aside(&site);
-    done(&site, &request, "to it").await;
-    let theirs = |cluster: &mut Cluster| {
+    let (server, request) = maintenance_request(&site);
+    run_to_success(&site, &request, "maintain").await;
+    let foreign_cordon = |cluster: &mut SimCluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
         node.cordoned = Some("somebody".to_owned());
     };
-    site.rack.cluster("web", theirs).unwrap();
-    let run = site.start(giving_back(&server)).await;
-    let outcome = site.ended(run).await;
+    site.rack.cluster("web", foreign_cordon).unwrap();
+    let run = site.start(return_request(&server)).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
-    assert_eq!(node(&site, &server).0.as_deref(), Some("somebody"));
-    assert!(site.snapshot().fleet.maintained.contains_key(&server));
+    assert_eq!(node_state(&site, &server).0.as_deref(), Some("somebody"));
+    assert!(site.snapshot().fleet.maintenance_windows.contains_key(&server));
     captain.abort();
 }
 
-/// Waits until pods are being moved.
-async fn drains(site: &Site, run: RunId) {
-    site.until("draining", |snapshot| {
+async fn wait_for_drain(site: &TestSite, run: RunId) {
+    site.wait_until("draining", |snapshot| {
         let mut steps = snapshot.runs.get(&run)?.progress();
-        let begun = |it: &State| matches!(it, State::Running | State::Retrying { .. });
+        let is_active = |it: &StepState| matches!(it, StepState::Running | StepState::Retrying { .. });
         steps
-            .any(|(step, it)| step.action == Action::Drain && begun(&it.state))
+            .any(|(step, it)| step.action == Action::Drain && is_active(&it.state))
             .then_some(())
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancelled_or_blocked_maintenance_lets_the_server_take_pods_again() {
+async fn cancelled_or_blocked_maintenance_uncordons() {
     for cancelled in [true, false] {
-        let site = Site::new(18, 3);
+        let site = TestSite::new(18, 3);
         let captain = site.captain();
         site.rack
             .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
-        let (server, request) = setting_aside(&site);
+        let (server, request) = maintenance_request(&site);
         let run = site.start(request).await;
         if cancelled {
-            drains(&site, run).await;
-            assert!(matches!(site.ask(What::Cancel(run)).await, Answer::Run(_)));
-            assert_eq!(site.ended(run).await, Outcome::Cancelled);
+            wait_for_drain(&site, run).await;
+            assert!(matches!(site.submit(CommandKind::Cancel(run)).await, CommandResult::Run(_)));
+            assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
         } else {
-            let outcome = site.ended(run).await;
+            let outcome = site.wait_for_outcome(run).await;
             assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
         }
-        is_back(&site, &server, &story(&site.run(run)));
+        assert_in_service(&site, &server, &describe_run(&site.run(run)));
         captain.abort();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_sets_one_worker_aside_at_a_time_and_never_its_control_plane() {
-    let site = Site::new(18, 3);
+async fn maintenance_rejects_second_worker_and_sole_control_plane() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (server, request) = setting_aside(&site);
-    done(&site, &request, "the first").await;
+    let (server, request) = maintenance_request(&site);
+    run_to_success(&site, &request, "the first").await;
     let pool = site.pool("web").unwrap();
     let other = |role: Role| {
         let mut all = pool.with_role(role).map(|(name, _)| name);
-        let Request::Maintain(wish) = request.clone() else {
+        let Request::Maintain(params) = request.clone() else {
             unreachable!()
         };
         let server = all.find(|it| **it != server).unwrap().clone();
-        Request::Maintain(Maintain { server, ..wish })
+        Request::Maintain(Maintain { server, ..params })
     };
-    let why = site.plan(&other(Role::Worker)).await.unwrap_err();
-    assert!(why.to_string().contains("one at a time"), "{why}");
-    let why = site.plan(&other(Role::ControlPlane)).await.unwrap_err();
-    assert!(why.to_string().contains("only control plane"), "{why}");
+    let reason = site.plan(&other(Role::Worker)).await.unwrap_err();
+    assert!(reason.to_string().contains("one at a time"), "{reason}");
+    let reason = site.plan(&other(Role::ControlPlane)).await.unwrap_err();
+    assert!(reason.to_string().contains("only control plane"), "{reason}");
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn killed_at_any_commit_the_next_captain_brings_it_to_the_same_end_and_back() {
-    let undisturbed = Site::new(18, 3);
-    let captain = undisturbed.captain();
-    let (server, request) = setting_aside(&undisturbed);
-    done(&undisturbed, &request, "undisturbed").await;
-    done(&undisturbed, &giving_back(&server), "undisturbed").await;
-    let commits = undisturbed.store.commits.load(Ordering::SeqCst);
+async fn maintain_and_return_survive_crash_at_any_commit() {
+    let baseline = TestSite::new(18, 3);
+    let captain = baseline.captain();
+    let (server, request) = maintenance_request(&baseline);
+    run_to_success(&baseline, &request, "undisturbed").await;
+    run_to_success(&baseline, &return_request(&server), "undisturbed").await;
+    let commits = baseline.store.commits.load(Ordering::SeqCst);
     captain.abort();
     for at in 0..commits {
         for written in [false, true] {
-            let place = format!("killed at commit {at} of {commits} (written: {written})");
-            let site = Site::new(18, 3);
-            *site.store.dies.lock().unwrap() = Some((at, written));
-            let captains = site.captains();
-            let run = done(&site, &request, &place).await;
-            is_aside(&site, &server, run, &place);
-            done(&site, &giving_back(&server), &place).await;
-            is_back(&site, &server, &place);
+            let context = format!("killed at commit {at} of {commits} (written: {written})");
+            let site = TestSite::new(18, 3);
+            *site.store.crash_at.lock().unwrap() = Some((at, written));
+            let captains = site.restarting_captain();
+            let run = run_to_success(&site, &request, &context).await;
+            assert_in_maintenance(&site, &server, run, &context);
+            run_to_success(&site, &return_request(&server), &context).await;
+            assert_in_service(&site, &server, &context);
             captains.abort();
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn killed_at_any_commit_a_cancelled_maintenance_still_lets_the_server_take_pods_again() {
-    // As many commits as a cancelled one has, and some more.
+async fn cancelled_maintenance_uncordons_after_crash_at_any_commit() {
+    // Slightly more commits than a cancelled run makes.
     for at in 0..18 {
-        let site = Site::new(18, 3);
+        let site = TestSite::new(18, 3);
         let pods = (10, Bytes(1 << 20));
         site.rack.deploy("web", "db/hold", 12, Some(12), pods);
         let written = at % 2 == 0;
-        *site.store.dies.lock().unwrap() = Some((at, written));
-        let captains = site.captains();
-        let place = format!("killed at commit {at} (written: {written})");
-        let (server, request) = setting_aside(&site);
+        *site.store.crash_at.lock().unwrap() = Some((at, written));
+        let captains = site.restarting_captain();
+        let context = format!("killed at commit {at} (written: {written})");
+        let (server, request) = maintenance_request(&site);
         let run = site.start(request).await;
-        drains(&site, run).await;
-        let said = site.ask(What::Cancel(run)).await;
-        assert!(matches!(said, Answer::Run(_)), "{place}: {said:?}");
-        assert_eq!(site.ended(run).await, Outcome::Cancelled, "{place}");
-        is_back(&site, &server, &place);
+        wait_for_drain(&site, run).await;
+        let reported = site.submit(CommandKind::Cancel(run)).await;
+        assert!(matches!(reported, CommandResult::Run(_)), "{context}: {reported:?}");
+        assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled, "{context}");
+        assert_in_service(&site, &server, &context);
         captains.abort();
     }
 }

@@ -1,38 +1,36 @@
-//! Somebody else's hand: a server that is withdrawn in the inventory, a claim that was edited, a node that was replaced.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use pooldeck::{
-    fleet::{Role, RunId, Server, ServerName, TroubleKind, Verb},
+    fleet::{Role, RunId, Server, ServerName, ConnectErrorKind, ScriptVerb},
     plan::Action,
-    run::{Outcome, State},
-    sim::{Lie, cluster::Pod},
+    run::{Outcome, StepState},
+    sim::{ScriptFault, cluster::SimPod},
     store::{
         Commit, Store,
-        record::{Answer, What, key},
+        record::{CommandResult, CommandKind, key},
     },
 };
 use tokio::time::timeout;
 
 use crate::{
-    gate::looking_at_a_drain,
-    site::{Site, create, newcomer, resize, story},
+    gate::start_slow_drain_check,
+    site::{TestSite, create, joining_server, resize, describe_run},
 };
 
-/// A worker comes to `batch`; all but its join is done, and the first look at that lasts.
-async fn before_a_join(site: &Site) -> (RunId, ServerName) {
+/// Starts adding a worker to `batch` and returns while the join's first check is in progress.
+async fn start_slow_join_check(site: &TestSite) -> (RunId, ServerName) {
     let run = site.start(resize("batch", "+4")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
+    let server = joining_server(&site.run(run), Role::Worker);
     site.rack
-        .spoil(&server, "join", Verb::Check, Lie::Takes(30), 1);
-    site.reaches(run, Action::Network, &server, &State::Proved)
+        .inject_fault(&server, "join", ScriptVerb::Check, ScriptFault::Slow(30), 1);
+    site.wait_for_step(run, Action::Network, &server, &StepState::Verified)
         .await;
     (run, server)
 }
 
-/// The inventory says so from now on.
-pub fn list(site: &Site, edit: impl FnOnce(&mut BTreeMap<ServerName, Server>)) {
-    let mut listed = site.snapshot().listed;
+pub fn edit_inventory(site: &TestSite, edit: impl FnOnce(&mut BTreeMap<ServerName, Server>)) {
+    let mut listed = site.snapshot().inventory;
     edit(&mut listed.servers);
     let listed = serde_json::to_string(&listed).unwrap();
     let mut commit = Commit::default();
@@ -42,7 +40,7 @@ pub fn list(site: &Site, edit: impl FnOnce(&mut BTreeMap<ServerName, Server>)) {
     site.store.commit(&commit).unwrap();
 }
 
-fn claim_epoch(site: &Site, server: &ServerName, epoch: u64) {
+fn set_claim_epoch(site: &TestSite, server: &ServerName, epoch: u64) {
     site.rack.with(|world| {
         let machine = world.machines.get_mut(server).unwrap();
         machine.disk.claim.as_mut().unwrap().epoch = epoch;
@@ -50,84 +48,84 @@ fn claim_epoch(site: &Site, server: &ServerName, epoch: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_is_withdrawn_waits_until_it_is_offered_again() {
-    let site = Site::new(18, 3);
+async fn disabled_joining_server_waits_until_enabled() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = before_a_join(&site).await;
-    list(&site, |all| all.get_mut(&server).unwrap().offered = false);
-    let why = site.held(run, &server).await;
+    let (run, server) = start_slow_join_check(&site).await;
+    edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = false);
+    let reason = site.wait_until_awaiting_operator(run, &server).await;
     assert!(
-        why.starts_with("it was withdrawn in the inventory"),
-        "{why}"
+        reason.starts_with("it was withdrawn in the inventory"),
+        "{reason}"
     );
     let done = site.rack.applied(&server);
     tokio::time::sleep(Duration::from_hours(1)).await;
     assert_eq!(site.rack.applied(&server), done);
-    let refused = site.ask(What::Resume(run)).await;
+    let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, Answer::Refused(why) if why.contains("is not offered any more")),
+        matches!(&refused, CommandResult::Rejected(reason) if reason.contains("is not offered any more")),
         "{refused:?}"
     );
-    list(&site, |all| all.get_mut(&server).unwrap().offered = true);
-    site.ask(What::Resume(run)).await;
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = true);
+    site.submit(CommandKind::Resume(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     captain.abort();
 }
 
-/// How a run ends whose newcomer refuses the next captain's fence so many times.
-async fn refused(site: &Site, times: u32) -> (Outcome, String) {
+/// Restarts the controller mid-run and fails its fence on the joining server `times` times.
+async fn run_with_failing_fence(site: &TestSite, times: u32) -> (Outcome, String) {
     let captain = site.captain();
-    let (run, server) = before_a_join(site).await;
+    let (run, server) = start_slow_join_check(site).await;
     captain.abort();
     site.rack
-        .spoil(&server, "fence", Verb::Apply, Lie::Fails(1), times);
+        .inject_fault(&server, "fence", ScriptVerb::Apply, ScriptFault::Fails(1), times);
     let captain = site.captain();
-    let ended = timeout(Duration::from_hours(1), site.ended(run)).await;
+    let ended = timeout(Duration::from_hours(1), site.wait_for_outcome(run)).await;
     captain.abort();
-    (ended.unwrap(), story(&site.run(run)))
+    (ended.unwrap(), describe_run(&site.run(run)))
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_can_hear_of_no_captain_is_waited_for_and_not_for_ever() {
-    let site = Site::new(18, 3);
-    let (outcome, story) = refused(&site, 20).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{story}");
-    site.judge();
-    let site = Site::new(18, 3);
-    let (outcome, story) = refused(&site, u32::MAX).await;
-    assert_ne!(outcome, Outcome::Succeeded, "{story}");
-    assert!(story.contains("could not hear of this captain"), "{story}");
+async fn failing_fence_is_retried_until_timeout() {
+    let site = TestSite::new(18, 3);
+    let (outcome, details) = run_with_failing_fence(&site, 20).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{details}");
+    site.assert_consistent();
+    let site = TestSite::new(18, 3);
+    let (outcome, details) = run_with_failing_fence(&site, u32::MAX).await;
+    assert_ne!(outcome, Outcome::Succeeded, "{details}");
+    assert!(details.contains("could not hear of this captain"), "{details}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edited_claim_holds_its_own_server_and_ends_no_captain() {
-    let site = Site::new(18, 3);
+async fn edited_claim_blocks_only_its_server() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = before_a_join(&site).await;
+    let (run, server) = start_slow_join_check(&site).await;
     let epoch = site.rack.claim(&server).unwrap().epoch;
-    claim_epoch(&site, &server, 999_999);
-    let why = site.held(run, &server).await;
-    assert!(why.contains("its claim was edited"), "{why}");
+    set_claim_epoch(&site, &server, 999_999);
+    let reason = site.wait_until_awaiting_operator(run, &server).await;
+    assert!(reason.contains("its claim was edited"), "{reason}");
     let other = site.start(create("fast", 4, 4)).await;
-    assert_eq!(site.ended(other).await, Outcome::Succeeded);
+    assert_eq!(site.wait_for_outcome(other).await, Outcome::Succeeded);
     assert!(!captain.is_finished());
-    claim_epoch(&site, &server, epoch);
-    site.ask(What::Resume(run)).await;
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    set_claim_epoch(&site, &server, epoch);
+    site.submit(CommandKind::Resume(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_another_machine_by_now_is_not_drained() {
-    let site = Site::new(18, 3);
+async fn node_with_different_machine_id_is_not_drained() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, leaves) = looking_at_a_drain(&site).await;
-    let pods = |site: &Site| {
-        let on = |pod: &&Pod| pod.node.as_deref() == Some(leaves.as_str());
+    let (run, leaving) = start_slow_drain_check(&site).await;
+    let pods = |site: &TestSite| {
+        let on = |pod: &&SimPod| pod.node.as_deref() == Some(leaving.as_str());
         site.rack
             .cluster("web", |cluster| cluster.pods.iter().filter(on).count())
             .unwrap()
@@ -135,76 +133,77 @@ async fn a_node_that_is_another_machine_by_now_is_not_drained() {
     let before = pods(&site);
     assert!(before > 0);
     site.rack.cluster("web", |cluster| {
-        cluster.nodes.get_mut(leaves.as_str()).unwrap().machine = "f".repeat(32);
+        cluster.nodes.get_mut(leaving.as_str()).unwrap().machine = "f".repeat(32);
     });
-    site.ended(run).await;
-    let failed = site.run(run).put_back;
-    let why = failed.get(&leaves).unwrap();
-    assert!(why.contains("is another machine"), "{why}");
+    site.wait_for_outcome(run).await;
+    let failed = site.run(run).reverted;
+    let reason = failed.get(&leaving).unwrap();
+    assert!(reason.contains("is another machine"), "{reason}");
     assert_eq!(pods(&site), before);
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_left_the_inventory_is_not_gone_on_with_either() {
-    let site = Site::new(18, 3);
+async fn joining_server_removed_from_inventory_waits() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = before_a_join(&site).await;
+    let (run, server) = start_slow_join_check(&site).await;
     let mut line = None;
-    list(&site, |all| line = all.remove(&server));
-    site.held(run, &server).await;
+    edit_inventory(&site, |all| line = all.remove(&server));
+    site.wait_until_awaiting_operator(run, &server).await;
     let done = site.rack.applied(&server);
-    let refused = site.ask(What::Resume(run)).await;
+    let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, Answer::Refused(why) if why.contains("is not offered any more")),
+        matches!(&refused, CommandResult::Rejected(reason) if reason.contains("is not offered any more")),
         "{refused:?}"
     );
     tokio::time::sleep(Duration::from_mins(10)).await;
     assert_eq!(site.rack.applied(&server), done);
-    list(&site, |all| drop(all.insert(server.clone(), line.unwrap())));
-    site.ask(What::Resume(run)).await;
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
+    edit_inventory(&site, |all| drop(all.insert(server.clone(), line.unwrap())));
+    site.submit(CommandKind::Resume(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_with_a_server_that_refuses_us_for_good_can_be_cancelled_and_it_owes() {
-    let site = Site::new(18, 3);
+async fn cancel_leaves_inaccessible_server_pending_cleanup() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = before_a_join(&site).await;
+    let (run, server) = start_slow_join_check(&site).await;
     site.rack
-        .trouble(&server, Some(TroubleKind::Authentication));
-    site.until("parked", |snapshot| {
-        let parked = &snapshot.runs[&run].parked;
+        .set_connect_error(&server, Some(ConnectErrorKind::Authentication));
+    site.wait_until("server waiting", |snapshot| {
+        let parked = &snapshot.runs[&run].waiting;
         parked.contains_key(&server).then_some(())
     })
     .await;
-    site.ask(What::Cancel(run)).await;
-    let outcome = site.ended(run).await;
+    site.submit(CommandKind::Cancel(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
     assert!(
         matches!(outcome, Outcome::Stuck(_) | Outcome::Cancelled),
         "{outcome:?}"
     );
-    assert!(site.snapshot().fleet.debts.contains_key(&server));
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&server));
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_loses_power_right_after_its_join_is_not_given_up_for_what_is_still_coming_up()
+async fn power_loss_after_join_does_not_fail_the_join()
  {
-    let site = Site::new(18, 3);
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
-    let server = newcomer(&site.run(run), Role::Worker);
-    // Not joined; looked at for a minute, in which the power goes; booted, and its kubelet does not run yet.
-    for lie in [Lie::Fails(1), Lie::Takes(60), Lie::Fails(1)] {
-        site.rack.spoil(&server, "join", Verb::Check, lie, 1);
+    let server = joining_server(&site.run(run), Role::Worker);
+    // Three checks: not joined yet; a slow one during which power is lost; kubelet not yet running
+    // after boot.
+    for fault in [ScriptFault::Fails(1), ScriptFault::Slow(60), ScriptFault::Fails(1)] {
+        site.rack.inject_fault(&server, "join", ScriptVerb::Check, fault, 1);
     }
     let steps = site.run(run).plan().steps.clone();
     let join = steps.iter().find(|step| step.action == Action::Join);
     let line = format!("{} {} apply", run.0, join.unwrap().id.0);
-    site.until("joined", |_| {
+    site.wait_until("joined", |_| {
         site.rack.applied(&server).contains(&line).then_some(())
     })
     .await;
@@ -212,10 +211,10 @@ async fn a_server_that_loses_power_right_after_its_join_is_not_given_up_for_what
     site.rack.power_off(&server);
     tokio::time::sleep(Duration::from_secs(5)).await;
     site.rack.power_on(&server);
-    site.held(run, &server).await;
-    site.ask(What::Resume(run)).await;
-    let outcome = site.ended(run).await;
-    assert_eq!(outcome, Outcome::Succeeded, "{}", story(&site.run(run)));
-    site.judge();
+    site.wait_until_awaiting_operator(run, &server).await;
+    site.submit(CommandKind::Resume(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&site.run(run)));
+    site.assert_consistent();
     captain.abort();
 }

@@ -1,55 +1,54 @@
-//! What the captain leaves to people at the end of a history: they take the ways out that its hints name.
 
 use pooldeck::{
     fleet::{PoolName, Role, ServerName},
     plan::{Clean, Destroy, Request},
-    store::{note::Say, record::What, snapshot::Snapshot},
+    store::{note::MetadataUpdate, record::CommandKind, snapshot::Snapshot},
 };
 
-use crate::{history::Stage, wishes::confirm};
+use crate::{history::Simulation, wishes::confirm};
 
-/// Ends pools whose control plane never comes back, and cleans every server that is there and owes.
-pub async fn payers(stage: &Stage) {
-    for pool in stage.site.store.with(|it| headless(stage, it)) {
+/// Does what the controller leaves to an operator: destroys pools that lost every control plane and
+/// cleans reachable servers pending cleanup.
+pub async fn finish_cleanup(sim: &Simulation) {
+    for pool in sim.site.store.with(|it| pools_without_control_plane(sim, it)) {
         let without_drain = true;
         confirm(
-            stage,
+            sim,
             &Request::Destroy(Destroy {
                 pool,
                 without_drain,
             }),
         )
         .await;
-        stage.settled().await;
+        sim.wait_until_idle().await;
     }
-    let debts = |it: &Snapshot| -> Vec<ServerName> { it.fleet.debts.keys().cloned().collect() };
-    for server in stage.site.store.with(debts) {
-        if stage.lost.lock().unwrap().contains(&server) || stage.odd[&server].0 {
+    let pending = |it: &Snapshot| -> Vec<ServerName> { it.fleet.pending_cleanups.keys().cloned().collect() };
+    for server in sim.site.store.with(pending) {
+        if sim.lost.lock().unwrap().contains(&server) || sim.initial[&server].0 {
             continue;
         }
-        // Whoever works on it is done: until then nobody cleans it.
-        if stage
+        // A server in maintenance cannot be cleaned.
+        if sim
             .site
             .store
-            .with(|it| it.fleet.maintained.contains_key(&server))
+            .with(|it| it.fleet.maintenance_windows.contains_key(&server))
         {
-            let say = Say::EndMaintenance(server.clone());
-            stage.ask(What::Say(say)).await;
+            let update = MetadataUpdate::EndMaintenance(server.clone());
+            sim.submit(CommandKind::UpdateMetadata(update)).await;
         }
-        // Whoever has put a login right says so: by itself such a server is looked at every three minutes.
-        stage.ask(What::Check(vec![server.clone()])).await;
-        confirm(stage, &Request::Clean(Clean { server })).await;
-        stage.settled().await;
+        // Request a probe: after a login failure the server is probed only every three minutes.
+        sim.submit(CommandKind::Check(vec![server.clone()])).await;
+        confirm(sim, &Request::Clean(Clean { server })).await;
+        sim.wait_until_idle().await;
     }
 }
 
-/// Pools without a control plane that could ever answer.
-fn headless(stage: &Stage, it: &Snapshot) -> Vec<PoolName> {
-    let lost = stage.lost.lock().unwrap();
+fn pools_without_control_plane(sim: &Simulation, it: &Snapshot) -> Vec<PoolName> {
+    let lost = sim.lost.lock().unwrap();
     let pools = it.fleet.pools.values();
     let gone = pools.filter(|pool| {
-        let mut heads = pool.with_role(Role::ControlPlane);
-        heads.all(|(name, _)| lost.contains(name))
+        let mut control_planes = pool.with_role(Role::ControlPlane);
+        control_planes.all(|(name, _)| lost.contains(name))
     });
     gone.map(|pool| pool.name.clone()).collect()
 }

@@ -1,25 +1,24 @@
-//! What a passed simulation proves, in numbers: one line, and for machines every kind of fault and every rule by name.
+//! Coverage statistics of seeded simulations.
 
 use std::{collections::BTreeMap, fs::OpenOptions, io::Write as _};
 
-use crate::laws::Law;
+use crate::laws::Invariant;
 
-/// What happened in histories, counted.
+/// Counts of what one or more simulations exercised.
 #[derive(Default)]
-pub struct Tally {
+pub struct SimulationStats {
     pub seeds: u64,
     pub runs: u64,
     pub requests: u64,
     pub commits: u64,
     pub commands: u64,
     pub faults: BTreeMap<String, u64>,
-    pub wishes: BTreeMap<&'static str, u64>,
+    pub request_kinds: BTreeMap<&'static str, u64>,
     pub outcomes: BTreeMap<&'static str, u64>,
-    pub laws: BTreeMap<Law, u64>,
+    pub invariants: BTreeMap<Invariant, u64>,
 }
 
-impl Tally {
-    /// Adds what others counted.
+impl SimulationStats {
     pub fn add(&mut self, other: Self) {
         self.seeds += other.seeds;
         self.runs += other.runs;
@@ -27,30 +26,28 @@ impl Tally {
         self.commits += other.commits;
         self.commands += other.commands;
         sum(&mut self.faults, other.faults);
-        sum(&mut self.wishes, other.wishes);
+        sum(&mut self.request_kinds, other.request_kinds);
         sum(&mut self.outcomes, other.outcomes);
-        sum(&mut self.laws, other.laws);
+        sum(&mut self.invariants, other.invariants);
     }
 
-    /// A fault happened.
-    pub fn fault(&mut self, kind: &str) {
+    pub fn record_fault(&mut self, kind: &str) {
         *self.faults.entry(kind.to_owned()).or_default() += 1;
     }
 
-    /// The numbers in one line.
-    pub fn line(&self, violations: usize) -> String {
-        let kind = |begin: &str| -> u64 {
+    pub fn summary(&self, violations: usize) -> String {
+        let kind = |prefix: &str| -> u64 {
             let all = self.faults.iter();
-            all.filter(|(kind, _)| kind.starts_with(begin))
+            all.filter(|(kind, _)| kind.starts_with(prefix))
                 .map(|(_, count)| count)
                 .sum()
         };
         format!(
-            "proof: seeds={} faults={} kills={} zombies={} cuts={} reboots={} power={} lies={} requests={} runs={} commits={} commands={} laws={} looks={} violations={violations}",
+            "seeds={} faults={} kills={} suspends={} cuts={} reboots={} power={} script_faults={} requests={} runs={} commits={} commands={} invariants={} evaluations={} violations={violations}",
             self.seeds,
             kind(""),
             kind("kill"),
-            kind("zombie"),
+            kind("suspend"),
             kind("cut"),
             kind("reboot"),
             kind("power"),
@@ -59,20 +56,20 @@ impl Tally {
             self.runs,
             self.commits,
             self.commands,
-            self.laws.len(),
-            self.laws.values().sum::<u64>(),
+            self.invariants.len(),
+            self.invariants.values().sum::<u64>(),
         )
     }
 
-    /// The same with every kind by name, as one more line of the file that `POOLDECK_PROOF` names.
-    pub fn keep(&self, violations: usize) {
+    /// Appends the full breakdown as JSON to the file named by `POOLDECK_PROOF`, if set.
+    pub fn write_report(&self, violations: usize) {
         let Some(file) = std::env::var_os("POOLDECK_PROOF") else {
             return;
         };
-        let laws: BTreeMap<String, u64> = self
-            .laws
+        let invariants: BTreeMap<String, u64> = self
+            .invariants
             .iter()
-            .map(|(law, count)| (format!("{law:?}"), *count))
+            .map(|(invariant, count)| (format!("{invariant:?}"), *count))
             .collect();
         let json = serde_json::json!({
             "proof": "seeds",
@@ -82,9 +79,9 @@ impl Tally {
             "commits": self.commits,
             "commands": self.commands,
             "faults": self.faults,
-            "wishes": self.wishes,
+            "request_kinds": self.request_kinds,
             "outcomes": self.outcomes,
-            "laws": laws,
+            "invariants": invariants,
             "violations": violations,
         });
         let mut file = OpenOptions::new().append(true).create(true).open(file);

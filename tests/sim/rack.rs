@@ -1,13 +1,13 @@
-//! Servers in memory behave as real ones where the captain can tell the difference.
+//! Tests of the simulator itself: its servers must behave like real ones.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 use pooldeck::{
-    fleet::{Bytes, Capacity, MachineId, Script, Server, ServerName, TroubleKind, Verb},
+    fleet::{Bytes, Capacity, MachineId, Script, Server, ServerName, ConnectErrorKind, ScriptVerb},
     sim::{
-        Clock, Cut, Lie, Rack,
-        machine::{Hardware, Machine},
+        Clock, Disconnect, ScriptFault, Simulator,
+        machine::{SimHardware, SimHost},
     },
     ssh::{Transport, UnitName, UnitState},
 };
@@ -25,12 +25,12 @@ fn server(text: &str) -> Server {
     .unwrap()
 }
 
-fn rack_with(names: &[&str]) -> Rack {
+fn rack_with(names: &[&str]) -> Simulator {
     let start: Timestamp = "2026-01-05T09:00:00Z".parse().unwrap();
-    let rack = Rack::new(Clock::starting(start, 1), 7);
+    let rack = Simulator::new(Clock::starting(start, 1), 7);
     for (n, text) in names.iter().enumerate() {
         let number = u8::try_from(n + 1).unwrap();
-        let hardware = Hardware {
+        let hardware = SimHardware {
             name: name(text),
             capacity: Capacity::new(4, Bytes::gib(8)),
             sockets: 1,
@@ -41,13 +41,13 @@ fn rack_with(names: &[&str]) -> Rack {
             seed: n as u64,
         };
         let boot = rack.with(|world| pooldeck::fleet::BootId(world.prng.uuid()));
-        rack.add(Machine::new(hardware, boot, start));
+        rack.add(SimHost::new(hardware, boot, start));
     }
     rack
 }
 
 fn claim(epoch: u64, fleet: &str) -> Script {
-    Script::new("claim", Verb::Apply)
+    Script::new("claim", ScriptVerb::Apply)
         .with("POOLDECK_FLEET", &fleet)
         .with("POOLDECK_EPOCH", &epoch)
         .with("POOLDECK_HOLDER", &"ops1 on jump1")
@@ -64,7 +64,7 @@ fn unit(text: &str) -> UnitName {
     UnitName(text.to_owned())
 }
 
-async fn done(rack: &Rack, server: &Server, unit: &UnitName) -> (i32, Vec<String>) {
+async fn wait_for_unit(rack: &Simulator, server: &Server, unit: &UnitName) -> (i32, Vec<String>) {
     let mut lines = Vec::new();
     let state = rack
         .follow(server, unit, 0, &mut |line| lines.push(line))
@@ -77,36 +77,36 @@ async fn done(rack: &Rack, server: &Server, unit: &UnitName) -> (i32, Vec<String
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_unit_outlives_its_connection_and_is_started_once() {
-    let (rack, s01, one) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.cut(0, Cut::During);
-    let lost = rack.start(&s01, &one, &claim(1, "aaaa")).await.unwrap_err();
-    assert_eq!(lost.kind, TroubleKind::Disconnected);
-    rack.start(&s01, &one, &claim(1, "aaaa")).await.unwrap();
-    let (code, lines) = done(&rack, &s01, &one).await;
+async fn unit_survives_disconnect_and_starts_once() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.disconnect(0, Disconnect::During);
+    let lost = rack.start(&s01, &unit_name, &claim(1, "aaaa")).await.unwrap_err();
+    assert_eq!(lost.kind, ConnectErrorKind::Disconnected);
+    rack.start(&s01, &unit_name, &claim(1, "aaaa")).await.unwrap();
+    let (code, lines) = wait_for_unit(&rack, &s01, &unit_name).await;
     assert_eq!((code, lines), (0, vec!["claimed for pool web".to_owned()]));
     assert_eq!(rack.applied(&s01.name), ["1 0 apply"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_is_cut_before_a_command_leaves_no_trace() {
-    let (rack, s01, one) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.cut(0, Cut::Before);
-    rack.start(&s01, &one, &claim(1, "aaaa")).await.unwrap_err();
-    let state = rack.follow(&s01, &one, 0, &mut |_| ()).await.unwrap();
+async fn disconnect_before_command_leaves_no_unit() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.disconnect(0, Disconnect::Before);
+    rack.start(&s01, &unit_name, &claim(1, "aaaa")).await.unwrap_err();
+    let state = rack.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
     assert_eq!(state, UnitState::Absent);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reboot_takes_units_away_and_leaves_what_stands_on_the_disk() {
-    let (rack, s01, one) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.start(&s01, &one, &claim(1, "aaaa")).await.unwrap();
-    done(&rack, &s01, &one).await;
+async fn reboot_clears_units_and_keeps_disk() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.start(&s01, &unit_name, &claim(1, "aaaa")).await.unwrap();
+    wait_for_unit(&rack, &s01, &unit_name).await;
     rack.reboot(&s01.name);
-    let off = rack.follow(&s01, &one, 0, &mut |_| ()).await.unwrap_err();
-    assert_eq!(off.kind, TroubleKind::Unreachable);
+    let off = rack.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap_err();
+    assert_eq!(off.kind, ConnectErrorKind::Unreachable);
     tokio::time::sleep(Duration::from_secs(9)).await;
-    let state = rack.follow(&s01, &one, 0, &mut |_| ()).await.unwrap();
+    let state = rack.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
     assert_eq!(state, UnitState::Absent);
     assert_eq!(
         rack.claim(&s01.name).map(|claim| claim.pool),
@@ -115,22 +115,22 @@ async fn a_reboot_takes_units_away_and_leaves_what_stands_on_the_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_foreign_fleet_and_an_older_captain_are_refused_by_name() {
+async fn foreign_fleet_and_stale_epoch_are_rejected() {
     let (rack, s01) = (rack_with(&["s01"]), server("s01"));
     let scripts = [claim(5, "aaaa"), claim(4, "aaaa"), claim(9, "bbbb")];
-    let mut ends = Vec::new();
+    let mut results = Vec::new();
     for (n, script) in scripts.iter().enumerate() {
         let unit = unit(&n.to_string());
         rack.start(&s01, &unit, script).await.unwrap();
-        ends.push(done(&rack, &s01, &unit).await);
+        results.push(wait_for_unit(&rack, &s01, &unit).await);
     }
-    assert_eq!(ends[0].0, 0);
-    assert_eq!(ends[1].0, 79);
-    assert!(ends[1].1[0].contains("newer captain (epoch 5)"), "{ends:?}");
-    assert_eq!(ends[2].0, 78);
+    assert_eq!(results[0].0, 0);
+    assert_eq!(results[1].0, 79);
+    assert!(results[1].1[0].contains("newer captain (epoch 5)"), "{results:?}");
+    assert_eq!(results[2].0, 78);
     assert!(
-        ends[2].1[0].contains("claimed by fleet aaaa, ops1 on jump1, 12:40"),
-        "{ends:?}"
+        results[2].1[0].contains("claimed by fleet aaaa, ops1 on jump1, 12:40"),
+        "{results:?}"
     );
     assert_eq!(
         rack.applied(&s01.name).len(),
@@ -140,18 +140,18 @@ async fn a_foreign_fleet_and_an_older_captain_are_refused_by_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_script_that_lies_is_found_out_by_its_check() {
-    let (rack, s01, one) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.spoil(&s01.name, "claim", Verb::Apply, Lie::SaysButDoesNot, 1);
-    rack.start(&s01, &one, &claim(1, "aaaa")).await.unwrap();
-    assert_eq!(done(&rack, &s01, &one).await.0, 0);
+async fn check_detects_false_success() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.inject_fault(&s01.name, "claim", ScriptVerb::Apply, ScriptFault::FalseSuccess, 1);
+    rack.start(&s01, &unit_name, &claim(1, "aaaa")).await.unwrap();
+    assert_eq!(wait_for_unit(&rack, &s01, &unit_name).await.0, 0);
     let mut check = claim(1, "aaaa");
-    check.verb = Verb::Check;
+    check.verb = ScriptVerb::Check;
     assert_eq!(rack.check(&s01, &check).await.unwrap().code, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_without_power_does_not_answer_until_it_has_booted() {
+async fn powered_off_server_is_unreachable_until_booted() {
     let (rack, s01) = (rack_with(&["s01"]), server("s01"));
     let boot = |text: &str| {
         text.lines()
@@ -162,7 +162,7 @@ async fn a_server_without_power_does_not_answer_until_it_has_booted() {
     rack.power_off(&s01.name);
     assert_eq!(
         rack.probe(&s01).await.unwrap_err().kind,
-        TroubleKind::Unreachable
+        ConnectErrorKind::Unreachable
     );
     rack.power_on(&s01.name);
     tokio::time::sleep(Duration::from_secs(9)).await;

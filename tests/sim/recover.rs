@@ -1,4 +1,4 @@
-//! The machine with the store is lost, at any commit of any run: what stands on the servers and in the clusters makes it again.
+//! Rebuilding the store from servers and clusters after losing it at any commit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,36 +7,35 @@ use std::{
 };
 
 use pooldeck::{
-    captain::{Source, recover::look},
-    fleet::{PoolName, ServerName, Standing, standing},
+    captain::{InventoryProvider, recover::collect_evidence},
+    fleet::{PoolName, ServerName, ServerState, server_state},
     plan::{Clean, Destroy, Request},
     run::{Outcome, Run},
     store::{
         Store,
-        record::{Answer, What},
-        recover::{Found, Recovery, holds_work, recover, write},
+        record::{CommandResult, CommandKind},
+        recover::{Evidence, Recovery, existing_state, rebuild, write},
     },
 };
 
 use crate::{
-    crash::{stride, without_one},
-    site::{Site, create, destroy, resize, story},
-    tell::tell,
+    crash::{stride, remove_worker},
+    site::{TestSite, create, destroy, resize, describe_run},
+    tell::append_report,
 };
 
-/// The room of these tests: small, so that many places can be tried.
-pub fn room(copies: bool) -> Site {
-    let site = Site::new(18, 3);
-    site.store.whole.store(copies, Ordering::SeqCst);
-    another_fleet_was_here(&site);
+pub fn recovery_site(backups: bool) -> TestSite {
+    let site = TestSite::new(18, 3);
+    site.store.full_backups.store(backups, Ordering::SeqCst);
+    add_foreign_step_logs(&site);
     site
 }
 
-/// It counted its runs from 1 as well, and what it did is no word of ours.
-fn another_fleet_was_here(site: &Site) {
+/// Adds step logs of another fleet with the same run numbers, which recovery must ignore.
+fn add_foreign_step_logs(site: &TestSite) {
     site.rack.with(|world| {
         let machines = world.machines.iter_mut();
-        for (_, machine) in machines.filter(|(name, _)| !site.store.never.contains(*name)) {
+        for (_, machine) in machines.filter(|(name, _)| !site.store.off_limits.contains(*name)) {
             let steps = (1..=4).flat_map(|run| (0..=40).map(move |step| (run, step)));
             let lines = steps.map(|(run, step)| format!("{run} {step} apply 0123456789abcdef"));
             machine.disk.applied.extend(lines);
@@ -44,23 +43,22 @@ fn another_fleet_was_here(site: &Site) {
     });
 }
 
-pub fn listed(site: &Site) -> BTreeMap<ServerName, pooldeck::fleet::Server> {
+pub fn inventory_of(site: &TestSite) -> BTreeMap<ServerName, pooldeck::fleet::Server> {
     match site.options().source {
-        Source::Fixed(listed) => listed,
-        Source::Folder(_) | Source::Edited(_) => unreachable!(),
+        InventoryProvider::Fixed(listed) => listed,
+        InventoryProvider::Path(_) | InventoryProvider::Dynamic(_) => unreachable!(),
     }
 }
 
-/// What a person says to a run that is held.
+/// What the operator does with a recovered open run.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Way {
-    On,
-    Back,
+pub enum Resolution {
+    Resume,
+    Cancel,
 }
 
-/// What every server and every cluster has counted; a look must not change it.
-fn counted(site: &Site) -> BTreeMap<ServerName, Vec<String>> {
-    let servers = listed(site).into_keys();
+fn step_logs(site: &TestSite) -> BTreeMap<ServerName, Vec<String>> {
+    let servers = inventory_of(site).into_keys();
     servers
         .map(|name| {
             let lines = site.rack.applied(&name);
@@ -69,10 +67,10 @@ fn counted(site: &Site) -> BTreeMap<ServerName, Vec<String>> {
         .collect()
 }
 
-/// Looks, twice, and writes nothing.
-pub async fn found(site: &Site) -> (Found, Recovery) {
-    let before = (counted(site), site.rack.claims());
-    // What the lost captain began may end while we look.
+/// Collects evidence twice and asserts that this is read-only and repeatable.
+pub async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
+    let before = (step_logs(site), site.rack.claims());
+    // Units started by the lost controller may finish during collection.
     let is_quiet = site.rack.with(|world| {
         let mut units = world
             .machines
@@ -81,246 +79,246 @@ pub async fn found(site: &Site) -> (Found, Recovery) {
         units.all(|unit| unit.result.is_some())
     });
     let clock = site.rack.clock;
-    let servers = listed(site);
+    let servers = inventory_of(site);
     let at = clock.now();
-    let found = look(&site.rack, &servers, None, || at).await.unwrap();
-    let made = recover(&found);
-    let again = recover(&look(&site.rack, &servers, None, || at).await.unwrap());
-    if is_quiet && made.working.is_empty() {
+    let evidence = collect_evidence(&site.rack, &servers, None, || at).await.unwrap();
+    let rebuilt = rebuild(&evidence);
+    let again = rebuild(&collect_evidence(&site.rack, &servers, None, || at).await.unwrap());
+    if is_quiet && rebuilt.busy.is_empty() {
         assert_eq!(
-            (counted(site), site.rack.claims()),
+            (step_logs(site), site.rack.claims()),
             before,
-            "a look writes nothing"
+            "collection must be read-only"
         );
-        assert_eq!(format!("{:?}", again.pools), format!("{:?}", made.pools));
-        assert_eq!(again.debts, made.debts);
-        assert_eq!(again.doubts, made.doubts);
+        assert_eq!(format!("{:?}", again.pools), format!("{:?}", rebuilt.pools));
+        assert_eq!(again.cleanups, rebuilt.cleanups);
+        assert_eq!(again.conflicts, rebuilt.conflicts);
     }
-    (found, made)
+    (evidence, rebuilt)
 }
 
-/// Makes the store again, in place of one that holds nothing.
-pub async fn recovered(site: &Site) -> Recovery {
-    assert_eq!(holds_work(&site.snapshot()), None);
-    let (found, made) = loop {
-        let (found, made) = found(site).await;
-        if made.working.is_empty() {
-            break (found, made);
+/// Rebuilds the store into the site's empty one.
+pub async fn recover_store(site: &TestSite) -> Recovery {
+    assert_eq!(existing_state(&site.snapshot()), None);
+    let (evidence, rebuilt) = loop {
+        let (evidence, rebuilt) = collect_and_rebuild(site).await;
+        if rebuilt.busy.is_empty() {
+            break (evidence, rebuilt);
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
     };
-    let aside = made.doubts.iter().filter_map(|it| it.about.parse().ok());
-    *site.store.aside.lock().unwrap() = aside.collect();
+    let unresolved = rebuilt.conflicts.iter().filter_map(|it| it.subject.parse().ok());
+    *site.store.unresolved.lock().unwrap() = unresolved.collect();
     let revision = site.store.revision().unwrap();
-    write(site.store.as_ref(), revision, &found, &made, "ops1@jump2").unwrap();
-    assert!(write(site.store.as_ref(), revision, &found, &made, "ops1@jump2").is_err());
-    made
+    write(site.store.as_ref(), revision, &evidence, &rebuilt, "ops1@jump2").unwrap();
+    assert!(write(site.store.as_ref(), revision, &evidence, &rebuilt, "ops1@jump2").is_err());
+    rebuilt
 }
 
-/// Lets the captain of the store that was made again finish: held runs go on, debts are paid, what is left to people they clean.
-pub async fn finished(site: &Site, way: Way, place: &str) {
-    let held: Vec<_> = site
+/// Finishes recovered runs and cleans every server that needs it.
+pub async fn finish_recovery(site: &TestSite, resolution: Resolution, context: &str) {
+    let open: Vec<_> = site
         .snapshot()
         .runs
         .into_values()
         .filter(Run::is_open)
         .collect();
-    for run in &held {
+    for run in &open {
         tokio::time::sleep(Duration::from_secs(20)).await;
         assert!(
             site.run(run.id()).paused.is_some(),
-            "{place}: it waits for a person"
+            "{context}: the run must be paused"
         );
-        let answer = match way {
-            Way::On => site.ask(What::Resume(run.id())).await,
-            Way::Back => Answer::Refused("a person wants it ended".to_owned()),
+        let answer = match resolution {
+            Resolution::Resume => site.submit(CommandKind::Resume(run.id())).await,
+            Resolution::Cancel => CommandResult::Rejected("a person wants it ended".to_owned()),
         };
-        if !matches!(answer, Answer::Run(_)) {
-            let cancelled = site.ask(What::Cancel(run.id())).await;
+        if !matches!(answer, CommandResult::Run(_)) {
+            let cancelled = site.submit(CommandKind::Cancel(run.id())).await;
             assert!(
-                matches!(cancelled, Answer::Run(_)),
-                "{place}: {answer:?} {cancelled:?}"
+                matches!(cancelled, CommandResult::Run(_)),
+                "{context}: {answer:?} {cancelled:?}"
             );
         }
-        site.ended(run.id()).await;
+        site.wait_for_outcome(run.id()).await;
     }
-    let paid = site.until("paid", |snapshot| {
+    let cleaned = site.wait_until("cleanup finished", |snapshot| {
         let fleet = &snapshot.fleet;
-        (fleet.debts.is_empty() && fleet.busy.is_empty()).then_some(())
+        (fleet.pending_cleanups.is_empty() && fleet.busy.is_empty()).then_some(())
     });
-    paid.await;
+    cleaned.await;
     let left: Vec<ServerName> = {
         let (snapshot, now) = (site.snapshot(), site.rack.clock.now());
         let names = snapshot.fleet.servers.keys();
         let left = names.filter(|name| {
-            let seen = snapshot.observed.servers.get(*name);
+            let observed = snapshot.observed.servers.get(*name);
             matches!(
-                standing(&snapshot.fleet, seen, name, now),
-                Standing::Leftovers(_)
+                server_state(&snapshot.fleet, observed, name, now),
+                ServerState::NeedsCleanup(_)
             )
         });
         left.cloned().collect()
     };
     for server in left {
-        succeeds(site, Request::Clean(Clean { server }), place).await;
+        run_to_success(site, Request::Clean(Clean { server }), context).await;
     }
-    site.store.aside.lock().unwrap().clear();
+    site.store.unresolved.lock().unwrap().clear();
 }
 
-async fn succeeds(site: &Site, request: Request, place: &str) {
+async fn run_to_success(site: &TestSite, request: Request, context: &str) {
     let run = site.start(request).await;
-    let outcome = site.ended(run).await;
-    let told = story(&site.run(run));
-    assert_eq!(outcome, Outcome::Succeeded, "{place}: {told}");
+    let outcome = site.wait_for_outcome(run).await;
+    let details = describe_run(&site.run(run));
+    assert_eq!(outcome, Outcome::Succeeded, "{context}: {details}");
 }
 
 pub fn requests() -> [(&'static str, Request); 4] {
     [
         ("fast", create("fast", 4, 4)),
         ("batch", resize("batch", "+4")),
-        ("web", without_one(&room(false), "web")),
+        ("web", remove_worker(&recovery_site(false), "web")),
         ("lab", destroy("lab")),
     ]
 }
 
-/// Lives until that commit; false when the run was over before.
-pub async fn lost_at(site: &Site, request: &Request, at: u64) -> bool {
-    *site.store.dies.lock().unwrap() = Some((at, true));
+/// Runs the request until commit `at`. Returns false if the run finished first.
+pub async fn crash_at_commit(site: &TestSite, request: &Request, at: u64) -> bool {
+    *site.store.crash_at.lock().unwrap() = Some((at, true));
     let captain = site.captain();
     let dead = async {
-        while !site.store.dead.load(Ordering::SeqCst) {
+        while !site.store.crashed.load(Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    let lives = async {
+    let completes = async {
         let run = site.start(request.clone()).await;
-        site.ended(run).await
+        site.wait_for_outcome(run).await
     };
     let died = tokio::select! {
         () = dead => true,
-        _ = lives => false,
+        _ = completes => false,
     };
     captain.abort();
     died
 }
 
-async fn lost_and_recovered(copies: bool) {
+async fn recover_at_each_commit(backups: bool) {
     let (mut tried, mut failed) = (0, Vec::new());
     for (name, request) in requests() {
         for at in (0..).step_by(stride(13)) {
-            let place = format!("{name}: lost at commit {at}, copies: {copies}");
-            let one = lost_once(name, request.clone(), at, copies, place.clone());
-            // Each in a task of its own: all places that fail are named.
-            match tokio::spawn(one).await {
+            let context = format!("{name}: lost at commit {at}, copies: {backups}");
+            let trial = lose_and_recover(name, request.clone(), at, backups, context.clone());
+            // A separate task catches the panic, so that every failing commit is reported.
+            match tokio::spawn(trial).await {
                 Ok(false) => break,
                 Ok(true) => (),
-                Err(why) => failed.push(format!("{place}: {why}")),
+                Err(reason) => failed.push(format!("{context}: {reason}")),
             }
             tried += 1;
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    assert!(8 < tried, "{tried} losses, copies: {copies}");
-    tell(&serde_json::json!({ "proof": "stores", "tried": tried }));
+    assert!(8 < tried, "{tried} losses, copies: {backups}");
+    append_report(&serde_json::json!({ "proof": "stores", "tried": tried }));
 }
 
-/// One loss and its recovery; false when the run was over before.
-async fn lost_once(
+/// Loses and recovers the store once. Returns false if the run finished first.
+async fn lose_and_recover(
     name: &'static str,
     request: Request,
     at: u64,
-    copies: bool,
-    place: String,
+    backups: bool,
+    context: String,
 ) -> bool {
-    let mut site = room(copies);
+    let mut site = recovery_site(backups);
     let before = site.snapshot().fleet.pools;
-    if !lost_at(&site, &request, at).await {
+    if !crash_at_commit(&site, &request, at).await {
         return false;
     }
-    site.lose_the_store();
-    let made = recovered(&site).await;
-    let off = site.rack.off();
+    site.lose_store();
+    let rebuilt = recover_store(&site).await;
+    let off = site.rack.powered_off();
     assert!(
-        made.unseen.keys().all(|name| off.contains(name)),
-        "{place}: {:?}",
-        made.unseen
+        rebuilt.unreachable.keys().all(|name| off.contains(name)),
+        "{context}: {:?}",
+        rebuilt.unreachable
     );
-    assert!(made.epoch > made.found);
+    assert!(rebuilt.epoch > rebuilt.highest_epoch);
     let captain = site.captain();
-    finished(&site, Way::On, &place).await;
-    // The copy is older than the beginning of its end: people read that, and go on with it.
-    if made.doubts.iter().any(|it| it.about == name) {
+    finish_recovery(&site, Resolution::Resume, &context).await;
+    // The backup predates the destroy, so the operator has to repeat it.
+    if rebuilt.conflicts.iter().any(|it| it.subject == name) {
         let pool = name.parse().unwrap();
         let without_drain = true;
         let end = Request::Destroy(Destroy {
             pool,
             without_drain,
         });
-        succeeds(&site, end, &place).await;
+        run_to_success(&site, end, &context).await;
     }
-    site.judge();
-    for (pool, was) in before.iter().filter(|(pool, _)| pool.as_str() != name) {
-        let is = site.pool(pool.as_str()).unwrap();
-        assert_eq!(is.members, was.members, "{place}: {pool}");
+    site.assert_consistent();
+    for (pool, original) in before.iter().filter(|(pool, _)| pool.as_str() != name) {
+        let current = site.pool(pool.as_str()).unwrap();
+        assert_eq!(current.members, original.members, "{context}: {pool}");
         assert_eq!(
-            (is.pod_cidr, is.service_cidr),
-            (was.pod_cidr, was.service_cidr)
+            (current.pod_cidr, current.service_cidr),
+            (original.pod_cidr, original.service_cidr)
         );
     }
-    asked_again(&site, name, &request, &place).await;
+    resubmit(&site, name, &request, &context).await;
     captain.abort();
     true
 }
 
-/// What was not done is asked for once more, and done.
-pub async fn asked_again(site: &Site, name: &str, request: &Request, place: &str) {
-    let is_there = site.pool(name).is_some();
+/// Submits the interrupted request again and asserts that it succeeds.
+pub async fn resubmit(site: &TestSite, name: &str, request: &Request, context: &str) {
+    let exists = site.pool(name).is_some();
     let again = match request {
-        Request::Create(_) if is_there => destroy(name),
+        Request::Create(_) if exists => destroy(name),
         Request::Create(_) | Request::Resize(_) => request.clone(),
-        _ if is_there => request.clone(),
+        _ if exists => request.clone(),
         _ => return,
     };
     let plan = site.plan(&again).await;
     if plan.is_ok_and(|plan| !plan.is_empty()) {
-        succeeds(site, again, place).await;
+        run_to_success(site, again, context).await;
     }
-    site.judge();
+    site.assert_consistent();
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_at_any_commit_without_a_copy_claims_and_clusters_make_the_store_again() {
-    lost_and_recovered(false).await;
+async fn store_is_recovered_at_any_commit_without_backup() {
+    recover_at_each_commit(false).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_at_any_commit_with_copies_on_members_the_store_is_made_again_and_runs_go_on() {
-    lost_and_recovered(true).await;
+async fn store_is_recovered_at_any_commit_with_backup() {
+    recover_at_each_commit(true).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_look_writes_nothing_and_a_store_with_work_is_never_written_over() {
-    let site = room(true);
+async fn collection_is_read_only_and_nonempty_store_is_detected() {
+    let site = recovery_site(true);
     let captain = site.captain();
     tokio::time::sleep(Duration::from_secs(40)).await;
     captain.abort();
-    let before = (counted(&site), site.rack.claims());
-    let (_, made) = found(&site).await;
-    assert_eq!((counted(&site), site.rack.claims()), before);
-    assert!(holds_work(&site.snapshot()).is_some());
-    let pools: BTreeSet<&PoolName> = made.pools.keys().collect();
+    let before = (step_logs(&site), site.rack.claims());
+    let (_, rebuilt) = collect_and_rebuild(&site).await;
+    assert_eq!((step_logs(&site), site.rack.claims()), before);
+    assert!(existing_state(&site.snapshot()).is_some());
+    let pools: BTreeSet<&PoolName> = rebuilt.pools.keys().collect();
     let fleet = site.snapshot().fleet;
     assert_eq!(pools, fleet.pools.keys().collect());
-    for (name, remade) in &made.pools {
-        let was = &fleet.pools[name];
-        assert_eq!(remade.pool.members, was.members, "{name}");
+    for (name, recovered) in &rebuilt.pools {
+        let original = &fleet.pools[name];
+        assert_eq!(recovered.pool.members, original.members, "{name}");
         let settings =
-            |pool: &pooldeck::fleet::Pool| (pool.asked, pool.env.clone(), pool.protected);
-        assert_eq!(settings(&remade.pool), settings(was), "{name}");
+            |pool: &pooldeck::fleet::Pool| (pool.desired, pool.env.clone(), pool.protected);
+        assert_eq!(settings(&recovered.pool), settings(original), "{name}");
     }
     assert!(
-        made.debts.is_empty() && made.doubts.is_empty(),
+        rebuilt.cleanups.is_empty() && rebuilt.conflicts.is_empty(),
         "{:?}",
-        made.doubts
+        rebuilt.conflicts
     );
 }

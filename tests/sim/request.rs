@@ -1,16 +1,16 @@
-//! What people ask for most, in one line each.
+//! Constructors for common requests.
 
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    fleet::{Bytes, Capacity, Change},
+    fleet::{Bytes, Capacity, SizeChange},
     plan::{Create, Destroy, IfBlocked, Request, Resize},
 };
 
 pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
     Request::Create(Create {
         pool: pool.parse().unwrap(),
-        asked: Capacity::new(cores, Bytes::gib(gib)),
+        desired: Capacity::new(cores, Bytes::gib(gib)),
         control_planes: 1,
         version: None,
         servers: BTreeSet::new(),
@@ -21,9 +21,9 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
     })
 }
 
-/// Another number of CPUs: `+16`, `-8`.
+/// Resizes a pool by a number of cores, such as `+16` or `-8`.
 pub fn resize(pool: &str, cores: &str) -> Request {
-    let cores: Change<u32> = cores.parse().unwrap();
+    let cores: SizeChange<u32> = cores.parse().unwrap();
     Request::Resize(Resize {
         pool: pool.parse().unwrap(),
         cores: Some(cores),

@@ -1,4 +1,4 @@
-//! Captains of one store: killed between any two things that they do, stopped and woken late, one after the other and two at once.
+//! Supervised controllers that a simulation can kill, suspend and resume.
 
 use std::{
     collections::BTreeMap,
@@ -13,191 +13,186 @@ use std::{
 
 use futures::FutureExt;
 use pooldeck::{
-    captain::{Ending, Options, captain},
+    captain::{ExitReason, ControllerOptions, captain},
     fleet::{Epoch, FleetId},
-    sim::Rack,
-    store::{Commit, Lease, Lost, Revision, Store, StoreError, Versioned},
+    sim::Simulator,
+    store::{Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned},
 };
 use tokio::{sync::watch, task::JoinSet};
 
-use crate::{laws::Law, watched::Watched, wire::Wire};
+use crate::{laws::Invariant, watched::CheckedStore, wire::CheckedTransport};
 
-/// What one captain is led by.
+/// Fault controls for one controller.
 #[derive(Default)]
-pub struct Reins {
-    stopped: watch::Sender<bool>,
-    was_stopped: AtomicBool,
+pub struct ControllerHandle {
+    suspended: watch::Sender<bool>,
+    was_suspended: AtomicBool,
     dead: AtomicBool,
-    /// It dies when it has gone on so many times more.
-    turns: Mutex<Option<u64>>,
-    /// It dies with that many commits more, and whether the last one is still written.
+    /// Remaining polls until it is killed.
+    polls: Mutex<Option<u64>>,
+    /// Remaining commits until it is killed, and whether the last one is persisted.
     commits: Mutex<Option<(u64, bool)>>,
-    /// It is stopped after so many commits.
-    stops: Mutex<Option<u64>>,
+    /// Remaining commits until it is suspended.
+    suspend_after: Mutex<Option<u64>>,
     waker: Mutex<Option<Waker>>,
 }
 
-impl Reins {
-    /// Kills it once it has gone on so many times more.
-    pub fn kill_after(&self, turns: u64) {
-        *self.turns.lock().unwrap() = Some(turns);
-        self.nudge();
+impl ControllerHandle {
+    pub fn kill_after(&self, polls: u64) {
+        *self.polls.lock().unwrap() = Some(polls);
+        self.wake();
     }
 
-    /// Kills it at one of its next commits.
     pub fn kill_at_commit(&self, commits: u64, written: bool) {
         *self.commits.lock().unwrap() = Some((commits, written));
     }
 
-    /// Stops it right after one of its next commits.
-    pub fn stop_at_commit(&self, commits: u64) {
-        *self.stops.lock().unwrap() = Some(commits);
+    pub fn suspend_at_commit(&self, commits: u64) {
+        *self.suspend_after.lock().unwrap() = Some(commits);
     }
 
-    /// A commit more is written.
-    fn committed(&self) {
-        let mut stops = self.stops.lock().unwrap();
-        if *stops == Some(0) {
-            self.stop();
+    fn on_commit(&self) {
+        let mut suspend_after = self.suspend_after.lock().unwrap();
+        if *suspend_after == Some(0) {
+            self.suspend();
         }
-        *stops = stops.and_then(|left| left.checked_sub(1));
+        *suspend_after = suspend_after.and_then(|left| left.checked_sub(1));
     }
 
-    /// Stops it, as a laptop that is closed does.
-    pub fn stop(&self) {
-        self.was_stopped.store(true, Ordering::SeqCst);
-        self.stopped.send_replace(true);
+    /// Suspends the controller, like closing a laptop.
+    pub fn suspend(&self) {
+        self.was_suspended.store(true, Ordering::SeqCst);
+        self.suspended.send_replace(true);
     }
 
-    /// Lets it go on where it was.
-    pub fn wake(&self) {
-        *self.stops.lock().unwrap() = None;
-        self.stopped.send_replace(false);
-        self.nudge();
+    pub fn resume(&self) {
+        *self.suspend_after.lock().unwrap() = None;
+        self.suspended.send_replace(false);
+        self.wake();
     }
 
-    fn nudge(&self) {
+    fn wake(&self) {
         if let Some(waker) = self.waker.lock().unwrap().take() {
             waker.wake();
         }
     }
 
-    pub fn is_stopped(&self) -> bool {
-        *self.stopped.borrow()
+    pub fn is_suspended(&self) -> bool {
+        *self.suspended.borrow()
     }
 
-    /// One turn more; true when it was the last.
-    fn turn(&self) -> bool {
-        let mut turns = self.turns.lock().unwrap();
-        let over = *turns == Some(0);
-        *turns = turns.map(|left| left.saturating_sub(1));
-        if over {
+    /// Counts a poll and returns whether the controller is killed now.
+    fn on_poll(&self) -> bool {
+        let mut polls = self.polls.lock().unwrap();
+        let killed = *polls == Some(0);
+        *polls = polls.map(|left| left.saturating_sub(1));
+        if killed {
             self.dead.store(true, Ordering::SeqCst);
         }
-        over
+        killed
     }
 }
 
-/// Where captains sit.
-pub struct Seats {
-    pub store: Arc<Watched>,
-    pub rack: Rack,
-    pub options: Options,
-    pub living: Arc<Mutex<Vec<Arc<Reins>>>>,
+/// Runs controllers that share one store.
+pub struct Supervisor {
+    pub store: Arc<CheckedStore>,
+    pub rack: Simulator,
+    pub options: ControllerOptions,
+    pub running: Arc<Mutex<Vec<Arc<ControllerHandle>>>>,
     tasks: JoinSet<()>,
 }
 
-impl Seats {
-    pub fn new(store: Arc<Watched>, rack: Rack, options: Options) -> Self {
-        let (living, tasks) = (Arc::default(), JoinSet::new());
+impl Supervisor {
+    pub fn new(store: Arc<CheckedStore>, rack: Simulator, options: ControllerOptions) -> Self {
+        let (running, tasks) = (Arc::default(), JoinSet::new());
         Self {
             store,
             rack,
             options,
-            living,
+            running,
             tasks,
         }
     }
 
-    /// One more captain, and a new one whenever it ends.
-    pub fn seat(&mut self) {
+    /// Adds a controller that is restarted whenever it exits.
+    pub fn spawn(&mut self) {
         let (store, rack) = (Arc::clone(&self.store), self.rack.clone());
-        let (options, living) = (self.options.clone(), Arc::clone(&self.living));
+        let (options, running) = (self.options.clone(), Arc::clone(&self.running));
         self.tasks.spawn(async move {
             loop {
-                let reins = Arc::new(Reins::default());
-                living.lock().unwrap().push(Arc::clone(&reins));
-                let life = AssertUnwindSafe(one(&store, &rack, &options, &reins));
-                let Ok(ended) = life.catch_unwind().await else {
-                    store.must(Law::Captain, false, || "it panicked".to_owned());
+                let handle = Arc::new(ControllerHandle::default());
+                running.lock().unwrap().push(Arc::clone(&handle));
+                let future = AssertUnwindSafe(run_controller(&store, &rack, &options, &handle));
+                let Ok(exit) = future.catch_unwind().await else {
+                    store.require(Invariant::NoUnexpectedExit, false, || "the controller panicked".to_owned());
                     return;
                 };
-                living.lock().unwrap().retain(|it| !Arc::ptr_eq(it, &reins));
-                let late = reins.was_stopped.load(Ordering::SeqCst)
+                running.lock().unwrap().retain(|it| !Arc::ptr_eq(it, &handle));
+                let may_be_fenced = handle.was_suspended.load(Ordering::SeqCst)
                     || store.was_full.load(Ordering::SeqCst);
-                let allowed = match &ended {
+                let allowed = match &exit {
                     None => true,
-                    Some(Ok(Ending::Fenced(_))) => late,
-                    Some(_) => reins.dead.load(Ordering::SeqCst),
+                    Some(Ok(ExitReason::Fenced(_))) => may_be_fenced,
+                    Some(_) => handle.dead.load(Ordering::SeqCst),
                 };
-                store.must(Law::Captain, allowed, || {
-                    format!("it ended by itself: {ended:?}")
+                store.require(Invariant::NoUnexpectedExit, allowed, || {
+                    format!("the controller exited unexpectedly: {exit:?}")
                 });
             }
         });
     }
 }
 
-/// One captain's life; none when it was killed.
-async fn one(
-    store: &Arc<Watched>,
-    rack: &Rack,
-    options: &Options,
-    reins: &Arc<Reins>,
-) -> Option<Result<Ending, StoreError>> {
-    let wire = Wire {
+/// Runs a controller until it exits. Returns `None` if it was killed.
+async fn run_controller(
+    store: &Arc<CheckedStore>,
+    rack: &Simulator,
+    options: &ControllerOptions,
+    handle: &Arc<ControllerHandle>,
+) -> Option<Result<ExitReason, StoreError>> {
+    let transport = CheckedTransport {
         rack: rack.clone(),
         store: Arc::clone(store),
-        stopped: reins.stopped.subscribe(),
+        suspended: handle.suspended.subscribe(),
     };
-    let seat: Arc<dyn Store> = Arc::new(Seat {
+    let killable: Arc<dyn Store> = Arc::new(KillableStore {
         store: Arc::clone(store),
-        reins: Arc::clone(reins),
+        handle: Arc::clone(handle),
     });
-    let mut acts = Some(Box::pin(captain(
-        seat,
-        Arc::new(wire),
+    let mut controller = Some(Box::pin(captain(
+        killable,
+        Arc::new(transport),
         Arc::new(rack.clone()),
         options.clone(),
     )));
     poll_fn(move |context| {
-        *reins.waker.lock().unwrap() = Some(context.waker().clone());
-        if reins.is_stopped() {
+        *handle.waker.lock().unwrap() = Some(context.waker().clone());
+        if handle.is_suspended() {
             return Poll::Pending;
         }
-        let Some(living) = acts.as_mut().filter(|_| !reins.turn()) else {
-            // Its tasks go with it, wherever they are.
-            acts = None;
-            rack.with(|world| world.strikes("kill anywhere".to_owned()));
+        let Some(running) = controller.as_mut().filter(|_| !handle.on_poll()) else {
+            // Dropping the future aborts all of its tasks.
+            controller = None;
+            rack.with(|world| world.record_fault("kill anywhere".to_owned()));
             return Poll::Ready(None);
         };
-        living.as_mut().poll(context).map(Some)
+        running.as_mut().poll(context).map(Some)
     })
     .await
 }
 
-/// The store as one captain has it: nothing that it still calls once it is dead does anything.
-struct Seat {
-    store: Arc<Watched>,
-    reins: Arc<Reins>,
+/// One controller's view of the store. Rejects commits after that controller is killed.
+struct KillableStore {
+    store: Arc<CheckedStore>,
+    handle: Arc<ControllerHandle>,
 }
 
-impl Store for Seat {
+impl Store for KillableStore {
     fn fleet(&self) -> FleetId {
         self.store.fleet()
     }
-    fn place(&self) -> String {
-        self.store.place()
+    fn location(&self) -> String {
+        self.store.location()
     }
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
         self.store.get(key)
@@ -206,15 +201,15 @@ impl Store for Seat {
         self.store.list(prefix)
     }
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
-        let killed = || Err(StoreError::Broken("killed".to_owned()));
-        if self.reins.dead.load(Ordering::SeqCst) {
+        let killed = || Err(StoreError::Backend("killed".to_owned()));
+        if self.handle.dead.load(Ordering::SeqCst) {
             return killed();
         }
-        let mut left = self.reins.commits.lock().unwrap();
+        let mut left = self.handle.commits.lock().unwrap();
         if let Some((0, written)) = *left {
-            self.reins.dead.store(true, Ordering::SeqCst);
+            self.handle.dead.store(true, Ordering::SeqCst);
             let rack = &self.store.rack;
-            rack.with(|world| world.strikes("kill at a commit".to_owned()));
+            rack.with(|world| world.record_fault("kill at a commit".to_owned()));
             if written {
                 self.store.commit(commit)?;
             }
@@ -224,7 +219,7 @@ impl Store for Seat {
         drop(left);
         self.store.commit(commit)?;
         if commit.epoch.is_some() {
-            self.reins.committed();
+            self.handle.on_commit();
         }
         Ok(())
     }
@@ -234,11 +229,11 @@ impl Store for Seat {
     fn revision(&self) -> Result<Revision, StoreError> {
         self.store.revision()
     }
-    fn see(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
-        self.store.see(values)
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+        self.store.write_cache(values)
     }
-    fn seen(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        self.store.seen(prefix)
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
+        self.store.read_cache(prefix)
     }
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
         self.store.campaign(holder)
@@ -247,8 +242,8 @@ impl Store for Seat {
         self.store.renew(epoch)
     }
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
-        // Who was killed gives nothing back.
-        if self.reins.dead.load(Ordering::SeqCst) {
+        // A killed controller cannot release its lease.
+        if self.handle.dead.load(Ordering::SeqCst) {
             return Ok(());
         }
         self.store.resign(epoch)
@@ -256,13 +251,13 @@ impl Store for Seat {
     fn lease(&self) -> Result<Option<Lease>, StoreError> {
         self.store.lease()
     }
-    fn adopt(&self, read: Revision, lost: &Lost) -> Result<(), StoreError> {
-        self.store.adopt(read, lost)
+    fn restore(&self, read: Revision, lost: &RestoredState) -> Result<(), StoreError> {
+        self.store.restore(read, lost)
     }
     fn free_bytes(&self) -> Option<u64> {
         self.store.free_bytes()
     }
-    fn copy(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.store.copy()
+    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.store.export()
     }
 }

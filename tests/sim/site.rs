@@ -1,4 +1,4 @@
-//! A room, its store, and captains that come and go; what must hold is looked at after every commit.
+//! Test fixture: a simulated fleet, its store and helpers to drive controllers.
 
 use std::{
     collections::BTreeSet,
@@ -10,111 +10,111 @@ use std::{
 };
 
 use pooldeck::{
-    captain::{Ending, Kept, Options, Source, captain},
+    captain::{ExitReason, Retention, ControllerOptions, InventoryProvider, captain},
     fleet::{BootId, FleetId, Pool, PoolName, Role, RunId, ServerName},
-    plan::{Action, Confirm, Plan, PlanError, Request, Site as Place, plan},
-    run::{Outcome, Run, State},
-    sim::{Clock, Rack, fleet, furnish},
+    plan::{Action, Confirmation, Plan, PlanError, Request, Site as Place, plan},
+    run::{Outcome, Run, StepState},
+    sim::{Clock, Simulator, fleet, furnish},
     ssh::Transport,
     store::{
         Commit, Store, StoreError,
-        machine::Moment,
-        memory::Memory,
-        record::{Answer, Ask, What, key},
+        machine::BootTime,
+        memory::MemoryStore,
+        record::{CommandResult, Command, CommandKind, key},
         snapshot::Snapshot,
     },
 };
 use tokio::task::JoinHandle;
 
 pub use crate::request::{create, destroy, resize};
-use crate::{laws::Law, watched::Watched, wire::Wire};
+use crate::{laws::Invariant, watched::CheckedStore, wire::CheckedTransport};
 
-/// A room with its store.
-pub struct Site {
-    pub rack: Rack,
-    pub store: Arc<Watched>,
-    /// So long a server may be out of reach: shorter than in ordinary use, so that histories end.
-    pub away: Duration,
-    /// How much of ended runs stays in the store.
-    pub kept: Kept,
-    /// What its captain is told of.
-    pub room: fleet::Room,
-    /// The gateway of the captain's host is silent.
+/// A simulated fleet and a store that checks the invariants on every commit.
+pub struct TestSite {
+    pub rack: Simulator,
+    pub store: Arc<CheckedStore>,
+    /// How long a run waits for an unreachable server. Shorter than in production to keep
+    /// simulations short.
+    pub unreachable_timeout: Duration,
+    /// Retention limits for finished runs.
+    pub retention: Retention,
+    /// The generated fleet, including the inventory given to controllers.
+    pub fleet: fleet::SimFleet,
+    /// Set to make the default gateway of the controller's host unreachable.
     pub gateway_off: Arc<AtomicBool>,
 }
 
-impl Site {
-    /// A furnished room: three pools, odd servers, some spare.
+impl TestSite {
+    /// Creates a fleet with three pools, some unusable servers and some spares.
     pub fn new(servers: usize, seed: u64) -> Self {
         let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-        Self::in_room(fleet::make(servers, seed, clock).unwrap())
+        Self::from_fleet(fleet::generate_demo(servers, seed, clock).unwrap())
     }
 
-    /// That room, furnished as far as it goes.
-    pub fn in_room(room: fleet::Room) -> Self {
-        Self::furnished(room, |room, store| furnish::furnish(room, store).unwrap())
+    /// Uses `fleet` and creates as many of the default pools as fit.
+    pub fn from_fleet(fleet: fleet::SimFleet) -> Self {
+        Self::populated(fleet, |fleet, store| furnish::populate(fleet, store).unwrap())
     }
 
-    /// A room with what is put into it.
-    pub fn furnished<R>(
-        mut room: fleet::Room,
-        put: impl FnOnce(&mut fleet::Room, &Memory) -> R,
+    /// Uses `fleet` and lets `populate` create its pools.
+    pub fn populated<R>(
+        mut fleet: fleet::SimFleet,
+        populate: impl FnOnce(&mut fleet::SimFleet, &MemoryStore) -> R,
     ) -> Self {
-        let clock = room.rack.clock;
-        let inner = empty("91c2aabbccddeeff", clock);
-        put(&mut room, &inner);
-        let odd = |name: &ServerName| {
-            let strangers = room
-                .rack
-                .machine(name, |machine| machine.strangers.clone())
+        let clock = fleet.sim.clock;
+        let inner = empty_store("91c2aabbccddeeff", clock);
+        populate(&mut fleet, &inner);
+        let is_foreign = |name: &ServerName| {
+            let workloads = fleet
+                .sim
+                .machine(name, |machine| machine.foreign.clone())
                 .unwrap();
-            !strangers.listeners.is_empty() || strangers.cluster.is_some()
+            !workloads.listeners.is_empty() || workloads.cluster.is_some()
         };
-        let never = room
-            .listed
+        let off_limits = fleet
+            .inventory
             .values()
-            .filter(|server| !server.offered || odd(&server.name));
-        let never = never.map(|server| server.name.clone()).collect();
-        let store = Watched::new(inner, room.rack.clone(), never);
+            .filter(|server| !server.enabled || is_foreign(&server.name));
+        let off_limits = off_limits.map(|server| server.name.clone()).collect();
+        let store = CheckedStore::new(inner, fleet.sim.clone(), off_limits);
         Self {
-            rack: room.rack.clone(),
+            rack: fleet.sim.clone(),
             store: Arc::new(store),
-            away: Duration::from_mins(3),
-            kept: Kept::default(),
-            room,
+            unreachable_timeout: Duration::from_mins(3),
+            retention: Retention::default(),
+            fleet,
             gateway_off: Arc::default(),
         }
     }
 
-    /// The machine with the store is lost: a new one, with a store of nothing and another fleet's id.
-    pub fn lose_the_store(&mut self) {
-        let inner = empty("0f0f0f0f0f0f0f0f", self.rack.clock);
-        let never = self.store.never.clone();
-        self.store = Arc::new(Watched::new(inner, self.rack.clone(), never));
+    /// Replaces the store with an empty one that has a different fleet ID.
+    pub fn lose_store(&mut self) {
+        let inner = empty_store("0f0f0f0f0f0f0f0f", self.rack.clock);
+        let off_limits = self.store.off_limits.clone();
+        self.store = Arc::new(CheckedStore::new(inner, self.rack.clone(), off_limits));
     }
 
-    /// The same room with another store: that of somebody else who works there.
-    pub fn beside(other: &Self, store: Arc<Watched>) -> Self {
+    /// Returns a site that manages the same servers through another store.
+    pub fn with_store(other: &Self, store: Arc<CheckedStore>) -> Self {
         Self {
             rack: other.rack.clone(),
             store,
-            away: other.away,
-            kept: other.kept,
-            room: other.room.clone(),
+            unreachable_timeout: other.unreachable_timeout,
+            retention: other.retention,
+            fleet: other.fleet.clone(),
             gateway_off: Arc::default(),
         }
     }
 
-    /// A captain whose work is judged.
-    pub fn captain(&self) -> JoinHandle<Result<Ending, StoreError>> {
-        self.captain_by(Arc::new(Wire::new(&self.rack, &self.store)))
+    /// Spawns a controller whose remote commands are checked against the invariants.
+    pub fn captain(&self) -> JoinHandle<Result<ExitReason, StoreError>> {
+        self.captain_with_transport(Arc::new(CheckedTransport::new(&self.rack, &self.store)))
     }
 
-    /// A captain that reaches the rack in another way.
-    pub fn captain_by<T: Transport>(
+    pub fn captain_with_transport<T: Transport>(
         &self,
         transport: Arc<T>,
-    ) -> JoinHandle<Result<Ending, StoreError>> {
+    ) -> JoinHandle<Result<ExitReason, StoreError>> {
         let store: Arc<dyn Store> = self.store.clone();
         tokio::spawn(captain(
             store,
@@ -124,46 +124,46 @@ impl Site {
         ))
     }
 
-    /// Captains one after the other: a new one whenever the last was killed.
-    pub fn captains(&self) -> JoinHandle<()> {
+    /// Spawns a controller and restarts it whenever the store injects a crash.
+    pub fn restarting_captain(&self) -> JoinHandle<()> {
         let store = Arc::clone(&self.store);
-        let wire = Arc::new(Wire::new(&self.rack, &self.store));
+        let transport = Arc::new(CheckedTransport::new(&self.rack, &self.store));
         let (rack, options) = (Arc::new(self.rack.clone()), self.options());
         tokio::spawn(async move {
             loop {
                 let shared: Arc<dyn Store> = store.clone();
-                let ended = captain(
+                let exit = captain(
                     shared,
-                    Arc::clone(&wire),
+                    Arc::clone(&transport),
                     Arc::clone(&rack),
                     options.clone(),
                 )
                 .await;
-                let killed = store.dead.swap(false, Ordering::SeqCst);
-                store.must(Law::Captain, killed, || {
-                    format!("a captain ended by itself: {ended:?}")
+                let killed = store.crashed.swap(false, Ordering::SeqCst);
+                store.require(Invariant::NoUnexpectedExit, killed, || {
+                    format!("a captain ended by itself: {exit:?}")
                 });
-                *store.dies.lock().unwrap() = None;
+                *store.crash_at.lock().unwrap() = None;
             }
         })
     }
 
-    pub fn options(&self) -> Options {
+    pub fn options(&self) -> ControllerOptions {
         let (clock, off) = (self.rack.clock, Arc::clone(&self.gateway_off));
-        Options {
-            source: Source::Fixed(self.room.listed.clone()),
+        ControllerOptions {
+            source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
             holder: "ops1 on jump1".to_owned(),
             host: "jump1".to_owned(),
             networks: Vec::new(),
             machine: None,
             until_idle: false,
-            ends_by_signal: false,
+            handle_signals: false,
             forwarded_agent: false,
-            look_every: Duration::from_millis(100),
-            probe_every: Duration::from_secs(2),
+            tick_interval: Duration::from_millis(100),
+            probe_interval: Duration::from_secs(2),
             idle_after: Duration::from_mins(1),
-            away: self.away,
-            kept: self.kept,
+            unreachable_timeout: self.unreachable_timeout,
+            retention: self.retention,
             clock: Arc::new(move || clock.now()),
             gateway: Arc::new(move || {
                 let address = "10.7.0.1".parse().ok()?;
@@ -184,137 +184,136 @@ impl Site {
         self.snapshot().runs.remove(&id).unwrap()
     }
 
-    /// Waits until it is so, at most half an hour of the rack's time.
-    pub async fn until<R>(&self, what: &str, mut look: impl FnMut(&Snapshot) -> Option<R>) -> R {
+    /// Polls until `condition` returns a value. Panics on an invariant violation or after 30
+    /// simulated minutes.
+    pub async fn wait_until<R>(&self, description: &str, mut condition: impl FnMut(&Snapshot) -> Option<R>) -> R {
         for _ in 0..900 {
             assert_eq!(*self.store.violations.lock().unwrap(), Vec::<String>::new());
-            if let Some(found) = look(&self.snapshot()) {
+            if let Some(found) = condition(&self.snapshot()) {
                 return found;
             }
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
         let snapshot = self.snapshot();
-        let runs: Vec<String> = snapshot.runs.values().map(story).collect();
+        let runs: Vec<String> = snapshot.runs.values().map(describe_run).collect();
         panic!(
-            "never {what}: {} {:?}",
+            "timed out waiting for \"{description}\": {} {:?}",
             runs.join("\n"),
             snapshot
-                .asks
+                .commands
                 .values()
-                .map(|ask| &ask.answer)
+                .map(|ask| &ask.result)
                 .collect::<Vec<_>>()
         );
     }
 
-    /// The plan for a request, once all is known that it needs.
+    /// Plans a request once every server and pool has been observed.
     pub async fn plan(&self, request: &Request) -> Result<Plan, PlanError> {
-        // Who ends a pool without a drain asks it nothing.
-        let asks = !matches!(request, Request::Destroy(end) if end.without_drain);
-        let ready = self.until("seen", |snapshot| {
+        // Destroying a pool without a drain does not need its API server.
+        let needs_api = !matches!(request, Request::Destroy(end) if end.without_drain);
+        let ready = self.wait_until("all servers and pools observed", |snapshot| {
             let pools = snapshot.fleet.pools.keys();
-            let heard = |pool: &&PoolName| {
-                let seen = snapshot.observed.pools.get(*pool);
-                seen.is_some_and(|it| !asks || it.trouble.is_none())
+            let is_observed = |pool: &&PoolName| {
+                let observed = snapshot.observed.pools.get(*pool);
+                observed.is_some_and(|it| !needs_api || it.error.is_none())
             };
             let all = snapshot.observed.servers.len() == snapshot.fleet.servers.len();
-            (pools.clone().all(|pool| heard(&pool)) && all).then(|| snapshot.clone())
+            (pools.clone().all(|pool| is_observed(&pool)) && all).then(|| snapshot.clone())
         });
         let it = ready.await;
         let now = self.rack.clock.now();
         plan(&it.fleet, &it.observed, request, now, &Place::default())
     }
 
-    /// Confirms a request: its run, or why not.
+    /// Plans and confirms a request. Returns the run or the rejection message.
     pub async fn try_start(&self, request: &Request) -> Result<RunId, String> {
         let plan = self
             .plan(request)
             .await
             .map_err(|error| error.to_string())?;
-        let typed = match &plan.effects.confirm {
-            Confirm::Yes => None,
-            Confirm::TypeName { name, .. } => Some(name.clone()),
+        let typed = match &plan.summary.confirm {
+            Confirmation::Yes => None,
+            Confirmation::TypeName { name, .. } => Some(name.clone()),
         };
         match self
-            .ask(What::Confirm {
+            .submit(CommandKind::Confirm {
                 plan: Box::new(plan),
                 typed,
             })
             .await
         {
-            Answer::Run(run) => Ok(run),
+            CommandResult::Run(run) => Ok(run),
             other => Err(format!("{other:?}")),
         }
     }
 
-    /// Confirms a request and returns its run; what changed since the preview is previewed again, as people do.
+    /// Plans and confirms a request, planning again if the preview became stale.
     pub async fn start(&self, request: Request) -> RunId {
         for _ in 0..6 {
             match self.try_start(&request).await {
                 Ok(run) => return run,
-                Err(why) if why.contains("changed since the preview") => {
+                Err(reason) if reason.contains("changed since the preview") => {
                     tokio::time::sleep(Duration::from_secs(3)).await;
                 }
-                Err(why) => panic!("{why}"),
+                Err(reason) => panic!("{reason}"),
             }
         }
-        panic!("it changed with every preview");
+        panic!("the preview was stale on every attempt");
     }
 
-    /// Asks the captain and waits for its answer.
-    pub async fn ask(&self, what: What) -> Answer {
-        let name = key::ask(&format!("test-{}", self.snapshot().asks.len()));
-        let ask = Ask {
+    /// Queues a command and waits for its result.
+    pub async fn submit(&self, kind: CommandKind) -> CommandResult {
+        let name = key::command(&format!("test-{}", self.snapshot().commands.len()));
+        let command = Command {
             by: "ops1@jump1".to_owned(),
             at: self.rack.clock.now(),
-            what,
-            answer: None,
+            kind,
+            result: None,
         };
         let mut commit = Commit::default();
         commit
             .writes
-            .insert(name.clone(), Some(serde_json::to_string(&ask).unwrap()));
+            .insert(name.clone(), Some(serde_json::to_string(&command).unwrap()));
         self.store.commit(&commit).unwrap();
-        self.until("answered", |snapshot| {
-            snapshot.asks.get(&name)?.answer.clone()
+        self.wait_until("command result", |snapshot| {
+            snapshot.commands.get(&name)?.result.clone()
         })
         .await
     }
 
-    /// Waits for a run's end.
-    pub async fn ended(&self, run: RunId) -> Outcome {
-        self.until("ended", |snapshot| snapshot.runs.get(&run)?.outcome.clone())
+    pub async fn wait_for_outcome(&self, run: RunId) -> Outcome {
+        self.wait_until("ended", |snapshot| snapshot.runs.get(&run)?.outcome.clone())
             .await
     }
 
-    /// Waits until nothing is owed to that server any more.
-    pub async fn paid(&self, server: &ServerName) {
-        self.until("paid", |snapshot| {
-            let (debts, busy) = (&snapshot.fleet.debts, &snapshot.fleet.busy);
+    pub async fn wait_for_cleanup(&self, server: &ServerName) {
+        self.wait_until("cleanup finished", |snapshot| {
+            let (debts, busy) = (&snapshot.fleet.pending_cleanups, &snapshot.fleet.busy);
             (!debts.contains_key(server) && !busy.contains_key(server)).then_some(())
         })
         .await;
     }
 
-    /// Waits until that step of a run stands so.
-    pub async fn reaches(&self, run: RunId, action: Action, server: &ServerName, wanted: &State) {
-        self.until("there", |snapshot| {
-            (state(&snapshot.runs[&run], action, server) == *wanted).then_some(())
+    pub async fn wait_for_step(&self, run: RunId, action: Action, server: &ServerName, wanted: &StepState) {
+        self.wait_until("step state reached", |snapshot| {
+            (step_state(&snapshot.runs[&run], action, server) == *wanted).then_some(())
         })
         .await;
     }
 
-    /// Waits until the run waits for a person to see to that server; why.
-    pub async fn held(&self, run: RunId, server: &ServerName) -> String {
-        self.until("held", |snapshot| {
+    /// Waits until `server` needs operator action and returns the reason.
+    pub async fn wait_until_awaiting_operator(&self, run: RunId, server: &ServerName) -> String {
+        self.wait_until("server awaiting operator", |snapshot| {
             let run = &snapshot.runs[&run];
-            let held = run.held.contains(server);
-            held.then(|| run.parked[server].clone())
+            let awaiting = run.awaiting_operator.contains(server);
+            awaiting.then(|| run.waiting[server].clone())
         })
         .await
     }
 
-    /// What must hold when nothing is open: claims, nodes and pools say the same, and what is free is clean.
-    pub fn judge(&self) {
+    /// Asserts that no run is open, that claims, nodes and pool membership agree, and that spare
+    /// servers are clean.
+    pub fn assert_consistent(&self) {
         assert_eq!(*self.store.violations.lock().unwrap(), Vec::<String>::new());
         let snapshot = self.snapshot();
         let open = snapshot.runs.values().any(Run::is_open);
@@ -342,8 +341,8 @@ impl Site {
                 record.busy, None,
                 "{name} is busy with a run that has ended"
             );
-            let free = snapshot.fleet.pool_of(name).is_none() && record.debt.is_none();
-            if free && server.offered && !self.store.never.contains(name) {
+            let free = snapshot.fleet.pool_of(name).is_none() && record.pending_cleanup.is_none();
+            if free && server.enabled && !self.store.off_limits.contains(name) {
                 assert_eq!(
                     self.rack.traces(name),
                     Vec::<String>::new(),
@@ -355,34 +354,33 @@ impl Site {
     }
 }
 
-fn empty(fleet: &str, clock: Clock) -> Memory {
-    let moment = move || Moment {
+fn empty_store(fleet: &str, clock: Clock) -> MemoryStore {
+    let moment = move || BootTime {
         boot: BootId("virtual".to_owned()),
-        since: Duration::from_millis(clock.now().as_millisecond().unsigned_abs()),
+        uptime: Duration::from_millis(clock.now().as_millisecond().unsigned_abs()),
     };
-    Memory::with(FleetId(fleet.to_owned()), Arc::new(moment))
+    MemoryStore::with(FleetId(fleet.to_owned()), Arc::new(moment))
 }
 
-/// Where a server's step of that action stands.
-pub fn state(run: &Run, action: Action, server: &ServerName) -> State {
+pub fn step_state(run: &Run, action: Action, server: &ServerName) -> StepState {
     let mut steps = run.progress();
-    let found = steps.find(|(step, _)| step.action == action && step.subject == *server);
+    let found = steps.find(|(step, _)| step.action == action && step.target == *server);
     found.unwrap().1.state.clone()
 }
 
-/// The first server that comes with the run in that role.
-pub fn newcomer(run: &Run, role: Role) -> ServerName {
-    let mut moves = run.plan().effects.incoming.iter();
+/// Returns the first server that the run adds with `role`.
+pub fn joining_server(run: &Run, role: Role) -> ServerName {
+    let mut moves = run.plan().summary.incoming.iter();
     moves.find(|it| it.role == role).unwrap().server.clone()
 }
 
-/// A run in a few lines, for failures.
-pub fn story(run: &Run) -> String {
+/// Formats a run and its steps for assertion messages.
+pub fn describe_run(run: &Run) -> String {
     let steps = run.progress().map(|(step, progress)| {
         format!(
             "  {} {} {} {:?} attempt {}",
             step.id.0,
-            step.subject,
+            step.target,
             step.action.script(),
             progress.state,
             progress.attempt
@@ -391,10 +389,10 @@ pub fn story(run: &Run) -> String {
     let steps: Vec<String> = steps.collect();
     format!(
         "{}: {:?} parked {:?} unwinding {:?}\n{}",
-        run.plan().effects.title,
+        run.plan().summary.title,
         run.outcome,
-        run.parked,
-        run.unwinding,
+        run.waiting,
+        run.rollback,
         steps.join("\n")
     )
 }

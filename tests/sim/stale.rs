@@ -1,48 +1,47 @@
-//! What was known of a cluster before a captain was there is asked anew before anything is decided on it.
 
 use std::time::Duration;
 
 use pooldeck::{
     fleet::Role,
-    plan::{Confirm, Request},
+    plan::{Confirmation, Request},
     sim::ApiFault,
-    store::record::{Answer, What},
+    store::record::{CommandResult, CommandKind},
 };
 use tokio::time::sleep;
 
-use crate::{crash::without_one, site::Site};
+use crate::{crash::remove_worker, site::TestSite};
 
 #[tokio::test(start_paused = true)]
-async fn the_other_worker_that_died_while_nobody_watched_stops_what_was_previewed_before() {
-    let site = Site::new(18, 3);
+async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     sleep(Duration::from_secs(40)).await;
-    let request = without_one(&site, "web");
+    let request = remove_worker(&site, "web");
     let plan = site.plan(&request).await.unwrap();
     captain.abort();
-    let Request::Resize(wish) = &request else {
+    let Request::Resize(params) = &request else {
         unreachable!()
     };
     let pool = site.pool("web").unwrap();
     let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-    for other in workers.filter(|name| !wish.remove.contains(*name)) {
-        // It answers over SSH as ever.
+    for other in workers.filter(|name| !params.remove.contains(*name)) {
+        // SSH keeps working, so only the API server reveals the failure.
         site.rack
             .machine(other, |machine| machine.boot.kubelet = false);
     }
     sleep(Duration::from_mins(2)).await;
-    // Its answer takes longer than a probe's.
-    site.rack.api("web", Some(ApiFault::Late));
-    let typed = match &plan.effects.confirm {
-        Confirm::Yes => None,
-        Confirm::TypeName { name, .. } => Some(name.clone()),
+    // Make the API server respond later than the probes.
+    site.rack.set_api_fault("web", Some(ApiFault::Slow));
+    let typed = match &plan.summary.confirm {
+        Confirmation::Yes => None,
+        Confirmation::TypeName { name, .. } => Some(name.clone()),
     };
     let next = site.captain();
     let plan = Box::new(plan);
-    let answer = site.ask(What::Confirm { plan, typed }).await;
-    let Answer::Refused(why) = answer else {
+    let answer = site.submit(CommandKind::Confirm { plan, typed }).await;
+    let CommandResult::Rejected(reason) = answer else {
         panic!("{answer:?}");
     };
-    assert!(why.contains("changed since the preview"), "{why}");
+    assert!(reason.contains("changed since the preview"), "{reason}");
     next.abort();
 }

@@ -1,112 +1,111 @@
-//! The captain's own network fails: one line says so, nothing counts as lost, and nothing begins until it is back.
+//! A suspected network partition is reported once, marks no server as lost and blocks new steps.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use pooldeck::{
     deck::{
-        World,
-        world::{Light, Target},
+        FleetStatus,
+        world::{Health, ProblemTarget},
     },
-    fleet::{ServerName, TroubleKind},
+    fleet::{ServerName, ConnectErrorKind},
     run::{Outcome, Run},
     store::snapshot::Snapshot,
 };
 use tokio::time::sleep;
 
-use crate::site::{Site, create, resize};
+use crate::site::{TestSite, create, resize};
 
-/// Every second server that answers.
-fn half(site: &Site) -> Vec<ServerName> {
+/// Returns every second reachable server.
+fn half_of_fleet(site: &TestSite) -> Vec<ServerName> {
     let observed = site.snapshot().observed.servers;
-    let well = observed.into_iter().filter(|(_, it)| it.trouble.is_none());
-    well.map(|(name, _)| name).step_by(2).collect()
+    let reachable = observed.into_iter().filter(|(_, it)| it.error.is_none());
+    reachable.map(|(name, _)| name).step_by(2).collect()
 }
 
-/// The switch that they hang on is off, or on again.
-fn switch(site: &Site, servers: &[ServerName], off: bool) {
+fn set_unreachable(site: &TestSite, servers: &[ServerName], off: bool) {
     for name in servers {
-        let trouble = off.then_some(TroubleKind::Unreachable);
-        site.rack.trouble(name, trouble);
+        let error = off.then_some(ConnectErrorKind::Unreachable);
+        site.rack.set_connect_error(name, error);
     }
 }
 
-fn world(site: &Site) -> World {
-    World::of(site.snapshot(), site.rack.clock.now())
+fn fleet_status(site: &TestSite) -> FleetStatus {
+    FleetStatus::new(site.snapshot(), site.rack.clock.now())
 }
 
-async fn storm(site: &Site, wanted: bool) {
-    let is = |snapshot: &Snapshot| snapshot.captain.as_ref()?.storm.as_ref().map(|_| ());
-    let so = |snapshot: &Snapshot| (is(snapshot).is_some() == wanted).then_some(());
-    site.until("a storm, or none", so).await;
+async fn wait_for_partition(site: &TestSite, wanted: bool) {
+    let partition = |snapshot: &Snapshot| snapshot.captain.as_ref()?.partition.as_ref().map(|_| ());
+    let matches = |snapshot: &Snapshot| (partition(snapshot).is_some() == wanted).then_some(());
+    site.wait_until("partition state", matches).await;
 }
 
-fn begun(site: &Site) -> usize {
+fn started_steps(site: &TestSite) -> usize {
     let runs = site.snapshot().runs;
     let steps = runs.values().flat_map(Run::progress);
-    steps.filter(|(_, it)| it.began.is_some()).count()
+    steps.filter(|(_, it)| it.started_at.is_some()).count()
 }
 
 #[tokio::test(start_paused = true)]
-async fn half_a_room_that_falls_silent_is_one_problem_and_no_step_starts_until_it_is_back() {
-    let site = Site::new(24, 7);
+async fn partition_is_one_problem_and_blocks_new_steps() {
+    let site = TestSite::new(24, 7);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
-    let calm = world(&site).problems.len();
-    let cut = half(&site);
-    switch(&site, &cut, true);
-    storm(&site, true).await;
-    // What was under way comes to its end.
+    let baseline = fleet_status(&site).problems.len();
+    let cut = half_of_fleet(&site);
+    set_unreachable(&site, &cut, true);
+    wait_for_partition(&site, true).await;
+    // Let steps that are already running finish.
     sleep(Duration::from_mins(1)).await;
-    let before = begun(&site);
+    let before = started_steps(&site);
     sleep(Duration::from_mins(2)).await;
-    assert_eq!(begun(&site), before, "a step started in a storm");
+    assert_eq!(started_steps(&site), before, "a step started during the partition");
 
-    let seen = world(&site);
-    let about = |target: &Target| *target == Target::Fleet;
-    let of_fleet = seen.problems.iter().filter(|it| about(&it.target));
-    let said: Vec<String> = of_fleet
-        .map(|it| format!("{}{}", it.text, it.advice()))
+    let observed = fleet_status(&site);
+    let is_fleet = |target: &ProblemTarget| *target == ProblemTarget::Fleet;
+    let of_fleet = observed.problems.iter().filter(|it| is_fleet(&it.target));
+    let message: Vec<String> = of_fleet
+        .map(|it| format!("{}{}", it.message, it.hint_suffix()))
         .collect();
-    assert_eq!(said.len(), 1, "{said:?}");
+    assert_eq!(message.len(), 1, "{message:?}");
     assert!(
-        said[0].starts_with(&format!("{} of 24 servers are silent: ", cut.len())),
-        "{said:?}"
+        message[0].starts_with(&format!("{} of 24 servers are silent: ", cut.len())),
+        "{message:?}"
     );
-    let others = seen.problems.iter().filter(|it| !about(&it.target));
-    assert!(others.count() <= calm, "{:#?}", seen.problems);
-    let blind: Vec<_> = seen.servers.iter().filter(|row| row.blind).collect();
-    assert_eq!(blind.len(), cut.len());
-    for row in blind {
-        let known = matches!(row.light, Light::Unknown | Light::Off);
-        assert!(known, "{} {:?} {}", row.name, row.light, row.state);
+    let others = observed.problems.iter().filter(|it| !is_fleet(&it.target));
+    assert!(others.count() <= baseline, "{:#?}", observed.problems);
+    let partitioned: Vec<_> = observed.servers.iter().filter(|row| row.partitioned).collect();
+    assert_eq!(partitioned.len(), cut.len());
+    for row in partitioned {
+        let known = matches!(row.health, Health::Unknown | Health::Disabled);
+        assert!(known, "{} {:?} {}", row.name, row.health, row.condition);
     }
-    assert!(seen.pools.iter().all(|pool| pool.light != Light::Down));
+    assert!(observed.pools.iter().all(|pool| pool.health != Health::Down));
 
-    switch(&site, &cut, false);
-    storm(&site, false).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
-    assert!(world(&site).servers.iter().all(|row| !row.blind));
-    site.judge();
+    set_unreachable(&site, &cut, false);
+    wait_for_partition(&site, false).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    assert!(fleet_status(&site).servers.iter().all(|row| !row.partitioned));
+    site.assert_consistent();
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_gateway_is_a_fact_with_its_age_and_holds_new_runs_back() {
-    let site = Site::new(18, 3);
+async fn unreachable_gateway_is_reported_and_blocks_new_runs() {
+    let site = TestSite::new(18, 3);
     let captain = site.captain();
     let gateway = |snapshot: &Snapshot| snapshot.captain.as_ref()?.gateway;
-    let known = site.until("known", |snapshot| gateway(snapshot)?.seen);
+    let known = site.wait_until("known", |snapshot| gateway(snapshot)?.last_seen);
     let first = known.await;
     site.gateway_off.store(true, Ordering::SeqCst);
-    storm(&site, true).await;
-    let last = gateway(&site.snapshot()).unwrap().silent_since().unwrap();
+    wait_for_partition(&site, true).await;
+    let last = gateway(&site.snapshot()).unwrap().unreachable_since().unwrap();
     assert!(first <= last && last < site.rack.clock.now());
-    let said = world(&site).problems[0].text.clone();
-    assert_eq!(said, "the captain's gateway 10.7.0.1 is silent");
-    let why = site.try_start(&resize("batch", "+4")).await.unwrap_err();
-    assert!(why.contains("gateway 10.7.0.1 is silent"), "{why}");
+    let message = fleet_status(&site).problems[0].message.clone();
+    assert_eq!(message, "the captain's gateway 10.7.0.1 is silent");
+    let reason = site.try_start(&resize("batch", "+4")).await.unwrap_err();
+    assert!(reason.contains("gateway 10.7.0.1 is silent"), "{reason}");
     site.gateway_off.store(false, Ordering::SeqCst);
-    storm(&site, false).await;
+    wait_for_partition(&site, false).await;
     site.start(resize("batch", "+4")).await;
     captain.abort();
 }

@@ -1,122 +1,120 @@
-//! What goes wrong in a history, by seed, and how all of it ends.
+//! Random fault injection.
 
 use std::{collections::BTreeMap, future::ready, time::Duration};
 
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use pooldeck::{
-    fleet::{Bytes, Server, ServerName, TroubleKind},
-    sim::{ApiFault, Cut, LinkFault, prng::Prng},
+    fleet::{Bytes, Server, ServerName, ConnectErrorKind},
+    sim::{ApiFault, Disconnect, LinkFault, prng::Prng},
     store::{
         Commit, Store, StoreError,
-        record::{Stop, key},
+        record::{EmergencyStop, key},
         snapshot::Snapshot,
     },
 };
 use tokio::time::sleep;
 
-use crate::{history::Stage, lies::lie, site::Site};
+use crate::{history::Simulation, lies::inject_script_fault, site::TestSite};
 
-/// How long what passes lasts, in seconds.
-const LASTS: (u64, u64) = (1, 25);
+/// Minimum and maximum duration of a transient fault.
+const FAULT_SECONDS: (u64, u64) = (1, 25);
 
-/// So much goes wrong; what lasts goes on beside what comes next.
-pub async fn strikes(stage: &Stage, mut prng: Prng) {
-    let (least, most) = if stage.large { (4, 30) } else { (0, 9) };
-    let mut lasting = FuturesUnordered::new();
-    for _ in 0..prng.between(least, most) {
+/// Injects a random number of faults, which may overlap, and waits until the transient ones end.
+pub async fn inject_faults(sim: &Simulation, mut prng: Prng) {
+    let (min, max) = if sim.large { (4, 30) } else { (0, 9) };
+    let mut active = FuturesUnordered::new();
+    for _ in 0..prng.between(min, max) {
         let pause = sleep(Duration::from_millis(prng.between(50, 10_000)));
         tokio::pin!(pause);
         loop {
             tokio::select! {
                 biased;
                 () = &mut pause => break,
-                Some(()) = lasting.next() => (),
+                Some(()) = active.next() => (),
             }
         }
-        lasting.push(strike(stage, &mut prng));
+        active.push(inject_fault(sim, &mut prng));
     }
-    while lasting.next().await.is_some() {}
+    while active.next().await.is_some() {}
 }
 
-/// What is left of a fault once it has struck.
-type Rest<'a> = LocalBoxFuture<'a, ()>;
+/// Completes when the fault has been reverted.
+type ActiveFault<'a> = LocalBoxFuture<'a, ()>;
 
-/// It is over after so long.
-fn until<'a>(stage: &'a Stage, lasts: Duration, end: impl FnOnce(&Stage) + 'a) -> Rest<'a> {
+fn revert_after<'a>(sim: &'a Simulation, duration: Duration, revert: impl FnOnce(&Simulation) + 'a) -> ActiveFault<'a> {
     Box::pin(async move {
-        sleep(lasts).await;
-        end(stage);
+        sleep(duration).await;
+        revert(sim);
     })
 }
 
-/// One fault.
-fn strike<'a>(stage: &'a Stage, prng: &mut Prng) -> Rest<'a> {
-    let server = victim(stage, prng);
-    let rack = &stage.site.rack;
-    let lasts = Duration::from_secs(prng.between(LASTS.0, LASTS.1));
+fn inject_fault<'a>(sim: &'a Simulation, prng: &mut Prng) -> ActiveFault<'a> {
+    let server = pick_server(sim, prng);
+    let rack = &sim.site.rack;
+    let duration = Duration::from_secs(prng.between(FAULT_SECONDS.0, FAULT_SECONDS.1));
     match prng.below(36) {
-        0..=2 => kill(stage, prng),
-        3 => return Box::pin(zombie(stage, prng.between(0, 4), prng.between(8, 45))),
+        0..=2 => kill_controller(sim, prng),
+        3 => return Box::pin(suspend_controller(sim, prng.between(0, 4), prng.between(8, 45))),
         4..=6 => {
-            let cut = [Cut::Before, Cut::During, Cut::After][index(prng, 3)];
-            rack.cut(rack.commands() + prng.below(3), cut);
-            stage.say(|| format!("soon: cut {}", cut.word()));
+            let cut = [Disconnect::Before, Disconnect::During, Disconnect::After][random_index(prng, 3)];
+            rack.disconnect(rack.commands() + prng.below(3), cut);
+            sim.trace(|| format!("scheduled: cut {}", cut.label()));
         }
         7..=9 => {
             rack.reboot(&server);
-            stage.fault("reboot");
+            sim.record_fault("reboot");
         }
         10 | 11 => {
             rack.power_off(&server);
-            stage.fault("power lost");
-            return until(stage, lasts, move |stage| {
-                // Who was off before stays off.
-                if !stage.lost.lock().unwrap().contains(&server) && !stage.odd[&server].0 {
-                    stage.site.rack.power_on(&server);
+            sim.record_fault("power lost");
+            return revert_after(sim, duration, move |sim| {
+                // Servers that started powered off or are permanently lost stay off.
+                if !sim.lost.lock().unwrap().contains(&server) && !sim.initial[&server].0 {
+                    sim.site.rack.power_on(&server);
                 }
             });
         }
-        12 if stage.lost.lock().unwrap().is_empty() && prng.chance(50) => {
+        12 if sim.lost.lock().unwrap().is_empty() && prng.chance(50) => {
             rack.power_off(&server);
-            stage.lost.lock().unwrap().insert(server);
-            stage.fault("power lost for ever");
+            sim.lost.lock().unwrap().insert(server);
+            sim.record_fault("power lost permanently");
         }
         13 | 14 => {
             let kinds = [
-                ("needs a key", TroubleKind::NeedsKey),
-                ("another host key", TroubleKind::HostKeyChanged),
-                ("sudo refused", TroubleKind::SudoRefused),
-                ("unreadable", TroubleKind::Unreadable),
-                ("another machine", TroubleKind::Stranger),
-                ("sshd refuses", TroubleKind::Refused),
+                ("needs a key", ConnectErrorKind::CredentialsLost),
+                ("host key changed", ConnectErrorKind::HostKeyChanged),
+                ("sudo refused", ConnectErrorKind::SudoRefused),
+                ("unreadable", ConnectErrorKind::InvalidResponse),
+                ("machine ID changed", ConnectErrorKind::MachineIdMismatch),
+                ("sshd refuses", ConnectErrorKind::Refused),
             ];
-            let (word, kind) = kinds[index(prng, kinds.len())];
-            rack.trouble(&server, Some(kind));
-            stage.fault(word);
-            return until(stage, lasts, move |it| it.site.rack.trouble(&server, None));
+            let (label, kind) = kinds[random_index(prng, kinds.len())];
+            rack.set_connect_error(&server, Some(kind));
+            sim.record_fault(label);
+            return revert_after(sim, duration, move |it| it.site.rack.set_connect_error(&server, None));
         }
         15 | 16 => {
-            rack.free(&server, Bytes(0));
-            stage.fault("disk full");
-            return until(stage, lasts, move |stage| stage.free(&server));
+            rack.set_free_disk(&server, Bytes(0));
+            sim.record_fault("disk full");
+            return revert_after(sim, duration, move |sim| sim.restore_disk(&server));
         }
         17 => {
-            rack.clock_ahead(&server, 300.0);
-            stage.fault("clock off");
-            return until(stage, lasts, move |it| {
-                it.site.rack.clock_ahead(&server, 0.0);
+            rack.set_clock_skew(&server, 300.0);
+            sim.record_fault("clock skew");
+            return revert_after(sim, duration, move |it| {
+                it.site.rack.set_clock_skew(&server, 0.0);
             });
         }
-        18 | 19 => return api(stage, prng, lasts),
+        18 | 19 => return inject_api_fault(sim, prng, duration),
         20 => rack.with(|world| {
             let clusters = world.clusters.values_mut();
             clusters.for_each(|it| it.stale_tokens += 1);
         }),
-        21 => return inventory(stage, &server, prng, lasts),
+        21 => return inject_inventory_fault(sim, &server, prng, duration),
         22 => {
-            stop(&stage.site);
-            stage.fault("stop said");
-            return until(stage, lasts, |stage| lift(&stage.site));
+            set_stop(&sim.site);
+            sim.record_fault("emergency stop");
+            return revert_after(sim, duration, |sim| clear_stop(&sim.site));
         }
         23 | 24 => {
             let kinds = [
@@ -125,50 +123,49 @@ fn strike<'a>(stage: &'a Stage, prng: &mut Prng) -> Rest<'a> {
                 ("slow link", LinkFault::Slow(prng.between(300, 4_000))),
                 ("probes lost", LinkFault::LosesProbes),
             ];
-            let (word, kind) = kinds[index(prng, kinds.len())];
-            rack.link(&server, Some(kind));
-            stage.fault(word);
-            return until(stage, lasts, move |it| it.site.rack.link(&server, None));
+            let (label, kind) = kinds[random_index(prng, kinds.len())];
+            rack.set_link_fault(&server, Some(kind));
+            sim.record_fault(label);
+            return revert_after(sim, duration, move |it| it.site.rack.set_link_fault(&server, None));
         }
         25 => {
-            // Nothing at all, too little to commit, too little to begin something.
-            let free = [0, 10, 100][index(prng, 3)] * 1_000_000;
-            *stage.site.store.free.lock().unwrap() = Some(free);
-            stage.fault("store full");
-            return until(stage, lasts, |stage| {
-                *stage.site.store.free.lock().unwrap() = None;
+            // No space, too little to commit, or too little to start a step.
+            let free = [0, 10, 100][random_index(prng, 3)] * 1_000_000;
+            *sim.site.store.free.lock().unwrap() = Some(free);
+            sim.record_fault("store full");
+            return revert_after(sim, duration, |sim| {
+                *sim.site.store.free.lock().unwrap() = None;
             });
         }
-        _ => lie(stage, &server, prng),
+        _ => inject_script_fault(sim, &server, prng),
     }
     Box::pin(ready(()))
 }
 
-/// The API of a pool goes wrong.
-fn api<'a>(stage: &'a Stage, prng: &mut Prng, lasts: Duration) -> Rest<'a> {
+fn inject_api_fault<'a>(sim: &'a Simulation, prng: &mut Prng, duration: Duration) -> ActiveFault<'a> {
     let names =
         |it: &Snapshot| -> Vec<String> { it.fleet.pools.keys().map(ToString::to_string).collect() };
-    let pools = stage.site.store.with(names);
+    let pools = sim.site.store.with(names);
     let kinds = [
-        ("API silent", ApiFault::Silent),
-        ("API behind", ApiFault::Behind),
-        ("API late", ApiFault::Late),
+        ("API unresponsive", ApiFault::Unavailable),
+        ("API stale", ApiFault::StaleWatch),
+        ("API slow", ApiFault::Slow),
     ];
-    let (word, kind) = kinds[index(prng, kinds.len())];
-    let Some(pool) = pools.get(index(prng, pools.len())).cloned() else {
+    let (label, kind) = kinds[random_index(prng, kinds.len())];
+    let Some(pool) = pools.get(random_index(prng, pools.len())).cloned() else {
         return Box::pin(ready(()));
     };
-    stage.site.rack.api(&pool, Some(kind));
-    stage.fault(word);
-    until(stage, lasts, move |it| it.site.rack.api(&pool, None))
+    sim.site.rack.set_api_fault(&pool, Some(kind));
+    sim.record_fault(label);
+    revert_after(sim, duration, move |it| it.site.rack.set_api_fault(&pool, None))
 }
 
-/// Whoever is at work is hit most often.
-fn victim(stage: &Stage, prng: &mut Prng) -> ServerName {
-    let (busy, all): (Vec<ServerName>, Vec<ServerName>) = stage.site.store.with(|it| {
+/// Picks a server, preferring those in an open run.
+fn pick_server(sim: &Simulation, prng: &mut Prng) -> ServerName {
+    let (busy, all): (Vec<ServerName>, Vec<ServerName>) = sim.site.store.with(|it| {
         (
             it.fleet.busy.keys().cloned().collect(),
-            stage.site.room.listed.keys().cloned().collect(),
+            sim.site.fleet.inventory.keys().cloned().collect(),
         )
     });
     let from = if !busy.is_empty() && prng.chance(80) {
@@ -176,84 +173,83 @@ fn victim(stage: &Stage, prng: &mut Prng) -> ServerName {
     } else {
         all
     };
-    from[index(prng, from.len())].clone()
+    from[random_index(prng, from.len())].clone()
 }
 
-fn kill(stage: &Stage, prng: &mut Prng) {
-    let seats = stage.seats.lock().unwrap();
-    let living = seats.living.lock().unwrap();
-    let Some(reins) = living.get(index(prng, living.len())) else {
+fn kill_controller(sim: &Simulation, prng: &mut Prng) {
+    let supervisor = sim.supervisor.lock().unwrap();
+    let running = supervisor.running.lock().unwrap();
+    let Some(handle) = running.get(random_index(prng, running.len())) else {
         return;
     };
     if prng.chance(50) {
-        reins.kill_at_commit(prng.below(4), prng.chance(50));
-        stage.say(|| "soon: kill at a commit".to_owned());
+        handle.kill_at_commit(prng.below(4), prng.chance(50));
+        sim.trace(|| "scheduled: kill at a commit".to_owned());
     } else {
-        reins.kill_after(prng.below(60));
-        stage.say(|| "soon: kill anywhere".to_owned());
+        handle.kill_after(prng.below(60));
+        sim.trace(|| "scheduled: kill at a poll".to_owned());
     }
 }
 
-/// A captain is stopped, another takes over, and the first wakes up.
-async fn zombie(stage: &Stage, commits: u64, sleeps: u64) {
-    let reins = {
-        let mut seats = stage.seats.lock().unwrap();
-        let reins = seats.living.lock().unwrap().first().cloned();
-        if seats.living.lock().unwrap().len() < 2 {
-            seats.seat();
+/// Suspends a controller, lets another take over, then resumes the first.
+async fn suspend_controller(sim: &Simulation, commits: u64, seconds: u64) {
+    let handle = {
+        let mut supervisor = sim.supervisor.lock().unwrap();
+        let handle = supervisor.running.lock().unwrap().first().cloned();
+        if supervisor.running.lock().unwrap().len() < 2 {
+            supervisor.spawn();
         }
-        reins
+        handle
     };
-    let Some(reins) = reins else { return };
-    // Most often between its commit and its command: that command is on its way when it wakes up.
-    reins.stop_at_commit(commits);
+    let Some(handle) = handle else { return };
+    // Suspending between a commit and its remote command makes that command arrive late.
+    handle.suspend_at_commit(commits);
     for _ in 0..30 {
-        if reins.is_stopped() {
+        if handle.is_suspended() {
             break;
         }
         sleep(Duration::from_millis(100)).await;
     }
-    reins.stop();
-    stage.fault("zombie");
-    sleep(Duration::from_secs(sleeps)).await;
-    reins.wake();
+    handle.suspend();
+    sim.record_fault("suspend");
+    sleep(Duration::from_secs(seconds)).await;
+    handle.resume();
 }
 
-/// The operator edits the list while somebody acts on it.
-fn inventory<'a>(
-    stage: &'a Stage,
+fn inject_inventory_fault<'a>(
+    sim: &'a Simulation,
     server: &ServerName,
     prng: &mut Prng,
-    lasts: Duration,
-) -> Rest<'a> {
-    let word = match prng.below(4) {
+    duration: Duration,
+) -> ActiveFault<'a> {
+    let label = match prng.below(4) {
         0 => {
-            let problem = "hosts.yaml:3:1: `offred` is no key".to_owned();
-            drop(stage.list.send_replace(Err(vec![problem])));
+            let problem = "hosts.yaml:3:1: unknown key".to_owned();
+            drop(sim.inventory.send_replace(Err(vec![problem])));
             "inventory broken"
         }
         1 => {
-            stage.edit(|list| drop(list.remove(server)));
+            sim.edit_inventory(|list| drop(list.remove(server)));
             "server taken out of the inventory"
         }
         2 => {
-            stage.edit(|list| {
-                with(list, server, |it| {
+            sim.edit_inventory(|list| {
+                edit_server(list, server, |it| {
                     "198.18.255.1".clone_into(&mut it.access.host);
                 });
             });
             "address changed"
         }
         _ => {
-            stage.edit(|list| with(list, server, |it| it.offered = false));
-            "server withdrawn"
+            sim.edit_inventory(|list| edit_server(list, server, |it| it.enabled = false));
+            "server disabled"
         }
     };
-    stage.fault(word);
-    until(stage, lasts, |stage| stage.edit(|_| ()))
+    sim.record_fault(label);
+    revert_after(sim, duration, |sim| sim.edit_inventory(|_| ()))
 }
 
-fn with(
+fn edit_server(
     list: &mut BTreeMap<ServerName, Server>,
     server: &ServerName,
     change: impl FnOnce(&mut Server),
@@ -263,48 +259,47 @@ fn with(
     }
 }
 
-/// Somebody says stop to everything, what is at work included.
-pub fn stop(site: &Site) {
-    let stop = Stop {
+/// Sets the emergency stop, which also halts running steps.
+pub fn set_stop(site: &TestSite) {
+    let stop = EmergencyStop {
         by: "ops2@jump1".to_owned(),
         at: site.rack.clock.now(),
         all: true,
     };
-    say_stop(site, Some(serde_json::to_string(&stop).unwrap()));
+    write_stop(site, Some(serde_json::to_string(&stop).unwrap()));
 }
 
-/// And lifts it.
-pub fn lift(site: &Site) {
-    say_stop(site, None);
+pub fn clear_stop(site: &TestSite) {
+    write_stop(site, None);
 }
 
-fn say_stop(site: &Site, value: Option<String>) {
+fn write_stop(site: &TestSite, value: Option<String>) {
     let mut commit = Commit::default();
     commit.writes.insert(key::STOP.to_owned(), value);
     match site.store.commit(&commit) {
-        // Whoever says it is told so, and says it again later.
+        // An operator would see the error and retry later.
         Ok(()) | Err(StoreError::Full { .. }) => (),
         Err(error) => panic!("{error}"),
     }
 }
 
-/// A place in a list of so many; 0 for an empty one.
-pub fn index(prng: &mut Prng, len: usize) -> usize {
+/// Returns a random index below `len`, or 0 if `len` is 0.
+pub fn random_index(prng: &mut Prng, len: usize) -> usize {
     usize::try_from(prng.below(len as u64)).unwrap()
 }
 
-/// Nothing goes wrong any more, but for who never comes back.
-pub fn cease(stage: &Stage) {
-    let rack = &stage.site.rack;
-    *stage.site.store.free.lock().unwrap() = None;
-    let lost = stage.lost.lock().unwrap().clone();
-    for server in stage.site.room.listed.keys() {
-        let (off, ahead) = stage.odd[server];
+/// Reverts every fault except permanent power loss.
+pub fn clear_faults(sim: &Simulation) {
+    let rack = &sim.site.rack;
+    *sim.site.store.free.lock().unwrap() = None;
+    let lost = sim.lost.lock().unwrap().clone();
+    for server in sim.site.fleet.inventory.keys() {
+        let (off, ahead) = sim.initial[server];
         rack.machine(server, |machine| {
-            machine.faults = pooldeck::sim::fault::Faults::default();
+            machine.faults = pooldeck::sim::fault::HostFaults::default();
             machine.clock_ahead = ahead;
         });
-        stage.free(server);
+        sim.restore_disk(server);
         let on = rack.machine(server, |machine| machine.power).unwrap();
         if !on && !off && !lost.contains(server) {
             rack.power_on(server);
@@ -314,16 +309,16 @@ pub fn cease(stage: &Stage) {
         }
     }
     rack.with(|world| {
-        world.apis.clear();
-        world.cuts.clear();
+        world.api_faults.clear();
+        world.disconnects.clear();
         world
             .clusters
             .values_mut()
             .for_each(|it| it.stale_tokens = 0);
     });
-    stage.edit(|_| ());
-    lift(&stage.site);
-    let seats = stage.seats.lock().unwrap();
-    let living = seats.living.lock().unwrap();
-    living.iter().for_each(|reins| reins.wake());
+    sim.edit_inventory(|_| ());
+    clear_stop(&sim.site);
+    let supervisor = sim.supervisor.lock().unwrap();
+    let running = supervisor.running.lock().unwrap();
+    running.iter().for_each(|handle| handle.resume());
 }

@@ -1,103 +1,100 @@
-//! Two stores with one fleet's servers: the claims refuse the second one by name, whenever it comes.
+//! Two independent stores manage the same servers; claims keep them apart.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use pooldeck::{
-    fleet::{BootId, FleetId, Role, RunId, ServerName, Verb},
-    plan::{Action, Confirm, Plan, Request},
-    run::{Outcome, State},
-    sim::Lie,
+    fleet::{BootId, FleetId, Role, RunId, ServerName, ScriptVerb},
+    plan::{Action, Confirmation, Plan, Request},
+    run::{Outcome, StepState},
+    sim::ScriptFault,
     store::{
-        machine::Moment,
-        memory::Memory,
-        record::{Answer, What},
+        machine::BootTime,
+        memory::MemoryStore,
+        record::{CommandResult, CommandKind},
     },
 };
 use tokio::time::sleep;
 
 use crate::{
     crash::told,
-    site::{Site, create, newcomer, story},
-    watched::Watched,
+    site::{TestSite, create, joining_server, describe_run},
+    watched::CheckedStore,
 };
 
-/// A store of its own, with the same servers in its inventory, and a captain of its own.
-fn second(first: &Site) -> Site {
+/// Returns a site with the same inventory and its own store.
+fn second_site(first: &TestSite) -> TestSite {
     let clock = first.rack.clock;
-    let moment = move || Moment {
+    let moment = move || BootTime {
         boot: BootId("virtual".to_owned()),
-        since: Duration::from_millis(clock.now().as_millisecond().unsigned_abs()),
+        uptime: Duration::from_millis(clock.now().as_millisecond().unsigned_abs()),
     };
-    let inner = Memory::with(FleetId("5ec02dffeeddccbb".to_owned()), Arc::new(moment));
-    // What its own claims are to its own store is looked at as in any room.
-    let store = Watched::new(inner, first.rack.clone(), BTreeSet::new());
-    Site {
+    let inner = MemoryStore::with(FleetId("5ec02dffeeddccbb".to_owned()), Arc::new(moment));
+    let store = CheckedStore::new(inner, first.rack.clone(), BTreeSet::new());
+    TestSite {
         rack: first.rack.clone(),
         store: Arc::new(store),
-        away: first.away,
-        kept: first.kept,
-        room: first.room.clone(),
+        unreachable_timeout: first.unreachable_timeout,
+        retention: first.retention,
+        fleet: first.fleet.clone(),
         gateway_off: std::sync::Arc::default(),
     }
 }
 
-/// The same servers, asked for by name.
-fn these(servers: &BTreeSet<ServerName>) -> Request {
-    let Request::Create(mut wish) = create("other", 4, 4) else {
+fn create_with(servers: &BTreeSet<ServerName>) -> Request {
+    let Request::Create(mut params) = create("other", 4, 4) else {
         unreachable!()
     };
-    wish.servers.clone_from(servers);
-    Request::Create(wish)
+    params.servers.clone_from(servers);
+    Request::Create(params)
 }
 
-fn comes(plan: &Plan) -> BTreeSet<ServerName> {
-    let incoming = plan.effects.incoming.iter();
+fn incoming_servers(plan: &Plan) -> BTreeSet<ServerName> {
+    let incoming = plan.summary.incoming.iter();
     incoming.map(|it| it.server.clone()).collect()
 }
 
-async fn confirm(site: &Site, plan: Plan) -> Answer {
-    assert_eq!(plan.effects.confirm, Confirm::Yes);
+async fn confirm(site: &TestSite, plan: Plan) -> CommandResult {
+    assert_eq!(plan.summary.confirm, Confirmation::Yes);
     let plan = Box::new(plan);
-    site.ask(What::Confirm { plan, typed: None }).await
+    site.submit(CommandKind::Confirm { plan, typed: None }).await
 }
 
-/// A refusal that names whose the servers are: the first fleet, and its captain.
-fn names_the_first(why: &str) {
-    assert!(why.contains("claimed by fleet 91c2"), "{why}");
-    assert!(why.contains("ops1 on jump1"), "{why}");
+fn assert_names_first_fleet(reason: &str) {
+    assert!(reason.contains("claimed by fleet 91c2"), "{reason}");
+    assert!(reason.contains("ops1 on jump1"), "{reason}");
 }
 
-/// Two sites, and the plan of each for the same servers while nobody has them.
-async fn both() -> (Site, Site, Plan, Plan) {
-    let first = Site::new(18, 3);
-    let other = second(&first);
+/// Returns two sites and a plan from each for the same spare servers.
+async fn competing_plans() -> (TestSite, TestSite, Plan, Plan) {
+    let first = TestSite::new(18, 3);
+    let other = second_site(&first);
     first.captain();
     other.captain();
     let plan = first.plan(&create("fast", 4, 4)).await.unwrap();
     let same = other.plan(&create("other", 4, 4)).await.unwrap();
-    assert_eq!(comes(&same), comes(&plan));
+    assert_eq!(incoming_servers(&same), incoming_servers(&plan));
     (first, other, plan, same)
 }
 
-async fn accepted(site: &Site, plan: Plan) -> RunId {
+async fn accepted(site: &TestSite, plan: Plan) -> RunId {
     match confirm(site, plan).await {
-        Answer::Run(run) => run,
+        CommandResult::Run(run) => run,
         other => panic!("{other:?}"),
     }
 }
 
-/// The first one's run ends well, and nothing of it changes while the second one's captain goes on.
-async fn is_the_firsts_alone(first: &Site, run: RunId, other: &Site) {
+/// Asserts that the first site's run succeeds and that the second site changes nothing.
+async fn assert_first_site_wins(first: &TestSite, run: RunId, other: &TestSite) {
     assert_eq!(
-        first.ended(run).await,
+        first.wait_for_outcome(run).await,
         Outcome::Succeeded,
         "{}",
-        story(&first.run(run))
+        describe_run(&first.run(run))
     );
-    let before = told::told(first, run, false);
+    let before = told::dump_state(first, run, false);
     sleep(Duration::from_mins(20)).await;
-    assert_eq!(told::told(first, run, false), before);
-    first.judge();
+    assert_eq!(told::dump_state(first, run, false), before);
+    first.assert_consistent();
     assert_eq!(
         *other.store.violations.lock().unwrap(),
         Vec::<String>::new()
@@ -106,66 +103,66 @@ async fn is_the_firsts_alone(first: &Site, run: RunId, other: &Site) {
     assert_eq!(
         snapshot.fleet.pools.len(),
         0,
-        "the second one has a pool of nobody"
+        "the second store has an empty pool"
     );
     assert_eq!(
-        snapshot.fleet.debts.len(),
+        snapshot.fleet.pending_cleanups.len(),
         0,
-        "the second one owes for what it never had"
+        "the second store wants to clean servers it never claimed"
     );
     assert_eq!(snapshot.fleet.busy.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_planned_before_the_first_took_them_is_refused_at_the_confirmation() {
-    let (first, other, plan, same) = both().await;
+async fn confirm_rejects_servers_claimed_since_preview() {
+    let (first, other, plan, same) = competing_plans().await;
     let run = accepted(&first, plan).await;
-    let server = newcomer(&first.run(run), Role::Worker);
+    let server = joining_server(&first.run(run), Role::Worker);
     first
-        .reaches(run, Action::Claim, &server, &State::Proved)
+        .wait_for_step(run, Action::Claim, &server, &StepState::Verified)
         .await;
     match confirm(&other, same).await {
-        Answer::Refused(why) => names_the_first(&why),
+        CommandResult::Rejected(reason) => assert_names_first_fleet(&reason),
         answer => panic!("{answer:?}"),
     }
     assert_eq!(other.snapshot().runs.len(), 0);
-    is_the_firsts_alone(&first, run, &other).await;
+    assert_first_site_wins(&first, run, &other).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_comes_second_to_a_server_in_the_middle_of_its_run_is_refused_by_its_claim() {
-    let (first, other, plan, same) = both().await;
-    // The second one has looked already when the first one comes.
-    for server in comes(&plan) {
-        let late = Lie::Takes(90);
-        first.rack.spoil(&server, "claim", Verb::Check, late, 1);
+async fn claim_race_fails_the_second_run() {
+    let (first, other, plan, same) = competing_plans().await;
+    // The second site's checks start before the first site claims the servers.
+    for server in incoming_servers(&plan) {
+        let late = ScriptFault::Slow(90);
+        first.rack.inject_fault(&server, "claim", ScriptVerb::Check, late, 1);
     }
     let late = accepted(&other, same).await;
     sleep(Duration::from_secs(20)).await;
     let run = accepted(&first, plan).await;
-    match other.ended(late).await {
-        Outcome::Failed(why) => names_the_first(&why),
-        outcome => panic!("{outcome:?}: {}", story(&other.run(late))),
+    match other.wait_for_outcome(late).await {
+        Outcome::Failed(reason) => assert_names_first_fleet(&reason),
+        outcome => panic!("{outcome:?}: {}", describe_run(&other.run(late))),
     }
-    is_the_firsts_alone(&first, run, &other).await;
+    assert_first_site_wins(&first, run, &other).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_first_one_holds_is_no_candidate_of_the_second_and_named_as_the_firsts() {
-    let (first, other, plan, _) = both().await;
-    let servers = comes(&plan);
+async fn servers_claimed_by_another_store_are_not_candidates() {
+    let (first, other, plan, _) = competing_plans().await;
+    let servers = incoming_servers(&plan);
     let run = accepted(&first, plan).await;
-    assert_eq!(first.ended(run).await, Outcome::Succeeded);
+    assert_eq!(first.wait_for_outcome(run).await, Outcome::Succeeded);
     sleep(Duration::from_secs(30)).await;
-    let worker = newcomer(&first.run(run), Role::Worker);
-    let why = other
-        .plan(&these(&[worker].into()))
+    let worker = joining_server(&first.run(run), Role::Worker);
+    let reason = other
+        .plan(&create_with(&[worker].into()))
         .await
         .unwrap_err()
         .to_string();
-    names_the_first(&why);
+    assert_names_first_fleet(&reason);
     let fit = other.plan(&create("other", 4, 4)).await;
-    let taken = fit.as_ref().map(comes).unwrap_or_default();
+    let taken = fit.as_ref().map(incoming_servers).unwrap_or_default();
     assert!(taken.is_disjoint(&servers), "{taken:?}");
-    is_the_firsts_alone(&first, run, &other).await;
+    assert_first_site_wins(&first, run, &other).await;
 }

@@ -1,31 +1,29 @@
-//! What a look at the world sees, and what the laws about leaving ask of it.
 
 use std::{collections::BTreeSet, sync::Mutex};
 
 use pooldeck::{
     fleet::{PoolName, Role, ServerName},
     plan::{Action, Request, Step},
-    run::{Progress, Run, State},
+    run::{StepProgress, Run, StepState},
     sim::{
-        Rack,
-        cluster::{Owner, Pod},
+        Simulator,
+        cluster::{PodController, SimPod},
     },
     store::snapshot::Snapshot,
 };
 
-/// What a look sees.
-pub struct View<'a> {
-    pub rack: &'a Rack,
+/// The state that invariants are checked against.
+pub struct CheckContext<'a> {
+    pub rack: &'a Simulator,
     pub fleet: &'a str,
-    pub never: &'a BTreeSet<ServerName>,
-    /// Claimed and left to people: no record has them.
-    pub aside: &'a Mutex<BTreeSet<ServerName>>,
+    pub off_limits: &'a BTreeSet<ServerName>,
+    /// Claimed servers that recovery left for the operator. They have no store record.
+    pub unresolved: &'a Mutex<BTreeSet<ServerName>>,
     pub snapshot: &'a Snapshot,
-    pub broken: &'a Mutex<Vec<String>>,
+    pub violations: &'a Mutex<Vec<String>>,
 }
 
-/// It makes a server a member, or ends that it is one.
-pub const fn moves(step: &Step) -> bool {
+pub const fn changes_membership(step: &Step) -> bool {
     matches!(
         step.action,
         Action::Init
@@ -37,8 +35,8 @@ pub const fn moves(step: &Step) -> bool {
     )
 }
 
-pub fn is_head(view: &View<'_>, run: &Run, server: &ServerName) -> bool {
-    let now = view
+pub fn is_control_plane(view: &CheckContext<'_>, run: &Run, server: &ServerName) -> bool {
+    let current = view
         .snapshot
         .fleet
         .pool_of(server)
@@ -48,74 +46,76 @@ pub fn is_head(view: &View<'_>, run: &Run, server: &ServerName) -> bool {
         .pool
         .as_ref()
         .and_then(|pool| pool.members.get(server));
-    now.or(planned)
+    current.or(planned)
         .is_some_and(|member| member.role == Role::ControlPlane)
 }
 
-/// Where the plan drains a server that leaves, that is done: by the run's own word, and, when its kubelet is to stop, by the world's.
-pub fn is_drained(view: &View<'_>, run: &Run, step: &Step) -> bool {
+/// Returns whether the target's drain is verified and, before its kubelet stops, whether the node
+/// is really empty.
+pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
     let mut drains = run
         .progress()
-        .filter(|(it, _)| it.subject == step.subject && it.action == Action::Drain)
+        .filter(|(it, _)| it.target == step.target && it.action == Action::Drain)
         .peekable();
     if drains.peek().is_none() {
-        // Nobody drains who is lost already, nor for a pool that ends with all its pods.
+        // Lost servers and pools destroyed without a drain have no drain step.
         let resizes = matches!(run.plan().request, Request::Resize(_));
-        return !resizes || run.is_given_up(&step.subject);
+        return !resizes || run.is_force_removed(&step.target);
     }
-    let said = drains.all(|(_, progress)| progress.state == State::Proved);
+    let verified = drains.all(|(_, progress)| progress.state == StepState::Verified);
     let pool = run.plan().request.pool().map_or("", PoolName::as_str);
     let empty = view.rack.cluster(pool, |cluster| {
-        let here = |pod: &Pod| {
-            pod.node.as_deref() == Some(step.subject.as_str()) && pod.owner != Owner::Node
+        let here = |pod: &SimPod| {
+            pod.node.as_deref() == Some(step.target.as_str()) && pod.owner != PodController::SimNode
         };
         !cluster
             .pods
             .iter()
-            .any(|pod| here(pod) && pod.going.is_none())
+            .any(|pod| here(pod) && pod.terminates_at.is_none())
     });
-    said && (step.action != Action::StopKubelet || empty != Some(false))
+    verified && (step.action != Action::StopKubelet || empty != Some(false))
 }
 
-/// A control plane goes only with its pool, and after everybody whom the plan empties.
-pub fn may_go(view: &View<'_>, run: &Run, step: &Step) -> bool {
-    if !is_head(view, run, &step.subject) {
+/// A control plane may leave only when its pool is destroyed, and only after the workers.
+pub fn may_leave(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
+    if !is_control_plane(view, run, &step.target) {
         return true;
     }
     match &run.plan().request {
-        Request::Destroy(wish) if wish.without_drain => true,
-        Request::Destroy(wish) => {
-            let nodes = view.rack.nodes(wish.pool.as_str()).unwrap_or_default();
-            let ends = |node: &str| {
+        Request::Destroy(params) if params.without_drain => true,
+        Request::Destroy(params) => {
+            let nodes = view.rack.nodes(params.pool.as_str()).unwrap_or_default();
+            let may_remain = |node: &str| {
                 let node: ServerName = node.parse().unwrap();
-                is_head(view, run, &node) || run.left_out.contains_key(&node)
+                is_control_plane(view, run, &node) || run.skipped.contains_key(&node)
             };
-            nodes.iter().all(|node| ends(node))
+            nodes.iter().all(|node| may_remain(node))
         }
         Request::Clean(_) => true,
         _ => false,
     }
 }
 
-/// Each cluster that is to live, with the voters that were stopped by us where they are half or more of all.
-pub fn without_majority(view: &View<'_>) -> Vec<(String, Vec<ServerName>)> {
-    let ends = |pool: &str| {
+/// Returns each live pool with the etcd voters that were stopped, or with none if it still has
+/// quorum.
+pub fn quorum_losses(view: &CheckContext<'_>) -> Vec<(String, Vec<ServerName>)> {
+    let is_destroying = |pool: &str| {
         let mut runs = view.snapshot.runs.values().filter(|run| run.is_open());
         runs.any(|run| {
-            matches!(&run.plan().request, Request::Destroy(wish) if wish.pool.as_str() == pool)
+            matches!(&run.plan().request, Request::Destroy(params) if params.pool.as_str() == pool)
         })
     };
-    // A pool that is made anew has nothing to do with an older one of its name.
-    let comes = |pool: &str| {
+    // A pool being created is unrelated to an earlier cluster of the same name.
+    let is_creating = |pool: &str| {
         let mut runs = view.snapshot.runs.values().filter(|run| run.is_open());
         runs.any(|run| {
-            let of_it =
-                matches!(&run.plan().request, Request::Create(wish) if wish.pool.as_str() == pool);
+            let creates_pool =
+                matches!(&run.plan().request, Request::Create(params) if params.pool.as_str() == pool);
             let mut steps = run.progress();
-            let made = |(step, it): (&Step, &Progress)| {
-                step.action == Action::Init && it.state == State::Proved
+            let is_initialized = |(step, it): (&Step, &StepProgress)| {
+                step.action == Action::Init && it.state == StepState::Verified
             };
-            of_it && !steps.any(made)
+            creates_pool && !steps.any(is_initialized)
         })
     };
     view.rack.with(|world| {
@@ -124,11 +124,11 @@ pub fn without_majority(view: &View<'_>) -> Vec<(String, Vec<ServerName>)> {
             let mut later = world.clusters.range(id + 1..);
             !later.any(|(_, it)| it.pool == pool)
         };
-        let lives = clusters.filter(|(id, it)| {
+        let live = clusters.filter(|(id, it)| {
             let known = view.snapshot.fleet.pools.contains_key(it.pool.as_str());
-            known && newest(id, &it.pool) && !ends(&it.pool) && !comes(&it.pool)
+            known && newest(id, &it.pool) && !is_destroying(&it.pool) && !is_creating(&it.pool)
         });
-        lives
+        live
             .map(|(id, cluster)| {
                 let stopped = |name: &&ServerName| {
                     let machine = world.machines.get(*name);
@@ -141,13 +141,13 @@ pub fn without_majority(view: &View<'_>) -> Vec<(String, Vec<ServerName>)> {
                 let voters: Vec<&ServerName> = voters.map(|(name, _)| name).collect();
                 let lost: Vec<ServerName> =
                     voters.iter().copied().filter(stopped).cloned().collect();
-                // Who has no nodes but these has ended already.
+                // A cluster whose only nodes are stopped voters is already destroyed.
                 let others = cluster
                     .nodes
                     .keys()
                     .any(|node| !lost.iter().any(|it| it.as_str() == node));
-                let keeps = lost.len() * 2 < voters.len() || !others;
-                (cluster.pool.clone(), if keeps { Vec::new() } else { lost })
+                let has_quorum = lost.len() * 2 < voters.len() || !others;
+                (cluster.pool.clone(), if has_quorum { Vec::new() } else { lost })
             })
             .collect()
     })

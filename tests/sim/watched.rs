@@ -1,4 +1,4 @@
-//! A store that judges every commit, and can be the last thing that a captain does.
+//! Store wrapper that checks invariants and injects failures.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,127 +10,126 @@ use std::{
 
 use pooldeck::{
     fleet::{Epoch, FleetId, Observed, RunId, ServerName},
-    sim::{Rack, prng::CANARY},
+    sim::{Simulator, prng::CANARY},
     store::{
-        Commit, FREE_TO_COMMIT, Lease, Lost, Revision, Store, StoreError, Versioned,
-        memory::Memory, record::seen_key, snapshot::Snapshot, sqlite::Sqlite,
+        Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
+        memory::MemoryStore, record::seen_key, snapshot::Snapshot, sqlite::SqliteStore,
     },
 };
 
 use crate::{
-    laws::{Law, Laws},
-    view::View,
+    laws::{Invariant, InvariantChecker},
+    view::CheckContext,
 };
 
-/// A store that looks at the world after each commit, and can end whoever commits.
-pub struct Watched {
-    pub inner: Memory,
-    pub rack: Rack,
-    /// Servers that nobody may ever claim.
-    pub never: BTreeSet<ServerName>,
-    /// Commits under a captain's term so far.
+/// An in-memory store that checks the invariants after each commit and can crash the committing
+/// controller.
+pub struct CheckedStore {
+    pub inner: MemoryStore,
+    pub rack: Simulator,
+    /// Servers that must never be claimed.
+    pub off_limits: BTreeSet<ServerName>,
+    /// Number of commits made by controllers.
     pub commits: AtomicU64,
-    /// What was written, commit by commit.
+    /// The writes of each commit, in order.
     pub log: Mutex<Vec<BTreeMap<String, Option<String>>>>,
-    /// How often all of it was read.
+    /// Number of `list` calls.
     pub lists: AtomicU64,
-    /// Copies of it can be had: each is its revision, as text.
-    pub copies: AtomicBool,
-    /// Copies of it are whole stores, as they are outside the simulation.
-    pub whole: AtomicBool,
-    /// Servers that are claimed and left to people: no record has them.
-    pub aside: Mutex<BTreeSet<ServerName>>,
-    /// The commit at which the captain is killed, and whether it is still written.
-    pub dies: Mutex<Option<(u64, bool)>>,
-    /// It was: whatever it still calls does nothing.
-    pub dead: AtomicBool,
-    /// So many bytes are free where it is; none: that has no meaning.
+    /// Enables placeholder backups that contain only the revision number.
+    pub stub_backups: AtomicBool,
+    /// Enables real SQLite backups.
+    pub full_backups: AtomicBool,
+    /// Claimed servers that recovery left for the operator. They have no store record.
+    pub unresolved: Mutex<BTreeSet<ServerName>>,
+    /// Index of the commit that crashes the controller, and whether that commit is persisted.
+    pub crash_at: Mutex<Option<(u64, bool)>>,
+    /// Set after the crash. Later commits from a controller fail.
+    pub crashed: AtomicBool,
+    /// Free disk space in bytes; `None` is unlimited.
     pub free: Mutex<Option<u64>>,
-    /// Another process keeps it busy.
+    /// Simulates another process holding the database lock.
     pub busy: AtomicBool,
-    /// Something found no room there: whoever wanted to store it has lost its term.
+    /// A write failed for lack of space, so a controller may have lost its lease.
     pub was_full: AtomicBool,
-    /// What must never happen and did; a panic in a captain's task would be heard by nobody.
+    /// Collected instead of panicking, because a panic in a controller task would go unnoticed.
     pub violations: Mutex<Vec<String>>,
-    /// What must hold at every moment.
-    pub laws: Laws,
-    /// What is stored, kept up with it.
-    picture: Mutex<Option<Snapshot>>,
+    pub invariants: InvariantChecker,
+    /// Snapshot of the journal, updated on each commit.
+    cached: Mutex<Option<Snapshot>>,
 }
 
-impl Watched {
-    /// One that has seen nothing yet.
-    pub fn new(inner: Memory, rack: Rack, never: BTreeSet<ServerName>) -> Self {
+impl CheckedStore {
+    pub fn new(inner: MemoryStore, rack: Simulator, off_limits: BTreeSet<ServerName>) -> Self {
         Self {
             inner,
             rack,
-            never,
+            off_limits,
             commits: AtomicU64::new(0),
             log: Mutex::default(),
             lists: AtomicU64::new(0),
-            copies: AtomicBool::new(false),
-            whole: AtomicBool::new(false),
-            aside: Mutex::default(),
-            dies: Mutex::new(None),
-            dead: AtomicBool::new(false),
+            stub_backups: AtomicBool::new(false),
+            full_backups: AtomicBool::new(false),
+            unresolved: Mutex::default(),
+            crash_at: Mutex::new(None),
+            crashed: AtomicBool::new(false),
             free: Mutex::new(None),
             busy: AtomicBool::new(false),
             was_full: AtomicBool::new(false),
             violations: Mutex::new(Vec::new()),
-            laws: Laws::default(),
-            picture: Mutex::new(None),
+            invariants: InvariantChecker::default(),
+            cached: Mutex::new(None),
         }
     }
 
-    /// Writes down what must never happen, when it did.
-    pub fn must(&self, law: Law, so: bool, otherwise: impl FnOnce() -> String) {
-        self.laws.must(law, &self.violations, so, otherwise);
+    /// Records a violation of `invariant` unless it holds.
+    pub fn require(&self, invariant: Invariant, holds: bool, describe: impl FnOnce() -> String) {
+        self.invariants.require(invariant, &self.violations, holds, describe);
     }
 
-    /// Looks at all that is stored, without reading it again.
-    pub fn with<R>(&self, look: impl FnOnce(&Snapshot) -> R) -> R {
-        let mut picture = self.picture.lock().unwrap();
-        look(picture.get_or_insert_with(|| Snapshot::read(&self.inner).unwrap()))
+    /// Calls `read` with the cached snapshot, which has no current observations.
+    pub fn with<R>(&self, read: impl FnOnce(&Snapshot) -> R) -> R {
+        let mut cached = self.cached.lock().unwrap();
+        read(cached.get_or_insert_with(|| Snapshot::read(&self.inner).unwrap()))
     }
 
-    /// All that is stored and seen.
+    /// Returns a snapshot including the lease and current observations.
     pub fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.with(Clone::clone);
         snapshot.lease = self.inner.lease().unwrap();
         snapshot.observed = Observed::default();
         for place in [seen_key::SERVERS, seen_key::POOLS, seen_key::CAPTAIN] {
-            for (name, text) in self.inner.seen(place).unwrap() {
-                snapshot.see(&name, Some(&text)).unwrap();
+            for (name, text) in self.inner.read_cache(place).unwrap() {
+                snapshot.apply_cache_entry(&name, Some(&text)).unwrap();
             }
         }
         snapshot
     }
 
-    /// The bytes of the same store as a file.
-    fn as_file(&self) -> Vec<u8> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = Sqlite::open(&folder.path().join("copy.db")).unwrap();
-        let facts = self.inner.list("").unwrap();
-        let lost = Lost {
+    /// Returns the contents as a SQLite backup.
+    fn to_sqlite(&self) -> Vec<u8> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = SqliteStore::open(&dir.path().join("copy.db")).unwrap();
+        let entries = self.inner.list("").unwrap();
+        let contents = RestoredState {
             fleet: self.inner.fleet(),
             epoch: self.inner.lease().unwrap().map_or(Epoch(0), |it| it.epoch),
             revision: 0,
-            facts: facts.into_iter().map(|(key, it)| (key, it.value)).collect(),
+            records: entries.into_iter().map(|(key, it)| (key, it.value)).collect(),
         };
-        file.adopt(file.revision().unwrap(), &lost).unwrap();
-        file.copy().unwrap().unwrap()
+        file.restore(file.revision().unwrap(), &contents).unwrap();
+        file.export().unwrap().unwrap()
     }
 
-    /// Refuses what finds no room below so many bytes.
-    fn fits(&self, least: u64) -> Result<(), StoreError> {
+    /// Fails if the store is busy or fewer than `min_free` bytes are free.
+    fn ensure_writable(&self, min_free: u64) -> Result<(), StoreError> {
         if self.busy.load(Ordering::SeqCst) {
             return Err(StoreError::Busy);
         }
         match *self.free.lock().unwrap() {
-            Some(free) if free < least => {
+            Some(free) if free < min_free => {
                 self.was_full.store(true, Ordering::SeqCst);
                 Err(StoreError::Full {
-                    place: self.place(),
+                    location: self.location(),
                     free_mb: free / 1_000_000,
                 })
             }
@@ -138,53 +137,51 @@ impl Watched {
         }
     }
 
-    /// Writes, and looks at what must hold at every moment.
     fn write(&self, commit: &Commit) -> Result<(), StoreError> {
-        // Read before anything is written, so that what is new in it is taken in below.
+        // Fill the cache before the write, or the commit would be applied to it twice.
         self.with(|_| ());
-        self.fits(FREE_TO_COMMIT)?;
+        self.ensure_writable(FREE_TO_COMMIT)?;
         self.inner.commit(commit)?;
         self.log.lock().unwrap().push(commit.writes.clone());
-        let mut picture = self.picture.lock().unwrap();
-        let snapshot = picture.as_mut().unwrap();
-        self.laws.commit(&self.view(snapshot), &commit.writes);
+        let mut cached = self.cached.lock().unwrap();
+        let snapshot = cached.as_mut().unwrap();
+        self.invariants.check_commit(&self.view(snapshot), &commit.writes);
         let runs: BTreeSet<RunId> = snapshot.runs.keys().copied().collect();
-        snapshot.take(&commit.writes).unwrap();
+        snapshot.apply_commit(&commit.writes).unwrap();
         let view = self.view(snapshot);
         for run in snapshot
             .runs
             .values()
             .filter(|run| !runs.contains(&run.id()))
         {
-            self.laws.accepted(&view, run);
+            self.invariants.check_new_run(&view, run);
         }
-        self.laws.look(&view);
+        self.invariants.check_state(&view);
         Ok(())
     }
 
-    /// What must hold after a command, too.
-    pub fn look(&self) {
-        self.with(|snapshot| self.laws.look(&self.view(snapshot)));
+    pub fn check_invariants(&self) {
+        self.with(|snapshot| self.invariants.check_state(&self.view(snapshot)));
     }
 
-    fn view<'a>(&'a self, snapshot: &'a Snapshot) -> View<'a> {
-        View {
+    fn view<'a>(&'a self, snapshot: &'a Snapshot) -> CheckContext<'a> {
+        CheckContext {
             rack: &self.rack,
             fleet: &snapshot.fleet.id.0,
-            never: &self.never,
-            aside: &self.aside,
+            off_limits: &self.off_limits,
+            unresolved: &self.unresolved,
             snapshot,
-            broken: &self.violations,
+            violations: &self.violations,
         }
     }
 }
 
-impl Store for Watched {
+impl Store for CheckedStore {
     fn fleet(&self) -> FleetId {
         self.inner.fleet()
     }
-    fn place(&self) -> String {
-        self.inner.place()
+    fn location(&self) -> String {
+        self.inner.location()
     }
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
         self.inner.get(key)
@@ -197,14 +194,14 @@ impl Store for Watched {
         if commit.epoch.is_none() {
             return self.write(commit);
         }
-        let killed = || Err(StoreError::Broken("killed".to_owned()));
-        if self.dead.load(Ordering::SeqCst) {
+        let killed = || Err(StoreError::Backend("killed".to_owned()));
+        if self.crashed.load(Ordering::SeqCst) {
             return killed();
         }
         let number = self.commits.fetch_add(1, Ordering::SeqCst);
-        let dies = *self.dies.lock().unwrap();
-        if let Some((_, written)) = dies.filter(|(at, _)| *at == number) {
-            self.dead.store(true, Ordering::SeqCst);
+        let crash_at = *self.crash_at.lock().unwrap();
+        if let Some((_, written)) = crash_at.filter(|(at, _)| *at == number) {
+            self.crashed.store(true, Ordering::SeqCst);
             if written {
                 self.write(commit)?;
             }
@@ -218,28 +215,28 @@ impl Store for Watched {
     fn revision(&self) -> Result<Revision, StoreError> {
         self.inner.revision()
     }
-    fn see(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
-        self.fits(1)?;
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+        self.ensure_writable(1)?;
         for (key, value) in values {
-            let told = value.as_ref().is_some_and(|value| value.contains(CANARY));
-            self.must(Law::NoSecret, !told, || format!("`{key}` shows one"));
+            let leaks = value.as_ref().is_some_and(|value| value.contains(CANARY));
+            self.require(Invariant::NoSecret, !leaks, || format!("`{key}` contains a secret"));
         }
-        self.inner.see(values)
+        self.inner.write_cache(values)
     }
-    fn seen(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        self.inner.seen(prefix)
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
+        self.inner.read_cache(prefix)
     }
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
-        self.fits(1)?;
+        self.ensure_writable(1)?;
         self.inner.campaign(holder)
     }
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
-        self.fits(1)?;
+        self.ensure_writable(1)?;
         self.inner.renew(epoch)
     }
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
-        // Who was killed gives nothing back.
-        if self.dead.load(Ordering::SeqCst) {
+        // A crashed controller cannot release its lease.
+        if self.crashed.load(Ordering::SeqCst) {
             return Ok(());
         }
         self.inner.resign(epoch)
@@ -247,21 +244,21 @@ impl Store for Watched {
     fn lease(&self) -> Result<Option<Lease>, StoreError> {
         self.inner.lease()
     }
-    fn adopt(&self, read: Revision, lost: &Lost) -> Result<(), StoreError> {
-        self.inner.adopt(read, lost)?;
-        // All of it is new at once.
-        *self.picture.lock().unwrap() = None;
-        self.look();
+    fn restore(&self, read: Revision, contents: &RestoredState) -> Result<(), StoreError> {
+        self.inner.restore(read, contents)?;
+        // The contents were replaced, so the cache is invalid.
+        *self.cached.lock().unwrap() = None;
+        self.check_invariants();
         Ok(())
     }
     fn free_bytes(&self) -> Option<u64> {
         *self.free.lock().unwrap()
     }
-    fn copy(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        if self.whole.load(Ordering::SeqCst) {
-            return Ok(Some(self.as_file()));
+    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        if self.full_backups.load(Ordering::SeqCst) {
+            return Ok(Some(self.to_sqlite()));
         }
-        let copies = self.copies.load(Ordering::SeqCst);
-        Ok(copies.then(|| self.inner.revision().unwrap_or_default().to_string().into()))
+        let stub_backups = self.stub_backups.load(Ordering::SeqCst);
+        Ok(stub_backups.then(|| self.inner.revision().unwrap_or_default().to_string().into()))
     }
 }

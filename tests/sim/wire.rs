@@ -1,63 +1,63 @@
-//! A captain's way to the rack: everything that is sent is judged, and waits while the captain is stopped.
+//! Transport wrapper that checks invariants around every remote command.
 
 use std::sync::Arc;
 
 use pooldeck::{
     fleet::{Script, Server},
-    sim::Rack,
-    ssh::{Answer, ProbeText, Transport, TransportError, UnitName, UnitState},
+    sim::Simulator,
+    ssh::{ScriptOutput, ProbeOutput, Transport, TransportError, UnitName, UnitState},
 };
 use secrecy::SecretString;
 use tokio::sync::watch;
 
-use crate::watched::Watched;
+use crate::watched::CheckedStore;
 
-/// The way of one captain.
-pub struct Wire {
-    pub rack: Rack,
-    pub store: Arc<Watched>,
-    pub stopped: watch::Receiver<bool>,
+/// One controller's connection to the simulated servers. Blocks while that controller is suspended.
+pub struct CheckedTransport {
+    pub rack: Simulator,
+    pub store: Arc<CheckedStore>,
+    pub suspended: watch::Receiver<bool>,
 }
 
-impl Wire {
-    /// That of a captain that nobody stops.
-    pub fn new(rack: &Rack, store: &Arc<Watched>) -> Self {
+impl CheckedTransport {
+    /// Creates a transport that is never suspended.
+    pub fn new(rack: &Simulator, store: &Arc<CheckedStore>) -> Self {
         Self {
             rack: rack.clone(),
             store: Arc::clone(store),
-            stopped: watch::channel(false).1,
+            suspended: watch::channel(false).1,
         }
     }
 
-    /// A process that was stopped neither sends nor hears.
-    async fn awake(&self) {
-        let mut stopped = self.stopped.clone();
-        // Who stops it may be gone before it: then it is awake.
-        drop(stopped.wait_for(|stopped| !*stopped).await);
+    /// A suspended process neither sends nor receives.
+    async fn wait_until_resumed(&self) {
+        let mut suspended = self.suspended.clone();
+        // A dropped sender means that nothing can suspend the controller any more.
+        drop(suspended.wait_for(|suspended| !*suspended).await);
     }
 
-    async fn judged(&self, script: &Script) {
-        self.awake().await;
-        self.store.laws.told(script, &self.store.violations);
+    async fn before_send(&self, script: &Script) {
+        self.wait_until_resumed().await;
+        self.store.invariants.check_script(script, &self.store.violations);
     }
 }
 
-impl Transport for Wire {
-    async fn check(&self, server: &Server, script: &Script) -> Result<Answer, TransportError> {
-        self.judged(script).await;
-        let answer = self.rack.check(server, script).await;
-        self.store.laws.asked(&server.name, script, &self.rack);
-        self.awake().await;
-        answer
+impl Transport for CheckedTransport {
+    async fn check(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
+        self.before_send(script).await;
+        let output = self.rack.check(server, script).await;
+        self.store.invariants.record_check(&server.name, script, &self.rack);
+        self.wait_until_resumed().await;
+        output
     }
     async fn fetch(
         &self,
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        self.judged(script).await;
+        self.before_send(script).await;
         let secret = self.rack.fetch(server, script).await;
-        self.awake().await;
+        self.wait_until_resumed().await;
         secret
     }
     async fn start(
@@ -66,10 +66,10 @@ impl Transport for Wire {
         unit: &UnitName,
         script: &Script,
     ) -> Result<(), TransportError> {
-        self.judged(script).await;
+        self.before_send(script).await;
         let started = self.rack.start(server, unit, script).await;
-        self.store.look();
-        self.awake().await;
+        self.store.check_invariants();
+        self.wait_until_resumed().await;
         started
     }
     async fn follow(
@@ -79,22 +79,22 @@ impl Transport for Wire {
         from: u64,
         line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        self.awake().await;
+        self.wait_until_resumed().await;
         let state = self.rack.follow(server, unit, from, line).await;
-        self.store.look();
-        self.awake().await;
+        self.store.check_invariants();
+        self.wait_until_resumed().await;
         state
     }
-    async fn forget(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
-        self.awake().await;
-        let forgotten = self.rack.forget(server, units).await;
-        self.awake().await;
+    async fn remove_units(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
+        self.wait_until_resumed().await;
+        let forgotten = self.rack.remove_units(server, units).await;
+        self.wait_until_resumed().await;
         forgotten
     }
-    async fn probe(&self, server: &Server) -> Result<ProbeText, TransportError> {
-        self.awake().await;
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
+        self.wait_until_resumed().await;
         let text = self.rack.probe(server).await;
-        self.awake().await;
+        self.wait_until_resumed().await;
         text
     }
 }

@@ -1,4 +1,4 @@
-//! What people ask for in a history, by seed: every kind of request, words to open runs, two operators at once.
+//! Simulated operators and cluster users.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,45 +6,44 @@ use std::{
 };
 
 use pooldeck::{
-    fleet::{Bytes, Capacity, Change, PoolName, Role, RunId, ServerName},
+    fleet::{Bytes, Capacity, SizeChange, PoolName, Role, RunId, ServerName},
     plan::{
-        Action, Clean, Confirm, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize,
+        Action, Clean, Confirmation, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize,
         Return, Site as Place, plan,
     },
-    run::{Reply, Run, Word},
+    run::{Reply, Run, AnswerRequest},
     sim::prng::Prng,
     store::{
-        note::Say,
-        record::{Answer, What},
+        note::MetadataUpdate,
+        record::{CommandResult, CommandKind},
         snapshot::Snapshot,
     },
 };
 use tokio::time::sleep;
 
-use crate::{history::Stage, strikes::index};
+use crate::{history::Simulation, strikes::random_index};
 
-/// How often one wish is asked for before it is given up.
-const PATIENCE: u32 = 3;
+const SUBMIT_ATTEMPTS: u32 = 3;
 
-/// One person's wishes, one after the other.
-pub async fn operator(stage: &Stage, mut prng: Prng, wishes: u64) {
-    for _ in 0..wishes {
+/// Submits `count` random requests in sequence.
+pub async fn submit_requests(sim: &Simulation, mut prng: Prng, count: u64) {
+    for _ in 0..count {
         sleep(Duration::from_millis(prng.between(100, 3_000))).await;
-        let wish = stage.site.store.with(|it| wish(stage, it, &mut prng));
-        let Some((word, what)) = wish else {
+        let choice = sim.site.store.with(|it| random_action(sim, it, &mut prng));
+        let Some((label, command)) = choice else {
             continue;
         };
-        stage.wish(word);
-        let request = match what {
-            Wish::Asked(what) => {
-                stage.ask(*what).await;
+        sim.record_request(label);
+        let request = match command {
+            RandomAction::Command(command) => {
+                sim.submit(*command).await;
                 continue;
             }
-            Wish::Run(request) => *request,
+            RandomAction::Run(request) => *request,
         };
-        for _ in 0..PATIENCE {
-            if let Some(run) = confirm(stage, &request).await {
-                stage
+        for _ in 0..SUBMIT_ATTEMPTS {
+            if let Some(run) = confirm(sim, &request).await {
+                sim
                     .wait(Duration::from_secs(prng.between(5, 90)), |it| {
                         it.runs.get(&run).is_none_or(|run| !run.is_open())
                     })
@@ -56,10 +55,10 @@ pub async fn operator(stage: &Stage, mut prng: Prng, wishes: u64) {
     }
 }
 
-/// Confirms what can be planned now.
-pub async fn confirm(stage: &Stage, request: &Request) -> Option<RunId> {
-    let snapshot = stage.site.snapshot();
-    let now = stage.site.rack.clock.now();
+/// Plans and confirms a request. Returns `None` if either is rejected.
+pub async fn confirm(sim: &Simulation, request: &Request) -> Option<RunId> {
+    let snapshot = sim.site.snapshot();
+    let now = sim.site.rack.clock.now();
     let plan: Plan = plan(
         &snapshot.fleet,
         &snapshot.observed,
@@ -67,32 +66,31 @@ pub async fn confirm(stage: &Stage, request: &Request) -> Option<RunId> {
         now,
         &Place::default(),
     )
-    .map_err(|why| stage.say(|| format!("no plan: {why}")))
+    .map_err(|reason| sim.trace(|| format!("no plan: {reason}")))
     .ok()?;
-    let typed = match &plan.effects.confirm {
-        Confirm::Yes => None,
-        Confirm::TypeName { name, .. } => Some(name.clone()),
+    let typed = match &plan.summary.confirm {
+        Confirmation::Yes => None,
+        Confirmation::TypeName { name, .. } => Some(name.clone()),
     };
     let plan = Box::new(plan);
-    match stage.ask(What::Confirm { plan, typed }).await? {
-        Answer::Run(run) => Some(run),
+    match sim.submit(CommandKind::Confirm { plan, typed }).await? {
+        CommandResult::Run(run) => Some(run),
         other => {
-            stage.say(|| format!("no run: {other:?}"));
+            sim.trace(|| format!("no run: {other:?}"));
             None
         }
     }
 }
 
-enum Wish {
+enum RandomAction {
     Run(Box<Request>),
-    Asked(Box<What>),
+    Command(Box<CommandKind>),
 }
 
-/// Something that could be wanted now.
-fn wish(stage: &Stage, it: &Snapshot, prng: &mut Prng) -> Option<(&'static str, Wish)> {
+fn random_action(sim: &Simulation, it: &Snapshot, prng: &mut Prng) -> Option<(&'static str, RandomAction)> {
     let pools: Vec<&PoolName> = it.fleet.pools.keys().collect();
     let pool = pools
-        .get(index(prng, pools.len()))
+        .get(random_index(prng, pools.len()))
         .map(|name| (*name).clone());
     let workers = |pool: &PoolName| -> Vec<ServerName> {
         let pool = &it.fleet.pools[pool];
@@ -107,35 +105,35 @@ fn wish(stage: &Stage, it: &Snapshot, prng: &mut Prng) -> Option<(&'static str, 
         .filter(|name| it.fleet.pool_of(name).is_none())
         .collect();
     let spare = spare
-        .get(index(prng, spare.len()))
+        .get(random_index(prng, spare.len()))
         .map(|name| (*name).clone());
-    let until = stage.site.rack.clock.now() + Duration::from_hours(2);
-    let why = "a new fan".to_owned();
-    let run = |request| Wish::Run(Box::new(request));
+    let until = sim.site.rack.clock.now() + Duration::from_hours(2);
+    let reason = "a new fan".to_owned();
+    let run = |request| RandomAction::Run(Box::new(request));
     Some(match prng.below(22) {
-        0..=3 => ("create", run(create(prng))),
+        0..=3 => ("create", run(random_create(prng))),
         4..=6 => (
             "resize up",
-            run(resize(pool?, |it| it.cores = Some(Change::More(4)))),
+            run(resize(pool?, |it| it.cores = Some(SizeChange::More(4)))),
         ),
         7 | 8 => (
             "resize down",
-            run(resize(pool?, |it| it.cores = Some(Change::Less(8)))),
+            run(resize(pool?, |it| it.cores = Some(SizeChange::Less(8)))),
         ),
         9 => (
             "resize by memory",
             run(resize(pool?, |it| {
-                it.memory = Some(Change::More(Bytes::gib(16)));
+                it.memory = Some(SizeChange::More(Bytes::gib(16)));
             })),
         ),
         10 => ("add by name", run(resize(pool?, |it| it.add.extend(spare)))),
         11 | 12 => {
             let pool = pool?;
             let all = workers(&pool);
-            let gone = all.get(index(prng, all.len()))?.clone();
-            let blocked = [IfBlocked::Back, IfBlocked::Wait, IfBlocked::Another][index(prng, 3)];
+            let removed = all.get(random_index(prng, all.len()))?.clone();
+            let blocked = [IfBlocked::Back, IfBlocked::Wait, IfBlocked::Another][random_index(prng, 3)];
             let request = resize(pool, |it| {
-                it.remove.insert(gone);
+                it.remove.insert(removed);
                 it.if_blocked = blocked;
                 it.add.extend(spare.filter(|_| prng.chance(40)));
             });
@@ -156,14 +154,14 @@ fn wish(stage: &Stage, it: &Snapshot, prng: &mut Prng) -> Option<(&'static str, 
             })),
         ),
         16 => {
-            let server = it.fleet.debts.keys().next().cloned().or(spare)?;
+            let server = it.fleet.pending_cleanups.keys().next().cloned().or(spare)?;
             ("clean", run(Request::Clean(Clean { server })))
         }
         17 | 18 => {
             let pool = pool?;
             let all = workers(&pool);
-            let server = all.get(index(prng, all.len()))?.clone();
-            if it.fleet.maintained.contains_key(&server) {
+            let server = all.get(random_index(prng, all.len()))?.clone();
+            if it.fleet.maintenance_windows.contains_key(&server) {
                 ("return", run(Request::Return(Return { pool, server })))
             } else {
                 (
@@ -172,55 +170,55 @@ fn wish(stage: &Stage, it: &Snapshot, prng: &mut Prng) -> Option<(&'static str, 
                         pool,
                         server,
                         until,
-                        why,
+                        reason,
                     })),
                 )
             }
         }
-        _ => return word(stage, it, prng, pool, spare),
+        _ => return random_command(sim, it, prng, pool, spare),
     })
 }
 
-/// Something to be said that no run has to do.
-fn word(
-    stage: &Stage,
+/// Picks a command that needs no run.
+fn random_command(
+    sim: &Simulation,
     it: &Snapshot,
     prng: &mut Prng,
     pool: Option<PoolName>,
     spare: Option<ServerName>,
-) -> Option<(&'static str, Wish)> {
-    let until = stage.site.rack.clock.now() + Duration::from_hours(2);
-    let why = "a new disk".to_owned();
+) -> Option<(&'static str, RandomAction)> {
+    let until = sim.site.rack.clock.now() + Duration::from_hours(2);
+    let reason = "a new disk".to_owned();
     Some(match prng.below(3) {
         0 => {
             let on = prng.chance(50);
             let typed = Some(pool.as_ref()?.to_string());
             (
                 "protect",
-                Wish::Asked(Box::new(What::Protect {
+                RandomAction::Command(Box::new(CommandKind::Protect {
                     pool: pool?,
                     on,
                     typed,
                 })),
             )
         }
-        1 => ("check", Wish::Asked(Box::new(What::Check(Vec::new())))),
+        1 => ("check", RandomAction::Command(Box::new(CommandKind::Check(Vec::new())))),
         _ => {
             let server = spare?;
-            let say = if it.fleet.maintained.contains_key(&server) {
-                Say::EndMaintenance(server)
+            let update = if it.fleet.maintenance_windows.contains_key(&server) {
+                MetadataUpdate::EndMaintenance(server)
             } else {
-                Say::Maintain { server, until, why }
+                MetadataUpdate::Maintain { server, until, reason }
             };
-            ("set aside", Wish::Asked(Box::new(What::Say(say))))
+            ("spare maintenance", RandomAction::Command(Box::new(CommandKind::UpdateMetadata(update))))
         }
     })
 }
 
-fn create(prng: &mut Prng) -> Request {
+fn random_create(prng: &mut Prng) -> Request {
     Request::Create(Create {
-        pool: ["fast", "tmp"][index(prng, 2)].parse().unwrap(),
-        asked: Capacity::new(u32::try_from(prng.between(1, 40)).unwrap(), Bytes::gib(4)),
+        pool: ["fast", "tmp"][random_index(prng, 2)].parse().unwrap(),
+        desired: Capacity::new(u32::try_from(prng.between(1, 40)).unwrap(), Bytes::gib(4)),
         control_planes: if prng.chance(25) { 3 } else { 1 },
         version: None,
         servers: BTreeSet::new(),
@@ -232,7 +230,7 @@ fn create(prng: &mut Prng) -> Request {
 }
 
 fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
-    let mut wish = Resize {
+    let mut params = Resize {
         pool,
         cores: None,
         memory: None,
@@ -242,41 +240,41 @@ fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
         accept_less: false,
         if_blocked: IfBlocked::default(),
     };
-    change(&mut wish);
-    Request::Resize(wish)
+    change(&mut params);
+    Request::Resize(params)
 }
 
-/// Somebody says something to an open run, at any moment.
-pub async fn meddler(stage: &Stage, mut prng: Prng) {
+/// Randomly pauses, resumes, cancels, rolls back or answers open runs.
+pub async fn interrupt_runs(sim: &Simulation, mut prng: Prng) {
     for _ in 0..prng.below(4) {
         sleep(Duration::from_millis(prng.between(500, 12_000))).await;
         let open = |run: &&Run| run.is_open();
-        let runs: Vec<Run> = stage
+        let runs: Vec<Run> = sim
             .site
             .store
             .with(|it| it.runs.values().filter(open).cloned().collect());
-        let Some(run) = runs.get(index(&mut prng, runs.len())) else {
+        let Some(run) = runs.get(random_index(&mut prng, runs.len())) else {
             continue;
         };
         let id = run.id();
-        let (word, what) = match prng.below(8) {
-            0 | 1 => ("cancel", What::Cancel(id)),
-            2 => ("rollback", What::Rollback(id)),
-            3 => ("pause", What::Pause(id)),
-            4 => ("resume", What::Resume(id)),
+        let (label, command) = match prng.below(8) {
+            0 | 1 => ("cancel", CommandKind::Cancel(id)),
+            2 => ("rollback", CommandKind::Rollback(id)),
+            3 => ("pause", CommandKind::Pause(id)),
+            4 => ("resume", CommandKind::Resume(id)),
             _ => {
-                let subjects: Vec<_> = run.plan().subjects().into_iter().collect();
-                let server = subjects[index(&mut prng, subjects.len())].clone();
-                ("answer", answer(run, &server, &mut prng))
+                let subjects: Vec<_> = run.plan().targets().into_iter().collect();
+                let server = subjects[random_index(&mut prng, subjects.len())].clone();
+                ("answer", random_answer(run, &server, &mut prng))
             }
         };
-        stage.wish(word);
-        stage.ask(what).await;
+        sim.record_request(label);
+        sim.submit(command).await;
     }
 }
 
-fn answer(run: &Run, server: &ServerName, prng: &mut Prng) -> What {
-    let budget = ["shop/api", "db/pg"][index(prng, 2)].to_owned();
+fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> CommandKind {
+    let budget = ["shop/api", "db/pg"][random_index(prng, 2)].to_owned();
     let replies = [
         Reply::Wait,
         Reply::Back,
@@ -284,9 +282,9 @@ fn answer(run: &Run, server: &ServerName, prng: &mut Prng) -> What {
         Reply::Without,
         Reply::Force(budget),
     ];
-    let reply = replies[index(prng, replies.len())].clone();
-    let typed = reply.wanted(run, prng.chance(50));
-    What::Answer(Word {
+    let reply = replies[random_index(prng, replies.len())].clone();
+    let typed = reply.required_confirmation(run, prng.chance(50));
+    CommandKind::Decide(AnswerRequest {
         run: run.id(),
         server: server.clone(),
         reply,
@@ -294,22 +292,22 @@ fn answer(run: &Run, server: &ServerName, prng: &mut Prng) -> What {
     })
 }
 
-/// After so many answers nobody says once more that a drain may take longer, or that a run goes on.
-const PATIENT: usize = 12;
+/// A run is cancelled after this many resumes or answers, so that it terminates.
+const MAX_INTERVENTIONS: usize = 12;
 
-/// Goes on with what waits for a person, for ever; what is refused again and again is ended.
-pub async fn patient(stage: &Stage, mut prng: Prng) {
+/// Resumes waiting runs and answers blocked drains forever. Cancels runs that make no progress.
+pub async fn unblock_runs(sim: &Simulation, mut prng: Prng) {
     let mut refused = 0;
     let mut resumed: BTreeMap<RunId, usize> = BTreeMap::new();
     loop {
         sleep(Duration::from_secs(prng.between(6, 15))).await;
         let waits = |run: &&Run| {
             run.is_open()
-                && (run.paused.is_some() || !run.held.is_empty() || !run.parked.is_empty())
+                && (run.paused.is_some() || !run.awaiting_operator.is_empty() || !run.waiting.is_empty())
         };
         let open = |run: &&Run| run.is_open();
         let (waiting, blocked): (Vec<RunId>, Vec<(Run, ServerName)>) =
-            stage.site.store.with(|it| {
+            sim.site.store.with(|it| {
                 let waiting = it.runs.values().filter(waits).map(Run::id).collect();
                 let blocked = it.runs.values().filter(open).flat_map(|run| {
                     let drains = run
@@ -317,8 +315,8 @@ pub async fn patient(stage: &Stage, mut prng: Prng) {
                         .steps
                         .iter()
                         .filter(|step| step.action == Action::Drain);
-                    let held = drains.filter(|step| run.blocked.contains_key(&step.id));
-                    held.map(|step| (run.clone(), step.subject.clone()))
+                    let stalled = drains.filter(|step| run.blocked.contains_key(&step.id));
+                    stalled.map(|step| (run.clone(), step.target.clone()))
                         .collect::<Vec<_>>()
                 });
                 (waiting, blocked.collect())
@@ -326,21 +324,21 @@ pub async fn patient(stage: &Stage, mut prng: Prng) {
         for id in waiting {
             let times = resumed.entry(id).or_default();
             *times += 1;
-            let what = if refused > 4 || *times > PATIENT {
-                What::Cancel(id)
+            let command = if refused > 4 || *times > MAX_INTERVENTIONS {
+                CommandKind::Cancel(id)
             } else {
-                What::Resume(id)
+                CommandKind::Resume(id)
             };
-            match stage.ask(what).await {
-                Some(Answer::Refused(_)) => refused += 1,
+            match sim.submit(command).await {
+                Some(CommandResult::Rejected(_)) => refused += 1,
                 _ => refused = 0,
             }
         }
         for (run, server) in blocked {
-            if run.answers.len() > PATIENT {
-                stage.ask(What::Cancel(run.id())).await;
+            if run.answers.len() > MAX_INTERVENTIONS {
+                sim.submit(CommandKind::Cancel(run.id())).await;
             } else if prng.chance(60) {
-                stage.ask(answer(&run, &server, &mut prng)).await;
+                sim.submit(random_answer(&run, &server, &mut prng)).await;
             }
         }
     }

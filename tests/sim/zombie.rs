@@ -1,4 +1,4 @@
-//! A captain that is stopped between its commit and its command, and woken when another has finished its work.
+//! Servers reject commands from a controller with a stale epoch.
 
 use std::{
     future::poll_fn,
@@ -8,30 +8,30 @@ use std::{
 };
 
 use pooldeck::{
-    captain::{Ending, captain},
+    captain::{ExitReason, captain},
     fleet::{RunId, Script, Server},
     plan::{Action, Step},
-    run::{Outcome, Progress, State},
-    sim::Rack,
-    ssh::{Answer, ProbeText, Transport, TransportError, UnitName, UnitState},
+    run::{Outcome, StepProgress, StepState},
+    sim::Simulator,
+    ssh::{ScriptOutput, ProbeOutput, Transport, TransportError, UnitName, UnitState},
     store::{Store, StoreError},
 };
 use secrecy::SecretString;
 use tokio::{sync::watch, task::JoinHandle};
 
-use crate::site::{Site, create, destroy, story};
+use crate::site::{TestSite, create, destroy, describe_run};
 
-/// A way to the rack on which a command can be late.
-struct Link {
-    rack: Rack,
-    /// That script is sent only when this is true.
-    waits: Option<(&'static str, watch::Receiver<bool>)>,
-    /// Whoever follows a unit lets the late ones arrive first.
-    lets: Option<watch::Sender<bool>>,
+/// A transport that can delay one script.
+struct DelayingTransport {
+    rack: Simulator,
+    /// The named script is sent only once the channel is true.
+    delayed: Option<(&'static str, watch::Receiver<bool>)>,
+    /// Releases another transport's delayed scripts before following a unit.
+    release: Option<watch::Sender<bool>>,
 }
 
-impl Transport for Link {
-    async fn check(&self, server: &Server, script: &Script) -> Result<Answer, TransportError> {
+impl Transport for DelayingTransport {
+    async fn check(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
         self.rack.check(server, script).await
     }
     async fn fetch(
@@ -47,11 +47,11 @@ impl Transport for Link {
         unit: &UnitName,
         script: &Script,
     ) -> Result<(), TransportError> {
-        let late = self.waits.as_ref();
+        let late = self.delayed.as_ref();
         let Some((_, open)) = late.filter(|(late, _)| *late == script.name) else {
             return self.rack.start(server, unit, script).await;
         };
-        // It is on its way: nobody who gives up here takes it back.
+        // Spawned because a command in flight arrives even if its sender is dropped.
         let (rack, mut open) = (self.rack.clone(), open.clone());
         let (server, unit, script) = (server.clone(), unit.clone(), script.clone());
         let sent = tokio::spawn(async move {
@@ -67,47 +67,46 @@ impl Transport for Link {
         from: u64,
         line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        if let (Some(gate), false) = (&self.lets, unit.0.contains("-fence-")) {
+        if let (Some(gate), false) = (&self.release, unit.0.contains("-fence-")) {
             gate.send_replace(true);
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         self.rack.follow(server, unit, from, line).await
     }
-    async fn forget(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
-        self.rack.forget(server, units).await
+    async fn remove_units(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
+        self.rack.remove_units(server, units).await
     }
-    async fn probe(&self, server: &Server) -> Result<ProbeText, TransportError> {
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.rack.probe(server).await
     }
 }
 
-/// All counters of the rack.
-fn applied(site: &Site) -> Vec<String> {
+fn applied(site: &TestSite) -> Vec<String> {
     let servers = site.snapshot().fleet.servers.into_keys();
     servers
         .flat_map(|server| site.rack.applied(&server))
-        // The text for a person is no step: whoever is captain takes it away when the run has ended.
+        // The current controller removes the manual procedure asynchronously after the run.
         .filter(|line| !line.contains(" by-hand "))
         .collect()
 }
 
-/// A captain that is stopped between its commit and its command.
-struct Zombie {
+/// A controller suspended between journaling a step and sending its command.
+struct StaleController {
     stopped: Arc<Mutex<bool>>,
     waker: Arc<Mutex<Option<Waker>>>,
-    task: JoinHandle<Result<Ending, StoreError>>,
+    task: JoinHandle<Result<ExitReason, StoreError>>,
 }
 
-impl Zombie {
-    /// It acts as any other, but that the commands of one script wait for the gate.
-    fn begin(site: &Site, late: &'static str, open: watch::Receiver<bool>) -> Self {
-        let link = Arc::new(Link {
+impl StaleController {
+    /// Starts a controller whose `late` script is delayed until `open` is true.
+    fn start(site: &TestSite, late: &'static str, open: watch::Receiver<bool>) -> Self {
+        let link = Arc::new(DelayingTransport {
             rack: site.rack.clone(),
-            waits: Some((late, open)),
-            lets: None,
+            delayed: Some((late, open)),
+            release: None,
         });
         let store: Arc<dyn Store> = site.store.clone();
-        let mut acts = Box::pin(captain(
+        let mut controller = Box::pin(captain(
             store,
             link,
             Arc::new(site.rack.clone()),
@@ -123,7 +122,7 @@ impl Zombie {
             if *is_stopped.lock().unwrap() {
                 Poll::Pending
             } else {
-                acts.as_mut().poll(context)
+                controller.as_mut().poll(context)
             }
         }));
         Self {
@@ -133,20 +132,20 @@ impl Zombie {
         }
     }
 
-    /// Stops it once the beginning of that action is committed.
-    async fn stop_at(&self, action: Action, site: &Site, run: RunId) {
-        let at_work = |(step, progress): (&Step, &Progress)| {
-            step.action == action && progress.state == State::Running
+    /// Suspends the controller once the start of `action` is journaled.
+    async fn suspend_at(&self, action: Action, site: &TestSite, run: RunId) {
+        let is_running = |(step, progress): (&Step, &StepProgress)| {
+            step.action == action && progress.state == StepState::Running
         };
-        site.until("begun", |snapshot| {
+        site.wait_until("started", |snapshot| {
             let mut steps = snapshot.runs.get(&run)?.progress();
-            steps.any(at_work).then_some(())
+            steps.any(is_running).then_some(())
         })
         .await;
         *self.stopped.lock().unwrap() = true;
     }
 
-    async fn wake(self) -> Ending {
+    async fn resume(self) -> ExitReason {
         *self.stopped.lock().unwrap() = false;
         self.waker.lock().unwrap().take().unwrap().wake();
         self.task.await.unwrap().unwrap()
@@ -154,72 +153,72 @@ impl Zombie {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_captain_that_wakes_up_late_is_refused_by_the_servers_themselves() {
-    let site = Site::new(18, 3);
+async fn servers_reject_stale_controller() {
+    let site = TestSite::new(18, 3);
     let (gate, open) = watch::channel(false);
-    let zombie = Zombie::begin(&site, "prepare", open);
+    let stale = StaleController::start(&site, "prepare", open);
     let run = site.start(create("fast", 4, 4)).await;
-    zombie.stop_at(Action::Prepare, &site, run).await;
+    stale.suspend_at(Action::Prepare, &site, run).await;
 
     let next = site.captain();
     assert_eq!(
-        site.ended(run).await,
+        site.wait_for_outcome(run).await,
         Outcome::Succeeded,
         "{}",
-        story(&site.run(run))
+        describe_run(&site.run(run))
     );
     let before = applied(&site);
     gate.send(true).unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(applied(&site), before, "its late commands were carried out");
+    assert_eq!(applied(&site), before, "stale commands were executed");
 
-    let ending = zombie.wake().await;
-    assert!(matches!(ending, Ending::Fenced(_)), "{ending:?}");
-    site.judge();
+    let exit = stale.resume().await;
+    assert!(matches!(exit, ExitReason::Fenced(_)), "{exit:?}");
+    site.assert_consistent();
     next.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_was_freed_meanwhile_is_not_claimed_by_a_captain_that_wakes_up_late() {
-    let site = Site::new(18, 3);
+async fn stale_controller_cannot_claim_released_server() {
+    let site = TestSite::new(18, 3);
     let (gate, open) = watch::channel(false);
-    let zombie = Zombie::begin(&site, "claim", open);
+    let stale = StaleController::start(&site, "claim", open);
     let run = site.start(create("fast", 4, 4)).await;
-    zombie.stop_at(Action::Claim, &site, run).await;
+    stale.suspend_at(Action::Claim, &site, run).await;
 
     let next = site.captain();
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     let run = site.start(destroy("fast")).await;
-    assert_eq!(site.ended(run).await, Outcome::Succeeded);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     gate.send(true).unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    site.judge();
+    site.assert_consistent();
 
-    let ending = zombie.wake().await;
-    assert!(matches!(ending, Ending::Fenced(_)), "{ending:?}");
+    let exit = stale.resume().await;
+    assert!(matches!(exit, ExitReason::Fenced(_)), "{exit:?}");
     next.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_command_that_was_refused_does_not_end_the_captain_that_finds_it() {
-    let site = Site::new(18, 3);
+async fn rejected_stale_unit_does_not_fence_new_controller() {
+    let site = TestSite::new(18, 3);
     let (gate, open) = watch::channel(false);
-    let zombie = Zombie::begin(&site, "prepare", open);
+    let stale = StaleController::start(&site, "prepare", open);
     let run = site.start(create("fast", 4, 4)).await;
-    zombie.stop_at(Action::Prepare, &site, run).await;
+    stale.suspend_at(Action::Prepare, &site, run).await;
 
-    let next = site.captain_by(Arc::new(Link {
+    let next = site.captain_with_transport(Arc::new(DelayingTransport {
         rack: site.rack.clone(),
-        waits: None,
-        lets: Some(gate),
+        delayed: None,
+        release: Some(gate),
     }));
     assert_eq!(
-        site.ended(run).await,
+        site.wait_for_outcome(run).await,
         Outcome::Succeeded,
         "{}",
-        story(&site.run(run))
+        describe_run(&site.run(run))
     );
-    assert!(!next.is_finished(), "it took itself for the older one");
-    site.judge();
+    assert!(!next.is_finished(), "the new controller considered itself fenced");
+    site.assert_consistent();
     next.abort();
 }

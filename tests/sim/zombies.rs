@@ -1,5 +1,5 @@
-//! Captains that are stopped at any commit or command, and woken when another one is at work, or has long finished.
-//! Whatever they still send and write is refused: by the store, and by the servers themselves.
+//! Suspends a controller at each commit and remote command, and resumes it after another has taken
+//! over. The store and the servers must reject everything it does afterwards.
 
 use std::{
     future::{Future, poll_fn},
@@ -13,10 +13,10 @@ use std::{
 };
 
 use pooldeck::{
-    captain::{Ending, captain},
+    captain::{ExitReason, captain},
     fleet::{Script, Server},
-    sim::Rack,
-    ssh::{Answer, ProbeText, Transport, TransportError, UnitName, UnitState},
+    sim::Simulator,
+    ssh::{ScriptOutput, ProbeOutput, Transport, TransportError, UnitName, UnitState},
     store::{Store, StoreError},
 };
 use secrecy::SecretString;
@@ -27,51 +27,51 @@ use tokio::{
 };
 
 use crate::{
-    crash::{proof::side_by_side, stride, tale::Tale, told},
-    site::Site,
-    tell::tell,
+    crash::{proof::parallel_map, stride, tale::Scenario, told},
+    site::TestSite,
+    tell::append_report,
 };
 
-/// When it is stopped, counted from its beginning.
+/// Where to suspend, counted from the controller's start.
 #[derive(Debug, Clone, Copy)]
-enum Stop {
+enum SuspendPoint {
     Never,
-    /// When that commit is written and nobody has heard of it.
+    /// Right after the nth commit.
     Commit(u64),
-    /// When that command is to be sent: it is late.
+    /// Right before the nth remote command is sent.
     Command(u64),
 }
 
-/// A captain's way to the rack: nothing goes there and nothing comes back while it is stopped.
-struct Sleeper {
-    rack: Rack,
-    stop: Stop,
+/// A transport that blocks in both directions while its controller is suspended.
+struct SuspendingTransport {
+    rack: Simulator,
+    point: SuspendPoint,
     commands: AtomicU64,
-    /// It was stopped once; nobody stops it again.
-    slept: AtomicBool,
+    /// Ensures that the controller is suspended only once.
+    was_suspended: AtomicBool,
     awake: watch::Sender<bool>,
 }
 
-impl Sleeper {
-    async fn is_awake(&self) {
+impl SuspendingTransport {
+    async fn wait_until_resumed(&self) {
         let mut awake = self.awake.subscribe();
         awake.wait_for(|awake| *awake).await.unwrap();
     }
 
     async fn pass<R>(&self, call: impl Future<Output = R>) -> R {
         let number = self.commands.fetch_add(1, Ordering::SeqCst);
-        if matches!(self.stop, Stop::Command(at) if at == number) {
+        if matches!(self.point, SuspendPoint::Command(at) if at == number) {
             self.awake.send_replace(false);
         }
-        self.is_awake().await;
+        self.wait_until_resumed().await;
         let answer = call.await;
-        self.is_awake().await;
+        self.wait_until_resumed().await;
         answer
     }
 }
 
-impl Transport for Sleeper {
-    async fn check(&self, server: &Server, script: &Script) -> Result<Answer, TransportError> {
+impl Transport for SuspendingTransport {
+    async fn check(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
         self.pass(self.rack.check(server, script)).await
     }
     async fn fetch(
@@ -98,46 +98,45 @@ impl Transport for Sleeper {
     ) -> Result<UnitState, TransportError> {
         self.pass(self.rack.follow(server, unit, from, line)).await
     }
-    async fn forget(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
-        self.pass(self.rack.forget(server, units)).await
+    async fn remove_units(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
+        self.pass(self.rack.remove_units(server, units)).await
     }
-    async fn probe(&self, server: &Server) -> Result<ProbeText, TransportError> {
-        self.is_awake().await;
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
+        self.wait_until_resumed().await;
         self.rack.probe(server).await
     }
 }
 
-/// A captain that stops then, with all that it has begun.
-struct Zombie {
-    sleeper: Arc<Sleeper>,
-    task: JoinHandle<Result<Ending, StoreError>>,
+struct SuspendedController {
+    transport: Arc<SuspendingTransport>,
+    task: JoinHandle<Result<ExitReason, StoreError>>,
 }
 
-impl Zombie {
-    fn begin(site: &Site, stop: Stop) -> Self {
-        let sleeper = Arc::new(Sleeper {
+impl SuspendedController {
+    fn start(site: &TestSite, point: SuspendPoint) -> Self {
+        let transport = Arc::new(SuspendingTransport {
             rack: site.rack.clone(),
-            stop,
+            point,
             commands: AtomicU64::new(0),
-            slept: AtomicBool::new(false),
+            was_suspended: AtomicBool::new(false),
             awake: watch::Sender::new(true),
         });
         let (store, rack, options) = (site.store.clone(), site.rack.clone(), site.options());
-        let shared = Arc::clone(&sleeper);
+        let shared = Arc::clone(&transport);
         let task = tokio::spawn(async move {
-            let (held, way) = (store.clone() as Arc<dyn Store>, Arc::clone(&shared));
-            let mut acts = pin!(captain(held, way, Arc::new(rack), options));
+            let (dyn_store, connection) = (store.clone() as Arc<dyn Store>, Arc::clone(&shared));
+            let mut controller = pin!(captain(dyn_store, connection, Arc::new(rack), options));
             loop {
-                shared.is_awake().await;
-                // Until its end, or until it is stopped.
+                shared.wait_until_resumed().await;
+                // Poll until the controller exits or is suspended.
                 let ended = poll_fn(|context| {
                     if !*shared.awake.borrow() {
                         return Poll::Ready(None);
                     }
-                    let polled = acts.as_mut().poll(context);
+                    let polled = controller.as_mut().poll(context);
                     let commits = store.commits.load(Ordering::SeqCst);
-                    if matches!(shared.stop, Stop::Commit(at) if at < commits)
-                        && !shared.slept.swap(true, Ordering::SeqCst)
+                    if matches!(shared.point, SuspendPoint::Commit(at) if at < commits)
+                        && !shared.was_suspended.swap(true, Ordering::SeqCst)
                     {
                         shared.awake.send_replace(false);
                     }
@@ -148,77 +147,77 @@ impl Zombie {
                 }
             }
         });
-        Self { sleeper, task }
+        Self { transport, task }
     }
 
-    async fn stopped(&self) {
-        let mut awake = self.sleeper.awake.subscribe();
+    async fn wait_until_suspended(&self) {
+        let mut awake = self.transport.awake.subscribe();
         awake.wait_for(|awake| !*awake).await.unwrap();
     }
 }
 
-/// What a history tells, with its commits and commands; `late` is how long after the next captain's begin the stopped one is
-/// woken, none: when all is over.
-async fn history(tale: Tale, stop: Stop, late: Option<Duration>) -> (String, u64, u64) {
-    let site = tale.room().await;
-    let zombie = Zombie::begin(&site, stop);
+/// Returns the final state and the numbers of commits and commands. The controller resumes `delay`
+/// after its successor starts, or after the run if `None`.
+async fn run_trial(scenario: Scenario, point: SuspendPoint, delay: Option<Duration>) -> (String, u64, u64) {
+    let site = scenario.setup().await;
+    let stale = SuspendedController::start(&site, point);
     let next = async {
-        if !matches!(stop, Stop::Never) {
-            zombie.stopped().await;
+        if !matches!(point, SuspendPoint::Never) {
+            stale.wait_until_suspended().await;
             site.captain();
-            if let Some(late) = late {
-                sleep(late).await;
-                zombie.sleeper.awake.send_replace(true);
+            if let Some(delay) = delay {
+                sleep(delay).await;
+                stale.transport.awake.send_replace(true);
             }
         }
     };
-    // It may be stopped when the run is over: the next one comes all the same.
-    let (run, ()) = tokio::join!(tale.live(&site), next);
+    // The suspension may come after the run ends; a successor starts in either case.
+    let (run, ()) = tokio::join!(scenario.run(&site), next);
     sleep(Duration::from_secs(2)).await;
-    let lived = (
+    let counts = (
         site.store.commits.load(Ordering::SeqCst),
-        zombie.sleeper.commands.load(Ordering::SeqCst),
+        stale.transport.commands.load(Ordering::SeqCst),
     );
-    zombie.sleeper.awake.send_replace(true);
+    stale.transport.awake.send_replace(true);
     sleep(Duration::from_mins(1)).await;
-    site.judge();
-    if !matches!(stop, Stop::Never) {
-        let ending = timeout(Duration::from_hours(1), zombie.task).await;
-        let ending = ending.unwrap().unwrap();
+    site.assert_consistent();
+    if !matches!(point, SuspendPoint::Never) {
+        let exit = timeout(Duration::from_hours(1), stale.task).await;
+        let exit = exit.unwrap().unwrap();
         assert!(
-            matches!(ending, Ok(Ending::Fenced(_))),
-            "{stop:?}: {ending:?}"
+            matches!(exit, Ok(ExitReason::Fenced(_))),
+            "{point:?}: {exit:?}"
         );
     }
-    (told::told(&site, run, false), lived.0, lived.1)
+    (told::dump_state(&site, run, false), counts.0, counts.1)
 }
 
-/// Each history has a rack and a time of its own.
-fn lived(tale: Tale, stop: Stop, late: Option<Duration>) -> (String, u64, u64) {
+/// Runs a trial in its own runtime, which has its own virtual clock.
+fn run_isolated(scenario: Scenario, point: SuspendPoint, delay: Option<Duration>) -> (String, u64, u64) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
         .build();
-    runtime.unwrap().block_on(history(tale, stop, late))
+    runtime.unwrap().block_on(run_trial(scenario, point, delay))
 }
 
 #[test]
-fn stopped_anywhere_and_woken_late_a_captain_changes_nothing_any_more() {
+fn resumed_stale_controller_changes_nothing() {
     let mut tried = 0;
-    for tale in [Tale::Create, Tale::Shrink] {
-        let (meant, commits, commands) = lived(tale, Stop::Never, None);
+    for scenario in [Scenario::Create, Scenario::Shrink] {
+        let (expected, commits, commands) = run_isolated(scenario, SuspendPoint::Never, None);
         let few = |all: u64| usize::try_from(all.div_ceil(4)).unwrap();
         let at = |all: u64| (0..all).step_by(stride(few(all)));
-        let stops = at(commits).map(Stop::Commit);
-        let stops = stops.chain(at(commands).map(Stop::Command));
-        // The next captain has the lease after ten seconds, and is at work for the five after that.
-        let lates = [None, Some(11), Some(13), Some(16)].map(|it| it.map(Duration::from_secs));
-        let trials: Vec<_> = stops.zip(lates.into_iter().cycle()).collect();
+        let points = at(commits).map(SuspendPoint::Commit);
+        let points = points.chain(at(commands).map(SuspendPoint::Command));
+        // The successor gets the lease after 10 seconds and works for the next 5.
+        let delays = [None, Some(11), Some(13), Some(16)].map(|it| it.map(Duration::from_secs));
+        let trials: Vec<_> = points.zip(delays.into_iter().cycle()).collect();
         tried += trials.len();
-        let ends = side_by_side(&trials, |(stop, late)| lived(tale, *stop, *late).0);
-        for (told, trial) in ends.iter().zip(&trials) {
-            assert!(*told == meant, "{tale:?} {trial:?}:\n{meant}\n{told}");
+        let states = parallel_map(&trials, |(point, delay)| run_isolated(scenario, *point, *delay).0);
+        for (state, trial) in states.iter().zip(&trials) {
+            assert!(*state == expected, "{scenario:?} {trial:?}:\n{expected}\n{state}");
         }
     }
-    tell(&serde_json::json!({ "proof": "zombies", "tried": tried }));
+    append_report(&serde_json::json!({ "proof": "zombies", "tried": tried }));
 }

@@ -1,4 +1,4 @@
-//! A private sshd on 127.0.0.1 with its own keys, and a transport that knows it.
+//! A temporary sshd on 127.0.0.1 with its own keys and client configuration.
 
 use std::{
     fs,
@@ -10,19 +10,19 @@ use std::{
 };
 
 use pooldeck::{
-    fleet::{Access, Expect, Place, Server, Sources},
-    ssh::openssh::{OpenSsh, Options},
+    fleet::{SshAccess, ExpectedHardware, FileLocation, Server, Repos},
+    ssh::openssh::{OpenSsh, SshOptions},
 };
 
-/// The server, its files, and what the operator has for it.
-pub struct Bench {
+/// A running sshd, stopped on drop.
+pub struct TestSshd {
     pub dir: tempfile::TempDir,
     pub port: u16,
     sshd: Child,
 }
 
-impl Bench {
-    /// Starts it. Fails with the way out when there is no sshd on this machine.
+impl TestSshd {
+    /// Panics with installation instructions if sshd is missing.
     pub fn start() -> Self {
         let dir = tempfile::Builder::new()
             .prefix("pooldeck-sshd-")
@@ -42,33 +42,32 @@ impl Bench {
         for fake in ["systemd-run", "systemctl", "sudo"] {
             fs::copy(fakes.join(fake), dir.path().join("bin").join(fake)).unwrap();
         }
-        // Reserved until sshd binds it; nobody else is given it in between but by bad luck.
+        // The port is released before sshd binds it, which leaves a small race.
         let port = TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
             .unwrap()
             .port();
         let sshd = serve(dir.path(), port, "host");
-        let bench = Self { dir, port, sshd };
-        bench.know("host");
-        bench
+        let fixture = Self { dir, port, sshd };
+        fixture.trust_key("host");
+        fixture
     }
 
-    /// Serves with another host key from now on.
+    /// Restarts sshd with a different host key.
     pub fn change_host_key(&mut self) {
         self.sshd.kill().unwrap();
         self.sshd.wait().unwrap();
         self.sshd = serve(self.dir.path(), self.port, "other");
     }
 
-    /// Writes known_hosts with that key as the only one.
-    pub fn know(&self, key: &str) {
+    /// Makes `key` the only entry in `known_hosts`.
+    pub fn trust_key(&self, key: &str) {
         let key = fs::read_to_string(self.dir.path().join(format!("{key}.pub"))).unwrap();
         let line = format!("[127.0.0.1]:{} {key}", self.port);
         fs::write(self.dir.path().join("known_hosts"), line).unwrap();
     }
 
-    /// A transport with this operator's configuration.
     pub fn transport(&self, scripts: fn(&str) -> Option<&'static str>) -> OpenSsh {
         let dir = self.dir.path();
         let config = dir.join("ssh_config");
@@ -77,32 +76,31 @@ impl Bench {
             dir.display()
         );
         fs::write(&config, text).unwrap();
-        OpenSsh::new(Options {
+        OpenSsh::new(SshOptions {
             config: Some(config),
-            units: dir.join("run").display().to_string(),
+            unit_dir: dir.join("run").display().to_string(),
             scripts,
         })
         .unwrap()
     }
 
-    /// The server as an inventory would name it.
     pub fn server(&self) -> Server {
         Server {
             name: "s01".parse().unwrap(),
-            access: Access {
+            access: SshAccess {
                 host: "127.0.0.1".to_owned(),
                 port: Some(self.port),
                 user: None,
                 key_file: None,
                 sudo: false,
             },
-            offered: true,
+            enabled: true,
             zone: None,
             labels: std::collections::BTreeMap::new(),
-            expect: Expect::default(),
+            expected: ExpectedHardware::default(),
             node_address: None,
-            sources: Sources::default(),
-            place: Place::default(),
+            repos: Repos::default(),
+            location: FileLocation::default(),
         }
     }
 
@@ -110,56 +108,55 @@ impl Bench {
         self.dir.path().join(name)
     }
 
-    /// The processes of the ssh masters with this bench's configuration.
+    /// Returns the PIDs of the control masters connected to this sshd.
     pub fn masters(&self) -> Vec<u32> {
         let dir = self.dir.path().display().to_string();
-        let ours = |id: &u32| {
+        let uses_config = |id: &u32| {
             let line = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
             String::from_utf8_lossy(&line).contains(&dir) && line.starts_with(b"ssh\0")
         };
         children(std::process::id())
             .into_iter()
-            .filter(ours)
+            .filter(uses_config)
             .collect()
     }
 
-    /// Kills the connections.
-    pub fn cut(&self) {
+    pub fn kill_connections(&self) {
         for id in self.masters() {
             let killed = Command::new("kill").args(["-9", &id.to_string()]).status();
             assert!(killed.is_ok_and(|status| status.success()));
         }
     }
 
-    /// What runs in sessions of this sshd, sshd itself left out.
+    /// Returns the names of the processes running in SSH sessions.
     pub fn remote_processes(&self) -> Vec<String> {
-        let mut below = vec![self.sshd.id()];
+        let mut pending = vec![self.sshd.id()];
         let mut found = Vec::new();
-        while let Some(parent) = below.pop() {
+        while let Some(parent) = pending.pop() {
             for child in children(parent) {
                 let name = fs::read_to_string(format!("/proc/{child}/comm")).unwrap_or_default();
                 if !name.starts_with("sshd") {
                     found.push(name.trim().to_owned());
                 }
-                below.push(child);
+                pending.push(child);
             }
         }
         found
     }
 }
 
-impl Drop for Bench {
+impl Drop for TestSshd {
     fn drop(&mut self) {
         drop(self.sshd.kill());
         drop(self.sshd.wait());
     }
 }
 
-/// Waits until it is so, at most five seconds.
-pub async fn until(what: &str, mut so: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(5);
-    while !so() {
-        assert!(Instant::now() < end, "never came true: {what}");
+/// Polls `condition` and panics on timeout.
+pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(5);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -180,12 +177,12 @@ fn children(parent: u32) -> Vec<u32> {
 }
 
 fn keygen(path: &Path) {
-    let made = Command::new("ssh-keygen")
+    let result = Command::new("ssh-keygen")
         .args(["-q", "-t", "ed25519", "-N", "", "-f"])
         .arg(path)
         .status();
     assert!(
-        made.is_ok_and(|status| status.success()),
+        result.is_ok_and(|status| status.success()),
         "ssh-keygen is missing: install openssh-client"
     );
 }
@@ -195,7 +192,7 @@ fn serve(dir: &Path, port: u16, host_key: &str) -> Child {
     let sshd = sshd.iter().find(|path| Path::new(path).exists());
     let sshd =
         sshd.expect("sshd is missing: `apt-get install openssh-server` (no need to start it)");
-    // As root, sshd wants the directory of its unprivileged half, which its unit makes at boot.
+    // As root, sshd needs its privilege separation directory, which systemd normally creates.
     drop(fs::create_dir_all("/run/sshd"));
     let config = dir.join("sshd_config");
     let text = format!(
@@ -211,12 +208,12 @@ fn serve(dir: &Path, port: u16, host_key: &str) -> Child {
         .stderr(log)
         .spawn()
         .unwrap();
-    let end = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + Duration::from_secs(5);
     while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
-        let said = fs::read_to_string(dir.join("sshd.log")).unwrap_or_default();
+        let output = fs::read_to_string(dir.join("sshd.log")).unwrap_or_default();
         assert!(
-            child.try_wait().unwrap().is_none() && Instant::now() < end,
-            "sshd: {said}"
+            child.try_wait().unwrap().is_none() && Instant::now() < deadline,
+            "sshd: {output}"
         );
         std::thread::sleep(Duration::from_millis(10));
     }

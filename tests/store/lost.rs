@@ -1,49 +1,49 @@
-//! A store that is made again for a fleet whose own was lost.
+//! Contract test for `Store::restore`.
 
 use std::collections::BTreeMap;
 
 use pooldeck::{
     fleet::{Epoch, FleetId},
-    store::{Lost, StoreError},
+    store::{RestoredState, StoreError},
 };
 
-use crate::{Bench, put};
+use crate::{Fixture, put};
 
-pub fn a_lost_fleets_store_is_made_again_whole_and_under_no_captains_hands(bench: &Bench) {
-    let (one, other) = (bench.store(), bench.store());
-    one.commit(&put("a", "old")).unwrap();
-    one.see(&BTreeMap::from([(
+pub fn a_lost_fleets_store_is_made_again_whole_and_under_no_captains_hands(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    store.commit(&put("a", "old")).unwrap();
+    store.write_cache(&BTreeMap::from([(
         "server/s01".to_owned(),
         Some("x".to_owned()),
     )]))
     .unwrap();
-    let lost = Lost {
+    let state = RestoredState {
         fleet: FleetId("91c2aabbccddeeff".to_owned()),
         epoch: Epoch(1000),
         revision: 90_000,
-        facts: BTreeMap::from([("b".to_owned(), "new".to_owned())]),
+        records: BTreeMap::from([("b".to_owned(), "new".to_owned())]),
     };
-    let epoch = one.campaign("somebody").unwrap().unwrap();
-    let read = one.revision().unwrap();
+    let epoch = store.campaign("somebody").unwrap().unwrap();
+    let read = store.revision().unwrap();
     assert!(matches!(
-        other.adopt(read, &lost),
+        other.restore(read, &state),
         Err(StoreError::Fenced { .. })
     ));
-    one.resign(epoch).unwrap();
-    let old = other.adopt(read - 1, &lost);
+    store.resign(epoch).unwrap();
+    let old = other.restore(read - 1, &state);
     assert!(matches!(old, Err(StoreError::Conflict(_))), "{old:?}");
-    assert_eq!(one.list("").unwrap().len(), 1);
-    other.adopt(read, &lost).unwrap();
-    assert_eq!(one.fleet(), lost.fleet);
-    let facts: Vec<String> = one.list("").unwrap().into_keys().collect();
-    assert_eq!(facts, ["b"]);
-    assert_eq!(one.seen("").unwrap(), BTreeMap::new());
+    assert_eq!(store.list("").unwrap().len(), 1);
+    other.restore(read, &state).unwrap();
+    assert_eq!(store.fleet(), state.fleet);
+    let keys: Vec<String> = store.list("").unwrap().into_keys().collect();
+    assert_eq!(keys, ["b"]);
+    assert_eq!(store.read_cache("").unwrap(), BTreeMap::new());
     assert_eq!(
-        one.revision().unwrap(),
+        store.revision().unwrap(),
         90_001,
-        "it looked older than a copy of what was lost"
+        "the revision must exceed that of any backup"
     );
-    // Whoever had a term here before has none any more.
-    assert!(one.renew(epoch).is_err());
-    assert_eq!(one.campaign("next").unwrap(), Some(Epoch(1001)));
+    // The previous epoch is fenced.
+    assert!(store.renew(epoch).is_err());
+    assert_eq!(store.campaign("next").unwrap(), Some(Epoch(1001)));
 }

@@ -1,4 +1,4 @@
-//! One of those who ask: verb after verb, each a process of its own, and what each said.
+//! A stress-test client that runs CLI commands in a loop and records their results.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,50 +10,48 @@ use std::{
 
 use pooldeck::fleet::{RunId, ServerName};
 
-use crate::Place;
+use crate::Sandbox;
 
-/// Longer than an ask may wait for its answer.
-const PATIENCE: Duration = Duration::from_secs(100);
+/// Covers the longest time that a command waits for its result.
+const TIMEOUT: Duration = Duration::from_secs(100);
 
-/// What one of them does, over and over.
+/// The workload of one client.
 pub enum Task {
-    /// Reads everything.
     Read,
-    /// Sets its own server aside and returns it, and one that it shares with another.
-    SetAside(ServerName, ServerName),
-    /// Knows of a problem, and no longer does.
+    /// Toggles maintenance on its own server and on one shared with another client.
+    Maintain(ServerName, ServerName),
+    /// Acknowledges and unacknowledges a problem.
     Acknowledge,
-    /// Makes a pool larger, and cancels that.
+    /// Grows a pool and cancels the run.
     Resize,
 }
 
-/// What a verb said and how it ended.
+/// The result of one CLI invocation.
 #[derive(Debug)]
-pub struct Told {
+pub struct Invocation {
     pub line: String,
     pub code: i32,
-    pub said: String,
-    /// It asks the captain for something.
-    pub asks: bool,
-    /// The run that it was promised.
+    pub output: String,
+    /// Whether it submits a command to the controller.
+    pub submits: bool,
+    /// The run it started.
     pub run: Option<RunId>,
-    /// What it does to a server.
-    pub about: Option<About>,
+    pub change: Option<MaintenanceChange>,
     at: Instant,
 }
 
-/// A server that is set aside, or given back.
+/// The start or end of a maintenance window.
 #[derive(Debug)]
-pub struct About {
+pub struct MaintenanceChange {
     server: ServerName,
-    /// Why it is in maintenance afterwards; none when it no longer is.
-    why: Option<String>,
-    /// Whoever does so, by the server that is theirs alone.
+    /// The maintenance reason afterwards; `None` if maintenance ended.
+    reason: Option<String>,
+    /// The client, identified by its own server.
     by: ServerName,
 }
 
-impl Told {
-    /// Refused because somebody else was faster.
+impl Invocation {
+    /// Returns whether a concurrent command caused a rejection.
     pub fn is_conflict(&self) -> bool {
         let words = [
             "changed",
@@ -64,11 +62,11 @@ impl Told {
             "has ended",
             "is another one now",
         ];
-        self.code == 1 && words.iter().any(|word| self.said.contains(word))
+        self.code == 1 && words.iter().any(|word| self.output.contains(word))
     }
 
-    /// What no verb may do: end without words, by a signal, or because the store was busy.
-    pub fn against(&self) -> Option<String> {
+    /// Reports a crash, empty output or a leaked database error.
+    pub fn violation(&self) -> Option<String> {
         let bad = [
             "database is locked",
             "database is busy",
@@ -77,37 +75,37 @@ impl Told {
             "cannot be understood",
         ];
         let wrong = !(0..=3).contains(&self.code)
-            || self.said.trim().is_empty()
-            || bad.iter().any(|word| self.said.contains(word));
+            || self.output.trim().is_empty()
+            || bad.iter().any(|word| self.output.contains(word));
         wrong.then(|| format!("{self:?}"))
     }
 }
 
-/// What may stand in the store for each server: the last word of each that spoke of it, for whoever was answered last is right.
-pub fn last_words(told: &[Told]) -> BTreeMap<ServerName, BTreeSet<Option<String>>> {
-    let mut last: BTreeMap<(&ServerName, &ServerName), &Told> = BTreeMap::new();
-    for it in told.iter().filter(|it| it.code == 0) {
-        let Some(about) = &it.about else { continue };
-        let newest = last.entry((&about.server, &about.by)).or_insert(it);
-        if newest.at < it.at {
-            *newest = it;
+/// Returns each server's possible final maintenance reasons: the last one set by each client.
+pub fn possible_final_reasons(results: &[Invocation]) -> BTreeMap<ServerName, BTreeSet<Option<String>>> {
+    let mut last: BTreeMap<(&ServerName, &ServerName), &Invocation> = BTreeMap::new();
+    for result in results.iter().filter(|result| result.code == 0) {
+        let Some(change) = &result.change else { continue };
+        let newest = last.entry((&change.server, &change.by)).or_insert(result);
+        if newest.at < result.at {
+            *newest = result;
         }
     }
     let mut all: BTreeMap<ServerName, BTreeSet<Option<String>>> = BTreeMap::new();
-    for about in last.into_values().filter_map(|it| it.about.as_ref()) {
-        all.entry(about.server.clone())
+    for change in last.into_values().filter_map(|result| result.change.as_ref()) {
+        all.entry(change.server.clone())
             .or_default()
-            .insert(about.why.clone());
+            .insert(change.reason.clone());
     }
     all
 }
 
-/// Works until then, and who resizes until somebody was in somebody's way; every verb that was begun is waited for.
-pub fn work(place: &Place, task: &Task, until: Instant) -> Vec<Told> {
-    let mut told = Vec::new();
+/// Runs `task` until the deadline. Resizers continue until a conflict has occurred.
+pub fn work(sandbox: &Sandbox, task: &Task, until: Instant) -> Vec<Invocation> {
+    let mut results = Vec::new();
     for turn in 0_u32.. {
-        let alone = matches!(task, Task::Resize) && !place.conflict.load(Ordering::Relaxed);
-        if until + if alone { PATIENCE } else { Duration::ZERO } < Instant::now() {
+        let needs_conflict = matches!(task, Task::Resize) && !sandbox.conflict.load(Ordering::Relaxed);
+        if until + if needs_conflict { TIMEOUT } else { Duration::ZERO } < Instant::now() {
             break;
         }
         match task {
@@ -119,97 +117,95 @@ pub fn work(place: &Place, task: &Task, until: Instant) -> Vec<Told> {
                     "problem list",
                     "doctor -o json",
                 ] {
-                    told.push(verb(place, line));
+                    results.push(invoke(sandbox, line));
                 }
             }
-            Task::SetAside(own, shared) => {
+            Task::Maintain(own, shared) => {
                 for (server, turn) in [(own, turn * 3), (shared, turn * 3 + 1)] {
-                    told.push(set_aside(place, server, own, turn));
-                    told.push(given_back(place, server, own));
+                    results.push(start_maintenance(sandbox, server, own, turn));
+                    results.push(end_maintenance(sandbox, server, own));
                 }
-                told.push(set_aside(place, own, own, turn * 3 + 2));
+                results.push(start_maintenance(sandbox, own, own, turn * 3 + 2));
             }
             Task::Acknowledge => {
-                told.push(asking(
-                    place,
+                results.push(submit(
+                    sandbox,
                     "problem ack r2-11/no-ssh --until 2h --reason known",
                 ));
-                told.push(asking(place, "problem unack r2-11/no-ssh"));
+                results.push(submit(sandbox, "problem unack r2-11/no-ssh"));
             }
             Task::Resize => {
-                let mut grown = asking(place, "pool resize lab --cores +1 --yes --no-wait -o json");
+                let mut grown = submit(sandbox, "pool resize lab --cores +1 --yes --no-wait -o json");
                 grown.run = accepted(&grown);
                 let run = grown.run;
-                told.push(grown);
+                results.push(grown);
                 if let Some(run) = run {
-                    told.push(asking(place, &format!("run cancel {run} --no-wait")));
+                    results.push(submit(sandbox, &format!("run cancel {run} --no-wait")));
                 }
             }
         }
     }
-    told
+    results
 }
 
-fn set_aside(place: &Place, server: &ServerName, by: &ServerName, turn: u32) -> Told {
-    let why = format!("{by}-{turn}");
-    let line = format!("server maintain {server} --until 2h --reason {why}");
-    about(asking(place, &line), server, by, Some(why))
+fn start_maintenance(sandbox: &Sandbox, server: &ServerName, by: &ServerName, turn: u32) -> Invocation {
+    let reason = format!("{by}-{turn}");
+    let line = format!("server maintain {server} --until 2h --reason {reason}");
+    with_change(submit(sandbox, &line), server, by, Some(reason))
 }
 
-fn given_back(place: &Place, server: &ServerName, by: &ServerName) -> Told {
-    let told = asking(place, &format!("server return {server}"));
-    about(told, server, by, None)
+fn end_maintenance(sandbox: &Sandbox, server: &ServerName, by: &ServerName) -> Invocation {
+    let result = submit(sandbox, &format!("server return {server}"));
+    with_change(result, server, by, None)
 }
 
-fn about(told: Told, server: &ServerName, by: &ServerName, why: Option<String>) -> Told {
+fn with_change(result: Invocation, server: &ServerName, by: &ServerName, reason: Option<String>) -> Invocation {
     let (server, by) = (server.clone(), by.clone());
-    let about = Some(About { server, why, by });
-    Told { about, ..told }
+    let change = Some(MaintenanceChange { server, reason, by });
+    Invocation { change, ..result }
 }
 
-/// Runs one verb that asks the captain for something.
-pub fn asking(place: &Place, line: &str) -> Told {
-    let mut told = verb(place, line);
-    told.asks = true;
-    if told.is_conflict() {
-        place.conflict.store(true, Ordering::Relaxed);
+pub fn submit(sandbox: &Sandbox, line: &str) -> Invocation {
+    let mut result = invoke(sandbox, line);
+    result.submits = true;
+    if result.is_conflict() {
+        sandbox.conflict.store(true, Ordering::Relaxed);
     }
-    told
+    result
 }
 
-fn accepted(told: &Told) -> Option<RunId> {
-    let document = told.said.get(told.said.find('{')?..)?;
+fn accepted(result: &Invocation) -> Option<RunId> {
+    let document = result.output.get(result.output.find('{')?..)?;
     let mut values = serde_json::Deserializer::from_str(document).into_iter::<serde_json::Value>();
     let document = values.next()?.ok()?;
     document["run"]["id"]
         .as_u64()
         .map(RunId)
-        .filter(|_| told.code == 0)
+        .filter(|_| result.code == 0)
 }
 
-/// Runs one verb to its end.
-pub fn verb(place: &Place, line: &str) -> Told {
-    let mut child = place.command(line).spawn().unwrap();
-    let (mut out, mut notes) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
-    let begun = Instant::now();
-    let (out, notes) = thread::scope(|scope| {
+pub fn invoke(sandbox: &Sandbox, line: &str) -> Invocation {
+    let mut child = sandbox.command(line).spawn().unwrap();
+    let (mut out, mut stderr) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
+    let start = Instant::now();
+    let (out, stderr) = thread::scope(|scope| {
         let out = scope.spawn(move || text(&mut out));
-        let notes = scope.spawn(move || text(&mut notes));
+        let stderr = scope.spawn(move || text(&mut stderr));
         while child.try_wait().unwrap().is_none() {
-            if PATIENCE < begun.elapsed() {
+            if TIMEOUT < start.elapsed() {
                 drop(child.kill());
             }
             thread::sleep(Duration::from_millis(5));
         }
-        (out.join().unwrap(), notes.join().unwrap())
+        (out.join().unwrap(), stderr.join().unwrap())
     });
-    Told {
+    Invocation {
         line: line.to_owned(),
         code: child.wait().unwrap().code().unwrap_or(-1),
-        said: format!("{out}\n{notes}"),
-        asks: false,
+        output: format!("{out}\n{stderr}"),
+        submits: false,
         run: None,
-        about: None,
+        change: None,
         at: Instant::now(),
     }
 }

@@ -1,10 +1,9 @@
-//! Whether the bugs of `tests/sim/planted` can still be planted: a patch whose lines are gone proves nothing.
 
 use crate::rules::Files;
 
-/// Patches of which a hunk's lines stand nowhere in their file.
-pub fn withered(patches: &Files, sources: &Files) -> Vec<String> {
-    let mut complaints = Vec::new();
+/// Reports patches with a hunk whose original lines are no longer in the source file.
+pub fn stale_patches(patches: &Files, sources: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
     for (path, patch) in patches {
         let mut file = "";
         for part in patch.split("\n@@ ").flat_map(|part| part.split("\ndiff ")) {
@@ -12,17 +11,17 @@ pub fn withered(patches: &Files, sources: &Files) -> Vec<String> {
                 file = name.trim();
                 continue;
             }
-            // Behind the hunk's own first line; an empty line may have lost its blank.
+            // Skip the hunk header. An empty context line may have lost its leading space.
             let lines = part.lines().skip(1).filter(|line| !line.starts_with('+'));
-            let was: Vec<&str> = lines.map(|line| line.get(1..).unwrap_or("")).collect();
-            let was = was.join("\n");
-            let there = sources
+            let original: Vec<&str> = lines.map(|line| line.get(1..).unwrap_or("")).collect();
+            let original = original.join("\n");
+            let applies = sources
                 .get(file)
-                .is_some_and(|text| text.contains(was.trim_end()));
-            if !there {
-                complaints.push(format!("{path}: no longer applies to {file}"));
+                .is_some_and(|text| text.contains(original.trim_end()));
+            if !applies {
+                violations.push(format!("{path}: no longer applies to {file}"));
             }
         }
     }
-    complaints
+    violations
 }

@@ -1,4 +1,4 @@
-//! The rules as functions from texts to complaints. They read words, not syntax: what slips through is for reviewers.
+//! The tidy rules. They scan text instead of parsing Rust, so they catch only the usual spellings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,26 +8,23 @@ use std::{
 
 use pooldeck::plan::Action;
 
-/// Paths below the project's folder, and texts.
+/// File contents by path, relative to the repository root.
 pub type Files = BTreeMap<String, String>;
 
-/// Which room may know which. Whoever is not named here may be known by nobody but `main`.
-const ARROWS: [(&str, &[&str]); 11] = [
+/// Each top-level module and the modules it may import.
+const LAYERS: [(&str, &[&str]); 11] = [
     ("fleet", &[]),
     ("plan", &["fleet"]),
     ("run", &["fleet", "plan"]),
     ("store", &["fleet", "plan", "run"]),
     ("ssh", &["fleet"]),
-    // Its way to an API is a server's connection.
     ("cluster", &["fleet", "ssh"]),
     (
         "captain",
         &["fleet", "plan", "run", "store", "ssh", "cluster"],
     ),
     ("deck", &["fleet", "plan", "run", "store"]),
-    // Of `deck`, its rows, its look and its hold on the terminal.
     ("wall", &["fleet", "plan", "run", "store", "deck"]),
-    // Of `ssh`, the operator's own known_hosts.
     ("cli", &["fleet", "plan", "run", "store", "deck", "ssh"]),
     (
         "sim",
@@ -35,36 +32,36 @@ const ARROWS: [(&str, &[&str]); 11] = [
     ),
 ];
 
-pub fn arrows(files: &Files) -> Vec<String> {
-    let of_tests = test_modules(files);
-    let mut complaints = BTreeSet::new();
-    for (path, text) in files.iter().filter(|(path, _)| !of_tests.contains(*path)) {
-        let Some((room, _)) = path
+pub fn forbidden_imports(files: &Files) -> Vec<String> {
+    let test_files = test_modules(files);
+    let mut violations = BTreeSet::new();
+    for (path, text) in files.iter().filter(|(path, _)| !test_files.contains(*path)) {
+        let Some((module, _)) = path
             .strip_prefix("src/")
             .and_then(|path| path.split_once('/'))
         else {
             continue;
         };
-        let Some((_, may)) = ARROWS.iter().find(|(name, _)| *name == room) else {
-            complaints.insert(format!("{path}: `{room}` is no room of ARCHITECTURE.md"));
+        let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
+            violations.insert(format!("{path}: `{module}` is no room of ARCHITECTURE.md"));
             continue;
         };
         let depth = path.matches('/').count() - usize::from(path.ends_with("/mod.rs"));
         let code = code(text);
         let up = "super::".repeat(depth);
-        let known = [first_names(&code, "crate::"), first_names(&code, &up)].concat();
-        for other in known {
-            let is_room = ARROWS.iter().any(|(name, _)| *name == other);
-            if is_room && other != room && !may.contains(&other.as_str()) {
-                complaints.insert(format!("{path}: `{room}` knows `{other}`"));
+        let imported = [first_names(&code, "crate::"), first_names(&code, &up)].concat();
+        for other in imported {
+            let is_module = LAYERS.iter().any(|(name, _)| *name == other);
+            if is_module && other != module && !allowed.contains(&other.as_str()) {
+                violations.insert(format!("{path}: `{module}` knows `{other}`"));
             }
         }
     }
-    complaints.into_iter().collect()
+    violations.into_iter().collect()
 }
 
-/// What follows a path's beginning: `a` in `crate::a::b`, `a` and `c` in `crate::{a::{b}, c}`.
-fn first_names(code: &str, beginning: &str) -> Vec<String> {
+/// Returns the path segments after `prefix`: `a` and `c` in `crate::{a::{b}, c}`.
+fn first_names(code: &str, prefix: &str) -> Vec<String> {
     let name = |text: &str| -> String {
         text.trim_start()
             .chars()
@@ -72,8 +69,8 @@ fn first_names(code: &str, beginning: &str) -> Vec<String> {
             .collect()
     };
     let mut names = Vec::new();
-    for (at, _) in code.match_indices(beginning) {
-        let rest = &code[at + beginning.len()..];
+    for (at, _) in code.match_indices(prefix) {
+        let rest = &code[at + prefix.len()..];
         let Some(group) = rest.strip_prefix('{') else {
             names.push(name(rest));
             continue;
@@ -115,22 +112,21 @@ pub fn words(files: &Files) -> Vec<String> {
         concat!("hel", "per"),
         concat!("ut", "ils"),
     ];
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for (path, text) in files {
-        // Kubernetes may name things so, and then we say it in quotes.
         let code = code(text);
         for word in WORDS {
             if path.contains(word) || code.contains(word) {
-                complaints.push(format!("{path}: `{word}` says nothing"));
+                violations.push(format!("{path}: `{word}` says nothing"));
             }
         }
     }
-    complaints
+    violations
 }
 
 pub fn unwraps(files: &Files) -> Vec<String> {
-    let of_tests = test_modules(files);
-    let outside = files.iter().filter(|(path, _)| !of_tests.contains(*path));
+    let test_files = test_modules(files);
+    let outside = files.iter().filter(|(path, _)| !test_files.contains(*path));
     outside
         .flat_map(|(path, text)| {
             lines_with(path, &code(text), ".unwrap()", "`.unwrap()` outside tests")
@@ -138,7 +134,7 @@ pub fn unwraps(files: &Files) -> Vec<String> {
         .collect()
 }
 
-pub fn switched_off(files: &Files) -> Vec<String> {
+pub fn ignored_tests(files: &Files) -> Vec<String> {
     let mark = concat!("#[ign", "ore");
     files
         .iter()
@@ -147,7 +143,7 @@ pub fn switched_off(files: &Files) -> Vec<String> {
 }
 
 pub fn impure(files: &Files) -> Vec<String> {
-    const NEVER: [&str; 7] = [
+    const SIDE_EFFECTS: [&str; 7] = [
         "Instant",
         "SystemTime",
         "::now()",
@@ -157,29 +153,29 @@ pub fn impure(files: &Files) -> Vec<String> {
         "std::process",
     ];
     const DISK: [&str; 3] = ["std::fs", ", fs}", "fs::"];
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for (path, text) in files {
         let pure = ["src/fleet/", "src/plan/", "src/run/"]
             .iter()
-            .any(|room| path.starts_with(room));
+            .any(|module| path.starts_with(module));
         let reads = path.starts_with("src/fleet/inventory");
         let code = code(text);
-        let words = NEVER
+        let words = SIDE_EFFECTS
             .iter()
             .chain(if reads { [].iter() } else { DISK.iter() });
         let found: Vec<_> = words.filter(|word| pure && code.contains(*word)).collect();
-        complaints.extend(
+        violations.extend(
             found
                 .iter()
                 .map(|word| format!("{path}: `{word}` in a room without a world")),
         );
     }
-    complaints
+    violations
 }
 
-pub fn introductions(files: &Files) -> Vec<String> {
-    let silent = files.iter().filter(|(_, text)| !text.starts_with("//! "));
-    silent
+pub fn missing_module_docs(files: &Files) -> Vec<String> {
+    let undocumented = files.iter().filter(|(_, text)| !text.starts_with("//! "));
+    undocumented
         .map(|(path, _)| format!("{path}: does not begin with `//! What it is.`"))
         .collect()
 }
@@ -213,7 +209,6 @@ pub fn embedded(
         .collect()
 }
 
-/// Compares the fenced block after the heading "Commands" with the program's own table.
 pub fn commands(readme: &str, table: &str) -> Vec<String> {
     let block = readme
         .split_once("\n## Commands\n")
@@ -237,8 +232,6 @@ pub fn commands(readme: &str, table: &str) -> Vec<String> {
     wrong.chain(missing).collect()
 }
 
-/// The text without comments, string literals, and what follows `#[cfg(test)] mod … {`, which ends every file
-/// that has it. Lines keep their numbers.
 fn code(text: &str) -> String {
     let end = text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len());
     let mut code = String::new();
@@ -249,7 +242,7 @@ fn code(text: &str) -> String {
         let length = if found.starts_with("//") {
             found.find('\n').unwrap_or(found.len())
         } else if found.starts_with('"') {
-            string(before, found)
+            string_literal_len(before, found)
         } else if found.starts_with("'\"'") || found.starts_with("'\\'") {
             3 + usize::from(found.starts_with("'\\''"))
         } else {
@@ -262,8 +255,7 @@ fn code(text: &str) -> String {
     code + rest
 }
 
-/// The length of the string literal that begins `found`; what stands before it says whether it is a raw one.
-fn string(before: &str, found: &str) -> usize {
+fn string_literal_len(before: &str, found: &str) -> usize {
     let hashes = before.len() - before.trim_end_matches('#').len();
     if before[..before.len() - hashes].ends_with('r') {
         let end = format!("\"{}", "#".repeat(hashes));
@@ -280,9 +272,8 @@ fn string(before: &str, found: &str) -> usize {
     end.map_or(found.len(), |at| at + 2)
 }
 
-/// Files that are modules under `#[cfg(test)]`.
 fn test_modules(files: &Files) -> BTreeSet<String> {
-    let mut of_tests = BTreeSet::new();
+    let mut test_files = BTreeSet::new();
     for (path, text) in files {
         let inside = path
             .strip_suffix("/mod.rs")
@@ -290,25 +281,24 @@ fn test_modules(files: &Files) -> BTreeSet<String> {
             .unwrap_or(path);
         for (at, mark) in text.match_indices("#[cfg(test)]\nmod ") {
             if let Some((name, _)) = text[at + mark.len()..].split_once(';') {
-                of_tests.insert(format!("{inside}/{name}.rs"));
+                test_files.insert(format!("{inside}/{name}.rs"));
             }
         }
     }
-    of_tests
+    test_files
 }
 
-fn lines_with(path: &str, text: &str, what: &str, complaint: &str) -> Vec<String> {
+fn lines_with(path: &str, text: &str, needle: &str, message: &str) -> Vec<String> {
     let found = text
         .lines()
         .enumerate()
-        .filter(|(_, line)| line.contains(what));
+        .filter(|(_, line)| line.contains(needle));
     found
-        .map(|(at, _)| format!("{path}:{}: {complaint}", at + 1))
+        .map(|(at, _)| format!("{path}:{}: {message}", at + 1))
         .collect()
 }
 
-/// All files below a folder of the project that end so; none where there is no such folder.
-pub fn read(folder: &str, endings: &[&str]) -> Files {
+pub fn read(folder: &str, extensions: &[&str]) -> Files {
     let mut files = Files::new();
     let Ok(entries) = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)) else {
         return files;
@@ -317,10 +307,10 @@ pub fn read(folder: &str, endings: &[&str]) -> Files {
         let entry = entry.unwrap();
         let path = format!("{folder}/{}", entry.file_name().to_str().unwrap());
         if entry.file_type().unwrap().is_dir() {
-            files.extend(read(&path, endings));
-        } else if endings
+            files.extend(read(&path, extensions));
+        } else if extensions
             .iter()
-            .any(|ending| path.ends_with(&format!(".{ending}")))
+            .any(|extension| path.ends_with(&format!(".{extension}")))
         {
             files.insert(path, fs::read_to_string(entry.path()).unwrap());
         }

@@ -1,5 +1,4 @@
-//! The verb table: every verb, what it takes and what it says of itself. Help, README and checks are made from it.
-//! Must never do anything.
+//! Command-line arguments. Doc comments in this file are the `--help` text.
 
 mod other;
 mod pool;
@@ -15,14 +14,14 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::{
     deck::Theme,
-    plan::command::{PROGRAM, all_called, quoted},
+    plan::command::{PROGRAM, replace_program, quoted},
 };
 
 pub use self::{
-    other::{Format, HostsVerb, InventoryVerb, ProblemVerb, RunVerb, Said, ServerVerb},
-    pool::{Blocked, CreateArgs, PoolVerb, ResizeArgs},
+    other::{ExportFormat, HostsCommand, InventoryCommand, ProblemCommand, RunCommand, ResolveAction, ServerCommand},
+    pool::{IfBlockedArg, CreateArgs, PoolCommand, ResizeArgs},
     recover::RecoverArgs,
-    wall::{HangArgs, WallArgs},
+    wall::{PublishArgs, WallArgs},
 };
 
 /// Runs a fleet of servers as resource pools: one Kubernetes cluster per pool, previewed, confirmed, proved.
@@ -33,18 +32,18 @@ pub use self::{
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
-    pub verb: Option<Verb>,
+    pub command: Option<CliCommand>,
     /// Flags of every verb.
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonArgs,
     /// Flags of what is drawn.
     #[command(flatten)]
-    pub drawn: Drawn,
+    pub display: DisplayArgs,
 }
 
 /// Flags of what is drawn on a terminal: the deck, also of the demo.
 #[derive(Debug, Clone, Args)]
-pub struct Drawn {
+pub struct DisplayArgs {
     /// Colours of the deck: palette, light, dark, colour-blind, mono, or a theme file [else `POOLDECK_THEME`, `NO_COLOR`, ~/.config/pooldeck/theme.yaml].
     #[arg(long, global = true, value_name = "NAME|FILE", value_parser = theme)]
     pub theme: Option<String>,
@@ -71,7 +70,7 @@ pub(super) const EXIT_CODES: &str = "exit: 0 done · 1 refused or failed · 2 us
     clippy::struct_excessive_bools,
     reason = "each is a flag of its own on the command line"
 )]
-pub struct Common {
+pub struct CommonArgs {
     /// Inventory, a folder or a file [else `POOLDECK_INVENTORY`, ./inventory, ~/.config/pooldeck/inventory].
     #[arg(long, global = true, value_name = "DIR")]
     pub inventory: Option<PathBuf>,
@@ -79,8 +78,8 @@ pub struct Common {
     #[arg(long, global = true, value_name = "URL")]
     pub store: Option<String>,
     /// How to print.
-    #[arg(short = 'o', long, global = true, value_enum, value_name = "table|json", hide_possible_values = true, default_value_t = Output::Table)]
-    pub output: Output,
+    #[arg(short = 'o', long, global = true, value_enum, value_name = "table|json", hide_possible_values = true, default_value_t = OutputFormat::Table)]
+    pub output: OutputFormat,
     /// Print the preview and change nothing.
     #[arg(long, global = true)]
     pub plan_only: bool,
@@ -104,10 +103,9 @@ pub struct Common {
     pub no_wait: bool,
 }
 
-impl Common {
+impl CommonArgs {
     /// The flags that say which fleet is meant, as they were given: without them another shell means another one.
-    #[must_use]
-    pub fn which_fleet(&self) -> Vec<OsString> {
+        pub fn fleet_flags(&self) -> Vec<OsString> {
         let store = self.store.as_ref().map(OsString::from);
         let inventory = self.inventory.as_ref();
         let inventory = inventory.map(|it| path::absolute(it).unwrap_or_else(|_| it.clone()));
@@ -123,8 +121,7 @@ impl Common {
     }
 
     /// How this program is called with these flags, as a shell reads it.
-    #[must_use]
-    pub fn program(&self) -> String {
+        pub fn program(&self) -> String {
         let word = |it: OsString| {
             let word = it.to_string_lossy().into_owned();
             let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
@@ -134,21 +131,20 @@ impl Common {
                 quoted(&word)
             }
         };
-        let flags = self.which_fleet().into_iter().map(word);
+        let flags = self.fleet_flags().into_iter().map(word);
         let words = [PROGRAM.to_owned()].into_iter().chain(flags);
         words.collect::<Vec<_>>().join(" ")
     }
 
     /// The text with its command lines called with these flags: who copies a hint is not to act on another fleet.
-    #[must_use]
-    pub fn on_this_fleet(&self, text: &str) -> String {
-        all_called(&self.program(), text)
+        pub fn qualify_commands(&self, text: &str) -> String {
+        replace_program(&self.program(), text)
     }
 }
 
 /// How to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub enum OutputFormat {
     /// Columns for people.
     Table,
     /// One document with units in its names.
@@ -157,16 +153,16 @@ pub enum Output {
 
 /// What can be done.
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum CliCommand {
     /// Servers: what they are, how they are.
     #[command(subcommand)]
-    Server(ServerVerb),
+    Server(ServerCommand),
     /// Pools: make, resize, end.
     #[command(subcommand)]
-    Pool(PoolVerb),
+    Pool(PoolCommand),
     /// Runs: what is being done and was done.
     #[command(subcommand)]
-    Run(RunVerb),
+    Run(RunCommand),
     /// Start nothing new; survives restarts.
     Stop {
         /// Pause the open runs as well.
@@ -178,12 +174,12 @@ pub enum Verb {
     },
     /// What is wrong now.
     #[command(subcommand)]
-    Problem(ProblemVerb),
+    Problem(ProblemCommand),
     /// One look over everything that could be silently wrong, each with what to do; exit 1 when something is.
     Doctor,
     /// The operator's list of servers.
     #[command(subcommand)]
-    Inventory(InventoryVerb),
+    Inventory(InventoryCommand),
     /// Make the store of a lost machine again; shows first what it would be, and writes to no server.
     Recover(RecoverArgs),
     /// The room on a screen that hangs there: large, read only, without keys.
@@ -218,6 +214,6 @@ pub enum Verb {
         detached: bool,
         /// Where and for whom the wall's view is written.
         #[command(flatten)]
-        hang: HangArgs,
+        publish: PublishArgs,
     },
 }

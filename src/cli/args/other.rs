@@ -1,4 +1,3 @@
-//! Verbs of servers, runs, problems and the inventory, and what they take.
 
 use std::path::PathBuf;
 
@@ -11,7 +10,7 @@ use crate::{
 
 /// Verbs of servers.
 #[derive(Debug, Subcommand)]
-pub enum ServerVerb {
+pub enum ServerCommand {
     /// All servers.
     List,
     /// One server, all that is known.
@@ -61,7 +60,7 @@ pub enum ServerVerb {
 
 /// Verbs of runs.
 #[derive(Debug, Subcommand)]
-pub enum RunVerb {
+pub enum RunCommand {
     /// All runs, the newest first.
     List,
     /// Who did what, and how it ended, the newest first.
@@ -106,7 +105,7 @@ pub enum RunVerb {
         /// Keep waiting for its pods, put it back into its pool, name another server instead, evict by force what one budget keeps,
         /// or go on without a newcomer.
         #[arg(value_enum)]
-        answer: Said,
+        answer: ResolveAction,
         /// With `evict`: the disruption budget that is overridden, for this run and server alone.
         #[arg(long, value_name = "NAMESPACE/NAME", required_if_eq("answer", "evict"))]
         budget: Option<String>,
@@ -127,7 +126,7 @@ pub enum RunVerb {
 
 /// What can be answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Said {
+pub enum ResolveAction {
     /// Its drain has its whole time again, and then waits for a person.
     KeepWaiting,
     /// It is uncordoned and stays in its pool.
@@ -148,7 +147,7 @@ fn run_id(text: &str) -> Result<RunId, String> {
 
 /// Verbs of problems.
 #[derive(Debug, Subcommand)]
-pub enum ProblemVerb {
+pub enum ProblemCommand {
     /// Worst first; exit 0 none, 1 warnings, 2 critical, 3 not known: a monitoring check.
     List,
     /// Somebody knows of it until then: it does not count, unless it becomes another or a worse one.
@@ -173,7 +172,7 @@ pub enum ProblemVerb {
 
 /// Verbs of the inventory.
 #[derive(Debug, Subcommand)]
-pub enum InventoryVerb {
+pub enum InventoryCommand {
     /// Read it and name every mistake with its line.
     Check,
     /// Which servers could be offered, and what is on each; with names, the lines that offer them.
@@ -186,13 +185,13 @@ pub enum InventoryVerb {
     Hosts {
         /// What to do with them.
         #[command(subcommand)]
-        verb: HostsVerb,
+        verb: HostsCommand,
     },
     /// The fleet with its pools, for another tool.
     Export {
         /// For which tool.
         #[arg(long, value_enum, value_name = "ansible", default_value = "ansible")]
-        format: Format,
+        format: ExportFormat,
         /// As Ansible's dynamic inventory: everything.
         #[arg(long, action = ArgAction::SetTrue)]
         list: bool,
@@ -204,7 +203,7 @@ pub enum InventoryVerb {
 
 /// Verbs of host keys.
 #[derive(Debug, Subcommand)]
-pub enum HostsVerb {
+pub enum HostsCommand {
     /// Take the servers' keys out of a known_hosts file into your own.
     ImportKeys {
         /// In the format of `~/.ssh/known_hosts`.
@@ -214,7 +213,7 @@ pub enum HostsVerb {
 
 /// Tools that the fleet can be exported for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum ExportFormat {
     /// Ansible's YAML inventory.
     Ansible,
 }

@@ -1,4 +1,3 @@
-//! Verbs of pools and what they take.
 
 use std::path::PathBuf;
 
@@ -6,13 +5,13 @@ use clap::{Args, Subcommand, ValueEnum};
 use ipnet::Ipv4Net;
 
 use crate::{
-    fleet::{Bytes, Change, PoolName, ServerName},
+    fleet::{Bytes, SizeChange, PoolName, ServerName},
     plan::IfBlocked,
 };
 
 /// Verbs of pools.
 #[derive(Debug, Subcommand)]
-pub enum PoolVerb {
+pub enum PoolCommand {
     /// All pools.
     List,
     /// One pool, its servers and settings.
@@ -99,10 +98,10 @@ pub struct ResizeArgs {
     pub name: PoolName,
     /// Workers' CPUs in all, or a step with a sign.
     #[arg(long, value_name = "N|+N|-N", allow_hyphen_values = true)]
-    pub cores: Option<Change<u32>>,
+    pub cores: Option<SizeChange<u32>>,
     /// Workers' memory in all, or a step with a sign.
     #[arg(long, value_name = "SIZE|+SIZE|-SIZE", allow_hyphen_values = true)]
-    pub memory: Option<Change<Bytes>>,
+    pub memory: Option<SizeChange<Bytes>>,
     /// Servers to add.
     #[arg(long, value_name = "S", num_args = 1..)]
     pub add: Vec<ServerName>,
@@ -124,12 +123,12 @@ pub struct ResizeArgs {
         default_value = "back",
         hide_possible_values = true
     )]
-    pub if_blocked: Blocked,
+    pub if_blocked: IfBlockedArg,
 }
 
 /// The answer to a blocked drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Blocked {
+pub enum IfBlockedArg {
     /// Wait for a person.
     Wait,
     /// Put the server back.
@@ -138,12 +137,12 @@ pub enum Blocked {
     Another,
 }
 
-impl From<Blocked> for IfBlocked {
-    fn from(blocked: Blocked) -> Self {
+impl From<IfBlockedArg> for IfBlocked {
+    fn from(blocked: IfBlockedArg) -> Self {
         match blocked {
-            Blocked::Wait => Self::Wait,
-            Blocked::Back => Self::Back,
-            Blocked::Another => Self::Another,
+            IfBlockedArg::Wait => Self::Wait,
+            IfBlockedArg::Back => Self::Back,
+            IfBlockedArg::Another => Self::Another,
         }
     }
 }

@@ -1,4 +1,3 @@
-//! What `pooldeck recover` takes.
 
 use clap::Args;
 

@@ -1,4 +1,3 @@
-//! What the wall takes, and what the captain takes for it.
 
 use std::path::PathBuf;
 
@@ -29,7 +28,7 @@ pub struct WallArgs {
 
 /// What the captain takes for the wall.
 #[derive(Debug, Default, Args)]
-pub struct HangArgs {
+pub struct PublishArgs {
     /// Write the wall's view to this file [else beside the store].
     #[arg(long, value_name = "FILE", env = "POOLDECK_VIEW")]
     pub view: Option<PathBuf>,

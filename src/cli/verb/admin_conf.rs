@@ -1,5 +1,3 @@
-//! A kubeconfig for people, out of what a control plane gave.
-//! Must never pass on what a server wrote: such a file may name commands that kubectl runs where it is used (`exec`), and files there.
 
 use std::net::IpAddr;
 
@@ -8,25 +6,28 @@ use secrecy::ExposeSecret;
 
 use crate::fleet::PoolName;
 
-/// Made anew from the three keys and certificates alone. The pool's name is known to its members only: the address is dialled, the
-/// certificate is asked for the name.
+/// Builds a new kubeconfig from only the CA, client certificate and key in `admin_conf`.
+///
+/// The original is untrusted: a kubeconfig can name local files and commands for kubectl to run
+/// (`exec`). Only pool members can resolve `endpoint`, so the result connects to `address` and
+/// verifies the certificate against `endpoint`.
 ///
 /// # Errors
-/// Why it is none of this pool: an address may lead elsewhere by now.
-pub fn for_people(
-    given: &str,
+/// Fails if `admin_conf` is malformed or belongs to another cluster.
+pub fn rebuild(
+    admin_conf: &str,
     name: &PoolName,
     endpoint: &str,
     address: IpAddr,
 ) -> Result<String, String> {
-    let strange = || {
+    let mismatch = || {
         format!("what it gave is not for `{endpoint}`: another machine may answer at its address")
     };
-    let given = Kubeconfig::from_yaml(given).map_err(|_| strange())?;
+    let admin_conf = Kubeconfig::from_yaml(admin_conf).map_err(|_| mismatch())?;
     let server = format!("https://{endpoint}:6443");
-    let mut clusters = given.clusters.into_iter().filter_map(|it| it.cluster);
+    let mut clusters = admin_conf.clusters.into_iter().filter_map(|it| it.cluster);
     let cluster = clusters.find(|it| it.server.as_ref() == Some(&server));
-    let mut users = given.auth_infos.into_iter().filter_map(|it| it.auth_info);
+    let mut users = admin_conf.auth_infos.into_iter().filter_map(|it| it.auth_info);
     let user = users.next();
     let authority = cluster.and_then(|it| it.certificate_authority_data);
     let (certificate, key) = user
@@ -36,7 +37,7 @@ pub fn for_people(
     let [Some(authority), Some(certificate), Some(key)] =
         [authority, certificate, key].map(|it| it.filter(|it| is_base64(it)))
     else {
-        return Err(strange());
+        return Err(mismatch());
     };
     let host = host(address);
     Ok(format!(
@@ -62,8 +63,8 @@ current-context: \"{name}\"
 }
 
 fn is_base64(text: &str) -> bool {
-    let of_it = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
-    !text.is_empty() && text.bytes().all(of_it)
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_valid)
 }
 
 fn host(address: IpAddr) -> String {
@@ -78,8 +79,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_a_server_wrote_into_its_kubeconfig_comes_to_nobody() {
-        let given = |server: &str| {
+    fn rebuild_drops_exec_and_rejects_other_clusters() {
+        let admin_conf = |server: &str| {
             format!(
                 "{{apiVersion: v1, kind: Config, current-context: a, clusters: [{{name: k, cluster: {{server: '{server}', certificate-authority-data: QUJD}}}}],
                   users: [{{name: u, user: {{client-certificate-data: QUJE, client-key-data: QUJF, exec: {{apiVersion: client.authentication.k8s.io/v1, command: sh}}}}}}],
@@ -89,12 +90,12 @@ mod tests {
         let read = |server: &str| {
             // A name that YAML would read as a boolean.
             let (name, address) = ("no".parse().unwrap(), IpAddr::from([10, 0, 0, 5]));
-            for_people(&given(server), &name, "no.pooldeck.internal", address)
+            rebuild(&admin_conf(server), &name, "no.pooldeck.internal", address)
         };
-        let own = read("https://no.pooldeck.internal:6443").unwrap();
-        assert!(!own.contains("exec") && own.contains("https://10.0.0.5:6443"));
-        assert!(own.contains("QUJD") && own.contains("QUJE") && own.contains("QUJF"));
-        assert!(Kubeconfig::from_yaml(&own).is_ok());
+        let rebuilt = read("https://no.pooldeck.internal:6443").unwrap();
+        assert!(!rebuilt.contains("exec") && rebuilt.contains("https://10.0.0.5:6443"));
+        assert!(rebuilt.contains("QUJD") && rebuilt.contains("QUJE") && rebuilt.contains("QUJF"));
+        assert!(Kubeconfig::from_yaml(&rebuilt).is_ok());
         let other = read("https://lab.pooldeck.internal:6443");
         assert!(other.unwrap_err().contains("another machine"));
     }

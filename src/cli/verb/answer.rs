@@ -1,85 +1,78 @@
-//! `pooldeck run answer`: what becomes of a server that a run waits for.
-//! Must never override a budget whose name was not typed.
 
 use serde_json::json;
 
-use super::super::{Answer, Exit, Failure, Shell, args::Said, ask, confirm, follow, open, summon};
+use super::super::{CliResult, CliExit, CliError, CliContext, args::ResolveAction, ask, confirm, follow, open, summon};
 use crate::{
     fleet::{RunId, ServerName},
-    run::{Reply, Word},
-    store::{record::What, snapshot::Snapshot},
+    run::{Reply, AnswerRequest},
+    store::{record::CommandKind, snapshot::Snapshot},
 };
 
-/// Asks the captain.
-///
-/// # Errors
-/// [`Failure`].
-pub fn answer(
-    shell: &mut Shell<'_>,
+pub fn resolve(
+    ctx: &mut CliContext<'_>,
     id: RunId,
     server: &ServerName,
-    said: Said,
+    action: ResolveAction,
     budget: Option<&String>,
-) -> Answer {
-    shell.may_change()?;
-    let opened = open::store(shell)?;
+) -> CliResult {
+    ctx.require_writable()?;
+    let opened = open::store(ctx)?;
     follow::read(opened.store.as_ref(), id)?;
-    let reply = match (said, budget) {
-        (Said::KeepWaiting, None) => Reply::Wait,
-        (Said::PutBack, None) => Reply::Back,
-        (Said::Another, None) => Reply::Another,
-        (Said::GoOnWithout, None) => Reply::Without,
-        (Said::Evict, Some(budget)) => Reply::Force(budget.clone()),
+    let reply = match (action, budget) {
+        (ResolveAction::KeepWaiting, None) => Reply::Wait,
+        (ResolveAction::PutBack, None) => Reply::Back,
+        (ResolveAction::Another, None) => Reply::Another,
+        (ResolveAction::GoOnWithout, None) => Reply::Without,
+        (ResolveAction::Evict, Some(budget)) => Reply::Force(budget.clone()),
         _ => {
-            let why = "`--budget` belongs to `evict`, and to nothing else";
-            return Err(Failure::Usage(format!("{why}\nhint: leave it out")));
+            let reason = "`--budget` belongs to `evict`, and to nothing else";
+            return Err(CliError::Usage(format!("{reason}\nhint: leave it out")));
         }
     };
-    summon::captain(shell, &opened)?;
+    summon::captain(ctx, &opened)?;
     let snapshot = Snapshot::read(opened.store.as_ref())?;
     let typed = if let Reply::Force(budget) = &reply {
-        Some(force(shell, &snapshot, id, server, budget)?)
+        Some(confirm_force(ctx, &snapshot, id, server, budget)?)
     } else {
-        confirm::yes(shell, &format!("run {id}, {server}: {}", reply.words()))?;
+        confirm::yes(ctx, &format!("run {id}, {server}: {}", reply.describe()))?;
         None
     };
-    let words = reply.words();
-    let word = Word {
+    let words = reply.describe();
+    let word = AnswerRequest {
         run: id,
         server: server.clone(),
         reply,
         typed,
     };
-    ask::ask(shell, &opened, What::Answer(word))?;
-    if shell.json() {
-        shell.document(&json!({ "run": { "id": id } }))?;
+    ask::submit(ctx, &opened, CommandKind::Decide(word))?;
+    if ctx.json() {
+        ctx.print_json(&json!({ "run": { "id": id } }))?;
     } else {
-        shell.say(format!(
+        ctx.print(format!(
             "run {id}, {server}: {words}\nhint: `pooldeck run show {id} --wait` follows it"
         ))?;
     }
-    Ok(Exit::Done)
+    Ok(CliExit::Success)
 }
 
-/// Says what breaks, and wants the name.
-fn force(
-    shell: &mut Shell<'_>,
+fn confirm_force(
+    ctx: &mut CliContext<'_>,
     snapshot: &Snapshot,
     id: RunId,
     server: &ServerName,
     budget: &str,
-) -> Result<String, Failure> {
+) -> Result<String, CliError> {
     let run = snapshot.runs.get(&id);
-    let Some((run, blockade)) = run.and_then(|run| Some((run, run.blockade(server)?))) else {
-        return Err(Failure::Refused(format!(
+    let Some((run, blockade)) = run.and_then(|run| Some((run, run.blocked_drain(server)?))) else {
+        return Err(CliError::Failed(format!(
             "no drain of {server} waits in run {id}\nhint: `pooldeck run show {id}` shows what it waits for"
         )));
     };
-    for line in blockade.breaks(budget) {
-        shell.note(line)?;
+    for line in blockade.override_effects(budget) {
+        ctx.note(line)?;
     }
     let reply = Reply::Force(budget.to_owned());
     let protected = snapshot.is_protected(run);
-    let wanted = reply.wanted(run, protected).unwrap_or_default();
-    confirm::name(shell, &wanted, "its budget says no to this")
+    let wanted = reply.required_confirmation(run, protected).unwrap_or_default();
+    confirm::name(ctx, &wanted, "its budget says no to this")
 }

@@ -1,5 +1,6 @@
-//! `pooldeck pool backup`: a pool's etcd, keys and configuration, fetched over the operator's own ssh into one new file, a secret.
-//! Must never leave half a file, one that others may read, or one in the place of another.
+//! `pooldeck pool backup`: downloads an etcd snapshot, certificates and configuration over SSH.
+//!
+//! The file has mode 0600, appears only when complete and never replaces another file.
 
 use std::{
     fs::File,
@@ -16,84 +17,81 @@ use sha2::{Digest, Sha256};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{
-    super::{Answer, Exit, Failure, Shell, ask, open},
+    super::{CliResult, CliExit, CliError, CliContext, ask, open},
     kubeconfig::{from_control_plane, login},
-    unnamed::Unnamed,
+    unnamed::StagedFile,
 };
 use crate::{
-    fleet::{Access, PoolName, Script, Verb},
+    fleet::{SshAccess, PoolName, Script, ScriptVerb},
     ssh::{fence_env, scripts},
     store::snapshot::Snapshot,
 };
 
-/// What a login may print before the backup begins: some print a page for people.
-const MOST_SAID: u64 = 1 << 20;
+/// Limit on login banner output before the backup data starts.
+const MAX_BANNER_BYTES: u64 = 1 << 20;
 
-/// Writes a backup of the pool into a new file; in a folder it is named by the pool and the time.
-///
-/// # Errors
-/// [`Failure`]; under `--read-only` this verb does not exist.
-pub fn backup(shell: &mut Shell<'_>, name: &PoolName, to: &Path) -> Answer {
-    shell.may_act()?;
-    let opened = open::store(shell)?;
+/// Writes a backup to `to`. If that is a directory, the file is named after the pool and the time.
+pub fn backup(ctx: &mut CliContext<'_>, name: &PoolName, to: &Path) -> CliResult {
+    ctx.may_act()?;
+    let opened = open::store(ctx)?;
     open::real_servers(&opened)?;
     let fleet = Snapshot::read(opened.store.as_ref())?.fleet;
     let pool = super::pool::find(&fleet, name)?;
-    let file = new_file(to, name, shell.now())?;
+    let file = destination(to, name, ctx.now())?;
     let epoch = opened
         .store
         .lease()?
         .map_or_else(Default::default, |it| it.epoch);
-    let mut caller = Caller::new()?;
-    let given = from_control_plane(&fleet, pool, "a backup", |access, member| {
-        if caller.has_gone() {
+    let mut interrupt = InterruptGuard::new()?;
+    let result = from_control_plane(&fleet, pool, "a backup", |access, member| {
+        if interrupt.is_interrupted() {
             return Err("called off".to_owned());
         }
-        let mut script = Script::new("backup", Verb::Fetch)
+        let mut script = Script::new("backup", ScriptVerb::Fetch)
             .with("POOLDECK_POOL", name)
             .with("POOLDECK_HOST_MACHINE", &member.machine);
         script.env.extend(fence_env(&fleet.id, epoch));
         fetch(access, &script, &file)
     });
-    if given.is_err() && caller.has_gone() {
-        shell.note("called off: there is no backup")?;
-        return Ok(Exit::Cancelled);
+    if result.is_err() && interrupt.is_interrupted() {
+        ctx.note("called off: there is no backup")?;
+        return Ok(CliExit::Cancelled);
     }
-    let (server, (size, said)) = given?;
-    ask::taken(shell, &opened, &format!("back up {name}"))?;
-    for line in said.lines() {
-        shell.note(line)?;
+    let (server, (size, stderr)) = result?;
+    ask::audit_secret_access(ctx, &opened, &format!("back up {name}"))?;
+    for line in stderr.lines() {
+        ctx.note(line)?;
     }
-    if shell.json() {
+    if ctx.json() {
         let (file, from) = (file.display().to_string(), server.as_str());
-        shell.document(&json!({ "pool": name, "file": file, "bytes": size, "from": from }))?;
-        return Ok(Exit::Done);
+        ctx.print_json(&json!({ "pool": name, "file": file, "bytes": size, "from": from }))?;
+        return Ok(CliExit::Success);
     }
-    shell.say(format!(
+    ctx.print(format!(
         "{name}: {size} bytes from {server} in {}\nwho has this file has the pool: keep it as you keep its keys; the README in it restores the pool",
         file.display()
     ))?;
-    Ok(Exit::Done)
+    Ok(CliExit::Success)
 }
 
-fn new_file(to: &Path, pool: &PoolName, now: Timestamp) -> Result<PathBuf, Failure> {
+fn destination(to: &Path, pool: &PoolName, now: Timestamp) -> Result<PathBuf, CliError> {
     let file = if to.is_dir() {
         to.join(format!("{pool}-{}.tar.gz", now.strftime("%Y%m%d-%H%M%S")))
     } else {
         to.to_owned()
     };
-    // `backups/` is a folder, whether it is there or not.
-    let is_folder = to.as_os_str().as_encoded_bytes().ends_with(b"/");
-    let folder = if is_folder { Some(to) } else { file.parent() };
-    let folder = folder.filter(|it| *it != Path::new(""));
-    if let Some(folder) = folder.filter(|it| !it.is_dir()) {
-        return Err(Failure::Usage(format!(
+    // A trailing slash means a directory, even one that does not exist.
+    let is_dir = to.as_os_str().as_encoded_bytes().ends_with(b"/");
+    let dir = if is_dir { Some(to) } else { file.parent() };
+    let dir = dir.filter(|it| *it != Path::new(""));
+    if let Some(dir) = dir.filter(|it| !it.is_dir()) {
+        return Err(CliError::Usage(format!(
             "there is no folder `{}`\nhint: make it first, for nobody but you: `mkdir -m 700`",
-            folder.display()
+            dir.display()
         )));
     }
     if file.exists() {
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "`{}` is there already\nhint: name a new file, or a folder",
             file.display()
         )));
@@ -101,21 +99,22 @@ fn new_file(to: &Path, pool: &PoolName, now: Timestamp) -> Result<PathBuf, Failu
     Ok(file)
 }
 
-/// Who called the verb, and may call it off.
-struct Caller {
+/// Catches SIGINT and SIGHUP so that a partial file is removed before the process exits.
+///
+/// The same signals reach `ssh`, whose exit ends the download.
+struct InterruptGuard {
     runtime: tokio::runtime::Runtime,
     signals: [Signal; 2],
-    gone: bool,
+    interrupted: bool,
 }
 
-impl Caller {
-    /// Ctrl-C and a hangup also reach the `ssh`: it ends, and this process by what it misses, so that the half file is removed.
+impl InterruptGuard {
     fn new() -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
         let signals = {
-            let _inside = runtime.enter();
+            let _guard = runtime.enter();
             [
                 signal(SignalKind::interrupt())?,
                 signal(SignalKind::hangup())?,
@@ -124,96 +123,97 @@ impl Caller {
         Ok(Self {
             runtime,
             signals,
-            gone: false,
+            interrupted: false,
         })
     }
 
-    /// True once one of the two has come.
-    fn has_gone(&mut self) -> bool {
+    fn is_interrupted(&mut self) -> bool {
         let signals = &mut self.signals;
-        self.gone |= self.runtime.block_on(async {
-            // The runtime hears of signals when it has nothing else to do.
+        self.interrupted |= self.runtime.block_on(async {
+            // Tokio only polls for signals after the task yields.
             tokio::task::yield_now().await;
             let mut signals = signals.iter_mut();
             signals.any(|it| it.recv().now_or_never().is_some())
         });
-        self.gone
+        self.interrupted
     }
 }
 
-/// Receives it; the server notes the backup only when it has heard that the file is there. Gives its size, and
-/// what was said beside it.
-fn fetch(access: &Access, script: &Script, file: &Path) -> Result<(u64, String), String> {
-    let mark = format!("pooldeck-backup-{}", process::id());
+/// Downloads the backup and returns its size in bytes and the script's stderr.
+///
+/// The server records the backup only after we acknowledge that the file is stored.
+fn fetch(access: &SshAccess, script: &Script, file: &Path) -> Result<(u64, String), String> {
+    let marker = format!("pooldeck-backup-{}", process::id());
     let (line, text) =
-        scripts::for_ssh(script, access.becomes_root(), &mark).ok_or("no such script")?;
-    let words = |error: io::Error| error.to_string();
+        scripts::for_ssh(script, access.needs_sudo(), &marker).ok_or("no such script")?;
+    let describe = |error: io::Error| error.to_string();
     let mut ssh = login(access)
         .arg(line)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(words)?;
+        .map_err(describe)?;
     let (Some(mut input), Some(output), Some(mut errors)) =
         (ssh.stdin.take(), ssh.stdout.take(), ssh.stderr.take())
     else {
         return Err("ssh cannot be talked to".to_owned());
     };
-    let said = thread::spawn(move || {
-        let mut said = Vec::new();
-        // What could be read is said.
-        errors.read_to_end(&mut said).ok();
-        String::from_utf8_lossy(&said).into_owned()
+    let stderr = thread::spawn(move || {
+        let mut stderr = Vec::new();
+        // Partial output is still useful after a read error.
+        errors.read_to_end(&mut stderr).ok();
+        String::from_utf8_lossy(&stderr).into_owned()
     });
-    // A login that fails closes it; what ssh says tells more than this error does.
+    // The pipe closes if the login fails, and ssh's stderr explains that better.
     input.write_all(text.as_bytes()).ok();
-    let received = receive(BufReader::new(output), &mark, file);
+    let received = receive(BufReader::new(output), &marker, file);
     if received.is_ok() {
         input.write_all(b"kept\n").ok();
     }
     drop(input);
-    let ended = ssh.wait().map_err(words)?;
-    let said = said.join().unwrap_or_default();
+    let status = ssh.wait().map_err(describe)?;
+    let stderr = stderr.join().unwrap_or_default();
     match received {
-        Ok(Some(size)) if ended.success() => Ok((size, said)),
-        // The file is whole and has its name: only the deck will not know of it.
-        Ok(Some(size)) => Ok((size, format!("not noted on the server: {}", reason(&said)))),
-        Ok(None) => Err(reason(&said)),
+        Ok(Some(size)) if status.success() => Ok((size, stderr)),
+        // The backup is valid, but the pool's last backup time will not be updated.
+        Ok(Some(size)) => Ok((size, format!("not noted on the server: {}", last_error(&stderr)))),
+        Ok(None) => Err(last_error(&stderr)),
         Err(error) => Err(format!("`{}` is not written: {error}", file.display())),
     }
 }
 
-/// Writes what follows the mark into the file, which has its name only when it is whole. None when nothing was sent.
-fn receive(mut from: impl BufRead, mark: &str, file: &Path) -> io::Result<Option<u64>> {
-    let mut before = from.by_ref().take(MOST_SAID);
-    let mut lines = before.by_ref().lines();
+/// Reads the marker line, a `SIZE SHA256` line and the data into `file`. Returns `None` if nothing
+/// was sent.
+fn receive(mut from: impl BufRead, marker: &str, file: &Path) -> io::Result<Option<u64>> {
+    let mut preamble = from.by_ref().take(MAX_BANNER_BYTES);
+    let mut lines = preamble.by_ref().lines();
     if !lines
         .by_ref()
-        .any(|line| line.is_ok_and(|line| line == mark))
+        .any(|line| line.is_ok_and(|line| line == marker))
     {
         return Ok(None);
     }
-    let Some(head) = lines.next().transpose()? else {
+    let Some(header) = lines.next().transpose()? else {
         return Ok(None);
     };
-    let (size, sha256) = head.split_once(' ').unwrap_or_default();
+    let (size, sha256) = header.split_once(' ').unwrap_or_default();
     let size: u64 = size.parse().map_err(io::Error::other)?;
-    let folder = match file.parent() {
-        Some(folder) if folder != Path::new("") => folder,
+    let dir = match file.parent() {
+        Some(dir) if dir != Path::new("") => dir,
         _ => Path::new("."),
     };
-    let mut part = Unnamed::new_in(folder)?;
+    let mut part = StagedFile::new_in(dir)?;
     let mut hash = Sha256::new();
     let mut rest = from.take(size);
     loop {
-        let piece = rest.fill_buf()?;
-        if piece.is_empty() {
+        let chunk = rest.fill_buf()?;
+        if chunk.is_empty() {
             break;
         }
-        hash.update(piece);
-        part.write_all(piece)?;
-        let length = piece.len();
+        hash.update(chunk);
+        part.write_all(chunk)?;
+        let length = chunk.len();
         rest.consume(length);
     }
     let hash = hash.finalize();
@@ -224,13 +224,13 @@ fn receive(mut from: impl BufRead, mark: &str, file: &Path) -> io::Result<Option
         ));
     }
     part.persist(file)?;
-    File::open(folder)?.sync_all()?;
+    File::open(dir)?.sync_all()?;
     Ok(Some(size))
 }
 
-/// The last thing that was said, with its hint where it has one.
-fn reason(said: &str) -> String {
-    let lines: Vec<&str> = said.lines().collect();
+/// Extracts the error from the end of the script's stderr.
+fn last_error(stderr: &str) -> String {
+    let lines: Vec<&str> = stderr.lines().collect();
     match lines[..] {
         [.., what, hint] if hint.starts_with("hint: ") => format!("{what}\n{hint}"),
         [.., what] => what.to_owned(),
@@ -244,12 +244,12 @@ mod tests {
 
     use super::*;
 
-    /// What is in the folder after this was received there.
-    fn after(sent: &str) -> (Result<Option<u64>, String>, Vec<String>) {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("web.tar.gz");
+    /// Returns the result of receiving `sent`, and the names and modes of the files created.
+    fn receive_into_temp_dir(sent: &str) -> (Result<Option<u64>, String>, Vec<String>) {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("web.tar.gz");
         let received = receive(sent.as_bytes(), "m", &file).map_err(|error| error.to_string());
-        let names = folder.path().read_dir().unwrap().map(|entry| {
+        let names = dir.path().read_dir().unwrap().map(|entry| {
             let entry = entry.unwrap();
             let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
             format!("{} {mode:o}", entry.file_name().display())
@@ -258,32 +258,32 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_backup_becomes_a_file_and_only_its_owner_reads_it() {
+    fn only_complete_backup_is_stored_with_mode_0600() {
         const SHA: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-        let whole = after(&format!("Welcome\nm\n3 {SHA}\nabc"));
-        assert_eq!(whole, (Ok(Some(3)), vec!["web.tar.gz 600".to_owned()]));
+        let complete = receive_into_temp_dir(&format!("Welcome\nm\n3 {SHA}\nabc"));
+        assert_eq!(complete, (Ok(Some(3)), vec!["web.tar.gz 600".to_owned()]));
         for broken in [
             format!("m\n3 {SHA}\nab"),
             format!("m\n3 {SHA}\nabd"),
             "m\nno\n".to_owned(),
         ] {
-            let (received, left) = after(&broken);
+            let (received, files) = receive_into_temp_dir(&broken);
             assert!(
-                received.is_err() && left.is_empty(),
-                "{broken}: {received:?} {left:?}"
+                received.is_err() && files.is_empty(),
+                "{broken}: {received:?} {files:?}"
             );
         }
-        assert_eq!(after("Permission denied\n"), (Ok(None), Vec::new()));
+        assert_eq!(receive_into_temp_dir("Permission denied\n"), (Ok(None), Vec::new()));
     }
 
     #[test]
-    fn no_file_takes_the_place_of_another() {
-        let folder = tempfile::tempdir().unwrap();
+    fn destination_rejects_existing_file() {
+        let dir = tempfile::tempdir().unwrap();
         let (web, now) = ("web".parse().unwrap(), Timestamp::UNIX_EPOCH);
-        let file = new_file(folder.path(), &web, now).unwrap();
-        assert_eq!(file, folder.path().join("web-19700101-000000.tar.gz"));
+        let file = destination(dir.path(), &web, now).unwrap();
+        assert_eq!(file, dir.path().join("web-19700101-000000.tar.gz"));
         std::fs::write(&file, "the last one").unwrap();
-        assert!(new_file(folder.path(), &web, now).is_err());
-        assert!(new_file(&file, &web, now).is_err());
+        assert!(destination(dir.path(), &web, now).is_err());
+        assert!(destination(&file, &web, now).is_err());
     }
 }

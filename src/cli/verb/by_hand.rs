@@ -1,9 +1,8 @@
-//! `pooldeck run by-hand ID`: what is left of a run as commands that a person types.
-//! Must never need a captain: who asks has none, or does not trust it.
+//! `pooldeck run manual`: prints the remaining steps of a run as shell commands. Needs no captain.
 
 use serde_json::{Value, json};
 
-use super::super::{Answer, Exit, Shell, follow, open};
+use super::super::{CliResult, CliExit, CliContext, follow, open};
 use crate::{
     fleet::RunId,
     run::{
@@ -13,50 +12,46 @@ use crate::{
     store::snapshot::Snapshot,
 };
 
-/// Prints it, from the store alone.
-///
-/// # Errors
-/// [`super::super::Failure`].
-pub fn by_hand(shell: &mut Shell<'_>, id: RunId) -> Answer {
-    let opened = open::store(shell)?;
+pub fn manual(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
+    let opened = open::store(ctx)?;
     let (run, _) = follow::read(opened.store.as_ref(), id)?;
     let snapshot = Snapshot::read(opened.store.as_ref())?;
-    let it = run.by_hand(&snapshot.fleet);
-    if shell.json() {
-        shell.document(&document(&it))?;
-        return Ok(Exit::Done);
+    let procedure = run.by_hand(&snapshot.fleet);
+    if ctx.json() {
+        ctx.print_json(&document(&procedure))?;
+        return Ok(CliExit::Success);
     }
-    if it.ways.is_empty() {
-        let state = it.outcome.as_ref().map_or("open", Outcome::word);
-        let ended = format!("run {id}: {}: {state}", it.title);
-        let why = if run.is_pruned() {
+    if procedure.ways.is_empty() {
+        let state = procedure.outcome.as_ref().map_or("open", Outcome::label);
+        let ended = format!("run {id}: {}: {state}", procedure.title);
+        let reason = if run.is_pruned() {
             PRUNED
         } else {
             "nothing is left to do and nothing is owed"
         };
-        return shell.say_all([ended, why.to_owned()]);
+        return ctx.print_all([ended, reason.to_owned()]);
     }
-    if shell.common.read_only {
-        let place = opened.store.place();
-        shell.note(format!(
+    if ctx.common.read_only {
+        let place = opened.store.location();
+        ctx.note(format!(
             "read from `{place}`: if that is a copy, say the commands of pooldeck itself where the fleet's own store is, without `--store`"
         ))?;
     }
-    shell.say_all(it.text(None).lines().map(str::to_owned))
+    ctx.print_all(procedure.text(None).lines().map(str::to_owned))
 }
 
-fn document(it: &ByHand) -> Value {
-    let ways = it.ways.iter().map(|way| {
+fn document(procedure: &ByHand) -> Value {
+    let ways = procedure.ways.iter().map(|way| {
         let parts: Vec<Value> = way.parts.iter().map(part).collect();
         json!({ "end": way.end.word(), "parts": parts })
     });
     json!({
-        "run": it.run,
-        "title": it.title,
-        "at": it.at,
-        "events": it.events,
-        "outcome": it.outcome.as_ref().map(Outcome::word),
-        "at_work": it.at_work,
+        "run": procedure.run,
+        "title": procedure.title,
+        "at": procedure.at,
+        "events": procedure.events,
+        "outcome": procedure.outcome.as_ref().map(Outcome::label),
+        "at_work": procedure.at_work,
         "ways": ways.collect::<Vec<_>>(),
     })
 }

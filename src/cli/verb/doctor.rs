@@ -1,106 +1,103 @@
-//! `pooldeck doctor`: one look over everything that could be wrong without anybody seeing it.
-//! Must never change anything, make a store or start a captain: what is missing is what it is to say.
+//! `pooldeck doctor`: checks the store, captain and fleet. Never creates a store or starts a
+//! captain.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::super::{
-    Answer, Exit, Failure, Shell,
-    open::{self, Opened},
+    CliResult, CliExit, CliError, CliContext,
+    open::{self, OpenStore},
     words::age,
 };
 use crate::{
     deck::{
-        doctor::{Finding, Looked, findings, unreadable},
-        world::World,
+        doctor::{Finding, LocalChecks, findings, unreadable},
+        world::FleetStatus,
     },
     fleet::ServerName,
     store::{
         Store, StoreError,
-        copies::Copies,
-        look::{self, OnDisk},
+        copies::StateBackupStatus,
+        look::{self, StoreFile},
         record::key,
         snapshot::Snapshot,
     },
 };
 
-/// Looks, and says what is wrong and what is to be done; exit 1 when something is.
-///
-/// # Errors
-/// [`super::super::Failure`].
-pub fn doctor(shell: &mut Shell<'_>) -> Answer {
-    let now = shell.now();
-    let seen = open::to_look(shell).and_then(|opened| look(shell, &opened, now));
-    let (seen, found) = match seen {
-        Ok((world, looked)) => {
-            let found = findings(&world, &looked, now);
-            (Some((world, looked)), found)
+/// Prints the findings and their fixes. Exits with 1 if there are any.
+pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
+    let now = ctx.now();
+    let inspected = open::to_look(ctx).and_then(|opened| inspect(ctx, &opened, now));
+    let (inspected, results) = match inspected {
+        Ok((status, inspection)) => {
+            let results = findings(&status, &inspection, now);
+            (Some((status, inspection)), results)
         }
-        Err(Failure::Store(refusal)) => (None, vec![unreadable(&refusal.to_string())]),
+        Err(CliError::Store(error)) => (None, vec![unreadable(&error.to_string())]),
         Err(other) => return Err(other),
     };
-    if shell.json() {
-        let document = document(seen.as_ref(), &found, now);
-        shell.document(&document)?;
+    if ctx.json() {
+        let document = document(inspected.as_ref(), &results, now);
+        ctx.print_json(&document)?;
     } else {
-        let looked_at = seen
+        let overview = inspected
             .iter()
-            .flat_map(|(world, looked)| summary(world, looked, now));
-        let lines: Vec<String> = looked_at.chain(told(&found)).collect();
-        shell.say_all(lines)?;
+            .flat_map(|(status, inspection)| summary(status, inspection, now));
+        let lines: Vec<String> = overview.chain(finding_lines(&results)).collect();
+        ctx.print_all(lines)?;
     }
-    Ok(if found.is_empty() {
-        Exit::Done
+    Ok(if results.is_empty() {
+        CliExit::Success
     } else {
-        Exit::Refused
+        CliExit::Failure
     })
 }
 
-fn look(shell: &Shell<'_>, opened: &Opened, now: Timestamp) -> Result<(World, Looked), Failure> {
+fn inspect(ctx: &CliContext<'_>, opened: &OpenStore, now: Timestamp) -> Result<(FleetStatus, LocalChecks), CliError> {
     let store = opened.store.as_ref();
-    // A file that cannot even be read to its end is the finding, not a failure to look.
-    let wrong = store
-        .examine()
+    // An unreadable store is a finding, not a failure of this command.
+    let integrity_errors = store
+        .check_integrity()
         .unwrap_or_else(|error| vec![error.to_string()]);
-    let looked = Looked {
-        wrong,
+    let inspection = LocalChecks {
+        integrity_errors,
         files: opened
             .place
             .file()
             .map(|file| look::files(&file))
             .unwrap_or_default(),
-        free: store.free_bytes(),
-        copies: Copies::read(store)?,
-        inventory: inventory(shell, store)?,
+        free_bytes: store.free_bytes(),
+        backups: StateBackupStatus::read(store)?,
+        inventory_errors: inventory_errors(ctx, store)?,
     };
     let snapshot = Snapshot::read(store)?;
-    Ok((World::of(snapshot, now), looked))
+    Ok((FleetStatus::new(snapshot, now), inspection))
 }
 
-/// What is wrong with the files that the captain reads, as they are now; nothing where this process does not see those.
-fn inventory(shell: &Shell<'_>, store: &dyn Store) -> Result<Vec<String>, StoreError> {
-    let Some(place) = open::inventory_place(shell) else {
+/// Returns the current inventory errors, or none if the captain reads a different inventory.
+fn inventory_errors(ctx: &CliContext<'_>, store: &dyn Store) -> Result<Vec<String>, StoreError> {
+    let Some(path) = open::inventory_place(ctx) else {
         return Ok(Vec::new());
     };
-    let listed = Snapshot::read(store)?.listed;
-    let same = listed.read.is_none() || listed.place == place.display().to_string();
+    let loaded = Snapshot::read(store)?.inventory;
+    let same = loaded.loaded_at.is_none() || loaded.path == path.display().to_string();
     if !same || store.get(key::DEMO)?.is_some() {
         return Ok(Vec::new());
     }
-    Ok(match open::inventory(shell) {
-        Err(Failure::Inventory(problems)) => problems.iter().map(ToString::to_string).collect(),
+    Ok(match open::inventory(ctx) {
+        Err(CliError::Inventory(problems)) => problems.iter().map(ToString::to_string).collect(),
         _ => Vec::new(),
     })
 }
 
-/// What was looked at, a line for each part.
-fn summary(world: &World, looked: &Looked, now: Timestamp) -> Vec<String> {
-    let snapshot = &world.snapshot;
-    let log: u64 = logs(looked).map(|file| file.bytes).sum();
-    let free = looked
-        .free
+/// Summarizes what was checked, one line per area.
+fn summary(status: &FleetStatus, inspection: &LocalChecks, now: Timestamp) -> Vec<String> {
+    let snapshot = &status.snapshot;
+    let wal_bytes: u64 = wal_files(inspection).map(|file| file.bytes).sum();
+    let free = inspection
+        .free_bytes
         .map_or("-".to_owned(), |free| format!("{:.1} GB", gigabytes(free)));
-    let sound = if looked.wrong.is_empty() {
+    let integrity = if inspection.integrity_errors.is_empty() {
         "sound"
     } else {
         "not sound"
@@ -110,43 +107,43 @@ fn summary(world: &World, looked: &Looked, now: Timestamp) -> Vec<String> {
         .as_ref()
         .filter(|lease| !lease.holder.is_empty());
     let captain = captain.map_or("-".to_owned(), |lease| {
-        let heard = snapshot
+        let heartbeat = snapshot
             .captain
             .as_ref()
             .map(|captain| age(captain.at, now));
-        let heard = heard.unwrap_or_else(|| "-".to_owned());
+        let heartbeat = heartbeat.unwrap_or_else(|| "-".to_owned());
         format!(
-            "{}, epoch {}, last heard {heard} ago",
+            "{}, epoch {}, last heard {heartbeat} ago",
             lease.holder, lease.epoch
         )
     });
-    let copies = looked.copies.as_ref().map_or("-".to_owned(), |copies| {
-        let servers: Vec<&str> = copies.servers.iter().map(ServerName::as_str).collect();
+    let backups = inspection.backups.as_ref().map_or("-".to_owned(), |backups| {
+        let servers: Vec<&str> = backups.servers.iter().map(ServerName::as_str).collect();
         format!(
             "{}: revision {}, {} ago",
             servers.join(", "),
-            copies.revision,
-            age(copies.at, now)
+            backups.revision,
+            age(backups.at, now)
         )
     });
-    let oldest = world.oldest.map_or("-".to_owned(), |at| age(at, now));
+    let oldest = status.oldest.map_or("-".to_owned(), |at| age(at, now));
     vec![
         format!(
-            "store    {}, fleet {}, revision {}, {free} free, log {:.1} MB, {sound}",
-            snapshot.place,
+            "store    {}, fleet {}, revision {}, {free} free, log {:.1} MB, {integrity}",
+            snapshot.location,
             snapshot.fleet.id.short(),
             snapshot.revision,
-            megabytes(log),
+            megabytes(wal_bytes),
         ),
         format!("captain  {captain}"),
-        format!("copies   {copies}"),
+        format!("copies   {backups}"),
         format!(
             "seen     {} of {} servers, {} of {} pools; the oldest {oldest} ago",
             snapshot
                 .observed
                 .servers
                 .values()
-                .filter(|it| it.seen.is_some())
+                .filter(|it| it.last_seen.is_some())
                 .count(),
             snapshot.fleet.servers.len(),
             snapshot
@@ -159,84 +156,84 @@ fn summary(world: &World, looked: &Looked, now: Timestamp) -> Vec<String> {
         ),
         format!(
             "runs     {} open of {}",
-            world.open_runs().count(),
+            status.open_runs().count(),
             snapshot.runs.len()
         ),
         format!(
             "problems {} that `pooldeck problem list` shows, {} of them acknowledged",
-            world.problems.len(),
-            world.wrong().1
+            status.problems.len(),
+            status.problem_counts().1
         ),
     ]
 }
 
-fn told(found: &[Finding]) -> Vec<String> {
-    if found.is_empty() {
+fn finding_lines(results: &[Finding]) -> Vec<String> {
+    if results.is_empty() {
         return vec!["nothing is silently wrong".to_owned()];
     }
-    let each = found.iter().flat_map(|it| {
-        let (severity, subject, text) = (it.severity.word(), &it.subject, &it.text);
+    let lines = results.iter().flat_map(|it| {
+        let (severity, subject, text) = (it.severity.as_str(), &it.subject, &it.message);
         [
             format!("{severity:<9}{subject}: {text}"),
-            format!("{:9}do: {}", "", it.todo),
+            format!("{:9}do: {}", "", it.hint),
         ]
     });
-    each.collect()
+    lines.collect()
 }
 
-fn document(seen: Option<&(World, Looked)>, found: &[Finding], now: Timestamp) -> Value {
-    let findings: Vec<Value> = found
+fn document(inspected: Option<&(FleetStatus, LocalChecks)>, results: &[Finding], now: Timestamp) -> Value {
+    let findings: Vec<Value> = results
         .iter()
         .map(|it| {
             json!({
                 "severity": it.severity,
-                "area": it.area.word(),
+                "area": it.area.label(),
                 "subject": it.subject,
-                "text": it.text,
-                "todo": it.todo,
+                "text": it.message,
+                "todo": it.hint,
             })
         })
         .collect();
     json!({
-        "well": found.is_empty(),
+        "well": results.is_empty(),
         "at": now,
         "findings": findings,
-        "looked": seen.map(|(world, looked)| parts(world, looked)),
+        "looked": inspected.map(|(status, inspection)| parts(status, inspection)),
     })
 }
 
-fn parts(world: &World, looked: &Looked) -> Value {
-    let snapshot = &world.snapshot;
+fn parts(status: &FleetStatus, inspection: &LocalChecks) -> Value {
+    let snapshot = &status.snapshot;
     let lease = snapshot.lease.as_ref();
     json!({
-        "place": snapshot.place,
+        "place": snapshot.location,
         "fleet": snapshot.fleet.id,
         "revision": snapshot.revision,
-        "sound": looked.wrong.is_empty(),
-        "free_bytes": looked.free,
-        "log_bytes": logs(looked).map(|file| file.bytes).sum::<u64>(),
+        "sound": inspection.integrity_errors.is_empty(),
+        "free_bytes": inspection.free_bytes,
+        "log_bytes": wal_files(inspection).map(|file| file.bytes).sum::<u64>(),
         "holder": lease.map(|lease| &lease.holder),
         "epoch": lease.map(|lease| lease.epoch),
         "heard": snapshot.captain.as_ref().map(|captain| captain.at),
-        "copies": looked.copies,
+        "copies": inspection.backups,
         "servers": snapshot.fleet.servers.len(),
         "pools": snapshot.fleet.pools.len(),
-        "oldest": world.oldest,
-        "open_runs": world.open_runs().count(),
-        "problems": world.problems.len(),
+        "oldest": status.oldest,
+        "open_runs": status.open_runs().count(),
+        "problems": status.problems.len(),
     })
 }
 
-fn logs(looked: &Looked) -> impl Iterator<Item = &OnDisk> {
-    looked.files.iter().filter(|file| file.is_log())
+fn wal_files(inspection: &LocalChecks) -> impl Iterator<Item = &StoreFile> {
+    inspection.files.iter().filter(|file| file.is_wal())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people, with one digit")]
+#[expect(clippy::cast_precision_loss, reason = "displayed with one decimal")]
 fn gigabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e9
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people, with one digit")]
+#[expect(clippy::cast_precision_loss, reason = "displayed with one decimal")]
 fn megabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e6
 }

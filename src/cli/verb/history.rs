@@ -1,34 +1,29 @@
-//! `pooldeck run history`: who did what, and how it ended.
 
 use serde_json::{Value, json};
 
 use super::super::{
-    Answer, Exit, Shell, open,
+    CliResult, CliExit, CliContext, open,
     table::{Align, table},
-    words::{age, or_dash},
+    words::{age, or_empty},
 };
-use crate::deck::world::Act;
+use crate::deck::world::HistoryEntry;
 
-/// Prints it, the newest first.
-///
-/// # Errors
-/// [`super::super::Failure`].
-pub fn history(shell: &mut Shell<'_>) -> Answer {
-    let opened = open::store(shell)?;
-    let world = open::read(shell, &opened)?;
-    if shell.json() {
-        let acts: Vec<Value> = world.history.iter().map(document).collect();
-        shell.document(&json!({ "history": acts }))?;
-        return Ok(Exit::Done);
+pub fn history(ctx: &mut CliContext<'_>) -> CliResult {
+    let opened = open::store(ctx)?;
+    let status = open::read(ctx, &opened)?;
+    if ctx.json() {
+        let acts: Vec<Value> = status.history.iter().map(history_document).collect();
+        ctx.print_json(&json!({ "history": acts }))?;
+        return Ok(CliExit::Success);
     }
-    let now = shell.now();
-    let row = |act: &Act| {
+    let now = ctx.now();
+    let row = |act: &HistoryEntry| {
         [
             age(act.at, now),
-            or_dash(act.key.run()),
-            or_dash(act.plan.clone()),
+            or_empty(act.key.run()),
+            or_empty(act.plan.clone()),
             act.by.clone(),
-            act.what.clone(),
+            act.description.clone(),
         ]
     };
     let heading = [
@@ -38,16 +33,16 @@ pub fn history(shell: &mut Shell<'_>) -> Answer {
         ("WHO", Align::Left),
         ("WHAT", Align::Left),
     ];
-    let rows: Vec<[String; 5]> = world.history.iter().map(row).collect();
-    shell.say_all(table(heading, &rows))
+    let rows: Vec<[String; 5]> = status.history.iter().map(row).collect();
+    ctx.print_all(table(heading, &rows))
 }
 
-fn document(act: &Act) -> Value {
+fn history_document(act: &HistoryEntry) -> Value {
     json!({
         "at": act.at,
         "by": act.by,
         "run": act.key.run(),
         "plan": act.plan,
-        "what": act.what,
+        "what": act.description,
     })
 }

@@ -1,4 +1,4 @@
-//! `pooldeck inventory …`: reads the operator's files itself, and the store only to export pools.
+//! `pooldeck inventory`: validates and exports the inventory.
 
 use std::collections::BTreeSet;
 
@@ -6,114 +6,109 @@ use serde_json::{Value, json};
 
 use super::{
     super::{
-        Answer, Exit, Failure, Shell,
-        args::{Format, HostsVerb, InventoryVerb},
+        CliResult, CliExit, CliError, CliContext,
+        args::{ExportFormat, HostsCommand, InventoryCommand},
         open,
     },
     keys, offer,
 };
 use crate::{
     fleet::{
-        Fleet, FleetId, Server, ServerName, Standing,
+        Fleet, FleetId, Server, ServerName, ServerState,
         inventory::{self, export},
-        standing,
+        server_state,
         words::count,
     },
     store::snapshot::Snapshot,
 };
 
-/// Does a verb of the inventory.
-///
-/// # Errors
-/// [`Failure`].
-pub fn inventory(shell: &mut Shell<'_>, verb: &InventoryVerb) -> Answer {
-    match verb {
-        InventoryVerb::Check => check(shell),
-        InventoryVerb::Offer { names } => offer::offer(shell, names),
-        InventoryVerb::Hosts {
-            verb: HostsVerb::ImportKeys { file },
-        } => keys::import(shell, file),
-        InventoryVerb::Export {
-            format: Format::Ansible,
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &InventoryCommand) -> CliResult {
+    match command {
+        InventoryCommand::Check => check(ctx),
+        InventoryCommand::Offer { names } => offer::enable(ctx, names),
+        InventoryCommand::Hosts {
+            verb: HostsCommand::ImportKeys { file },
+        } => keys::import(ctx, file),
+        InventoryCommand::Export {
+            format: ExportFormat::Ansible,
             list,
             host,
-        } => ansible(shell, *list, host.as_ref()),
+        } => export_ansible(ctx, *list, host.as_ref()),
     }
 }
 
-fn check(shell: &mut Shell<'_>) -> Answer {
-    let read = open::inventory(shell)?;
-    if shell.json() {
-        let servers: Vec<Value> = read.servers.values().map(described).collect();
-        shell.document(&json!({
-            "origin": read.origin,
-            "files": read.files,
+fn check(ctx: &mut CliContext<'_>) -> CliResult {
+    let loaded = open::inventory(ctx)?;
+    if ctx.json() {
+        let servers: Vec<Value> = loaded.servers.values().map(server_document).collect();
+        ctx.print_json(&json!({
+            "origin": loaded.origin,
+            "files": loaded.files,
             "servers": servers,
         }))?;
-        return Ok(Exit::Done);
+        return Ok(CliExit::Success);
     }
-    let offered = read
+    let enabled = loaded
         .servers
         .values()
-        .filter(|server| server.offered)
+        .filter(|server| server.enabled)
         .count();
-    shell.say(format!(
-        "{}: {}, {offered} offered, in {}; no problem",
-        read.origin.display(),
-        count(read.servers.len(), "server"),
-        count(read.files.len(), "file")
+    ctx.print(format!(
+        "{}: {}, {enabled} offered, in {}; no problem",
+        loaded.origin.display(),
+        count(loaded.servers.len(), "server"),
+        count(loaded.files.len(), "file")
     ))?;
-    for file in inventory::unread(&read.origin, &read.files) {
+    for file in inventory::ignored_files(&loaded.origin, &loaded.files) {
         let file = file.display();
-        shell.say(format!(
+        ctx.print(format!(
             "`{file}` is not read: it is encrypted, or no YAML\nhint: a `pooldeck_use: false` in it would not count; write what begins with `pooldeck_` into a plain file"
         ))?;
     }
-    if offered == 0 {
-        shell.say("hint: only a server with `pooldeck_use: true` is ever a candidate")?;
+    if enabled == 0 {
+        ctx.print("hint: only a server with `pooldeck_use: true` is ever a candidate")?;
     }
-    Ok(Exit::Done)
+    Ok(CliExit::Success)
 }
 
-/// A server as the inventory describes it, by the inventory's keys, and where it stands.
-fn described(server: &Server) -> Value {
+fn server_document(server: &Server) -> Value {
     let mut fleet = Fleet::empty(FleetId(String::new()));
     fleet.servers.insert(server.name.clone(), server.clone());
     json!({
         "name": server.name,
-        "place": server.place.to_string(),
+        "place": server.location.to_string(),
         "variables": export::host(&fleet, &server.name),
     })
 }
 
-fn ansible(shell: &mut Shell<'_>, list: bool, host: Option<&ServerName>) -> Answer {
-    let (fleet, spare) = exported(shell)?;
+fn export_ansible(ctx: &mut CliContext<'_>, list: bool, host: Option<&ServerName>) -> CliResult {
+    let (fleet, spare) = fleet_for_export(ctx)?;
     if let Some(name) = host {
-        // Ansible asks for hosts of other inventories as well; an empty object is the answer to those.
+        // Ansible also asks about hosts from other inventories and expects an empty object.
         let vars = export::host(&fleet, name).unwrap_or_else(|| json!({}));
-        shell.document(&vars)?;
-    } else if list || shell.json() {
-        shell.document(&export::list(&fleet, &spare))?;
+        ctx.print_json(&vars)?;
+    } else if list || ctx.json() {
+        ctx.print_json(&export::list(&fleet, &spare))?;
     } else {
-        shell.say(export::yaml(&fleet, &spare).trim_end())?;
+        ctx.print(export::yaml(&fleet, &spare).trim_end())?;
     }
-    Ok(Exit::Done)
+    Ok(CliExit::Success)
 }
 
-/// The fleet with its pools and what could be taken now: the store's, with the inventory's servers where no captain has read them yet.
-fn exported(shell: &mut Shell<'_>) -> Result<(Fleet, BTreeSet<ServerName>), Failure> {
-    let opened = open::store(shell)?;
+/// Returns the fleet and its spare servers. Reads the inventory if no captain has loaded it yet.
+fn fleet_for_export(ctx: &mut CliContext<'_>) -> Result<(Fleet, BTreeSet<ServerName>), CliError> {
+    let opened = open::store(ctx)?;
     let Snapshot {
         mut fleet,
         observed,
         ..
     } = Snapshot::read(opened.store.as_ref())?;
     if fleet.servers.is_empty() {
-        fleet.servers = open::inventory(shell)?.servers;
+        fleet.servers = open::inventory(ctx)?.servers;
     }
-    let now = shell.now();
+    let now = ctx.now();
     let is_spare = |name: &&ServerName| {
-        standing(&fleet, observed.servers.get(*name), name, now) == Standing::Spare
+        server_state(&fleet, observed.servers.get(*name), name, now) == ServerState::Spare
     };
     let spare = fleet.servers.keys().filter(is_spare).cloned().collect();
     Ok((fleet, spare))

@@ -1,26 +1,20 @@
-//! `pooldeck server maintain` and `return`: a server that people work on, until when and why.
-//! Must never empty a pool's member without its preview.
 
 use super::{
-    super::{Answer, Exit, Failure, Shell, ask, confirm, knowledge, open, summon},
-    server::none,
+    super::{CliResult, CliExit, CliError, CliContext, ask, confirm, knowledge, open, summon},
+    server::not_found,
 };
 use crate::{
     deck::world::ServerRow,
     fleet::{Note, ServerName},
     plan::{Maintain, Request, Return},
-    store::note::Say,
+    store::note::MetadataUpdate,
 };
 
-/// Leaves a server alone until then: a member by a plan, every other one by a word.
-///
-/// # Errors
-/// [`Failure`].
-pub(super) fn begin(shell: &mut Shell<'_>, name: &ServerName, until: &str, why: &str) -> Answer {
-    let until = shell.until(until)?;
-    let note = Note::new("", shell.now(), until, why).map_err(Failure::Usage)?;
-    let (server, why) = (name.clone(), note.why);
-    let row = row(shell, name)?;
+pub(super) fn start_maintenance(ctx: &mut CliContext<'_>, name: &ServerName, until: &str, reason: &str) -> CliResult {
+    let until = ctx.until(until)?;
+    let note = Note::new("", ctx.now(), until, reason).map_err(CliError::Usage)?;
+    let (server, reason) = (name.clone(), note.reason);
+    let row = current_row(ctx, name)?;
     let set_aside = row.maintenance.is_some_and(|it| it.run.is_some());
     match row.pool.filter(|_| !set_aside) {
         Some(pool) => {
@@ -28,43 +22,38 @@ pub(super) fn begin(shell: &mut Shell<'_>, name: &ServerName, until: &str, why: 
                 pool,
                 server,
                 until,
-                why,
+                reason,
             };
-            confirm::request(shell, &Request::Maintain(wish))
+            confirm::request(ctx, &Request::Maintain(wish))
         }
-        None => say(shell, Say::Maintain { server, until, why }),
+        None => record_update(ctx, MetadataUpdate::Maintain { server, until, reason }),
     }
 }
 
-/// Nobody works on it any more.
-///
-/// # Errors
-/// [`Failure`].
-pub(super) fn end(shell: &mut Shell<'_>, name: &ServerName) -> Answer {
+pub(super) fn end_maintenance(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     let server = name.clone();
-    match row(shell, name)?.pool {
-        Some(pool) => confirm::request(shell, &Request::Return(Return { pool, server })),
-        None => say(shell, Say::EndMaintenance(server)),
+    match current_row(ctx, name)?.pool {
+        Some(pool) => confirm::request(ctx, &Request::Return(Return { pool, server })),
+        None => record_update(ctx, MetadataUpdate::EndMaintenance(server)),
     }
 }
 
-fn row(shell: &mut Shell<'_>, name: &ServerName) -> Result<ServerRow, Failure> {
-    let opened = open::store(shell)?;
-    if !shell.common.read_only {
-        let started = summon::captain(shell, &opened)?;
-        knowledge::wait(shell, &opened, started)?;
+fn current_row(ctx: &mut CliContext<'_>, name: &ServerName) -> Result<ServerRow, CliError> {
+    let opened = open::store(ctx)?;
+    if !ctx.common.read_only {
+        let started = summon::captain(ctx, &opened)?;
+        knowledge::wait(ctx, &opened, started)?;
     }
-    let world = open::read(shell, &opened)?;
-    world.server(name).cloned().ok_or_else(|| none(name))
+    let status = open::read(ctx, &opened)?;
+    status.server(name).cloned().ok_or_else(|| not_found(name))
 }
 
-/// A word has no plan, but `--plan-only` changes nothing all the same.
-fn say(shell: &mut Shell<'_>, say: Say) -> Answer {
-    if shell.common.plan_only {
-        shell.note("there is no plan: no server is touched, it is only written down")?;
-        return Ok(Exit::Done);
+fn record_update(ctx: &mut CliContext<'_>, say: MetadataUpdate) -> CliResult {
+    if ctx.common.plan_only {
+        ctx.note("there is no plan: no server is touched, it is only written down")?;
+        return Ok(CliExit::Success);
     }
-    shell.may_change()?;
-    let opened = open::store(shell)?;
-    ask::say(shell, &opened, say)
+    ctx.require_writable()?;
+    let opened = open::store(ctx)?;
+    ask::update_metadata(ctx, &opened, say)
 }

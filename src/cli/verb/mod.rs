@@ -1,5 +1,3 @@
-//! One file per family of verbs.
-//! Must never talk to a server, but for those that use the operator's own ssh: `keys`, `kubeconfig` and `backup`.
 
 mod admin_conf;
 pub mod answer;

@@ -1,34 +1,29 @@
-//! `pooldeck inventory offer`: which servers could be offered, and the lines that offer them.
-//! Must never write a file: the lines go to standard output, where they are put is the operator's.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
 use super::super::{
-    Answer, Exit, Failure, Shell, document, open,
+    CliResult, CliExit, CliError, CliContext, document, open,
     table::{Align, table},
-    words::{gib, or_dash},
+    words::{gib, or_empty},
 };
 use crate::{
-    deck::world::{Candidate, May, candidates},
+    deck::world::{OnboardingRow, Readiness, onboarding_rows},
     fleet::{ServerName, inventory},
 };
 
-/// Shows every server as the deck's first question does, or prints the lines for those that are named.
-///
-/// # Errors
-/// [`Failure`].
-pub fn offer(shell: &mut Shell<'_>, names: &[ServerName]) -> Answer {
-    let world = open::world(shell)?;
-    let all = candidates(&world, shell.now());
+/// Lists which servers can be enabled, or prints the YAML that enables `names`. Writes no file.
+pub fn enable(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
+    let status = open::world(ctx)?;
+    let all = onboarding_rows(&status, ctx.now());
     if !names.is_empty() {
-        return lines(shell, &all, names);
+        return print_enable_yaml(ctx, &all, names);
     }
-    if shell.json() {
-        let servers: Vec<Value> = all.iter().map(described).collect();
-        shell.document(&json!({ "servers": servers }))?;
-        return Ok(Exit::Done);
+    if ctx.json() {
+        let servers: Vec<Value> = all.iter().map(candidate_document).collect();
+        ctx.print_json(&json!({ "servers": servers }))?;
+        return Ok(CliExit::Success);
     }
     let heading = [
         ("SERVER", Align::Left),
@@ -39,53 +34,53 @@ pub fn offer(shell: &mut Shell<'_>, names: &[ServerName]) -> Answer {
         ("OFFER", Align::Left),
         ("FOUND ON IT", Align::Left),
     ];
-    let cells = |it: &Candidate| {
+    let cells = |it: &OnboardingRow| {
         [
             it.name.to_string(),
-            or_dash(it.capacity.map(|capacity| capacity.cores)),
-            or_dash(it.capacity.map(|capacity| gib(capacity.memory))),
+            or_empty(it.capacity.map(|capacity| capacity.cores)),
+            or_empty(it.capacity.map(|capacity| gib(capacity.memory))),
             it.ssh.to_owned(),
             it.sudo.to_owned(),
-            it.may.word().to_owned(),
-            it.found.clone(),
+            it.readiness.label().to_owned(),
+            it.findings.clone(),
         ]
     };
     let rows: Vec<[String; 7]> = all.iter().map(cells).collect();
-    shell.say_all(table(heading, &rows))
+    ctx.print_all(table(heading, &rows))
 }
 
-fn described(it: &Candidate) -> Value {
+fn candidate_document(it: &OnboardingRow) -> Value {
     json!({
         "name": it.name,
         "capacity": it.capacity.map(document::capacity),
         "ssh": it.ssh,
         "sudo": it.sudo,
-        "offer": it.may.word(),
-        "found": it.found,
+        "offer": it.readiness.label(),
+        "found": it.findings,
     })
 }
 
-fn lines(shell: &mut Shell<'_>, all: &[Candidate], names: &[ServerName]) -> Answer {
+fn print_enable_yaml(ctx: &mut CliContext<'_>, all: &[OnboardingRow], names: &[ServerName]) -> CliResult {
     for name in names {
         let found = all.iter().find(|it| it.name == *name);
         let Some(it) = found else {
-            return Err(Failure::Refused(format!(
+            return Err(CliError::Failed(format!(
                 "there is no server `{name}`\nhint: `pooldeck server list` shows every server"
             )));
         };
-        if !matches!(it.may, May::Offer | May::Is) {
-            return Err(Failure::Refused(format!(
+        if !matches!(it.readiness, Readiness::Ready | Readiness::Enabled) {
+            return Err(CliError::Failed(format!(
                 "`{name}` cannot be offered now: {}; ssh {}, sudo {}; found on it: {}\nhint: `pooldeck server show {name}` says what to do",
-                it.may.word(),
+                it.readiness.label(),
                 it.ssh,
                 it.sudo,
-                it.found
+                it.findings
             )));
         }
     }
     let names: BTreeSet<ServerName> = names.iter().cloned().collect();
-    if let Some(place) = open::inventory_place(shell) {
-        inventory::offer::compose(&place, &names).map_err(Failure::Refused)?;
+    if let Some(path) = open::inventory_place(ctx) {
+        inventory::offer::generate(&path, &names).map_err(CliError::Failed)?;
     }
-    shell.say_all([inventory::offer::text(&names).trim_end()])
+    ctx.print_all([inventory::offer::render(&names).trim_end()])
 }

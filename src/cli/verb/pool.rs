@@ -1,48 +1,44 @@
-//! `pooldeck pool …`.
+//! `pooldeck pool`: lists, shows and changes pools.
 
 use serde_json::{Value, json};
 
 use super::{
     super::{
-        Answer, Exit, Failure, Shell,
-        args::{CreateArgs, PoolVerb, ResizeArgs},
+        CliResult, CliExit, CliError, CliContext,
+        args::{CreateArgs, PoolCommand, ResizeArgs},
         confirm, document, open,
         table::{Align, table},
-        words::or_dash,
+        words::or_empty,
     },
     backup, detail, kubeconfig, server, set,
 };
 use crate::{
     deck::{
         ui::text::amount,
-        world::{Figure, Four, PoolRow},
+        world::{Total, ResourceTotals, PoolRow},
     },
     fleet::{Capacity, Fleet, Pool, PoolName, words::count},
     plan::{Create, Destroy, Request, Resize},
 };
 
-/// Does a verb of pools.
-///
-/// # Errors
-/// [`Failure`].
-pub fn pool(shell: &mut Shell<'_>, verb: &PoolVerb) -> Answer {
-    match verb {
-        PoolVerb::List => list(shell),
-        PoolVerb::Show { name } => show(shell, name),
-        PoolVerb::Kubeconfig { name } => kubeconfig::kubeconfig(shell, name),
-        PoolVerb::Backup { name, to } => backup::backup(shell, name, to),
-        PoolVerb::Set {
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
+    match command {
+        PoolCommand::List => list(ctx),
+        PoolCommand::Show { name } => show(ctx, name),
+        PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
+        PoolCommand::Backup { name, to } => backup::backup(ctx, name, to),
+        PoolCommand::Set {
             name,
             env,
             protected,
             unprotected,
-        } => set::set(shell, name, env.as_deref(), *protected, *unprotected),
-        PoolVerb::Create(args) => confirm::request(shell, &create(args)),
-        PoolVerb::Resize(args) => {
-            let request = resize(shell, args)?;
-            confirm::request(shell, &request)
+        } => set::set(ctx, name, env.as_deref(), *protected, *unprotected),
+        PoolCommand::Create(args) => confirm::request(ctx, &create(args)),
+        PoolCommand::Resize(args) => {
+            let request = resize(ctx, args)?;
+            confirm::request(ctx, &request)
         }
-        PoolVerb::Destroy {
+        PoolCommand::Destroy {
             name,
             without_drain,
         } => {
@@ -50,7 +46,7 @@ pub fn pool(shell: &mut Shell<'_>, verb: &PoolVerb) -> Answer {
                 pool: name.clone(),
                 without_drain: *without_drain,
             };
-            confirm::request(shell, &Request::Destroy(request))
+            confirm::request(ctx, &Request::Destroy(request))
         }
     }
 }
@@ -58,7 +54,7 @@ pub fn pool(shell: &mut Shell<'_>, verb: &PoolVerb) -> Answer {
 fn create(args: &CreateArgs) -> Request {
     Request::Create(Create {
         pool: args.name.clone(),
-        asked: Capacity::new(args.cores, args.memory.unwrap_or_default()),
+        desired: Capacity::new(args.cores, args.memory.unwrap_or_default()),
         control_planes: args.control_planes,
         version: args.version.clone(),
         servers: args.server.iter().cloned().collect(),
@@ -69,11 +65,10 @@ fn create(args: &CreateArgs) -> Request {
     })
 }
 
-fn resize(shell: &mut Shell<'_>, args: &ResizeArgs) -> Result<Request, Failure> {
+fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> Result<Request, CliError> {
     let nothing = args.cores.is_none() && args.memory.is_none();
-    // Nobody moves then; members that missed the pool's routes are told them.
-    if nothing && args.add.is_empty() && args.remove.is_empty() && !owes_routes(shell, args)? {
-        return Err(Failure::Usage(
+    if nothing && args.add.is_empty() && args.remove.is_empty() && !owes_routes(ctx, args)? {
+        return Err(CliError::Usage(
             "nothing is asked\nhint: give `--cores`, `--memory`, `--add` or `--remove`".to_owned(),
         ));
     }
@@ -89,25 +84,24 @@ fn resize(shell: &mut Shell<'_>, args: &ResizeArgs) -> Result<Request, Failure> 
     }))
 }
 
-fn owes_routes(shell: &mut Shell<'_>, args: &ResizeArgs) -> Result<bool, Failure> {
-    let world = open::world(shell)?;
-    let pool = world.snapshot.fleet.pools.get(&args.name);
-    Ok(pool.is_some_and(|pool| pool.members.values().any(|it| it.missed.is_some())))
+fn owes_routes(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> Result<bool, CliError> {
+    let status = open::world(ctx)?;
+    let pool = status.snapshot.fleet.pools.get(&args.name);
+    Ok(pool.is_some_and(|pool| pool.members.values().any(|it| it.stale_routes.is_some())))
 }
 
-fn list(shell: &mut Shell<'_>) -> Answer {
-    let world = open::world(shell)?;
-    if shell.json() {
-        let pools: Vec<Value> = world.pools.iter().map(row_document).collect();
-        let spare: Vec<Value> = world.spares().map(server::row_document).collect();
-        shell.document(&json!({ "pools": pools, "spare": spare }))?;
-        return Ok(Exit::Done);
+fn list(ctx: &mut CliContext<'_>) -> CliResult {
+    let status = open::world(ctx)?;
+    if ctx.json() {
+        let pools: Vec<Value> = status.pools.iter().map(row_document).collect();
+        let spare: Vec<Value> = status.spares().map(server::row_document).collect();
+        ctx.print_json(&json!({ "pools": pools, "spare": spare }))?;
+        return Ok(CliExit::Success);
     }
-    let mut rows: Vec<[String; 13]> = world.pools.iter().map(cells).collect();
-    let spare: Vec<_> = world.spares().map(|row| row.name.clone()).collect();
-    let hw = world.capacity(&spare);
-    // What could not be seen may be spare, too: then the sum is at least, and nothing is no number.
-    let unseen = world.unseen();
+    let mut rows: Vec<[String; 13]> = status.pools.iter().map(cells).collect();
+    let spare: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
+    let hw = status.capacity(&spare);
+    let unseen = status.unknown_count();
     let servers = count(spare.len(), "server");
     let (servers, at_least) = match unseen {
         0 => (servers, ""),
@@ -141,7 +135,7 @@ fn list(shell: &mut Shell<'_>) -> Answer {
         right("max"),
         right("hw"),
     ];
-    shell.say_all(table(heading, &rows))
+    ctx.print_all(table(heading, &rows))
 }
 
 fn cells(row: &PoolRow) -> [String; 13] {
@@ -149,18 +143,18 @@ fn cells(row: &PoolRow) -> [String; 13] {
         Some(up) => format!("{up}/{all}"),
         None => format!("-/{all}"),
     };
-    let four = |four: &Four, text: fn(u64) -> String| {
-        [four.used, four.req, four.max, four.hw]
-            .map(|figure| or_dash(figure.map(|figure| shown(figure, text))))
+    let four = |four: &ResourceTotals, text: fn(u64) -> String| {
+        [four.used, four.requested, four.allocatable, four.capacity]
+            .map(|figure| or_empty(figure.map(|figure| shown(figure, text))))
     };
     let [cpu_used, cpu_req, cpu_max, cpu_hw] = four(&row.cpus, cpus);
     let [used, req, max, hw] = four(&row.memory, gib);
     [
         row.name.to_string(),
-        or_dash(row.env.as_ref()),
+        or_empty(row.env.as_ref()),
         row.state.to_owned(),
-        up(row.controls_up, row.controls),
-        up(row.workers_up, row.workers),
+        up(row.control_planes_ready, row.control_planes),
+        up(row.workers_ready, row.workers),
         cpu_used,
         cpu_req,
         cpu_max,
@@ -172,13 +166,11 @@ fn cells(row: &PoolRow) -> [String; 13] {
     ]
 }
 
-/// A total of which a part is missing is at least that much.
-fn shown(figure: Figure, text: fn(u64) -> String) -> String {
+fn shown(figure: Total, text: fn(u64) -> String) -> String {
     let least = if figure.partial { "≥" } else { "" };
     format!("{least}{}", text(figure.value))
 }
 
-/// As the deck has it: the same number must not be two.
 fn cpus(millicores: u64) -> String {
     amount(millicores, 1000)
 }
@@ -188,38 +180,38 @@ fn gib(bytes: u64) -> String {
 }
 
 fn row_document(row: &PoolRow) -> Value {
-    let value = |figure: Option<Figure>| figure.map(|figure| figure.value);
-    let four = |four: &Four, unit: &str| {
+    let value = |figure: Option<Total>| figure.map(|figure| figure.value);
+    let four = |four: &ResourceTotals, unit: &str| {
         json!({
             format!("used_{unit}"): value(four.used),
-            format!("req_{unit}"): value(four.req),
-            format!("max_{unit}"): value(four.max),
-            format!("hw_{unit}"): value(four.hw),
+            format!("req_{unit}"): value(four.requested),
+            format!("max_{unit}"): value(four.allocatable),
+            format!("hw_{unit}"): value(four.capacity),
         })
     };
     json!({
         "name": row.name,
         "env": row.env,
         "state": row.state,
-        "control_planes": { "ready": row.controls_up, "all": row.controls },
-        "workers": { "ready": row.workers_up, "all": row.workers },
+        "control_planes": { "ready": row.control_planes_ready, "all": row.control_planes },
+        "workers": { "ready": row.workers_ready, "all": row.workers },
         "cpu": four(&row.cpus, "millicores"),
         "memory": four(&row.memory, "bytes"),
         "backup": detail::backup_document(&row.backup),
     })
 }
 
-fn show(shell: &mut Shell<'_>, name: &PoolName) -> Answer {
-    let world = open::world(shell)?;
-    let pool = find(&world.snapshot.fleet, name)?;
-    let members: Vec<_> = world
+fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
+    let status = open::world(ctx)?;
+    let pool = find(&status.snapshot.fleet, name)?;
+    let members: Vec<_> = status
         .servers
         .iter()
         .filter(|row| row.pool.as_ref() == Some(name))
         .collect();
-    if shell.json() {
-        let mut value = world.pool(name).map(row_document).unwrap_or_default();
-        value["asked"] = document::asked(pool.asked);
+    if ctx.json() {
+        let mut value = status.pool(name).map(row_document).unwrap_or_default();
+        value["asked"] = document::asked(pool.desired);
         value["version"] = json!(pool.version);
         value["pod_cidr"] = json!(pool.pod_cidr);
         value["service_cidr"] = json!(pool.service_cidr);
@@ -229,24 +221,24 @@ fn show(shell: &mut Shell<'_>, name: &PoolName) -> Answer {
             .iter()
             .map(|row| server::row_document(row))
             .collect();
-        detail::pool_document(&mut value, &world, pool);
-        shell.document(&value)?;
-        return Ok(Exit::Done);
+        detail::pool_document(&mut value, &status, pool);
+        ctx.print_json(&value)?;
+        return Ok(CliExit::Success);
     }
-    let state = world.pool(name).map_or("unknown", |row| row.state);
-    let env = or_dash(pool.env.as_ref().map(|env| format!("  {env}")));
-    shell.say(format!("{name}{env}  {state}"))?;
+    let state = status.pool(name).map_or("unknown", |row| row.state);
+    let env = or_empty(pool.env.as_ref().map(|env| format!("  {env}")));
+    ctx.print(format!("{name}{env}  {state}"))?;
     let hw = pool.capacity();
-    shell.say_all([
-        format!("  asked       {}", pool.asked.asked_words()),
+    ctx.print_all([
+        format!("  asked       {}", pool.desired.format_desired()),
         format!("  hw          {}, {}", hw.cpus(), hw.memory),
         format!(
             "  CPUs        {}",
-            numbers(world.pool(name).map(|row| &row.cpus), cpus)
+            numbers(status.pool(name).map(|row| &row.cpus), cpus)
         ),
         format!(
             "  GiB         {}",
-            numbers(world.pool(name).map(|row| &row.memory), gib)
+            numbers(status.pool(name).map(|row| &row.memory), gib)
         ),
         format!("  version     {}", pool.version),
         format!("  endpoint    {}:6443", pool.endpoint()),
@@ -258,15 +250,14 @@ fn show(shell: &mut Shell<'_>, name: &PoolName) -> Answer {
         ),
         String::new(),
     ])?;
-    server::rows(shell, members.into_iter())?;
-    let now = shell.now();
-    shell.say_all(detail::pool_lines(&world, pool, now))
+    server::rows(ctx, members.into_iter())?;
+    let now = ctx.now();
+    ctx.print_all(detail::pool_lines(&status, pool, now))
 }
 
-/// The four numbers by their words; unknown is `-`.
-fn numbers(four: Option<&Four>, text: fn(u64) -> String) -> String {
-    let Four { used, req, max, hw } = four.copied().unwrap_or_default();
-    let part = |(word, figure): (&str, Option<Figure>)| {
+fn numbers(four: Option<&ResourceTotals>, text: fn(u64) -> String) -> String {
+    let ResourceTotals { used, requested: req, allocatable: max, capacity: hw } = four.copied().unwrap_or_default();
+    let part = |(word, figure): (&str, Option<Total>)| {
         let number = figure.map_or_else(|| "-".to_owned(), |figure| shown(figure, text));
         format!("{word} {number}")
     };
@@ -275,16 +266,12 @@ fn numbers(four: Option<&Four>, text: fn(u64) -> String) -> String {
         .join("   ")
 }
 
-/// The pool of that name.
-///
-/// # Errors
-/// [`Failure::Refused`] when there is none.
-pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> Result<&'f Pool, Failure> {
-    fleet.pools.get(name).ok_or_else(|| none(name))
+pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> Result<&'f Pool, CliError> {
+    fleet.pools.get(name).ok_or_else(|| not_found(name))
 }
 
-pub(super) fn none(name: &PoolName) -> Failure {
-    Failure::Refused(format!(
+pub(super) fn not_found(name: &PoolName) -> CliError {
+    CliError::Failed(format!(
         "there is no pool `{name}`\nhint: `pooldeck pool list` shows every pool"
     ))
 }

@@ -1,89 +1,87 @@
-//! `pooldeck problem …`: the list is a monitoring check.
-//! Must never start a captain for the list: that there is none is what it is to say.
+//! `pooldeck problem`: lists and acknowledges problems.
+//!
+//! The list is a monitoring check with Nagios exit codes. It reports a missing captain instead of
+//! starting one.
 
 use serde_json::{Value, json};
 
 use super::super::{
-    Answer, Exit, Failure, Shell,
-    args::ProblemVerb,
+    CliResult, CliExit, CliError, CliContext,
+    args::ProblemCommand,
     ask, open, summon,
     table::{Align, table},
-    words::{age, first_line, or_dash, until},
+    words::{age, first_line, or_empty, until},
 };
 use crate::{
-    deck::world::{Light, Problem, Target},
+    deck::world::{Health, Problem, ProblemTarget},
     fleet::Note,
     store::{
-        note::{ProblemId, Say, Severity},
-        record::CaptainSeen,
+        note::{ProblemId, MetadataUpdate, Severity},
+        record::ControllerStatus,
     },
 };
 
-/// Does a verb of problems.
-///
-/// # Errors
-/// [`super::super::Failure`].
-pub fn problem(shell: &mut Shell<'_>, verb: &ProblemVerb) -> Answer {
-    match verb {
-        ProblemVerb::List => list(shell).or_else(|why| unknown(shell, why)),
-        ProblemVerb::Ack { id, until, reason } => acknowledge(shell, id, until, reason),
-        ProblemVerb::Unack { id } => unacknowledge(shell, id),
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &ProblemCommand) -> CliResult {
+    match command {
+        ProblemCommand::List => list(ctx).or_else(|error| unknown(ctx, error)),
+        ProblemCommand::Ack { id, until, reason } => acknowledge(ctx, id, until, reason),
+        ProblemCommand::Unack { id } => unacknowledge(ctx, id),
     }
 }
 
-/// Where nothing can be read nobody knows how things are: a monitoring check says so on its standard output, and is no warning.
-fn unknown(shell: &mut Shell<'_>, why: Failure) -> Answer {
-    if matches!(why, Failure::Print(_)) {
-        return Err(why);
+/// Reports a failure to read the store as the check result UNKNOWN.
+fn unknown(ctx: &mut CliContext<'_>, error: CliError) -> CliResult {
+    if matches!(error, CliError::Io(_)) {
+        return Err(error);
     }
-    if shell.json() {
-        shell.document(&json!({ "problems": null, "unknown": why.to_string() }))?;
+    if ctx.json() {
+        ctx.print_json(&json!({ "problems": null, "unknown": error.to_string() }))?;
     } else {
-        shell.say(format!("unknown: {why}"))?;
+        ctx.print(format!("unknown: {error}"))?;
     }
-    Ok(Exit::Check(3))
+    Ok(CliExit::Check(3))
 }
 
-fn list(shell: &mut Shell<'_>) -> Answer {
-    let opened = open::store(shell)?;
-    let world = open::read(shell, &opened)?;
-    let mut problems = world.problems;
+fn list(ctx: &mut CliContext<'_>) -> CliResult {
+    let opened = open::store(ctx)?;
+    let status = open::read(ctx, &opened)?;
+    let mut problems = status.problems;
     if !summon::has_captain(opened.store.as_ref())? {
-        problems.insert(0, no_captain(world.snapshot.captain.as_ref()));
+        problems.insert(0, no_captain(status.snapshot.captain.as_ref()));
     }
-    let counted = problems.iter().filter(|it| it.acknowledged.is_none());
-    let worst = counted.map(Problem::severity).max();
-    let exit = Exit::Check(match worst {
+    let active = problems.iter().filter(|it| it.acknowledged.is_none());
+    let worst = active.map(Problem::severity).max();
+    let exit = CliExit::Check(match worst {
         Some(Severity::Critical) => 2,
         Some(Severity::Warning) => 1,
         None => 0,
     });
-    if shell.json() {
+    if ctx.json() {
         let problems: Vec<Value> = problems.iter().map(document).collect();
-        shell.document(&json!({ "problems": problems, "unknown": null }))?;
+        ctx.print_json(&json!({ "problems": problems, "unknown": null }))?;
         return Ok(exit);
     }
     if problems.is_empty() {
-        shell.say("no problems")?;
+        ctx.print("no problems")?;
         return Ok(exit);
     }
-    let now = shell.now();
+    let now = ctx.now();
     let row = |problem: &Problem| {
-        let known = problem.acknowledged.as_ref();
-        let severity = known.map_or(problem.severity().word(), |_| "acknowledged");
-        let said = known.map_or_else(String::new, |known| {
+        let ack = problem.acknowledged.as_ref();
+        let severity = ack.map_or(problem.severity().as_str(), |_| "acknowledged");
+        let suffix = ack.map_or_else(String::new, |ack| {
             format!(
                 "  (by {} until {}: {})",
-                known.who(),
-                until(known.until),
-                known.why
+                ack.user(),
+                until(ack.until),
+                ack.reason
             )
         });
         [
             severity.to_owned(),
             problem.id.to_string(),
-            or_dash(problem.since.map(|since| age(since, now))),
-            format!("{}{}{said}", first_line(&problem.text), problem.advice()),
+            or_empty(problem.since.map(|since| age(since, now))),
+            format!("{}{}{suffix}", first_line(&problem.message), problem.hint_suffix()),
         ]
     };
     let rows: Vec<[String; 4]> = problems.iter().map(row).collect();
@@ -93,54 +91,53 @@ fn list(shell: &mut Shell<'_>) -> Answer {
         ("SINCE", Align::Right),
         ("WHAT", Align::Left),
     ];
-    shell.say_all(table(heading, &rows))?;
-    let stuck = world.snapshot.runs.values().filter(|run| {
-        let listed = |it: &Problem| it.target == Target::Run(run.id());
+    ctx.print_all(table(heading, &rows))?;
+    let stuck = status.snapshot.runs.values().filter(|run| {
+        let listed = |it: &Problem| it.target == ProblemTarget::Run(run.id());
         run.is_stuck() && problems.iter().any(listed)
     });
     for run in stuck {
         let id = run.id();
         let hint = format!("hint: `pooldeck run by-hand {id}` says how to go on without pooldeck");
-        shell.note(hint)?;
+        ctx.note(hint)?;
     }
     Ok(exit)
 }
 
-fn no_captain(last: Option<&CaptainSeen>) -> Problem {
+fn no_captain(last: Option<&ControllerStatus>) -> Problem {
     let text = "no captain is there, nothing is watched and nothing goes on";
-    let todo = "start one with `pooldeck captain`";
-    let problem = Problem::new(Light::Down, Target::Fleet, "no captain", text, todo);
+    let hint = "start one with `pooldeck captain`";
+    let problem = Problem::new(Health::Down, ProblemTarget::Fleet, "no captain", text, hint);
     problem.since(last.map(|last| last.at))
 }
 
-/// Notes that a problem which is there now is known.
-fn acknowledge(shell: &mut Shell<'_>, id: &ProblemId, until: &str, reason: &str) -> Answer {
-    shell.may_change()?;
-    let now = shell.now();
-    let until = shell.until(until)?;
-    let note = Note::new("", now, until, reason).map_err(Failure::Usage)?;
-    let opened = open::store(shell)?;
-    summon::captain(shell, &opened)?;
-    let world = open::read(shell, &opened)?;
-    let Some(problem) = world.problem(id) else {
-        return Err(Failure::Refused(format!(
+fn acknowledge(ctx: &mut CliContext<'_>, id: &ProblemId, until: &str, reason: &str) -> CliResult {
+    ctx.require_writable()?;
+    let now = ctx.now();
+    let until = ctx.until(until)?;
+    let note = Note::new("", now, until, reason).map_err(CliError::Usage)?;
+    let opened = open::store(ctx)?;
+    summon::captain(ctx, &opened)?;
+    let status = open::read(ctx, &opened)?;
+    let Some(problem) = status.problem(id) else {
+        return Err(CliError::Failed(format!(
             "there is no problem `{id}` now\nhint: `pooldeck problem list` shows them"
         )));
     };
-    let say = Say::Acknowledge {
+    let update = MetadataUpdate::Acknowledge {
         problem: id.clone(),
         severity: problem.severity(),
         until,
-        why: note.why,
+        reason: note.reason,
     };
-    ask::say(shell, &opened, say)
+    ask::update_metadata(ctx, &opened, update)
 }
 
-fn unacknowledge(shell: &mut Shell<'_>, id: &ProblemId) -> Answer {
-    shell.may_change()?;
-    let opened = open::store(shell)?;
-    summon::captain(shell, &opened)?;
-    ask::say(shell, &opened, Say::Unacknowledge(id.clone()))
+fn unacknowledge(ctx: &mut CliContext<'_>, id: &ProblemId) -> CliResult {
+    ctx.require_writable()?;
+    let opened = open::store(ctx)?;
+    summon::captain(ctx, &opened)?;
+    ask::update_metadata(ctx, &opened, MetadataUpdate::Unacknowledge(id.clone()))
 }
 
 fn document(problem: &Problem) -> Value {
@@ -148,8 +145,8 @@ fn document(problem: &Problem) -> Value {
         "id": problem.id,
         "severity": problem.severity(),
         "subject": problem.subject,
-        "text": problem.text,
-        "todo": problem.todo,
+        "text": problem.message,
+        "todo": problem.hint,
         "since": problem.since,
         "acknowledged": problem.acknowledged,
     })

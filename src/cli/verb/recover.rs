@@ -1,157 +1,158 @@
-//! `pooldeck recover`: the store of a lost machine, made again from what stands on the servers and in the clusters.
-//! Must never write to a server, nor over a store that holds work, nor without a yes to what was shown.
+//! `pooldeck recover`: rebuilds a lost store from the servers and clusters.
+//!
+//! It never writes to a server and never overwrites a store that is in use.
 
 mod show;
 
 use std::collections::BTreeMap;
 
-use super::super::{Answer, Exit, Failure, Shell, args::RecoverArgs, confirm, open, summon};
+use super::super::{CliResult, CliExit, CliError, CliContext, args::RecoverArgs, confirm, open, summon};
 use crate::{
     fleet::{Server, ServerName},
     store::{
         StoreError,
         actor::actor,
-        recover::{Found, Recovery, holds_work, recover as remade, write},
+        recover::{Evidence, Recovery, existing_state, rebuild as remade, write},
         snapshot::Snapshot,
     },
 };
 
-/// Shows what would be made of what `look` finds on the servers, and, confirmed, makes the store of it.
-///
-/// # Errors
-/// [`Failure`].
+/// Previews the store rebuilt from the evidence that `collect` returns, and writes it after
+/// confirmation.
 pub fn recover(
-    shell: &mut Shell<'_>,
+    ctx: &mut CliContext<'_>,
     args: &RecoverArgs,
-    look: impl FnOnce(&BTreeMap<ServerName, Server>, Option<&str>) -> Result<Found, String>,
-) -> Answer {
-    shell.may_change()?;
-    let named = args.fleet.as_deref();
-    if named.is_some_and(|fleet| fleet.len() < 4) {
-        return Err(Failure::Usage(
+    collect: impl FnOnce(&BTreeMap<ServerName, Server>, Option<&str>) -> Result<Evidence, String>,
+) -> CliResult {
+    ctx.require_writable()?;
+    let fleet_prefix = args.fleet.as_deref();
+    if fleet_prefix.is_some_and(|fleet| fleet.len() < 4) {
+        return Err(CliError::Usage(
             "that is too short for a fleet's id\nhint: give at least 4 characters of it".to_owned(),
         ));
     }
-    let servers = open::inventory(shell)?.servers;
-    let opened = open::store(shell)?;
+    let servers = open::inventory(ctx)?.servers;
+    let opened = open::store(ctx)?;
     open::real_servers(&opened)?;
     let store = opened.store.as_ref();
     if summon::has_captain(store)? {
-        return Err(Failure::Refused(format!(
+        return Err(CliError::Failed(format!(
             "a captain is at work on {}\nhint: end it first; one that was started by itself ends a minute after nobody looks",
-            store.place()
+            store.location()
         )));
     }
     let before = Snapshot::read(store)?;
-    if let Some(why) = holds_work(&before) {
-        return Err(Failure::Refused(why));
+    if let Some(reason) = existing_state(&before) {
+        return Err(CliError::Failed(reason));
     }
-    let found = look(&servers, named).map_err(Failure::Refused)?;
-    let made = remade(&found);
-    let blocked = blocked(&found, &made, &args.without);
-    if shell.common.plan_only {
-        preview(shell, &found, &made, &blocked, false)?;
-        return Ok(Exit::Done);
+    let evidence = collect(&servers, fleet_prefix).map_err(CliError::Failed)?;
+    let recovery = remade(&evidence);
+    let blocked = blockers(&evidence, &recovery, &args.without);
+    if ctx.common.plan_only {
+        preview(ctx, &evidence, &recovery, &blocked, false)?;
+        return Ok(CliExit::Success);
     }
-    if !shell.json() || shell.terminal {
-        for line in show::lines(&found, &made) {
-            shell.note(line)?;
+    if !ctx.json() || ctx.interactive {
+        for line in show::preview_lines(&evidence, &recovery) {
+            ctx.note(line)?;
         }
     }
     if !blocked.is_empty() {
-        return Err(refused(&found, &made, &blocked));
+        return Err(blocked_error(&evidence, &recovery, &blocked));
     }
     confirm::yes(
-        shell,
+        ctx,
         &format!(
             "this makes the store of fleet {} again at {}; no server is touched",
-            made.fleet.short(),
-            store.place()
+            recovery.fleet.short(),
+            store.location()
         ),
     )?;
-    write(store, before.revision, &found, &made, &actor()).map_err(in_between)?;
-    if shell.json() {
-        preview(shell, &found, &made, &[], true)?;
-        return Ok(Exit::Done);
+    write(store, before.revision, &evidence, &recovery, &actor()).map_err(write_error)?;
+    if ctx.json() {
+        preview(ctx, &evidence, &recovery, &[], true)?;
+        return Ok(CliExit::Success);
     }
-    shell.say_all(show::done(&made))
+    ctx.print_all(show::result_lines(&recovery))
 }
 
 fn preview(
-    shell: &mut Shell<'_>,
-    found: &Found,
-    made: &Recovery,
+    ctx: &mut CliContext<'_>,
+    evidence: &Evidence,
+    recovery: &Recovery,
     blocked: &[(String, String)],
     written: bool,
-) -> Result<(), Failure> {
-    if shell.json() {
-        return shell.document(&show::document(found, made, blocked, written));
+) -> Result<(), CliError> {
+    if ctx.json() {
+        return ctx.print_json(&show::document(evidence, recovery, blocked, written));
     }
-    for line in show::lines(found, made) {
-        shell.say(line)?;
+    for line in show::preview_lines(evidence, recovery) {
+        ctx.print(line)?;
     }
     if !blocked.is_empty() {
-        shell.say(refused(found, made, blocked).to_string())?;
+        ctx.print(blocked_error(evidence, recovery, blocked).to_string())?;
     }
     Ok(())
 }
 
-/// Servers, copies and pools of which nothing is known, and without which nobody said that it goes on.
-fn blocked(found: &Found, made: &Recovery, without: &[String]) -> Vec<(String, String)> {
-    // It may know what no claim says: debts, wishes, an open run.
-    let copies = found
-        .unread
+/// Returns the servers and pools in an unknown state that `--without` does not exclude, with
+/// reasons.
+fn blockers(evidence: &Evidence, recovery: &Recovery, without: &[String]) -> Vec<(String, String)> {
+    // An unreadable backup may hold state that claims do not record.
+    let backups = evidence
+        .rejected_backups
         .iter()
-        .map(|(name, why)| (name.to_string(), format!("its copy cannot be read: {why}")));
-    let servers = made
-        .unseen
+        .map(|(name, reason)| (name.to_string(), format!("its copy cannot be read: {reason}")));
+    let servers = recovery
+        .unreachable
         .iter()
-        .map(|(name, why)| (name.to_string(), why.clone()));
-    let pools = made
-        .lost
+        .map(|(name, reason)| (name.to_string(), reason.clone()));
+    let pools = recovery
+        .unrecoverable
         .iter()
-        .map(|(name, why)| (name.to_string(), why.clone()));
-    let working = made
-        .working
+        .map(|(name, reason)| (name.to_string(), reason.clone()));
+    let working = recovery
+        .busy
         .iter()
-        .map(|(name, why)| (name.to_string(), why.clone()));
+        .map(|(name, reason)| (name.to_string(), reason.clone()));
     servers
-        .chain(copies)
+        .chain(backups)
         .chain(working)
         .chain(pools)
-        .filter(|(name, _)| !without.contains(name) || is_stray(found, made, name))
+        .filter(|(name, _)| !without.contains(name) || is_unlisted_node(evidence, recovery, name))
         .collect()
 }
 
-/// A node that its cluster has and no inventory: it stays in the pool whatever is said here, and its network would be given away.
-fn is_stray(found: &Found, made: &Recovery, name: &str) -> bool {
-    let unseen = made.unseen.keys().find(|it| it.as_str() == name);
-    unseen.is_some_and(|it| !found.servers.contains_key(it))
+/// Returns whether `name` is a cluster node missing from the inventory. It cannot be excluded: its
+/// pod CIDR would be reallocated.
+fn is_unlisted_node(evidence: &Evidence, recovery: &Recovery, name: &str) -> bool {
+    let unseen = recovery.unreachable.keys().find(|it| it.as_str() == name);
+    unseen.is_some_and(|it| !evidence.servers.contains_key(it))
 }
 
-fn refused(found: &Found, made: &Recovery, blocked: &[(String, String)]) -> Failure {
-    let each: Vec<String> = blocked
+fn blocked_error(evidence: &Evidence, recovery: &Recovery, blocked: &[(String, String)]) -> CliError {
+    let lines: Vec<String> = blocked
         .iter()
-        .map(|(name, why)| format!("{name}: {why}"))
+        .map(|(name, reason)| format!("{name}: {reason}"))
         .collect();
     let names = blocked.iter().map(|(name, _)| name.as_str());
-    let names: Vec<&str> = names.filter(|it| !is_stray(found, made, it)).collect();
+    let names: Vec<&str> = names.filter(|it| !is_unlisted_node(evidence, recovery, it)).collect();
     let without = if names.is_empty() {
         String::new()
     } else {
         let names = names.join(" ");
         format!("; what is left out now cannot be recovered later: `--without {names}`")
     };
-    Failure::Refused(format!(
+    CliError::Failed(format!(
         "nothing was written, for what these hold is not known:\n{}\nhint: bring them up, or wait, and say it again{without}",
-        each.join("\n")
+        lines.join("\n")
     ))
 }
 
-/// Somebody took the lease or wrote while the preview was read.
-fn in_between(error: StoreError) -> Failure {
+/// Explains a conflict with a captain that started during the preview.
+fn write_error(error: StoreError) -> CliError {
     match error {
-        StoreError::Fenced { .. } | StoreError::Conflict(_) => Failure::Refused(
+        StoreError::Fenced { .. } | StoreError::Conflict(_) => CliError::Failed(
             "somebody began to work with this store meanwhile, and nothing was written\nhint: end that captain, and say it again"
                 .to_owned(),
         ),

@@ -1,79 +1,75 @@
-//! `pooldeck run …`.
+//! `pooldeck run`: inspects and controls runs.
 
 use serde_json::{Value, json};
 
 use super::{
     super::{
-        Answer, Exit, Failure, Shell,
-        args::RunVerb,
+        CliResult, CliExit, CliError, CliContext,
+        args::RunCommand,
         document, events, follow,
-        open::{self, Opened},
+        open::{self, OpenStore},
         summon,
         table::{Align, table},
-        words::{age, first_line, or_dash, took},
+        words::{age, first_line, or_empty, took},
     },
-    steer::steer,
+    steer::control,
 };
 use crate::{
     fleet::RunId,
     run::{PRUNED, Run},
     store::{
-        record::{Line, What, seen_key},
+        record::{OutputLine, CommandKind, seen_key},
         snapshot::{self, Snapshot},
     },
 };
 
-/// Does a verb of runs.
-///
-/// # Errors
-/// [`Failure`](crate::cli::Failure).
-pub fn run(shell: &mut Shell<'_>, verb: &RunVerb) -> Answer {
-    match *verb {
-        RunVerb::Answer {
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
+    match *command {
+        RunCommand::Answer {
             id,
             ref server,
             answer,
             ref budget,
-        } => super::answer::answer(shell, id, server, answer, budget.as_ref()),
-        RunVerb::List => list(shell),
-        RunVerb::History => super::history::history(shell),
-        RunVerb::Show { id } => show(shell, id),
-        RunVerb::Logs { id } => logs(shell, id),
-        RunVerb::ByHand { id } => super::by_hand::by_hand(shell, id),
-        RunVerb::Pause { id } => steer(shell, id, What::Pause(id)),
-        RunVerb::Resume { id } => steer(shell, id, What::Resume(id)),
-        RunVerb::Cancel { id } => steer(shell, id, What::Cancel(id)),
-        RunVerb::Rollback { id } => steer(shell, id, What::Rollback(id)),
+        } => super::answer::resolve(ctx, id, server, answer, budget.as_ref()),
+        RunCommand::List => list(ctx),
+        RunCommand::History => super::history::history(ctx),
+        RunCommand::Show { id } => show(ctx, id),
+        RunCommand::Logs { id } => logs(ctx, id),
+        RunCommand::ByHand { id } => super::by_hand::manual(ctx, id),
+        RunCommand::Pause { id } => control(ctx, id, CommandKind::Pause(id)),
+        RunCommand::Resume { id } => control(ctx, id, CommandKind::Resume(id)),
+        RunCommand::Cancel { id } => control(ctx, id, CommandKind::Cancel(id)),
+        RunCommand::Rollback { id } => control(ctx, id, CommandKind::Rollback(id)),
     }
 }
 
-fn list(shell: &mut Shell<'_>) -> Answer {
-    let opened = open::store(shell)?;
+fn list(ctx: &mut CliContext<'_>) -> CliResult {
+    let opened = open::store(ctx)?;
     let snapshot = Snapshot::read(opened.store.as_ref())?;
     if snapshot.runs.values().any(Run::is_open) {
-        attend(shell, &opened)?;
+        attend(ctx, &opened)?;
     }
     let newest_first = || snapshot.runs.values().rev();
-    if shell.json() {
+    if ctx.json() {
         let runs: Vec<Value> = newest_first().map(document::run_in_short).collect();
-        shell.document(&json!({ "stop": snapshot.stop, "runs": runs }))?;
-        return Ok(Exit::Done);
+        ctx.print_json(&json!({ "stop": snapshot.stop, "runs": runs }))?;
+        return Ok(CliExit::Success);
     }
-    let now = shell.now();
+    let now = ctx.now();
     let row = |run: &Run| {
-        let (done, all) = run.done();
+        let (done, all) = run.step_counts();
         [
             run.id().to_string(),
-            run.plan().effects.title.clone(),
+            run.plan().summary.title.clone(),
             if run.is_open() && snapshot.stopped().is_some() {
                 "stopped".to_owned()
             } else {
                 events::state(run).to_owned()
             },
-            or_dash((!run.is_pruned()).then(|| format!("{done} of {all}"))),
+            or_empty((!run.is_pruned()).then(|| format!("{done} of {all}"))),
             took(
                 run.record.accepted,
-                if run.is_open() { now } else { run.last },
+                if run.is_open() { now } else { run.last_event_at },
             ),
             age(run.record.accepted, now),
             run.record.by.clone(),
@@ -88,92 +84,89 @@ fn list(shell: &mut Shell<'_>) -> Answer {
         ("AGE", Align::Right),
         ("BY", Align::Left),
     ];
-    shell.say_all(table(heading, &newest_first().map(row).collect::<Vec<_>>()))
+    ctx.print_all(table(heading, &newest_first().map(row).collect::<Vec<_>>()))
 }
 
-fn show(shell: &mut Shell<'_>, id: RunId) -> Answer {
-    let opened = open::store(shell)?;
+fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
+    let opened = open::store(ctx)?;
     let (run, _) = follow::read(opened.store.as_ref(), id)?;
     if run.is_open() {
-        attend(shell, &opened)?;
+        attend(ctx, &opened)?;
     }
-    // One shape of document, whether the run ended before the question or after it.
-    if shell.common.wait && (run.is_open() || shell.json()) {
-        return follow::follow(shell, &opened, id, None);
+    if ctx.common.wait && (run.is_open() || ctx.json()) {
+        return follow::follow(ctx, &opened, id, None);
     }
-    tell(shell, &opened, &run)?;
-    // Whoever waits is told the same, whether the run ended before the question or after it.
-    let waited_for = run.outcome.as_ref().filter(|_| shell.common.wait);
-    Ok(waited_for.map_or(Exit::Done, follow::exit))
+    print_run(ctx, &opened, &run)?;
+    let waited_for = run.outcome.as_ref().filter(|_| ctx.common.wait);
+    Ok(waited_for.map_or(CliExit::Success, follow::exit))
 }
 
-/// An open run wants a captain. Where none comes up (on a full disk) the run is shown as it stands.
-fn attend(shell: &mut Shell<'_>, opened: &Opened) -> Result<(), Failure> {
-    match summon::attend(shell, opened) {
-        Err(Failure::Refused(why)) => shell.note(why),
+fn attend(ctx: &mut CliContext<'_>, opened: &OpenStore) -> Result<(), CliError> {
+    match summon::attend(ctx, opened) {
+        Err(CliError::Failed(reason)) => ctx.note(reason),
         other => other.map(drop),
     }
 }
 
-fn tell(shell: &mut Shell<'_>, opened: &Opened, run: &Run) -> Answer {
-    if shell.json() {
-        shell.document(&document::run(run))?;
-        return Ok(Exit::Done);
+fn print_run(ctx: &mut CliContext<'_>, opened: &OpenStore, run: &Run) -> CliResult {
+    if ctx.json() {
+        ctx.print_json(&document::run(run))?;
+        return Ok(CliExit::Success);
     }
-    shell.say_all(events::ending(run))?;
-    shell.say(format!(
+    ctx.print_all(events::result_lines(run))?;
+    ctx.print(format!(
         "{}, plan {}, {}",
         run.record.by,
         run.plan().id.short(),
         run.plan().request
     ))?;
-    if let Some((by, why)) = &run.paused {
-        shell.say(format!("paused by {by}: {why}"))?;
+    if let Some((by, reason)) = &run.paused {
+        ctx.print(format!("paused by {by}: {reason}"))?;
     }
     let snapshot = Snapshot::read(opened.store.as_ref())?;
-    if let Some(why) = snapshot
+    if let Some(reason) = snapshot
         .captain
-        .and_then(|it| it.holds_back)
+        .and_then(|it| it.blocked_reason)
         .filter(|_| run.is_open())
     {
         let then = "it goes on by itself when that is over";
-        shell.say(format!("nothing new starts: {why}; {then}"))?;
+        ctx.print(format!("nothing new starts: {reason}; {then}"))?;
     }
-    for (server, why) in &run.parked {
-        shell.say(format!("{server} waits: {why}"))?;
+    for (server, reason) in &run.waiting {
+        ctx.print(format!("{server} waits: {reason}"))?;
     }
-    shell.say_all(events::waiting(run))?;
+    ctx.print_all(events::blocked_drain_lines(run))?;
     let cluster = run.plan().request.pool();
     if let Some(cluster) = cluster.and_then(|pool| snapshot.observed.pools.get(pool)) {
-        let homeless = run.blockades().filter_map(|it| it.without_room(cluster));
-        shell.say_all(homeless)?;
+        let homeless = run.blocked_drains().filter_map(|it| it.unschedulable_replacement(cluster));
+        ctx.print_all(homeless)?;
     }
     if run.is_pruned() {
-        return shell.say_all([PRUNED.to_owned()]);
+        return ctx.print_all([PRUNED.to_owned()]);
     }
     if run.is_stuck() {
         let id = run.id();
         let hint = format!("hint: `pooldeck run by-hand {id}` says how to go on without pooldeck");
-        shell.say(hint)?;
+        ctx.print(hint)?;
     }
-    shell.say("")?;
-    shell.say_all(steps(run))
+    ctx.print("")?;
+    ctx.print_all(steps(run))
 }
 
 fn steps(run: &Run) -> Vec<String> {
     let rows: Vec<[String; 6]> = run
         .progress()
         .map(|(step, progress)| {
-            let time = progress.began.zip(progress.ended);
+            let time = progress.started_at.zip(progress.ended_at);
             let again = (progress.attempt > 1).then(|| format!("attempt {}", progress.attempt));
-            let why = document::why(&progress.state).map(|why| first_line(why).to_owned());
+            let reason = document::why(&progress.state).map(|reason| first_line(reason).to_owned());
             [
                 step.id.0.to_string(),
-                step.subject.to_string(),
+                step.target.to_string(),
                 step.action.name().to_owned(),
-                run.word(step, progress).to_owned(),
-                or_dash(time.map(|(began, ended)| took(began, ended))),
-                or_dash(why.or(again)),
+                run.step_label(step, progress).to_owned(),
+                or_empty(time.map(|(began, ended)| took(began, ended))),
+                or_empty(reason.or(again)),
             ]
         })
         .collect();
@@ -188,8 +181,8 @@ fn steps(run: &Run) -> Vec<String> {
     table(heading, &rows)
 }
 
-fn logs(shell: &mut Shell<'_>, id: RunId) -> Answer {
-    let opened = open::store(shell)?;
+fn logs(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
+    let opened = open::store(ctx)?;
     let store = opened.store.as_ref();
     let (run, happened) = follow::read(store, id)?;
     let mut lines: Vec<(jiff::Timestamp, String)> = happened
@@ -198,14 +191,14 @@ fn logs(shell: &mut Shell<'_>, id: RunId) -> Answer {
         .collect();
     for step in &run.plan().steps {
         let key = seen_key::lines(id, step.id);
-        if let Some(text) = store.seen(&key)?.remove(&key) {
-            let output: Vec<Line> = snapshot::read(&key, &text)?;
-            let about = |line: Line| {
+        if let Some(text) = store.read_cache(&key)?.remove(&key) {
+            let output: Vec<OutputLine> = snapshot::decode(&key, &text)?;
+            let about = |line: OutputLine| {
                 let what = step.action.name();
                 let text = format!(
                     "{}  {}  {what}: {}",
                     events::clock(line.at),
-                    step.subject,
+                    step.target,
                     line.text
                 );
                 (line.at, text)
@@ -214,12 +207,12 @@ fn logs(shell: &mut Shell<'_>, id: RunId) -> Answer {
         }
     }
     lines.sort_by_key(|(at, _)| *at);
-    if shell.json() {
+    if ctx.json() {
         let line = |(at, text): &(jiff::Timestamp, String)| json!({ "at": at, "text": text });
         let lines: Vec<Value> = lines.iter().map(line).collect();
-        shell.document(&json!({ "run": id, "lines": lines }))?;
-        return Ok(Exit::Done);
+        ctx.print_json(&json!({ "run": id, "lines": lines }))?;
+        return Ok(CliExit::Success);
     }
     let pruned = run.is_pruned().then(|| PRUNED.to_owned());
-    shell.say_all(lines.into_iter().map(|(_, line)| line).chain(pruned))
+    ctx.print_all(lines.into_iter().map(|(_, line)| line).chain(pruned))
 }

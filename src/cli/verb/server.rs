@@ -1,65 +1,57 @@
-//! `pooldeck server …`.
+//! `pooldeck server`: inspects, probes and maintains servers.
 
 use serde_json::{Value, json};
 
 use super::{
     super::{
-        Answer, Exit, Failure, Shell,
-        args::ServerVerb,
-        ask::{self, Granted},
+        CliResult, CliExit, CliError, CliContext,
+        args::ServerCommand,
+        ask::{self, CommandReceipt},
         confirm, document, knowledge, open, summon,
         table::{Align, table},
-        words::{age, gib, or_dash},
+        words::{age, gib, or_empty},
     },
     detail, keys, maintain,
 };
 use crate::{
     deck::world::ServerRow,
-    fleet::{Facts, Server, ServerName, Standing},
+    fleet::{Facts, Server, ServerName, ServerState},
     plan::{Clean, Request},
-    store::record::What,
+    store::record::CommandKind,
 };
 
-/// Does a verb of servers.
-///
-/// # Errors
-/// [`Failure`].
-pub fn server(shell: &mut Shell<'_>, verb: &ServerVerb) -> Answer {
-    match verb {
-        ServerVerb::List => list(shell),
-        ServerVerb::Show { name } => show(shell, name),
-        ServerVerb::Check { names } => check(shell, names),
-        ServerVerb::Clean { name } => {
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult {
+    match command {
+        ServerCommand::List => list(ctx),
+        ServerCommand::Show { name } => show(ctx, name),
+        ServerCommand::Check { names } => check(ctx, names),
+        ServerCommand::Clean { name } => {
             let server = name.clone();
-            confirm::request(shell, &Request::Clean(Clean { server }))
+            confirm::request(ctx, &Request::Clean(Clean { server }))
         }
-        ServerVerb::Trust { names } => keys::trust(shell, names),
-        ServerVerb::Forget { name } => forget(shell, name),
-        ServerVerb::Maintain {
+        ServerCommand::Trust { names } => keys::trust(ctx, names),
+        ServerCommand::Forget { name } => forget(ctx, name),
+        ServerCommand::Maintain {
             name,
             until,
             reason,
-        } => maintain::begin(shell, name, until, reason),
-        ServerVerb::Return { name } => maintain::end(shell, name),
+        } => maintain::start_maintenance(ctx, name, until, reason),
+        ServerCommand::Return { name } => maintain::end_maintenance(ctx, name),
     }
 }
 
-fn list(shell: &mut Shell<'_>) -> Answer {
-    let world = open::world(shell)?;
-    if shell.json() {
-        let servers: Vec<Value> = world.servers.iter().map(row_document).collect();
-        shell.document(&json!({ "servers": servers }))?;
-        return Ok(Exit::Done);
+fn list(ctx: &mut CliContext<'_>) -> CliResult {
+    let status = open::world(ctx)?;
+    if ctx.json() {
+        let servers: Vec<Value> = status.servers.iter().map(row_document).collect();
+        ctx.print_json(&json!({ "servers": servers }))?;
+        return Ok(CliExit::Success);
     }
-    rows(shell, world.servers.iter())
+    rows(ctx, status.servers.iter())
 }
 
-/// The table of servers, also of a pool's.
-///
-/// # Errors
-/// [`Failure::Print`].
-pub fn rows<'r>(shell: &mut Shell<'_>, rows: impl Iterator<Item = &'r ServerRow>) -> Answer {
-    let now = shell.now();
+pub fn rows<'r>(ctx: &mut CliContext<'_>, rows: impl Iterator<Item = &'r ServerRow>) -> CliResult {
+    let now = ctx.now();
     let cells = |row: &ServerRow| {
         [
             row.name.to_string(),
@@ -68,15 +60,15 @@ pub fn rows<'r>(shell: &mut Shell<'_>, rows: impl Iterator<Item = &'r ServerRow>
                 None if row.is_spare() => "spare".to_owned(),
                 None => String::new(),
             },
-            or_dash(row.role),
-            row.state.clone(),
-            or_dash(row.capacity.map(|capacity| capacity.cores)),
-            or_dash(row.load.map(|load| format!("{load:.1}"))),
-            or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
-            or_dash(row.used.map(gib)),
-            or_dash(row.zone.as_ref()),
+            or_empty(row.role),
+            row.condition.clone(),
+            or_empty(row.capacity.map(|capacity| capacity.cores)),
+            or_empty(row.load.map(|load| format!("{load:.1}"))),
+            or_empty(row.capacity.map(|capacity| gib(capacity.memory))),
+            or_empty(row.memory_used.map(gib)),
+            or_empty(row.zone.as_ref()),
             row.os.clone(),
-            or_dash(row.seen.map(|seen| age(seen, now))),
+            or_empty(row.last_seen.map(|seen| age(seen, now))),
         ]
     };
     let heading = [
@@ -93,53 +85,51 @@ pub fn rows<'r>(shell: &mut Shell<'_>, rows: impl Iterator<Item = &'r ServerRow>
         ("AGE", Align::Right),
     ];
     let rows: Vec<[String; 11]> = rows.map(cells).collect();
-    shell.say_all(table(heading, &rows))
+    ctx.print_all(table(heading, &rows))
 }
 
-fn show(shell: &mut Shell<'_>, name: &ServerName) -> Answer {
-    let world = open::world(shell)?;
-    let row = world.server(name).ok_or_else(|| none(name))?;
-    let fleet = &world.snapshot.fleet;
-    let seen = world.snapshot.observed.servers.get(name);
+fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
+    let status = open::world(ctx)?;
+    let row = status.server(name).ok_or_else(|| not_found(name))?;
+    let fleet = &status.snapshot.fleet;
+    let seen = status.snapshot.observed.servers.get(name);
     let facts = seen.and_then(|seen| seen.facts.as_ref());
-    if shell.json() {
+    if ctx.json() {
         let mut value = row_document(row);
-        value["trouble"] = json!(seen.and_then(|seen| seen.trouble.as_ref()));
+        value["trouble"] = json!(seen.and_then(|seen| seen.error.as_ref()));
         value["host_key"] = json!(seen.and_then(|seen| seen.host_key.as_ref()));
         value["facts"] = json!(facts.map(facts_document));
         value["place"] = json!(
             fleet
                 .servers
                 .get(name)
-                .map(|server| server.place.to_string())
+                .map(|server| server.location.to_string())
         );
-        detail::server_document(&mut value, &world, row);
-        shell.document(&value)?;
-        return Ok(Exit::Done);
+        detail::server_document(&mut value, &status, row);
+        ctx.print_json(&value)?;
+        return Ok(CliExit::Success);
     }
-    shell.say(format!("{name}  {}", row.standing))?;
-    // Of a server in no pool its standing says so.
+    ctx.print(format!("{name}  {}", row.state))?;
     if let Some(it) = row.maintenance.as_ref().filter(|_| row.pool.is_some()) {
         let note = &it.note;
-        shell.say(format!("maintenance until {}: {}", note.until, note.why))?;
+        ctx.print(format!("maintenance until {}: {}", note.until, note.reason))?;
     }
-    if let Some(trouble) = seen.and_then(|seen| seen.trouble.as_ref()) {
-        let since = age(trouble.since, shell.now());
-        shell.say(format!("{}, since {since}", trouble.what()))?;
-        shell.say_all(trouble.hint().map(|hint| format!("hint: {hint}\n")))?;
+    if let Some(trouble) = seen.and_then(|seen| seen.error.as_ref()) {
+        let since = age(trouble.since, ctx.now());
+        ctx.print(format!("{}, since {since}", trouble.message()))?;
+        ctx.print_all(trouble.hint().map(|hint| format!("hint: {hint}\n")))?;
     }
     if let Some(server) = fleet.servers.get(name) {
-        shell.say_all(reached(server))?;
+        ctx.print_all(reached(server))?;
     }
-    let now = shell.now();
-    shell.say_all(detail::server_lines(&world, row, now))?;
+    let now = ctx.now();
+    ctx.print_all(detail::server_lines(&status, row, now))?;
     match facts {
-        Some(facts) => shell.say_all(found(facts)),
-        None => shell.say_all(["it was never seen\nhint: `pooldeck server check` looks at it now"]),
+        Some(facts) => ctx.print_all(found(facts)),
+        None => ctx.print_all(["it was never seen\nhint: `pooldeck server check` looks at it now"]),
     }
 }
 
-/// How the inventory says it is reached.
 fn reached(server: &Server) -> Vec<String> {
     let access = &server.access;
     let user = access.user.as_ref().map(|user| format!("{user}@"));
@@ -148,18 +138,17 @@ fn reached(server: &Server) -> Vec<String> {
     vec![
         line(
             "reached at",
-            format!("{}{}{}{sudo}", or_dash(user), access.host, or_dash(port)),
+            format!("{}{}{}{sudo}", or_empty(user), access.host, or_empty(port)),
         ),
-        line("stands at", server.place.to_string()),
-        line("zone", or_dash(server.zone.as_ref())),
+        line("stands at", server.location.to_string()),
+        line("zone", or_empty(server.zone.as_ref())),
     ]
 }
 
-/// What a probe found.
 fn found(facts: &Facts) -> Vec<String> {
     let none_or = |list: &[String]| list.join(", ");
     vec![
-        line("machine", or_dash(facts.machine.as_ref())),
+        line("machine", or_empty(facts.machine.as_ref())),
         line(
             "CPUs",
             format!("{} in {} sockets", facts.capacity.cores, facts.sockets),
@@ -174,16 +163,16 @@ fn found(facts: &Facts) -> Vec<String> {
             format!("{}, Linux {}, {}", facts.os, facts.kernel, facts.arch),
         ),
         line("addresses", none_or(&facts.addresses)),
-        line("containerd", or_dash(facts.containerd.as_ref())),
-        line("kubelet", or_dash(facts.kubelet.as_ref())),
+        line("containerd", or_empty(facts.containerd.as_ref())),
+        line("kubelet", or_empty(facts.kubelet.as_ref())),
         line("listens", none_or(&facts.listeners)),
         line("Kubernetes", none_or(&facts.kubernetes)),
         line(
             "claim",
-            or_dash(facts.claim.as_ref().map(|claim| {
+            or_empty(facts.claim.as_ref().map(|claim| {
                 format!(
                     "{}, pool {}, run {}",
-                    claim.by_name(),
+                    claim.describe(),
                     claim.pool,
                     claim.run
                 )
@@ -197,76 +186,72 @@ fn line(what: &str, value: impl AsRef<str>) -> String {
     format!("  {what:12}{}", if value.is_empty() { "-" } else { value })
 }
 
-fn check(shell: &mut Shell<'_>, names: &[ServerName]) -> Answer {
-    shell.may_change()?;
-    let opened = open::store(shell)?;
-    let started = summon::captain(shell, &opened)?;
-    knowledge::wait(shell, &opened, started)?;
-    let known = open::read(shell, &opened)?;
+fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
+    ctx.require_writable()?;
+    let opened = open::store(ctx)?;
+    let started = summon::captain(ctx, &opened)?;
+    knowledge::wait(ctx, &opened, started)?;
+    let known = open::read(ctx, &opened)?;
     if let Some(name) = names.iter().find(|name| known.server(name).is_none()) {
-        return Err(none(name));
+        return Err(not_found(name));
     }
-    let since = shell.now();
-    if let Granted::Done(text) = ask::ask(shell, &opened, What::Check(names.to_vec()))? {
-        shell.note(text)?;
+    let since = ctx.now();
+    if let CommandReceipt::Done(text) = ask::submit(ctx, &opened, CommandKind::Check(names.to_vec()))? {
+        ctx.note(text)?;
     }
-    let world = open::read_since(shell, &opened, names, since)?;
+    let status = open::read_since(ctx, &opened, names, since)?;
     let is_asked = |row: &&ServerRow| names.is_empty() || names.contains(&row.name);
-    let asked: Vec<&ServerRow> = world.servers.iter().filter(is_asked).collect();
-    if shell.json() {
+    let asked: Vec<&ServerRow> = status.servers.iter().filter(is_asked).collect();
+    if ctx.json() {
         let servers: Vec<Value> = asked.iter().map(|row| row_document(row)).collect();
-        shell.document(&json!({ "servers": servers }))?;
+        ctx.print_json(&json!({ "servers": servers }))?;
     } else {
-        rows(shell, asked.iter().copied())?;
+        rows(ctx, asked.iter().copied())?;
     }
     let troubled = asked.iter().any(|row| {
-        // Who names nobody asks for those that pooldeck may use, and on which nobody works.
-        let out = names.is_empty() && (row.is_maintained() || row.standing == Standing::NotOffered);
-        let seen = world.snapshot.observed.servers.get(&row.name);
-        !out && seen.is_none_or(|seen| seen.trouble.is_some() || seen.seen.is_none())
+        let out = names.is_empty() && (row.in_maintenance() || row.state == ServerState::Disabled);
+        let seen = status.snapshot.observed.servers.get(&row.name);
+        !out && seen.is_none_or(|seen| seen.error.is_some() || seen.last_seen.is_none())
     });
-    Ok(if troubled { Exit::Refused } else { Exit::Done })
+    Ok(if troubled { CliExit::Failure } else { CliExit::Success })
 }
 
-fn forget(shell: &mut Shell<'_>, name: &ServerName) -> Answer {
-    shell.may_change()?;
-    let opened = open::store(shell)?;
-    summon::captain(shell, &opened)?;
+fn forget(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
+    ctx.require_writable()?;
+    let opened = open::store(ctx)?;
+    summon::captain(ctx, &opened)?;
     confirm::yes(
-        shell,
+        ctx,
         &format!(
             "this forgets the machine that was {name}; the one that has its name now takes its place"
         ),
     )?;
-    match ask::ask(shell, &opened, What::Forget(name.clone()))? {
-        Granted::Done(text) => shell.done(text),
-        Granted::Run(run) => shell.done(format!("run {run} does it")),
+    match ask::submit(ctx, &opened, CommandKind::Forget(name.clone()))? {
+        CommandReceipt::Done(text) => ctx.done(text),
+        CommandReceipt::Run(run) => ctx.done(format!("run {run} does it")),
     }
 }
 
-/// There is no such server.
-pub(super) fn none(name: &ServerName) -> Failure {
-    Failure::Refused(format!(
+pub(super) fn not_found(name: &ServerName) -> CliError {
+    CliError::Failed(format!(
         "there is no server `{name}`\nhint: `pooldeck server list` shows every server"
     ))
 }
 
-/// A server as a line of a list.
-#[must_use]
 pub fn row_document(row: &ServerRow) -> Value {
     json!({
         "name": row.name,
         "pool": row.pool,
         "role": row.role,
-        "state": row.state,
-        "standing": row.standing.word(),
-        "why": row.standing.why(),
+        "state": row.condition,
+        "standing": row.state.label(),
+        "why": row.state.reason(),
         "capacity": row.capacity.map(document::capacity),
         "load": row.load,
-        "memory_used_bytes": row.used,
+        "memory_used_bytes": row.memory_used,
         "zone": row.zone,
         "os": row.os,
-        "seen": row.seen,
+        "seen": row.last_seen,
         "since": row.since,
         "maintenance": row.maintenance.as_ref().map(|it| &it.note),
     })

@@ -1,5 +1,4 @@
-//! A new file that nobody sees before it is whole.
-//! Must never outlast this process without its name, nor take the place of another file.
+//! A private file that gets its name only when it is complete.
 
 use std::{
     fs::File,
@@ -11,39 +10,33 @@ use std::{
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, open};
 use tempfile::NamedTempFile;
 
-/// Only its owner may read it.
+/// A file with mode 0600 that is discarded unless it is persisted.
 #[derive(Debug)]
-pub enum Unnamed {
-    /// In no folder yet (`O_TMPFILE` of open(2)): whatever ends this process ends it, too.
-    Nowhere(File),
-    /// Where the file system has no such files, NFS for one: removed unless the process is killed.
+pub enum StagedFile {
+    /// Created with `O_TMPFILE` (see open(2)), so it disappears even if the process is killed.
+    Anonymous(File),
+    /// Fallback for file systems without `O_TMPFILE`, such as NFS. Removed on drop.
     Hidden(NamedTempFile),
 }
 
-impl Unnamed {
-    /// An empty one, on the file system of that folder.
-    ///
-    /// # Errors
-    /// Those of the folder.
-    pub fn new_in(folder: &Path) -> io::Result<Self> {
+impl StagedFile {
+    /// Creates an empty file on the file system of `dir`.
+    pub fn new_in(dir: &Path) -> io::Result<Self> {
         let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        match open(folder, flags, Mode::RUSR | Mode::WUSR) {
-            Ok(file) => Ok(Self::Nowhere(file.into())),
-            Err(_) => NamedTempFile::with_prefix_in(".pooldeck-", folder).map(Self::Hidden),
+        match open(dir, flags, Mode::RUSR | Mode::WUSR) {
+            Ok(file) => Ok(Self::Anonymous(file.into())),
+            Err(_) => NamedTempFile::with_prefix_in(".pooldeck-", dir).map(Self::Hidden),
         }
     }
 
-    /// Gives it its name once all of it is on the disk.
-    ///
-    /// # Errors
-    /// Those of the disk, or that something has that name.
+    /// Syncs the file and links it as `name`. Fails if `name` exists.
     pub fn persist(self, name: &Path) -> io::Result<()> {
         match self {
-            Self::Nowhere(file) => {
+            Self::Anonymous(file) => {
                 file.sync_all()?;
-                // linkat(2) names a file by its descriptor only for root; the way that it names for others is this one.
-                let own = format!("/proc/self/fd/{}", file.as_raw_fd());
-                Ok(linkat(CWD, own, CWD, name, AtFlags::SYMLINK_FOLLOW)?)
+                // `AT_EMPTY_PATH` needs root; linkat(2) documents this alternative.
+                let fd_path = format!("/proc/self/fd/{}", file.as_raw_fd());
+                Ok(linkat(CWD, fd_path, CWD, name, AtFlags::SYMLINK_FOLLOW)?)
             }
             Self::Hidden(file) => {
                 file.as_file().sync_all()?;
@@ -54,17 +47,17 @@ impl Unnamed {
     }
 }
 
-impl Write for Unnamed {
+impl Write for StagedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Nowhere(file) => file.write(bytes),
+            Self::Anonymous(file) => file.write(bytes),
             Self::Hidden(file) => file.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Self::Nowhere(file) => file.flush(),
+            Self::Anonymous(file) => file.flush(),
             Self::Hidden(file) => file.flush(),
         }
     }
@@ -75,24 +68,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_are_seen_by_nobody_else_until_they_are_whole_and_replace_nothing() {
-        let folder = tempfile::tempdir().unwrap();
+    fn appears_on_persist_and_never_overwrites() {
+        let dir = tempfile::tempdir().unwrap();
         let hidden =
-            || NamedTempFile::with_prefix_in(".pooldeck-", folder.path()).map(Unnamed::Hidden);
-        let kinds = [Unnamed::new_in(folder.path()), hidden()];
+            || NamedTempFile::with_prefix_in(".pooldeck-", dir.path()).map(StagedFile::Hidden);
+        let kinds = [StagedFile::new_in(dir.path()), hidden()];
         for (number, file) in kinds.into_iter().enumerate() {
-            let name = folder.path().join(number.to_string());
+            let name = dir.path().join(number.to_string());
             let mut file = file.unwrap();
             file.write_all(b"abc").unwrap();
             assert!(!name.exists());
             file.persist(&name).unwrap();
             assert_eq!(std::fs::read(&name).unwrap(), b"abc");
-            let other = Unnamed::new_in(folder.path()).unwrap();
-            let refused = other.persist(&name).unwrap_err();
-            assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
+            let other = StagedFile::new_in(dir.path()).unwrap();
+            let error = other.persist(&name).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
             assert!(hidden().unwrap().persist(&name).is_err());
             assert_eq!(std::fs::read(&name).unwrap(), b"abc");
         }
-        assert_eq!(folder.path().read_dir().unwrap().count(), 2);
+        assert_eq!(dir.path().read_dir().unwrap().count(), 2);
     }
 }

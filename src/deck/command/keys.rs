@@ -1,14 +1,13 @@
-//! Which keys mean which command: those of the table, and what a person has put in their place.
 
 use std::{collections::HashMap, sync::Arc};
 
 use crossterm::event::KeyCode;
 
-use super::{Command, Entry, Key, TABLE, ch, ctrl, key};
+use super::{UiCommand, Binding, Key, TABLE, ch, ctrl, key};
 
 /// The keys of every command. By default those of the table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Keys(Arc<HashMap<Command, Vec<Key>>>);
+pub struct KeyMap(Arc<HashMap<UiCommand, Vec<Key>>>);
 
 /// Keys that are known by their names.
 const NAMED: [(&str, KeyCode); 15] = [
@@ -29,24 +28,21 @@ const NAMED: [(&str, KeyCode); 15] = [
     ("end", KeyCode::End),
 ];
 
-impl Keys {
+impl KeyMap {
     /// The table's keys but for these commands.
-    #[must_use]
-    pub fn with(others: HashMap<Command, Vec<Key>>) -> Self {
+        pub fn with(others: HashMap<UiCommand, Vec<Key>>) -> Self {
         Self(Arc::new(others))
     }
 
     /// The keys of a command, the first is the one that is shown.
-    #[must_use]
-    pub fn of<'a>(&'a self, entry: &'a Entry) -> &'a [Key] {
+        pub fn of<'a>(&'a self, entry: &'a Binding) -> &'a [Key] {
         self.0
             .get(&entry.command)
             .map_or(entry.keys, |keys| keys.as_slice())
     }
 
     /// The key that is shown for a command, where a sentence names it.
-    #[must_use]
-    pub fn word(&self, command: Command) -> String {
+        pub fn word(&self, command: UiCommand) -> String {
         let entry = TABLE.iter().find(|entry| entry.command == command);
         let first = entry.and_then(|entry| self.of(entry).first());
         first.map_or_else(|| "no key".to_owned(), ToString::to_string)
@@ -55,8 +51,7 @@ impl Keys {
 
 impl Key {
     /// A key by its name: `k`, `ctrl-r`, `space`, `f5`.
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+        pub fn named(name: &str) -> Option<Self> {
         let mut letters = name.chars();
         if let (Some(letter), None) = (letters.next(), letters.next()) {
             return (!letter.is_control() && !letter.is_whitespace()).then(|| ch(letter));

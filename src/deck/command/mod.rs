@@ -1,16 +1,16 @@
-//! The one table of commands: keys, footer, help and palette are all made of it.
-//! Must never hold a key that changes the world by itself: `A` and `R` open what can.
+//! Dashboard commands and their key bindings. The footer, help and palette are generated from one
+//! table.
 
 mod keys;
 mod place;
 mod table;
 
-pub use self::{keys::Keys, place::Place, table::TABLE};
+pub use self::{keys::KeyMap, place::KeyContext, table::TABLE};
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 /// What a person can want. One meaning each, wherever it is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Command {
+pub enum UiCommand {
     /// One up.
     Up,
     /// One down.
@@ -128,9 +128,9 @@ pub struct Key {
 
 /// One line of the table.
 #[derive(Debug, Clone, Copy)]
-pub struct Entry {
+pub struct Binding {
     /// What it does.
-    pub command: Command,
+    pub command: UiCommand,
     /// Its name for the palette and the help.
     pub name: &'static str,
     /// Further words by which the palette finds it.
@@ -140,9 +140,9 @@ pub struct Entry {
     /// Its keys, the first is the one that is shown.
     pub keys: &'static [Key],
     /// Where it means something.
-    pub on: &'static [Place],
+    pub on: &'static [KeyContext],
     /// Where the line at the bottom names it, and how.
-    pub foot: &'static [(Place, &'static str)],
+    pub foot: &'static [(KeyContext, &'static str)],
 }
 
 const fn key(code: KeyCode) -> Key {
@@ -161,13 +161,13 @@ const fn ctrl(c: char) -> Key {
 }
 
 const fn entry(
-    command: Command,
+    command: UiCommand,
     name: &'static str,
     keys: &'static [Key],
-    on: &'static [Place],
+    on: &'static [KeyContext],
     help: &'static str,
-) -> Entry {
-    Entry {
+) -> Binding {
+    Binding {
         command,
         name,
         also: "",
@@ -178,8 +178,8 @@ const fn entry(
     }
 }
 
-impl Entry {
-    const fn foot(mut self, foot: &'static [(Place, &'static str)]) -> Self {
+impl Binding {
+    const fn foot(mut self, foot: &'static [(KeyContext, &'static str)]) -> Self {
         self.foot = foot;
         self
     }
@@ -192,8 +192,7 @@ impl Entry {
 
 /// The command that a key means at a place. Where a line of text has the focus, letters are text;
 /// only where a name is typed a capital `Y`, which no name has, still confirms.
-#[must_use]
-pub fn at(keys: &Keys, place: Place, event: &KeyEvent) -> Option<Command> {
+pub fn at(keys: &KeyMap, place: KeyContext, event: &KeyEvent) -> Option<UiCommand> {
     let pressed = Key {
         code: event.code,
         ctrl: event.modifiers.contains(KeyModifiers::CONTROL),
@@ -204,13 +203,13 @@ pub fn at(keys: &Keys, place: Place, event: &KeyEvent) -> Option<Command> {
         .find(|entry| entry.on.contains(&place) && keys.of(entry).contains(&pressed))
         .map(|entry| entry.command)
         .filter(|command| match place {
-            Place::Text => !edits || *command == Command::Confirm,
+            KeyContext::Text => !edits || *command == UiCommand::Confirm,
             place => !place.is_text() || !edits,
         })
 }
 
 /// What the bottom line says at a place: key and word, the most wanted first.
-pub fn footer(keys: &Keys, place: Place) -> impl Iterator<Item = (String, &'static str)> {
+pub fn footer(keys: &KeyMap, place: KeyContext) -> impl Iterator<Item = (String, &'static str)> {
     TABLE.iter().filter_map(move |entry| {
         let (_, word) = entry.foot.iter().find(|(on, _)| *on == place)?;
         Some((keys.of(entry).first()?.to_string(), *word))

@@ -1,8 +1,7 @@
-//! Where keys go.
 
 /// Where a key is pressed: which screen, and what has the focus there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Place {
+pub enum KeyContext {
     /// Home.
     Pools,
     /// One pool.
@@ -47,7 +46,7 @@ pub enum Place {
     Lines,
 }
 
-impl Place {
+impl KeyContext {
     /// Every place.
     pub const ALL: [Self; 21] = [
         Self::Pools,
@@ -87,14 +86,12 @@ impl Place {
     ];
 
     /// True where something is looked at, and nothing typed or confirmed.
-    #[must_use]
-    pub fn is_view(self) -> bool {
+        pub fn is_view(self) -> bool {
         Self::VIEWS.contains(&self)
     }
 
     /// True where letters are text.
-    #[must_use]
-    pub const fn is_text(self) -> bool {
+        pub const fn is_text(self) -> bool {
         matches!(self, Self::Palette | Self::Text | Self::Field)
     }
 

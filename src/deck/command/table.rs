@@ -1,15 +1,15 @@
-//! The lines of the command table, in the order of the footers and of the help.
+//! Default key bindings, in footer and help order.
 
 mod looking;
 mod moving;
 
 use crossterm::event::KeyCode;
 
-use self::{looking::LOOKING, moving::MOVING};
-use super::{Command as C, Entry, Place as P, ch, entry, key};
+use self::{looking::VIEW_BINDINGS, moving::NAVIGATION_BINDINGS};
+use super::{UiCommand as C, Binding, KeyContext as P, ch, entry, key};
 
 /// Every command there is.
-pub const TABLE: &[Entry] = &joined::<{ ACTING.len() + LOOKING.len() + MOVING.len() }>();
+pub const TABLE: &[Binding] = &joined::<{ ACTION_BINDINGS.len() + VIEW_BINDINGS.len() + NAVIGATION_BINDINGS.len() }>();
 
 const DIALOGS: &[P] = &[P::Resize, P::Create];
 const FIELDS: &[P] = &[
@@ -24,7 +24,7 @@ const FIELDS: &[P] = &[
 ];
 
 /// What marks, asks, opens and plans.
-const ACTING: &[Entry] = &[
+const ACTION_BINDINGS: &[Binding] = &[
     entry(
         C::Mark,
         "mark",
@@ -210,9 +210,9 @@ const ACTING: &[Entry] = &[
 ];
 
 /// The three parts as one.
-const fn joined<const N: usize>() -> [Entry; N] {
-    let parts = [ACTING, LOOKING, MOVING];
-    let mut all = [ACTING[0]; N];
+const fn joined<const N: usize>() -> [Binding; N] {
+    let parts = [ACTION_BINDINGS, VIEW_BINDINGS, NAVIGATION_BINDINGS];
+    let mut all = [ACTION_BINDINGS[0]; N];
     let (mut part, mut at, mut to) = (0, 0, 0);
     while part < parts.len() {
         while at < parts[part].len() {

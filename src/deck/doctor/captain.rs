@@ -2,10 +2,10 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{super::world::CAPTAIN_GONE, Area, Finding, Looked};
+use super::{super::world::HEARTBEAT_TIMEOUT, Area, Finding, LocalChecks};
 use crate::{
     fleet::ServerName,
-    store::{LEASE, note::Severity, snapshot::Snapshot},
+    store::{LEASE_TTL, note::Severity, snapshot::Snapshot},
 };
 
 /// A server that is down is given twenty seconds to say so; of a fleet of thousands each has its turn later.
@@ -13,7 +13,7 @@ const NOT_LOOKED: SignedDuration = SignedDuration::from_mins(5);
 /// A copy is kept within a minute of a run's end, and tried again every half a minute.
 const NO_COPY: SignedDuration = SignedDuration::from_mins(15);
 
-pub(super) fn all(snapshot: &Snapshot, looked: &Looked, now: Timestamp) -> Vec<Finding> {
+pub(super) fn all(snapshot: &Snapshot, looked: &LocalChecks, now: Timestamp) -> Vec<Finding> {
     let mut found: Vec<Finding> = lease(snapshot, now).into_iter().collect();
     // Without a captain nothing is looked at, and nothing is kept: one thing is wrong.
     if found.is_empty() {
@@ -34,7 +34,7 @@ fn lease(snapshot: &Snapshot, now: Timestamp) -> Option<Finding> {
         ))
     };
     let lease = snapshot.lease.as_ref();
-    let Some(lease) = lease.filter(|lease| lease.age <= LEASE) else {
+    let Some(lease) = lease.filter(|lease| lease.age <= LEASE_TTL) else {
         let last = lease.filter(|lease| !lease.holder.is_empty());
         let last = last.map_or(String::new(), |last| {
             format!("; the last was {}", last.holder)
@@ -52,7 +52,7 @@ fn lease(snapshot: &Snapshot, now: Timestamp) -> Option<Finding> {
         );
     };
     let age = now.duration_since(captain.at);
-    if CAPTAIN_GONE < age {
+    if HEARTBEAT_TIMEOUT < age {
         return critical(
             format!(
                 "{holder} holds the lease and has been silent for {} s",
@@ -61,7 +61,7 @@ fn lease(snapshot: &Snapshot, now: Timestamp) -> Option<Finding> {
             "it may hang: look at its log, and end the process; another one takes over after 10 s",
         );
     }
-    if age < -CAPTAIN_GONE {
+    if age < -HEARTBEAT_TIMEOUT {
         return critical(
             format!(
                 "the captain's last word is {} s ahead of this clock",
@@ -78,11 +78,11 @@ fn ages(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
     let most = NOT_LOOKED.max(snapshot.fleet.stale_after(true));
     let old = |tried: Option<Timestamp>| tried.is_none_or(|at| most < now.duration_since(at));
     // A captain looks at what it has read for some minutes already.
-    let read = snapshot.listed.read;
+    let read = snapshot.inventory.loaded_at;
     let begun = read.is_some_and(|at| most < now.duration_since(at));
-    let held = |name: &&ServerName| snapshot.offers(name) || snapshot.fleet.pool_of(name).is_some();
+    let held = |name: &&ServerName| snapshot.is_enabled(name) || snapshot.fleet.pool_of(name).is_some();
     let servers = snapshot.fleet.servers.keys().filter(held);
-    let tried = |name: &ServerName| snapshot.observed.servers.get(name).and_then(|it| it.tried);
+    let tried = |name: &ServerName| snapshot.observed.servers.get(name).and_then(|it| it.last_attempt);
     let names: Vec<&str> = servers
         .filter(|name| begun && old(tried(name)))
         .map(ServerName::as_str)
@@ -95,7 +95,7 @@ fn ages(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
         };
         found.push(Finding::new(
             Severity::Warning,
-            (Area::Seen, first),
+            (Area::Probes, first),
             format!("it {more} not looked at for five minutes, though a captain is there"),
             format!("`pooldeck server check {first}` looks now; if that is not answered, look at the captain's log"),
         ));
@@ -107,11 +107,11 @@ fn ages(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
             .runs
             .values()
             .any(|run| run.is_open() && run.plan().request.pool() == Some(name));
-        let last = heard.and_then(|it| it.seen.max(it.tried));
+        let last = heard.and_then(|it| it.last_seen.max(it.last_attempt));
         if begun && !open && old(last) {
             found.push(Finding::new(
                 Severity::Warning,
-                (Area::Seen, name.as_str()),
+                (Area::Probes, name.as_str()),
                 "its API was not asked for five minutes, though a captain is there",
                 "look at the captain's log (captain.log beside the store), and start it again",
             ));
@@ -121,24 +121,24 @@ fn ages(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
 }
 
 /// After each run a copy goes to servers that we hold.
-fn copies(snapshot: &Snapshot, looked: &Looked, now: Timestamp) -> Option<Finding> {
+fn copies(snapshot: &Snapshot, looked: &LocalChecks, now: Timestamp) -> Option<Finding> {
     let members = snapshot
         .fleet
         .pools
         .values()
         .any(|pool| !pool.members.is_empty());
     let ended = snapshot.runs.values().filter(|run| !run.is_open());
-    let last = ended.map(|run| run.last).max()?;
-    let kept = looked.copies.as_ref().map(|copies| copies.at);
+    let last = ended.map(|run| run.last_event_at).max()?;
+    let kept = looked.backups.as_ref().map(|copies| copies.at);
     let late = kept.is_none_or(|at| at < last) && NO_COPY < now.duration_since(last);
     let said = snapshot
         .captain
         .as_ref()
-        .and_then(|it| it.uncopied.as_ref());
+        .and_then(|it| it.backup_error.as_ref());
     (members && late && said.is_none()).then(|| {
         Finding::new(
             Severity::Warning,
-            (Area::Copies, "copies"),
+            (Area::Backups, "copies"),
             "no server has a copy of the store since the last run ended",
             "a member must answer and carry our claim: `pooldeck server list` shows whether one does",
         )
@@ -146,13 +146,13 @@ fn copies(snapshot: &Snapshot, looked: &Looked, now: Timestamp) -> Option<Findin
 }
 
 /// The files as they are now: where the captain has not read them, nobody else says it.
-fn inventory(snapshot: &Snapshot, looked: &Looked) -> Option<Finding> {
+fn inventory(snapshot: &Snapshot, looked: &LocalChecks) -> Option<Finding> {
     let first = looked
-        .inventory
+        .inventory_errors
         .first()
-        .filter(|_| snapshot.listed.problems.is_empty())?;
+        .filter(|_| snapshot.inventory.problems.is_empty())?;
     let what = first.lines().next().unwrap_or_default();
-    let more = match looked.inventory.len() - 1 {
+    let more = match looked.inventory_errors.len() - 1 {
         0 => String::new(),
         more => format!(", and {more} more"),
     };

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use super::{Area, Finding, World, all_found};
+use super::{Area, Finding, FleetStatus, all_found};
 use crate::{
     fleet::{Claim, Facts, PoolName, ServerName},
     store::{
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-pub(super) fn all(world: &World, now: Timestamp) -> Vec<Finding> {
+pub(super) fn all(world: &FleetStatus, now: Timestamp) -> Vec<Finding> {
     let snapshot = &world.snapshot;
     let of = |(name, facts): (&ServerName, &Facts)| {
         let record = snapshot.fleet.pool_of(name).map(|pool| &pool.name);
@@ -42,14 +42,14 @@ pub(super) fn all(world: &World, now: Timestamp) -> Vec<Finding> {
 type Against = Option<(String, &'static str)>;
 
 /// A claim of our fleet on a server that is in no pool of this store.
-fn unexplained(world: &World, name: &ServerName, claim: &Claim) -> Against {
+fn unexplained(world: &FleetStatus, name: &ServerName, claim: &Claim) -> Against {
     let fleet = &world.snapshot.fleet;
     // What it owes says why; of an offered one the list of problems says the same.
-    let known = fleet.debts.contains_key(name)
+    let known = fleet.pending_cleanups.contains_key(name)
         || world
-            .problem(&ProblemId::of(name.as_str(), "leftovers"))
+            .problem(&ProblemId::new(name.as_str(), "leftovers"))
             .is_some();
-    (claim.is_of(&fleet.id) && !known).then(|| {
+    (claim.belongs_to(&fleet.id) && !known).then(|| {
         let (pool, run) = (&claim.pool, &claim.run);
         (
             format!("our claim of pool {pool}, run {run}, is on it, and this store knows nothing of it"),
@@ -67,10 +67,10 @@ fn member(snapshot: &Snapshot, pool: &PoolName, claim: Option<&Claim>) -> Agains
             ),
             "look who removed /var/lib/pooldeck/claim on it, and whether it was installed anew; then take it out of its pool",
         )),
-        Some(claim) if !claim.is_of(&snapshot.fleet.id) => Some((
+        Some(claim) if !claim.belongs_to(&snapshot.fleet.id) => Some((
             format!(
                 "it is in pool {pool} by this store, and {}",
-                claim.by_name()
+                claim.describe()
             ),
             "ask whose fleet that is; nothing is done on it by this one until its claim is ours again",
         )),
@@ -88,7 +88,7 @@ fn member(snapshot: &Snapshot, pool: &PoolName, claim: Option<&Claim>) -> Agains
 /// A later captain than this store knows of wrote it.
 fn later(snapshot: &Snapshot, claim: &Claim) -> Against {
     let known = snapshot.lease.as_ref().map_or(0, |lease| lease.epoch.0);
-    (claim.is_of(&snapshot.fleet.id) && known < claim.epoch).then(|| {
+    (claim.belongs_to(&snapshot.fleet.id) && known < claim.epoch).then(|| {
         (
             format!("its claim is of epoch {}, and this store has seen {known} at most", claim.epoch),
             "this store is an older copy, or another one is at work: find that one, and start nothing here until then",

@@ -1,35 +1,35 @@
 //! What the list of problems says already and belongs here: the fleet's and the runs' problems, and servers that no record explains.
 
 use super::{
-    super::world::{Problem, Target},
-    Area, Finding, World,
+    super::world::{Problem, ProblemTarget},
+    Area, Finding, FleetStatus,
 };
-use crate::fleet::{ServerName, TroubleKind};
+use crate::fleet::{ServerName, ConnectErrorKind};
 
 /// Kinds of servers' problems that are more than a server that is off.
 const UNEXPLAINED: [&str; 3] = ["no-node", "not-listed", "leftovers"];
 
 /// Host keys, and who has another machine's name, are a person's to judge.
-const JUDGED: [TroubleKind; 3] = [
-    TroubleKind::HostKeyUnknown,
-    TroubleKind::HostKeyChanged,
-    TroubleKind::Stranger,
+const JUDGED: [ConnectErrorKind; 3] = [
+    ConnectErrorKind::HostKeyUnknown,
+    ConnectErrorKind::HostKeyChanged,
+    ConnectErrorKind::MachineIdMismatch,
 ];
 
-pub(super) fn all(world: &World) -> Vec<Finding> {
+pub(super) fn all(world: &FleetStatus) -> Vec<Finding> {
     let counted = world.problems.iter().filter(|it| it.acknowledged.is_none());
     counted.filter_map(|it| finding(world, it)).collect()
 }
 
-fn finding(world: &World, problem: &Problem) -> Option<Finding> {
+fn finding(world: &FleetStatus, problem: &Problem) -> Option<Finding> {
     let area = match &problem.target {
-        Target::Fleet => area(problem),
-        Target::Run(_) => Area::Runs,
-        Target::Server(server) if is_ours(world, server, problem) => Area::Servers,
-        Target::Server(_) | Target::Pool(_) => return None,
+        ProblemTarget::Fleet => area(problem),
+        ProblemTarget::Run(_) => Area::Runs,
+        ProblemTarget::Server(server) if is_ours(world, server, problem) => Area::Servers,
+        ProblemTarget::Server(_) | ProblemTarget::Pool(_) => return None,
     };
     let severity = problem.severity();
-    let (text, todo) = (problem.text.as_str(), problem.todo.as_str());
+    let (text, todo) = (problem.message.as_str(), problem.hint.as_str());
     Some(Finding::new(severity, (area, &problem.subject), text, todo))
 }
 
@@ -40,7 +40,7 @@ fn kind(problem: &Problem) -> &str {
 
 fn area(problem: &Problem) -> Area {
     match kind(problem) {
-        "no-copy" => Area::Copies,
+        "no-copy" => Area::Backups,
         "inventory" => Area::Inventory,
         "store-full" => Area::Store,
         _ => Area::Captain,
@@ -48,8 +48,8 @@ fn area(problem: &Problem) -> Area {
 }
 
 /// True for what a person has to look into, and not only to switch on.
-fn is_ours(world: &World, server: &ServerName, problem: &Problem) -> bool {
+fn is_ours(world: &FleetStatus, server: &ServerName, problem: &Problem) -> bool {
     let seen = world.snapshot.observed.servers.get(server);
-    let trouble = seen.and_then(|seen| Some(seen.trouble.as_ref()?.kind));
+    let trouble = seen.and_then(|seen| Some(seen.error.as_ref()?.kind));
     UNEXPLAINED.contains(&kind(problem)) || trouble.is_some_and(|it| JUDGED.contains(&it))
 }

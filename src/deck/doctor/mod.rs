@@ -14,10 +14,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::Timestamp;
 
-use super::World;
+use super::FleetStatus;
 use crate::{
     fleet::{Facts, ServerName},
-    store::{copies::Copies, look::OnDisk, note::Severity, snapshot::Snapshot},
+    store::{copies::StateBackupStatus, look::StoreFile, note::Severity, snapshot::Snapshot},
 };
 
 /// What a finding is about.
@@ -28,11 +28,11 @@ pub enum Area {
     /// Who acts.
     Captain,
     /// Copies of the store on servers.
-    Copies,
+    Backups,
     /// The operator's files.
     Inventory,
     /// How old knowledge is.
-    Seen,
+    Probes,
     /// Runs.
     Runs,
     /// Pools and their clusters.
@@ -43,14 +43,13 @@ pub enum Area {
 
 impl Area {
     /// The word for tables.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
+        pub const fn label(self) -> &'static str {
         match self {
             Self::Store => "store",
             Self::Captain => "captain",
-            Self::Copies => "copies",
+            Self::Backups => "copies",
             Self::Inventory => "inventory",
-            Self::Seen => "seen",
+            Self::Probes => "seen",
             Self::Runs => "runs",
             Self::Pools => "pools",
             Self::Servers => "servers",
@@ -68,46 +67,45 @@ pub struct Finding {
     /// Its name.
     pub subject: String,
     /// A sentence: what is wrong.
-    pub text: String,
+    pub message: String,
     /// What to do.
-    pub todo: String,
+    pub hint: String,
 }
 
 impl Finding {
     fn new(
         severity: Severity,
         (area, subject): (Area, &str),
-        text: impl Into<String>,
-        todo: impl Into<String>,
+        message: impl Into<String>,
+        hint: impl Into<String>,
     ) -> Self {
         Self {
             severity,
             area,
             subject: subject.to_owned(),
-            text: text.into(),
-            todo: todo.into(),
+            message: message.into(),
+            hint: hint.into(),
         }
     }
 }
 
 /// What the store says of itself, beside what stands in it.
 #[derive(Debug, Clone, Default)]
-pub struct Looked {
+pub struct LocalChecks {
     /// What its integrity check says, where it could be made.
-    pub wrong: Vec<String>,
+    pub integrity_errors: Vec<String>,
     /// Its files.
-    pub files: Vec<OnDisk>,
+    pub files: Vec<StoreFile>,
     /// Room where it is.
-    pub free: Option<u64>,
+    pub free_bytes: Option<u64>,
     /// The newest copies of it.
-    pub copies: Option<Copies>,
+    pub backups: Option<StateBackupStatus>,
     /// What is wrong with the inventory's files as they are now, where this process could read them.
-    pub inventory: Vec<String>,
+    pub inventory_errors: Vec<String>,
 }
 
 /// Everything that is wrong, worst first.
-#[must_use]
-pub fn findings(world: &World, looked: &Looked, now: Timestamp) -> Vec<Finding> {
+pub fn findings(world: &FleetStatus, looked: &LocalChecks, now: Timestamp) -> Vec<Finding> {
     let snapshot = &world.snapshot;
     let mut found = store::all(world, looked);
     found.extend(captain::all(snapshot, looked, now));
@@ -122,12 +120,11 @@ pub fn findings(world: &World, looked: &Looked, now: Timestamp) -> Vec<Finding> 
 }
 
 /// What is to be told when the store cannot even be read: the refusal's own words and its hint.
-#[must_use]
 pub fn unreadable(refusal: &str) -> Finding {
-    let (what, todo) = refusal
+    let (what, hint) = refusal
         .split_once("\nhint: ")
         .unwrap_or((refusal, "look at the file and its rights"));
-    Finding::new(Severity::Critical, (Area::Store, "store"), what, todo)
+    Finding::new(Severity::Critical, (Area::Store, "store"), what, hint)
 }
 
 /// What a probe found of each server since a run was last at it; none while one is, and where the last probe failed.
@@ -137,8 +134,8 @@ fn all_found(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item = (&Serv
     let touched = last_touched(snapshot);
     fleet.servers.keys().filter_map(move |name| {
         let seen = snapshot.observed.servers.get(name)?;
-        let at = seen.seen.filter(|_| seen.trouble.is_none())?;
-        let before = touched.get(name).copied().max(fleet.left.get(name));
+        let at = seen.last_seen.filter(|_| seen.error.is_none())?;
+        let before = touched.get(name).copied().max(fleet.released_at.get(name));
         let is_older = |before: &Timestamp| *before < at || now < *before;
         let settled = !fleet.busy.contains_key(name) && before.is_none_or(is_older);
         let facts = seen.facts.as_ref().filter(|_| settled)?;
@@ -150,9 +147,9 @@ fn all_found(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item = (&Serv
 fn last_touched(snapshot: &Snapshot) -> BTreeMap<&ServerName, &Timestamp> {
     let mut touched = BTreeMap::new();
     for run in snapshot.runs.values() {
-        for name in run.plan().subjects() {
-            let last = touched.entry(name).or_insert(&run.last);
-            *last = (*last).max(&run.last);
+        for name in run.plan().targets() {
+            let last = touched.entry(name).or_insert(&run.last_event_at);
+            *last = (*last).max(&run.last_event_at);
         }
     }
     touched

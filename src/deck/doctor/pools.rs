@@ -3,8 +3,8 @@
 use jiff::SignedDuration;
 
 use super::{
-    super::world::{Light, PoolRow},
-    Area, Finding, World,
+    super::world::{Health, PoolRow},
+    Area, Finding, FleetStatus,
 };
 use crate::{
     fleet::PoolName,
@@ -15,7 +15,7 @@ use crate::{
 /// What a run did to a node is heard by then.
 const HEARD_BY: SignedDuration = SignedDuration::from_secs(30);
 
-pub(super) fn all(world: &World) -> Vec<Finding> {
+pub(super) fn all(world: &FleetStatus) -> Vec<Finding> {
     let snapshot = &world.snapshot;
     let pools = snapshot.fleet.pools.keys();
     let strange = pools.flat_map(|pool| strangers(snapshot, pool));
@@ -25,8 +25,8 @@ pub(super) fn all(world: &World) -> Vec<Finding> {
 /// A pool goes on without one of several control planes, so quietly that the next one ends it.
 fn lost(pool: &PoolRow) -> Option<Finding> {
     let text = pool
-        .lost_controls()
-        .filter(|_| pool.light != Light::Changing)?;
+        .quorum_warning()
+        .filter(|_| pool.health != Health::Changing)?;
     let name = pool.name.as_str();
     let todo =
         format!("`pooldeck pool show {name}` names the one that is not Ready: bring it back first");
@@ -45,14 +45,14 @@ fn strangers(snapshot: &Snapshot, name: &PoolName) -> Vec<Finding> {
     };
     let of_it = |run: &&Run| run.plan().pool.as_ref().is_some_and(|it| it.name == *name);
     let runs: Vec<&Run> = snapshot.runs.values().filter(of_it).collect();
-    let last = runs.iter().map(|run| run.last).max();
+    let last = runs.iter().map(|run| run.last_event_at).max();
     let settled = runs.iter().all(|run| !run.is_open())
-        && cluster.trouble.is_none()
+        && cluster.error.is_none()
         && cluster
-            .seen
+            .last_seen
             .is_some_and(|seen| last.is_none_or(|last| HEARD_BY < seen.duration_since(last)));
     // Who owes is cleaned by the captain, its node with it.
-    let owes = |node: &str| fleet.debts.get(node).is_some_and(|debt| debt.pool == *name);
+    let owes = |node: &str| fleet.pending_cleanups.get(node).is_some_and(|debt| debt.pool == *name);
     let nodes = cluster.nodes.keys().filter(|_| settled);
     let strange = nodes.filter(|node| !pool.members.contains_key(node.as_str()) && !owes(node));
     strange

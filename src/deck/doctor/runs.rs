@@ -4,15 +4,15 @@ use jiff::Timestamp;
 
 use super::{Area, Finding};
 use crate::{
-    run::{Run, STOOD_STILL, State},
-    store::{LEASE, note::Severity, snapshot::Snapshot},
+    run::{Run, STALE_AFTER, StepState},
+    store::{LEASE_TTL, note::Severity, snapshot::Snapshot},
 };
 
 pub(super) fn all(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
     let carried = snapshot
         .lease
         .as_ref()
-        .is_some_and(|lease| lease.age <= LEASE);
+        .is_some_and(|lease| lease.age <= LEASE_TTL);
     let open = snapshot
         .runs
         .values()
@@ -20,8 +20,8 @@ pub(super) fn all(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
     let still = open.filter(|run| !carried || stands_still(run, now));
     still
         .map(|run| {
-            let (id, title) = (run.id(), &run.plan().effects.title);
-            let minutes = now.duration_since(run.last).as_mins().max(0);
+            let (id, title) = (run.id(), &run.plan().summary.title);
+            let minutes = now.duration_since(run.last_event_at).as_mins().max(0);
             Finding::new(
                 Severity::Critical,
                 (Area::Runs, &format!("run {id}")),
@@ -34,13 +34,13 @@ pub(super) fn all(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
 
 /// Nothing is under way, nothing is waited for, and nothing has happened for long.
 fn stands_still(run: &Run, now: Timestamp) -> bool {
-    let at_work = |state: &State| {
+    let at_work = |state: &StepState| {
         matches!(
             state,
-            State::Running | State::Undoing | State::Retrying { .. } | State::UndoRetrying { .. }
+            StepState::Running | StepState::Undoing | StepState::Retrying { .. } | StepState::UndoRetrying { .. }
         )
     };
     let busy = run.progress().any(|(_, progress)| at_work(&progress.state));
-    let waits = !run.parked.is_empty() || !run.held.is_empty();
-    !busy && !waits && STOOD_STILL < now.duration_since(run.last)
+    let waits = !run.waiting.is_empty() || !run.awaiting_operator.is_empty();
+    !busy && !waits && STALE_AFTER < now.duration_since(run.last_event_at)
 }

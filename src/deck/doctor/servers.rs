@@ -35,7 +35,7 @@ fn finding(
 /// Of whom nothing is known nothing can be wrong either.
 fn unseen(snapshot: &Snapshot) -> Option<Finding> {
     let seen = &snapshot.observed.servers;
-    let nobody = seen.values().all(|it| it.seen.is_none());
+    let nobody = seen.values().all(|it| it.last_seen.is_none());
     (nobody && !snapshot.fleet.servers.is_empty()).then(|| {
         let todo = "`pooldeck server check` looks at them, and says why one does not answer";
         let text = "none of them was ever seen: nothing is known of what runs there";
@@ -44,7 +44,7 @@ fn unseen(snapshot: &Snapshot) -> Option<Finding> {
 }
 
 fn twins(snapshot: &Snapshot) -> Vec<Finding> {
-    let twins = snapshot.fleet.twins.iter();
+    let twins = snapshot.fleet.duplicates.iter();
     let twin = |(name, own): (&ServerName, &ServerName)| {
         let text = format!("it is the same machine as {own}: nothing is done under this name");
         let todo = format!(
@@ -59,7 +59,7 @@ fn twins(snapshot: &Snapshot) -> Vec<Finding> {
 fn marks(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Option<Finding> {
     let fleet = &snapshot.fleet;
     let free =
-        fleet.pool_of(name).is_none() && !fleet.debts.contains_key(name) && facts.claim.is_none();
+        fleet.pool_of(name).is_none() && !fleet.pending_cleanups.contains_key(name) && facts.claim.is_none();
     (free && !facts.marks.is_empty()).then(|| {
         let text = format!("it is free, and traces of a pool are on it: {}", facts.marks.join(", "));
         let todo = "look in /etc/hosts, /etc/fstab, /etc/containerd and /etc/systemd/system for what pooldeck marked, and remove it by hand";
@@ -68,7 +68,7 @@ fn marks(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Option<Findin
 }
 
 fn clocks(snapshot: &Snapshot, now: Timestamp) -> Vec<Finding> {
-    let used = |name: &ServerName| snapshot.offers(name) || snapshot.fleet.pool_of(name).is_some();
+    let used = |name: &ServerName| snapshot.is_enabled(name) || snapshot.fleet.pool_of(name).is_some();
     let ahead: Vec<(&ServerName, f64)> = all_found(snapshot, now)
         .filter(|(name, _)| used(name))
         .map(|(name, facts)| (name, facts.clock_ahead))

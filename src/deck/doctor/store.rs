@@ -1,6 +1,6 @@
 //! The store: whether it is sound, for whom it lies there, and what room it has.
 
-use super::{Area, Finding, Looked, World};
+use super::{Area, Finding, LocalChecks, FleetStatus};
 use crate::store::{
     FREE_TO_START,
     note::{ProblemId, Severity},
@@ -11,10 +11,10 @@ const LARGE_LOG: u64 = 64_000_000;
 /// As the list of problems has it: somebody should look before nothing starts any more.
 const NEARLY_FULL: u64 = 1_000_000_000;
 
-pub(super) fn all(world: &World, looked: &Looked) -> Vec<Finding> {
-    let place = &world.snapshot.place;
+pub(super) fn all(world: &FleetStatus, looked: &LocalChecks) -> Vec<Finding> {
+    let place = &world.snapshot.location;
     let mut found = Vec::new();
-    for said in &looked.wrong {
+    for said in &looked.integrity_errors {
         found.push(Finding::new(
             Severity::Critical,
             (Area::Store, place),
@@ -24,7 +24,7 @@ pub(super) fn all(world: &World, looked: &Looked) -> Vec<Finding> {
     }
     for file in &looked.files {
         let (path, megabytes) = (file.path.display(), file.bytes / 1_000_000);
-        if file.is_for_all() {
+        if file.is_world_accessible() {
             found.push(Finding::new(
                 Severity::Warning,
                 (Area::Store, place),
@@ -35,7 +35,7 @@ pub(super) fn all(world: &World, looked: &Looked) -> Vec<Finding> {
                 format!("look who changed it, then `chmod o-rwx {path}`"),
             ));
         }
-        if file.is_log() && LARGE_LOG < file.bytes {
+        if file.is_wal() && LARGE_LOG < file.bytes {
             found.push(Finding::new(
                 Severity::Warning,
                 (Area::Store, place),
@@ -45,9 +45,9 @@ pub(super) fn all(world: &World, looked: &Looked) -> Vec<Finding> {
         }
     }
     let said = world
-        .problem(&ProblemId::of("fleet", "store full"))
+        .problem(&ProblemId::new("fleet", "store full"))
         .is_some();
-    if let Some(free) = looked.free.filter(|free| *free < NEARLY_FULL && !said) {
+    if let Some(free) = looked.free_bytes.filter(|free| *free < NEARLY_FULL && !said) {
         let severity = if free < FREE_TO_START {
             Severity::Critical
         } else {

@@ -13,10 +13,10 @@ const CLEARED_BY: SignedDuration = SignedDuration::from_mins(1);
 
 pub(super) fn all(snapshot: &Snapshot) -> Vec<Finding> {
     let servers = snapshot.observed.servers.iter();
-    let well = servers.filter(|(_, seen)| seen.trouble.is_none());
+    let well = servers.filter(|(_, seen)| seen.error.is_none());
     let found = well.flat_map(|(name, seen)| {
         let units = seen.facts.iter().flat_map(|facts| &facts.units);
-        let at = seen.seen.unwrap_or_default();
+        let at = seen.last_seen.unwrap_or_default();
         units.filter_map(move |unit| stray(snapshot, name, unit, at))
     });
     found.collect()
@@ -33,7 +33,7 @@ fn stray(
     let about = if fleet == snapshot.fleet.id.0 {
         match snapshot.runs.get(&run) {
             None => format!("of run {run}, which this store does not know,"),
-            Some(known) if known.is_open() || seen.duration_since(known.last) < CLEARED_BY => {
+            Some(known) if known.is_open() || seen.duration_since(known.last_event_at) < CLEARED_BY => {
                 return None;
             }
             Some(_) => format!("of run {run}, which has ended,"),

@@ -1,12 +1,11 @@
-//! The dialog for another size of a pool, or for a new pool: asked by numbers, or by hand, with totals that follow.
-//! Must never ask for anything: it makes a request, and the preview shows what that would do.
+//! State of the create and resize dialog, and the request that it produces.
 
 mod request;
 mod size;
 
 use std::collections::BTreeSet;
 
-use super::{command::Place, world::World};
+use super::{command::KeyContext, world::FleetStatus};
 use crate::{
     fleet::{Bytes, Capacity, PoolName, Role, RunId, ServerName},
     plan::Plan,
@@ -26,7 +25,7 @@ pub struct Form {
     /// GiB asked for, as typed; empty: as now.
     pub memory: String,
     /// What the keys act on.
-    pub cursor: Spot,
+    pub cursor: FormFocus,
     /// Workers as the dialog opened.
     pub workers: BTreeSet<ServerName>,
     /// Servers to choose from; changes its order only when the person asks for something else.
@@ -40,12 +39,12 @@ pub struct Form {
     /// The question to the planner that counts; none while nothing is asked.
     pub ticket: Option<u64>,
     /// Its answer.
-    pub thought: Thought,
+    pub thought: PlanAttempt,
 }
 
 /// What the planner says to the numbers.
 #[derive(Debug, Clone, Default)]
-pub enum Thought {
+pub enum PlanAttempt {
     /// Nothing was asked.
     #[default]
     None,
@@ -59,7 +58,7 @@ pub enum Thought {
 
 /// A field or a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Spot {
+pub enum FormFocus {
     /// The new pool's name.
     Name,
     /// Its control planes.
@@ -74,9 +73,8 @@ pub enum Spot {
 
 impl Form {
     /// Another size for a pool.
-    #[must_use]
-    pub fn resize(world: &World, pool: &PoolName) -> Self {
-        let workers: BTreeSet<ServerName> = world
+        pub fn resize(status: &FleetStatus, pool: &PoolName) -> Self {
+        let workers: BTreeSet<ServerName> = status
             .snapshot
             .fleet
             .pools
@@ -88,24 +86,23 @@ impl Form {
             })
             .unwrap_or_default();
         let mut form = Self::blank(Some(pool.clone()), workers);
-        form.order(world);
+        form.order(status);
         form
     }
 
     /// A new pool.
-    #[must_use]
-    pub fn create(world: &World) -> Self {
+        pub fn create(status: &FleetStatus) -> Self {
         let mut form = Self::blank(None, BTreeSet::new());
-        form.order(world);
+        form.order(status);
         form
     }
 
     fn blank(pool: Option<PoolName>, workers: BTreeSet<ServerName>) -> Self {
         Self {
             cursor: if pool.is_some() {
-                Spot::Cores
+                FormFocus::Cores
             } else {
-                Spot::Name
+                FormFocus::Name
             },
             pool,
             name: String::new(),
@@ -118,59 +115,53 @@ impl Form {
             by_hand: false,
             less: false,
             ticket: None,
-            thought: Thought::None,
+            thought: PlanAttempt::None,
         }
     }
 
     /// The same with these servers chosen by hand: spare ones come, workers go.
-    #[must_use]
-    pub fn with(mut self, chosen: &BTreeSet<ServerName>, world: &World) -> Self {
+        pub fn with(mut self, chosen: &BTreeSet<ServerName>, status: &FleetStatus) -> Self {
         for server in chosen {
             if !self.ticked.remove(server) {
                 self.ticked.insert(server.clone());
             }
         }
         self.by_hand = !chosen.is_empty();
-        self.order(world);
+        self.order(status);
         self
     }
 
     /// Where keys go.
-    #[must_use]
-    pub fn place(&self) -> Place {
+        pub fn place(&self) -> KeyContext {
         match (&self.cursor, &self.pool) {
-            (Spot::Name, _) => Place::Text,
-            (_, Some(_)) => Place::Resize,
-            (_, None) => Place::Create,
+            (FormFocus::Name, _) => KeyContext::Text,
+            (_, Some(_)) => KeyContext::Resize,
+            (_, None) => KeyContext::Create,
         }
     }
 
     /// The open run of the pool: as long as it is at work there is no other size.
-    #[must_use]
-    pub fn in_the_way(&self, world: &World) -> Option<RunId> {
-        Some(world.run_of(self.pool.as_ref()?)?.id())
+        pub fn in_the_way(&self, status: &FleetStatus) -> Option<RunId> {
+        Some(status.open_run_of(self.pool.as_ref()?)?.id())
     }
 
     /// Everything that the cursor can stand on, from top to bottom.
-    #[must_use]
-    pub fn spots(&self) -> Vec<Spot> {
-        let servers = self.rows.iter().cloned().map(Spot::Server);
+        pub fn spots(&self) -> Vec<FormFocus> {
+        let servers = self.rows.iter().cloned().map(FormFocus::Server);
         self.fields().into_iter().chain(servers).collect()
     }
 
     /// The spots that are no servers.
-    #[must_use]
-    pub fn fields(&self) -> Vec<Spot> {
-        let new = [Spot::Name, Spot::ControlPlanes];
+        pub fn fields(&self) -> Vec<FormFocus> {
+        let new = [FormFocus::Name, FormFocus::ControlPlanes];
         let new = new.into_iter().filter(|_| self.pool.is_none());
-        new.chain([Spot::Cores, Spot::Memory]).collect()
+        new.chain([FormFocus::Cores, FormFocus::Memory]).collect()
     }
 
     /// What the person asked for: the typed totals. A total that was not typed stays as it is now; when the other
     /// one shrinks it shrinks alike, else no server could ever go.
-    #[must_use]
-    pub fn asked(&self, world: &World) -> Capacity {
-        let now = self.now(world);
+        pub fn asked(&self, status: &FleetStatus) -> Capacity {
+        let now = self.now(status);
         let cores = self.cores.parse().ok();
         // Whoever types what is shown asks for what is there, which is seldom whole GiB. Below ten a decimal is shown, and none is typed.
         let shown = |gib: &u64| *gib >= 10 && *gib == (now.memory.0 + (1 << 29)) >> 30;
@@ -185,7 +176,7 @@ impl Form {
         let (all, gib) = (u64::from(now.cores).max(1), (now.memory.0 >> 30).max(1));
         let alike = |whole: u64, part: u64, of: u64| whole * part.min(of) / of;
         // What nobody asked for keeps nobody: it need not be lowered.
-        let (any_cores, any_memory) = self.any(world);
+        let (any_cores, any_memory) = self.any(status);
         match (cores, memory) {
             (Some(cores), Some(memory)) => Capacity { cores, memory },
             (Some(cores), None) => Capacity {
@@ -211,29 +202,28 @@ impl Form {
     }
 
     /// True when the total that was not typed keeps a worker that the typed one alone would let go.
-    #[must_use]
-    pub fn is_held(&self, world: &World) -> bool {
+        pub fn is_held(&self, status: &FleetStatus) -> bool {
         let typed: fn(Capacity) -> u64 = match (self.cores.is_empty(), self.memory.is_empty()) {
             (false, true) => |it| it.cores.into(),
             (true, false) => |it| it.memory.0,
             _ => return false,
         };
-        let spare = typed(self.would_be(world)).saturating_sub(typed(self.asked(world)));
+        let spare = typed(self.would_be(status)).saturating_sub(typed(self.asked(status)));
         let stays = self.workers.intersection(&self.ticked);
-        let mut sizes = stays.filter_map(|name| self.size(world, name));
-        typed(self.asked(world)) < typed(self.now(world)) && sizes.any(|it| typed(it) <= spare)
+        let mut sizes = stays.filter_map(|name| self.size(status, name));
+        typed(self.asked(status)) < typed(self.now(status)) && sizes.any(|it| typed(it) <= spare)
     }
 
     /// Servers that can be ticked first, those that cannot last; when less is asked, workers before spares.
-    pub fn order(&mut self, world: &World) {
-        let (asked, now) = (self.asked(world), self.now(world));
+    pub fn order(&mut self, status: &FleetStatus) {
+        let (asked, now) = (self.asked(status), self.now(status));
         let shrinks = asked.cores < now.cores || asked.memory < now.memory;
-        let spares = world.spares().map(|row| row.name.clone());
+        let spares = status.spares().map(|row| row.name.clone());
         let workers = self.workers.iter().cloned();
-        let out = world
+        let out = status
             .servers
             .iter()
-            .filter(|row| row.is_free() && !row.is_spare() && row.busy().is_none());
+            .filter(|row| row.is_free() && !row.is_spare() && row.active_run().is_none());
         let out = out.map(|row| row.name.clone());
         self.rows = if shrinks {
             workers.chain(spares).chain(out).collect()
@@ -244,17 +234,17 @@ impl Form {
 
     /// Takes the planner's set of workers.
     pub fn suggest(&mut self) {
-        let Thought::Plan(plan) = &self.thought else {
+        let PlanAttempt::Plan(plan) = &self.thought else {
             return;
         };
         self.by_hand = false;
-        let workers = |moves: &[crate::plan::Move]| -> BTreeSet<ServerName> {
+        let workers = |moves: &[crate::plan::MemberChange]| -> BTreeSet<ServerName> {
             let workers = moves.iter().filter(|it| it.role == Role::Worker);
             workers.map(|it| it.server.clone()).collect()
         };
         let (come, go) = (
-            workers(&plan.effects.incoming),
-            workers(&plan.effects.outgoing),
+            workers(&plan.summary.incoming),
+            workers(&plan.summary.outgoing),
         );
         self.ticked = self.workers.difference(&go).cloned().chain(come).collect();
     }

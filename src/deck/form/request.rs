@@ -1,11 +1,10 @@
-//! From the dialog to the request that it stands for.
 
 use std::collections::BTreeSet;
 
 use super::Form;
 use crate::{
-    deck::world::World,
-    fleet::{Bytes, Capacity, Change, PoolName, name::NameError},
+    deck::world::FleetStatus,
+    fleet::{Bytes, Capacity, SizeChange, PoolName, name::NameError},
     plan::{Create, IfBlocked, Request, Resize},
 };
 
@@ -14,10 +13,10 @@ impl Form {
     ///
     /// # Errors
     /// A sentence for the person.
-    pub fn request(&self, world: &World) -> Result<Request, String> {
+    pub fn request(&self, status: &FleetStatus) -> Result<Request, String> {
         match &self.pool {
-            Some(pool) => self.resize_request(world, pool),
-            None => self.create_request(world, &self.name),
+            Some(pool) => self.resize_request(status, pool),
+            None => self.create_request(status, &self.name),
         }
     }
 
@@ -25,16 +24,16 @@ impl Form {
     ///
     /// # Errors
     /// A sentence for the person.
-    pub fn question(&self, world: &World) -> Result<Request, String> {
+    pub fn question(&self, status: &FleetStatus) -> Result<Request, String> {
         if let Some(pool) = &self.pool {
-            return self.resize_request(world, pool);
+            return self.resize_request(status, pool);
         }
         let named = self.name.parse::<PoolName>().is_ok();
         let name = if named { &self.name } else { "new-pool" };
-        self.create_request(world, name)
+        self.create_request(status, name)
     }
 
-    fn resize_request(&self, world: &World, pool: &PoolName) -> Result<Request, String> {
+    fn resize_request(&self, status: &FleetStatus, pool: &PoolName) -> Result<Request, String> {
         let mut wish = Resize {
             pool: pool.clone(),
             cores: None,
@@ -55,9 +54,9 @@ impl Form {
             if self.cores.is_empty() && self.memory.is_empty() {
                 return Err("type how many CPUs or GiB, or tick servers with Space".to_owned());
             }
-            let (asked, now) = (self.asked(world), self.now(world));
-            wish.cores = (asked.cores != now.cores).then_some(Change::To(asked.cores));
-            wish.memory = (asked.memory != now.memory).then_some(Change::To(asked.memory));
+            let (asked, now) = (self.asked(status), self.now(status));
+            wish.cores = (asked.cores != now.cores).then_some(SizeChange::To(asked.cores));
+            wish.memory = (asked.memory != now.memory).then_some(SizeChange::To(asked.memory));
             // The dialog shows both totals, so a smaller number is meant.
             wish.shrink = asked.cores < now.cores || asked.memory < now.memory;
             if wish.cores.is_none() && wish.memory.is_none() {
@@ -67,14 +66,14 @@ impl Form {
         Ok(Request::Resize(wish))
     }
 
-    fn create_request(&self, world: &World, name: &str) -> Result<Request, String> {
+    fn create_request(&self, status: &FleetStatus, name: &str) -> Result<Request, String> {
         if name.is_empty() {
             return Err("type a name for the pool".to_owned());
         }
         let pool: PoolName = name
             .parse()
             .map_err(|error: NameError| error.to_string().replace('\n', "  "))?;
-        let chosen = world.capacity(&self.ticked);
+        let chosen = status.capacity(&self.ticked);
         let typed = Capacity {
             cores: self.cores.parse().unwrap_or(0),
             memory: self.memory.parse().map_or(Bytes(0), Bytes::gib),
@@ -85,7 +84,7 @@ impl Form {
         }
         Ok(Request::Create(Create {
             pool,
-            asked,
+            desired: asked,
             control_planes: self.control_planes,
             version: None,
             servers: if self.by_hand {

@@ -1,48 +1,42 @@
-//! What the pool, its workers and single servers come to, as the dialog counts them.
 
 use super::Form;
 use crate::{
-    deck::world::World,
+    deck::world::FleetStatus,
     fleet::{Capacity, Pool, ServerName},
 };
 
 impl Form {
     /// True for CPUs and for memory, where the pool may have any, for nobody ever asked for them.
-    #[must_use]
-    pub fn any(&self, world: &World) -> (bool, bool) {
-        self.its_pool(world).map_or((false, false), |pool| {
-            let (cores, memory) = pool.asked.asked();
+        pub fn any(&self, status: &FleetStatus) -> (bool, bool) {
+        self.its_pool(status).map_or((false, false), |pool| {
+            let (cores, memory) = pool.desired.constraints();
             (cores.is_none(), memory.is_none())
         })
     }
 
     /// The workers' hardware now.
-    #[must_use]
-    pub fn now(&self, world: &World) -> Capacity {
-        self.its_pool(world).map(Pool::capacity).unwrap_or_default()
+        pub fn now(&self, status: &FleetStatus) -> Capacity {
+        self.its_pool(status).map(Pool::capacity).unwrap_or_default()
     }
 
     /// Hardware with the ticked servers: a member counts as it was taken into the pool, everybody else as it was found.
-    #[must_use]
-    pub fn would_be(&self, world: &World) -> Capacity {
-        let one = |name: &ServerName| self.size(world, name);
+        pub fn would_be(&self, status: &FleetStatus) -> Capacity {
+        let one = |name: &ServerName| self.size(status, name);
         self.ticked.iter().filter_map(one).sum()
     }
 
     /// A server's hardware, as it counts here.
-    #[must_use]
-    pub fn size(&self, world: &World, name: &ServerName) -> Option<Capacity> {
-        let member = self.its_pool(world);
+        pub fn size(&self, status: &FleetStatus, name: &ServerName) -> Option<Capacity> {
+        let member = self.its_pool(status);
         let member = member.and_then(|pool| Some(pool.members.get(name)?.capacity));
-        member.or_else(|| world.server(name)?.capacity)
+        member.or_else(|| status.server(name)?.capacity)
     }
 
     /// A step that is felt: the smallest of the pool's workers, or of the spare servers where one more is to come.
-    #[must_use]
-    pub fn one_server(&self, world: &World, more: bool) -> Capacity {
+        pub fn one_server(&self, status: &FleetStatus, more: bool) -> Capacity {
         let workers = self.workers.iter().filter(|_| !more);
-        let workers = workers.filter_map(|name| self.size(world, name));
-        let spares = world
+        let workers = workers.filter_map(|name| self.size(status, name));
+        let spares = status
             .spares()
             .filter(|row| !self.ticked.contains(&row.name));
         let spares = spares.filter_map(|row| row.capacity);
@@ -54,7 +48,7 @@ impl Form {
             .unwrap_or_default()
     }
 
-    fn its_pool<'w>(&self, world: &'w World) -> Option<&'w Pool> {
-        world.snapshot.fleet.pools.get(self.pool.as_ref()?)
+    fn its_pool<'w>(&self, status: &'w FleetStatus) -> Option<&'w Pool> {
+        status.snapshot.fleet.pools.get(self.pool.as_ref()?)
     }
 }

@@ -1,16 +1,15 @@
-//! What can be done about a run: first what it waits for, then what goes for all of it.
 
-use super::{Does, Item, item, names};
+use super::{MenuAction, MenuItem, item, names};
 use crate::{
-    deck::{question::Topic, world::World},
-    fleet::{RunId, ServerName, TroubleKind},
-    run::{Blockade, Reply, Run, State, Word, block::budgets},
-    store::record::What,
+    deck::{question::PromptTopic, world::FleetStatus},
+    fleet::{RunId, ServerName, ConnectErrorKind},
+    run::{BlockedDrain, Reply, Run, StepState, AnswerRequest, block::budgets},
+    store::record::CommandKind,
 };
 
 /// What the menu of a run is about.
-pub fn title(world: &World, id: RunId, looked_at: Option<&ServerName>) -> String {
-    let run = world.run(id);
+pub fn title(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> String {
+    let run = status.run(id);
     let waits = run.and_then(|run| blockade(run, looked_at));
     waits.map_or_else(
         || format!("run {id}"),
@@ -19,33 +18,33 @@ pub fn title(world: &World, id: RunId, looked_at: Option<&ServerName>) -> String
 }
 
 /// The drain that is answered: of the server that is looked at, else the first.
-fn blockade<'a>(run: &'a Run, looked_at: Option<&ServerName>) -> Option<Blockade<'a>> {
-    let blockade = looked_at.and_then(|server| run.blockade(server));
-    blockade.or_else(|| run.blockades().next())
+fn blockade<'a>(run: &'a Run, looked_at: Option<&ServerName>) -> Option<BlockedDrain<'a>> {
+    let blockade = looked_at.and_then(|server| run.blocked_drain(server));
+    blockade.or_else(|| run.blocked_drains().next())
 }
 
 /// The menu of a run. Where more than one drain waits, the answers are about the server that is looked at, else about the first.
-pub fn run(world: &World, id: RunId, looked_at: Option<&ServerName>) -> Vec<Item> {
-    let Some(run) = world.run(id).filter(|run| run.is_open()) else {
+pub fn run(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> Vec<MenuItem> {
+    let Some(run) = status.run(id).filter(|run| run.is_open()) else {
         return Vec::new();
     };
     let mut items = blockade(run, looked_at).map_or_else(Vec::new, |it| answers(run, &it));
-    let stuck = run.plan().subjects().into_iter();
-    items.extend(stuck.filter_map(|server| without(world, run, server)));
-    if run.paused.is_some() || !run.parked.is_empty() {
+    let stuck = run.plan().targets().into_iter();
+    items.extend(stuck.filter_map(|server| without(status, run, server)));
+    if run.paused.is_some() || !run.waiting.is_empty() {
         items.push(item(
             format!("resume run {id}: {}", ahead(run)),
-            Does::Ask(What::Resume(id)),
+            MenuAction::Ask(CommandKind::Resume(id)),
         ));
     }
     if run.paused.is_none() {
         items.push(item(
             format!("pause run {id}: start nothing new"),
-            Does::Ask(What::Pause(id)),
+            MenuAction::Ask(CommandKind::Pause(id)),
         ));
     }
-    if run.unwinding.is_none() {
-        let what = match run.taken_from_pods()[..] {
+    if run.rollback.is_none() {
+        let what = match run.nodes_lost_on_rollback()[..] {
             [] => "undo each server, or finish it where it is too late for that".to_owned(),
             [one] => format!("undo each server; pods on {one} end, with their data"),
             [one, ref more @ ..] => {
@@ -55,21 +54,21 @@ pub fn run(world: &World, id: RunId, looked_at: Option<&ServerName>) -> Vec<Item
         };
         items.push(item(
             format!("cancel run {id}: {what}"),
-            Does::Ask(What::Cancel(id)),
+            MenuAction::Ask(CommandKind::Cancel(id)),
         ));
         // Nothing undoes what is past its line.
-        if !run.any_crossed() {
+        if !run.any_irreversible() {
             items.push(item(
                 format!("roll run {id} back: undo what it changed"),
-                Does::Ask(What::Rollback(id)),
+                MenuAction::Ask(CommandKind::Rollback(id)),
             ));
         }
     }
     items
 }
 
-fn answer(run: &Run, server: &ServerName, reply: Reply) -> Does {
-    Does::Ask(What::Answer(Word {
+fn answer(run: &Run, server: &ServerName, reply: Reply) -> MenuAction {
+    MenuAction::Ask(CommandKind::Decide(AnswerRequest {
         run: run.id(),
         server: server.clone(),
         reply,
@@ -78,49 +77,49 @@ fn answer(run: &Run, server: &ServerName, reply: Reply) -> Does {
 }
 
 /// What a drain that waits can be answered.
-fn answers(run: &Run, it: &Blockade<'_>) -> Vec<Item> {
+fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
     let server = it.server;
     let mut items = vec![item(
         format!("keep waiting for {server}: its whole time again, then for you"),
         answer(run, server, Reply::Wait),
     )];
-    if run.can_stay(server) {
+    if run.can_revert(server) {
         items.push(item(
             format!("put {server} back: uncordon it, the rest goes on"),
             answer(run, server, Reply::Back),
         ));
     }
-    if run.can_stay(server) && run.can_name_another() {
+    if run.can_revert(server) && run.can_suggest_another() {
         items.push(item(
             format!("put {server} back; at its end the run names another that would do"),
             answer(run, server, Reply::Another),
         ));
     }
-    for budget in budgets(it.kept) {
-        let topic = Topic::Force {
+    for budget in budgets(it.pods) {
+        let topic = PromptTopic::Force {
             run: run.id(),
             server: server.clone(),
             budget: budget.to_owned(),
         };
         items.push(item(
             format!("evict by force what {budget} keeps on {server} …"),
-            Does::Question(topic),
+            MenuAction::Question(topic),
         ));
     }
     items
 }
 
 /// Going on without a newcomer that is waited for.
-fn without(world: &World, run: &Run, server: &ServerName) -> Option<Item> {
-    let seen = world.snapshot.observed.servers.get(server);
-    let away = seen.and_then(|seen| seen.trouble.as_ref());
-    let tried = |(step, progress): (&crate::plan::Step, &crate::run::Progress)| {
-        step.subject == *server && matches!(progress.state, State::Retrying { .. })
+fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuItem> {
+    let seen = status.snapshot.observed.servers.get(server);
+    let away = seen.and_then(|seen| seen.error.as_ref());
+    let tried = |(step, progress): (&crate::plan::Step, &crate::run::StepProgress)| {
+        step.target == *server && matches!(progress.state, StepState::Retrying { .. })
     };
-    let waited_for = run.parked.contains_key(server)
-        || away.is_some_and(|it| it.kind != TroubleKind::Unreadable)
+    let waited_for = run.waiting.contains_key(server)
+        || away.is_some_and(|it| it.kind != ConnectErrorKind::InvalidResponse)
         || run.progress().any(tried);
-    (waited_for && run.can_go_without(server)).then(|| {
+    (waited_for && run.can_skip(server)).then(|| {
         item(
             format!("go on without {server}: what was begun on it is taken back"),
             answer(run, server, Reply::Without),
@@ -130,6 +129,6 @@ fn without(world: &World, run: &Run, server: &ServerName) -> Option<Item> {
 
 /// What a run would go on with, in a few words.
 fn ahead(run: &Run) -> String {
-    let servers = run.ahead().into_iter().map(|(server, _)| server).collect();
+    let servers = run.remaining_steps().into_iter().map(|(server, _)| server).collect();
     format!("steps of {} are ahead", names(&servers))
 }

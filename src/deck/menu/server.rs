@@ -1,23 +1,22 @@
-//! What can be done with servers: those that are marked, or the one under the cursor.
 
 use std::collections::BTreeSet;
 
 use super::{
-    Does, Item, item,
+    MenuAction, MenuItem, item,
     words::{self, maintenance, names},
 };
 use crate::{
-    deck::world::{ServerRow, Target, World},
-    fleet::{PoolName, Role, ServerName, Standing, TroubleKind},
+    deck::world::{ServerRow, ProblemTarget, FleetStatus},
+    fleet::{PoolName, Role, ServerName, ServerState, ConnectErrorKind},
     plan::{Clean, Request},
-    store::record::What,
+    store::record::CommandKind,
 };
 
 /// What can be done with these servers.
-pub(super) fn servers(world: &World, chosen: &BTreeSet<ServerName>) -> Vec<Item> {
+pub(super) fn servers(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Vec<MenuItem> {
     let rows: Vec<&ServerRow> = chosen
         .iter()
-        .filter_map(|name| world.server(name))
+        .filter_map(|name| status.server(name))
         .collect();
     let mut items = Vec::new();
     if !rows.is_empty() {
@@ -25,7 +24,7 @@ pub(super) fn servers(world: &World, chosen: &BTreeSet<ServerName>) -> Vec<Item>
         let all = chosen.iter().cloned().collect();
         items.push(item(
             format!("look at {these} now"),
-            Does::Ask(What::Check(all)),
+            MenuAction::Ask(CommandKind::Check(all)),
         ));
     }
     let pools: BTreeSet<&PoolName> = rows.iter().filter_map(|row| row.pool.as_ref()).collect();
@@ -33,47 +32,47 @@ pub(super) fn servers(world: &World, chosen: &BTreeSet<ServerName>) -> Vec<Item>
     if let ([pool], true) = (&pools.into_iter().collect::<Vec<_>>()[..], workers) {
         items.push(item(
             format!("take {} out of {pool} …", names(chosen)),
-            Does::Resize((*pool).clone(), chosen.clone()),
+            MenuAction::Resize((*pool).clone(), chosen.clone()),
         ));
     }
     if !rows.is_empty() && rows.iter().all(|row| row.is_spare()) {
-        items.push(item("new pool of these …", Does::Create(chosen.clone())));
+        items.push(item("new pool of these …", MenuAction::Create(chosen.clone())));
     }
     if let [row] = rows[..] {
-        items.extend(one_server(world, row));
+        items.extend(one_server(status, row));
     }
     items
 }
 
-fn one_server(world: &World, row: &ServerRow) -> Vec<Item> {
+fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
     let name = &row.name;
     let mut items = maintenance(row);
-    items.extend(words::known(world, &Target::Server(name.clone())));
-    if matches!(row.standing, Standing::Leftovers(_)) {
+    items.extend(words::known(status, &ProblemTarget::Server(name.clone())));
+    if matches!(row.state, ServerState::NeedsCleanup(_)) {
         let clean = Request::Clean(Clean {
             server: name.clone(),
         });
         items.push(item(
             format!("clean {name} …"),
-            Does::Preview(Box::new(clean)),
+            MenuAction::Preview(Box::new(clean)),
         ));
     }
-    let trouble = world.snapshot.observed.servers.get(name);
-    let Some(trouble) = trouble.and_then(|seen| seen.trouble.as_ref()) else {
+    let trouble = status.snapshot.observed.servers.get(name);
+    let Some(trouble) = trouble.and_then(|seen| seen.error.as_ref()) else {
         return items;
     };
     match trouble.kind {
-        TroubleKind::HostKeyUnknown => {
+        ConnectErrorKind::HostKeyUnknown => {
             items.push(item(
                 format!(
                     "look at {name} again: its key was trusted with `pooldeck server trust {name}`"
                 ),
-                Does::Ask(What::Trust(name.clone())),
+                MenuAction::Ask(CommandKind::Trust(name.clone())),
             ));
         }
-        TroubleKind::Stranger => items.push(item(
+        ConnectErrorKind::MachineIdMismatch => items.push(item(
             format!("forget the machine that {name} was"),
-            Does::Ask(What::Forget(name.clone())),
+            MenuAction::Ask(CommandKind::Forget(name.clone())),
         )),
         _ => (),
     }

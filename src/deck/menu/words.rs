@@ -1,17 +1,16 @@
-//! What the menu offers that a person says in a few words: of pools and of problems.
 
 use std::collections::BTreeSet;
 
-use super::{Does, Item, item, pool, run, servers};
+use super::{MenuAction, MenuItem, item, pool, run, servers};
 use crate::{
     deck::{
         model::Model,
-        question::Topic,
-        world::{Problem, ServerRow, Target, World},
+        question::PromptTopic,
+        world::{Problem, ServerRow, ProblemTarget, FleetStatus},
     },
     fleet::{PoolName, Role, ServerName},
     plan::{Request, Return},
-    store::{note::Say, record::What},
+    store::{note::MetadataUpdate, record::CommandKind},
 };
 
 /// So many servers are named in a title and in an item; more stand once, above the items.
@@ -27,38 +26,38 @@ pub(super) fn names(chosen: &BTreeSet<ServerName>) -> String {
 }
 
 /// Taking it away wants the pool's name typed.
-pub(super) fn protection(world: &World, name: &PoolName) -> Item {
-    let pool = world.snapshot.fleet.pools.get(name);
+pub(super) fn protection(status: &FleetStatus, name: &PoolName) -> MenuItem {
+    let pool = status.snapshot.fleet.pools.get(name);
     if pool.is_some_and(|pool| pool.protected) {
         return item(
             format!("take the protection of {name} away …"),
-            Does::Question(Topic::Unprotect(name.clone())),
+            MenuAction::Question(PromptTopic::Unprotect(name.clone())),
         );
     }
-    let on = What::Protect {
+    let on = CommandKind::Protect {
         pool: name.clone(),
         on: true,
         typed: None,
     };
     item(
         format!("protect {name}: who takes servers away types its name"),
-        Does::Ask(on),
+        MenuAction::Ask(on),
     )
 }
 
 /// What can be said of the problem under the cursor, and what can be done about what it is about.
-pub(super) fn problem(model: &Model) -> (String, Vec<Item>) {
-    let world = &model.world;
+pub(super) fn problem(model: &Model) -> (String, Vec<MenuItem>) {
+    let status = &model.status;
     let selected = model.home.problems.selected();
-    let Some(problem) = selected.and_then(|(_, id)| world.problem(id)) else {
+    let Some(problem) = selected.and_then(|(_, id)| status.problem(id)) else {
         return ("problems".to_owned(), Vec::new());
     };
     let id = &problem.id;
     let mut items = match &problem.target {
-        Target::Fleet => Vec::new(),
-        Target::Pool(name) => pool(world, name),
-        Target::Server(name) => servers(world, &BTreeSet::from([name.clone()])),
-        Target::Run(id) => run(world, *id, None),
+        ProblemTarget::Fleet => Vec::new(),
+        ProblemTarget::Pool(name) => pool(status, name),
+        ProblemTarget::Server(name) => servers(status, &BTreeSet::from([name.clone()])),
+        ProblemTarget::Run(id) => run(status, *id, None),
     };
     // Whoever opens the menu on a problem means that one first.
     let own = acknowledgement(problem);
@@ -68,43 +67,42 @@ pub(super) fn problem(model: &Model) -> (String, Vec<Item>) {
 }
 
 /// What can be said of each problem of a pool or a server.
-pub(super) fn known(world: &World, target: &Target) -> Vec<Item> {
-    let problems = world.problems.iter().filter(|it| it.target == *target);
+pub(super) fn known(status: &FleetStatus, target: &ProblemTarget) -> Vec<MenuItem> {
+    let problems = status.problems.iter().filter(|it| it.target == *target);
     problems.map(acknowledgement).collect()
 }
 
-pub(super) fn acknowledgement(problem: &Problem) -> Item {
+pub(super) fn acknowledgement(problem: &Problem) -> MenuItem {
     let id = &problem.id;
     if problem.acknowledged.is_some() {
         return item(
             format!("take the acknowledgement of {id} back: it counts again"),
-            Does::Ask(What::Say(Say::Unacknowledge(id.clone()))),
+            MenuAction::Ask(CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(id.clone()))),
         );
     }
     item(
         format!("acknowledge {id} …"),
-        Does::Question(Topic::Acknowledge {
+        MenuAction::Question(PromptTopic::Acknowledge {
             problem: id.clone(),
             severity: problem.severity(),
-            text: problem.text.clone(),
+            text: problem.message.clone(),
         }),
     )
 }
 
 /// A server in no pool is left alone by a word, a pool's worker by a plan; what it was left alone for ends the same way.
-#[must_use]
-pub fn maintenance(row: &ServerRow) -> Vec<Item> {
+pub fn maintenance(row: &ServerRow) -> Vec<MenuItem> {
     let name = &row.name;
-    let begin = |label, topic| item(label, Does::Question(topic));
+    let begin = |label, topic| item(label, MenuAction::Question(topic));
     let prolong = || {
         let label = format!("prolong maintenance of {name} …");
-        begin(label, Topic::Maintain(name.clone()))
+        begin(label, PromptTopic::Maintain(name.clone()))
     };
     let label = format!("put {name} into maintenance …");
     let end = || {
         item(
             format!("end maintenance of {name}: it may be taken again"),
-            Does::Ask(What::Say(Say::EndMaintenance(name.clone()))),
+            MenuAction::Ask(CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(name.clone()))),
         )
     };
     let give_back = |pool: &PoolName| {
@@ -114,19 +112,19 @@ pub fn maintenance(row: &ServerRow) -> Vec<Item> {
         };
         item(
             format!("return {name} to {pool} …"),
-            Does::Preview(Box::new(Request::Return(wish))),
+            MenuAction::Preview(Box::new(Request::Return(wish))),
         )
     };
-    if row.busy().is_some() {
+    if row.active_run().is_some() {
         return Vec::new();
     }
     match (&row.pool, row.role, &row.maintenance) {
         (Some(pool), Some(Role::Worker), Some(_)) => vec![give_back(pool), prolong()],
         (Some(pool), Some(Role::Worker), None) => {
-            vec![begin(label, Topic::Empty(pool.clone(), name.clone()))]
+            vec![begin(label, PromptTopic::Empty(pool.clone(), name.clone()))]
         }
         (None, _, Some(_)) if row.is_free() => vec![prolong(), end()],
-        (None, _, None) if row.is_free() => vec![begin(label, Topic::Maintain(name.clone()))],
+        (None, _, None) if row.is_free() => vec![begin(label, PromptTopic::Maintain(name.clone()))],
         _ => Vec::new(),
     }
 }

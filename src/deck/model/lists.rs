@@ -1,9 +1,8 @@
-//! The lists of home and of the servers: their cursors, and how they are arranged.
 
 use std::collections::BTreeSet;
 
 use crate::{
-    deck::{list::List, world::Target},
+    deck::{list::List, world::ProblemTarget},
     fleet::{PoolName, RunId, ServerName},
     store::note::ProblemId,
 };
@@ -12,7 +11,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub struct Home {
     /// Which list.
-    pub section: Section,
+    pub section: HomeSection,
     /// Pools.
     pub pools: List<PoolName>,
     /// Problems, by what they are about.
@@ -22,11 +21,11 @@ pub struct Home {
 }
 
 /// A problem is known by what it is about and by its name.
-pub type ProblemKey = (Target, ProblemId);
+pub type ProblemKey = (ProblemTarget, ProblemId);
 
 /// Home's lists, from top to bottom.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Section {
+pub enum HomeSection {
     /// Pools.
     #[default]
     Pools,
@@ -38,7 +37,7 @@ pub enum Section {
 
 /// The servers' list.
 #[derive(Debug, Clone, Default)]
-pub struct Servers {
+pub struct ServerList {
     /// The cursor.
     pub list: List<ServerName>,
     /// What is shown, in order: the filter and the sort are worked out when something changes, not at each draw.
@@ -48,13 +47,13 @@ pub struct Servers {
     /// Only what holds this text.
     pub filter: String,
     /// In which order.
-    pub sort: Sort,
+    pub sort: SortBy,
     /// The other way round: the smallest first.
     pub reversed: bool,
     /// Rows stay where they are, until somebody lets them go.
     pub held: bool,
     /// Grouped how.
-    pub group: Group,
+    pub group: GroupBy,
     /// Marked servers, by name.
     pub marks: BTreeSet<ServerName>,
     /// The one that was marked last: a range begins there.
@@ -65,7 +64,7 @@ pub struct Servers {
 
 /// Orders of the servers' list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Sort {
+pub enum SortBy {
     /// By name.
     #[default]
     Name,
@@ -81,7 +80,7 @@ pub enum Sort {
 
 /// Groups of the servers' list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Group {
+pub enum GroupBy {
     /// Pools by name, then what is in no pool.
     #[default]
     Pool,

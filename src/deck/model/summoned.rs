@@ -1,4 +1,3 @@
-//! The captain that is started when the deck opens and none is there.
 
 use jiff::SignedDuration;
 
@@ -9,10 +8,9 @@ const LONGEST: SignedDuration = SignedDuration::from_secs(20);
 
 impl Model {
     /// True while a captain is being started that has not spoken yet; one that takes too long for that is none.
-    #[must_use]
-    pub fn is_summoning(&self) -> bool {
-        let since = self.summoned.map(|at| self.now.duration_since(at));
+        pub fn is_summoning(&self) -> bool {
+        let since = self.autostarted.map(|at| self.now.duration_since(at));
         since.is_some_and(|since| since < LONGEST)
-            && self.world.no_captain_since(self.now).is_some()
+            && self.status.no_captain_since(self.now).is_some()
     }
 }

@@ -1,19 +1,18 @@
-//! One line of a question: its label, its words, what they have to be.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
 use crate::fleet::{
-    note::{LONGEST, steers},
-    until::{self, until},
+    note::{MAX_REASON_CHARS, is_unprintable},
+    until::{self, parse_expiry},
 };
 
 /// One line of words.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Field {
+pub struct PromptField {
     /// What is wanted.
     pub label: &'static str,
     /// Which words it takes.
-    pub kind: Kind,
+    pub kind: PromptFieldKind,
     /// What was typed.
     pub text: String,
     /// The focus was here and went on: from then on it says what is wrong.
@@ -22,7 +21,7 @@ pub struct Field {
 
 /// Which words a field takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kind {
+pub enum PromptFieldKind {
     /// Anything, but not nothing.
     Words,
     /// A time ahead.
@@ -31,10 +30,9 @@ pub enum Kind {
     Name(String),
 }
 
-impl Field {
+impl PromptField {
     /// An empty one.
-    #[must_use]
-    pub const fn new(label: &'static str, kind: Kind) -> Self {
+        pub const fn new(label: &'static str, kind: PromptFieldKind) -> Self {
         Self {
             label,
             kind,
@@ -44,26 +42,24 @@ impl Field {
     }
 
     /// Why these words are not what is wanted.
-    #[must_use]
-    pub fn trouble(&self, now: Timestamp, zone: &TimeZone) -> Option<String> {
+        pub fn trouble(&self, now: Timestamp, zone: &TimeZone) -> Option<String> {
         match &self.kind {
-            Kind::Words => self.text.trim().is_empty().then(|| "say why".to_owned()),
-            Kind::Until => until(&self.text, now, zone).err().map(|error| {
-                let why = error.to_string();
-                why.lines().next().unwrap_or_default().to_owned()
+            PromptFieldKind::Words => self.text.trim().is_empty().then(|| "say why".to_owned()),
+            PromptFieldKind::Until => parse_expiry(&self.text, now, zone).err().map(|error| {
+                let reason = error.to_string();
+                reason.lines().next().unwrap_or_default().to_owned()
             }),
-            Kind::Name(name) => {
+            PromptFieldKind::Name(name) => {
                 (*name != self.text).then(|| "this is not the name that is wanted".to_owned())
             }
         }
     }
 
     /// What the field takes, in a few words; of a time that is there, which it is.
-    #[must_use]
-    pub fn hint(&self, now: Timestamp, zone: &TimeZone) -> String {
+        pub fn hint(&self, now: Timestamp, zone: &TimeZone) -> String {
         match &self.kind {
-            Kind::Words => "a few words for the others".to_owned(),
-            Kind::Until => match until(&self.text, now, zone) {
+            PromptFieldKind::Words => "a few words for the others".to_owned(),
+            PromptFieldKind::Until => match parse_expiry(&self.text, now, zone) {
                 Ok(at) => {
                     let ahead = at.duration_since(now) + SignedDuration::from_secs(30);
                     let (days, hours) = (ahead.as_hours() / 24, ahead.as_hours() % 24);
@@ -74,16 +70,16 @@ impl Field {
                         _ => format!("{day}, in {days}d {hours}h"),
                     }
                 }
-                Err(_) => until::WRITTEN.to_owned(),
+                Err(_) => until::EXPIRY_EXAMPLES.to_owned(),
             },
-            Kind::Name(name) => format!("type {name}"),
+            PromptFieldKind::Name(name) => format!("type {name}"),
         }
     }
 
     /// Takes a text in as far as it fits. One line, and nothing that a terminal would obey.
     pub fn push(&mut self, text: &str) {
-        let room = LONGEST.saturating_sub(self.text.chars().count());
-        let plain = text.chars().filter(|c| !steers(*c));
+        let room = MAX_REASON_CHARS.saturating_sub(self.text.chars().count());
+        let plain = text.chars().filter(|c| !is_unprintable(*c));
         self.text.extend(plain.take(room));
     }
 }

@@ -1,4 +1,4 @@
-//! A terminal of which a frame is one piece of bytes. Nothing reaches the terminal but what [`Frames::take`] hands out.
+//! A ratatui backend that buffers each frame, so that it reaches the terminal in one write.
 
 use std::{
     cell::RefCell,
@@ -12,31 +12,30 @@ use ratatui::{
     layout::{Position, Size},
 };
 
-/// Begin and end of a synchronized update: a terminal that knows it shows the frame at once, another ignores it.
-const BEGIN: &[u8] = b"\x1b[?2026h";
-const END: &[u8] = b"\x1b[?2026l";
+/// Synchronized output (DEC mode 2026). Terminals without support ignore it.
+const SYNC_BEGIN: &[u8] = b"\x1b[?2026h";
+const SYNC_END: &[u8] = b"\x1b[?2026l";
 
-/// A frame below this is one small write that no terminal shows half of; the brackets would double it.
-const SMALL: usize = 64;
+/// Smaller frames do not tear, and the markers would double their size.
+const MIN_SYNC_BYTES: usize = 64;
 
-/// Collects what is drawn. `flush` means nothing: ratatui flushes twice a frame.
+/// Shared output buffer. `flush` does nothing, because ratatui flushes twice per frame.
 #[derive(Debug, Clone, Default)]
-pub struct Frames(Rc<RefCell<Vec<u8>>>);
+pub struct FrameBuffer(Rc<RefCell<Vec<u8>>>);
 
-impl Frames {
-    /// The frame that was drawn, to be written in one piece; none when nothing on the screen changed.
-    #[must_use]
-    pub fn take(&self) -> Option<Vec<u8>> {
+impl FrameBuffer {
+    /// Takes the buffered frame; `None` if nothing changed.
+        pub fn take(&self) -> Option<Vec<u8>> {
         let drawn = std::mem::take(&mut *self.0.borrow_mut());
         match drawn.len() {
             0 => None,
-            1..SMALL => Some(drawn),
-            _ => Some([BEGIN, &drawn, END].concat()),
+            1..MIN_SYNC_BYTES => Some(drawn),
+            _ => Some([SYNC_BEGIN, &drawn, SYNC_END].concat()),
         }
     }
 }
 
-impl Write for Frames {
+impl Write for FrameBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.borrow_mut().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -47,20 +46,20 @@ impl Write for Frames {
     }
 }
 
-/// crossterm's backend with a pen of our own (crossterm's writes 25 bytes for a frame without a change, and four
-/// times as many for a digit) and without questions to the terminal.
+/// A backend for slow links that never queries the terminal.
+///
+/// crossterm's encoder writes 25 bytes for an unchanged frame, and four times as much as this one
+/// for a changed digit.
 #[derive(Debug)]
-pub struct Quiet {
-    inner: CrosstermBackend<Frames>,
-    frames: Frames,
+pub struct BufferedBackend {
+    inner: CrosstermBackend<FrameBuffer>,
+    frames: FrameBuffer,
     size: Size,
     cursor_hidden: bool,
 }
 
-impl Quiet {
-    /// Draws into `frames`.
-    #[must_use]
-    pub fn new(frames: Frames, size: Size) -> Self {
+impl BufferedBackend {
+        pub fn new(frames: FrameBuffer, size: Size) -> Self {
         Self {
             inner: CrosstermBackend::new(frames.clone()),
             frames,
@@ -69,25 +68,24 @@ impl Quiet {
         }
     }
 
-    /// The terminal has another size now.
     pub const fn resize(&mut self, size: Size) {
         self.size = size;
     }
 
-    /// The terminal was somebody else's for a while: its cursor is shown.
-    pub const fn forget(&mut self) {
+    /// Call after another program used the terminal and may have shown the cursor.
+    pub const fn reset_cursor_state(&mut self) {
         self.cursor_hidden = false;
     }
 }
 
-impl Backend for Quiet {
+impl Backend for BufferedBackend {
     type Error = io::Error;
 
     fn draw<'a, I>(&mut self, content: I) -> io::Result<()>
     where
         I: Iterator<Item = (u16, u16, &'a Cell)>,
     {
-        let bytes = super::pen::draw(content, self.size.width);
+        let bytes = super::pen::encode(content, self.size.width);
         self.frames.write_all(bytes.as_bytes())
     }
 
@@ -105,7 +103,7 @@ impl Backend for Quiet {
     }
 
     fn get_cursor_position(&mut self) -> io::Result<Position> {
-        // Asking costs two seconds on a terminal that does not answer; nothing needs the answer.
+        // The query takes 2 s on a terminal that does not reply, and nothing uses the result.
         Ok(Position::ORIGIN)
     }
 
@@ -143,18 +141,18 @@ mod tests {
 
     use super::*;
 
-    fn terminal() -> (Terminal<Quiet>, Frames) {
+    fn terminal() -> (Terminal<BufferedBackend>, FrameBuffer) {
         crossterm::style::force_color_output(true);
-        let frames = Frames::default();
+        let frames = FrameBuffer::default();
         let size = Size {
             width: 80,
             height: 24,
         };
-        let terminal = Terminal::new(Quiet::new(frames.clone(), size)).unwrap();
+        let terminal = Terminal::new(BufferedBackend::new(frames.clone(), size)).unwrap();
         (terminal, frames)
     }
 
-    fn draw(terminal: &mut Terminal<Quiet>, text: &str) {
+    fn draw(terminal: &mut Terminal<BufferedBackend>, text: &str) {
         let line = Line::from(text.to_owned()).reversed();
         terminal
             .draw(|frame| frame.render_widget(line, Rect::new(0, 0, 80, 1)))
@@ -162,17 +160,17 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_one_bracketed_piece_and_the_same_frame_again_is_no_byte() {
+    fn frame_is_synchronized_and_unchanged_frame_is_empty() {
         let (mut terminal, frames) = terminal();
         draw(&mut terminal, &"beta ".repeat(16));
         let first = frames.take().unwrap();
-        assert!(first.starts_with(BEGIN) && first.ends_with(END));
+        assert!(first.starts_with(SYNC_BEGIN) && first.ends_with(SYNC_END));
         draw(&mut terminal, &"beta ".repeat(16));
         assert_eq!(frames.take(), None);
     }
 
     #[test]
-    fn a_digit_of_the_clock_costs_less_than_twenty_bytes() {
+    fn clock_tick_takes_at_most_20_bytes() {
         let (mut terminal, frames) = terminal();
         draw(&mut terminal, "12:41:07");
         drop(frames.take());

@@ -1,4 +1,4 @@
-//! Has a captain started beside the deck, and another one when that was killed.
+//! Starts a captain for the dashboard and restarts it if it dies.
 
 use std::{
     sync::mpsc::Sender,
@@ -6,50 +6,50 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Event, Summon};
+use super::{UiEvent, AutostartFn};
 use crate::deck::Msg;
 
-/// A captain that cannot come up says so this often: a person has to read it, and to do something about it.
-const AGAIN: Duration = Duration::from_mins(1);
+/// Long enough for the operator to read a startup error and act on it.
+const RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Who calls.
-pub struct Caller {
-    summon: Summon,
-    events: Sender<Event>,
-    called: Instant,
+/// Rate-limits attempts to start a captain.
+pub struct CaptainStarter {
+    autostart: AutostartFn,
+    events: Sender<UiEvent>,
+    last_attempt: Instant,
 }
 
-impl Caller {
-    /// Calls at once.
-    pub fn new(summon: Summon, events: Sender<Event>) -> Self {
-        let it = Self {
-            summon,
+impl CaptainStarter {
+    /// Makes the first attempt immediately.
+    pub fn new(autostart: AutostartFn, events: Sender<UiEvent>) -> Self {
+        let starter = Self {
+            autostart,
             events,
-            called: Instant::now(),
+            last_attempt: Instant::now(),
         };
-        it.call();
-        it
+        starter.spawn();
+        starter
     }
 
-    /// Nobody acts: calls again, unless that was done just now. True when it was.
-    pub fn call_again(&mut self) -> bool {
-        let due = self.called.elapsed() > AGAIN;
+    /// Makes another attempt if one is due, and returns whether it did.
+    pub fn retry(&mut self) -> bool {
+        let due = self.last_attempt.elapsed() > RETRY_INTERVAL;
         if due {
-            self.called = Instant::now();
-            self.call();
+            self.last_attempt = Instant::now();
+            self.spawn();
         }
         due
     }
 
-    /// Only a failure is news: a captain speaks for itself. Without a thread for it the next minute tries again.
-    fn call(&self) {
-        let (summon, events) = (Summon::clone(&self.summon), self.events.clone());
-        let calling = move || {
-            if let Err(why) = summon() {
-                drop(events.send(Event::Msg(Msg::NotSummoned(why))));
+    /// Reports only failures; success shows up as a heartbeat in the store.
+    fn spawn(&self) {
+        let (autostart, events) = (AutostartFn::clone(&self.autostart), self.events.clone());
+        let task = move || {
+            if let Err(reason) = autostart() {
+                drop(events.send(UiEvent::Msg(Msg::AutostartFailed(reason))));
             }
         };
-        let name = thread::Builder::new().name("deck-summon".to_owned());
-        drop(name.spawn(calling));
+        let builder = thread::Builder::new().name("deck-summon".to_owned());
+        drop(builder.spawn(task));
     }
 }

@@ -1,22 +1,19 @@
-//! What reaches the thread that owns the screen, in one queue: the deck's, or the wall's with messages of its own.
 
 use std::time::Duration;
 
 use crate::deck::Msg;
 
-/// One thing that happened.
+/// Input to the UI thread. The wall uses it with its own message type.
 #[derive(Debug)]
-pub enum Event<M = Msg> {
-    /// Something for `update`.
+pub enum UiEvent<M = Msg> {
     Msg(M),
-    /// The terminal has another size.
     Resized,
-    /// A frame reached the terminal; it took so long.
-    Written(Duration),
-    /// The process was stopped and goes on.
+    /// A frame was written, taking this long.
+    FrameWritten(Duration),
+    /// The process received SIGCONT.
     Continued,
-    /// The terminal is back from another program; why it did not come to that.
-    Back(Result<(), String>),
-    /// The terminal is gone.
+    /// The external tool exited or failed to start.
+    ToolExited(Result<(), String>),
+    /// The terminal was closed.
     Hangup,
 }

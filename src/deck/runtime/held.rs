@@ -1,45 +1,43 @@
-//! Whether the terminal shows what keys act on: a link that stalls holds pictures up, and keys come through all the same.
 
 use std::time::Duration;
 
-use super::pace::BLOCKED;
+use super::pace::STALL_THRESHOLD;
 
-/// Where the newest picture is.
+/// Whether the terminal shows the latest frame. A stalled link delays output while keys still
+/// arrive.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub enum Held {
-    /// At the terminal, or there within a moment.
+pub enum DisplayLag {
     #[default]
-    No,
-    /// It waits for an older one that has been on its way for long.
+    InSync,
+    /// The latest frame is waiting behind a stalled write.
     Behind,
-    /// It is on its way.
+    /// The latest frame is being written.
     Sent,
 }
 
-impl Held {
-    /// A picture was left out because of one that was sent so long ago. True when the terminal stops showing what is known.
-    pub fn left_out(&mut self, since: Duration) -> bool {
-        let was = *self;
-        if since > BLOCKED {
+impl DisplayLag {
+    /// Records a frame skipped behind a write of age `since`. Returns whether the lag just began.
+    pub fn skipped(&mut self, since: Duration) -> bool {
+        let previous = *self;
+        if since > STALL_THRESHOLD {
             *self = Self::Behind;
         }
-        was == Self::No && *self == Self::Behind
+        previous == Self::InSync && *self == Self::Behind
     }
 
-    /// The newest picture was sent.
     pub fn sent(&mut self) {
         if *self == Self::Behind {
             *self = Self::Sent;
         }
     }
 
-    /// What was sent last has arrived. True when the terminal shows what is known again.
+    /// Records a completed write. Returns whether the display just caught up.
     pub fn arrived(&mut self) -> bool {
-        let all = *self == Self::Sent;
-        if all {
-            *self = Self::No;
+        let caught_up = *self == Self::Sent;
+        if caught_up {
+            *self = Self::InSync;
         }
-        all
+        caught_up
     }
 }
 
@@ -48,13 +46,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_stalled_picture_the_next_one_has_to_arrive_too() {
-        let mut held = Held::default();
-        assert!(!held.left_out(Duration::from_millis(5)) && !held.arrived());
-        assert!(held.left_out(Duration::from_secs(1)));
-        assert!(!held.left_out(Duration::from_secs(2)), "it is said once");
-        assert!(!held.arrived(), "that was the old one");
-        held.sent();
-        assert!(held.arrived() && held == Held::No);
+    fn lag_ends_only_when_the_latest_frame_is_written() {
+        let mut lag = DisplayLag::default();
+        assert!(!lag.skipped(Duration::from_millis(5)) && !lag.arrived());
+        assert!(lag.skipped(Duration::from_secs(1)));
+        assert!(!lag.skipped(Duration::from_secs(2)), "reported only once");
+        assert!(!lag.arrived(), "only the stalled frame was written");
+        lag.sent();
+        assert!(lag.arrived() && lag == DisplayLag::InSync);
     }
 }

@@ -1,5 +1,4 @@
-//! The thread that reads keys. After a hangup it may never come back from a read: nobody waits for it then.
-//! While another program has the terminal it reads nothing, or it would take every second key away.
+//! The input thread. It is never joined, because a read can block forever after a hangup.
 
 use std::{
     sync::{
@@ -12,60 +11,51 @@ use std::{
 
 use crossterm::event::{self, KeyEventKind, MouseEventKind};
 
-use super::Event;
+use super::UiEvent;
 use crate::deck::Msg;
 
-/// How soon it notices that it shall rest after a key, which may have been the one that lends the terminal.
-const LOOK: Duration = Duration::from_millis(200);
-/// The same while nobody presses any: five looks a second were a fifteenth of what a calm deck costs.
-const CALM: Duration = Duration::from_millis(800);
-/// A thread that has not rested by then sleeps in the terminal.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// What one notch of a wheel moves.
-const NOTCH: isize = 3;
+/// Short after a key, since that key may launch an external tool and pause the thread.
+const ACTIVE_POLL: Duration = Duration::from_millis(200);
+/// Polling every 200 ms accounted for about 7% of the idle dashboard's CPU time.
+const IDLE_POLL: Duration = Duration::from_millis(800);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+const WHEEL_ROWS: isize = 3;
 
-/// Rests the thread and wakes it.
+/// Pauses and resumes the input thread, which would otherwise steal keys from an external tool.
 #[derive(Debug, Clone, Default)]
-pub struct Input(Arc<(Mutex<Reads>, Condvar)>);
+pub struct InputThread(Arc<(Mutex<InputState>, Condvar)>);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Reads {
-    /// Keys are read.
+enum InputState {
     #[default]
-    Yes,
-    /// Somebody wants that no key is read.
-    NotSoon,
-    /// No key is read.
-    No,
+    Reading,
+    PauseRequested,
+    Paused,
 }
 
-impl Input {
-    /// Starts the thread. Whoever has messages of their own takes of the deck's what they understand.
-    ///
-    /// # Errors
-    /// When no thread can be had.
-    pub fn start<M: From<Msg> + Send + 'static>(events: Sender<Event<M>>) -> std::io::Result<Self> {
+impl InputThread {
+    pub fn start<M: From<Msg> + Send + 'static>(events: Sender<UiEvent<M>>) -> std::io::Result<Self> {
         let input = Self::default();
         let gate = input.clone();
         thread::Builder::new()
             .name("deck-input".to_owned())
             .spawn(move || {
-                let mut look = LOOK;
+                let mut timeout = ACTIVE_POLL;
                 loop {
-                    gate.rest();
-                    let found = event::poll(look);
-                    look = if matches!(found, Ok(false)) {
-                        CALM
+                    gate.wait_while_paused();
+                    let ready = event::poll(timeout);
+                    timeout = if matches!(ready, Ok(false)) {
+                        IDLE_POLL
                     } else {
-                        LOOK
+                        ACTIVE_POLL
                     };
-                    let said = match found {
+                    let sent = match ready {
                         Ok(false) => Ok(()),
                         Ok(true) => event::read()
-                            .map_or_else(|_| events.send(Event::Hangup), |it| say(&events, it)),
-                        Err(_) => events.send(Event::Hangup),
+                            .map_or_else(|_| events.send(UiEvent::Hangup), |it| forward(&events, it)),
+                        Err(_) => events.send(UiEvent::Hangup),
                     };
-                    if said.is_err() {
+                    if sent.is_err() {
                         return;
                     }
                 }
@@ -73,54 +63,54 @@ impl Input {
         Ok(input)
     }
 
-    /// No key is read from now on; false when that cannot be had.
+    /// Stops reading input. Returns false if already paused or if the thread does not respond in
+    /// time.
     pub fn pause(&self) -> bool {
-        let (reads, changed) = &*self.0;
-        let mut reads = reads.lock().unwrap_or_else(PoisonError::into_inner);
-        if *reads != Reads::Yes {
+        let (state, changed) = &*self.0;
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        if *state != InputState::Reading {
             return false;
         }
-        *reads = Reads::NotSoon;
-        let (mut reads, late) = changed
-            .wait_timeout_while(reads, PATIENCE, |reads| *reads != Reads::No)
+        *state = InputState::PauseRequested;
+        let (mut state, wait) = changed
+            .wait_timeout_while(state, PAUSE_TIMEOUT, |state| *state != InputState::Paused)
             .unwrap_or_else(PoisonError::into_inner);
-        if late.timed_out() {
-            *reads = Reads::Yes;
+        if wait.timed_out() {
+            *state = InputState::Reading;
         }
-        !late.timed_out()
+        !wait.timed_out()
     }
 
-    /// Keys are read again.
-    pub fn go_on(&self) {
-        let (reads, changed) = &*self.0;
-        *reads.lock().unwrap_or_else(PoisonError::into_inner) = Reads::Yes;
+    pub fn resume(&self) {
+        let (state, changed) = &*self.0;
+        *state.lock().unwrap_or_else(PoisonError::into_inner) = InputState::Reading;
         changed.notify_all();
     }
 
-    fn rest(&self) {
-        let (reads, changed) = &*self.0;
-        let mut reads = reads.lock().unwrap_or_else(PoisonError::into_inner);
-        if *reads == Reads::NotSoon {
-            *reads = Reads::No;
+    fn wait_while_paused(&self) {
+        let (state, changed) = &*self.0;
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        if *state == InputState::PauseRequested {
+            *state = InputState::Paused;
             changed.notify_all();
         }
-        drop(changed.wait_while(reads, |reads| *reads == Reads::No));
+        drop(changed.wait_while(state, |state| *state == InputState::Paused));
     }
 }
 
-fn say<M: From<Msg>>(
-    events: &Sender<Event<M>>,
+fn forward<M: From<Msg>>(
+    events: &Sender<UiEvent<M>>,
     event: event::Event,
-) -> Result<(), SendError<Event<M>>> {
+) -> Result<(), SendError<UiEvent<M>>> {
     let msg = match event {
         event::Event::Key(key) if key.kind == KeyEventKind::Press => Msg::Key(key),
         event::Event::Paste(text) => Msg::Paste(text),
         event::Event::Mouse(mouse) => match mouse.kind {
-            MouseEventKind::ScrollUp => Msg::Wheel(-NOTCH),
-            MouseEventKind::ScrollDown => Msg::Wheel(NOTCH),
+            MouseEventKind::ScrollUp => Msg::Wheel(-WHEEL_ROWS),
+            MouseEventKind::ScrollDown => Msg::Wheel(WHEEL_ROWS),
             _ => return Ok(()),
         },
         _ => return Ok(()),
     };
-    events.send(Event::Msg(msg.into()))
+    events.send(UiEvent::Msg(msg.into()))
 }

@@ -1,5 +1,7 @@
-//! The deck's engine room: it owns the terminal and the clock, and carries messages in and effects out.
-//! Must never let the world wait for a terminal, nor a terminal for the world.
+//! The dashboard's event loop and I/O.
+//!
+//! Store reads, planning, input and terminal writes each have a thread, so a stalled terminal and a
+//! slow store cannot block each other.
 
 pub mod backend;
 mod beside;
@@ -38,147 +40,147 @@ use color_eyre::eyre::{Result, eyre};
 use jiff::Timestamp;
 
 pub use self::{
-    backend::{Frames, Quiet},
-    event::Event,
-    options::{Options, Summon},
-    work::Pending,
+    backend::{FrameBuffer, BufferedBackend},
+    event::UiEvent,
+    options::{DashboardOptions, AutostartFn},
+    work::PendingWrites,
 };
 use self::{
-    caller::Caller,
-    held::Held,
-    input::Input,
-    pace::{Pace, Why},
-    screen::Screen,
-    watch::Order,
+    caller::CaptainStarter,
+    held::DisplayLag,
+    input::InputThread,
+    pace::{FramePacer, RedrawCause},
+    screen::TerminalScreen,
+    watch::WatcherRequest,
     work::Worker,
 };
-use super::{Model, Msg, World, update};
+use super::{Model, Msg, FleetStatus, update};
 use crate::store::{Store, snapshot::Snapshot};
 
-/// How long a stop signal takes at most to stop every thread.
-const SETTLE: Duration = Duration::from_millis(100);
+/// Time for SIGTSTP to stop every thread.
+const SUSPEND_DELAY: Duration = Duration::from_millis(100);
 
-/// What was confirmed is written before the deck ends: as long as another process may hold the store (`store::sqlite`), and a little.
-const WRITTEN: Duration = Duration::from_secs(6);
+/// How long exit waits for confirmed commands to be stored. Slightly above the SQLite busy timeout.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// A wait that is not over by a hair must not become a loop.
-const LEAST: Duration = Duration::from_millis(1);
+/// Prevents a busy loop just before a deadline.
+const MIN_WAIT: Duration = Duration::from_millis(1);
 
-/// Opens the deck on a store and returns when the person leaves it.
+/// Runs the dashboard until the user quits.
 ///
 /// # Errors
-/// Where there is no terminal, or the store cannot be read.
-pub fn deck(store: Arc<dyn Store>, options: Options) -> Result<()> {
-    if !terminal::is_there() {
+/// If there is no terminal or the store cannot be read.
+pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()> {
+    if !terminal::is_interactive() {
         return Err(eyre!(
             "the deck needs a terminal\nhint: `pooldeck server list` and `pooldeck pool list` print the same without one"
         ));
     }
-    // NO_COLOR is a look of our own: crossterm 0.29 would answer it with a bare reset that also undoes
-    // the reversed cursor row (crossterm's change log, "bare CSI m").
+    // `NO_COLOR` is handled by the theme. crossterm 0.29 would emit a bare reset, which also clears
+    // the reversed cursor row (see "bare CSI m" in its changelog).
     crossterm::style::force_color_output(true);
-    terminal::guard_panics();
-    let world = World::of(Snapshot::read_quickly(&*store)?, (options.now)());
-    let ui = thread::Builder::new()
+    terminal::install_panic_hook();
+    let status = FleetStatus::new(Snapshot::read_parallel(&*store)?, (options.now)());
+    let app = thread::Builder::new()
         .name("deck-ui".to_owned())
         .spawn(move || {
-            let mut ui = Ui::open(store, options, world)?;
-            let ended = ui.run();
-            // While somebody still hears the worker, which gives up when nobody does.
-            ui.pending.wait(WRITTEN);
-            ended
+            let mut app = App::open(store, options, status)?;
+            let result = app.run();
+            // Wait while the event receiver is alive: the worker exits once it is dropped.
+            app.pending.wait(FLUSH_TIMEOUT);
+            result
         })?;
-    let ended = ui.join();
-    visit::tidy();
-    terminal::give_back();
-    ended.unwrap_or_else(|_| {
+    let result = app.join();
+    visit::remove_kubeconfig();
+    terminal::restore();
+    result.unwrap_or_else(|_| {
         Err(eyre!(
             "the deck ended by a fault of its own\nhint: what runs goes on; open it again"
         ))
     })
 }
 
-/// The deck's own thread.
-struct Ui {
+/// State of the UI thread.
+struct App {
     model: Model,
-    screen: Screen,
-    events: Receiver<Event>,
-    orders: Sender<Order>,
+    screen: TerminalScreen,
+    events: Receiver<UiEvent>,
+    watcher: Sender<WatcherRequest>,
     worker: Worker,
-    pending: Pending,
-    input: Input,
-    send: Sender<Event>,
+    pending: PendingWrites,
+    input: InputThread,
+    sender: Sender<UiEvent>,
     kubeconfig: Vec<OsString>,
     now: fn() -> Timestamp,
-    pace: Pace,
-    held: Held,
-    caller: Option<Caller>,
-    /// Pictures that were left out because another was on its way.
+    pacer: FramePacer,
+    lag: DisplayLag,
+    starter: Option<CaptainStarter>,
+    /// Frames skipped because the previous one was still being written.
     dropped: u64,
 }
 
-impl Ui {
-    /// Paints first and starts everything else after it.
-    fn open(store: Arc<dyn Store>, mut options: Options, world: World) -> Result<Self> {
-        let (send, events) = channel();
-        let screen = Screen::open(send.clone())?;
-        let (model, own) = options.begin(world, screen.rows());
-        let pending = Pending::default();
+impl App {
+    /// Draws the first frame before starting the input and store threads.
+    fn open(store: Arc<dyn Store>, mut options: DashboardOptions, status: FleetStatus) -> Result<Self> {
+        let (sender, events) = channel();
+        let screen = TerminalScreen::open(sender.clone())?;
+        let (model, own) = options.initial_model(status, screen.rows());
+        let pending = PendingWrites::default();
         let worker = Worker::start(
             Arc::clone(&store),
-            options.who.clone(),
+            options.operator.clone(),
             options.now,
             pending.clone(),
-            send.clone(),
+            sender.clone(),
         )?;
-        let mut ui = Self {
+        let mut app = Self {
             model,
             screen,
             events,
-            orders: channel().0,
+            watcher: channel().0,
             worker,
             pending,
-            input: Input::default(),
-            send: send.clone(),
+            input: InputThread::default(),
+            sender: sender.clone(),
             kubeconfig: options.kubeconfig.clone(),
             now: options.now,
-            pace: Pace::new(options.slow_link),
-            held: Held::default(),
-            caller: None,
+            pacer: FramePacer::new(options.slow_link),
+            lag: DisplayLag::default(),
+            starter: None,
             dropped: 0,
         };
-        signals::start(send.clone(), ui.pending.clone())?;
-        terminal::take()?;
-        ui.paint_anew()?;
-        terminal::guard_death();
-        ui.input = Input::start(send.clone())?;
-        ui.orders = watch::start(store, options.now, options.read_only, own, send.clone())?;
-        ui.caller = options
-            .summon
+        signals::start(sender.clone(), app.pending.clone())?;
+        terminal::acquire()?;
+        app.repaint()?;
+        terminal::restore_on_kill();
+        app.input = InputThread::start(sender.clone())?;
+        app.watcher = watch::start(store, options.now, options.read_only, own, sender.clone())?;
+        app.starter = options
+            .autostart
             .take()
-            .map(|summon| Caller::new(summon, send));
-        Ok(ui)
+            .map(|autostart| CaptainStarter::new(autostart, sender));
+        Ok(app)
     }
 
     fn run(&mut self) -> Result<()> {
         loop {
             let second = self.model.now.as_second();
             let pause = self
-                .pace
+                .pacer
                 .wait(Instant::now())
-                .filter(|_| !self.screen.is_busy() && !visit::is_away());
-            let pause = pause.map_or(Duration::MAX, |pause| pause.max(LEAST));
+                .filter(|_| !self.screen.is_busy() && !visit::is_running());
+            let pause = pause.map_or(Duration::MAX, |pause| pause.max(MIN_WAIT));
             match self
                 .events
                 .recv_timeout(self.until_next_second().min(pause))
             {
                 Ok(event) => {
                     self.tick(second);
-                    if self.take(event)? {
+                    if self.handle(event)? {
                         return Ok(());
                     }
                     while let Ok(event) = self.events.try_recv() {
-                        if self.take(event)? {
+                        if self.handle(event)? {
                             return Ok(());
                         }
                     }
@@ -190,82 +192,81 @@ impl Ui {
         }
     }
 
-    /// The clock on the screen changes once a second; nothing else does by itself.
     fn until_next_second(&self) -> Duration {
-        let into = (self.now)().subsec_nanosecond().unsigned_abs();
-        Duration::from_nanos(1_000_000_000_u64.saturating_sub(into.into()))
+        let elapsed = (self.now)().subsec_nanosecond().unsigned_abs();
+        Duration::from_nanos(1_000_000_000_u64.saturating_sub(elapsed.into()))
     }
 
     fn tick(&mut self, second: i64) {
         let now = (self.now)();
         drop(update(&mut self.model, Msg::Time(now)));
         if now.as_second() != second {
-            let slow = self.pace.is_slow(Instant::now());
+            let slow = self.pacer.is_slow(Instant::now());
             if !slow || slow != self.model.slow {
-                self.pace.want(Why::World);
+                self.pacer.request(RedrawCause::Background);
             }
-            self.say_link(slow);
-            self.call_again(now);
+            self.report_link(slow);
+            self.restart_captain(now);
         }
     }
 
-    fn call_again(&mut self, now: Timestamp) {
-        let alone = self.model.world.no_captain_since(now).is_some();
-        if let Some(caller) = self.caller.as_mut().filter(|_| alone)
-            && caller.call_again()
+    fn restart_captain(&mut self, now: Timestamp) {
+        let no_captain = self.model.status.no_captain_since(now).is_some();
+        if let Some(starter) = self.starter.as_mut().filter(|_| no_captain)
+            && starter.retry()
         {
-            self.model.summoned = Some(now);
+            self.model.autostarted = Some(now);
         }
     }
 
-    fn say_link(&mut self, slow: bool) {
+    fn report_link(&mut self, slow: bool) {
         let dropped = self.dropped;
         drop(update(&mut self.model, Msg::Link { slow, dropped }));
     }
 
-    /// Takes one event in; true when the deck ends.
-    fn take(&mut self, event: Event) -> Result<bool> {
+    /// Handles one event and returns whether to quit.
+    fn handle(&mut self, event: UiEvent) -> Result<bool> {
         match event {
-            // Keys that were pressed before the terminal was lent are meant for nobody any more; and a shell that we opened may
-            // stop and go on: the terminal is still its own.
-            Event::Msg(Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_)) | Event::Continued
-                if visit::is_away() => {}
-            Event::Msg(msg) => {
+            // While an external tool has the terminal, queued input is obsolete and SIGCONT must
+            // not reclaim the terminal.
+            UiEvent::Msg(Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_)) | UiEvent::Continued
+                if visit::is_running() => {}
+            UiEvent::Msg(msg) => {
                 if matches!(msg, Msg::Key(_)) && self.screen.is_busy() {
-                    self.hold_back();
+                    self.check_lag();
                 }
-                self.pace.want(Why::of(&msg));
+                self.pacer.request(RedrawCause::of(&msg));
                 for effect in update(&mut self.model, msg) {
                     if self.perform(&effect)? {
                         return Ok(true);
                     }
                 }
             }
-            Event::Resized => {
-                self.screen.fit()?;
-                self.pace.want(Why::Person);
+            UiEvent::Resized => {
+                self.screen.resize()?;
+                self.pacer.request(RedrawCause::Input);
                 drop(update(&mut self.model, Msg::Rows(self.screen.rows())));
             }
-            Event::Written(took) => {
+            UiEvent::FrameWritten(elapsed) => {
                 let now = Instant::now();
-                self.pace.wrote(took, now);
-                if self.held.arrived() {
+                self.pacer.record_write(elapsed, now);
+                if self.lag.arrived() {
                     drop(update(&mut self.model, Msg::Shown(true)));
                 }
-                let slow = self.pace.is_slow(now);
+                let slow = self.pacer.is_slow(now);
                 if slow != self.model.slow {
-                    self.pace.want(Why::World);
+                    self.pacer.request(RedrawCause::Background);
                 }
-                self.say_link(slow);
+                self.report_link(slow);
             }
-            Event::Continued => self.take_terminal()?,
-            Event::Back(ended) => {
-                self.take_terminal()?;
-                self.input.go_on();
-                drop(update(&mut self.model, Msg::Visited(ended)));
+            UiEvent::Continued => self.reclaim_terminal()?,
+            UiEvent::ToolExited(result) => {
+                self.reclaim_terminal()?;
+                self.input.resume();
+                drop(update(&mut self.model, Msg::ToolExited(result)));
             }
-            Event::Hangup => {
-                signals::end(129, &self.pending);
+            UiEvent::Hangup => {
+                signals::exit(129, &self.pending);
             }
         }
         Ok(false)

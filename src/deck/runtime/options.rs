@@ -1,4 +1,3 @@
-//! How the deck is opened.
 
 use std::{ffi::OsString, sync::Arc};
 
@@ -6,70 +5,66 @@ use jiff::Timestamp;
 
 use super::{own::Own, zone};
 use crate::{
-    deck::{Look, Model, Msg, World, update},
+    deck::{Appearance, Model, Msg, FleetStatus, update},
     plan::command::PROGRAM,
 };
 
-/// Starts a captain and waits until there is one, or says for people why there is none.
-pub type Summon = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+/// Starts a captain and waits until it is running.
+pub type AutostartFn = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// How the deck is opened.
-pub struct Options {
-    /// Nothing can be asked of the captain, and nothing at all is written.
+/// Settings for [`dashboard`].
+pub struct DashboardOptions {
+    /// Disables all commands and file writes.
     pub read_only: bool,
-    /// Who asks: `ops1@jump1`.
-    pub who: String,
-    /// Colours and symbols.
-    pub look: Look,
-    /// A set of colours or a theme file that was named; none: as the environment and the person's own file have it.
+    /// Recorded in the audit history, for example `ops1@jump1`.
+    pub operator: String,
+    pub appearance: Appearance,
+    /// Theme name or file. Overrides the environment and the user's `theme.yaml`.
     pub theme: Option<String>,
-    /// The link is known to be slow.
+    /// Forces the reduced frame rate.
     pub slow_link: bool,
-    /// The clock.
     pub now: fn() -> Timestamp,
-    /// A sentence for the first picture.
+    /// Notice shown on the first frame.
     pub greeting: Option<String>,
-    /// The command that prints a pool's kubeconfig, its name comes behind it; none where pools are simulated.
+    /// Command that prints the kubeconfig of the pool appended to it. Empty for simulated pools.
     pub kubeconfig: Vec<OsString>,
-    /// How this program is called, with the flags that say which fleet is meant: another shell means that one, too.
+    /// Program name and fleet-selecting flags, used as the prefix of copied commands.
     pub program: String,
-    /// Called once the first picture stands; none where there is a captain, or none may be.
-    pub summon: Option<Summon>,
+    /// Called after the first frame; `None` if no captain should be started.
+    pub autostart: Option<AutostartFn>,
 }
 
-impl Options {
-    /// As a person's environment has it.
-    #[must_use]
-    pub fn new(who: String) -> Self {
+impl DashboardOptions {
+    /// Returns the defaults for the current environment.
+        pub fn new(operator: String) -> Self {
         Self {
             read_only: false,
-            who,
-            look: Look::of(|name| std::env::var(name).ok()),
+            operator,
+            appearance: Appearance::of(|name| std::env::var(name).ok()),
             theme: None,
             slow_link: false,
             now: Timestamp::now,
             greeting: None,
             kubeconfig: Vec::new(),
             program: PROGRAM.to_owned(),
-            summon: None,
+            autostart: None,
         }
     }
 
-    /// The deck as it opens on a terminal so high, and where what the person likes is read from.
-    pub(super) fn begin(&self, world: World, rows: u16) -> (Model, Own) {
-        let (now, zone) = ((self.now)(), zone::here());
-        let mut model = Model::new(Arc::new(world), now, zone, self.read_only, self.look);
+    /// Builds the initial model for a terminal of `rows` rows.
+    pub(super) fn initial_model(&self, status: FleetStatus, rows: u16) -> (Model, Own) {
+        let (now, zone) = ((self.now)(), zone::local());
+        let mut model = Model::new(Arc::new(status), now, zone, self.read_only, self.appearance);
         model.rows = rows;
         model.program.clone_from(&self.program);
         model.slow = self.slow_link;
-        model.summoned = self.summon.is_some().then_some(now);
+        model.autostarted = self.autostart.is_some().then_some(now);
         let environment = |name: &str| std::env::var(name).ok();
-        let mut own = Own::new(self.look, self.theme.as_deref(), environment);
-        let taste = own.read();
-        let silent = taste.mistakes.is_empty();
-        drop(update(&mut model, Msg::Taste(Box::new(taste))));
+        let mut own = Own::new(self.appearance, self.theme.as_deref(), environment);
+        let config = own.read();
+        let silent = config.errors.is_empty();
+        drop(update(&mut model, Msg::Config(Box::new(config))));
         if silent {
-            // What was read before the first picture is worth a word only where it is wrong.
             model.notice.clone_from(&self.greeting);
         }
         (model, own)

@@ -11,11 +11,11 @@ use std::{
 
 use crate::{
     deck::{
-        Look, Theme,
-        command::Keys,
-        taste::{Taste, keys, theme},
+        Appearance, Theme,
+        command::KeyMap,
+        taste::{UserConfig, keys, theme},
     },
-    fleet::inventory::Problem,
+    fleet::inventory::InventoryError,
 };
 
 /// Two looks at two files cost microseconds; a person who saves one looks up a second later.
@@ -28,7 +28,7 @@ type Stamp = Option<(SystemTime, u64)>;
 #[derive(Debug)]
 pub struct Own {
     /// What counts where no file says otherwise.
-    look: Look,
+    look: Appearance,
     theme: Option<PathBuf>,
     /// It was named, so it has to be there.
     named: bool,
@@ -42,7 +42,7 @@ impl Own {
     /// What `chosen` names, a set of colours or a file, else what the environment wants, else
     /// `~/.config/pooldeck/theme.yaml`; and `keys.yaml` beside it.
     pub fn new(
-        look: Look,
+        look: Appearance,
         chosen: Option<&str>,
         environment: impl Fn(&str) -> Option<String>,
     ) -> Self {
@@ -68,7 +68,7 @@ impl Own {
             Some(wanted) => match Theme::of_name(&wanted) {
                 Ok(Some(theme)) => own.look.theme = theme,
                 Ok(None) => (own.theme, own.named) = (Some(PathBuf::from(wanted)), true),
-                Err(why) => own.mistake = Some(why),
+                Err(reason) => own.mistake = Some(reason),
             },
         }
         own.stamps = own.now();
@@ -76,11 +76,11 @@ impl Own {
     }
 
     /// What the files say.
-    pub fn read(&mut self) -> Taste {
+    pub fn read(&mut self) -> UserConfig {
         self.stamps = self.now();
-        let mut taste = Taste {
-            mistakes: self.mistake.clone().into_iter().collect(),
-            ..Taste::default()
+        let mut taste = UserConfig {
+            errors: self.mistake.clone().into_iter().collect(),
+            ..UserConfig::default()
         };
         let base = self.look;
         let found = read(
@@ -88,11 +88,11 @@ impl Own {
             self.named,
             base.theme,
             |file, text| theme(file, text, base.theme),
-            &mut taste.mistakes,
+            &mut taste.errors,
         );
-        taste.look = found.map(|theme| Look { theme, ..base });
+        taste.appearance = found.map(|theme| Appearance { theme, ..base });
         let file = self.keys.as_deref();
-        taste.keys = read(file, false, Keys::default(), keys, &mut taste.mistakes);
+        taste.keys = read(file, false, KeyMap::default(), keys, &mut taste.errors);
         taste
     }
 
@@ -120,8 +120,8 @@ const LARGEST: u64 = 64 << 10;
 fn text_of(file: &Path) -> io::Result<String> {
     let about = fs::metadata(file)?;
     if !about.is_file() || LARGEST < about.len() {
-        let why = format!("no file of at most {} kB", LARGEST >> 10);
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let reason = format!("no file of at most {} kB", LARGEST >> 10);
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     let mut text = String::new();
     let flags = i32::try_from(rustix::fs::OFlags::NONBLOCK.bits()).unwrap_or(0);
@@ -138,7 +138,7 @@ fn read<T>(
     file: Option<&Path>,
     named: bool,
     or: T,
-    meaning: impl Fn(&Path, &str) -> Result<T, Vec<Problem>>,
+    meaning: impl Fn(&Path, &str) -> Result<T, Vec<InventoryError>>,
     mistakes: &mut Vec<String>,
 ) -> Option<T> {
     let Some(file) = file else { return Some(or) };
@@ -156,7 +156,7 @@ fn read<T>(
 mod tests {
     use super::*;
 
-    const LOOK: Look = Look {
+    const LOOK: Appearance = Appearance {
         theme: Theme::PALETTE,
         ascii: false,
     };
@@ -181,8 +181,8 @@ mod tests {
                 .find(|(it, _)| *it == name)
                 .map(|(_, value)| (*value).to_owned()),
         };
-        let look = match Look::of(environment).theme {
-            Theme::MONO => Look {
+        let look = match Appearance::of(environment).theme {
+            Theme::MONO => Appearance {
                 theme: Theme::MONO,
                 ..LOOK
             },
@@ -197,7 +197,7 @@ mod tests {
         let file = [("theme.yaml", "base: dark")];
         let theme = |chosen, with: &[(&str, &str)]| {
             let (_home, mut own) = own(&file, chosen, with);
-            own.read().look.map(|look| look.theme)
+            own.read().appearance.map(|look| look.theme)
         };
         assert_eq!(theme(None, &[]), Some(Theme::DARK));
         assert_eq!(theme(None, &[("NO_COLOR", "1")]), Some(Theme::MONO));
@@ -214,22 +214,22 @@ mod tests {
         let files = [("theme.yaml", "ok: gren"), ("keys.yaml", "confirm: W")];
         let (_home, mut own) = own(&files, None, &[]);
         let taste = own.read();
-        assert_eq!(taste.look, None);
-        assert!(taste.keys.is_some_and(|keys| keys != Keys::default()));
+        assert_eq!(taste.appearance, None);
+        assert!(taste.keys.is_some_and(|keys| keys != KeyMap::default()));
         assert!(
-            taste.mistakes[0].starts_with("theme.yaml:1:5: "),
+            taste.errors[0].starts_with("theme.yaml:1:5: "),
             "{:?}",
-            taste.mistakes
+            taste.errors
         );
     }
 
     #[test]
     fn a_file_that_was_named_and_is_not_there_is_a_mistake_and_an_unknown_name_is_one() {
         let (_home, mut own) = own(&[], Some("/nowhere/mine.yaml"), &[]);
-        assert!(own.read().mistakes[0].starts_with("/nowhere/mine.yaml: "));
+        assert!(own.read().errors[0].starts_with("/nowhere/mine.yaml: "));
         let (_home, mut own) = self::own(&[], None, &[("POOLDECK_THEME", "darc")]);
-        assert!(own.read().mistakes[0].contains("did you mean `dark`"));
-        assert_eq!(own.read().look, Some(LOOK));
+        assert!(own.read().errors[0].contains("did you mean `dark`"));
+        assert_eq!(own.read().appearance, Some(LOOK));
     }
 
     #[test]
@@ -249,7 +249,7 @@ mod tests {
         }
         fs::remove_file(&file).unwrap();
         assert!(later(&mut own));
-        assert_eq!(own.read().look, Some(LOOK));
+        assert_eq!(own.read().appearance, Some(LOOK));
     }
 
     #[test]
@@ -261,8 +261,8 @@ mod tests {
         let large = folder.path().join("large");
         fs::write(&large, vec![b'#'; 70_000]).unwrap();
         for file in [&pipe, &large, &folder.path().to_path_buf()] {
-            let why = text_of(file).unwrap_err().to_string();
-            assert!(why.contains("no file of at most 64 kB"), "{why}");
+            let reason = text_of(file).unwrap_err().to_string();
+            assert!(reason.contains("no file of at most 64 kB"), "{reason}");
         }
     }
 }

@@ -1,110 +1,101 @@
-//! How often a picture is drawn: at once for a person, seldom for what changes by itself, hardly on a slow link.
+//! Frame rate limiting and detection of slow or stalled terminals.
 
 use std::time::{Duration, Instant};
 
 use crate::deck::Msg;
 
-/// More pictures a second than these twenty nobody sees who presses keys.
-const PERSON: Duration = Duration::from_millis(50);
-/// What changes by itself is read at leisure.
-const WORLD: Duration = Duration::from_millis(500);
-/// On a slow link.
-const SLOW: Duration = Duration::from_secs(1);
+const INPUT_INTERVAL: Duration = Duration::from_millis(50);
+const BACKGROUND_INTERVAL: Duration = Duration::from_millis(500);
+const SLOW_LINK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A frame that takes longer to write is longer on its way than a person waits without noticing.
-pub const BLOCKED: Duration = Duration::from_millis(100);
-/// One such frame is an accident; two within this time are a link.
-const SOON: Duration = Duration::from_secs(10);
-/// A link that was slow is believed to be well after so long without such a frame.
-const WELL: Duration = Duration::from_secs(30);
+/// A frame write that takes longer than this counts as a stall.
+pub const STALL_THRESHOLD: Duration = Duration::from_millis(100);
+/// Two stalls within this window mark the link as slow.
+const STALL_WINDOW: Duration = Duration::from_secs(10);
+/// A slow link returns to normal after this long without a stall.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
-/// Why a new picture is wanted; the greater reason counts.
+/// Why a redraw is needed, ordered by urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Why {
-    /// Something changed by itself.
-    World,
-    /// A person did something, or the terminal is another.
-    Person,
+pub enum RedrawCause {
+    /// The data or the clock changed.
+    Background,
+    /// User input, its result, or a resize.
+    Input,
 }
 
-impl Why {
-    /// Whom a message concerns: an answer to a person is as urgent as the key that asked for it.
+impl RedrawCause {
     pub const fn of(msg: &Msg) -> Self {
         match msg {
             Msg::Key(_)
             | Msg::Paste(_)
             | Msg::Wheel(_)
-            | Msg::Visited(_)
+            | Msg::ToolExited(_)
             | Msg::Planned { .. }
-            | Msg::Asked(_)
+            | Msg::Submitted(_)
             | Msg::Composed(..)
             | Msg::Written(_)
-            | Msg::Taste(_) => Self::Person,
-            _ => Self::World,
+            | Msg::Config(_) => Self::Input,
+            _ => Self::Background,
         }
     }
 }
 
-/// When the last picture was drawn, and how the link is.
+/// Decides when the next frame may be drawn.
 #[derive(Debug, Default)]
-pub struct Pace {
-    drawn: Option<Instant>,
-    wanted: Option<Why>,
-    told_slow: bool,
+pub struct FramePacer {
+    last_frame: Option<Instant>,
+    requested: Option<RedrawCause>,
+    forced_slow: bool,
     slow: bool,
-    blocked: Option<Instant>,
+    last_stall: Option<Instant>,
 }
 
-impl Pace {
-    /// `slow`: a person said that the link is slow; then it stays so.
+impl FramePacer {
+    /// If `slow` is set, the link is treated as slow permanently.
     pub fn new(slow: bool) -> Self {
         Self {
-            told_slow: slow,
+            forced_slow: slow,
             slow,
             ..Self::default()
         }
     }
 
-    /// How long ago the last picture was drawn.
-    pub fn since(&self, now: Instant) -> Duration {
-        self.drawn
+    pub fn since_last_frame(&self, now: Instant) -> Duration {
+        self.last_frame
             .map_or(Duration::ZERO, |at| now.duration_since(at))
     }
 
-    /// A picture is wanted.
-    pub fn want(&mut self, why: Why) {
-        self.wanted = self.wanted.max(Some(why));
+    pub fn request(&mut self, reason: RedrawCause) {
+        self.requested = self.requested.max(Some(reason));
     }
 
-    /// How long to wait until the picture that is wanted may be drawn; none when none is wanted.
+    /// Returns the delay until the requested frame is due; `None` if none was requested.
     pub fn wait(&self, now: Instant) -> Option<Duration> {
-        let pause = match self.wanted? {
-            Why::Person => PERSON,
-            Why::World if self.slow => SLOW,
-            Why::World => WORLD,
+        let pause = match self.requested? {
+            RedrawCause::Input => INPUT_INTERVAL,
+            RedrawCause::Background if self.slow => SLOW_LINK_INTERVAL,
+            RedrawCause::Background => BACKGROUND_INTERVAL,
         };
-        let since = self.drawn.map(|at| now.duration_since(at));
+        let since = self.last_frame.map(|at| now.duration_since(at));
         Some(since.map_or(Duration::ZERO, |since| pause.saturating_sub(since)))
     }
 
-    /// It was drawn.
-    pub fn drew(&mut self, now: Instant) {
-        (self.drawn, self.wanted) = (Some(now), None);
+    pub fn record_frame(&mut self, now: Instant) {
+        (self.last_frame, self.requested) = (Some(now), None);
     }
 
-    /// A frame took so long to be written.
-    pub fn wrote(&mut self, took: Duration, now: Instant) {
-        if took > BLOCKED {
-            let again = self.blocked.is_some_and(|at| now.duration_since(at) < SOON);
+    pub fn record_write(&mut self, elapsed: Duration, now: Instant) {
+        if elapsed > STALL_THRESHOLD {
+            let again = self.last_stall.is_some_and(|at| now.duration_since(at) < STALL_WINDOW);
             self.slow |= again;
-            self.blocked = Some(now);
+            self.last_stall = Some(now);
         }
     }
 
-    /// Whether the link is slow.
     pub fn is_slow(&mut self, now: Instant) -> bool {
-        let well = self.blocked.is_none_or(|at| now.duration_since(at) > WELL);
-        self.slow &= self.told_slow || !well;
+        let recovered = self.last_stall.is_none_or(|at| now.duration_since(at) > RECOVERY_TIME);
+        self.slow &= self.forced_slow || !recovered;
         self.slow
     }
 }
@@ -118,57 +109,57 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_answered_at_once_and_what_changes_by_itself_twice_a_second() {
-        let begin = Instant::now();
-        let mut pace = Pace::new(false);
-        assert_eq!(pace.wait(begin), None);
-        pace.want(Why::World);
-        assert_eq!(pace.wait(begin), Some(Duration::ZERO));
-        pace.drew(begin);
-        assert_eq!(pace.wait(begin + ms(9)), None);
-        pace.want(Why::World);
-        assert_eq!(pace.wait(begin + ms(100)), Some(ms(400)));
-        pace.want(Why::Person);
-        pace.want(Why::World);
-        assert_eq!(pace.wait(begin + ms(100)), Some(Duration::ZERO));
-        assert_eq!(pace.wait(begin + ms(20)), Some(ms(30)), "twenty a second");
+    fn input_redraws_sooner_than_background_changes() {
+        let start = Instant::now();
+        let mut pacer = FramePacer::new(false);
+        assert_eq!(pacer.wait(start), None);
+        pacer.request(RedrawCause::Background);
+        assert_eq!(pacer.wait(start), Some(Duration::ZERO));
+        pacer.record_frame(start);
+        assert_eq!(pacer.wait(start + ms(9)), None);
+        pacer.request(RedrawCause::Background);
+        assert_eq!(pacer.wait(start + ms(100)), Some(ms(400)));
+        pacer.request(RedrawCause::Input);
+        pacer.request(RedrawCause::Background);
+        assert_eq!(pacer.wait(start + ms(100)), Some(Duration::ZERO));
+        assert_eq!(pacer.wait(start + ms(20)), Some(ms(30)), "20 frames per second");
     }
 
     #[test]
-    fn the_answer_to_a_person_does_not_wait_for_the_world() {
+    fn results_of_user_actions_count_as_input() {
         let answer = Msg::Planned {
             ticket: 1,
             plan: Err("no room".to_owned()),
         };
-        assert_eq!(Why::of(&answer), Why::Person);
-        assert_eq!(Why::of(&Msg::Asked(Ok(String::new()))), Why::Person);
-        assert_eq!(Why::of(&Msg::StoreTrouble(String::new())), Why::World);
+        assert_eq!(RedrawCause::of(&answer), RedrawCause::Input);
+        assert_eq!(RedrawCause::of(&Msg::Submitted(Ok(String::new()))), RedrawCause::Input);
+        assert_eq!(RedrawCause::of(&Msg::StoreError(String::new())), RedrawCause::Background);
     }
 
     #[test]
-    fn a_slow_link_gets_one_picture_a_second_but_a_key_is_answered_at_once() {
-        let begin = Instant::now();
-        let mut pace = Pace::new(true);
-        pace.drew(begin);
-        pace.want(Why::World);
-        assert_eq!(pace.wait(begin + ms(600)), Some(ms(400)));
-        pace.want(Why::Person);
-        assert_eq!(pace.wait(begin + ms(600)), Some(Duration::ZERO));
-        assert!(pace.is_slow(begin + WELL * 9), "a person said so");
+    fn slow_link_throttles_only_background_frames() {
+        let start = Instant::now();
+        let mut pacer = FramePacer::new(true);
+        pacer.record_frame(start);
+        pacer.request(RedrawCause::Background);
+        assert_eq!(pacer.wait(start + ms(600)), Some(ms(400)));
+        pacer.request(RedrawCause::Input);
+        assert_eq!(pacer.wait(start + ms(600)), Some(Duration::ZERO));
+        assert!(pacer.is_slow(start + RECOVERY_TIME * 9), "forced slow mode never expires");
     }
 
     #[test]
-    fn one_blocked_frame_is_an_accident_two_are_a_link_and_half_a_minute_heals_it() {
-        let begin = Instant::now();
-        let mut pace = Pace::new(false);
-        pace.wrote(ms(101), begin);
-        assert!(!pace.is_slow(begin));
-        pace.wrote(ms(500), begin + ms(11_000));
-        assert!(!pace.is_slow(begin + ms(11_000)), "two accidents far apart");
-        pace.wrote(ms(101), begin + ms(12_000));
-        pace.wrote(ms(1), begin + ms(12_500));
-        assert!(pace.is_slow(begin + ms(13_000)));
-        assert!(pace.is_slow(begin + ms(12_000) + WELL));
-        assert!(!pace.is_slow(begin + ms(12_001) + WELL));
+    fn two_stalls_mark_link_slow_for_30_seconds() {
+        let start = Instant::now();
+        let mut pacer = FramePacer::new(false);
+        pacer.record_write(ms(101), start);
+        assert!(!pacer.is_slow(start));
+        pacer.record_write(ms(500), start + ms(11_000));
+        assert!(!pacer.is_slow(start + ms(11_000)), "the stalls are too far apart");
+        pacer.record_write(ms(101), start + ms(12_000));
+        pacer.record_write(ms(1), start + ms(12_500));
+        assert!(pacer.is_slow(start + ms(13_000)));
+        assert!(pacer.is_slow(start + ms(12_000) + RECOVERY_TIME));
+        assert!(!pacer.is_slow(start + ms(12_001) + RECOVERY_TIME));
     }
 }

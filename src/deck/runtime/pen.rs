@@ -1,5 +1,7 @@
-//! From changed cells to bytes: where to go, how to look, what to write, and nothing twice.
-//! Must never rely on how a frame before left the terminal: somebody else may have written to it since.
+//! Encodes changed cells as compact ANSI sequences.
+//!
+//! Each frame sets its own position and style, because another process may have written to the
+//! terminal.
 
 use ratatui::{
     buffer::Cell,
@@ -7,12 +9,11 @@ use ratatui::{
 };
 use unicode_width::UnicodeWidthStr;
 
-/// What has to be seen of a blank: the rest of a style changes nothing on it.
-const SEEN_ON_BLANKS: Modifier = Modifier::REVERSED
+const VISIBLE_ON_BLANKS: Modifier = Modifier::REVERSED
     .union(Modifier::UNDERLINED)
     .union(Modifier::CROSSED_OUT);
 
-/// The attributes that are drawn, and the number by which a terminal knows each.
+/// Supported attributes and their SGR codes.
 const ATTRIBUTES: [(Modifier, &str); 6] = [
     (Modifier::BOLD, "1"),
     (Modifier::DIM, "2"),
@@ -22,15 +23,14 @@ const ATTRIBUTES: [(Modifier, &str); 6] = [
     (Modifier::CROSSED_OUT, "9"),
 ];
 
-/// How a cell looks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Ink {
+struct CellStyle {
     fg: Color,
     bg: Color,
     modifier: Modifier,
 }
 
-impl Ink {
+impl CellStyle {
     const PLAIN: Self = Self {
         fg: Color::Reset,
         bg: Color::Reset,
@@ -45,12 +45,13 @@ impl Ink {
         }
     }
 
-    fn leaves_blanks_blank(self) -> bool {
-        self.bg == Color::Reset && !self.modifier.intersects(SEEN_ON_BLANKS)
+    fn is_invisible_on_blanks(self) -> bool {
+        self.bg == Color::Reset && !self.modifier.intersects(VISIBLE_ON_BLANKS)
     }
 
-    /// The codes that lead from one look to another: only what is added, where nothing has to go.
-    fn from(self, before: Option<Self>) -> String {
+    /// Returns the SGR parameters that switch from `before`, resetting only if something must be
+    /// removed.
+    fn sgr_from(self, before: Option<Self>) -> String {
         let keeps = |old: Self| {
             self.modifier.contains(old.modifier)
                 && (self.fg != Color::Reset || old.fg == Color::Reset)
@@ -73,8 +74,8 @@ impl Ink {
     }
 }
 
-/// The sixteen colours by the codes that every terminal has; crossterm sends `38;5;1` for red, which is longer, and
-/// a terminal of sixteen colours takes the 5 in it for blinking.
+/// Encodes the 16 basic colours with their short codes. crossterm sends `38;5;1` for red, which is
+/// longer and makes 16-colour terminals blink.
 fn colour(colour: Color, base: u8) -> String {
     let named = match colour {
         Color::Reset => return (base + 9).to_string(),
@@ -100,41 +101,41 @@ fn colour(colour: Color, base: u8) -> String {
     (base + named).to_string()
 }
 
-/// The bytes that draw these cells on a terminal so wide.
-pub fn draw<'a>(cells: impl Iterator<Item = (u16, u16, &'a Cell)>, width: u16) -> String {
+/// Encodes `(x, y, cell)` updates for a terminal of `width` columns.
+pub fn encode<'a>(cells: impl Iterator<Item = (u16, u16, &'a Cell)>, width: u16) -> String {
     let mut out = String::new();
-    let mut at = None;
-    let mut ink = None;
+    let mut cursor = None;
+    let mut style = None;
     for (x, y, cell) in cells {
-        go(&mut out, at, (x, y));
-        let wanted = Ink::of(cell);
-        let blank = cell.symbol() == " " && wanted.leaves_blanks_blank();
-        let same = ink == Some(wanted) || blank && ink.is_some_and(Ink::leaves_blanks_blank);
+        move_cursor(&mut out, cursor, (x, y));
+        let wanted = CellStyle::of(cell);
+        let blank = cell.symbol() == " " && wanted.is_invisible_on_blanks();
+        let same = style == Some(wanted) || blank && style.is_some_and(CellStyle::is_invisible_on_blanks);
         if !same {
-            out.extend(["\x1b[", &wanted.from(ink), "m"]);
-            ink = Some(wanted);
+            out.extend(["\x1b[", &wanted.sgr_from(style), "m"]);
+            style = Some(wanted);
         }
         out.push_str(cell.symbol());
-        // Behind the last column, and behind a symbol that terminals measure differently, nobody knows where it is.
-        at = (cell.symbol().width() == 1 && x + 1 < width).then_some((x + 1, y));
+        // The cursor position is terminal-dependent after the last column or a wide character.
+        cursor = (cell.symbol().width() == 1 && x + 1 < width).then_some((x + 1, y));
     }
     out
 }
 
-/// Goes from a cell to another by the shorter way.
-fn go(out: &mut String, from: Option<(u16, u16)>, to: (u16, u16)) {
+/// Appends the shorter of a relative and an absolute cursor move.
+fn move_cursor(out: &mut String, from: Option<(u16, u16)>, to: (u16, u16)) {
     let right = |n: u16| match n {
         0 => String::new(),
         1 => "\x1b[C".to_owned(),
         n => format!("\x1b[{n}C"),
     };
-    let home = format!("\x1b[{};{}H", to.1 + 1, to.0 + 1);
-    let step = match from {
+    let absolute = format!("\x1b[{};{}H", to.1 + 1, to.0 + 1);
+    let relative = match from {
         Some((x, y)) if y == to.1 && x <= to.0 => Some(right(to.0 - x)),
         Some((_, y)) if y + 1 == to.1 => Some(format!("\r\n{}", right(to.0))),
         _ => None,
     };
-    out.push_str(&step.filter(|step| step.len() < home.len()).unwrap_or(home));
+    out.push_str(&relative.filter(|relative| relative.len() < absolute.len()).unwrap_or(absolute));
 }
 
 #[cfg(test)]
@@ -148,12 +149,12 @@ mod tests {
         cell
     }
 
-    fn drawn(cells: &[(u16, u16, Cell)]) -> String {
-        draw(cells.iter().map(|(x, y, cell)| (*x, *y, cell)), 80)
+    fn encoded(cells: &[(u16, u16, Cell)]) -> String {
+        encode(cells.iter().map(|(x, y, cell)| (*x, *y, cell)), 80)
     }
 
     #[test]
-    fn a_frame_begins_without_what_another_left_behind_and_says_only_what_differs_then() {
+    fn frame_resets_style_then_emits_only_changes() {
         let plain = || cell("a", Color::Reset, Modifier::empty());
         let cells = [
             (0, 0, plain()),
@@ -164,23 +165,23 @@ mod tests {
             (5, 0, cell("e", Color::Yellow, Modifier::empty())),
         ];
         assert_eq!(
-            drawn(&cells),
+            encoded(&cells),
             "\x1b[1;1H\x1b[0ma\x1b[1mb\x1b[32mc\x1b[0;33md e"
         );
     }
 
     #[test]
-    fn a_blank_of_the_cursors_row_is_not_skipped() {
+    fn reversed_blank_keeps_its_style() {
         let cells = [
             (0, 0, cell("a", Color::Reset, Modifier::empty())),
             (1, 0, cell(" ", Color::Reset, Modifier::REVERSED)),
             (2, 0, cell(" ", Color::Reset, Modifier::empty())),
         ];
-        assert_eq!(drawn(&cells), "\x1b[1;1H\x1b[0ma\x1b[7m \x1b[0m ");
+        assert_eq!(encoded(&cells), "\x1b[1;1H\x1b[0ma\x1b[7m \x1b[0m ");
     }
 
     #[test]
-    fn it_goes_the_shorter_way_and_is_lost_behind_the_last_column_and_behind_wide_symbols() {
+    fn cursor_moves_are_relative_unless_position_is_unknown() {
         let a = || cell("a", Color::Reset, Modifier::empty());
         let wide = cell("水", Color::Reset, Modifier::empty());
         let cells = [
@@ -192,7 +193,7 @@ mod tests {
             (2, 6, a()),
         ];
         assert_eq!(
-            drawn(&cells),
+            encoded(&cells),
             "\x1b[4;11H\x1b[0ma\x1b[3Ca\r\na\x1b[6;80Ha\x1b[7;1H水\x1b[7;3Ha"
         );
     }

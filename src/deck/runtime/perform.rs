@@ -1,36 +1,36 @@
-//! Carries the deck's wishes out: to the terminal, to the planner, to the store, to another program.
 
 use std::{path::PathBuf, sync::Arc, thread};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use color_eyre::eyre::Result;
 
-use super::{SETTLE, Ui, copied, pace::Why, terminal, visit, watch::Order, work::Work};
+use super::{SUSPEND_DELAY, App, copied, pace::RedrawCause, terminal, visit, watch::WatcherRequest, work::WorkerJob};
 use crate::{
     deck::{Effect, Msg, update},
     fleet::PoolName,
-    plan::command::called,
+    plan::command::with_program,
 };
 
-/// Terminals drop a longer sequence whole (xterm's and tmux's limit, the one that k9s keeps, too).
-const CLIPBOARD: usize = 74_994;
+/// xterm and tmux drop longer OSC 52 payloads. k9s uses the same limit.
+const MAX_OSC52_BYTES: usize = 74_994;
 
-impl Ui {
-    /// Does what the deck wants; true when it ends.
+impl App {
+    /// Performs an effect and returns whether to quit.
     pub(super) fn perform(&mut self, effect: &Effect) -> Result<bool> {
         match effect {
             Effect::Quit => return Ok(true),
-            Effect::Reload => drop(self.orders.send(Order::Reload)),
+            Effect::Reload => drop(self.watcher.send(WatcherRequest::Reload)),
             Effect::Repaint => {
                 self.screen.clear()?;
-                self.pace.want(Why::Person);
+                self.pacer.request(RedrawCause::Input);
             }
             Effect::Suspend => {
-                terminal::give_back();
+                terminal::restore();
                 rustix::process::kill_current_process_group(rustix::process::Signal::TSTP)?;
-                // Another thread may be the one that the signal stops: not a byte before it did.
-                thread::sleep(SETTLE);
-                self.take_terminal()?;
+                // The signal may be delivered to another thread. Write nothing until it takes
+                // effect.
+                thread::sleep(SUSPEND_DELAY);
+                self.reclaim_terminal()?;
             }
             Effect::Copy(text) => self.copy(text)?,
             Effect::Mouse(on) => {
@@ -40,82 +40,81 @@ impl Ui {
                     terminal::NO_MOUSE
                 };
                 self.screen.write(bytes)?;
-                self.pace.want(Why::Person);
+                self.pacer.request(RedrawCause::Input);
             }
-            Effect::Visit(pool) => self.visit(pool)?,
+            Effect::LaunchTool(pool) => self.launch_tool(pool)?,
             Effect::Plan { ticket, request } => {
-                let world = Arc::clone(&self.model.world);
+                let status = Arc::clone(&self.model.status);
                 self.worker
-                    .give(Work::Plan(*ticket, request.clone(), world));
+                    .enqueue(WorkerJob::Plan(*ticket, request.clone(), status));
             }
-            Effect::Ask(asked) => {
-                self.worker.give(Work::Ask(asked.clone(), self.model.now));
-                drop(self.orders.send(Order::Keen));
+            Effect::Submit(command) => {
+                self.worker.enqueue(WorkerJob::Submit(command.clone(), self.model.now));
+                drop(self.watcher.send(WatcherRequest::PollFast));
             }
-            Effect::Withdraw(key) => self.worker.give(Work::Withdraw(key.clone())),
+            Effect::Withdraw(key) => self.worker.enqueue(WorkerJob::Withdraw(key.clone())),
             Effect::Compose(names) => {
                 self.worker
-                    .give(Work::Compose(self.inventory(), names.clone()));
+                    .enqueue(WorkerJob::Compose(self.inventory_path(), names.clone()));
             }
-            Effect::Write(offered) => {
+            Effect::Write(fragment) => {
                 self.worker
-                    .give(Work::Write(self.inventory(), offered.clone()));
+                    .enqueue(WorkerJob::Write(self.inventory_path(), fragment.clone()));
             }
-            Effect::Follow(step) => drop(self.orders.send(Order::Follow(*step))),
+            Effect::Follow(step) => drop(self.watcher.send(WatcherRequest::Follow(*step))),
         }
         Ok(false)
     }
 
-    /// Where the captain reads it.
-    fn inventory(&self) -> PathBuf {
-        PathBuf::from(&self.model.world.snapshot.listed.place)
+    fn inventory_path(&self) -> PathBuf {
+        PathBuf::from(&self.model.status.snapshot.inventory.path)
     }
 
-    /// Into the clipboard of the terminal that the person sits at, however many machines lie between; and into a file, for nobody
-    /// hears whether the terminal took it. A deck that only reads writes none.
+    /// Copies with OSC 52, which works over SSH, and also to a file unless the dashboard is
+    /// read-only.
     fn copy(&mut self, text: &str) -> Result<()> {
-        let text = called(&self.model.program, text);
+        let text = with_program(&self.model.program, text);
         let sequence = osc52(&text);
         if sequence.is_none() {
-            self.tell("too long for a terminal's clipboard");
+            self.show_error("too long for a terminal's clipboard");
         }
         if !self.model.read_only {
-            let kept = copied::keep(&text).map_err(|error| error.to_string());
-            drop(update(&mut self.model, Msg::Copied(kept)));
+            let saved = copied::save(&text).map_err(|error| error.to_string());
+            drop(update(&mut self.model, Msg::Copied(saved)));
         }
         sequence.map_or(Ok(()), |it| self.screen.write(it.as_bytes()))
     }
 
-    fn visit(&mut self, pool: &PoolName) -> Result<()> {
+    fn launch_tool(&mut self, pool: &PoolName) -> Result<()> {
         if self.kubeconfig.is_empty() {
-            self.tell("a simulated pool has no API that k9s could speak to");
+            self.show_error("a simulated pool has no API that k9s could speak to");
         } else if self.input.pause() {
-            terminal::give_back();
-            visit::start(pool.clone(), self.kubeconfig.clone(), self.send.clone())?;
+            terminal::restore();
+            visit::start(pool.clone(), self.kubeconfig.clone(), self.sender.clone())?;
         } else {
-            self.tell("the terminal cannot be handed over now");
+            self.show_error("the terminal cannot be handed over now");
         }
         Ok(())
     }
 
-    fn tell(&mut self, why: &str) {
-        drop(update(&mut self.model, Msg::Visited(Err(why.to_owned()))));
-        self.pace.want(Why::Person);
+    fn show_error(&mut self, reason: &str) {
+        drop(update(&mut self.model, Msg::ToolExited(Err(reason.to_owned()))));
+        self.pacer.request(RedrawCause::Input);
     }
 
-    /// Takes the terminal as another program left it.
-    pub(super) fn take_terminal(&mut self) -> Result<()> {
-        terminal::take()?;
+    /// Reclaims the terminal after a suspend or an external tool.
+    pub(super) fn reclaim_terminal(&mut self) -> Result<()> {
+        terminal::acquire()?;
         if self.model.mouse {
             self.screen.write(terminal::MOUSE)?;
         }
-        self.paint_anew()
+        self.repaint()
     }
 
-    /// Takes the terminal as a stranger left it.
-    pub(super) fn paint_anew(&mut self) -> Result<()> {
-        self.screen.begin_anew()?;
-        self.pace.want(Why::Person);
+    /// Redraws everything, assuming nothing about the terminal's state.
+    pub(super) fn repaint(&mut self) -> Result<()> {
+        self.screen.reset()?;
+        self.pacer.request(RedrawCause::Input);
         if self.screen.is_busy() {
             return Ok(());
         }
@@ -123,10 +122,10 @@ impl Ui {
     }
 }
 
-/// What puts a text into a terminal's clipboard; none when it is too long.
+/// Returns the sequence that sets the clipboard; `None` if `text` is too long.
 fn osc52(text: &str) -> Option<String> {
     let text = BASE64_STANDARD.encode(text);
-    (text.len() <= CLIPBOARD).then(|| format!("\x1b]52;c;{text}\x07"))
+    (text.len() <= MAX_OSC52_BYTES).then(|| format!("\x1b]52;c;{text}\x07"))
 }
 
 #[cfg(test)]
@@ -134,10 +133,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_that_a_terminal_would_drop_whole_is_not_sent() {
+    fn osc52_rejects_oversized_text() {
         assert_eq!(osc52("web").as_deref(), Some("\x1b]52;c;d2Vi\x07"));
-        // Four letters of base64 for three bytes.
-        assert!(osc52(&"x".repeat(CLIPBOARD / 4 * 3)).is_some());
-        assert_eq!(osc52(&"x".repeat(CLIPBOARD / 4 * 3 + 1)), None);
+        // Base64 encodes three bytes as four characters.
+        assert!(osc52(&"x".repeat(MAX_OSC52_BYTES / 4 * 3)).is_some());
+        assert_eq!(osc52(&"x".repeat(MAX_OSC52_BYTES / 4 * 3 + 1)), None);
     }
 }

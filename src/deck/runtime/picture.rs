@@ -1,23 +1,21 @@
-//! When a picture is drawn, and whether the terminal shows it.
 
 use std::time::{Duration, Instant};
 
 use color_eyre::eyre::Result;
 
-use super::{Ui, visit};
+use super::{App, visit};
 use crate::deck::{Msg, update, view};
 
-impl Ui {
-    /// Draws when a picture is wanted and its time has come, and the last one has arrived; else it is left out. Not
-    /// while another program has the terminal.
+impl App {
+    /// Draws a frame if one is due and the terminal is free.
     pub(super) fn draw(&mut self) -> Result<()> {
-        if visit::is_away() {
+        if visit::is_running() {
             return Ok(());
         }
-        match self.pace.wait(Instant::now()) {
+        match self.pacer.wait(Instant::now()) {
             Some(Duration::ZERO) if self.screen.is_busy() => {
                 self.dropped += 1;
-                self.hold_back();
+                self.check_lag();
             }
             Some(Duration::ZERO) => self.draw_now()?,
             Some(_) | None => (),
@@ -25,9 +23,10 @@ impl Ui {
         Ok(())
     }
 
-    /// A picture has been on its way for long: keys are no answer to one that the terminal may not show yet.
-    pub(super) fn hold_back(&mut self) {
-        if self.held.left_out(self.pace.since(Instant::now())) {
+    /// Tells the model when the display lags, so that a key cannot confirm something not yet
+    /// visible.
+    pub(super) fn check_lag(&mut self) {
+        if self.lag.skipped(self.pacer.since_last_frame(Instant::now())) {
             drop(update(&mut self.model, Msg::Shown(false)));
         }
     }
@@ -37,10 +36,10 @@ impl Ui {
         self.screen
             .draw_now(|frame| end = view(&self.model, frame))?;
         self.model.scrolls = end;
-        self.pace.drew(Instant::now());
-        self.held.sent();
-        // It was the same as the last one: no byte of it is on its way.
-        if !self.screen.is_busy() && self.held.arrived() {
+        self.pacer.record_frame(Instant::now());
+        self.lag.sent();
+        // An unchanged frame writes nothing, so no completion event will follow.
+        if !self.screen.is_busy() && self.lag.arrived() {
             drop(update(&mut self.model, Msg::Shown(true)));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A screen that is drawn only when something changed, one frame at a time: whoever owns it never waits for the terminal.
+//! Non-blocking terminal output: a writer thread sends one frame at a time.
 
 use std::{io::Write, sync::mpsc::Sender};
 
@@ -6,68 +6,60 @@ use color_eyre::eyre::Result;
 use ratatui::{Frame, Terminal, layout::Size};
 
 use super::{
-    Event,
-    backend::{Frames, Quiet},
+    UiEvent,
+    backend::{FrameBuffer, BufferedBackend},
     terminal,
-    tty::Tty,
+    tty::FrameWriter,
 };
 use crate::deck::ui::SMALLEST;
 
-/// Nothing is drawn beyond: an 8K screen has 960x270 letters of 8x16 pixels, and smaller ones nobody reads. A terminal may say that it is
-/// 65535x65535, and a picture of that would take all the memory that there is; this one takes 30 MB.
-const LARGEST: Size = Size {
+/// Caps the buffers at about 30 MB, since a terminal may report 65535x65535. An 8K screen has
+/// 960x270 cells of 8x16 pixels.
+const MAX_SIZE: Size = Size {
     width: 1000,
     height: 300,
 };
 
-/// The picture on its way to the terminal.
-pub struct Screen {
-    terminal: Terminal<Quiet>,
-    frames: Frames,
-    tty: Tty,
+/// Renders frames and passes them to the writer thread.
+pub struct TerminalScreen {
+    terminal: Terminal<BufferedBackend>,
+    frames: FrameBuffer,
+    writer: FrameWriter,
     size: Size,
-    /// Something may look different.
     dirty: bool,
 }
 
-impl Screen {
-    /// One of the terminal's size. It says [`Event::Written`] after each frame.
-    ///
-    /// # Errors
-    /// Where there is no terminal.
-    pub fn open<M: Send + 'static>(events: Sender<Event<M>>) -> Result<Self> {
+impl TerminalScreen {
+    /// Opens the terminal. Sends [`UiEvent::FrameWritten`] after each frame.
+    pub fn open<M: Send + 'static>(events: Sender<UiEvent<M>>) -> Result<Self> {
         let size = size()?;
-        let frames = Frames::default();
+        let frames = FrameBuffer::default();
         Ok(Self {
-            terminal: Terminal::new(Quiet::new(frames.clone(), size))?,
+            terminal: Terminal::new(BufferedBackend::new(frames.clone(), size))?,
             frames,
-            tty: Tty::start(terminal::open()?, events)?,
+            writer: FrameWriter::start(terminal::open()?, events)?,
             size,
             dirty: true,
         })
     }
 
-    /// Rows that are drawn: none on a terminal that is too small for the deck.
-    #[must_use]
-    pub const fn rows(&self) -> u16 {
+    /// Returns the height, or 0 if the terminal is too small for the dashboard.
+        pub const fn rows(&self) -> u16 {
         if self.size.width < SMALLEST.0 || self.size.height < SMALLEST.1 {
             return 0;
         }
         self.size.height
     }
 
-    /// Something may look different now.
-    pub const fn changed(&mut self) {
+    pub const fn mark_dirty(&mut self) {
         self.dirty = true;
     }
 
-    /// The terminal has another size now.
-    ///
-    /// # Errors
-    /// Where the terminal does not say which.
-    pub fn fit(&mut self) -> Result<()> {
+    /// Adopts the terminal's current size.
+    pub fn resize(&mut self) -> Result<()> {
         let size = size()?;
-        // It was smaller for a moment and has forgotten what was cut off; another size is drawn whole anyway.
+        // The terminal may have shrunk and grown back, losing content. ratatui repaints only if the
+        // size differs.
         if size == self.size {
             return self.clear();
         }
@@ -77,32 +69,23 @@ impl Screen {
         Ok(())
     }
 
-    /// Nothing on it is believed any more: the next frame is a whole one.
-    ///
-    /// # Errors
-    /// None that a frame in memory could have.
+    /// Makes the next frame a full repaint.
     pub fn clear(&mut self) -> Result<()> {
         self.terminal.clear()?;
         self.dirty = true;
         Ok(())
     }
 
-    /// Sends bytes of our own with the next frame.
-    ///
-    /// # Errors
-    /// As [`Screen::clear`].
+    /// Queues raw bytes for the next frame.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.frames.write_all(bytes)?;
         self.dirty = true;
         Ok(())
     }
 
-    /// Takes the terminal as a stranger left it.
-    ///
-    /// # Errors
-    /// As [`Screen::clear`].
-    pub fn begin_anew(&mut self) -> Result<()> {
-        self.terminal.backend_mut().forget();
+    /// Re-enters the alternate screen and forces a full repaint.
+    pub fn reset(&mut self) -> Result<()> {
+        self.terminal.backend_mut().reset_cursor_state();
         self.clear()?;
         let cleared = self.frames.take().unwrap_or_default();
         self.frames
@@ -110,45 +93,37 @@ impl Screen {
         Ok(())
     }
 
-    /// Draws when something changed and the last frame has arrived; else the frame is left out.
-    ///
-    /// # Errors
-    /// As [`Screen::clear`].
+    /// Draws if the screen is dirty and no write is in progress.
     pub fn draw(&mut self, view: impl FnOnce(&mut Frame)) -> Result<()> {
         if !self.dirty {
             return Ok(());
         }
-        if self.tty.is_busy() {
+        if self.writer.is_busy() {
             return Ok(());
         }
         self.draw_now(view)
     }
 
-    /// True while a frame is on its way.
-    #[must_use]
-    pub fn is_busy(&self) -> bool {
-        self.tty.is_busy()
+    /// Returns whether a frame is being written.
+        pub fn is_busy(&self) -> bool {
+        self.writer.is_busy()
     }
 
-    /// Draws at once. Only to be called when it is not busy.
-    ///
-    /// # Errors
-    /// As [`Screen::clear`].
+    /// Draws unconditionally. The screen must not be busy.
     pub fn draw_now(&mut self, view: impl FnOnce(&mut Frame)) -> Result<()> {
         self.terminal.draw(view)?;
         self.dirty = false;
         if let Some(frame) = self.frames.take() {
-            self.tty.send(frame);
+            self.writer.send(frame);
         }
         Ok(())
     }
 }
 
-/// How much of the terminal is drawn on: all of it, but for one that says what cannot be.
 fn size() -> Result<Size> {
     let (width, height) = crossterm::terminal::size()?;
     Ok(Size {
-        width: width.min(LARGEST.width),
-        height: height.min(LARGEST.height),
+        width: width.min(MAX_SIZE.width),
+        height: height.min(MAX_SIZE.height),
     })
 }

@@ -1,5 +1,7 @@
-//! What ends the process from outside. The runtime owns the exit: neither the reading nor the writing thread
-//! can be trusted to come back once the terminal is gone (crossterm spins, a write sleeps for ever).
+//! Signal and hangup handling.
+//!
+//! These threads exit the process themselves: once the terminal is gone, crossterm's reader spins
+//! and a write can block forever.
 
 use std::{future::poll_fn, process, sync::mpsc, task::Poll, thread, time::Duration};
 
@@ -9,13 +11,13 @@ use rustix::{
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::{Event, WRITTEN, terminal, visit, work::Pending};
+use super::{UiEvent, FLUSH_TIMEOUT, terminal, visit, work::PendingWrites};
 
-/// A terminal that does not read must not hold up the end.
-const PATIENCE: Duration = Duration::from_millis(150);
+/// A stalled terminal must not delay the exit.
+const RESTORE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// All that end a process and can be waited for: limits and timers that a wrapper set are among them.
-const ENDS: [Name; 17] = [
+/// Catchable signals that terminate by default, including those from resource limits and timers.
+const FATAL_SIGNALS: [Name; 17] = [
     Name::HUP,
     Name::INT,
     Name::QUIT,
@@ -35,30 +37,26 @@ const ENDS: [Name; 17] = [
     Name::SYS,
 ];
 
-/// Starts the threads that wait for signals and for a hangup of the terminal. When it returns, no signal ends
-/// the process behind the terminal's back any more.
-///
-/// # Errors
-/// When no thread can be had, or a signal cannot be waited for.
+/// Starts the signal and hangup threads. The handlers are installed when this returns.
 pub fn start<M: Send + 'static>(
-    events: mpsc::Sender<Event<M>>,
-    pending: Pending,
+    events: mpsc::Sender<UiEvent<M>>,
+    pending: PendingWrites,
 ) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    let (ends, others) = {
-        let _inside = runtime.enter();
+    let (fatal, others) = {
+        let _guard = runtime.enter();
         let wait = |it: Name| signal(SignalKind::from_raw(it.as_raw()));
-        let ends = ENDS.iter().map(|it| Ok((it.as_raw(), wait(*it)?)));
-        let ends: std::io::Result<Vec<(i32, Signal)>> = ends.collect();
-        (ends?, [wait(Name::WINCH)?, wait(Name::CONT)?])
+        let fatal = FATAL_SIGNALS.iter().map(|it| Ok((it.as_raw(), wait(*it)?)));
+        let fatal: std::io::Result<Vec<(i32, Signal)>> = fatal.collect();
+        (fatal?, [wait(Name::WINCH)?, wait(Name::CONT)?])
     };
-    let hung_up = pending.clone();
+    let pending_on_hangup = pending.clone();
     thread::Builder::new()
         .name("deck-signals".to_owned())
-        .spawn(move || runtime.block_on(wait(ends, others, &events, &pending)))?;
-    // The belt: SIGHUP may never come (a lost tmux pane), the terminal's hangup always does.
+        .spawn(move || runtime.block_on(wait(fatal, others, &events, &pending)))?;
+    // SIGHUP is not always delivered (a lost tmux pane, for example), but POLLHUP is.
     thread::Builder::new()
         .name("deck-hangup".to_owned())
         .spawn(move || {
@@ -68,7 +66,7 @@ pub fn start<M: Send + 'static>(
                 match poll(&mut watched, None) {
                     Err(rustix::io::Errno::INTR) => (),
                     Err(_) => return,
-                    Ok(_) => end(129, &hung_up),
+                    Ok(_) => exit(129, &pending_on_hangup),
                 }
             }
         })?;
@@ -76,49 +74,49 @@ pub fn start<M: Send + 'static>(
 }
 
 async fn wait<M>(
-    mut ends: Vec<(i32, Signal)>,
-    [mut size, mut go_on]: [Signal; 2],
-    events: &mpsc::Sender<Event<M>>,
-    pending: &Pending,
+    mut fatal: Vec<(i32, Signal)>,
+    [mut resized, mut continued]: [Signal; 2],
+    events: &mpsc::Sender<UiEvent<M>>,
+    pending: &PendingWrites,
 ) {
     loop {
         tokio::select! {
-            number = any(&mut ends) => {
-                // Ctrl-C is meant for the program that has the terminal.
-                if number != Name::INT.as_raw() || !visit::is_away() {
-                    end(128 + number, pending);
+            number = next_signal(&mut fatal) => {
+                // Ctrl-C belongs to the external tool while one is running.
+                if number != Name::INT.as_raw() || !visit::is_running() {
+                    exit(128 + number, pending);
                 }
             }
-            // crossterm loses a change of size that comes together with a key: it leaves its loop over what is
-            // ready at the first event (0.29, event/source/unix/mio.rs).
-            _ = size.recv() => drop(events.send(Event::Resized)),
-            _ = go_on.recv() => drop(events.send(Event::Continued)),
+            // crossterm 0.29 drops a resize that arrives together with a key
+            // (event/source/unix/mio.rs returns at the first ready event).
+            _ = resized.recv() => drop(events.send(UiEvent::Resized)),
+            _ = continued.recv() => drop(events.send(UiEvent::Continued)),
         }
     }
 }
 
-/// The number of the first that comes.
-async fn any(signals: &mut [(i32, Signal)]) -> i32 {
+/// Returns the number of the first signal received.
+async fn next_signal(signals: &mut [(i32, Signal)]) -> i32 {
     poll_fn(|context| {
-        let came = signals
+        let received = signals
             .iter_mut()
             .find_map(|(number, signal)| signal.poll_recv(context).is_ready().then_some(*number));
-        came.map_or(Poll::Pending, Poll::Ready)
+        received.map_or(Poll::Pending, Poll::Ready)
     })
     .await
 }
 
-/// Gives the terminal back if it takes it, stores what is pending, and ends the process.
-pub fn end(code: i32, pending: &Pending) {
-    visit::tidy();
+/// Restores the terminal, waits for pending writes and exits with `code`.
+pub fn exit(code: i32, pending: &PendingWrites) {
+    visit::remove_kubeconfig();
     let (done, wait) = mpsc::channel();
-    let giving = thread::Builder::new().spawn(move || {
-        terminal::give_back();
+    let restoring = thread::Builder::new().spawn(move || {
+        terminal::restore();
         _ = done.send(());
     });
-    if giving.is_ok() {
-        _ = wait.recv_timeout(PATIENCE);
+    if restoring.is_ok() {
+        _ = wait.recv_timeout(RESTORE_TIMEOUT);
     }
-    pending.wait(WRITTEN);
+    pending.wait(FLUSH_TIMEOUT);
     process::exit(code);
 }

@@ -1,5 +1,3 @@
-//! The thread that writes to the terminal. A terminal that stops reading puts it to sleep, and nobody else:
-//! while a write is in flight no frame is drawn, so the picture stays right.
 
 use std::{
     io::Write,
@@ -12,23 +10,19 @@ use std::{
     time::Instant,
 };
 
-use super::Event;
+use super::UiEvent;
 
-/// Hands frames to the writing thread, one at a time.
+/// Handle to the writer thread, the only thread that a stalled terminal blocks.
 #[derive(Debug)]
-pub struct Tty {
+pub struct FrameWriter {
     frames: SyncSender<Vec<u8>>,
     busy: Arc<AtomicBool>,
 }
 
-impl Tty {
-    /// Starts the thread. It says [`Event::Written`] after each frame, and [`Event::Hangup`] when the terminal is gone.
-    ///
-    /// # Errors
-    /// When no thread can be had.
+impl FrameWriter {
     pub fn start<M: Send + 'static>(
         mut out: impl Write + Send + 'static,
-        events: Sender<Event<M>>,
+        events: Sender<UiEvent<M>>,
     ) -> std::io::Result<Self> {
         let (frames, queue) = sync_channel::<Vec<u8>>(1);
         let busy = Arc::new(AtomicBool::new(false));
@@ -37,15 +31,15 @@ impl Tty {
             .name("deck-tty".to_owned())
             .spawn(move || {
                 for frame in queue {
-                    let begin = Instant::now();
+                    let start = Instant::now();
                     let written = out.write_all(&frame);
                     idle.store(false, Ordering::SeqCst);
-                    let said = events.send(if written.is_ok() {
-                        Event::Written(begin.elapsed())
+                    let sent = events.send(if written.is_ok() {
+                        UiEvent::FrameWritten(start.elapsed())
                     } else {
-                        Event::Hangup
+                        UiEvent::Hangup
                     });
-                    if said.is_err() || written.is_err() {
+                    if sent.is_err() || written.is_err() {
                         return;
                     }
                 }
@@ -53,16 +47,14 @@ impl Tty {
         Ok(Self { frames, busy })
     }
 
-    /// True while a frame is on its way.
-    #[must_use]
-    pub fn is_busy(&self) -> bool {
+        pub fn is_busy(&self) -> bool {
         self.busy.load(Ordering::SeqCst)
     }
 
-    /// Sends one frame. Only to be called when it is not busy.
+    /// Queues a frame. The writer must not be busy.
     pub fn send(&self, frame: Vec<u8>) {
         self.busy.store(true, Ordering::SeqCst);
-        // The thread is gone only after a hangup, which ends the deck anyway.
+        // The thread exits only after a hangup, which ends the process anyway.
         drop(self.frames.try_send(frame));
     }
 }
@@ -74,9 +66,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Counting(Arc<Mutex<Vec<usize>>>);
+    struct WriteSizes(Arc<Mutex<Vec<usize>>>);
 
-    impl Write for Counting {
+    impl Write for WriteSizes {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.lock().unwrap().push(bytes.len());
             Ok(bytes.len())
@@ -88,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_one_write_and_says_so_when_it_arrived() {
-        let (events, said) = channel::<Event>();
-        let out = Counting::default();
-        let tty = Tty::start(out.clone(), events).unwrap();
+    fn each_frame_is_one_write_and_one_event() {
+        let (events, received) = channel::<UiEvent>();
+        let out = WriteSizes::default();
+        let writer = FrameWriter::start(out.clone(), events).unwrap();
         for _ in 0..3 {
-            assert!(!tty.is_busy());
-            tty.send(vec![b'x'; 4000]);
-            assert!(matches!(said.recv().unwrap(), Event::Written(_)));
+            assert!(!writer.is_busy());
+            writer.send(vec![b'x'; 4000]);
+            assert!(matches!(received.recv().unwrap(), UiEvent::FrameWritten(_)));
         }
         assert_eq!(*out.0.lock().unwrap(), [4000, 4000, 4000]);
     }

@@ -1,4 +1,4 @@
-//! The thread that reads the store: its version every second or two, more of it only when that changed.
+//! Polls the store's version and rebuilds the fleet status when it changes.
 
 use std::{
     collections::BTreeMap,
@@ -13,189 +13,190 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::{Event, own::Own};
+use super::{UiEvent, own::Own};
 use crate::{
-    deck::{Msg, World},
+    deck::{Msg, FleetStatus},
     fleet::RunId,
     plan::StepId,
     run::Run,
     store::{
         Store, StoreError,
-        reading::Reading,
-        record::{self, Line, seen_key},
+        reading::SnapshotReader,
+        record::{self, OutputLine, seen_key},
     },
 };
 
-/// While nothing runs: each reading costs a slow machine five milliseconds, and many decks may be open for days.
-const CALM: Duration = Duration::from_secs(3);
-/// While a run is open, whose steps take seconds.
-const BUSY: Duration = Duration::from_secs(1);
-/// While somebody waits for the captain's answer.
-const KEEN: Duration = Duration::from_millis(200);
-/// Rows age also in a store in which nothing happens.
-const AGEING: Duration = Duration::from_secs(30);
-/// A captain that was started for us stays while we look; it forgets us after a minute.
-const HEARTBEAT: Duration = Duration::from_secs(15);
-/// Reading a large fleet takes at most a twentieth of a core.
-const SHARE: u32 = 20;
-/// No reading is followed by a longer pause: one that was interrupted (Ctrl-Z, a machine out of memory) says nothing of the next.
-const LONGEST: Duration = Duration::from_secs(10);
+/// A read takes about 5 ms on a slow machine, and many dashboards may stay open for days.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// Used while a run is open.
+const RUN_INTERVAL: Duration = Duration::from_secs(1);
+/// Used while waiting for a command result.
+const FAST_INTERVAL: Duration = Duration::from_millis(200);
+/// Status depends on the time, so it is rebuilt even if the store is unchanged.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// An autostarted captain stays up while a reader has sent a heartbeat in the last minute.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
+/// Pause for this multiple of the read time, which limits the thread to 5% of a core.
+const IDLE_FACTOR: u32 = 20;
+/// Caps the pause after an outlier, such as a read interrupted by Ctrl-Z.
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the thread is told.
+/// A request from the UI thread.
 #[derive(Debug)]
-pub enum Order {
-    /// Read the output of this step, too.
+pub enum WatcherRequest {
+    /// Also read this step's output.
     Follow(Option<(RunId, StepId)>),
-    /// Read the person's own files again.
     Reload,
-    /// Somebody waits for an answer: look more often for ten seconds.
-    Keen,
+    /// Poll quickly for ten seconds, because a command result is expected.
+    PollFast,
 }
 
-/// Starts it. It ends when the returned sender is dropped.
+/// Starts the thread, which exits when the returned sender is dropped.
 pub fn start(
     store: Arc<dyn Store>,
     now: fn() -> Timestamp,
     read_only: bool,
     own: Own,
-    events: Sender<Event>,
-) -> std::io::Result<Sender<Order>> {
-    let (orders, told) = channel();
-    let watch = Watch {
+    events: Sender<UiEvent>,
+) -> std::io::Result<Sender<WatcherRequest>> {
+    let (sender, requests) = channel();
+    let watcher = StoreWatcher {
         store,
         now,
         events,
         version: None,
-        reading: None,
-        polled: None,
-        read: None,
-        cost: Duration::ZERO,
-        keen_until: None,
+        reader: None,
+        last_poll: None,
+        last_read: None,
+        read_time: Duration::ZERO,
+        fast_until: None,
         follow: None,
         lines: None,
         own,
     };
     thread::Builder::new()
         .name("deck-store".to_owned())
-        .spawn(move || watch.run(&told, read_only))?;
-    Ok(orders)
+        .spawn(move || watcher.run(&requests, read_only))?;
+    Ok(sender)
 }
 
-struct Watch {
+struct StoreWatcher {
     store: Arc<dyn Store>,
     now: fn() -> Timestamp,
-    events: Sender<Event>,
+    events: Sender<UiEvent>,
     version: Option<u64>,
-    /// None until the store was read, and after it could not be.
-    reading: Option<Reading>,
-    polled: Option<Instant>,
-    read: Option<Instant>,
-    cost: Duration,
-    keen_until: Option<Instant>,
+    /// `None` before the first read and after an error.
+    reader: Option<SnapshotReader>,
+    last_poll: Option<Instant>,
+    last_read: Option<Instant>,
+    read_time: Duration,
+    fast_until: Option<Instant>,
     follow: Option<(RunId, StepId)>,
-    lines: Option<(RunId, StepId, Vec<Line>)>,
+    lines: Option<(RunId, StepId, Vec<OutputLine>)>,
     own: Own,
 }
 
-impl Watch {
-    fn run(mut self, told: &Receiver<Order>, read_only: bool) {
-        let mut beat: Option<Instant> = None;
+impl StoreWatcher {
+    fn run(mut self, requests: &Receiver<WatcherRequest>, read_only: bool) {
+        let mut last_heartbeat: Option<Instant> = None;
         loop {
-            match told.recv_timeout(self.until_next_poll()) {
-                Ok(Order::Follow(step)) => {
+            match requests.recv_timeout(self.until_next_poll()) {
+                Ok(WatcherRequest::Follow(step)) => {
                     self.follow = step;
                     self.follow_lines();
                 }
-                Ok(Order::Reload) => self.like(),
-                Ok(Order::Keen) => self.keen_until = Some(Instant::now() + 10 * BUSY),
+                Ok(WatcherRequest::Reload) => self.like(),
+                Ok(WatcherRequest::PollFast) => self.fast_until = Some(Instant::now() + 10 * RUN_INTERVAL),
                 Err(RecvTimeoutError::Timeout) => self.poll(),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             if self.own.changed() {
                 self.like();
             }
-            if !read_only && beat.is_none_or(|at| at.elapsed() > HEARTBEAT) {
-                beat = Some(Instant::now());
-                self.say_here(Some(record::looking((self.now)())));
+            if !read_only && last_heartbeat.is_none_or(|at| at.elapsed() > HEARTBEAT_INTERVAL) {
+                last_heartbeat = Some(Instant::now());
+                self.write_heartbeat(Some(record::encode_reader_heartbeat((self.now)())));
             }
         }
         if !read_only {
-            self.say_here(None);
+            self.write_heartbeat(None);
         }
     }
 
-    /// Who looks. A store that can be read and not written would have its captain leave, and let no question through.
-    fn say_here(&self, value: Option<String>) {
+    /// Writes or removes this reader's heartbeat. Failure is reported, since commands would fail
+    /// too.
+    fn write_heartbeat(&self, value: Option<String>) {
         let key = format!("{}{}", seen_key::READERS, process::id());
-        let said = self.store.see(&BTreeMap::from([(key, value)]));
-        self.say(Msg::Unsaid(said.err().map(|error| error.to_string())));
+        let result = self.store.write_cache(&BTreeMap::from([(key, value)]));
+        self.send(Msg::HeartbeatError(result.err().map(|error| error.to_string())));
     }
 
     fn until_next_poll(&self) -> Duration {
-        let keen = self.keen_until.is_some_and(|until| Instant::now() < until);
-        let read = self.reading.as_ref().map(Reading::snapshot);
-        let runs = read.is_some_and(|it| it.runs.values().any(Run::is_open));
-        let pause = match (keen, runs) {
-            (true, _) => KEEN,
-            (false, true) => BUSY,
-            (false, false) => CALM,
+        let fast = self.fast_until.is_some_and(|until| Instant::now() < until);
+        let snapshot = self.reader.as_ref().map(SnapshotReader::snapshot);
+        let has_open_run = snapshot.is_some_and(|it| it.runs.values().any(Run::is_open));
+        let pause = match (fast, has_open_run) {
+            (true, _) => FAST_INTERVAL,
+            (false, true) => RUN_INTERVAL,
+            (false, false) => IDLE_INTERVAL,
         };
-        // Whoever waits for an answer is told it, also on a machine that has much to do.
-        let longest = if keen { BUSY } else { LONGEST };
-        let pause = pause.max((self.cost * SHARE).min(longest));
-        let polled = self.polled.map(|at| at.elapsed());
-        polled.map_or(Duration::ZERO, |since| pause.saturating_sub(since))
+        // Keep command results prompt even on a loaded machine.
+        let limit = if fast { RUN_INTERVAL } else { MAX_INTERVAL };
+        let pause = pause.max((self.read_time * IDLE_FACTOR).min(limit));
+        let last_poll = self.last_poll.map(|at| at.elapsed());
+        last_poll.map_or(Duration::ZERO, |since| pause.saturating_sub(since))
     }
 
     fn poll(&mut self) {
-        self.polled = Some(Instant::now());
+        self.last_poll = Some(Instant::now());
         match self.store.version() {
             Ok(version) if Some(version) == self.version => {
-                if self.read.is_none_or(|at| at.elapsed() > AGEING) {
-                    self.look();
+                if self.last_read.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL) {
+                    self.refresh();
                 }
             }
             Ok(version) => {
                 self.version = Some(version);
-                self.look();
+                self.refresh();
                 self.follow_lines();
             }
             Err(error) => {
                 self.version = None;
-                self.say(Msg::StoreTrouble(error.to_string()));
+                self.send(Msg::StoreError(error.to_string()));
             }
         }
     }
 
-    fn look(&mut self) {
-        let begin = Instant::now();
-        let said = match self.read_on() {
-            Ok(world) => Msg::World(Arc::new(world)),
+    fn refresh(&mut self) {
+        let start = Instant::now();
+        let result = match self.read_status() {
+            Ok(status) => Msg::Status(Arc::new(status)),
             Err(error) => {
-                // Read again at the next poll, and not when something changes: until then the trouble would stand there.
-                (self.reading, self.version) = (None, None);
-                Msg::StoreTrouble(error.to_string())
+                // Retry at the next poll, so that the error clears even if the store does not
+                // change.
+                (self.reader, self.version) = (None, None);
+                Msg::StoreError(error.to_string())
             }
         };
-        self.say(said);
-        self.cost = begin.elapsed();
-        self.read = Some(Instant::now());
+        self.send(result);
+        self.read_time = start.elapsed();
+        self.last_read = Some(Instant::now());
     }
 
-    fn read_on(&mut self) -> Result<World, StoreError> {
-        let reading = match &mut self.reading {
-            Some(reading) => {
-                reading.go_on(&*self.store)?;
-                reading
+    fn read_status(&mut self) -> Result<FleetStatus, StoreError> {
+        let reader = match &mut self.reader {
+            Some(reader) => {
+                reader.refresh(&*self.store)?;
+                reader
             }
-            none => none.insert(Reading::begin(&*self.store)?),
+            none => none.insert(SnapshotReader::new(&*self.store)?),
         };
-        Ok(World::of(reading.snapshot().clone(), (self.now)()))
+        Ok(FleetStatus::new(reader.snapshot().clone(), (self.now)()))
     }
 
     fn like(&mut self) {
         let taste = self.own.read();
-        self.say(Msg::Taste(Box::new(taste)));
+        self.send(Msg::Config(Box::new(taste)));
     }
 
     fn follow_lines(&mut self) {
@@ -203,22 +204,21 @@ impl Watch {
             return;
         };
         let key = seen_key::lines(run, step);
-        let Ok(mut seen) = self.store.seen(&key) else {
+        let Ok(mut entries) = self.store.read_cache(&key) else {
             return;
         };
-        let text = seen.remove(&key).unwrap_or_default();
-        let lines: Vec<Line> = serde_json::from_str(&text).unwrap_or_default();
+        let text = entries.remove(&key).unwrap_or_default();
+        let lines: Vec<OutputLine> = serde_json::from_str(&text).unwrap_or_default();
         let found = Some((run, step, lines));
         if found != self.lines {
             self.lines.clone_from(&found);
             if let Some((run, step, lines)) = found {
-                self.say(Msg::Printed(run, step, lines));
+                self.send(Msg::StepOutput(run, step, lines));
             }
         }
     }
 
-    /// A deck that is gone ends this thread by dropping its orders, not here.
-    fn say(&self, msg: Msg) {
-        drop(self.events.send(Event::Msg(msg)));
+    fn send(&self, msg: Msg) {
+        drop(self.events.send(UiEvent::Msg(msg)));
     }
 }

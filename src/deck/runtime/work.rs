@@ -1,4 +1,4 @@
-//! The thread that thinks and asks: plans are made and asks are committed here, never on the deck's own thread.
+//! Background thread for planning, submitting commands and writing inventory fragments.
 
 use std::{
     collections::BTreeSet,
@@ -14,160 +14,157 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::{Event, beside};
+use super::{UiEvent, beside};
 use crate::{
     deck::{
-        Msg, World,
-        effect::{Asked, Offered},
+        Msg, FleetStatus,
+        effect::{ConfirmedCommand, ConfirmedFragment},
     },
-    fleet::{ServerName, inventory::offer::compose},
+    fleet::{ServerName, inventory::offer::generate},
     plan::{Request, Site, plan},
     store::{
         Store, StoreError,
-        record::{Ask, CaptainSeen},
+        record::{Command, ControllerStatus},
     },
 };
 
-/// How many commits are on their way.
+/// Counts writes that must finish before the process exits.
 #[derive(Debug, Clone, Default)]
-pub struct Pending(Arc<(Mutex<usize>, Condvar)>);
+pub struct PendingWrites(Arc<(Mutex<usize>, Condvar)>);
 
-impl Pending {
-    /// Waits until nothing is pending, at most so long.
-    pub fn wait(&self, most: Duration) {
+impl PendingWrites {
+    /// Blocks until no write is pending or `timeout` elapses.
+    pub fn wait(&self, timeout: Duration) {
         let (count, changed) = &*self.0;
-        let held = count.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(changed.wait_timeout_while(held, most, |count| *count > 0));
+        let guard = count.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(changed.wait_timeout_while(guard, timeout, |count| *count > 0));
     }
 
-    fn add(&self, by: isize) {
+    fn add(&self, delta: isize) {
         let (count, changed) = &*self.0;
         let mut count = count.lock().unwrap_or_else(PoisonError::into_inner);
-        *count = count.saturating_add_signed(by);
+        *count = count.saturating_add_signed(delta);
         changed.notify_all();
     }
 }
 
-/// One piece of work.
-pub enum Work {
-    /// Make a plan on this knowledge.
-    Plan(u64, Box<Request>, Arc<World>),
-    /// Ask the captain, at the moment at which a person meant it.
-    Ask(Asked, Timestamp),
-    /// Take back what was asked under that key.
+/// A task for the worker.
+pub enum WorkerJob {
+    /// Plan a request. The ticket number matches the result to its dialog.
+    Plan(u64, Box<Request>, Arc<FleetStatus>),
+    /// Submit a command, stamped with the time of its confirmation.
+    Submit(ConfirmedCommand, Timestamp),
+    /// Withdraw the queued command with this key.
     Withdraw(String),
-    /// Make the lines that offer these servers of the inventory there.
+    /// Preview the fragment that enables these servers in the inventory at this path.
     Compose(PathBuf, BTreeSet<ServerName>),
-    /// Write lines that offer servers beside the inventory there.
-    Write(PathBuf, Offered),
+    /// Write a previewed fragment.
+    Write(PathBuf, ConfirmedFragment),
 }
 
-impl Work {
-    /// The deck does not end before it is done.
-    const fn changes(&self) -> bool {
-        matches!(self, Self::Ask(..) | Self::Withdraw(_) | Self::Write(..))
+impl WorkerJob {
+    const fn is_write(&self) -> bool {
+        matches!(self, Self::Submit(..) | Self::Withdraw(_) | Self::Write(..))
     }
 }
 
-/// Hands work to the thread.
+/// Handle to the worker thread, which exits when this is dropped.
 pub struct Worker {
-    work: Sender<Work>,
-    pending: Pending,
+    jobs: Sender<WorkerJob>,
+    pending: PendingWrites,
 }
 
 impl Worker {
-    /// Starts the thread. It ends when this is dropped.
     pub fn start(
         store: Arc<dyn Store>,
-        who: String,
+        operator: String,
         now: fn() -> Timestamp,
-        pending: Pending,
-        events: Sender<Event>,
+        pending: PendingWrites,
+        events: Sender<UiEvent>,
     ) -> std::io::Result<Self> {
-        let (work, todo) = channel();
+        let (work, queue) = channel();
         let done = pending.clone();
         thread::Builder::new()
             .name("deck-work".to_owned())
             .spawn(move || {
-                for work in todo {
+                for work in queue {
                     let msg = match work {
-                        Work::Plan(ticket, request, world) => Msg::Planned {
+                        WorkerJob::Plan(ticket, request, status) => Msg::Planned {
                             ticket,
-                            plan: guarded(|| think(&world, &request, now())),
+                            plan: catch_panic(|| make_plan(&status, &request, now())),
                         },
-                        Work::Ask(asked, at) => {
-                            let said = guarded(|| {
-                                ask(&*store, &asked, &who, at).map_err(|error| error.to_string())
+                        WorkerJob::Submit(confirmed, at) => {
+                            let result = catch_panic(|| {
+                                submit(&*store, &confirmed, &operator, at).map_err(|error| error.to_string())
                             });
                             done.add(-1);
-                            Msg::Asked(said)
+                            Msg::Submitted(result)
                         }
-                        Work::Withdraw(key) => {
-                            let back = guarded(|| {
-                                Ask::withdraw(&*store, &key).map_err(|error| error.to_string())
+                        WorkerJob::Withdraw(key) => {
+                            let back = catch_panic(|| {
+                                Command::withdraw(&*store, &key).map_err(|error| error.to_string())
                             });
                             done.add(-1);
                             Msg::Withdrawn(back)
                         }
-                        Work::Compose(place, names) => {
-                            let lines = guarded(|| compose(&place, &names).map(Box::new));
+                        WorkerJob::Compose(path, names) => {
+                            let lines = catch_panic(|| generate(&path, &names).map(Box::new));
                             Msg::Composed(names, lines)
                         }
-                        Work::Write(place, offered) => {
-                            let done_so = guarded(|| beside::write(&place, &offered));
+                        WorkerJob::Write(path, fragment) => {
+                            let done_so = catch_panic(|| beside::write(&path, &fragment));
                             done.add(-1);
                             Msg::Written(done_so.map(Box::new))
                         }
                     };
-                    if events.send(Event::Msg(msg)).is_err() {
+                    if events.send(UiEvent::Msg(msg)).is_err() {
                         return;
                     }
                 }
             })?;
-        Ok(Self { work, pending })
+        Ok(Self { jobs: work, pending })
     }
 
-    /// Hands one piece of work over.
-    pub fn give(&self, work: Work) {
-        let changes = work.changes();
-        if changes {
+    pub fn enqueue(&self, work: WorkerJob) {
+        let is_write = work.is_write();
+        if is_write {
             self.pending.add(1);
         }
-        if self.work.send(work).is_err() && changes {
+        if self.jobs.send(work).is_err() && is_write {
             self.pending.add(-1);
         }
     }
 }
 
-/// A fault in one piece of work is that piece's answer: the next one is done all the same.
-fn guarded<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+/// Turns a panic into an error, so that later jobs still run.
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err("a fault in pooldeck ended this; nothing is known to be asked\nhint: look at the runs before you ask again".to_owned())
     })
 }
 
-fn think(
-    world: &World,
+fn make_plan(
+    status: &FleetStatus,
     request: &Request,
     now: Timestamp,
 ) -> Result<Box<crate::plan::Plan>, String> {
-    let snapshot = &world.snapshot;
+    let snapshot = &status.snapshot;
     let site = snapshot
         .captain
         .as_ref()
-        .map_or_else(Site::default, CaptainSeen::site);
+        .map_or_else(Site::default, ControllerStatus::site);
     plan(&snapshot.fleet, &snapshot.observed, request, now, &site)
         .map(Box::new)
         .map_err(|error| error.to_string())
 }
 
-/// The one function through which the deck reaches the world: it writes an ask.
-fn ask(store: &dyn Store, asked: &Asked, who: &str, now: Timestamp) -> Result<String, StoreError> {
-    let ask = Ask {
-        by: who.to_owned(),
+/// Queues a command for the captain and returns its store key.
+fn submit(store: &dyn Store, confirmed: &ConfirmedCommand, operator: &str, now: Timestamp) -> Result<String, StoreError> {
+    let command = Command {
+        by: operator.to_owned(),
         at: now,
-        what: asked.what().clone(),
-        answer: None,
+        kind: confirmed.what().clone(),
+        result: None,
     };
-    ask.put(store)
+    command.submit(store)
 }

@@ -1,19 +1,18 @@
-//! The time zone of this machine, for times that people write and read.
+//! Lookup of the local time zone.
 
 use std::{env, fs};
 
 use jiff::tz::TimeZone;
 
-/// The zone of whoever started the program: `TZ`, else the machine's own.
+/// Returns the zone from `TZ`, or else from `/etc/localtime`.
 ///
-/// `TimeZone::system` alone would list the hundreds of files of all zones to find the name of this one, which nobody is shown; that was a
-/// tenth of the time to the first picture.
-#[must_use]
-pub fn here() -> TimeZone {
-    let own = || TimeZone::tzif("here", &fs::read("/etc/localtime").ok()?).ok();
-    let chosen = env::var_os("TZ").is_some();
-    let own = if chosen { None } else { own() };
-    own.unwrap_or_else(TimeZone::system)
+/// `TimeZone::system` scans the zone database for the zone's name, which took 10% of the
+/// dashboard's startup time.
+pub fn local() -> TimeZone {
+    let from_file = || TimeZone::tzif("here", &fs::read("/etc/localtime").ok()?).ok();
+    let has_tz = env::var_os("TZ").is_some();
+    let from_file = if has_tz { None } else { from_file() };
+    from_file.unwrap_or_else(TimeZone::system)
 }
 
 #[cfg(test)]
@@ -23,11 +22,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_zone_that_the_system_names() {
+    fn local_matches_the_system_zone() {
         for day in ["2026-01-15T12:00:00Z", "2026-07-15T12:00:00Z"] {
             let at: Timestamp = day.parse().unwrap();
             let system = TimeZone::system();
-            assert_eq!(here().to_datetime(at), system.to_datetime(at), "{day}");
+            assert_eq!(local().to_datetime(at), system.to_datetime(at), "{day}");
         }
     }
 }

@@ -5,21 +5,21 @@ use std::collections::{BTreeSet, HashMap};
 use crossterm::event::KeyCode;
 
 use crate::{
-    deck::command::{Command, Key, Keys, TABLE},
-    fleet::{Place, inventory::Problem},
+    deck::command::{UiCommand, Key, KeyMap, TABLE},
+    fleet::{FileLocation, inventory::InventoryError},
 };
 
 /// What says yes, and what leads there: no key may do both.
-const YES: [Command; 2] = [Command::Confirm, Command::Agree];
-const OPENS: [Command; 4] = [
-    Command::Open,
-    Command::Resize,
-    Command::Actions,
-    Command::Lines,
+const YES: [UiCommand; 2] = [UiCommand::Confirm, UiCommand::Agree];
+const OPENS: [UiCommand; 4] = [
+    UiCommand::Open,
+    UiCommand::Resize,
+    UiCommand::Actions,
+    UiCommand::Lines,
 ];
 
 /// Two commands that would be on one key at one place; and keys that a dialog takes as text.
-pub fn conflicts(keys: &Keys, places: &HashMap<Command, Place>) -> Vec<Problem> {
+pub fn conflicts(keys: &KeyMap, places: &HashMap<UiCommand, FileLocation>) -> Vec<InventoryError> {
     let mut problems = Vec::new();
     for (command, place) in places {
         let Some(entry) = TABLE.iter().find(|entry| entry.command == *command) else {
@@ -32,9 +32,9 @@ pub fn conflicts(keys: &Keys, places: &HashMap<Command, Place>) -> Vec<Problem> 
         for other in others {
             let shared = keys.of(other).iter().map(ToString::to_string);
             for key in shared.filter(|key| mine.contains(key)) {
-                problems.push(Problem {
-                    place: place.clone(),
-                    text: format!(
+                problems.push(InventoryError {
+                    location: place.clone(),
+                    message: format!(
                         "`{}` and `{}` would both be on {key}",
                         entry.name, other.name
                     ),
@@ -50,17 +50,17 @@ pub fn conflicts(keys: &Keys, places: &HashMap<Command, Place>) -> Vec<Problem> 
 }
 
 /// A yes is a key of its own, which no name has in it and no hand slips onto.
-pub fn unsafe_yes(keys: &Keys, places: &HashMap<Command, Place>) -> Vec<Problem> {
-    let entry = |command: Command| TABLE.iter().find(|entry| entry.command == command);
+pub fn unsafe_yes(keys: &KeyMap, places: &HashMap<UiCommand, FileLocation>) -> Vec<InventoryError> {
+    let entry = |command: UiCommand| TABLE.iter().find(|entry| entry.command == command);
     let mut problems = Vec::new();
     for yes in YES.into_iter().filter_map(entry) {
         let place = places.get(&yes.command);
         for opens in OPENS.into_iter().filter_map(entry) {
             let both = keys.of(yes).iter().find(|key| keys.of(opens).contains(key));
             if let (Some(key), Some(place)) = (both, place.or(places.get(&opens.command))) {
-                problems.push(Problem {
-                    place: place.clone(),
-                    text: format!(
+                problems.push(InventoryError {
+                    location: place.clone(),
+                    message: format!(
                         "{key} would open (`{}`) and say yes (`{}`)",
                         opens.name, yes.name
                     ),
@@ -71,18 +71,18 @@ pub fn unsafe_yes(keys: &Keys, places: &HashMap<Command, Place>) -> Vec<Problem>
         let Some(place) = place else { continue };
         let letter = |key: &&Key| match key.code {
             KeyCode::Char(_) if key.ctrl => false,
-            KeyCode::Char(c) if yes.command == Command::Confirm => c.is_ascii_uppercase(),
+            KeyCode::Char(c) if yes.command == UiCommand::Confirm => c.is_ascii_uppercase(),
             KeyCode::Char(c) => c.is_ascii_alphabetic(),
             _ => false,
         };
         if let Some(key) = keys.of(yes).iter().find(|key| !letter(key)) {
             let which = match yes.command {
-                Command::Confirm => "a capital letter: a name that is typed has none",
+                UiCommand::Confirm => "a capital letter: a name that is typed has none",
                 _ => "a letter",
             };
-            problems.push(Problem {
-                place: place.clone(),
-                text: format!("{key} cannot say yes (`{}`)", yes.name),
+            problems.push(InventoryError {
+                location: place.clone(),
+                message: format!("{key} cannot say yes (`{}`)", yes.name),
                 hint: format!("take {which}"),
             });
         }

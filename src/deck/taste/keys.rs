@@ -7,19 +7,19 @@ use crossterm::event::KeyCode;
 
 use super::clash::{conflicts, unsafe_yes};
 use crate::{
-    deck::command::{Command, Entry, Key, Keys, Place as At, TABLE},
+    deck::command::{UiCommand, Binding, Key, KeyMap, KeyContext as At, TABLE},
     fleet::{
-        Place,
-        inventory::{Problem, Setting, nearest, settings},
+        FileLocation,
+        inventory::{InventoryError, Setting, nearest, settings},
     },
 };
 
 /// Keys that mean the same in every deck there is, whatever a file says.
-const FIXED: [(&str, Command); 4] = [
-    ("esc", Command::Back),
-    ("q", Command::Close),
-    ("enter", Command::Open),
-    ("ctrl-c", Command::Quit),
+const FIXED: [(&str, UiCommand); 4] = [
+    ("esc", UiCommand::Back),
+    ("q", UiCommand::Close),
+    ("enter", UiCommand::Open),
+    ("ctrl-c", UiCommand::Quit),
 ];
 
 /// What tmux, screen, zellij or a shell may take before it comes here.
@@ -29,7 +29,7 @@ const TAKEN: &str = "abgqsotpnhwz";
 ///
 /// # Errors
 /// Every mistake and conflict; nothing of the file counts then.
-pub fn keys(file: &Path, text: &str) -> Result<Keys, Vec<Problem>> {
+pub fn keys(file: &Path, text: &str) -> Result<KeyMap, Vec<InventoryError>> {
     let found = settings(file, text)?;
     let mut problems = Vec::new();
     let mut others = HashMap::new();
@@ -47,7 +47,7 @@ pub fn keys(file: &Path, text: &str) -> Result<Keys, Vec<Problem>> {
             Err(problem) => problems.push(problem),
         }
     }
-    let keys = Keys::with(others);
+    let keys = KeyMap::with(others);
     if problems.is_empty() {
         problems.extend(conflicts(&keys, &places));
         problems.extend(unsafe_yes(&keys, &places));
@@ -62,10 +62,10 @@ pub fn keys(file: &Path, text: &str) -> Result<Keys, Vec<Problem>> {
 }
 
 /// The keys that a line gives to a command, and those that nobody can take from it.
-fn of(entry: &Entry, setting: &Setting) -> Result<Vec<Key>, Problem> {
-    let problem = |place: &Place, text: String, hint: &str| Problem {
-        place: place.clone(),
-        text,
+fn of(entry: &Binding, setting: &Setting) -> Result<Vec<Key>, InventoryError> {
+    let problem = |place: &FileLocation, text: String, hint: &str| InventoryError {
+        location: place.clone(),
+        message: text,
         hint: hint.to_owned(),
     };
     let mut keys = Vec::new();
@@ -119,7 +119,7 @@ fn of(entry: &Entry, setting: &Setting) -> Result<Vec<Key>, Problem> {
     Ok(keys)
 }
 
-fn in_dialogs(entry: &Entry) -> bool {
+fn in_dialogs(entry: &Binding) -> bool {
     let dialogs = [At::Resize, At::Create];
     entry.on.iter().any(|at| dialogs.contains(at))
 }
@@ -131,15 +131,15 @@ fn is_taken(key: Key) -> bool {
     }
 }
 
-fn no_such(setting: &Setting) -> Problem {
+fn no_such(setting: &Setting) -> InventoryError {
     let names = TABLE.iter().map(|entry| entry.name);
     let hint = nearest(&setting.name, names).map_or_else(
         || "the commands are named in `?`, in the middle column".to_owned(),
         |near| format!("did you mean `{near}`?"),
     );
-    Problem {
-        place: setting.place.clone(),
-        text: format!("`{}` is no command", setting.name),
+    InventoryError {
+        location: setting.place.clone(),
+        message: format!("`{}` is no command", setting.name),
         hint,
     }
 }
@@ -148,15 +148,15 @@ fn no_such(setting: &Setting) -> Problem {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Keys, String> {
-        let said = |all: Vec<Problem>| {
+    fn read(text: &str) -> Result<KeyMap, String> {
+        let said = |all: Vec<InventoryError>| {
             let all: Vec<String> = all.iter().map(ToString::to_string).collect();
             all.join("\n")
         };
         keys(Path::new("keys.yaml"), text).map_err(said)
     }
 
-    fn shown(keys: &Keys, command: Command) -> String {
+    fn shown(keys: &KeyMap, command: UiCommand) -> String {
         let entry = TABLE.iter().find(|entry| entry.command == command).unwrap();
         let all: Vec<String> = keys.of(entry).iter().map(ToString::to_string).collect();
         all.join(" ")
@@ -165,11 +165,11 @@ mod tests {
     #[test]
     fn a_key_map_overrides_only_what_it_names_and_fixed_keys_stay() {
         let mine = read("up: [p, up]\nback: backspace\nconfirm: W\n").unwrap();
-        assert_eq!(shown(&mine, Command::Up), "p ↑");
-        assert_eq!(shown(&mine, Command::Back), "Backspace Esc");
-        assert_eq!(shown(&mine, Command::Confirm), "W");
-        assert_eq!(shown(&mine, Command::Down), "↓ j");
-        assert_eq!(read(""), Ok(Keys::default()));
+        assert_eq!(shown(&mine, UiCommand::Up), "p ↑");
+        assert_eq!(shown(&mine, UiCommand::Back), "Backspace Esc");
+        assert_eq!(shown(&mine, UiCommand::Confirm), "W");
+        assert_eq!(shown(&mine, UiCommand::Down), "↓ j");
+        assert_eq!(read(""), Ok(KeyMap::default()));
     }
 
     #[test]
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn fixed_keys_and_keys_that_others_take_are_refused_with_their_place() {
-        for (text, place, why) in [
+        for (text, place, reason) in [
             ("sort: q", "1:7", "cannot be given away"),
             ("up: [k, enter]", "1:9", "cannot be given away"),
             ("help: ctrl-c", "1:7", "cannot be given away"),
@@ -202,7 +202,7 @@ mod tests {
         ] {
             let said = read(text).unwrap_err();
             assert!(
-                said.contains(&format!("keys.yaml:{place}: ")) && said.contains(why),
+                said.contains(&format!("keys.yaml:{place}: ")) && said.contains(reason),
                 "{said}"
             );
         }

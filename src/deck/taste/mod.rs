@@ -6,15 +6,15 @@ mod keys;
 mod theme;
 
 pub use self::{keys::keys, theme::theme};
-use super::{command::Keys, ui::Look};
+use super::{command::KeyMap, ui::Appearance};
 
 /// What was read; what is none stays as it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Taste {
+pub struct UserConfig {
     /// Colours and symbols.
-    pub look: Option<Look>,
+    pub appearance: Option<Appearance>,
     /// Keys.
-    pub keys: Option<Keys>,
+    pub keys: Option<KeyMap>,
     /// What is wrong in the files: place, what, hint.
-    pub mistakes: Vec<String>,
+    pub errors: Vec<String>,
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 use ratatui::style::{Color, Modifier, Style};
 
 use crate::{
-    deck::ui::{Role, Theme},
+    deck::ui::{StyleRole, Theme},
     fleet::{
-        Place,
-        inventory::{Problem, Setting, nearest, settings},
+        FileLocation,
+        inventory::{InventoryError, Setting, nearest, settings},
     },
 };
 
@@ -46,7 +46,7 @@ const ATTRIBUTES: [(&str, Modifier); 6] = [
 ///
 /// # Errors
 /// Every mistake; nothing of the file counts then.
-pub fn theme(file: &Path, text: &str, from: Theme) -> Result<Theme, Vec<Problem>> {
+pub fn theme(file: &Path, text: &str, from: Theme) -> Result<Theme, Vec<InventoryError>> {
     let found = settings(file, text)?;
     let mut problems = lost_colours(text, &found);
     let (base, roles): (Vec<&Setting>, Vec<&Setting>) =
@@ -60,11 +60,11 @@ pub fn theme(file: &Path, text: &str, from: Theme) -> Result<Theme, Vec<Problem>
     }
     let mut cursor = None;
     for setting in roles {
-        let role = Role::ALL
+        let role = StyleRole::ALL
             .into_iter()
             .find(|role| role.word() == setting.name);
         let Some(role) = role else {
-            let names = Role::ALL.map(Role::word).into_iter().chain(["base"]);
+            let names = StyleRole::ALL.map(StyleRole::word).into_iter().chain(["base"]);
             problems.push(no_such(
                 "role of the screen",
                 &(setting.name.clone(), setting.place.clone()),
@@ -72,7 +72,7 @@ pub fn theme(file: &Path, text: &str, from: Theme) -> Result<Theme, Vec<Problem>
             ));
             continue;
         };
-        if role == Role::Cursor {
+        if role == StyleRole::Cursor {
             cursor = Some(setting.place.clone());
         }
         match style(setting) {
@@ -80,10 +80,10 @@ pub fn theme(file: &Path, text: &str, from: Theme) -> Result<Theme, Vec<Problem>
             Err(problem) => problems.push(problem),
         }
     }
-    if let (Some(place), Err(why)) = (cursor, shown(&theme)) {
-        problems.push(Problem {
-            place,
-            text: why.to_owned(),
+    if let (Some(place), Err(reason)) = (cursor, shown(&theme)) {
+        problems.push(InventoryError {
+            location: place,
+            message: reason.to_owned(),
             hint: "give `cursor` `reverse`, `underline`, or two colours: `[black, on, yellow]`"
                 .to_owned(),
         });
@@ -101,7 +101,7 @@ fn set_names() -> Vec<&'static str> {
 }
 
 /// `red`, `bold red`, `[bold, red, on, "#202020"]`: the role looks so and not otherwise.
-fn style(setting: &Setting) -> Result<Style, Problem> {
+fn style(setting: &Setting) -> Result<Style, InventoryError> {
     let mut style = Style::new();
     let mut ground = false;
     for (value, place) in &setting.values {
@@ -130,9 +130,9 @@ fn style(setting: &Setting) -> Result<Style, Problem> {
         }
     }
     match (style.fg, style.bg) {
-        (Some(fg), Some(bg)) if fg == bg => Err(Problem {
-            place: setting.place.clone(),
-            text: format!("`{}` has the colour of its background", setting.name),
+        (Some(fg), Some(bg)) if fg == bg => Err(InventoryError {
+            location: setting.place.clone(),
+            message: format!("`{}` has the colour of its background", setting.name),
             hint: "nobody can read that; choose two colours".to_owned(),
         }),
         _ => Ok(style),
@@ -154,7 +154,7 @@ fn colour(word: &str) -> Option<Color> {
 
 /// Whether the cursor's row differs from every other, and its text from its background.
 fn shown(theme: &Theme) -> Result<(), &'static str> {
-    let cursor = theme.style(Role::Cursor);
+    let cursor = theme.style(StyleRole::Cursor);
     let ground = cursor.bg.is_some_and(|bg| bg != Color::Reset);
     let marks = Modifier::REVERSED.union(Modifier::UNDERLINED);
     if !ground && !cursor.add_modifier.intersects(marks) {
@@ -163,7 +163,7 @@ fn shown(theme: &Theme) -> Result<(), &'static str> {
     if ground && cursor.fg.is_none_or(|fg| fg == Color::Reset) {
         return Err("the cursor's row has a background and no colour for its text");
     }
-    let others = Role::ALL.into_iter().filter(|role| *role != Role::Cursor);
+    let others = StyleRole::ALL.into_iter().filter(|role| *role != StyleRole::Cursor);
     for role in others {
         if theme.style(role) == cursor {
             return Err("something else looks like the cursor's row");
@@ -173,7 +173,7 @@ fn shown(theme: &Theme) -> Result<(), &'static str> {
 }
 
 /// A colour behind `#` is a comment to YAML unless it is in quotes: it would be lost without a word.
-fn lost_colours(text: &str, found: &[Setting]) -> Vec<Problem> {
+fn lost_colours(text: &str, found: &[Setting]) -> Vec<InventoryError> {
     let is_colour = |word: &str| word.starts_with('#') && colour(word).is_some();
     let lost = |setting: &Setting| {
         let line = text
@@ -183,23 +183,23 @@ fn lost_colours(text: &str, found: &[Setting]) -> Vec<Problem> {
             .split([' ', ',', '[', ']'])
             .find(|word| is_colour(word))?;
         let kept = setting.values.iter().any(|(value, _)| value.contains(word));
-        (!kept).then(|| Problem {
-            place: setting.place.clone(),
-            text: format!("`{word}` is a comment here"),
+        (!kept).then(|| InventoryError {
+            location: setting.place.clone(),
+            message: format!("`{word}` is a comment here"),
             hint: format!("write \"{word}\", in quotes"),
         })
     };
     found.iter().filter_map(lost).collect()
 }
 
-fn no_such(what: &str, (word, place): &(String, Place), names: &[&str]) -> Problem {
+fn no_such(what: &str, (word, place): &(String, FileLocation), names: &[&str]) -> InventoryError {
     let hint = nearest(word, names.iter().copied()).map_or_else(
         || format!("there are {}", names.join(", ")),
         |near| format!("did you mean `{near}`?"),
     );
-    Problem {
-        place: place.clone(),
-        text: format!("`{word}` is no {what}"),
+    InventoryError {
+        location: place.clone(),
+        message: format!("`{word}` is no {what}"),
         hint,
     }
 }
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Theme, Vec<String>> {
-        let said = |all: Vec<Problem>| all.iter().map(ToString::to_string).collect();
+        let said = |all: Vec<InventoryError>| all.iter().map(ToString::to_string).collect();
         theme(Path::new("theme.yaml"), text, Theme::PALETTE).map_err(said)
     }
 
@@ -223,13 +223,13 @@ mod tests {
             read("base: dark\nok: bold 28\ndown: [\"#ff5f5f\", on, bright-white]\n").unwrap();
         let wanted = Theme::DARK
             .with(
-                Role::Ok,
+                StyleRole::Ok,
                 Style::new()
                     .fg(Color::Indexed(28))
                     .add_modifier(Modifier::BOLD),
             )
             .with(
-                Role::Down,
+                StyleRole::Down,
                 Style::new().fg(Color::Rgb(255, 95, 95)).bg(Color::White),
             );
         assert_eq!(mine, wanted);

@@ -1,4 +1,4 @@
-//! One line above: where am I, who acts, what time it is. One line below: the keys that matter here.
+//! Header and footer.
 
 use ratatui::{
     Frame,
@@ -8,10 +8,10 @@ use ratatui::{
 
 use super::{table::put, text};
 use crate::deck::{
-    command::{self, Command},
+    command::{self, UiCommand},
     model::{Model, Screen},
     update::done,
-    world::Light,
+    world::Health,
 };
 
 /// Keys that stay on every width: back, and help.
@@ -54,19 +54,19 @@ fn place(model: &Model) -> String {
 
 /// How many of what are shown.
 fn counts(model: &Model) -> String {
-    let all = model.world.servers.len();
+    let all = model.status.servers.len();
     match model.screen() {
         Screen::Servers if model.servers.shown.len() < all => {
             format!("{} of {all} shown", model.servers.shown.len())
         }
         Screen::Pools | Screen::Servers => {
-            let offered = model.world.offered;
+            let offered = model.status.enabled;
             format!("{offered} of {all} offered")
         }
-        Screen::Offer if model.world.offered == 0 && model.world.pools.is_empty() => {
+        Screen::Offer if model.status.enabled == 0 && model.status.pools.is_empty() => {
             "nothing is touched yet".to_owned()
         }
-        Screen::Offer => format!("{} of {all} offered", model.world.offered),
+        Screen::Offer => format!("{} of {all} offered", model.status.enabled),
         _ => String::new(),
     }
 }
@@ -76,7 +76,7 @@ const READ_ONLY: &str = "read only ";
 
 /// Draws the line above. What gives way first: words behind an alarm, the fleet's name, the place; never the badge.
 pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let badge = if model.read_only { READ_ONLY } else { "" };
     let (width, place) = (usize::from(area.width), place(model));
     let least = badge.len() + place.chars().count() + 1;
@@ -89,7 +89,7 @@ pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
     }
     let room = width.saturating_sub(right.width()).max(badge.len());
     let mut left = vec![Span::styled(badge, look.warn())];
-    let name = model.world.snapshot.listed.name().unwrap_or("pooldeck");
+    let name = model.status.snapshot.inventory.name().unwrap_or("pooldeck");
     let name = format!("{} › ", text::short(name, 16));
     if name.chars().count() + least <= room {
         left.push(Span::styled(name, look.dim()));
@@ -110,7 +110,7 @@ pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
 
 /// Who acts, or since when nobody does, with so much of what that means; and the clock.
 fn captain(model: &Model, means: &str) -> Line<'static> {
-    let look = model.look;
+    let look = model.appearance;
     let clock = if model.slow {
         "slow link".to_owned()
     } else {
@@ -131,13 +131,13 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
     if model.is_summoning() {
         return said("starting a captain", look.warn());
     }
-    let seen = &model.world.snapshot.captain;
-    match (model.world.no_captain_since(model.now), seen) {
+    let seen = &model.status.snapshot.captain;
+    match (model.status.no_captain_since(model.now), seen) {
         (None, Some(captain)) => Line::from(vec![
             Span::styled("captain ", look.dim()),
             Span::raw(captain.host.clone()),
             Span::raw(" "),
-            Span::styled(Light::Ok.symbol(), look.light(Light::Ok)),
+            Span::styled(Health::Ok.symbol(), look.health(Health::Ok)),
             Span::styled(oldest(model), look.dim()),
             Span::raw(format!("  {clock}")),
         ]),
@@ -151,7 +151,7 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
 
 /// How old the oldest knowledge is; nothing while all of it is fresh.
 fn oldest(model: &Model) -> String {
-    let Some(at) = model.world.oldest else {
+    let Some(at) = model.status.oldest else {
         return String::new();
     };
     match text::staleness(Some(at), model.now) {
@@ -166,7 +166,7 @@ const NOTICE: usize = 4;
 /// The sentence for the person, in whole words.
 fn notice(model: &Model, width: u16) -> Vec<String> {
     let back = done(model).filter(|it| it.is_said).map(|_| {
-        let key = model.keys.word(Command::TakeBack);
+        let key = model.keys.word(UiCommand::TakeBack);
         format!("   {key} takes it back")
     });
     let back = back.unwrap_or_default();
@@ -184,7 +184,7 @@ fn notice(model: &Model, width: u16) -> Vec<String> {
 
 /// Draws what stands below: a sentence for the person while there is one, else the keys.
 pub fn footer(model: &Model, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let notice = notice(model, area.width);
     let lines = if !notice.is_empty() {
         let line = |words| Line::styled(words, look.focus());
@@ -221,32 +221,32 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
     let of_place: Vec<(String, &str)> = command::footer(&model.keys, model.place()).collect();
     match model.screen() {
         Screen::Menu(menu) if menu.armed => keys(&[
-            (word(Command::Agree), "does it now"),
-            (word(Command::Back), "keeps things as they are"),
+            (word(UiCommand::Agree), "does it now"),
+            (word(UiCommand::Back), "keeps things as they are"),
         ]),
         Screen::Question(it) if it.is_first_of_two() && it.field().is_none() => keys(&[
-            (word(Command::Open), "preview"),
-            (word(Command::Next), "first field"),
-            (word(Command::Back), "back"),
+            (word(UiCommand::Open), "preview"),
+            (word(UiCommand::Next), "first field"),
+            (word(UiCommand::Back), "back"),
         ]),
         Screen::Preview(it) if it.is_in_field() => keys(&[
-            (word(Command::Confirm), "confirm"),
-            (word(Command::PageDown), "page"),
-            (word(Command::Next), "to the other keys"),
-            (word(Command::Back), "back"),
+            (word(UiCommand::Confirm), "confirm"),
+            (word(UiCommand::PageDown), "page"),
+            (word(UiCommand::Next), "to the other keys"),
+            (word(UiCommand::Back), "back"),
         ]),
         Screen::Preview(it) if !it.has_drains() => {
-            let held_up = word(Command::Blocked);
+            let held_up = word(UiCommand::Blocked);
             let others = of_place.iter().filter(|(key, _)| *key != held_up);
             keys(&others.cloned().collect::<Vec<_>>())
         }
         // What is over is not answered, paused or cancelled any more.
-        Screen::Run(id, _) if model.world.run(*id).is_none_or(|run| !run.is_open()) => {
-            let actions = word(Command::Actions);
+        Screen::Run(id, _) if model.status.run(*id).is_none_or(|run| !run.is_open()) => {
+            let actions = word(UiCommand::Actions);
             let others = of_place.iter().filter(|(key, _)| *key != actions);
             keys(&others.cloned().collect::<Vec<_>>())
         }
-        Screen::Form(form) => match form.in_the_way(&model.world) {
+        Screen::Form(form) => match form.in_the_way(&model.status) {
             None => keys(&of_place),
             Some(run) => {
                 let shows = |(key, word): (String, &str)| match word {
@@ -265,10 +265,10 @@ fn keys(model: &Model, width: usize) -> Line<'static> {
     let mut keys = wanted(model);
     // The servers' list has a line of its own for it.
     let filtered = filtered(model).filter(|_| !matches!(model.screen(), Screen::Servers));
-    let filtered = filtered.map(|text| Span::styled(format!("{text}  "), model.look.warn()));
+    let filtered = filtered.map(|text| Span::styled(format!("{text}  "), model.appearance.warn()));
     let width = width.saturating_sub(filtered.as_ref().map_or(0, Span::width));
     spans.extend(filtered);
-    let enter = model.keys.word(Command::Open);
+    let enter = model.keys.word(UiCommand::Open);
     let need = |(key, word): &(String, String)| key.chars().count() + word.chars().count() + 3;
     // The last ones lead back and to the help, which names all the others, and Enter goes on: what gives way stands before them.
     while keys.iter().map(need).sum::<usize>() > width + 2 {
@@ -279,8 +279,8 @@ fn keys(model: &Model, width: usize) -> Line<'static> {
         keys.remove(at);
     }
     for (key, word) in keys {
-        spans.push(Span::styled(key, model.look.bold()));
-        spans.push(Span::styled(format!(" {word}  "), model.look.dim()));
+        spans.push(Span::styled(key, model.appearance.bold()));
+        spans.push(Span::styled(format!(" {word}  "), model.appearance.dim()));
     }
     Line::from(spans)
 }

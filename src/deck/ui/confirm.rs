@@ -1,4 +1,4 @@
-//! What stands below a preview: the command line that does the same, and how the plan is confirmed.
+//! Confirmation area of the plan preview.
 
 use ratatui::{
     style::Style,
@@ -8,19 +8,19 @@ use ratatui::{
 use super::text;
 use crate::{
     deck::{
-        command::Command,
-        model::{Model, Waiting},
+        command::UiCommand,
+        model::{Model, PendingCommand},
         preview::Preview,
     },
-    plan::{Confirm, Plan, command::called},
-    store::record::ASK_VOID_AFTER,
+    plan::{Confirmation, Plan, command::with_program},
+    store::record::COMMAND_TTL,
 };
 
 /// What stands below: the command line, and how it is confirmed, or why it cannot be.
 pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
+    let look = model.appearance;
     let mut lines = vec![Line::default()];
-    let command = called(&model.program, &plan.command_line());
+    let command = with_program(&model.program, &plan.command_line());
     lines.extend(
         text::wrap(&command, width)
             .into_iter()
@@ -36,7 +36,7 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
                 .map(|line| Line::styled(line, look.warn())),
         );
         lines.push(Line::from(vec![
-            Span::styled(model.keys.word(Command::Replan), look.bold()),
+            Span::styled(model.keys.word(UiCommand::Replan), look.bold()),
             Span::raw(" plans again; until then this cannot be confirmed"),
         ]));
         return lines;
@@ -52,7 +52,7 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
         ));
         return lines;
     }
-    if model.world.no_captain_since(model.now).is_some() {
+    if model.status.no_captain_since(model.now).is_some() {
         lines.push(Line::styled(nobody_takes_it(), look.warn()));
     }
     lines.extend(confirm(model, preview, plan, width));
@@ -60,7 +60,7 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
 }
 
 /// What was asked and has no answer yet.
-pub(super) fn asked(model: &Model, waiting: &Waiting) -> String {
+pub(super) fn asked(model: &Model, waiting: &PendingCommand) -> String {
     let took = text::elapsed(model.now.duration_since(waiting.since));
     format!("asked the captain, {took}: {}", void())
 }
@@ -71,12 +71,12 @@ pub(super) fn nobody_takes_it() -> String {
 }
 
 fn void() -> String {
-    format!("void after {} s", ASK_VOID_AFTER.as_secs())
+    format!("void after {} s", COMMAND_TTL.as_secs())
 }
 
 fn confirm(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
-    let yes = model.keys.word(Command::Confirm);
+    let look = model.appearance;
+    let yes = model.keys.word(UiCommand::Confirm);
     let cancel = Span::styled(
         "[ Cancel ]",
         if preview.is_in_field() {
@@ -85,22 +85,22 @@ fn confirm(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<L
             look.cursor()
         },
     );
-    match &plan.effects.confirm {
-        Confirm::Yes => vec![Line::from(vec![
+    match &plan.summary.confirm {
+        Confirmation::Yes => vec![Line::from(vec![
             cancel,
             Span::raw("   "),
             Span::styled(yes, look.bold()),
-            Span::raw(format!(" confirms: {}", plan.effects.title)),
+            Span::raw(format!(" confirms: {}", plan.summary.title)),
         ])],
-        Confirm::TypeName { name, why } => {
-            let next = model.keys.word(Command::Next);
+        Confirmation::TypeName { name, reason } => {
+            let next = model.keys.word(UiCommand::Next);
             let (cursor, style, way) = if preview.is_in_field() {
                 ("▏", look.focus(), String::new())
             } else {
                 ("", Style::new(), format!("   {next} goes to the field"))
             };
-            let why = text::wrap(why, width).into_iter();
-            let mut lines: Vec<_> = why.map(|line| Line::styled(line, look.warn())).collect();
+            let reason = text::wrap(reason, width).into_iter();
+            let mut lines: Vec<_> = reason.map(|line| Line::styled(line, look.warn())).collect();
             lines.push(Line::from(vec![
                 cancel,
                 Span::raw("   type "),

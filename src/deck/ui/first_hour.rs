@@ -1,4 +1,4 @@
-//! The first hour: what an inventory is, and what a first pool could be.
+//! Home screen of a fleet without servers or pools.
 
 use ratatui::{
     Frame,
@@ -8,13 +8,13 @@ use ratatui::{
 
 use super::text;
 use crate::{
-    deck::{command::Command, model::Model, world::ServerRow},
+    deck::{command::UiCommand, model::Model, world::ServerRow},
     fleet::Capacity,
 };
 
 /// Where there is no server at all.
 pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     if model.is_summoning() {
         let words = "A captain is being started: it reads the inventory and looks at every server.";
         let words = text::wrap(words, area.width.into());
@@ -38,7 +38,7 @@ pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
         Span::styled("pooldeck demo", look.bold()),
         Span::raw(" opens a living simulated room."),
     ]));
-    for problem in &model.world.snapshot.listed.problems {
+    for problem in &model.status.snapshot.inventory.problems {
         said.push(Line::default());
         said.extend(
             problem
@@ -54,8 +54,8 @@ const TIGHT: u16 = 16;
 
 /// Where servers are offered and no pool is made: how many there are and what a first pool could be.
 pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
-    let look = model.look;
-    let spares: Vec<&ServerRow> = model.world.spares().collect();
+    let look = model.appearance;
+    let spares: Vec<&ServerRow> = model.status.spares().collect();
     let mut said = vec![Line::default(); usize::from(area.height >= TIGHT)];
     said.push(Line::styled("No pool yet.", look.bold()));
     if let Some((control, workers)) = first_pool(&spares) {
@@ -72,10 +72,10 @@ pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
         let wrapped = text::wrap(&what, usize::from(area.width));
         said.extend(wrapped.into_iter().map(Line::raw));
         said.push(Line::from(vec![
-            Span::styled(model.keys.word(Command::Actions), look.bold()),
+            Span::styled(model.keys.word(UiCommand::Actions), look.bold()),
             Span::raw(", then `new pool`. Nothing changes before you confirm."),
         ]));
-    } else if model.world.offered == 0 {
+    } else if model.status.enabled == 0 {
         said.push(Line::from(vec![
             Span::raw("None of your servers is offered, so nothing is touched. "),
             Span::styled("O", look.bold()),
@@ -84,7 +84,7 @@ pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
     } else {
         said.push(Line::raw(format!(
             "{}; a pool wants two: one to control, one to work.",
-            text::spares(&model.world)
+            text::spares(&model.status)
         )));
     }
     said

@@ -1,4 +1,4 @@
-//! The resize dialog: asked by numbers or by hand; the totals follow every key.
+//! The create and resize dialog.
 
 use ratatui::{
     Frame,
@@ -8,13 +8,13 @@ use ratatui::{
 };
 
 use super::{
-    Look, form_notes, form_rows,
-    table::{Table, position, row},
+    Appearance, form_notes, form_rows,
+    table::{TableView, position, row},
     text,
 };
 use crate::{
     deck::{
-        form::{Form, Spot},
+        form::{Form, FormFocus},
         list::window,
         model::Model,
     },
@@ -23,7 +23,7 @@ use crate::{
 
 /// Draws it.
 pub fn draw(model: &Model, form: &Form, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let mut y = 0;
     let mut put = |frame: &mut Frame, line: &Line<'_>, cursor: Option<Style>| {
         row(frame.buffer_mut(), area, y, line, cursor);
@@ -37,8 +37,8 @@ pub fn draw(model: &Model, form: &Form, frame: &mut Frame, area: Rect) {
         put(frame, &line, None);
     }
     put(frame, &Line::default(), None);
-    let columns = form_rows::columns(model.world.longest);
-    let table = Table::fit(&columns, area.width, 1);
+    let columns = form_rows::columns(model.status.name_width);
+    let table = TableView::fit(&columns, area.width, 1);
     put(frame, &table.heading(look), None);
     let below = form_notes::notes(model, form, usize::from(area.width));
     // Title, five rows of totals and gaps, the heading.
@@ -47,10 +47,10 @@ pub fn draw(model: &Model, form: &Form, frame: &mut Frame, area: Rect) {
     let at = form
         .rows
         .iter()
-        .position(|name| form.cursor == Spot::Server(name.clone()));
+        .position(|name| form.cursor == FormFocus::Server(name.clone()));
     let first = window(at.unwrap_or(0), height, form.rows.len());
     for name in form.rows.iter().skip(first).take(height) {
-        let here = form.cursor == Spot::Server(name.clone());
+        let here = form.cursor == FormFocus::Server(name.clone());
         let line = table.line(form_rows::cells(model, form, name));
         put(frame, &line, here.then(|| look.cursor()));
     }
@@ -67,12 +67,12 @@ pub fn draw(model: &Model, form: &Form, frame: &mut Frame, area: Rect) {
 }
 
 fn title(model: &Model, form: &Form) -> Line<'static> {
-    let look = model.look;
+    let look = model.appearance;
     let mut spans = match &form.pool {
         None => vec![Span::styled("New pool", look.bold())],
         Some(name) => {
             let mut spans = vec![Span::styled(format!("Resize {name}"), look.bold())];
-            if let Some(pool) = model.world.snapshot.fleet.pools.get(name) {
+            if let Some(pool) = model.status.snapshot.fleet.pools.get(name) {
                 if let Some(env) = &pool.env {
                     spans.push(Span::styled(format!("  {env}"), look.warn()));
                 }
@@ -84,14 +84,14 @@ fn title(model: &Model, form: &Form) -> Line<'static> {
         }
     };
     spans.push(Span::styled(
-        format!("   {}", text::spares(&model.world)),
+        format!("   {}", text::spares(&model.status)),
         look.dim(),
     ));
     Line::from(spans)
 }
 
 /// What was typed; else, dim, what counts as long as nothing is.
-fn field(text: &str, follows: &str, focus: bool, look: Look) -> [Span<'static>; 3] {
+fn field(text: &str, follows: &str, focus: bool, look: Appearance) -> [Span<'static>; 3] {
     let edge = if focus { look.focus() } else { Style::new() };
     let (text, style) = if text.is_empty() {
         (follows, look.dim())
@@ -106,10 +106,10 @@ fn field(text: &str, follows: &str, focus: bool, look: Look) -> [Span<'static>; 
     ]
 }
 
-fn name_field(form: &Form, look: Look) -> Line<'static> {
-    let focus = form.cursor == Spot::Name;
+fn name_field(form: &Form, look: Appearance) -> Line<'static> {
+    let focus = form.cursor == FormFocus::Name;
     let cursor = if focus { "▏" } else { "" };
-    let planes = form.cursor == Spot::ControlPlanes;
+    let planes = form.cursor == FormFocus::ControlPlanes;
     let style = |focus| if focus { look.focus() } else { Style::new() };
     let mut spans = vec![
         Span::raw("  name          "),
@@ -127,11 +127,11 @@ fn name_field(form: &Form, look: Look) -> Line<'static> {
 
 /// Now, asked, and what it would be with the ticked servers.
 fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
-    let (look, world) = (model.look, &model.world);
-    let (now, asked) = (form.now(world), form.asked(world));
-    let sum = form.would_be(world);
+    let (look, status) = (model.appearance, &model.status);
+    let (now, asked) = (form.now(status), form.asked(status));
+    let sum = form.would_be(status);
     let gib = |capacity: Capacity| text::amount(capacity.memory.0, 1 << 30);
-    let (any_cores, any_memory) = form.any(world);
+    let (any_cores, any_memory) = form.any(status);
     // A new pool that was asked for one of the two wants nothing of the other.
     let follows = |any: bool, number: String| match (any, &*number) {
         (true, _) => "any".to_owned(),
@@ -141,7 +141,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
     let cores = follows(any_cores, asked.cores.to_string());
     let memory = follows(any_memory, gib(asked));
     let line = |label: &str,
-                spot: &Spot,
+                spot: &FormFocus,
                 now: String,
                 typed: [&str; 2],
                 would: String,
@@ -158,7 +158,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
         Line::from(spans)
     };
     let by_numbers = !form.by_hand && (!form.cores.is_empty() || !form.memory.is_empty());
-    let held = by_numbers && form.is_held(world);
+    let held = by_numbers && form.is_held(status);
     let gap =
         |[typed, follows]: [&str; 2], [now, asked, would]: [u64; 3], unit: u64, other: &str| {
             if !by_numbers || typed.is_empty() && follows == "any" {
@@ -194,7 +194,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
         ),
         line(
             "CPUs",
-            &Spot::Cores,
+            &FormFocus::Cores,
             now.cores.to_string(),
             [&form.cores, &cores],
             sum.cores.to_string(),
@@ -207,7 +207,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
         ),
         line(
             "memory GiB",
-            &Spot::Memory,
+            &FormFocus::Memory,
             gib(now),
             [&form.memory, &memory],
             gib(sum),
@@ -244,7 +244,7 @@ fn moves(model: &Model, form: &Form, width: u16) -> String {
         let verb = if names.len() == 1 { one } else { many };
         let size = names
             .iter()
-            .filter_map(|name| form.size(&model.world, name));
+            .filter_map(|name| form.size(&model.status, name));
         let sum: Capacity = size.sum();
         let size = if whole {
             format!(

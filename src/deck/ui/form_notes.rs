@@ -1,11 +1,11 @@
-//! Below the servers of the resize dialog: what the planner says, and how the zones and the pool would stand.
+//! Planner notes and zone totals in the resize dialog.
 
 use ratatui::text::{Line, Span};
 
 use super::text;
 use crate::{
     deck::{
-        form::{Form, Thought},
+        form::{Form, PlanAttempt},
         model::Model,
     },
     fleet::{Bytes, Capacity, ServerName},
@@ -16,13 +16,13 @@ const MOST: usize = 4;
 
 /// The lines, the most important first.
 pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
+    let look = model.appearance;
     let mut notes = Vec::new();
     let mut warn = |words: &str| {
         let lines = words.lines().flat_map(|line| text::wrap(line, width));
         notes.extend(lines.map(|line| Line::styled(line, look.warn())));
     };
-    if let (Some(run), Some(pool)) = (form.in_the_way(&model.world), &form.pool) {
+    if let (Some(run), Some(pool)) = (form.in_the_way(&model.status), &form.pool) {
         warn(&format!(
             "run {run} is at work on {pool}: no other size before it ends; Enter shows it"
         ));
@@ -34,13 +34,13 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
             Span::raw(" goes back to them"),
         ])),
         // The run that is at work there is named already.
-        Thought::Refused(_) if form.in_the_way(&model.world).is_some() => (),
-        Thought::Refused(why) => warn(why),
-        Thought::Plan(plan) => {
-            let nobody = plan.effects.nobody_goes.as_ref();
-            let nobody = nobody.and_then(|why| why.lines().next());
+        PlanAttempt::Refused(_) if form.in_the_way(&model.status).is_some() => (),
+        PlanAttempt::Refused(reason) => warn(reason),
+        PlanAttempt::Plan(plan) => {
+            let nobody = plan.summary.cannot_shrink.as_ref();
+            let nobody = nobody.and_then(|reason| reason.lines().next());
             nobody.into_iter().for_each(&mut warn);
-            notes.extend(plan.effects.offer.as_ref().map(|offer| {
+            notes.extend(plan.summary.near_match.as_ref().map(|offer| {
                 Line::from(vec![
                     Span::styled(offer.text.clone(), look.warn()),
                     Span::styled("   =", look.bold()),
@@ -52,7 +52,7 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
                 ])
             }));
         }
-        Thought::None | Thought::Asked => (),
+        PlanAttempt::None | PlanAttempt::Asked => (),
     }
     notes.truncate(MOST - 1);
     notes.extend(zones(model, form, width));
@@ -61,12 +61,12 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
 
 /// `zones  a 3, b 3, c 2 → 3`, and whether what pods asked for still fits without the largest server.
 fn zones(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
-    let zones = super::zones::words(&model.world, &form.workers, &form.ticked);
+    let zones = super::zones::words(&model.status, &form.workers, &form.ticked);
     let survives = survives(model, form).unwrap_or_default();
     let mut lines = Vec::new();
     if !zones.is_empty() {
         lines.push(Line::from(vec![
-            Span::styled("zones  ", model.look.dim()),
+            Span::styled("zones  ", model.appearance.dim()),
             Span::raw(zones),
         ]));
     }
@@ -85,23 +85,23 @@ fn zones(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
 /// Whether what pods asked for fits without the largest worker; nothing where that is not known.
 fn survives(model: &Model, form: &Form) -> Option<String> {
     let pool = form.pool.as_ref()?;
-    let row = model.world.pool(pool).filter(|row| !row.silent)?;
-    let (cpus, memory) = (row.cpus.req?, row.memory.req?);
+    let row = model.status.pool(pool).filter(|row| !row.api_unreachable)?;
+    let (cpus, memory) = (row.cpus.requested?, row.memory.requested?);
     if cpus.partial || memory.partial || form.ticked.is_empty() {
         return None;
     }
-    let cluster = model.world.snapshot.observed.pools.get(pool)?;
+    let cluster = model.status.snapshot.observed.pools.get(pool)?;
     let max = |name: &ServerName| -> Option<(u64, u64)> {
         let node = cluster.nodes.get(name.as_str());
         let of_node = node.map(|node| {
-            if node.takes_pods() {
-                (node.max_millicores, node.max_memory.0)
+            if node.is_schedulable() {
+                (node.allocatable_millicores, node.allocatable_memory.0)
             } else {
                 (0, 0)
             }
         });
         let of_hardware = |it: Capacity| (u64::from(it.cores) * 1000, it.memory.0);
-        of_node.or_else(|| form.size(&model.world, name).map(of_hardware))
+        of_node.or_else(|| form.size(&model.status, name).map(of_hardware))
     };
     let all: Vec<(u64, u64)> = form.ticked.iter().map(max).collect::<Option<_>>()?;
     let left = |part: fn(&(u64, u64)) -> u64| {
@@ -116,7 +116,7 @@ fn survives(model: &Model, form: &Form) -> Option<String> {
         (0, bytes) => format!("without its largest {} short", Bytes(bytes)),
         (cpus, _) => format!(
             "without its largest {} short",
-            text::counted(&text::amount(cpus, 1000), "CPU")
+            text::count_formatted(&text::amount(cpus, 1000), "CPU")
         ),
     })
 }

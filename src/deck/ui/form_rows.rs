@@ -1,4 +1,4 @@
-//! The servers of the resize dialog: ticked or not, and why.
+//! Server rows in the resize dialog.
 
 use ratatui::style::Style;
 
@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     deck::{
-        form::{Form, Thought},
+        form::{Form, PlanAttempt},
         model::Model,
-        world::{Light, ServerRow},
+        world::{Health, ServerRow},
     },
     fleet::{Role, ServerName},
 };
@@ -29,8 +29,8 @@ pub fn columns(longest: u16) -> [Column; 6] {
 
 /// One server.
 pub fn cells(model: &Model, form: &Form, name: &ServerName) -> Cells {
-    let look = model.look;
-    let Some(server) = model.world.server(name) else {
+    let look = model.appearance;
+    let Some(server) = model.status.server(name) else {
         return vec![(name.to_string(), look.dim()); 6];
     };
     let member = form.workers.contains(name);
@@ -40,7 +40,7 @@ pub fn cells(model: &Model, form: &Form, name: &ServerName) -> Cells {
         _ if control => "[c]".to_owned(),
         (true, true) => "[x]".to_owned(),
         (true, false) => "[ ]".to_owned(),
-        (false, _) => format!(" {} ", server.light.symbol()),
+        (false, _) => format!(" {} ", server.health.symbol()),
     };
     let changes = can && member != form.ticked.contains(name) || control;
     let style = match (can, changes) {
@@ -72,41 +72,41 @@ pub fn cells(model: &Model, form: &Form, name: &ServerName) -> Cells {
 
 fn controls(form: &Form) -> impl Iterator<Item = &ServerName> {
     let plan = match &form.thought {
-        Thought::Plan(plan) if !form.by_hand => Some(plan),
+        PlanAttempt::Plan(plan) if !form.by_hand => Some(plan),
         _ => None,
     };
     plan.into_iter()
-        .flat_map(|plan| &plan.effects.incoming)
+        .flat_map(|plan| &plan.summary.incoming)
         .filter(|it| it.role == Role::ControlPlane)
         .map(|it| &it.server)
 }
 
 fn why(form: &Form, server: &ServerRow, member: bool) -> String {
-    if let Thought::Plan(plan) = &form.thought
+    if let PlanAttempt::Plan(plan) = &form.thought
         && !form.by_hand
     {
-        let effects = &plan.effects;
+        let effects = &plan.summary;
         let moved = effects.incoming.iter().chain(&effects.outgoing);
         let chosen = moved
             .filter(|it| it.server == server.name)
-            .map(|it| &it.why);
+            .map(|it| &it.reason);
         let left = effects
-            .left_out
+            .excluded
             .iter()
             .filter(|it| it.server == server.name)
-            .map(|it| &it.why);
-        if let Some(why) = chosen.chain(left).next() {
-            return why.clone();
+            .map(|it| &it.reason);
+        if let Some(reason) = chosen.chain(left).next() {
+            return reason.clone();
         }
     }
     let ticked = form.ticked.contains(&server.name);
     match (member, ticked) {
         // Who is left alone, or not well, stays for now, and is no help to the pool.
-        (true, true) if server.light != Light::Ok => server.state.clone(),
+        (true, true) if server.health != Health::Ok => server.condition.clone(),
         (true, true) => String::new(),
         (true, false) => "leaves the pool".to_owned(),
         (false, true) => "joins by hand".to_owned(),
         (false, false) if server.is_spare() => String::new(),
-        (false, false) => server.standing.to_string(),
+        (false, false) => server.state.to_string(),
     }
 }

@@ -1,11 +1,10 @@
-//! The servers' list with a heading above each group: which rows are in sight, so that the selected one is.
-//! Must never work through the whole list at each draw: it may have ten thousand rows.
+//! Visible window of the grouped server list.
 
-use crate::deck::{list::window, model::Servers};
+use crate::deck::{list::window, model::ServerList};
 
 /// A row of the screen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Row {
+pub enum GroupedRow {
     /// Of a group.
     Head(String),
     /// The server at this place of the list.
@@ -14,23 +13,23 @@ pub enum Row {
 
 /// The rows in sight.
 #[derive(Debug, Clone)]
-pub struct Rows(Vec<Row>);
+pub struct GroupedRows(Vec<GroupedRow>);
 
-impl IntoIterator for Rows {
-    type Item = Row;
-    type IntoIter = std::vec::IntoIter<Row>;
+impl IntoIterator for GroupedRows {
+    type Item = GroupedRow;
+    type IntoIter = std::vec::IntoIter<GroupedRow>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_iter()
     }
 }
 
-impl Rows {
+impl GroupedRows {
     /// `1-9 of 60`, in servers; nothing where all are in sight.
     pub fn position(&self, all: usize) -> String {
         let servers = self.0.iter().filter_map(|row| match row {
-            Row::Server(at) => Some(*at),
-            Row::Head(_) => None,
+            GroupedRow::Server(at) => Some(*at),
+            GroupedRow::Head(_) => None,
         });
         let (first, last) = (servers.clone().min(), servers.max());
         match (first, last) {
@@ -43,7 +42,7 @@ impl Rows {
 }
 
 /// The rows of a screen of that height.
-pub fn lines(servers: &Servers, height: usize) -> Rows {
+pub fn lines(servers: &ServerList, height: usize) -> GroupedRows {
     let heads = &servers.heads;
     // Before the row of server `at` stand the servers above it and the headings down to its own.
     let line_of = |at: usize| at + heads.partition_point(|(begins, _)| *begins <= at);
@@ -69,14 +68,14 @@ pub fn lines(servers: &Servers, height: usize) -> Rows {
                 heads[head].1,
                 super::text::count(ends - at, "server")
             );
-            rows.push(Row::Head(words));
+            rows.push(GroupedRow::Head(words));
         }
         if rows.len() < height {
-            rows.push(Row::Server(at));
+            rows.push(GroupedRow::Server(at));
         }
         at += 1;
     }
-    Rows(rows)
+    GroupedRows(rows)
 }
 
 #[cfg(test)]
@@ -87,24 +86,24 @@ mod tests {
     fn the_selected_server_is_always_in_sight_and_every_group_begins_with_its_heading() {
         for height in 2..12 {
             for selected in 0..30 {
-                let mut servers = Servers {
+                let mut servers = ServerList {
                     shown: (0..30)
                         .map(|n| format!("s{n:02}").parse().unwrap())
                         .collect(),
                     heads: [(0, "a"), (4, "b"), (5, "c"), (20, "d")]
                         .map(|(at, word)| (at, word.to_owned()))
                         .to_vec(),
-                    ..Servers::default()
+                    ..ServerList::default()
                 };
                 servers.list.select(servers.shown[selected].clone());
                 let rows = lines(&servers, height);
                 assert!(rows.0.len() <= height);
                 assert!(
-                    rows.0.contains(&Row::Server(selected)),
+                    rows.0.contains(&GroupedRow::Server(selected)),
                     "{selected} of {height}: {rows:?}"
                 );
                 for pair in rows.0.windows(2) {
-                    if let (Row::Server(a), Row::Server(b)) = (&pair[0], &pair[1]) {
+                    if let (GroupedRow::Server(a), GroupedRow::Server(b)) = (&pair[0], &pair[1]) {
                         assert_eq!(a + 1, *b);
                         assert!(![4, 5, 20].contains(b), "{rows:?}");
                     }

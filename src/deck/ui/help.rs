@@ -1,4 +1,4 @@
-//! The keys of a place, made of the command table, and the words and symbols of the screen.
+//! Help screen: key bindings and legend.
 
 use ratatui::{
     Frame,
@@ -8,9 +8,9 @@ use ratatui::{
 
 use super::text;
 use crate::deck::{
-    command::{Command, Place},
+    command::{UiCommand, KeyContext},
     model::Model,
-    world::Light,
+    world::Health,
 };
 
 /// Cells of the keys: the widest is `Esc  Backspace`.
@@ -19,8 +19,8 @@ const KEYS: usize = 16;
 const NAME: usize = 14;
 
 /// Draws it.
-pub fn draw(model: &Model, place: Place, scroll: usize, frame: &mut Frame, area: Rect) -> usize {
-    let look = model.look;
+pub fn draw(model: &Model, place: KeyContext, scroll: usize, frame: &mut Frame, area: Rect) -> usize {
+    let look = model.appearance;
     let width = usize::from(area.width);
     let mut said = Vec::new();
     for entry in model.entries(place) {
@@ -28,7 +28,7 @@ pub fn draw(model: &Model, place: Place, scroll: usize, frame: &mut Frame, area:
         let mut keys: Vec<String> = keys.collect();
         if keys.is_empty() {
             // By its name, through the palette.
-            keys.push(format!("{} …", model.keys.word(Command::Palette)));
+            keys.push(format!("{} …", model.keys.word(UiCommand::Palette)));
         }
         let room = width.saturating_sub(KEYS + NAME).max(20);
         let mut left = vec![
@@ -47,18 +47,18 @@ pub fn draw(model: &Model, place: Place, scroll: usize, frame: &mut Frame, area:
     }
     said.push(Line::default());
     let lights = [
-        (Light::Ok, "ok"),
-        (Light::Changing, "changing"),
-        (Light::Degraded, "degraded"),
-        (Light::Down, "down"),
-        (Light::Unknown, "unknown"),
-        (Light::Maintenance, "paused"),
-        (Light::Apart, "leftovers, in use, not ours"),
+        (Health::Ok, "ok"),
+        (Health::Changing, "changing"),
+        (Health::Degraded, "degraded"),
+        (Health::Down, "down"),
+        (Health::Unknown, "unknown"),
+        (Health::Maintenance, "paused"),
+        (Health::Unavailable, "leftovers, in use, not ours"),
     ];
     // Two lines, so that the narrowest screen shows them whole.
     for lights in lights.chunks(4) {
-        let legend = lights.iter().map(|(light, word)| {
-            Span::styled(format!("{} {word}  ", light.symbol()), look.light(*light))
+        let legend = lights.iter().map(|(health, word)| {
+            Span::styled(format!("{} {word}  ", health.symbol()), look.health(*health))
         });
         said.push(legend.collect());
     }
@@ -77,9 +77,9 @@ pub fn draw(model: &Model, place: Place, scroll: usize, frame: &mut Frame, area:
     let word = |command| model.keys.word(command);
     let rule = format!(
         "Nothing changes the world but {} and {}, and both show first what would happen. {} writes a file beside the inventory, once you have read its lines.",
-        word(Command::Actions),
-        word(Command::Resize),
-        word(Command::Offer),
+        word(UiCommand::Actions),
+        word(UiCommand::Resize),
+        word(UiCommand::Offer),
     );
     said.extend(text::wrap(&rule, width).into_iter().map(Line::raw));
     for mistake in &model.mistakes {

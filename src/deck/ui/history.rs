@@ -1,19 +1,19 @@
-//! Who did what, and how it ended; the newest first.
+//! Audit history screen.
 
 use ratatui::{Frame, layout::Rect, style::Style, text::Line};
 
 use super::{
-    table::{Cells, Column, Table, row},
+    table::{Cells, Column, TableView, row},
     text,
 };
 use crate::deck::{
     list::window,
     model::Model,
-    world::{Act, ActKey, Light},
+    world::{HistoryEntry, HistoryKey, Health},
 };
 
 /// Who did it has a sixth of the width, where a name needs so much: what was done needs the rest.
-fn columns(acts: &[&Act], width: u16) -> [Column; 4] {
+fn columns(acts: &[&HistoryEntry], width: u16) -> [Column; 4] {
     let longest = acts.iter().map(|act| act.by.chars().count()).max();
     let who = u16::try_from(longest.unwrap_or(0)).unwrap_or(width);
     [
@@ -26,7 +26,7 @@ fn columns(acts: &[&Act], width: u16) -> [Column; 4] {
 
 /// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let acts = model.acts();
     if acts.is_empty() {
         let none = "Nothing was done yet: what people confirm and how it ended stands here.";
@@ -48,9 +48,9 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         .min(area.height / 2);
     let height = usize::from(area.height - under).saturating_sub(1);
     let first = window(model.history.row(&keys), height, acts.len());
-    let shown: Vec<&Act> = acts.iter().copied().skip(first).take(height).collect();
+    let shown: Vec<&HistoryEntry> = acts.iter().copied().skip(first).take(height).collect();
     let rows: Vec<Cells> = shown.iter().map(|act| cells(model, act)).collect();
-    let table = Table::fit_numbers(&columns(&shown, area.width), &rows, area.width, 1);
+    let table = TableView::fit_numbers(&columns(&shown, area.width), &rows, area.width, 1);
     row(frame.buffer_mut(), area, 0, &table.heading(look), None);
     for (y, (act, cells)) in (1..).zip(shown.into_iter().zip(rows)) {
         let here = model.history.selected() == Some(&act.key);
@@ -66,7 +66,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
 fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     let selected = model.history.selected();
     let act = model
-        .world
+        .status
         .history
         .iter()
         .find(|act| Some(&act.key) == selected);
@@ -74,24 +74,24 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     let when = text::moment(act.at, model.now, &model.zone);
     // The confirmation is the only act of a run that names its plan.
     let of = match (&act.key, &act.plan) {
-        (ActKey::Run(run, 0), Some(plan)) => format!(" (run {run}, plan {plan})"),
-        (ActKey::Run(run, _), _) => format!(" (run {run})"),
-        (ActKey::Said(_), _) => String::new(),
+        (HistoryKey::Run(run, 0), Some(plan)) => format!(" (run {run}, plan {plan})"),
+        (HistoryKey::Run(run, _), _) => format!(" (run {run})"),
+        (HistoryKey::Audit(_), _) => String::new(),
     };
-    let said = format!("{when}  {}  {}{of}", act.by, act.what);
-    let rule = Line::styled("─".repeat(width), model.look.dim());
+    let said = format!("{when}  {}  {}{of}", act.by, act.description);
+    let rule = Line::styled("─".repeat(width), model.appearance.dim());
     let wrapped = text::wrap(&said, width).into_iter().map(Line::raw);
     [rule].into_iter().chain(wrapped).collect()
 }
 
-fn cells(model: &Model, act: &Act) -> Cells {
-    let look = model.look;
-    let style = act.light.map_or(Style::new(), |light| look.light(light));
-    let symbol = act.light.map_or("  ".to_owned(), |light| {
-        let symbol = if light == Light::Ok {
+fn cells(model: &Model, act: &HistoryEntry) -> Cells {
+    let look = model.appearance;
+    let style = act.health.map_or(Style::new(), |health| look.health(health));
+    let symbol = act.health.map_or("  ".to_owned(), |health| {
+        let symbol = if health == Health::Ok {
             "✓"
         } else {
-            light.symbol()
+            health.symbol()
         };
         format!("{symbol} ")
     });
@@ -102,6 +102,6 @@ fn cells(model: &Model, act: &Act) -> Cells {
             look.dim(),
         ),
         (act.by.clone(), look.dim()),
-        (format!("{symbol}{}", act.what), style),
+        (format!("{symbol}{}", act.description), style),
     ]
 }

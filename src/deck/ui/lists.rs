@@ -1,4 +1,4 @@
-//! Home's lower half: what is wrong and what runs, and how the rows of a small screen are shared.
+//! Problem and run lists on the home screen.
 
 use ratatui::{
     Frame,
@@ -8,19 +8,19 @@ use ratatui::{
 
 use super::{backups, run_lines::RunLines, table::row, text};
 use crate::deck::{
-    command::Command,
+    command::UiCommand,
     list::window,
-    model::{Model, Section},
-    world::{self, Light, Problem},
+    model::{Model, HomeSection},
+    world::{self, Health, Problem},
 };
 use crate::{
-    run::{Doing, Run},
+    run::{RunActivity, Run},
     store::snapshot::Snapshot,
 };
 
 /// Rows of each part of home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct RowBudget {
     /// Pools.
     pub pools: usize,
     /// The line that explains the four numbers.
@@ -35,7 +35,7 @@ pub struct Room {
     pub backups: bool,
 }
 
-impl Room {
+impl RowBudget {
     /// Backups stand close below the runs; without any, an empty line is between them and the problems.
     const fn is_apart(&self) -> bool {
         self.blanks && self.runs == 0
@@ -44,19 +44,19 @@ impl Room {
 
 /// Shares `height` rows. What gives way first: empty lines, the ended run, backups, the legend, problems down
 /// to two, runs down to two, and at last pools.
-pub fn share(model: &Model, height: u16) -> Room {
+pub fn share(model: &Model, height: u16) -> RowBudget {
     let open = model.open_runs().len();
-    let mut room = Room {
-        pools: model.world.pools.len(),
+    let mut room = RowBudget {
+        pools: model.status.pools.len(),
         legend: true,
         blanks: true,
-        problems: model.world.problems.len().min(9),
+        problems: model.status.problems.len().min(9),
         runs: open + usize::from(ended(model).is_some()),
-        backups: !model.world.pools.is_empty(),
+        backups: !model.status.pools.is_empty(),
     };
-    let away = usize::from(!model.world.maintained.is_empty());
+    let away = usize::from(!model.status.in_maintenance.is_empty());
     // Two headings, spare, not usable, who is in maintenance, and one heading for each list.
-    let need = |room: &Room| {
+    let need = |room: &RowBudget| {
         let part = |rows: usize| {
             if rows > 0 {
                 rows + 1 + usize::from(room.blanks)
@@ -106,17 +106,17 @@ pub fn share(model: &Model, height: u16) -> Room {
 
 /// The run that ended last, while it is news: an hour.
 fn ended(model: &Model) -> Option<&Run> {
-    let runs = model.world.snapshot.runs.values();
+    let runs = model.status.snapshot.runs.values();
     let last = runs
         .filter(|run| !run.is_open())
-        .max_by_key(|run| run.last)?;
-    let age = model.now.duration_since(last.last);
+        .max_by_key(|run| run.last_event_at)?;
+    let age = model.now.duration_since(last.last_event_at);
     (age < jiff::SignedDuration::from_hours(1)).then_some(last)
 }
 
 /// Draws problems and runs from the top of `area` on.
-pub fn draw(model: &Model, room: &Room, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
+    let look = model.appearance;
     let mut y = 0;
     let mut put = |frame: &mut Frame, line: &Line<'_>, here: bool| {
         row(
@@ -139,12 +139,12 @@ pub fn draw(model: &Model, room: &Room, frame: &mut Frame, area: Rect) {
         if room.blanks {
             put(frame, &Line::default(), false);
         }
-        let focus = model.home.section == Section::Problems;
-        let all = model.world.problems.len();
+        let focus = model.home.section == HomeSection::Problems;
+        let all = model.status.problems.len();
         let keys = model.problem_keys();
         let at = model.home.problems.row(&keys);
         let first = window(at, room.problems, all);
-        let (wrong, known) = model.world.wrong();
+        let (wrong, known) = model.status.problem_counts();
         let apart = match known {
             0 => String::new(),
             n => format!("   {n} acknowledged"),
@@ -153,7 +153,7 @@ pub fn draw(model: &Model, room: &Room, frame: &mut Frame, area: Rect) {
         let more = if hidden > 0 {
             format!(
                 "   {hidden} more, {} and down",
-                model.keys.word(Command::Next)
+                model.keys.word(UiCommand::Next)
             )
         } else {
             String::new()
@@ -167,7 +167,7 @@ pub fn draw(model: &Model, room: &Room, frame: &mut Frame, area: Rect) {
             ),
             false,
         );
-        let shown = model.world.problems.iter().zip(&keys).skip(first);
+        let shown = model.status.problems.iter().zip(&keys).skip(first);
         for (it, key) in shown.take(room.problems) {
             let here = focus && model.home.problems.selected() == Some(key);
             put(frame, &problem(model, it), here);
@@ -177,7 +177,7 @@ pub fn draw(model: &Model, room: &Room, frame: &mut Frame, area: Rect) {
         if room.blanks {
             put(frame, &Line::default(), false);
         }
-        let focus = model.home.section == Section::Runs;
+        let focus = model.home.section == HomeSection::Runs;
         let ids = model.open_runs();
         let running = match ids.len() {
             0 => "LAST RUN".to_owned(),
@@ -187,7 +187,7 @@ pub fn draw(model: &Model, room: &Room, frame: &mut Frame, area: Rect) {
         let rows = room.runs.min(ids.len());
         let first = window(model.home.runs.row(&ids), rows, ids.len());
         let shown = ids[first..first + rows].iter();
-        let shown: Vec<&Run> = shown.filter_map(|id| model.world.run(*id)).collect();
+        let shown: Vec<&Run> = shown.filter_map(|id| model.status.run(*id)).collect();
         let last = ended(model).filter(|_| room.runs > ids.len());
         let all = shown.iter().copied().chain(last);
         let columns = RunLines::of(model, all, false, area.width);
@@ -209,20 +209,20 @@ pub fn draw(model: &Model, room: &Room, frame: &mut Frame, area: Rect) {
 
 /// A problem in one line.
 pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
-    let look = model.look;
+    let look = model.appearance;
     if let Some(known) = &problem.acknowledged {
         let until = text::moment(known.until, model.now, &model.zone);
-        let (symbol, id) = (problem.light.symbol(), &problem.id);
+        let (symbol, id) = (problem.health.symbol(), &problem.id);
         let said = format!(
             "{symbol} {id}  acknowledged by {} until {until}: {}",
-            known.who(),
-            known.why
+            known.user(),
+            known.reason
         );
         return Line::styled(said, look.dim());
     }
     let (what, since, advice) = in_words(model, problem);
     Line::from(vec![
-        Span::styled(problem.light.symbol(), look.light(problem.light)),
+        Span::styled(problem.health.symbol(), look.health(problem.health)),
         Span::raw(format!(" {:<8} {what}", problem.subject)),
         Span::styled(since, look.dim()),
         Span::raw(advice),
@@ -235,43 +235,41 @@ pub fn in_words<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, St
         .since
         .map(|at| text::moment(at, model.now, &model.zone));
     let since = since.map_or_else(String::new, |at| format!(" since {at}"));
-    (&problem.text, since, problem.advice())
+    (&problem.message, since, problem.hint_suffix())
 }
 
 /// How a run is, as a symbol.
-#[must_use]
-pub fn light(run: &Run) -> (Light, &'static str) {
+pub fn light(run: &Run) -> (Health, &'static str) {
     match &run.outcome {
         None => {
-            let light = match run.doing() {
-                Doing::Waits(_) | Doing::Parked(_) => Light::Degraded,
-                Doing::Paused(_) => Light::Maintenance,
-                Doing::Undoes | Doing::GoesOn => Light::Changing,
+            let light = match run.activity() {
+                RunActivity::DrainBlocked(_) | RunActivity::Waiting(_) => Health::Degraded,
+                RunActivity::Paused(_) => Health::Maintenance,
+                RunActivity::RollingBack | RunActivity::Running => Health::Changing,
             };
             (light, light.symbol())
         }
-        Some(outcome) => match world::ended(outcome) {
-            Light::Ok => (Light::Ok, "✓"),
-            Light::Maintenance => (Light::Maintenance, "·"),
+        Some(outcome) => match world::outcome_health(outcome) {
+            Health::Ok => (Health::Ok, "✓"),
+            Health::Maintenance => (Health::Maintenance, "·"),
             light => (light, light.symbol()),
         },
     }
 }
 
 /// What a run does now, in two or three words.
-#[must_use]
 pub fn now_doing(snapshot: &Snapshot, run: &Run) -> String {
     if let Some(stop) = snapshot.stopped() {
         return format!("stopped by {}", stop.by);
     }
-    match run.doing() {
-        Doing::Waits(blockade) => blockade.words(),
-        Doing::Paused(by) => format!("paused by {by}"),
-        Doing::Parked(server) => format!("{server} waits"),
-        Doing::Undoes | Doing::GoesOn => {
-            let step = world::current(run).and_then(|id| run.plan().step(id));
+    match run.activity() {
+        RunActivity::DrainBlocked(blockade) => blockade.describe(),
+        RunActivity::Paused(by) => format!("paused by {by}"),
+        RunActivity::Waiting(server) => format!("{server} waits"),
+        RunActivity::RollingBack | RunActivity::Running => {
+            let step = world::current_step(run).and_then(|id| run.plan().step(id));
             step.map_or_else(String::new, |step| {
-                format!("{} {}", step.action.phase().word(), step.subject)
+                format!("{} {}", step.action.phase().label(), step.target)
             })
         }
     }

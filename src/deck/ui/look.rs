@@ -1,25 +1,22 @@
-//! Colours and symbols: a theme; line drawing, or ASCII.
-//! Must never let colour alone say anything: state is always a symbol and a word, too.
 
 use ratatui::{buffer::Buffer, style::Style};
 
-use super::{role::Role, theme::Theme};
-use crate::deck::world::Light;
+use super::{role::StyleRole, theme::Theme};
+use crate::deck::world::Health;
 
 /// How the deck looks on this terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Look {
+pub struct Appearance {
     /// Colours and attributes.
     pub theme: Theme,
     /// Only ASCII is drawn.
     pub ascii: bool,
 }
 
-impl Look {
+impl Appearance {
     /// What the environment asks for: no colour under `NO_COLOR` as <https://no-color.org> has it, ASCII where the
     /// locale is not UTF-8.
-    #[must_use]
-    pub fn of(environment: impl Fn(&str) -> Option<String>) -> Self {
+        pub fn of(environment: impl Fn(&str) -> Option<String>) -> Self {
         let set = |name: &str| environment(name).filter(|value| !value.is_empty());
         let locale = set("LC_ALL")
             .or_else(|| set("LC_CTYPE"))
@@ -38,54 +35,47 @@ impl Look {
     }
 
     /// Of a state.
-    #[must_use]
-    pub const fn light(self, light: Light) -> Style {
-        self.theme.style(match light {
-            Light::Ok => Role::Ok,
-            Light::Changing => Role::Changing,
-            Light::Degraded => Role::Degraded,
-            Light::Down => Role::Down,
-            Light::Maintenance => Role::Maintenance,
-            Light::Unknown => Role::Unknown,
-            Light::Apart => Role::Apart,
-            Light::Off => Role::Dim,
+        pub const fn health(self, health: Health) -> Style {
+        self.theme.style(match health {
+            Health::Ok => StyleRole::Ok,
+            Health::Changing => StyleRole::Changing,
+            Health::Degraded => StyleRole::Degraded,
+            Health::Down => StyleRole::Down,
+            Health::Maintenance => StyleRole::Maintenance,
+            Health::Unknown => StyleRole::Unknown,
+            Health::Unavailable => StyleRole::Apart,
+            Health::Disabled => StyleRole::Dim,
         })
     }
 
     /// What is secondary.
-    #[must_use]
-    pub const fn dim(self) -> Style {
-        self.theme.style(Role::Dim)
+        pub const fn dim(self) -> Style {
+        self.theme.style(StyleRole::Dim)
     }
 
     /// What was asked for.
-    #[must_use]
-    pub const fn bold(self) -> Style {
-        self.theme.style(Role::Strong)
+        pub const fn bold(self) -> Style {
+        self.theme.style(StyleRole::Strong)
     }
 
     /// The row that keys act on.
-    #[must_use]
-    pub const fn cursor(self) -> Style {
-        self.theme.style(Role::Cursor)
+        pub const fn cursor(self) -> Style {
+        self.theme.style(StyleRole::Cursor)
     }
 
     /// Where the focus is.
-    #[must_use]
-    pub const fn focus(self) -> Style {
-        self.theme.style(Role::Focus)
+        pub const fn focus(self) -> Style {
+        self.theme.style(StyleRole::Focus)
     }
 
     /// Something to be seen before all else.
-    #[must_use]
-    pub const fn alarm(self) -> Style {
-        self.theme.style(Role::Alarm)
+        pub const fn alarm(self) -> Style {
+        self.theme.style(StyleRole::Alarm)
     }
 
     /// Something to be careful with.
-    #[must_use]
-    pub const fn warn(self) -> Style {
-        self.theme.style(Role::Warn)
+        pub const fn warn(self) -> Style {
+        self.theme.style(StyleRole::Warn)
     }
 }
 

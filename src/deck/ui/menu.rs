@@ -1,4 +1,4 @@
-//! The action menu, in a box over the screen that it is about.
+//! Action menu popup.
 
 use ratatui::{
     Frame,
@@ -10,9 +10,9 @@ use ratatui::{
 use super::{table::row, text};
 use crate::{
     deck::{
-        command::Command,
+        command::UiCommand,
         list::window,
-        menu::{Item, Menu},
+        menu::{MenuItem, Menu},
         model::Model,
     },
     fleet::ServerName,
@@ -23,7 +23,7 @@ const OPENS: &str = "… opens a dialog; nothing changes before it is confirmed"
 
 /// Draws it.
 pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let longest = menu
         .items
         .iter()
@@ -42,7 +42,7 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
         usize::from(area.height / 4),
     );
     // What has no room in its row stands whole below the list once the cursor is on it: its end may say what is lost.
-    let wrapped = |item: &Item| text::wrap(&item.label, usize::from(width.saturating_sub(4)));
+    let wrapped = |item: &MenuItem| text::wrap(&item.label, usize::from(width.saturating_sub(4)));
     let whole = menu.items.iter().map(|item| wrapped(item).len());
     let whole = whole.max().filter(|rows| *rows > 1).unwrap_or(0);
     let height = u16::try_from(named.len() + menu.items.len() + whole + 4)
@@ -106,7 +106,7 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
     }
     let say = if menu.armed {
         Line::from(vec![
-            Span::styled(model.keys.word(Command::Agree), look.bold()),
+            Span::styled(model.keys.word(UiCommand::Agree), look.bold()),
             Span::styled(" does it now   ", look.warn()),
             Span::styled("Esc keeps things as they are", look.dim()),
         ])
@@ -120,7 +120,7 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
 
 /// What it is about and whose that is: ` s05 ─ web PROD `.
 fn title(model: &Model, menu: &Menu) -> Line<'static> {
-    let about = Span::styled(format!(" {} ", menu.title), model.look.bold());
+    let about = Span::styled(format!(" {} ", menu.title), model.appearance.bold());
     let pool = menu.pool.as_ref();
     let unsaid = pool.filter(|pool| menu.title.split(' ').all(|word| word != pool.as_str()));
     let whose = unsaid.map(|pool| Span::raw(format!("─ {pool} ")));

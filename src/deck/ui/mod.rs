@@ -1,5 +1,4 @@
-//! Draws the model: `view(&Model, &mut Frame)`. One small file per screen.
-//! Must never change anything, and never take a size from anywhere but the frame.
+//! Rendering of the dashboard, one module per screen.
 
 mod backups;
 mod chrome;
@@ -45,8 +44,8 @@ use ratatui::{
 
 pub use self::{
     lists::{light, now_doing},
-    look::{Look, to_ascii},
-    role::Role,
+    look::{Appearance, to_ascii},
+    role::StyleRole,
     theme::Theme,
 };
 use super::model::{Model, Screen};
@@ -67,7 +66,7 @@ pub fn view(model: &Model, frame: &mut Frame) -> Option<usize> {
         end = draw(model, model.screen(), frame, body);
         chrome::footer(model, frame, bottom);
     }
-    if model.look.ascii {
+    if model.appearance.ascii {
         to_ascii(frame.buffer_mut());
     }
     end
@@ -124,9 +123,9 @@ fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option
 
 /// A pool's word for where it stands, `PROD`, as every dialog's title ends.
 fn env(model: &Model, pool: Option<&PoolName>) -> Option<Span<'static>> {
-    let pool = model.world.snapshot.fleet.pools.get(pool?)?;
+    let pool = model.status.snapshot.fleet.pools.get(pool?)?;
     let env = pool.env.as_ref()?;
-    Some(Span::styled(format!("{env} "), model.look.warn()))
+    Some(Span::styled(format!("{env} "), model.appearance.warn()))
 }
 
 /// Says that this is too small.
@@ -177,7 +176,7 @@ fn note(model: &Model, words: &str, y: u16, frame: &mut Frame, area: Rect) {
     if words.is_empty() || y >= area.height {
         return;
     }
-    let note = Span::styled(format!(" {words} "), model.look.dim());
+    let note = Span::styled(format!(" {words} "), model.appearance.dim());
     let width = u16::try_from(note.width()).unwrap_or(0).min(area.width);
     let x = area.right() - width;
     frame.buffer_mut().set_span(x, area.y + y, &note, width);

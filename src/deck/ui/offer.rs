@@ -1,4 +1,4 @@
-//! Which of the listed servers may be used: how far SSH gets, what was found, and the lines that offer the ticked ones.
+//! Screen for enabling inventory servers.
 
 use ratatui::{
     Frame,
@@ -8,14 +8,14 @@ use ratatui::{
 };
 
 use super::{
-    table::{Cells, Column, Table, position, row},
+    table::{Cells, Column, TableView, position, row},
     text,
 };
 use crate::deck::{
     list::window,
     model::Model,
-    offer::Draft,
-    world::{Candidate, May},
+    offer::FragmentPreview,
+    world::{OnboardingRow, Readiness},
 };
 
 fn columns(longest: u16) -> [Column; 6] {
@@ -31,7 +31,7 @@ fn columns(longest: u16) -> [Column; 6] {
 
 /// Draws the question.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
-    let (look, offer) = (model.look, &model.offer);
+    let (look, offer) = (model.appearance, &model.offer);
     let names = &offer.names;
     let servers = text::count(offer.rows.len(), "server");
     let question = Line::styled(
@@ -39,8 +39,8 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         look.bold(),
     );
     row(frame.buffer_mut(), area, 0, &question, None);
-    let columns = columns(model.world.longest);
-    let table = Table::fit(&columns, area.width, 1);
+    let columns = columns(model.status.name_width);
+    let table = TableView::fit(&columns, area.width, 1);
     row(frame.buffer_mut(), area, 1, &table.heading(look), None);
     let sums = sums(model, usize::from(area.width));
     let below = u16::try_from(sums.len()).unwrap_or(0);
@@ -66,19 +66,19 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     super::note(model, &shown, area.height.saturating_sub(1), frame, area);
 }
 
-fn cells(model: &Model, it: &Candidate) -> Cells {
-    let look = model.look;
+fn cells(model: &Model, it: &OnboardingRow) -> Cells {
+    let look = model.appearance;
     let ticked = model.offer.ticked.contains(&it.name);
-    let mark = match it.may {
-        May::Offer if ticked => "[x]".to_owned(),
-        May::Offer => "[ ]".to_owned(),
-        May::Is => " ✓ ".to_owned(),
-        _ => format!(" {} ", it.light.symbol()),
+    let mark = match it.readiness {
+        Readiness::Ready if ticked => "[x]".to_owned(),
+        Readiness::Ready => "[ ]".to_owned(),
+        Readiness::Enabled => " ✓ ".to_owned(),
+        _ => format!(" {} ", it.health.symbol()),
     };
-    let style = match it.may {
-        May::Offer if ticked => look.bold(),
-        May::Offer => Style::new(),
-        May::HostKey | May::Sudo | May::Unseen => look.light(it.light),
+    let style = match it.readiness {
+        Readiness::Ready if ticked => look.bold(),
+        Readiness::Ready => Style::new(),
+        Readiness::UntrustedHostKey | Readiness::NeedsSudo | Readiness::NotProbed => look.health(it.health),
         _ => look.dim(),
     };
     let size = it.capacity;
@@ -92,33 +92,33 @@ fn cells(model: &Model, it: &Candidate) -> Cells {
         ),
         (it.ssh.to_owned(), style),
         (it.sudo.to_owned(), style),
-        (it.found.clone(), style),
+        (it.findings.clone(), style),
     ]
 }
 
 /// What is ticked and what is not to be had; what is to be done before more can be said.
 fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
-    let (look, offer) = (model.look, &model.offer);
+    let (look, offer) = (model.appearance, &model.offer);
     let hw = offer.ticked_hardware();
     let part = |may, words: &str| match offer.count(may) {
         0 => None,
         n => Some(format!("{n} {words}")),
     };
     let apart = [
-        part(May::Offer, "free"),
-        part(May::Is, "offered already"),
-        part(May::InUse, "in use"),
-        part(May::NotOurs, "not ours"),
-        part(May::No, "unfit"),
+        part(Readiness::Ready, "free"),
+        part(Readiness::Enabled, "offered already"),
+        part(Readiness::InUse, "in use"),
+        part(Readiness::Foreign, "not ours"),
+        part(Readiness::Ineligible, "unfit"),
     ];
     let apart: Vec<String> = apart.into_iter().flatten().collect();
     let todo = [
-        part(May::HostKey, "host key"),
-        part(May::Sudo, "sudo"),
-        part(May::Unseen, "not seen"),
+        part(Readiness::UntrustedHostKey, "host key"),
+        part(Readiness::NeedsSudo, "sudo"),
+        part(Readiness::NotProbed, "not seen"),
     ];
     let todo: Vec<String> = todo.into_iter().flatten().collect();
-    let all = offer.rows.iter().filter(|row| row.may.is_to_do()).count();
+    let all = offer.rows.iter().filter(|row| row.readiness.needs_setup()).count();
     let ticked = format!(
         "{} ticked: {}, {} GiB",
         offer.ticked.len(),
@@ -145,8 +145,8 @@ fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
 }
 
 /// Draws the lines before they are written, and after.
-pub fn lines(model: &Model, draft: &Draft, frame: &mut Frame, area: Rect) -> usize {
-    let look = model.look;
+pub fn lines(model: &Model, draft: &FragmentPreview, frame: &mut Frame, area: Rect) -> usize {
+    let look = model.appearance;
     let width = usize::from(area.width);
     let mut said = Vec::new();
     let mut say = |text: &str, style: Style| {
@@ -155,22 +155,22 @@ pub fn lines(model: &Model, draft: &Draft, frame: &mut Frame, area: Rect) -> usi
     };
     match &draft.lines {
         None => say("The inventory is read once more …", look.dim()),
-        Some(Err(why)) => say(why, look.warn()),
+        Some(Err(reason)) => say(reason, look.warn()),
         Some(Ok(lines)) => {
             let file = lines.file.display();
-            let what = match (draft.written, &lines.before) {
+            let what = match (draft.written, &lines.previous) {
                 (true, _) => format!("Written to {file}:"),
                 (false, Some(_)) => format!("{file} would be written anew, with these lines:"),
                 (false, None) => format!("{file} would be a new file of these lines:"),
             };
             say(&what, look.bold());
-            if let Some(edited) = &lines.left_alone {
+            if let Some(edited) = &lines.edited_file {
                 say(
                     &format!("{} was edited and is left alone.", edited.display()),
                     look.warn(),
                 );
             }
-            if let Some(single) = &lines.single {
+            if let Some(single) = &lines.single_file {
                 let single = format!(
                     "Your inventory is the one file {}: this one beside it is not read. Add the `pooldeck_use: true` of each \
                      server where it stands there, or name the folder with `--inventory`.",

@@ -1,4 +1,4 @@
-//! The palette, over the screen that it was opened on: a line to type in, and what it may mean.
+//! Command palette popup.
 
 use ratatui::{
     Frame,
@@ -8,7 +8,7 @@ use ratatui::{
 };
 
 use super::{
-    table::{Column, Table, row},
+    table::{Column, TableView, row},
     text,
 };
 use crate::deck::{list::window, model::Model, palette::Palette};
@@ -18,7 +18,7 @@ const ROWS: u16 = 10;
 
 /// Draws it at the bottom, where the line of keys is.
 pub fn draw(model: &Model, palette: &Palette, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let rows = ROWS.min(area.height.saturating_sub(3));
     let height = rows + 2;
     let at = Rect {
@@ -52,7 +52,7 @@ pub fn draw(model: &Model, palette: &Palette, frame: &mut Frame, area: Rect) {
         Column::text("", u16::try_from(label).unwrap_or(20), 0),
         Column::text("", 20, 1).growing(area.width),
     ];
-    let table = Table::fit(&columns, area.width, 2);
+    let table = TableView::fit(&columns, area.width, 2);
     for (y, (n, it)) in (2..).zip(shown) {
         let here = n == palette.cursor;
         let cells = vec![

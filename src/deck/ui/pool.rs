@@ -1,4 +1,4 @@
-//! One pool: what it is asked for and has, how its cluster is, and its members.
+//! Pool detail screen.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +11,16 @@ use ratatui::{
 
 use super::{
     backups, pool_news, servers,
-    table::{Cells, Column, Table, position, row},
+    table::{Cells, Column, TableView, position, row},
     text, zones,
 };
 use crate::{
     deck::{
         list::{List, window},
         model::Model,
-        world::{Four, Light, PoolRow, ServerRow, endings, is_a_number},
+        world::{ResourceTotals, Health, PoolRow, ServerRow, certificate_expiries, is_recent},
     },
-    fleet::{ClusterSeen, Pool, PoolName, Role, ServerName},
+    fleet::{ClusterStatus, Pool, PoolName, Role, ServerName},
 };
 
 /// On a lower screen the backup gives way, for home has it, and the pods' and services' ranges, which never change.
@@ -50,8 +50,8 @@ pub fn draw(
     frame: &mut Frame,
     area: Rect,
 ) {
-    let pool = model.world.snapshot.fleet.pools.get(name);
-    let (Some(pool), Some(found)) = (pool, model.world.pool(name)) else {
+    let pool = model.status.snapshot.fleet.pools.get(name);
+    let (Some(pool), Some(found)) = (pool, model.status.pool(name)) else {
         let gone = Line::raw(format!("There is no pool {name} any more."));
         row(frame.buffer_mut(), area, 0, &gone, None);
         return;
@@ -83,26 +83,26 @@ pub fn draw(
 
 fn list(model: &Model, pool: &PoolRow, members: &List<ServerName>, frame: &mut Frame, area: Rect) {
     let names = model.members(&pool.name);
-    let cluster = model.world.snapshot.observed.pools.get(&pool.name);
+    let cluster = model.status.snapshot.observed.pools.get(&pool.name);
     let height = usize::from(area.height).saturating_sub(1);
     let first = window(members.row(&names), height, names.len());
     let shown = names.iter().skip(first).take(height);
-    let servers: Vec<&ServerRow> = shown.filter_map(|name| model.world.server(name)).collect();
+    let servers: Vec<&ServerRow> = shown.filter_map(|name| model.status.server(name)).collect();
     let cells: Vec<Cells> = servers
         .iter()
         .map(|it| member(model, it, cluster))
         .collect();
-    let table = Table::fit_numbers(&columns(model.world.longest), &cells, area.width, 1);
+    let table = TableView::fit_numbers(&columns(model.status.name_width), &cells, area.width, 1);
     row(
         frame.buffer_mut(),
         area,
         0,
-        &table.heading(model.look),
+        &table.heading(model.appearance),
         None,
     );
     for (y, (server, cells)) in (1..).zip(servers.into_iter().zip(cells)) {
         let here = members.selected() == Some(&server.name);
-        let cursor = here.then(|| model.look.cursor());
+        let cursor = here.then(|| model.appearance.cursor());
         row(frame.buffer_mut(), area, y, &table.line(cells), cursor);
     }
     // On the empty line above the heading.
@@ -115,8 +115,8 @@ fn list(model: &Model, pool: &PoolRow, members: &List<ServerName>, frame: &mut F
     super::note(model, &shown, 0, frame, above);
 }
 
-fn member(model: &Model, server: &ServerRow, cluster: Option<&ClusterSeen>) -> Cells {
-    let look = model.look;
+fn member(model: &Model, server: &ServerRow, cluster: Option<&ClusterStatus>) -> Cells {
+    let look = model.appearance;
     let node = cluster.and_then(|cluster| cluster.nodes.get(server.name.as_str()));
     let unknown = || "-".to_owned();
     let number = |text: Option<String>| (text.unwrap_or_else(unknown), Style::new());
@@ -126,14 +126,14 @@ fn member(model: &Model, server: &ServerRow, cluster: Option<&ClusterSeen>) -> C
     vec![
         (server.name.to_string(), Style::new()),
         number(server.role.map(|role| role.to_string())),
-        (servers::state(model, server), look.light(server.light)),
+        (servers::state(model, server), look.health(server.health)),
         number(server.capacity.map(|it| it.cores.to_string())),
         load,
         number(server.capacity.map(|it| gib(it.memory))),
         used,
         (
             pods.map_or_else(unknown, |node| node.pods.to_string()),
-            if cluster.is_some_and(|it| it.trouble.is_some()) {
+            if cluster.is_some_and(|it| it.error.is_some()) {
                 look.dim()
             } else {
                 Style::new()
@@ -146,13 +146,13 @@ fn member(model: &Model, server: &ServerRow, cluster: Option<&ClusterSeen>) -> C
 }
 
 /// True while the pods that it told of are still numbers.
-fn counts(model: &Model, cluster: &ClusterSeen) -> bool {
-    cluster.seen.is_some_and(|at| is_a_number(at, model.now))
+fn counts(model: &Model, cluster: &ClusterStatus) -> bool {
+    cluster.last_seen.is_some_and(|at| is_recent(at, model.now))
 }
 
 /// The lines above the members.
 fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'static>> {
-    let look = model.look;
+    let look = model.appearance;
     let fact = |label: &str, value: String| {
         Line::from(vec![
             Span::styled(format!("{label:<10}"), look.dim()),
@@ -162,8 +162,8 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
     let mut first = vec![
         Span::styled(format!("{:<10}", pool.name.as_str()), look.bold()),
         Span::styled(
-            format!("{} {}", row.light.symbol(), row.state),
-            look.light(row.light),
+            format!("{} {}", row.health.symbol(), row.state),
+            look.health(row.health),
         ),
     ];
     if let Some(env) = &row.env {
@@ -175,7 +175,7 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
         "   not protected"
     };
     first.push(Span::styled(protected, look.dim()));
-    let (asked, up) = (pool.asked.asked(), |up: Option<usize>| {
+    let (asked, up) = (pool.desired.constraints(), |up: Option<usize>| {
         up.map_or_else(|| "-".to_owned(), |up| up.to_string())
     });
     let any = || "any".to_owned();
@@ -201,9 +201,9 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
             "nodes",
             format!(
                 "Ready: {} of {} control planes, {} of {} workers{}",
-                up(row.controls_up),
-                row.controls,
-                up(row.workers_up),
+                up(row.control_planes_ready),
+                row.control_planes,
+                up(row.workers_ready),
                 row.workers,
                 zones(model, pool)
             ),
@@ -216,14 +216,14 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
         let ranges = format!("pods {}, services {}", pool.pod_cidr, pool.service_cidr);
         lines.push(fact("ranges", ranges));
     }
-    if let Some(run) = model.world.run_of(&pool.name) {
-        let (done, all) = run.done();
+    if let Some(run) = model.status.open_run_of(&pool.name) {
+        let (done, all) = run.step_counts();
         lines.push(fact(
             "run",
             format!(
                 "{}: {}, {done} of {all} steps, by {}",
                 run.id(),
-                run.plan().effects.title,
+                run.plan().summary.title,
                 run.record.by
             ),
         ));
@@ -233,19 +233,19 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
 
 /// When the first certificate of its control planes ends; `-` where none was seen.
 fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
-    let all = endings(&model.world.snapshot, pool);
-    let mut spans = vec![Span::styled(format!("{:<10}", "certs"), model.look.dim())];
+    let all = certificate_expiries(&model.status.snapshot, pool);
+    let mut spans = vec![Span::styled(format!("{:<10}", "certs"), model.appearance.dim())];
     for (at, ending) in all.iter().enumerate() {
-        let light = ending.light(model.now);
-        let style = match light {
-            Light::Ok | Light::Unknown => Style::new(),
-            light => model.look.light(light),
+        let health = ending.health(model.now);
+        let style = match health {
+            Health::Ok | Health::Unknown => Style::new(),
+            health => model.appearance.health(health),
         };
         let gap = if at == 0 { "" } else { ", " };
         spans.push(Span::raw(format!("{gap}{} ", ending.server)));
         // The day, not the days: what stands here does not change by itself. The problem counts them.
-        let day = ending.first.as_ref().map_or("-".to_owned(), |first| {
-            let day = model.zone.to_datetime(first.ends);
+        let day = ending.earliest.as_ref().map_or("-".to_owned(), |first| {
+            let day = model.zone.to_datetime(first.expires);
             format!("end {}", day.strftime("%-d %b %Y"))
         });
         spans.push(Span::styled(day, style));
@@ -254,8 +254,8 @@ fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
 }
 
 /// The four numbers, by their words.
-fn four(four: &Four, shown: fn(Option<crate::deck::world::Figure>) -> String) -> String {
-    let Four { used, req, max, hw } = *four;
+fn four(four: &ResourceTotals, shown: fn(Option<crate::deck::world::Total>) -> String) -> String {
+    let ResourceTotals { used, requested: req, allocatable: max, capacity: hw } = *four;
     let parts = [("used", used), ("req", req), ("max", max), ("hw", hw)];
     let parts = parts.map(|(word, figure)| format!("{word} {}", shown(figure)));
     parts.join("   ")
@@ -265,7 +265,7 @@ fn four(four: &Four, shown: fn(Option<crate::deck::world::Figure>) -> String) ->
 fn zones(model: &Model, pool: &Pool) -> String {
     let workers = pool.with_role(Role::Worker);
     let workers: BTreeSet<ServerName> = workers.map(|(name, _)| name.clone()).collect();
-    match zones::words(&model.world, &workers, &workers) {
+    match zones::words(&model.status, &workers, &workers) {
         none if none.is_empty() => none,
         zones => format!(" (zones {zones})"),
     }
@@ -274,7 +274,7 @@ fn zones(model: &Model, pool: &Pool) -> String {
 /// Its API and whether it is heard.
 fn cluster(model: &Model, pool: &Pool) -> String {
     let what = format!("{}, API {}:6443", pool.version, pool.endpoint());
-    let seen = model.world.snapshot.observed.pools.get(&pool.name);
+    let seen = model.status.snapshot.observed.pools.get(&pool.name);
     let Some(seen) = seen else {
         return format!("{what}, never heard");
     };
@@ -284,12 +284,12 @@ fn cluster(model: &Model, pool: &Pool) -> String {
         1 => "; 1 pod waits for a place".to_owned(),
         n => format!("; {n} pods wait for a place"),
     };
-    match &seen.trouble {
+    match &seen.error {
         None => format!("{what}{waits}"),
-        Some(why) => {
+        Some(reason) => {
             let age = |at| text::age(model.now.duration_since(at));
-            let last = seen.seen.map_or_else(|| "-".to_owned(), age);
-            format!("{what}, not heard for {last}: {}", text::sentence(why))
+            let last = seen.last_seen.map_or_else(|| "-".to_owned(), age);
+            format!("{what}, not heard for {last}: {}", text::sentence(reason))
         }
     }
 }

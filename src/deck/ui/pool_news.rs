@@ -1,12 +1,12 @@
-//! Below a pool's members: what its cluster warned of in the last hour, and the runs that changed it.
+//! Cluster warnings and recent runs on the pool screen.
 
 use jiff::SignedDuration;
 use ratatui::text::{Line, Span};
 
 use super::{run_lines::RunLines, text};
 use crate::{
-    deck::{model::Model, world::Light},
-    fleet::{Pool, cluster::Warning},
+    deck::{model::Model, world::Health},
+    fleet::{Pool, cluster::WarningEvent},
     run::Run,
 };
 
@@ -18,7 +18,7 @@ const RUNS: usize = 3;
 /// Lines for so many rows: a blank one, warnings, runs. Warnings give way to the newest run.
 pub fn news(model: &Model, pool: &Pool, rows: u16, width: u16) -> Vec<Line<'static>> {
     let mut rows = usize::from(rows);
-    let runs: Vec<&Run> = model.world.runs_of(&pool.name).collect();
+    let runs: Vec<&Run> = model.status.runs_of(&pool.name).collect();
     let mut lines = Vec::new();
     if rows == 0 {
         return lines;
@@ -54,15 +54,15 @@ fn runs_of(count: usize) -> String {
 
 fn head(model: &Model, word: &str, note: &str) -> Line<'static> {
     Line::from(vec![
-        Span::styled(word.to_owned(), model.look.bold()),
-        Span::styled(format!("   {note}"), model.look.dim()),
+        Span::styled(word.to_owned(), model.appearance.bold()),
+        Span::styled(format!("   {note}"), model.appearance.dim()),
     ])
 }
 
 /// Its warnings of the last hour; none where they were not heard.
-fn recent<'m>(model: &'m Model, pool: &Pool) -> Option<Vec<&'m Warning>> {
-    let cluster = model.world.snapshot.observed.pools.get(&pool.name);
-    let cluster = cluster.filter(|it| it.trouble.is_none())?;
+fn recent<'m>(model: &'m Model, pool: &Pool) -> Option<Vec<&'m WarningEvent>> {
+    let cluster = model.status.snapshot.observed.pools.get(&pool.name);
+    let cluster = cluster.filter(|it| it.error.is_none())?;
     let all = cluster.warnings.as_ref()?.iter();
     Some(
         all.filter(|it| model.now.duration_since(it.last) < RECENT)
@@ -88,8 +88,8 @@ fn warnings(model: &Model, pool: &Pool, rows: usize) -> Vec<Line<'static>> {
     lines
 }
 
-fn warning(model: &Model, it: &Warning) -> Line<'static> {
-    let look = model.look;
+fn warning(model: &Model, it: &WarningEvent) -> Line<'static> {
+    let look = model.appearance;
     let times = if it.count > 1 {
         format!(" {}x", it.count)
     } else {
@@ -97,7 +97,7 @@ fn warning(model: &Model, it: &Warning) -> Line<'static> {
     };
     let at = text::moment(it.last, model.now, &model.zone);
     Line::from(vec![
-        Span::styled(Light::Degraded.symbol(), look.light(Light::Degraded)),
+        Span::styled(Health::Degraded.symbol(), look.health(Health::Degraded)),
         Span::raw(format!(" {at} {}{times}  {}", it.reason, it.object)),
         Span::styled(format!("  {}", it.message), look.dim()),
     ])

@@ -1,4 +1,4 @@
-//! Home: every pool with its four numbers, what is spare and what is not usable, what is wrong, what runs.
+//! Home screen: pools, spare capacity, problems and runs.
 
 use ratatui::{
     Frame,
@@ -8,15 +8,15 @@ use ratatui::{
 };
 
 use super::{
-    Look, first_hour, lists,
-    table::{Cells, Column, Table, position, row},
+    Appearance, first_hour, lists,
+    table::{Cells, Column, TableView, position, row},
     text,
 };
 use crate::deck::{
     list::window,
-    model::{Model, Section},
+    model::{Model, HomeSection},
     trend::Trend,
-    world::{Figure, Four, NAMED, PoolRow},
+    world::{Total, ResourceTotals, MAX_NAMED, PoolRow},
 };
 
 const COLUMNS: [Column; 16] = [
@@ -41,25 +41,25 @@ const COLUMNS: [Column; 16] = [
 
 /// Draws home.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
-    if model.world.servers.is_empty() {
+    if model.status.servers.is_empty() {
         first_hour::no_inventory(model, frame, area);
         return;
     }
-    let said = if model.world.pools.is_empty() {
+    let said = if model.status.pools.is_empty() {
         first_hour::no_pool(model, area)
     } else {
         Vec::new()
     };
     let taken = u16::try_from(said.len()).unwrap_or(area.height);
     let room = lists::share(model, area.height.saturating_sub(taken));
-    let look = model.look;
+    let look = model.appearance;
     let names = model.pool_names();
     let selected = model.home.pools.row(&names);
     let first = window(selected, room.pools, names.len());
-    let pools = model.world.pools.iter().skip(first).take(room.pools);
+    let pools = model.status.pools.iter().skip(first).take(room.pools);
     let mut rows: Vec<Cells> = pools.clone().map(|pool| cells(model, pool)).collect();
     rows.push(spare(model));
-    let table = Table::fit_numbers(&COLUMNS, &rows, area.width, 1);
+    let table = TableView::fit_numbers(&COLUMNS, &rows, area.width, 1);
     let mut y = 0;
     let mut put = |frame: &mut Frame, line: &Line<'_>, cursor: Option<Style>| {
         row(frame.buffer_mut(), area, y, line, cursor);
@@ -70,7 +70,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     put(frame, &table.heading(look), None);
     for (pool, cells) in pools.zip(&mut rows) {
         let here =
-            model.home.section == Section::Pools && model.home.pools.selected() == Some(&pool.name);
+            model.home.section == HomeSection::Pools && model.home.pools.selected() == Some(&pool.name);
         let line = table.line(std::mem::take(cells));
         put(frame, &line, here.then(|| look.cursor()));
     }
@@ -110,9 +110,9 @@ const fn below(area: Rect, rows: u16) -> Rect {
 }
 
 fn cells(model: &Model, pool: &PoolRow) -> Cells {
-    let look = model.look;
+    let look = model.appearance;
     // A bar moves with every reading and says nothing that the numbers do not.
-    let bar = |four: &Four| if model.slow { String::new() } else { bar(four) };
+    let bar = |four: &ResourceTotals| if model.slow { String::new() } else { bar(four) };
     let plain = Style::new();
     let of = |up: Option<usize>, all: usize| {
         let up = up.map_or_else(|| "-".to_owned(), |up| up.to_string());
@@ -122,14 +122,14 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
         (pool.name.to_string(), look.bold()),
         (pool.env.clone().unwrap_or_default(), look.warn()),
         (
-            format!("{} {}", pool.light.symbol(), pool.state),
-            look.light(pool.light),
+            format!("{} {}", pool.health.symbol(), pool.state),
+            look.health(pool.health),
         ),
-        (of(pool.controls_up, pool.controls), plain),
-        (of(pool.workers_up, pool.workers), plain),
+        (of(pool.control_planes_ready, pool.control_planes), plain),
+        (of(pool.workers_ready, pool.workers), plain),
     ];
-    let Four { used, req, max, hw } = pool.cpus;
-    let last = if pool.silent { look.dim() } else { plain };
+    let ResourceTotals { used, requested: req, allocatable: max, capacity: hw } = pool.cpus;
+    let last = if pool.api_unreachable { look.dim() } else { plain };
     let figures = [(used, plain), (req, last), (max, last), (hw, plain)];
     cells.extend(figures.map(|(figure, style)| (text::cpus(figure), style)));
     cells.push((bar(&pool.cpus), look.dim()));
@@ -137,10 +137,10 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
     let trend = trend.filter(|_| !model.slow);
     let trend = trend.map(Trend::cells).unwrap_or_default();
     cells.push((trend, look.dim()));
-    let Four { used, req, max, hw } = pool.memory;
+    let ResourceTotals { used, requested: req, allocatable: max, capacity: hw } = pool.memory;
     // As the wall has it. That more is in use than pods asked for is ordinary: the system needs some, and many pods ask for none.
     cells.push(filled(look, used, max, 85, 95));
-    cells.push(if pool.silent {
+    cells.push(if pool.api_unreachable {
         (text::gib(req), last)
     } else {
         filled(look, req, max, 90, 100)
@@ -152,14 +152,14 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
 
 /// Memory of so much; with `!` from `high` per cent of that on, red from `full` on.
 fn filled(
-    look: Look,
-    part: Option<Figure>,
-    whole: Option<Figure>,
+    look: Appearance,
+    part: Option<Total>,
+    whole: Option<Total>,
     high: u64,
     full: u64,
 ) -> (String, Style) {
     let said = text::gib(part);
-    let of = |(part, whole): (Figure, Figure)| (part.value * 100).checked_div(whole.value);
+    let of = |(part, whole): (Total, Total)| (part.value * 100).checked_div(whole.value);
     match part.zip(whole).and_then(of) {
         Some(percent) if percent >= full => (format!("{said}!"), look.alarm()),
         Some(percent) if percent >= high => (format!("{said}!"), look.warn()),
@@ -168,32 +168,32 @@ fn filled(
 }
 
 /// Used, requested and max on the scale of the hardware.
-fn bar(four: &Four) -> String {
+fn bar(four: &ResourceTotals) -> String {
     const CELLS: u64 = 14;
-    let Some(hw) = four.hw.filter(|hw| hw.value > 0) else {
+    let Some(hw) = four.capacity.filter(|hw| hw.value > 0) else {
         return String::new();
     };
-    let cells = |figure: Option<Figure>| {
+    let cells = |figure: Option<Total>| {
         figure.map_or(0, |it| (it.value * CELLS).div_ceil(hw.value).min(CELLS))
     };
     let used = cells(four.used);
-    let req = cells(four.req).saturating_sub(used);
-    let max = cells(four.max).saturating_sub(used + req);
+    let req = cells(four.requested).saturating_sub(used);
+    let max = cells(four.allocatable).saturating_sub(used + req);
     let part = |symbol: &str, n: u64| symbol.repeat(usize::try_from(n).unwrap_or(0));
     format!("{}{}{}", part("█", used), part("▓", req), part("░", max))
 }
 
 /// What could be taken.
 fn spare(model: &Model) -> Cells {
-    let (count, hw) = model.world.spare;
+    let (count, hw) = model.status.spare;
     let mut cells: Cells = vec![(String::new(), Style::new()); COLUMNS.len()];
-    cells[0] = ("spare".to_owned(), model.look.dim());
+    cells[0] = ("spare".to_owned(), model.appearance.dim());
     cells[2].0 = text::count(count, "server");
     for at in [5, 6, 7, 8, 11, 12, 13, 14] {
         "-".clone_into(&mut cells[at].0);
     }
     // Who could not be seen may be spare, too: nothing is no number then.
-    if count > 0 || model.world.unseen() == 0 {
+    if count > 0 || model.status.unknown_count() == 0 {
         cells[8].0 = hw.cores.to_string();
         cells[14].0 = text::amount(hw.memory.0, 1 << 30);
     }
@@ -202,15 +202,15 @@ fn spare(model: &Model) -> Cells {
 
 /// What could not be taken, and why.
 fn not_usable(model: &Model, width: u16) -> Option<Line<'static>> {
-    let (named, all) = &model.world.unusable;
+    let (named, all) = &model.status.unusable;
     named_servers(model, "not usable", named, *all, width)
 }
 
 /// Who is left alone because people work there, and until when: a pool's row says nothing of it, for the pool is well.
 fn maintenance(model: &Model, width: u16) -> Option<Line<'static>> {
-    let all = &model.world.maintained;
-    let said = all.iter().take(NAMED).filter_map(|name| {
-        let row = model.world.server(name)?;
+    let all = &model.status.in_maintenance;
+    let said = all.iter().take(MAX_NAMED).filter_map(|name| {
+        let row = model.status.server(name)?;
         let until = row.maintenance.as_ref()?.note.until;
         let until = text::moment(until, model.now, &model.zone);
         let of = row.pool.as_ref().map(|pool| format!(" of {pool}"));
@@ -231,7 +231,7 @@ fn named_servers(
     let room = usize::from(width).saturating_sub(label.len());
     (!said.is_empty()).then(|| {
         Line::from(vec![
-            Span::styled(label, model.look.dim()),
+            Span::styled(label, model.appearance.dim()),
             Span::raw(text::listed(said, all, room)),
         ])
     })

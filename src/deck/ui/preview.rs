@@ -1,4 +1,4 @@
-//! The preview: what would happen, biggest loss first, and how it is confirmed.
+//! Plan preview screen.
 
 use ratatui::{
     Frame,
@@ -10,7 +10,7 @@ use ratatui::{
 use super::{confirm, sizes, table::row, text};
 use crate::{
     deck::{model::Model, preview::Preview},
-    plan::{Effects, Move, Plan},
+    plan::{PlanSummary, MemberChange, Plan},
 };
 
 /// Where the values begin.
@@ -20,7 +20,7 @@ const NAMED: usize = 3;
 
 /// Draws it.
 pub fn draw(model: &Model, preview: &Preview, frame: &mut Frame, area: Rect) -> usize {
-    let look = model.look;
+    let look = model.appearance;
     let width = usize::from(area.width);
     let (title, body, foot) = match &preview.plan {
         None => (
@@ -28,9 +28,9 @@ pub fn draw(model: &Model, preview: &Preview, frame: &mut Frame, area: Rect) -> 
             Vec::new(),
             Vec::new(),
         ),
-        Some(Err(why)) => (
+        Some(Err(reason)) => (
             Line::styled("This cannot be done", look.bold()),
-            why.lines()
+            reason.lines()
                 .flat_map(|line| text::wrap(line, width))
                 .map(Line::raw)
                 .collect(),
@@ -72,28 +72,28 @@ fn last<'l>(foot: &'l [Line<'l>], room: usize) -> &'l [Line<'l>] {
 }
 
 const fn nothing(plan: &Plan) -> &'static str {
-    match plan.effects.nobody_goes {
+    match plan.summary.cannot_shrink {
         Some(_) => "Nothing to do: no server can go",
         None => "Nothing to do: it is as was asked",
     }
 }
 
 fn why_nothing(plan: &Plan, width: usize) -> Vec<Line<'static>> {
-    let why = plan.effects.nobody_goes.iter();
-    why.flat_map(|why| why.lines())
+    let reason = plan.summary.cannot_shrink.iter();
+    reason.flat_map(|reason| reason.lines())
         .flat_map(|line| text::wrap(line, width))
         .map(Line::raw)
         .collect()
 }
 
 fn title(model: &Model, preview: &Preview, plan: &Plan) -> Line<'static> {
-    let look = model.look;
+    let look = model.appearance;
     let mut spans = vec![Span::styled(
-        text::sentence(&plan.effects.title),
+        text::sentence(&plan.summary.title),
         look.bold(),
     )];
     let name = plan.request.pool();
-    if let Some(pool) = name.and_then(|name| model.world.snapshot.fleet.pools.get(name)) {
+    if let Some(pool) = name.and_then(|name| model.status.snapshot.fleet.pools.get(name)) {
         if let Some(env) = &pool.env {
             spans.push(Span::styled(format!("  {env}"), look.warn()));
         }
@@ -126,7 +126,7 @@ fn said(label: &str, tone: Style, text: &str, width: usize) -> Vec<Line<'static>
 }
 
 fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
-    let (look, effects) = (model.look, &plan.effects);
+    let (look, effects) = (model.appearance, &plan.summary);
     let mut lines = Vec::new();
     let mut say = |label: &str, style: Style, texts: &[String]| {
         for (n, text) in texts.iter().enumerate() {
@@ -154,9 +154,9 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
     say("UNKNOWN", effects.unknown.clone());
     say(
         "OFFER",
-        effects.offer.iter().map(|it| it.text.clone()).collect(),
+        effects.near_match.iter().map(|it| it.text.clone()).collect(),
     );
-    say("TIME", model.world.times.words(plan).into_iter().collect());
+    say("TIME", model.status.step_times.describe(plan).into_iter().collect());
     say("UNDO", undo_lines(effects));
     say("NOTE", effects.notes.clone());
     say("LEFT OUT", left_out(effects).into_iter().collect());
@@ -165,7 +165,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
 }
 
 /// Whole, what was said in short above.
-fn by_name(effects: &Effects) -> Vec<String> {
+fn by_name(effects: &PlanSummary) -> Vec<String> {
     let all = |most| [effects.pods.lost(most), effects.pods.blocked(most)].concat();
     let (short, whole) = (all(NAMED), all(usize::MAX));
     whole
@@ -175,15 +175,15 @@ fn by_name(effects: &Effects) -> Vec<String> {
 }
 
 /// Who could have come and cannot; nobody asks for them where nobody comes.
-fn left_out(effects: &Effects) -> Option<String> {
+fn left_out(effects: &PlanSummary) -> Option<String> {
     const NAMED: usize = 3;
-    let all = &effects.left_out;
+    let all = &effects.excluded;
     if all.is_empty() || effects.incoming.is_empty() {
         return None;
     }
     let named = all.iter().take(NAMED);
     let named: Vec<String> = named
-        .map(|it| format!("{} {}", it.server, it.why))
+        .map(|it| format!("{} {}", it.server, it.reason))
         .collect();
     let more = match all.len().saturating_sub(NAMED) {
         0 => String::new(),
@@ -193,11 +193,11 @@ fn left_out(effects: &Effects) -> Option<String> {
 }
 
 /// Servers that come or go for the same reason are said together.
-fn moved(moves: &[Move]) -> Vec<String> {
+fn moved(moves: &[MemberChange]) -> Vec<String> {
     let mut said: Vec<(String, Vec<&str>)> = Vec::new();
     for it in moves {
         let (hw, gib) = (it.capacity, text::amount(it.capacity.memory.0, 1 << 30));
-        let what = format!("{}, {}, {gib} GiB: {}", it.role, hw.cpus(), it.why);
+        let what = format!("{}, {}, {gib} GiB: {}", it.role, hw.cpus(), it.reason);
         match said.iter_mut().find(|(same, _)| *same == what) {
             Some((_, servers)) => servers.push(it.server.as_str()),
             None => said.push((what, vec![it.server.as_str()])),
@@ -208,13 +208,13 @@ fn moved(moves: &[Move]) -> Vec<String> {
 }
 
 /// From where on a server is finished instead of undone; said once when it is the same for all.
-fn undo_lines(effects: &Effects) -> Vec<String> {
+fn undo_lines(effects: &PlanSummary) -> Vec<String> {
     let moves = effects.incoming.iter().chain(&effects.outgoing);
     let mut found: Vec<(String, Vec<String>)> = Vec::new();
     for it in moves {
-        match found.iter_mut().find(|(line, _)| *line == it.undo_line) {
+        match found.iter_mut().find(|(line, _)| *line == it.rollback) {
             Some((_, servers)) => servers.push(it.server.to_string()),
-            None => found.push((it.undo_line.clone(), vec![it.server.to_string()])),
+            None => found.push((it.rollback.clone(), vec![it.server.to_string()])),
         }
     }
     match &found[..] {

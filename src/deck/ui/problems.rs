@@ -1,4 +1,4 @@
-//! Everything that is wrong, worst first; below, all of what is selected, for a line is often too short for it.
+//! Problem list and details.
 
 use ratatui::{
     Frame,
@@ -8,8 +8,8 @@ use ratatui::{
 
 use super::{lists, table::row, text};
 use crate::{
-    deck::{list::window, model::Model, world::Target},
-    plan::command::all_called,
+    deck::{list::window, model::Model, world::ProblemTarget},
+    plan::command::replace_program,
 };
 
 /// Rows for all of one problem, with the line that says what Enter and `A` are about.
@@ -17,7 +17,7 @@ const DETAIL: u16 = 5;
 
 /// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let problems = model.problems();
     if problems.is_empty() {
         let none = Line::styled("Nothing is wrong.", look.dim());
@@ -44,21 +44,21 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
 
 /// The selected problem in full, and what can be done from here.
 fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
+    let look = model.appearance;
     let Some(problem) = model.problem() else {
         return Vec::new();
     };
     let mut lines = vec![Line::styled("─".repeat(width), look.dim())];
     let (what, since, advice) = lists::in_words(model, problem);
     // Typed elsewhere, it is to reach this fleet; above, where a line is all there is, the short command stands for it.
-    let advice = all_called(&model.program, &advice);
+    let advice = replace_program(&model.program, &advice);
     let said = format!("{}: {what}{since}{advice}", problem.subject);
     lines.extend(text::wrap(&said, width).into_iter().map(Line::raw));
     let opens = match &problem.target {
-        Target::Fleet => return lines,
-        Target::Pool(name) => format!("pool {name}"),
-        Target::Server(name) => format!("server {name}"),
-        Target::Run(id) => format!("run {id}"),
+        ProblemTarget::Fleet => return lines,
+        ProblemTarget::Pool(name) => format!("pool {name}"),
+        ProblemTarget::Server(name) => format!("server {name}"),
+        ProblemTarget::Run(id) => format!("run {id}"),
     };
     lines.push(Line::from(vec![
         Span::styled("Enter", look.bold()),

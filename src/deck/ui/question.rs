@@ -1,4 +1,4 @@
-//! The question for a few words, in a box over the screen that it is about.
+//! Prompt popup.
 
 use ratatui::{
     Frame,
@@ -10,16 +10,16 @@ use ratatui::{
 
 use super::{confirm, text};
 use crate::deck::{
-    command::Command,
+    command::UiCommand,
     model::Model,
-    question::{Field, Question},
+    question::{PromptField, Prompt},
 };
 
 /// A sentence is read best in lines of no more.
 const WIDEST: u16 = 76;
 
 /// Draws it.
-pub fn draw(model: &Model, question: &Question, frame: &mut Frame, area: Rect) {
+pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
     let width = area.width.min(WIDEST);
     let room = usize::from(width.saturating_sub(4));
     let lines = content(model, question, room);
@@ -29,9 +29,9 @@ pub fn draw(model: &Model, question: &Question, frame: &mut Frame, area: Rect) {
         Constraint::Length(height.min(area.height)),
     );
     Clear.render(at, frame.buffer_mut());
-    let mut block = Block::bordered().border_style(model.look.focus());
-    if let Some(pool) = question.pool(&model.world) {
-        let name = Span::styled(format!(" {pool} "), model.look.bold());
+    let mut block = Block::bordered().border_style(model.appearance.focus());
+    if let Some(pool) = question.pool(&model.status) {
+        let name = Span::styled(format!(" {pool} "), model.appearance.bold());
         let env = super::env(model, Some(&pool));
         block = block.title([name].into_iter().chain(env).collect::<Line<'_>>());
     }
@@ -47,8 +47,8 @@ pub fn draw(model: &Model, question: &Question, frame: &mut Frame, area: Rect) {
     super::lines(model, &lines, hidden, frame, inside);
 }
 
-fn content(model: &Model, question: &Question, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
+fn content(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
     let said = |text: &str, style: Style| {
         let lines = text::wrap(text, width).into_iter();
         lines.map(move |line| Line::styled(line, style))
@@ -63,8 +63,8 @@ fn content(model: &Model, question: &Question, width: usize) -> Vec<Line<'static
         lines.extend(words(model, field, at == question.focus, label, width));
     }
     lines.push(Line::default());
-    for why in &question.refused {
-        lines.extend(said(why, look.warn()));
+    for reason in &question.refused {
+        lines.extend(said(reason, look.warn()));
     }
     lines.extend(end(model, question, width));
     lines
@@ -73,12 +73,12 @@ fn content(model: &Model, question: &Question, width: usize) -> Vec<Line<'static
 /// A field, and below it what it takes while it is typed, or what is wrong once it was left.
 fn words(
     model: &Model,
-    field: &Field,
+    field: &PromptField,
     here: bool,
     label: usize,
     width: usize,
 ) -> Vec<Line<'static>> {
-    let look = model.look;
+    let look = model.appearance;
     let room = width.saturating_sub(label + 4);
     let cursor = if here { "▏" } else { "" };
     let typed = tail(&format!("{}{cursor}", field.text), room);
@@ -88,7 +88,7 @@ fn words(
         Span::styled(format!("[ {typed:<room$} ]"), style),
     ])];
     let below = match field.trouble(model.now, &model.zone) {
-        Some(why) if field.left && !here => Some((why, look.warn())),
+        Some(reason) if field.left && !here => Some((reason, look.warn())),
         _ if here => Some((field.hint(model.now, &model.zone), look.dim())),
         _ => None,
     };
@@ -115,8 +115,8 @@ fn tail(text: &str, width: usize) -> String {
 }
 
 /// How it ends, or why it cannot.
-fn end(model: &Model, question: &Question, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
+fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
     let said = |text: &str, style: Style| -> Vec<Line<'static>> {
         let lines = text::wrap(text, width).into_iter();
         lines.map(|line| Line::styled(line, style)).collect()
@@ -128,7 +128,7 @@ fn end(model: &Model, question: &Question, width: usize) -> Vec<Line<'static>> {
         return said("read only: nothing can be asked here", look.dim());
     }
     let mut lines = Vec::new();
-    if model.world.no_captain_since(model.now).is_some() {
+    if model.status.no_captain_since(model.now).is_some() {
         lines.extend(said(&confirm::nobody_takes_it(), look.warn()));
     }
     let at_end = question.field().is_none();
@@ -148,7 +148,7 @@ fn end(model: &Model, question: &Question, width: usize) -> Vec<Line<'static>> {
         (Style::new(), " confirms, after the last field")
     };
     let yes = [
-        Span::styled(model.keys.word(Command::Confirm), look.bold()),
+        Span::styled(model.keys.word(UiCommand::Confirm), look.bold()),
         Span::styled(say, if at_end { Style::new() } else { look.dim() }),
     ];
     let spans: Vec<Span<'_>> = if question.is_written() {

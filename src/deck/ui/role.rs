@@ -1,8 +1,7 @@
-//! What the things on the screen are, as far as their look is concerned.
 
 /// What something on the screen is, as far as its look is concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum StyleRole {
     /// Well.
     Ok,
     /// A run works on it.
@@ -31,7 +30,7 @@ pub enum Role {
     Cursor,
 }
 
-impl Role {
+impl StyleRole {
     /// Every role, in the order of the styles of a [`Theme`].
     pub const ALL: [Self; 13] = [
         Self::Ok,
@@ -50,8 +49,7 @@ impl Role {
     ];
 
     /// Its name in a theme file.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
+        pub const fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Changing => "changing",

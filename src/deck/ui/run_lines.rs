@@ -1,4 +1,4 @@
-//! Runs in a line each: what, who, how far, how long. All lines of a list have the same columns.
+//! One-line run summaries with aligned columns.
 
 use ratatui::{
     style::Style,
@@ -34,7 +34,7 @@ impl RunLines {
         let (mut how, [(mut what, mut who), .., narrowest]) = (0, WIDTHS);
         for run in runs {
             how = how.max(self::how(model, run).chars().count());
-            what = what.max(run.plan().effects.title.chars().count());
+            what = what.max(run.plan().summary.title.chars().count());
             who = who.max(run.record.by.chars().count());
         }
         let columns = |(what, who)| Self {
@@ -68,7 +68,7 @@ impl RunLines {
 
     /// A run.
     pub fn line(&self, model: &Model, run: &Run) -> Line<'static> {
-        let look = model.look;
+        let look = model.appearance;
         let (state, symbol) = light(run);
         let (what, who) = (self.what, self.who);
         let number = if self.numbered {
@@ -80,9 +80,9 @@ impl RunLines {
             0 => String::new(),
             who => format!("  {:<who$}", text::cut(&run.record.by, who)),
         };
-        let title = text::cut(&run.plan().effects.title, what);
+        let title = text::cut(&run.plan().summary.title, what);
         Line::from(vec![
-            Span::styled(symbol, look.light(state)),
+            Span::styled(symbol, look.health(state)),
             Span::styled(number, look.dim()),
             Span::styled(format!(" {title:<what$}"), Style::new()),
             Span::styled(who, look.dim()),
@@ -94,17 +94,17 @@ impl RunLines {
 /// How far it is, or how it ended, and the time.
 fn how(model: &Model, run: &Run) -> String {
     let took = |until| text::elapsed(run.record.accepted.duration_until(until));
-    if let Some(ending) = run.ending() {
-        let at = text::moment(run.last, model.now, &model.zone);
-        return format!("{ending}, {}, {at}", took(run.last));
+    if let Some(ending) = run.outcome_label() {
+        let at = text::moment(run.last_event_at, model.now, &model.zone);
+        return format!("{ending}, {}, {at}", took(run.last_event_at));
     }
-    let doing = now_doing(&model.world.snapshot, run);
-    if run.blockades().next().is_some() {
+    let doing = now_doing(&model.status.snapshot, run);
+    if run.blocked_drains().next().is_some() {
         // Who is waited for counts more than how far it is.
         return doing;
     }
-    let (done, all) = run.done();
-    let left = model.world.left(run, model.now);
-    let time = left.map_or_else(|| took(model.now), |it| format!("{} left", it.words()));
+    let (done, all) = run.step_counts();
+    let left = model.status.time_remaining(run, model.now);
+    let time = left.map_or_else(|| took(model.now), |it| format!("{} left", it.describe()));
     format!("{doing}  {done} of {all}  {time}")
 }

@@ -1,4 +1,4 @@
-//! All runs: open ones first, then the newest.
+//! Run list screen.
 
 use ratatui::{Frame, layout::Rect, text::Line};
 
@@ -13,7 +13,7 @@ use crate::{
 
 /// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
-    let look = model.look;
+    let look = model.appearance;
     let runs = &model.run_rows();
     if runs.is_empty() {
         let none = Line::styled("No run yet: a confirmed plan becomes one.", look.dim());
@@ -23,7 +23,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let height = usize::from(area.height).saturating_sub(1);
     let first = window(model.runs.row(runs), height, runs.len());
     let shown = runs.iter().skip(first).take(height);
-    let shown: Vec<&Run> = shown.filter_map(|id| model.world.run(*id)).collect();
+    let shown: Vec<&Run> = shown.filter_map(|id| model.status.run(*id)).collect();
     let columns = RunLines::of(model, shown.iter().copied(), true, area.width);
     let head = Line::styled(columns.heading(), look.dim());
     row(frame.buffer_mut(), area, 0, &head, None);

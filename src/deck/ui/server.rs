@@ -1,4 +1,4 @@
-//! One server: what it is to us and why, three facts about how it is, what went wrong and what to do, what was done to it, what it is.
+//! Server detail screen.
 
 use ratatui::{
     Frame,
@@ -11,9 +11,9 @@ use super::{server_facts::facts_of, server_story, servers, text};
 use crate::{
     deck::{
         model::Model,
-        world::{Light, ServerRow},
+        world::{Health, ServerRow},
     },
-    fleet::{Maintenance, Server, ServerName, Standing, reach::Reach},
+    fleet::{Maintenance, Server, ServerName, ServerState, reach::ConnectStage},
 };
 
 /// Draws it.
@@ -34,38 +34,38 @@ const LABEL: usize = 12;
 /// A label and what is to be said about it.
 pub fn fact(model: &Model, label: &str, value: impl Into<String>) -> Line<'static> {
     Line::from(vec![
-        Span::styled(format!("{label:<LABEL$}"), model.look.dim()),
+        Span::styled(format!("{label:<LABEL$}"), model.appearance.dim()),
         Span::raw(value.into()),
     ])
 }
 
 fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
-    let look = model.look;
-    let Some(row) = model.world.server(name) else {
+    let look = model.appearance;
+    let Some(row) = model.status.server(name) else {
         return vec![Line::raw(format!("{name} is no longer in the fleet."))];
     };
     let mut said = vec![Line::from(vec![
         Span::styled(format!("{:<12}", name.as_str()), look.bold()),
-        Span::styled(servers::state(model, row), look.light(row.light)),
+        Span::styled(servers::state(model, row), look.health(row.health)),
     ])];
     said.push(fact(model, "role", to_us(model, row)));
     if let Some(Maintenance { note, .. }) = &row.maintenance {
         let until = text::moment(note.until, model.now, &model.zone);
-        let over = if note.holds(model.now) { "" } else { ", over" };
-        let text = format!("until {until}{over}, by {}: {}", note.by, note.why);
+        let over = if note.is_active(model.now) { "" } else { ", over" };
+        let text = format!("until {until}{over}, by {}: {}", note.by, note.reason);
         said.push(fact(model, "maintenance", text));
     }
-    if let Some(run) = row.busy() {
+    if let Some(run) = row.active_run() {
         said.push(fact(model, "run", format!("{run} works on it")));
     }
     said.extend(three_facts(model, row));
     said.extend(server_story::wrong(model, row, width));
     said.extend(server_story::history(model, row, width));
     said.push(Line::default());
-    if let Some(server) = model.world.snapshot.fleet.servers.get(name) {
+    if let Some(server) = model.status.snapshot.fleet.servers.get(name) {
         said.extend(written(model, server));
     }
-    let seen = model.world.snapshot.observed.servers.get(name);
+    let seen = model.status.snapshot.observed.servers.get(name);
     if let Some(facts) = seen.and_then(|seen| seen.facts.as_ref()) {
         let beside = usize::from(width).saturating_sub(LABEL);
         for (mut label, value) in facts_of(facts) {
@@ -95,18 +95,18 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
 }
 
 fn to_us(model: &Model, row: &ServerRow) -> String {
-    let fleet = &model.world.snapshot.fleet;
+    let fleet = &model.status.snapshot.fleet;
     let role = row
         .role
-        .map(|role| format!(", as {}", role.word()))
+        .map(|role| format!(", as {}", role.as_str()))
         .unwrap_or_default();
-    let debt = fleet.debts.get(&row.name).filter(|_| row.pool.is_some());
+    let debt = fleet.pending_cleanups.get(&row.name).filter(|_| row.pool.is_some());
     let debt = debt
         .map(|debt| format!("; owes clean to {}", debt.pool))
         .unwrap_or_default();
     // Until when, by whom and why stands below, in the person's own time.
-    let standing = match &row.standing {
-        it @ Standing::Maintained(_) => it.word().to_owned(),
+    let standing = match &row.state {
+        it @ ServerState::Maintenance(_) => it.label().to_owned(),
         it => it.to_string(),
     };
     format!("{standing}{role}{debt}")
@@ -114,43 +114,43 @@ fn to_us(model: &Model, row: &ServerRow) -> String {
 
 /// The network, SSH and the node: three facts that one word would mix. Each is known or `-`.
 fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
-    let look = model.look;
-    let seen = model.world.snapshot.observed.servers.get(&row.name);
-    let trouble = seen.and_then(|seen| seen.trouble.as_ref());
+    let look = model.appearance;
+    let seen = model.status.snapshot.observed.servers.get(&row.name);
+    let trouble = seen.and_then(|seen| seen.error.as_ref());
     let ago = |at| text::age(model.now.duration_since(at));
-    let line = |label: &str, light: Light, value: String| {
+    let line = |label: &str, health: Health, value: String| {
         Line::from(vec![
             Span::styled(format!("{label:<12}"), look.dim()),
-            Span::styled(light.symbol(), look.light(light)),
+            Span::styled(health.symbol(), look.health(health)),
             Span::raw(format!(" {value}")),
         ])
     };
-    let (network, ssh) = match (trouble, seen.and_then(|seen| seen.seen)) {
+    let (network, ssh) = match (trouble, seen.and_then(|seen| seen.last_seen)) {
         (None, None) => (
-            (Light::Unknown, "-".to_owned()),
-            (Light::Unknown, "not tried yet".to_owned()),
+            (Health::Unknown, "-".to_owned()),
+            (Health::Unknown, "not tried yet".to_owned()),
         ),
         (None, Some(at)) => (
-            (Light::Ok, "answers".to_owned()),
-            (Light::Ok, format!("ok{}", text::ago(at, model.now))),
+            (Health::Ok, "answers".to_owned()),
+            (Health::Ok, format!("ok{}", text::ago(at, model.now))),
         ),
         (Some(trouble), last) => {
-            let (reach, how) = trouble.reach();
+            let (reach, how) = trouble.stage();
             let last = last.map_or("never seen".to_owned(), |at| {
                 format!("last seen {} ago", ago(at))
             });
             let since = ago(trouble.since);
             let network = match reach {
-                Reach::Nobody => (Light::Degraded, format!("no answer for {since}: {how}")),
-                Reach::Machine => (
-                    Light::Ok,
+                ConnectStage::NoResponse => (Health::Degraded, format!("no answer for {since}: {how}")),
+                ConnectStage::Host => (
+                    Health::Ok,
                     "answers, nothing listens at that port".to_owned(),
                 ),
-                _ => (Light::Ok, "answers".to_owned()),
+                _ => (Health::Ok, "answers".to_owned()),
             };
             let ssh = match reach {
-                Reach::Nobody => (Light::Unknown, format!("-   {last}")),
-                _ => (Light::Degraded, format!("{how} for {since}   {last}")),
+                ConnectStage::NoResponse => (Health::Unknown, format!("-   {last}")),
+                _ => (Health::Degraded, format!("{how} for {since}   {last}")),
             };
             (network, ssh)
         }
@@ -159,32 +159,32 @@ fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
         line("network", network.0, network.1),
         line("ssh", ssh.0, ssh.1),
     ];
-    let (light, value) = node(model, row);
+    let (health, value) = node(model, row);
     if row.pool.is_some() {
-        said.push(line("node", light, value));
+        said.push(line("node", health, value));
     }
     said
 }
 
 /// What its cluster says of it, and since when that is known.
-fn node(model: &Model, row: &ServerRow) -> (Light, String) {
-    let observed = &model.world.snapshot.observed;
+fn node(model: &Model, row: &ServerRow) -> (Health, String) {
+    let observed = &model.status.snapshot.observed;
     let cluster = row.pool.as_ref().and_then(|pool| observed.pools.get(pool));
-    let Some(cluster) = cluster.filter(|cluster| cluster.seen.is_some()) else {
-        return (Light::Unknown, "-   its cluster was never heard".to_owned());
+    let Some(cluster) = cluster.filter(|cluster| cluster.last_seen.is_some()) else {
+        return (Health::Unknown, "-   its cluster was never heard".to_owned());
     };
     let Some(node) = cluster.nodes.get(row.name.as_str()) else {
         return (
-            Light::Degraded,
+            Health::Degraded,
             "none of that name in its cluster".to_owned(),
         );
     };
-    let (light, ready) = match (&cluster.trouble, node.ready) {
-        (Some(_), true) => (Light::Unknown, "was Ready"),
-        (Some(_), false) => (Light::Unknown, "was not Ready"),
-        (None, true) if node.cordoned => (Light::Degraded, "Ready, cordoned"),
-        (None, true) => (Light::Ok, "Ready"),
-        (None, false) => (Light::Degraded, "not Ready"),
+    let (health, ready) = match (&cluster.error, node.ready) {
+        (Some(_), true) => (Health::Unknown, "was Ready"),
+        (Some(_), false) => (Health::Unknown, "was not Ready"),
+        (None, true) if node.cordoned => (Health::Degraded, "Ready, cordoned"),
+        (None, true) => (Health::Ok, "Ready"),
+        (None, false) => (Health::Degraded, "not Ready"),
     };
     let since = match node.not_ready_since {
         _ if node.ready => String::new(),
@@ -194,16 +194,16 @@ fn node(model: &Model, row: &ServerRow) -> (Light, String) {
     let amount = text::amount;
     let asked = format!(
         "req {} of {}, {} of {} GiB",
-        amount(node.req_millicores, 1000),
-        text::counted(&amount(node.max_millicores, 1000), "CPU"),
-        amount(node.req_memory.0, 1 << 30),
-        amount(node.max_memory.0, 1 << 30),
+        amount(node.requested_millicores, 1000),
+        text::count_formatted(&amount(node.allocatable_millicores, 1000), "CPU"),
+        amount(node.requested_memory.0, 1 << 30),
+        amount(node.allocatable_memory.0, 1 << 30),
     );
     let pods = text::count(node.pods as usize, "pod");
-    let heard = cluster.seen;
+    let heard = cluster.last_seen;
     let heard = heard.map_or_else(String::new, |at| text::ago(at, model.now));
     (
-        light,
+        health,
         format!("{ready}{since}   {pods}, {asked}{heard}   {}", node.version),
     )
 }
@@ -227,7 +227,7 @@ fn written(model: &Model, server: &Server) -> Vec<Line<'static>> {
         format!("{user}{}{port}{sudo}", access.host),
     )];
     // What the demo makes up is written nowhere.
-    let place = Some(server.place.to_string()).filter(|place| !place.is_empty());
+    let place = Some(server.location.to_string()).filter(|place| !place.is_empty());
     said.extend(place.map(|place| fact(model, "written in", place)));
     said.extend(server.zone.clone().map(|zone| fact(model, "zone", zone)));
     said

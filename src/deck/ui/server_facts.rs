@@ -1,4 +1,4 @@
-//! What a probe found on a server, as labels and values.
+//! Probe results on the server screen.
 
 use super::text;
 use crate::fleet::Facts;
@@ -48,7 +48,7 @@ pub fn facts_of(facts: &Facts) -> Vec<(&'static str, String)> {
         facts
             .claim
             .as_ref()
-            .map(crate::fleet::Claim::by_name)
+            .map(crate::fleet::Claim::describe)
             .unwrap_or_default(),
     );
     if facts.containers > 0 {

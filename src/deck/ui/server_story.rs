@@ -1,4 +1,4 @@
-//! What is wrong with a server and what to do about it; which rules it passes; what runs did to it.
+//! Errors, hints, eligibility checks and past runs on the server screen.
 
 use ratatui::text::{Line, Span};
 
@@ -7,10 +7,10 @@ use crate::{
     deck::{
         model::Model,
         runbook,
-        world::{ServerRow, failed_on},
+        world::{ServerRow, last_failure_on},
     },
     fleet::fit::checks,
-    plan::command::all_called,
+    plan::command::replace_program,
     run::Run,
 };
 
@@ -19,31 +19,31 @@ const RUNS: usize = 5;
 
 /// Trouble, debt, the last step that failed, and which rules are against it.
 pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
-    let snapshot = &model.world.snapshot;
+    let snapshot = &model.status.snapshot;
     let seen = snapshot.observed.servers.get(&row.name);
     let server = snapshot.fleet.servers.get(&row.name);
     let mut said = Vec::new();
-    let trouble = seen.and_then(|seen| seen.trouble.as_ref());
+    let trouble = seen.and_then(|seen| seen.error.as_ref());
     if let Some(trouble) = trouble {
         let since = text::moment(trouble.since, model.now, &model.zone);
         head(
             model,
             &mut said,
             "LAST ERROR",
-            format!("{} since {since}", trouble.kind.words()),
+            format!("{} since {since}", trouble.kind.label()),
         );
-        prose(&mut said, trouble.what(), width);
-        let steps = server.map(|server| runbook::of_trouble(trouble.kind, server));
+        prose(&mut said, trouble.message(), width);
+        let steps = server.map(|server| runbook::for_connect_error(trouble.kind, server));
         to_do(model, &mut said, &steps.unwrap_or_default(), width);
-    } else if snapshot.listed.captain_host.as_ref() != Some(&row.name) {
+    } else if snapshot.inventory.captain_host.as_ref() != Some(&row.name) {
         to_do(
             model,
             &mut said,
-            &runbook::of_standing(&row.standing, &row.name),
+            &runbook::for_state(&row.state, &row.name),
             width,
         );
     }
-    if let Some(debt) = snapshot.fleet.debts.get(&row.name) {
+    if let Some(debt) = snapshot.fleet.pending_cleanups.get(&row.name) {
         let since = text::moment(debt.since, model.now, &model.zone);
         head(
             model,
@@ -54,17 +54,17 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
                 debt.pool, debt.run
             ),
         );
-        prose(&mut said, &debt.why, width);
+        prose(&mut said, &debt.reason, width);
     }
-    if let Some((run, step, why)) = failed_on(&model.world, &row.name) {
+    if let Some((run, step, reason)) = last_failure_on(&model.status, &row.name) {
         head(
             model,
             &mut said,
             "FAILED LAST",
             format!("{} in run {run}", step.script()),
         );
-        prose(&mut said, why.lines().next().unwrap_or_default(), width);
-        to_do(model, &mut said, &runbook::of_step(step, &row.name), width);
+        prose(&mut said, reason.lines().next().unwrap_or_default(), width);
+        to_do(model, &mut said, &runbook::for_step(step, &row.name), width);
     }
     said.extend(rules(model, row));
     said
@@ -72,7 +72,7 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
 
 /// Which rules it passes for being taken; nothing for what is in a pool already.
 fn rules(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
-    let seen = model.world.snapshot.observed.servers.get(&row.name);
+    let seen = model.status.snapshot.observed.servers.get(&row.name);
     let Some(facts) = seen
         .and_then(|seen| seen.facts.as_ref())
         .filter(|_| row.pool.is_none())
@@ -81,17 +81,17 @@ fn rules(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
     };
     let (bad, good): (Vec<_>, Vec<_>) = checks(facts)
         .into_iter()
-        .partition(|it| it.against.is_some());
+        .partition(|it| it.failure.is_some());
     let good: Vec<&str> = good.iter().map(|check| check.name).collect();
     let mut said = vec![
         Line::default(),
         fact(model, "CHECKS", format!("✓ {}", good.join(", "))),
     ];
     said.extend(bad.into_iter().map(|check| {
-        let why = check.against.unwrap_or_default();
+        let reason = check.failure.unwrap_or_default();
         Line::styled(
-            format!("            ▲ {}: {why}", check.name),
-            model.look.warn(),
+            format!("            ▲ {}: {reason}", check.name),
+            model.appearance.warn(),
         )
     }));
     said
@@ -99,7 +99,7 @@ fn rules(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
 
 /// Runs that touched it, the newest first, each with how it ended.
 pub fn history(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
-    let runs: Vec<&Run> = model.world.runs_on(&row.name).collect();
+    let runs: Vec<&Run> = model.status.runs_on(&row.name).collect();
     let mut said = vec![Line::default()];
     let more = match runs.len().saturating_sub(RUNS) {
         0 => String::new(),
@@ -120,8 +120,8 @@ pub fn history(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>>
 fn head(model: &Model, said: &mut Vec<Line<'static>>, label: &str, value: String) {
     said.push(Line::default());
     said.push(Line::from(vec![
-        Span::styled(format!("{label:<12}"), model.look.bold()),
-        Span::styled(value, model.look.warn()),
+        Span::styled(format!("{label:<12}"), model.appearance.bold()),
+        Span::styled(value, model.appearance.warn()),
     ]));
 }
 
@@ -136,11 +136,11 @@ fn prose(said: &mut Vec<Line<'static>>, words: &str, width: u16) {
 fn to_do(model: &Model, said: &mut Vec<Line<'static>>, steps: &[String], width: u16) {
     for (at, step) in steps.iter().enumerate() {
         let label = if at == 0 { "WHAT TO DO" } else { "" };
-        let step = all_called(&model.program, step);
+        let step = replace_program(&model.program, step);
         let lines = text::wrap(&step, usize::from(width).saturating_sub(12));
         for (line, words) in lines.into_iter().enumerate() {
             let label = if line == 0 { label } else { "" };
-            let style = model.look.bold();
+            let style = model.appearance.bold();
             said.push(Line::from(vec![
                 Span::styled(format!("{label:<12}"), style),
                 Span::raw(words),

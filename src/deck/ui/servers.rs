@@ -1,4 +1,4 @@
-//! All servers: grouped, with marks that are names, and the marked ones always in sight.
+//! Server list screen.
 
 use ratatui::{
     Frame,
@@ -8,14 +8,14 @@ use ratatui::{
 };
 
 use super::{
-    Look, grouped,
-    table::{Cells, Column, Table, row},
+    Appearance, grouped,
+    table::{Cells, Column, TableView, row},
     text,
 };
 use crate::deck::{
-    command::Command,
-    model::{Group, Model, Sort},
-    world::{Light, ServerRow},
+    command::UiCommand,
+    model::{GroupBy, Model, SortBy},
+    world::{Health, ServerRow},
 };
 use crate::fleet::ServerName;
 
@@ -37,9 +37,9 @@ fn columns(longest: u16) -> [Column; 11] {
 
 /// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
-    let look = model.look;
-    let columns = columns(model.world.longest);
-    let table = Table::fit(&columns, area.width, 1);
+    let look = model.appearance;
+    let columns = columns(model.status.name_width);
+    let table = TableView::fit(&columns, area.width, 1);
     let strip = strip(model, area.width.into());
     let height = usize::from(area.height).saturating_sub(1 + strip.len());
     row(frame.buffer_mut(), area, 0, &table.heading(look), None);
@@ -49,15 +49,15 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let position = lines.position(shown.len());
     for (y, line) in (1..).zip(lines) {
         let at = match line {
-            grouped::Row::Head(words) => {
+            grouped::GroupedRow::Head(words) => {
                 let head = Line::styled(words, look.bold());
                 row(frame.buffer_mut(), area, y, &head, None);
                 continue;
             }
-            grouped::Row::Server(at) => at,
+            grouped::GroupedRow::Server(at) => at,
         };
         let name = &shown[at];
-        let Some(server) = model.world.server(name) else {
+        let Some(server) = model.status.server(name) else {
             continue;
         };
         let marked = model.servers.marks.contains(name);
@@ -85,8 +85,8 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
 }
 
 fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
-    let look = model.look;
-    let secondary = if server.light == Light::Off {
+    let look = model.appearance;
+    let secondary = if server.health == Health::Disabled {
         look.dim()
     } else {
         Style::new()
@@ -113,7 +113,7 @@ fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
             server.role.map(|role| role.to_string()).unwrap_or_default(),
             secondary,
         ),
-        (state(model, server), look.light(server.light)),
+        (state(model, server), look.health(server.health)),
         (
             capacity.map_or_else(unknown, |it| it.cores.to_string()),
             secondary,
@@ -134,17 +134,17 @@ fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
 /// is `-`.
 pub fn doing(model: &Model, server: &ServerRow, fresh: Style) -> [(String, Style); 3] {
     let two_looks = model
-        .world
+        .status
         .snapshot
         .fleet
-        .looks_every(server.busy().is_some())
+        .probe_interval(server.active_run().is_some())
         * 2;
-    let old = text::older(server.seen, model.now, two_looks);
-    let dim = model.look.dim();
+    let old = text::older(server.last_seen, model.now, two_looks);
+    let dim = model.appearance.dim();
     let style = if old.is_empty() { fresh } else { dim };
     let unknown = || "-".to_owned();
     let load = server.load.map(|load| format!("{load:.1}"));
-    let used = server.used.map(|used| text::amount(used.0, 1 << 30));
+    let used = server.memory_used.map(|used| text::amount(used.0, 1 << 30));
     [
         (load.unwrap_or_else(unknown), style),
         (used.unwrap_or_else(unknown), style),
@@ -156,17 +156,17 @@ pub fn doing(model: &Model, server: &ServerRow, fresh: Style) -> [(String, Style
 pub fn state(model: &Model, server: &ServerRow) -> String {
     let since = server
         .since
-        .filter(|_| server.light != Light::Off)
+        .filter(|_| server.health != Health::Disabled)
         .map(|since| format!(" {}", text::age(model.now.duration_since(since))))
         .unwrap_or_default();
     let until = server
         .maintenance
         .as_ref()
-        .filter(|_| server.light == Light::Maintenance)
+        .filter(|_| server.health == Health::Maintenance)
         .map(|it| text::moment(it.note.until, model.now, &model.zone))
         .map(|until| format!(" until {until}"));
     let how = until.unwrap_or(since);
-    format!("{} {}{how}", server.light.symbol(), server.state)
+    format!("{} {}{how}", server.health.symbol(), server.condition)
 }
 
 /// So many lines name what is marked; the rest is a key away.
@@ -174,11 +174,11 @@ const NAMED: usize = 3;
 
 /// The lines under the list: the marked servers by name, what the filter hides, how the list is ordered.
 fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
-    let (look, servers) = (model.look, &model.servers);
+    let (look, servers) = (model.appearance, &model.servers);
     let mut lines = Vec::new();
     let hidden = model.hidden_marks();
     if !servers.marks.is_empty() {
-        let hw = model.world.capacity(&servers.marks);
+        let hw = model.status.capacity(&servers.marks);
         let names: Vec<&str> = servers.marks.iter().map(ServerName::as_str).collect();
         let head = format!("marked {}: ", names.len());
         let room = width.saturating_sub(head.len());
@@ -210,8 +210,8 @@ fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
             Span::raw(format!(
                 "{}   {} show, {} clear them",
                 names.join(" "),
-                model.keys.word(Command::ShowHidden),
-                model.keys.word(Command::ClearHidden)
+                model.keys.word(UiCommand::ShowHidden),
+                model.keys.word(UiCommand::ClearHidden)
             )),
         ]));
     }
@@ -219,25 +219,25 @@ fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
     lines
 }
 
-fn order(look: Look, model: &Model) -> Line<'static> {
+fn order(look: Appearance, model: &Model) -> Line<'static> {
     let by = match model.servers.sort {
-        Sort::Name => "name",
-        Sort::State => "state, worst first",
-        Sort::Cpus => "CPUs",
-        Sort::Memory => "memory",
-        Sort::Load => "load",
+        SortBy::Name => "name",
+        SortBy::State => "state, worst first",
+        SortBy::Cpus => "CPUs",
+        SortBy::Memory => "memory",
+        SortBy::Load => "load",
     };
     let group = match model.servers.group {
-        Group::Pool => "by pool, ",
-        Group::Zone => "by zone, ",
-        Group::None => "",
+        GroupBy::Pool => "by pool, ",
+        GroupBy::Zone => "by zone, ",
+        GroupBy::None => "",
     };
     let reversed = if model.servers.reversed {
         ", reversed"
     } else {
         ""
     };
-    let (shown, all) = (model.servers.shown.len(), model.world.servers.len());
+    let (shown, all) = (model.servers.shown.len(), model.status.servers.len());
     let filter = match &*model.servers.filter {
         "" => String::new(),
         text => format!("   {shown} of {all} (filter: {})", text::cut(text, 20)),
@@ -245,7 +245,7 @@ fn order(look: Look, model: &Model) -> Line<'static> {
     let held = if model.servers.held {
         format!(
             "   rows held, {} lets them go",
-            model.keys.word(Command::Hold)
+            model.keys.word(UiCommand::Hold)
         )
     } else if model.servers.resort_due {
         "   order held while marks exist".to_owned()

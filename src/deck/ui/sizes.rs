@@ -1,21 +1,21 @@
-//! The numbers of a preview: what a pool has before and after.
+//! Pool capacity before and after a plan.
 
 use ratatui::text::{Line, Span};
 
-use super::{Look, text};
+use super::{Appearance, text};
 use crate::{
     fleet::Capacity,
-    plan::{Effects, Plan, Quorum},
+    plan::{PlanSummary, Plan, Quorum},
 };
 
 /// Before, after, asked: hardware, what pods ask for of what they may have, and whether the largest worker could be lost.
-pub fn rows(plan: &Plan, look: Look) -> Vec<Line<'static>> {
-    let effects = &plan.effects;
-    let mut rows = capacity(effects, plan.request.measure(), look);
+pub fn rows(plan: &Plan, look: Appearance) -> Vec<Line<'static>> {
+    let effects = &plan.summary;
+    let mut rows = capacity(effects, plan.request.capacity_label(), look);
     let pods = &effects.pods;
     for (label, cells) in [
         ("REQUESTED", pods.requested()),
-        ("LOSS OF LARGEST", pods.largest_lost()),
+        ("LOSS OF LARGEST", pods.failover_headroom()),
     ] {
         rows.extend(cells.map(|[before, after, note]| {
             Line::from(vec![
@@ -29,11 +29,11 @@ pub fn rows(plan: &Plan, look: Look) -> Vec<Line<'static>> {
     rows
 }
 
-fn capacity(effects: &Effects, of: &str, look: Look) -> Vec<Line<'static>> {
-    let Effects {
+fn capacity(effects: &PlanSummary, of: &str, look: Appearance) -> Vec<Line<'static>> {
+    let PlanSummary {
         before,
         after,
-        asked,
+        desired: asked,
         ..
     } = effects;
     if before == after {

@@ -1,4 +1,4 @@
-//! A table of which only the rows on the screen are made, and which drops columns by priority.
+//! Table widget that builds only visible rows and drops columns by priority.
 
 use ratatui::{
     buffer::Buffer,
@@ -8,7 +8,7 @@ use ratatui::{
 };
 
 use super::{
-    Look,
+    Appearance,
     text::{cut, short},
 };
 
@@ -31,8 +31,7 @@ pub struct Column {
 
 impl Column {
     /// A column of text.
-    #[must_use]
-    pub const fn text(head: &'static str, width: u16, rank: u8) -> Self {
+        pub const fn text(head: &'static str, width: u16, rank: u8) -> Self {
         Self {
             head,
             width,
@@ -44,8 +43,7 @@ impl Column {
     }
 
     /// A column of names.
-    #[must_use]
-    pub const fn name(head: &'static str, width: u16, rank: u8) -> Self {
+        pub const fn name(head: &'static str, width: u16, rank: u8) -> Self {
         Self {
             names: true,
             ..Self::text(head, width, rank)
@@ -53,8 +51,7 @@ impl Column {
     }
 
     /// A column of numbers.
-    #[must_use]
-    pub const fn number(head: &'static str, width: u16, rank: u8) -> Self {
+        pub const fn number(head: &'static str, width: u16, rank: u8) -> Self {
         Self {
             right: true,
             ..Self::text(head, width, rank)
@@ -62,8 +59,7 @@ impl Column {
     }
 
     /// The same, taking what is left, up to `most` cells in all.
-    #[must_use]
-    pub const fn growing(self, most: u16) -> Self {
+        pub const fn growing(self, most: u16) -> Self {
         Self {
             grows: most,
             ..self
@@ -76,18 +72,17 @@ pub type Cells = Vec<(String, Style)>;
 
 /// Columns that were fitted into a width.
 #[derive(Debug)]
-pub struct Table {
+pub struct TableView {
     columns: Vec<Column>,
     /// Index and width of the columns that have room.
     fitted: Vec<(usize, u16)>,
     gap: u16,
 }
 
-impl Table {
+impl TableView {
     /// The same as [`Table::fit`], with every column of numbers as wide as its widest cell: columns are
     /// dropped before a digit is.
-    #[must_use]
-    pub fn fit_numbers(columns: &[Column], rows: &[Cells], width: u16, gap: u16) -> Self {
+        pub fn fit_numbers(columns: &[Column], rows: &[Cells], width: u16, gap: u16) -> Self {
         let widest = |(at, column): (usize, &Column)| {
             let cells = rows.iter().filter(|_| column.right);
             let cell = cells
@@ -104,8 +99,7 @@ impl Table {
     }
 
     /// Fits columns into a width, with `gap` cells between them.
-    #[must_use]
-    pub fn fit(columns: &[Column], width: u16, gap: u16) -> Self {
+        pub fn fit(columns: &[Column], width: u16, gap: u16) -> Self {
         let mut kept: Vec<usize> = (0..columns.len()).collect();
         let need = |kept: &[usize]| -> u16 {
             let cells: u16 = kept.iter().map(|at| columns[*at].width).sum();
@@ -137,8 +131,7 @@ impl Table {
     }
 
     /// The heading.
-    #[must_use]
-    pub fn heading(&self, look: Look) -> Line<'static> {
+        pub fn heading(&self, look: Appearance) -> Line<'static> {
         let heads = self
             .columns
             .iter()
@@ -147,8 +140,7 @@ impl Table {
     }
 
     /// One row.
-    #[must_use]
-    pub fn line(&self, mut cells: Cells) -> Line<'static> {
+        pub fn line(&self, mut cells: Cells) -> Line<'static> {
         let mut spans = Vec::with_capacity(self.fitted.len() * 2);
         for (n, (at, width)) in self.fitted.iter().enumerate() {
             let (text, style) = std::mem::take(&mut cells[*at]);
@@ -171,8 +163,7 @@ impl Table {
     }
 
     /// A line over the heading that gathers columns under a title: `--- CPUs ---`.
-    #[must_use]
-    pub fn gather(&self, groups: &[(&str, std::ops::Range<usize>)], look: Look) -> Line<'static> {
+        pub fn gather(&self, groups: &[(&str, std::ops::Range<usize>)], look: Appearance) -> Line<'static> {
         let mut text = String::new();
         let mut x = 0_usize;
         for (title, columns) in groups {
@@ -239,7 +230,6 @@ pub fn put(buffer: &mut Buffer, (mut x, y): (u16, u16), line: &Line<'_>, width: 
 }
 
 /// `1-9 of 60`, where a list has more rows than are shown.
-#[must_use]
 pub fn position(first: usize, height: usize, all: usize) -> String {
     if all <= height || height == 0 {
         return String::new();
@@ -259,7 +249,7 @@ mod tests {
             Column::text("C", 6, 1),
         ];
         let names = |width| -> Vec<&str> {
-            let fitted = Table::fit(&columns, width, 2).fitted;
+            let fitted = TableView::fit(&columns, width, 2).fitted;
             fitted.iter().map(|(at, _)| columns[*at].head).collect()
         };
         assert_eq!(names(22), ["A", "B", "C"]);
@@ -269,7 +259,7 @@ mod tests {
 
     #[test]
     fn names_that_differ_at_their_end_stay_two_names() {
-        let table = Table::fit(&[Column::name("POOL", 8, 0)], 8, 1);
+        let table = TableView::fit(&[Column::name("POOL", 8, 0)], 8, 1);
         let shown = |name: &str| {
             table
                 .line(vec![(name.to_owned(), Style::new())])
@@ -286,12 +276,12 @@ mod tests {
         let cells =
             |a: &str, b: &str| vec![(a.to_owned(), Style::new()), (b.to_owned(), Style::new())];
         let shown = |width| {
-            let table = Table::fit_numbers(&columns, &[cells("130/130", "7")], width, 1);
+            let table = TableView::fit_numbers(&columns, &[cells("130/130", "7")], width, 1);
             table.line(cells("130/130", "7")).to_string()
         };
         assert_eq!(shown(11), "130/130   7");
         assert_eq!(shown(10), "130/130");
-        let fixed = Table::fit(&columns, 7, 1);
+        let fixed = TableView::fit(&columns, 7, 1);
         assert_eq!(fixed.line(cells("130/130", "7")).to_string(), "  …   7");
     }
 }

@@ -1,16 +1,15 @@
-//! Amounts, ages and clocks as people read them. Unknown is `-`, never 0.
+//! Text helpers for the dashboard.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
-pub use crate::fleet::words::{count, counted};
+pub use crate::fleet::words::{count, count_formatted};
 
-use crate::deck::world::{Figure, World};
+use crate::deck::world::{Total, FleetStatus};
 
 /// An age below this is not drawn: it would only be a digit that changes.
 const FRESH: SignedDuration = SignedDuration::from_secs(20);
 
 /// `<10s`, `40s`, `4m`, `3h`, `12d`. Seconds go by tens, so that a quiet screen stays quiet.
-#[must_use]
 pub fn age(of: SignedDuration) -> String {
     let seconds = of.as_secs().max(0);
     match seconds {
@@ -23,13 +22,11 @@ pub fn age(of: SignedDuration) -> String {
 }
 
 /// The age of knowledge: nothing while it is fresh, `-` when there is none.
-#[must_use]
 pub fn staleness(seen: Option<Timestamp>, now: Timestamp) -> String {
     older(seen, now, FRESH)
 }
 
 /// The same of what is looked at so rarely that it is fresh for longer.
-#[must_use]
 pub fn older(seen: Option<Timestamp>, now: Timestamp, fresh: SignedDuration) -> String {
     match seen {
         None => "-".to_owned(),
@@ -39,7 +36,6 @@ pub fn older(seen: Option<Timestamp>, now: Timestamp, fresh: SignedDuration) -> 
 }
 
 /// ` 40s ago`, with a blank in front; nothing while it is fresh, for that would be a digit that changes.
-#[must_use]
 pub fn ago(at: Timestamp, now: Timestamp) -> String {
     match staleness(Some(at), now) {
         fresh if fresh.is_empty() => fresh,
@@ -48,7 +44,6 @@ pub fn ago(at: Timestamp, now: Timestamp) -> String {
 }
 
 /// `12s`, `3m12s`, `1h04m`: how long something takes.
-#[must_use]
 pub fn elapsed(of: SignedDuration) -> String {
     let seconds = of.as_secs().max(0);
     match seconds {
@@ -59,13 +54,11 @@ pub fn elapsed(of: SignedDuration) -> String {
 }
 
 /// `12:41:07` of the person's zone.
-#[must_use]
 pub fn clock(at: Timestamp, zone: &TimeZone) -> String {
     zone.to_datetime(at).strftime("%H:%M:%S").to_string()
 }
 
 /// `12:41` today, `12 Dec 12:41` on other days.
-#[must_use]
 pub fn moment(at: Timestamp, now: Timestamp, zone: &TimeZone) -> String {
     let (then, today) = (zone.to_datetime(at), zone.to_datetime(now));
     let form = if then.date() == today.date() {
@@ -77,7 +70,6 @@ pub fn moment(at: Timestamp, now: Timestamp, zone: &TimeZone) -> String {
 }
 
 /// An amount of a unit: whole from ten on, with one digit behind the point below.
-#[must_use]
 pub fn amount(value: u64, unit: u64) -> String {
     if value >= unit * 10 || value.is_multiple_of(unit) {
         ((value + unit / 2) / unit).to_string()
@@ -88,18 +80,16 @@ pub fn amount(value: u64, unit: u64) -> String {
 }
 
 /// A figure of thousandths of a CPU; `?` behind it when a part is not known.
-#[must_use]
-pub fn cpus(figure: Option<Figure>) -> String {
+pub fn cpus(figure: Option<Total>) -> String {
     of_unit(figure, 1000)
 }
 
 /// A figure of bytes in GiB.
-#[must_use]
-pub fn gib(figure: Option<Figure>) -> String {
+pub fn gib(figure: Option<Total>) -> String {
     of_unit(figure, 1 << 30)
 }
 
-fn of_unit(figure: Option<Figure>, unit: u64) -> String {
+fn of_unit(figure: Option<Total>, unit: u64) -> String {
     figure.map_or_else(
         || "-".to_owned(),
         |figure| {
@@ -110,7 +100,6 @@ fn of_unit(figure: Option<Figure>, unit: u64) -> String {
 }
 
 /// Names in at most so many lines of this width; `+5 more` ends the last where they do not all fit.
-#[must_use]
 pub fn names(names: &[&str], width: usize, rows: usize) -> Vec<String> {
     let mut lines = wrap(&names.join(" "), width);
     if names.is_empty() {
@@ -136,7 +125,6 @@ pub fn names(names: &[&str], width: usize, rows: usize) -> Vec<String> {
 }
 
 /// `s01 in use, s02 unfit and 3 more`: of `all`, as many of the `said` as there is room for; the first stands always.
-#[must_use]
 pub fn listed(said: &[String], all: usize, width: usize) -> String {
     let naming = |shown: usize| match all - shown {
         0 => said.join(", "),
@@ -150,17 +138,15 @@ pub fn listed(said: &[String], all: usize, width: usize) -> String {
 }
 
 /// `spare 5 servers, not usable 3`: the two counts of home, in its words, wherever they are said.
-#[must_use]
-pub fn spares(world: &World) -> String {
-    let spare = count(world.spare.0, "server");
-    match world.unusable.1 {
+pub fn spares(status: &FleetStatus) -> String {
+    let spare = count(status.spare.0, "server");
+    match status.unusable.1 {
         0 => format!("spare {spare}"),
         out => format!("spare {spare}, not usable {out}"),
     }
 }
 
 /// The first `width` characters, the last of them `…` when something was cut.
-#[must_use]
 pub fn cut(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
@@ -171,7 +157,6 @@ pub fn cut(text: &str, width: usize) -> String {
 }
 
 /// A name in `width` cells: what is cut is its middle, as names of one kind differ at their end.
-#[must_use]
 pub fn short(name: &str, width: usize) -> String {
     let all = name.chars().count();
     if all <= width {
@@ -184,7 +169,6 @@ pub fn short(name: &str, width: usize) -> String {
 }
 
 /// With a capital letter in front.
-#[must_use]
 pub fn sentence(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|c| c.to_ascii_uppercase());
@@ -192,7 +176,6 @@ pub fn sentence(text: &str) -> String {
 }
 
 /// Lines of at most `width` characters, broken between words where there is a word to break at.
-#[must_use]
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let mut line = String::new();
@@ -226,7 +209,7 @@ mod tests {
     #[test]
     fn what_is_unknown_is_a_dash_and_what_is_partly_known_is_marked() {
         assert_eq!(cpus(None), "-");
-        let figure = Figure {
+        let figure = Total {
             value: 41_000,
             partial: true,
         };

@@ -1,14 +1,13 @@
-//! What each of our few roles looks like: the terminal's own palette, and four other sets.
-//! Must never be all that tells two things apart: a state is always a symbol and a word, too.
+//! Built-in themes and the choice of Unicode or ASCII symbols.
 
 use ratatui::style::{Color, Modifier, Style};
 
-use super::role::Role;
+use super::role::StyleRole;
 use crate::fleet::inventory::nearest;
 
 /// The look of every role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Theme([Style; Role::ALL.len()]);
+pub struct Theme([Style; StyleRole::ALL.len()]);
 
 impl Theme {
     /// The terminal's own sixteen colours: right on every background that its owner made them for.
@@ -51,8 +50,7 @@ impl Theme {
     ];
 
     /// One of the sets by its name.
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+        pub fn named(name: &str) -> Option<Self> {
         let found = Self::NAMED.iter().find(|(it, _)| *it == name);
         found.map(|(_, theme)| *theme)
     }
@@ -103,14 +101,12 @@ impl Theme {
     }
 
     /// How a role looks.
-    #[must_use]
-    pub const fn style(&self, role: Role) -> Style {
+        pub const fn style(&self, role: StyleRole) -> Style {
         self.0[role as usize]
     }
 
     /// The same with another look of one role.
-    #[must_use]
-    pub const fn with(mut self, role: Role, style: Style) -> Self {
+        pub const fn with(mut self, role: StyleRole, style: Style) -> Self {
         self.0[role as usize] = style;
         self
     }
@@ -138,7 +134,7 @@ const fn fg(colour: Color, style: Style) -> Style {
 mod tests {
     use super::*;
 
-    const LIGHTS: [Role; 4] = [Role::Ok, Role::Changing, Role::Degraded, Role::Down];
+    const LIGHTS: [StyleRole; 4] = [StyleRole::Ok, StyleRole::Changing, StyleRole::Degraded, StyleRole::Down];
     /// How people without red, without green and with all cones see red, green and blue (Machado 2009).
     const EYES: [[[f64; 3]; 3]; 3] = [
         [
@@ -155,7 +151,7 @@ mod tests {
     ];
 
     /// One of the 216 colours of the cube, or of the 24 greys, in linear light.
-    fn light(theme: &Theme, role: Role) -> [f64; 3] {
+    fn light(theme: &Theme, role: StyleRole) -> [f64; 3] {
         let Some(Color::Indexed(n)) = theme.style(role).fg else {
             panic!("{role:?} has no fixed colour");
         };
@@ -199,13 +195,13 @@ mod tests {
     fn light_and_dark_are_read_on_their_background_and_colour_blind_on_both() {
         let black = |theme, role| contrast(light(&theme, role), 0.0);
         let white = |theme, role| contrast(light(&theme, role), 1.0);
-        for role in [LIGHTS.as_slice(), &[Role::Focus, Role::Warn, Role::Alarm]].concat() {
+        for role in [LIGHTS.as_slice(), &[StyleRole::Focus, StyleRole::Warn, StyleRole::Alarm]].concat() {
             assert!(white(Theme::LIGHT, role) >= 4.5, "{role:?}");
             assert!(black(Theme::DARK, role) >= 4.5, "{role:?}");
             let both = white(Theme::COLOUR_BLIND, role).min(black(Theme::COLOUR_BLIND, role));
             assert!(both >= 3.0, "{role:?}");
         }
-        assert!(white(Theme::LIGHT, Role::Dim) >= 4.5 && black(Theme::DARK, Role::Dim) >= 4.5);
+        assert!(white(Theme::LIGHT, StyleRole::Dim) >= 4.5 && black(Theme::DARK, StyleRole::Dim) >= 4.5);
     }
 
     #[test]
@@ -213,9 +209,9 @@ mod tests {
         let of = |role| light(&Theme::COLOUR_BLIND, role);
         for eye in &EYES {
             for (a, b) in [
-                (Role::Ok, Role::Degraded),
-                (Role::Ok, Role::Down),
-                (Role::Degraded, Role::Down),
+                (StyleRole::Ok, StyleRole::Degraded),
+                (StyleRole::Ok, StyleRole::Down),
+                (StyleRole::Degraded, StyleRole::Down),
             ] {
                 let far = apart(of(a), of(b), eye);
                 assert!(far >= 40.0, "{a:?} and {b:?}: {far}");
@@ -225,7 +221,7 @@ mod tests {
 
     #[test]
     fn every_role_has_its_own_place_and_mono_has_no_colour() {
-        for (at, role) in Role::ALL.into_iter().enumerate() {
+        for (at, role) in StyleRole::ALL.into_iter().enumerate() {
             assert_eq!(at, role as usize);
             let style = Theme::MONO.style(role);
             assert_eq!((style.fg, style.bg), (None, None), "{role:?}");

@@ -1,4 +1,4 @@
-//! What is to be done by hand before more servers can be offered: whole commands, and keys to compare.
+//! Host key and sudo tasks that block onboarding.
 
 use ratatui::{
     Frame,
@@ -8,19 +8,19 @@ use ratatui::{
 
 use super::text;
 use crate::{
-    deck::{model::Model, todo::ToDo},
+    deck::{model::Model, todo::SetupTasks},
     fleet::ServerName,
 };
 
 /// Draws it.
 pub fn draw(model: &Model, scroll: usize, frame: &mut Frame, area: Rect) -> usize {
-    let todo = ToDo::of(&model.world, &model.offer.rows);
+    let todo = SetupTasks::new(&model.status, &model.offer.rows);
     let said = content(model, &todo, usize::from(area.width));
     super::lines(model, &said, scroll, frame, area)
 }
 
-fn content(model: &Model, todo: &ToDo, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
+fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
     let mut said = Vec::new();
     let plain = |text: &str| -> Vec<Line<'static>> {
         text::wrap(text, width).into_iter().map(Line::raw).collect()
@@ -41,14 +41,14 @@ fn content(model: &Model, todo: &ToDo, width: usize) -> Vec<Line<'static>> {
         let line = |text| Line::styled(format!("  {text}"), look.bold());
         lines.map(line).collect()
     };
-    if let Some(trust) = todo.trust() {
+    if let Some(trust) = todo.trust_command() {
         said.push(head(
             "HOST KEYS",
-            todo.keys.len(),
+            todo.untrusted_keys.len(),
             "compare each at its machine:",
         ));
         said.extend(command("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"));
-        for (name, shown) in &todo.keys {
+        for (name, shown) in &todo.untrusted_keys {
             let shown = shown.as_deref().unwrap_or("-   its key was not seen yet");
             let line = format!("{:<8} {shown}", name.as_str());
             // A fingerprint that is cut, or broken, cannot be compared.
@@ -70,23 +70,23 @@ fn content(model: &Model, todo: &ToDo, width: usize) -> Vec<Line<'static>> {
         said.extend(command("pooldeck inventory hosts import-keys FILE"));
         said.push(Line::default());
     }
-    if !todo.changed.is_empty() {
+    if !todo.changed_keys.is_empty() {
         let then = "find out why: somebody may be in between";
-        said.push(head("CHANGED KEYS", todo.changed.len(), then));
-        said.extend(plain(&names(&todo.changed)));
+        said.push(head("CHANGED KEYS", todo.changed_keys.len(), then));
+        said.extend(plain(&names(&todo.changed_keys)));
         said.push(Line::default());
     }
-    for (line, servers) in &todo.sudo {
+    for (line, servers) in &todo.sudoers {
         let then = "on each, by `visudo -f /etc/sudoers.d/pooldeck`:";
         said.push(head("SUDO", servers.len(), then));
         said.extend(command(line));
         said.extend(plain(&names(servers)));
         said.push(Line::default());
     }
-    if !todo.unseen.is_empty() {
+    if !todo.not_probed.is_empty() {
         let then = "Enter on each says why";
-        said.push(head("NOT SEEN", todo.unseen.len(), then));
-        said.extend(plain(&names(&todo.unseen)));
+        said.push(head("NOT SEEN", todo.not_probed.len(), then));
+        said.extend(plain(&names(&todo.not_probed)));
     }
     if said.is_empty() {
         said.push(Line::styled("Nothing is to be done by hand.", look.dim()));

@@ -1,13 +1,12 @@
-//! How many workers each zone has: counted and said in one way, wherever it is said.
+//! Worker counts per zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{deck::world::World, fleet::ServerName};
+use crate::{deck::world::FleetStatus, fleet::ServerName};
 
 /// `a 3, b 3, c 2 → 3`: the workers of each zone, before and after; nothing where no worker has a zone.
-#[must_use]
-pub fn words(world: &World, before: &BTreeSet<ServerName>, after: &BTreeSet<ServerName>) -> String {
-    let (before, after) = (world.zones(before), world.zones(after));
+pub fn words(status: &FleetStatus, before: &BTreeSet<ServerName>, after: &BTreeSet<ServerName>) -> String {
+    let (before, after) = (status.zones(before), status.zones(after));
     let all: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     if all.iter().all(|zone| zone.is_empty()) {
         return String::new();

@@ -1,29 +1,29 @@
-//! A new reading of the store: cursors and marks stay on their names, what vanished is said.
+//! Applies a new fleet status while preserving selections.
 
 use std::sync::Arc;
 
 use super::servers;
 use crate::deck::{
     model::{Model, Screen},
-    world::World,
+    world::FleetStatus,
 };
 use crate::fleet::PoolName;
 
 /// Takes a new reading in.
-pub fn arrive(model: &mut Model, world: Arc<World>) {
-    let first_pool = model.world.pools.is_empty();
-    let first_servers = model.world.servers.is_empty();
-    let first_run = model.world.runs.is_empty();
+pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
+    let first_pool = model.status.pools.is_empty();
+    let first_servers = model.status.servers.is_empty();
+    let first_run = model.status.runs.is_empty();
     let first_problem = model.problem_keys().is_empty();
     let first_act = model.act_keys().is_empty();
-    model.world = world;
+    model.status = status;
     trends(model);
-    let world = Arc::clone(&model.world);
+    let status = Arc::clone(&model.status);
     let gone: Vec<String> = model
         .servers
         .marks
         .iter()
-        .filter(|mark| world.server(mark).is_none())
+        .filter(|mark| status.server(mark).is_none())
         .map(ToString::to_string)
         .collect();
     let marked =
@@ -32,13 +32,13 @@ pub fn arrive(model: &mut Model, world: Arc<World>) {
         model
             .servers
             .marks
-            .retain(|mark| world.server(mark).is_some());
+            .retain(|mark| status.server(mark).is_some());
         model.notice.clone_from(&marked);
     }
-    servers::arrange(model, servers::Why::World);
+    servers::arrange(model, servers::ReorderCause::World);
     let (pools, problems, open) = (model.pool_names(), model.problem_keys(), model.open_runs());
     settle_members(model);
-    if first_servers && !world.servers.is_empty() {
+    if first_servers && !status.servers.is_empty() {
         super::offer::greet(model);
     }
     model.home.problems.settle(&problems);
@@ -73,7 +73,7 @@ pub fn arrive(model: &mut Model, world: Arc<World>) {
 }
 
 fn trends(model: &mut Model) {
-    let pools = &model.world.pools;
+    let pools = &model.status.pools;
     let there = |name: &PoolName| pools.iter().any(|row| row.name == *name);
     model.trends.retain(|name, _| there(name));
     for row in pools {

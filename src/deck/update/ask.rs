@@ -1,24 +1,24 @@
-//! Asking the captain, and hearing its answer.
+//! Submits commands and handles their results.
 
 use super::take_back;
 use crate::deck::{
-    command::Command,
-    effect::{Asked, Effect},
-    model::{Model, Screen, Waiting},
+    command::UiCommand,
+    effect::{ConfirmedCommand, Effect},
+    model::{Model, Screen, PendingCommand},
 };
-use crate::store::record::{ANSWERED_WITHIN, ASK_VOID_AFTER, Answer, What};
+use crate::store::record::{COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CommandResult, CommandKind};
 
 /// Asks. One question at a time, so that every answer is read.
-pub fn ask(model: &mut Model, what: What, about: &str) -> Vec<Effect> {
+pub fn ask(model: &mut Model, what: CommandKind, about: &str) -> Vec<Effect> {
     if model.waiting.is_some() {
         model.notice = Some("still waiting for the captain's last answer".to_owned());
         return Vec::new();
     }
-    let Some(asked) = Asked::new(model.read_only, what.clone()) else {
+    let Some(asked) = ConfirmedCommand::new(model.read_only, what.clone()) else {
         model.notice = Some("read only: nothing can be asked here".to_owned());
         return Vec::new();
     };
-    model.waiting = Some(Waiting {
+    model.waiting = Some(PendingCommand {
         key: None,
         left: false,
         since: model.now,
@@ -26,7 +26,7 @@ pub fn ask(model: &mut Model, what: What, about: &str) -> Vec<Effect> {
         about: about.to_owned(),
         what,
     });
-    vec![Effect::Ask(asked)]
+    vec![Effect::Submit(asked)]
 }
 
 /// It stands in the store, or does not.
@@ -39,9 +39,9 @@ pub fn asked(model: &mut Model, result: Result<String, String>) -> Vec<Effect> {
             }
         }
         (Ok(_), None) => (),
-        (Err(why), _) => {
+        (Err(reason), _) => {
             model.waiting = None;
-            refused(model, &why);
+            refused(model, &reason);
         }
     }
     Vec::new()
@@ -72,10 +72,10 @@ pub fn withdrawn(model: &mut Model, result: Result<bool, String>) {
     model.notice = Some(match result {
         Ok(true) => format!("{about}: taken back, nobody does it"),
         Ok(false) => format!("{about}: not taken back, a captain has answered by now"),
-        Err(why) => {
-            let rest = ASK_VOID_AFTER - model.now.duration_since(waiting.since);
-            let (rest, why) = (rest.as_secs().max(0), why.replace('\n', "  "));
-            format!("not taken back, a captain that comes within {rest} s does it: {why}")
+        Err(reason) => {
+            let rest = COMMAND_TTL - model.now.duration_since(waiting.since);
+            let (rest, reason) = (rest.as_secs().max(0), reason.replace('\n', "  "));
+            format!("not taken back, a captain that comes within {rest} s does it: {reason}")
         }
     });
     if back {
@@ -91,12 +91,12 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
     let answer = waiting
         .key
         .as_ref()
-        .and_then(|key| model.world.snapshot.asks.get(key))
-        .and_then(|ask| ask.answer.clone());
+        .and_then(|key| model.status.snapshot.commands.get(key))
+        .and_then(|ask| ask.result.clone());
     match answer {
-        Some(Answer::Run(id)) if model.world.run(id).is_some() => {
+        Some(CommandResult::Run(id)) if model.status.run(id).is_some() => {
             model.waiting = None;
-            let confirmed = matches!(waiting.what, What::Confirm { .. });
+            let confirmed = matches!(waiting.what, CommandKind::Confirm { .. });
             take_back::begin(model, waiting.what);
             // What was asked elsewhere, from a menu, takes nobody out of what is being done meanwhile.
             let here = match model.screen() {
@@ -111,7 +111,7 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
             leave_dialogs(model);
             model.notice = Some(if confirmed {
                 model.servers.marks.clear();
-                let steer = model.keys.word(Command::Actions);
+                let steer = model.keys.word(UiCommand::Actions);
                 format!("accepted: run {id} does it; {steer} pauses or cancels it")
             } else {
                 format!("{}: accepted", waiting.about)
@@ -119,8 +119,8 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
             super::views::show_run(model, id)
         }
         // The run itself comes with the next reading.
-        Some(Answer::Run(_)) => Vec::new(),
-        Some(Answer::Done(text)) => {
+        Some(CommandResult::Run(_)) => Vec::new(),
+        Some(CommandResult::Done(text)) => {
             model.waiting = None;
             take_back::begin(model, waiting.what);
             let text = text.replace('\n', "  ");
@@ -133,15 +133,15 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
             }
             Vec::new()
         }
-        Some(Answer::Refused(why)) => {
+        Some(CommandResult::Rejected(reason)) => {
             model.waiting = None;
-            refused(model, &why);
+            refused(model, &reason);
             Vec::new()
         }
         None => {
-            if model.now.duration_since(waiting.since) > ANSWERED_WITHIN {
+            if model.now.duration_since(waiting.since) > COMMAND_RESULT_TIMEOUT {
                 model.waiting = None;
-                let seconds = ANSWERED_WITHIN.as_secs();
+                let seconds = COMMAND_RESULT_TIMEOUT.as_secs();
                 refused(
                     model,
                     &format!("no captain answered within {seconds} s: it is void"),
@@ -154,9 +154,9 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
 
 /// A preview and a question show the reason in their own place, also when another screen stands over them by now;
 /// everything else in the bottom line.
-fn refused(model: &mut Model, why: &str) {
+fn refused(model: &mut Model, reason: &str) {
     let now = model.now;
-    let lines = why.lines().map(str::to_owned).collect();
+    let lines = reason.lines().map(str::to_owned).collect();
     for screen in &mut model.stack {
         match screen {
             Screen::Preview(preview) if preview.asked => {
@@ -174,7 +174,7 @@ fn refused(model: &mut Model, why: &str) {
             _ => (),
         }
     }
-    model.notice = Some(why.replace('\n', "  "));
+    model.notice = Some(reason.replace('\n', "  "));
 }
 
 fn leave_dialogs(model: &mut Model) {

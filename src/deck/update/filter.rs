@@ -1,10 +1,10 @@
-//! What is typed behind `/`: a list shows only what holds it, a log goes to the next line that does.
+//! List filtering and log search.
 
 use crossterm::event::{KeyCode, KeyEvent};
 
 use super::{log, moves, servers};
 use crate::deck::{
-    command::{Command, Place},
+    command::{UiCommand, KeyContext},
     effect::Effect,
     model::{Model, Screen},
 };
@@ -25,7 +25,7 @@ pub fn keep(model: &mut Model) {
 /// To the next match, or to the one before: in a log to the next line that holds it; a list shows nothing but matches.
 pub fn seek(model: &mut Model, forward: bool) -> Vec<Effect> {
     if model.filter().is_empty() {
-        let filter = model.keys.word(Command::Filter);
+        let filter = model.keys.word(UiCommand::Filter);
         model.notice = Some(format!("{filter} takes what to look for"));
         return Vec::new();
     }
@@ -70,9 +70,9 @@ fn edit(model: &mut Model, change: impl FnOnce(&mut String)) {
     change(model.filter_mut());
     let (runs, problems, acts) = (model.run_rows(), model.problem_keys(), model.act_keys());
     match model.stack.last_mut() {
-        Some(Screen::Servers) => servers::arrange(model, servers::Why::Person),
+        Some(Screen::Servers) => servers::arrange(model, servers::ReorderCause::Person),
         Some(Screen::Offer) => {
-            let wanted = model.filter_of(Place::Offer).to_owned();
+            let wanted = model.filter_of(KeyContext::Offer).to_owned();
             model.offer.show(&wanted);
             let names = std::sync::Arc::clone(&model.offer.names);
             model.offer.list.refocus(&names);

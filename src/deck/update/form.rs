@@ -1,12 +1,12 @@
-//! The resize dialog: numbers ask the planner, Space ticks by hand, the totals follow both.
+//! Input handling for the create and resize dialog.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{preview, views};
 use crate::deck::{
-    command::Command,
+    command::UiCommand,
     effect::Effect,
-    form::{Form, Spot, Thought},
+    form::{Form, FormFocus, PlanAttempt},
     model::{Model, Screen},
 };
 use crate::{
@@ -24,10 +24,10 @@ fn form(model: &mut Model) -> Option<&mut Form> {
 /// A new reading: the dialog of a pool whose workers changed meanwhile begins anew, since what was typed was about another size; else its
 /// list follows, and what can no longer be ticked is not.
 pub fn arrived(model: &mut Model) {
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let Some(it) = form(model) else { return };
     if let Some(pool) = it.pool.clone() {
-        let fresh = Form::resize(&world, &pool);
+        let fresh = Form::resize(&status, &pool);
         if fresh.workers != it.workers {
             *it = fresh;
             model.notice = Some(format!(
@@ -36,7 +36,7 @@ pub fn arrived(model: &mut Model) {
             return;
         }
     }
-    it.order(&world);
+    it.order(&status);
     let there = |name: &ServerName| it.rows.contains(name);
     let gone: Vec<ServerName> = it.ticked.iter().filter(|it| !there(it)).cloned().collect();
     for name in &gone {
@@ -70,10 +70,10 @@ pub fn step(form: &mut Form, by: isize) {
 
 /// Jumps from field to field and to the list.
 pub fn next(form: &mut Form, forward: bool) {
-    let first = form.rows.first().cloned().map(Spot::Server);
-    let ring: Vec<Spot> = form.fields().into_iter().chain(first).collect();
+    let first = form.rows.first().cloned().map(FormFocus::Server);
+    let ring: Vec<FormFocus> = form.fields().into_iter().chain(first).collect();
     let at = match &form.cursor {
-        Spot::Server(_) => ring.len() - 1,
+        FormFocus::Server(_) => ring.len() - 1,
         spot => ring.iter().position(|it| it == spot).unwrap_or(0),
     };
     let step = if forward { 1 } else { ring.len() - 1 };
@@ -87,7 +87,7 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) -> Option<Vec<Effect>> {
     if key.modifiers.contains(KeyModifiers::CONTROL) {
         return None;
     }
-    if let (Spot::ControlPlanes, KeyCode::Char(c)) = (&form.cursor, key.code) {
+    if let (FormFocus::ControlPlanes, KeyCode::Char(c)) = (&form.cursor, key.code) {
         let wanted = c.to_digit(10).and_then(|digit| u8::try_from(digit).ok())?;
         if CONTROL_PLANES.contains(&wanted) {
             form.control_planes = wanted;
@@ -95,17 +95,17 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) -> Option<Vec<Effect>> {
         return Some(question(model));
     }
     // A number is never about one server.
-    if let (Spot::Server(_), KeyCode::Char('0'..='9')) = (&form.cursor, key.code) {
-        form.cursor = Spot::Cores;
+    if let (FormFocus::Server(_), KeyCode::Char('0'..='9')) = (&form.cursor, key.code) {
+        form.cursor = FormFocus::Cores;
         form.cores.clear();
     }
-    let numbers = matches!(form.cursor, Spot::Cores | Spot::Memory);
+    let numbers = matches!(form.cursor, FormFocus::Cores | FormFocus::Memory);
     let text = match form.cursor {
-        Spot::Name => &mut form.name,
-        Spot::Cores => &mut form.cores,
-        Spot::Memory => &mut form.memory,
+        FormFocus::Name => &mut form.name,
+        FormFocus::Cores => &mut form.cores,
+        FormFocus::Memory => &mut form.memory,
         // One too many must lose neither the dialog nor who was picked.
-        Spot::ControlPlanes | Spot::Server(_) => {
+        FormFocus::ControlPlanes | FormFocus::Server(_) => {
             return (key.code == KeyCode::Backspace).then(Vec::new);
         }
     };
@@ -121,12 +121,12 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) -> Option<Vec<Effect>> {
 }
 
 /// Does what a command means in the dialog.
-pub fn perform(model: &mut Model, command: Command) -> Vec<Effect> {
+pub fn perform(model: &mut Model, command: UiCommand) -> Vec<Effect> {
     match command {
-        Command::Mark => toggle(model),
-        Command::More => return change(model, true),
-        Command::Less => return change(model, false),
-        Command::Suggest => return suggest(model),
+        UiCommand::Mark => toggle(model),
+        UiCommand::More => return change(model, true),
+        UiCommand::Less => return change(model, false),
+        UiCommand::Suggest => return suggest(model),
         _ => (),
     }
     Vec::new()
@@ -134,42 +134,42 @@ pub fn perform(model: &mut Model, command: Command) -> Vec<Effect> {
 
 /// Enter: the next field from the name, else the preview; the run, where one is in the way.
 pub fn enter(model: &mut Model) -> Vec<Effect> {
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let Some(form) = form(model) else {
         return Vec::new();
     };
-    if form.cursor == Spot::Name {
-        form.cursor = Spot::Cores;
+    if form.cursor == FormFocus::Name {
+        form.cursor = FormFocus::Cores;
         return Vec::new();
     }
-    if let Some(run) = form.in_the_way(&world) {
+    if let Some(run) = form.in_the_way(&status) {
         return views::show_run(model, run);
     }
-    match form.request(&world) {
+    match form.request(&status) {
         Ok(request) => preview::open(model, request),
-        Err(why) => {
-            model.notice = Some(why);
+        Err(reason) => {
+            model.notice = Some(reason);
             Vec::new()
         }
     }
 }
 
 fn toggle(model: &mut Model) {
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let Some(form) = form(model) else { return };
-    let Spot::Server(name) = form.cursor.clone() else {
+    let FormFocus::Server(name) = form.cursor.clone() else {
         model.notice = Some("Space ticks a server: go down to the list".to_owned());
         return;
     };
     let can = form.workers.contains(&name)
-        || world
+        || status
             .server(&name)
             .is_some_and(crate::deck::world::ServerRow::is_spare);
     if !can {
-        let why = world.server(&name).map(|row| row.standing.to_string());
+        let reason = status.server(&name).map(|row| row.state.to_string());
         model.notice = Some(format!(
             "{name} cannot be taken: {}",
-            why.unwrap_or_default()
+            reason.unwrap_or_default()
         ));
         return;
     }
@@ -181,15 +181,15 @@ fn toggle(model: &mut Model) {
 
 /// `+` and `-` act on what is under the cursor: a number by the size of one server, a server by its tick.
 fn change(model: &mut Model, more: bool) -> Vec<Effect> {
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let Some(form) = form(model) else {
         return Vec::new();
     };
     let (memory, name) = match form.cursor.clone() {
-        Spot::Cores => (false, None),
-        Spot::Memory => (true, None),
-        Spot::Server(name) => (false, Some(name)),
-        Spot::ControlPlanes => {
+        FormFocus::Cores => (false, None),
+        FormFocus::Memory => (true, None),
+        FormFocus::Server(name) => (false, Some(name)),
+        FormFocus::ControlPlanes => {
             let mut all = CONTROL_PLANES.into_iter();
             let next = if more {
                 all.find(|it| *it > form.control_planes)
@@ -199,7 +199,7 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
             form.control_planes = next.unwrap_or(form.control_planes);
             return question(model);
         }
-        Spot::Name => return Vec::new(),
+        FormFocus::Name => return Vec::new(),
     };
     if let Some(name) = name {
         if form.ticked.contains(&name) != more {
@@ -207,7 +207,7 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
         }
         return Vec::new();
     }
-    let (asked, there) = (form.asked(&world), form.would_be(&world));
+    let (asked, there) = (form.asked(&status), form.would_be(&status));
     // A step more is counted from what is there, not from what was asked: any one server is to be enough for it.
     let from = match (form.by_hand, more) {
         (true, _) => there,
@@ -216,7 +216,7 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
         }
         (false, false) => asked,
     };
-    let step = form.one_server(&world, more);
+    let step = form.one_server(&status, more);
     // Rounded so that a step less lets one server go, and a step more needs no second one.
     let (now, step) = match (memory, more) {
         (false, _) => (from.cores.into(), step.cores.into()),
@@ -239,31 +239,31 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
 
 /// The numbers changed: they count again, and the planner says with which servers.
 fn ask(model: &mut Model) -> Vec<Effect> {
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let Some(form) = form(model) else {
         return Vec::new();
     };
     form.by_hand = false;
     form.less = false;
-    form.order(&world);
+    form.order(&status);
     question(model)
 }
 
 /// Asks the planner what the numbers mean now.
 pub fn question(model: &mut Model) -> Vec<Effect> {
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let Some(it) = form(model) else {
         return Vec::new();
     };
-    let Ok(request) = it.question(&world) else {
-        (it.ticket, it.thought) = (None, Thought::None);
+    let Ok(request) = it.question(&status) else {
+        (it.ticket, it.thought) = (None, PlanAttempt::None);
         it.ticked.clone_from(&it.workers);
         return Vec::new();
     };
     let (ticket, effects) = preview::think(model, request);
     if let Some(form) = form(model) {
         form.ticket = Some(ticket);
-        form.thought = Thought::Asked;
+        form.thought = PlanAttempt::Asked;
     }
     effects
 }
@@ -277,7 +277,7 @@ fn suggest(model: &mut Model) -> Vec<Effect> {
         form.by_hand = false;
         return question(model);
     }
-    let offer = matches!(&form.thought, Thought::Plan(plan) if plan.effects.offer.is_some());
+    let offer = matches!(&form.thought, PlanAttempt::Plan(plan) if plan.summary.near_match.is_some());
     if offer || form.less {
         form.less = !form.less;
         return question(model);
@@ -289,11 +289,11 @@ fn suggest(model: &mut Model) -> Vec<Effect> {
 pub fn planned(form: &mut Form, plan: Result<Box<Plan>, String>) {
     match plan {
         Ok(plan) => {
-            form.thought = Thought::Plan(plan);
+            form.thought = PlanAttempt::Plan(plan);
             if !form.by_hand {
                 form.suggest();
             }
         }
-        Err(why) => form.thought = Thought::Refused(why),
+        Err(reason) => form.thought = PlanAttempt::Refused(reason),
     }
 }

@@ -1,10 +1,10 @@
-//! The whole log of a step: opened, followed, read.
+//! Input handling for the step log.
 
 use crate::{
     deck::model::{Model, Screen},
     fleet::RunId,
     plan::StepId,
-    store::record::Line,
+    store::record::OutputLine,
 };
 
 /// Opens the log of the step under the cursor, at its end.
@@ -18,7 +18,7 @@ pub fn open(model: &mut Model) {
 }
 
 /// Moves the cursor; behind the last line the end is followed again.
-pub fn step(at: &mut Option<usize>, lines: Option<&(RunId, StepId, Vec<Line>)>, by: isize) {
+pub fn step(at: &mut Option<usize>, lines: Option<&(RunId, StepId, Vec<OutputLine>)>, by: isize) {
     let count = lines.map_or(0, |(_, _, lines)| lines.len());
     let last = count.saturating_sub(1);
     let to = at.map_or(last, |at| at.min(last)).saturating_add_signed(by);
@@ -46,7 +46,7 @@ pub fn seek(model: &mut Model, forward: bool) {
 }
 
 /// New lines came: the cursor stays on its line, also where older ones were dropped.
-pub fn arrived(model: &mut Model, run: RunId, step: StepId, lines: Vec<Line>) {
+pub fn arrived(model: &mut Model, run: RunId, step: StepId, lines: Vec<OutputLine>) {
     let before = model.printed.take();
     if let (Some(Screen::Log(id, of, Some(at))), Some((_, _, before))) =
         (model.stack.last_mut(), &before)

@@ -1,20 +1,19 @@
-//! The action menu and `R`: what they open, and for which servers.
+//! Input handling for the action menu.
 
 use std::collections::BTreeSet;
 
 use super::{ask, form, preview, question, take};
 use crate::deck::{
-    command::Command,
+    command::UiCommand,
     effect::Effect,
-    form::{Form, Spot},
-    menu::{Does, Menu},
+    form::{Form, FormFocus},
+    menu::{MenuAction, Menu},
     model::{Model, Screen},
-    world::{ServerRow, Target},
+    world::{ServerRow, ProblemTarget},
 };
 use crate::fleet::{PoolName, Role, ServerName};
 
 /// The servers that an action is about: the marked ones, else the one under the cursor.
-#[must_use]
 pub fn chosen(model: &Model) -> BTreeSet<ServerName> {
     match model.screen() {
         Screen::Server(name, _) => BTreeSet::from([name.clone()]),
@@ -32,8 +31,8 @@ pub(super) fn hidden(model: &mut Model) -> bool {
     if blocked {
         model.notice = Some(format!(
             "some marks are hidden by the filter: {} shows them, {} clears them",
-            model.keys.word(Command::ShowHidden),
-            model.keys.word(Command::ClearHidden)
+            model.keys.word(UiCommand::ShowHidden),
+            model.keys.word(UiCommand::ClearHidden)
         ));
     }
     blocked
@@ -47,7 +46,7 @@ pub fn open_at(model: &mut Model, label: &str) -> Vec<Effect> {
     if let Some(Screen::Menu(menu)) = model.stack.last_mut() {
         if let Some(at) = menu.items.iter().position(|item| item.label == label) {
             menu.cursor = Some(at);
-            if !matches!(menu.items[at].does, Does::Ask(_)) {
+            if !matches!(menu.items[at].does, MenuAction::Ask(_)) {
                 return choose(model);
             }
         } else {
@@ -78,20 +77,20 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
             model.notice = Some(no_pool(model));
             return Vec::new();
         };
-        return form::open(model, Form::resize(&model.world, &pool));
+        return form::open(model, Form::resize(&model.status, &pool));
     }
     let chosen = chosen(model);
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let rows: Vec<_> = chosen
         .iter()
-        .filter_map(|name| world.server(name))
+        .filter_map(|name| status.server(name))
         .collect();
     let pools: BTreeSet<&PoolName> = rows.iter().filter_map(|row| row.pool.as_ref()).collect();
     let odd = rows
         .iter()
         .find(|row| row.pool.is_none() && !row.is_spare());
     if let Some(odd) = odd {
-        model.notice = Some(format!("{} cannot be taken: {}", odd.name, odd.standing));
+        model.notice = Some(format!("{} cannot be taken: {}", odd.name, odd.state));
         return Vec::new();
     }
     match pools.into_iter().collect::<Vec<_>>()[..] {
@@ -100,16 +99,16 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
             Vec::new()
         }
         [] => {
-            let menu = Menu::where_to(&world, &chosen);
+            let menu = Menu::where_to(&status, &chosen);
             model.stack.push(Screen::Menu(Box::new(menu)));
             Vec::new()
         }
         // One server that is looked at says which pool, and where the dialog begins; marks in sight say which servers come and go.
         [pool] if !is_marked(model) => {
-            let mut dialog = Form::resize(&world, pool);
+            let mut dialog = Form::resize(&status, pool);
             let worker = rows.iter().find(|row| dialog.workers.contains(&row.name));
             if let Some(row) = worker {
-                dialog.cursor = Spot::Server(row.name.clone());
+                dialog.cursor = FormFocus::Server(row.name.clone());
             }
             form::open(model, dialog)
         }
@@ -122,7 +121,7 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
                 ));
                 return Vec::new();
             }
-            form::open(model, Form::resize(&world, pool).with(&chosen, &world))
+            form::open(model, Form::resize(&status, pool).with(&chosen, &status))
         }
         _ => {
             model.notice = Some("marks of more than one pool: resize one at a time".to_owned());
@@ -139,11 +138,11 @@ fn is_marked(model: &Model) -> bool {
 /// Why there is no pool to resize.
 fn no_pool(model: &Model) -> String {
     match model.target() {
-        Some(Target::Server(name)) => format!("{name} is in no pool: nothing to resize"),
-        Some(Target::Run(id)) => format!("the pool of run {id} is not there: nothing to resize"),
-        Some(Target::Pool(name)) => format!("{name} is not there any more: nothing to resize"),
-        Some(Target::Fleet) => "this is about no pool: nothing to resize".to_owned(),
-        None if model.world.pools.is_empty() => "there is no pool yet: `A` makes one".to_owned(),
+        Some(ProblemTarget::Server(name)) => format!("{name} is in no pool: nothing to resize"),
+        Some(ProblemTarget::Run(id)) => format!("the pool of run {id} is not there: nothing to resize"),
+        Some(ProblemTarget::Pool(name)) => format!("{name} is not there any more: nothing to resize"),
+        Some(ProblemTarget::Fleet) => "this is about no pool: nothing to resize".to_owned(),
+        None if model.status.pools.is_empty() => "there is no pool yet: `A` makes one".to_owned(),
         None => "nothing is selected: move to select".to_owned(),
     }
 }
@@ -165,7 +164,7 @@ pub fn arrived(model: &mut Model) {
 
 /// Enter: opens a dialog at once; what would change something waits for `y`.
 pub fn choose(model: &mut Model) -> Vec<Effect> {
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let now = model.now;
     let Some(Screen::Menu(menu)) = model.stack.last_mut() else {
         return Vec::new();
@@ -177,25 +176,25 @@ pub fn choose(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     };
     match item.does {
-        Does::Ask(_) => {
+        MenuAction::Ask(_) => {
             menu.armed = true;
             // The `y` answers what was seen, not what was typed ahead.
             menu.changed = now;
             Vec::new()
         }
-        Does::Resize(pool, chosen) => {
+        MenuAction::Resize(pool, chosen) => {
             model.stack.pop();
-            form::open(model, Form::resize(&world, &pool).with(&chosen, &world))
+            form::open(model, Form::resize(&status, &pool).with(&chosen, &status))
         }
-        Does::Create(chosen) => {
+        MenuAction::Create(chosen) => {
             model.stack.pop();
-            form::open(model, Form::create(&world).with(&chosen, &world))
+            form::open(model, Form::create(&status).with(&chosen, &status))
         }
-        Does::Preview(request) => {
+        MenuAction::Preview(request) => {
             model.stack.pop();
             preview::open(model, *request)
         }
-        Does::Question(topic) => {
+        MenuAction::Question(topic) => {
             model.stack.pop();
             question::open(model, topic)
         }
@@ -215,7 +214,7 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
         model.notice = Some("choose with Enter first".to_owned());
         return Vec::new();
     };
-    let Does::Ask(what) = item.does else {
+    let MenuAction::Ask(what) = item.does else {
         return Vec::new();
     };
     model.stack.pop();

@@ -1,5 +1,4 @@
-//! From what happened to what is shown and wanted: `update(&mut Model, Msg) -> Vec<Effect>`.
-//! Must never block, fail or look at a clock.
+//! Applies messages to the model and returns effects. Performs no I/O.
 
 mod arrive;
 mod ask;
@@ -22,7 +21,7 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 pub use self::{arrive::arrive, menu::chosen, offer::greet, take::pool, take_back::done};
 use super::{
-    command::{self, Command, Place},
+    command::{self, UiCommand, KeyContext},
     effect::Effect,
     model::{Model, Screen},
     msg::Msg,
@@ -35,20 +34,20 @@ pub fn update(model: &mut Model, msg: Msg) -> Vec<Effect> {
         Msg::Time(now) => model.now = now,
         // Who sees nothing does nothing but leave.
         Msg::Key(key) if model.rows == 0 => {
-            let leaves = command::at(&model.keys, Place::Pools, &key) == Some(Command::Quit);
+            let leaves = command::at(&model.keys, KeyContext::Pools, &key) == Some(UiCommand::Quit);
             if leaves {
-                return perform(model, Place::Pools, Command::Quit);
+                return perform(model, KeyContext::Pools, UiCommand::Quit);
             }
         }
         Msg::Paste(_) | Msg::Wheel(_) if model.rows == 0 => (),
         Msg::Key(key) => return press(model, &key),
         Msg::Paste(text) => paste(model, &text),
         Msg::Rows(rows) => model.rows = rows,
-        Msg::World(world) => {
+        Msg::Status(status) => {
             model.trouble = None;
-            arrive(model, world);
-            if model.world.no_captain_since(model.now).is_none() {
-                model.summoned = None;
+            arrive(model, status);
+            if model.status.no_captain_since(model.now).is_none() {
+                model.autostarted = None;
             }
             moves::stay(model);
             form::arrived(model);
@@ -59,27 +58,27 @@ pub fn update(model: &mut Model, msg: Msg) -> Vec<Effect> {
             effects.extend(views::follow(model));
             return effects;
         }
-        Msg::StoreTrouble(why) => model.trouble = Some(why),
-        Msg::Unsaid(why) => {
-            if let (None, Some(why)) = (&model.unsaid, &why) {
-                model.notice = Some(why.replace('\n', "  "));
+        Msg::StoreError(reason) => model.trouble = Some(reason),
+        Msg::HeartbeatError(reason) => {
+            if let (None, Some(reason)) = (&model.unsaid, &reason) {
+                model.notice = Some(reason.replace('\n', "  "));
             }
-            model.unsaid = why;
+            model.unsaid = reason;
         }
         Msg::Shown(all) => model.shown = all.then_some(model.now),
-        Msg::NotSummoned(why) => {
-            model.summoned = None;
-            model.notice = Some(why.replace('\n', "  "));
+        Msg::AutostartFailed(reason) => {
+            model.autostarted = None;
+            model.notice = Some(reason.replace('\n', "  "));
         }
         Msg::Planned { ticket, plan } => planned(model, ticket, plan),
-        Msg::Asked(result) => return ask::asked(model, result),
+        Msg::Submitted(result) => return ask::asked(model, result),
         Msg::Withdrawn(result) => ask::withdrawn(model, result),
-        Msg::Printed(run, step, lines) => log::arrived(model, run, step, lines),
+        Msg::StepOutput(run, step, lines) => log::arrived(model, run, step, lines),
         Msg::Wheel(rows) => return moves::step(model, rows),
-        Msg::Visited(Err(why)) => model.notice = Some(why.replace('\n', "  ")),
-        Msg::Visited(Ok(())) => (),
+        Msg::ToolExited(Err(reason)) => model.notice = Some(reason.replace('\n', "  ")),
+        Msg::ToolExited(Ok(())) => (),
         Msg::Copied(kept) => take::copied(model, kept),
-        Msg::Taste(taste) => taste::liked(model, *taste),
+        Msg::Config(taste) => taste::liked(model, *taste),
         Msg::Composed(names, lines) => offer::composed(model, &names, lines),
         Msg::Written(lines) => offer::written(model, lines),
         Msg::Link { slow, dropped } => (model.slow, model.dropped) = (slow, dropped),
@@ -128,7 +127,7 @@ fn answer(model: &mut Model, key: &KeyEvent) -> Vec<Effect> {
     }
     let place = model.place();
     // On a question's last line it goes back to what was written, and throws nothing away.
-    if (place, key.code) == (Place::Question, KeyCode::Backspace) {
+    if (place, key.code) == (KeyContext::Question, KeyCode::Backspace) {
         return moves::step(model, -1);
     }
     match command::at(&model.keys, place, key) {
@@ -150,18 +149,18 @@ fn answer(model: &mut Model, key: &KeyEvent) -> Vec<Effect> {
 }
 
 fn is_filter(model: &Model, key: &KeyEvent) -> bool {
-    command::at(&model.keys, Place::Servers, key) == Some(Command::Filter)
+    command::at(&model.keys, KeyContext::Servers, key) == Some(UiCommand::Filter)
 }
 
-fn no_such_key(model: &Model, place: Place, key: &KeyEvent) -> String {
-    let yes = |key: &KeyEvent| command::at(&model.keys, place, key) == Some(Command::Confirm);
+fn no_such_key(model: &Model, place: KeyContext, key: &KeyEvent) -> String {
+    let yes = |key: &KeyEvent| command::at(&model.keys, place, key) == Some(UiCommand::Confirm);
     if let KeyCode::Char(c) = key.code
         && yes(&KeyEvent::from(KeyCode::Char(c.to_ascii_uppercase())))
     {
-        let word = model.keys.word(Command::Confirm);
+        let word = model.keys.word(UiCommand::Confirm);
         return format!("{word} confirms, a capital letter");
     }
-    let help = model.keys.word(Command::Help);
+    let help = model.keys.word(UiCommand::Help);
     format!("no such key here: {help} shows the keys")
 }
 
@@ -181,77 +180,77 @@ fn type_key(model: &mut Model, key: &KeyEvent) {
 }
 
 /// Does what a command means at a place.
-pub fn perform(model: &mut Model, place: Place, command: Command) -> Vec<Effect> {
+pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<Effect> {
     match command {
-        Command::Confirm | Command::Agree if !model.is_seen() => {
+        UiCommand::Confirm | UiCommand::Agree if !model.is_seen() => {
             model.notice =
                 Some("not yet: what this would confirm was on its way to you".to_owned());
         }
-        Command::Quit => return vec![Effect::Quit],
-        Command::Reload => return vec![Effect::Reload],
-        Command::Repaint => return vec![Effect::Repaint],
-        Command::Suspend => return vec![Effect::Suspend],
-        Command::Up => return moves::step(model, -1),
-        Command::Down => return moves::step(model, 1),
-        Command::PageUp => return moves::step(model, -moves::page(model)),
-        Command::PageDown => return moves::step(model, moves::page(model)),
-        Command::Top => return moves::step(model, -isize::MAX),
-        Command::Bottom => return moves::step(model, isize::MAX),
-        Command::Next => moves::next(model, true),
-        Command::Previous => moves::next(model, false),
-        Command::Back => return views::back(model),
-        Command::Close => return views::close(model),
-        Command::Open => return views::open(model),
-        Command::Resize => return menu::resize(model),
-        Command::Actions if place == Place::Offer => model.stack.push(Screen::ToDo(0)),
-        Command::Actions => return menu::open(model),
-        Command::TakeBack => return take_back::open(model),
+        UiCommand::Quit => return vec![Effect::Quit],
+        UiCommand::Reload => return vec![Effect::Reload],
+        UiCommand::Repaint => return vec![Effect::Repaint],
+        UiCommand::Suspend => return vec![Effect::Suspend],
+        UiCommand::Up => return moves::step(model, -1),
+        UiCommand::Down => return moves::step(model, 1),
+        UiCommand::PageUp => return moves::step(model, -moves::page(model)),
+        UiCommand::PageDown => return moves::step(model, moves::page(model)),
+        UiCommand::Top => return moves::step(model, -isize::MAX),
+        UiCommand::Bottom => return moves::step(model, isize::MAX),
+        UiCommand::Next => moves::next(model, true),
+        UiCommand::Previous => moves::next(model, false),
+        UiCommand::Back => return views::back(model),
+        UiCommand::Close => return views::close(model),
+        UiCommand::Open => return views::open(model),
+        UiCommand::Resize => return menu::resize(model),
+        UiCommand::Actions if place == KeyContext::Offer => model.stack.push(Screen::ToDo(0)),
+        UiCommand::Actions => return menu::open(model),
+        UiCommand::TakeBack => return take_back::open(model),
         // Where `y` says yes, `Y` does too: it says so everywhere.
-        Command::Agree | Command::Confirm if place == Place::Lines => return offer::agree(model),
-        Command::Confirm if place == Place::Menu => return menu::agree(model),
-        Command::Agree => return menu::agree(model),
-        Command::Replan => return preview::again(model),
-        Command::Confirm if matches!(model.screen(), Screen::Question(_)) => {
+        UiCommand::Agree | UiCommand::Confirm if place == KeyContext::Lines => return offer::agree(model),
+        UiCommand::Confirm if place == KeyContext::Menu => return menu::agree(model),
+        UiCommand::Agree => return menu::agree(model),
+        UiCommand::Replan => return preview::again(model),
+        UiCommand::Confirm if matches!(model.screen(), Screen::Question(_)) => {
             return question::confirm(model);
         }
-        Command::Confirm => return preview::confirm(model),
-        Command::Log => log::open(model),
-        Command::Help => model.stack.push(Screen::Help(place, 0)),
-        Command::ShowPools => return views::root(model, Screen::Pools),
-        Command::ShowServers => return views::root(model, Screen::Servers),
-        Command::ShowRuns => return views::root(model, Screen::Runs),
-        Command::ShowProblems => return views::root(model, Screen::Problems),
-        Command::ShowHistory => return views::root(model, Screen::History),
-        Command::Palette => palette::open(model),
-        Command::Copy => return take::copy(model),
-        Command::Visit => return take::visit(model),
-        Command::Mouse => return take::mouse(model),
-        Command::Mark | Command::More | Command::Less | Command::Suggest
+        UiCommand::Confirm => return preview::confirm(model),
+        UiCommand::Log => log::open(model),
+        UiCommand::Help => model.stack.push(Screen::Help(place, 0)),
+        UiCommand::ShowPools => return views::root(model, Screen::Pools),
+        UiCommand::ShowServers => return views::root(model, Screen::Servers),
+        UiCommand::ShowRuns => return views::root(model, Screen::Runs),
+        UiCommand::ShowProblems => return views::root(model, Screen::Problems),
+        UiCommand::ShowHistory => return views::root(model, Screen::History),
+        UiCommand::Palette => palette::open(model),
+        UiCommand::Copy => return take::copy(model),
+        UiCommand::Visit => return take::visit(model),
+        UiCommand::Mouse => return take::mouse(model),
+        UiCommand::Mark | UiCommand::More | UiCommand::Less | UiCommand::Suggest
             if matches!(model.screen(), Screen::Form(_)) =>
         {
             return form::perform(model, command);
         }
-        Command::More | Command::Less | Command::Suggest => (),
-        Command::Offer => offer::open(model),
-        Command::Lines => return offer::lines(model),
-        Command::Mark | Command::MarkAll | Command::ClearMarks if place == Place::Offer => {
+        UiCommand::More | UiCommand::Less | UiCommand::Suggest => (),
+        UiCommand::Offer => offer::open(model),
+        UiCommand::Lines => return offer::lines(model),
+        UiCommand::Mark | UiCommand::MarkAll | UiCommand::ClearMarks if place == KeyContext::Offer => {
             offer::tick(model, command);
         }
-        Command::Filter => filter::open(model),
-        Command::Match => return filter::seek(model, true),
-        Command::MatchBefore => return filter::seek(model, false),
-        Command::Theme => taste::next_theme(model),
-        Command::Blocked => return preview::another_answer(model),
-        Command::Sort
-        | Command::Reverse
-        | Command::Hold
-        | Command::Group
-        | Command::MarkTo
-        | Command::Mark
-        | Command::MarkAll
-        | Command::ClearMarks
-        | Command::ClearHidden
-        | Command::ShowHidden => servers::perform(model, command),
+        UiCommand::Filter => filter::open(model),
+        UiCommand::Match => return filter::seek(model, true),
+        UiCommand::MatchBefore => return filter::seek(model, false),
+        UiCommand::Theme => taste::next_theme(model),
+        UiCommand::Blocked => return preview::another_answer(model),
+        UiCommand::Sort
+        | UiCommand::Reverse
+        | UiCommand::Hold
+        | UiCommand::Group
+        | UiCommand::MarkTo
+        | UiCommand::Mark
+        | UiCommand::MarkAll
+        | UiCommand::ClearMarks
+        | UiCommand::ClearHidden
+        | UiCommand::ShowHidden => servers::perform(model, command),
     }
     Vec::new()
 }

@@ -1,9 +1,9 @@
-//! Moving: the same keys, the same meaning, on every list.
+//! Cursor movement in lists.
 
 use super::{form, log, menu, palette, preview, question};
 use crate::deck::{
     effect::Effect,
-    model::{Model, Screen, Section},
+    model::{Model, Screen, HomeSection},
 };
 
 /// How far a page is.
@@ -26,13 +26,13 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
         Screen::Runs => model.run_rows(),
         _ => Vec::new(),
     };
-    let world = std::sync::Arc::clone(&model.world);
+    let status = std::sync::Arc::clone(&model.status);
     let end = model.scrolls.unwrap_or(usize::MAX);
     match model.stack.last_mut() {
         Some(Screen::Pools) => match model.home.section {
-            Section::Pools => model.home.pools.step(&pools, by),
-            Section::Problems => model.home.problems.step(&problems, by),
-            Section::Runs => model.home.runs.step(&open, by),
+            HomeSection::Pools => model.home.pools.step(&pools, by),
+            HomeSection::Problems => model.home.problems.step(&problems, by),
+            HomeSection::Runs => model.home.runs.step(&open, by),
         },
         Some(Screen::Pool(_, list)) => list.step(&members, by),
         Some(Screen::Servers) => model.servers.list.step(&model.servers.shown, by),
@@ -46,7 +46,7 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
         Some(Screen::History) => model.history.step(&acts, by),
         Some(Screen::Palette(it)) => palette::step(it, by),
         Some(Screen::Run(id, steps)) => {
-            if let Some(run) = world.run(*id) {
+            if let Some(run) = status.run(*id) {
                 let rows: Vec<_> = run.plan().steps.iter().map(|step| step.id).collect();
                 steps.step(&rows, by);
                 model.follows = None;
@@ -88,22 +88,22 @@ pub fn next(model: &mut Model, forward: bool) {
 /// A list of home that has nothing in it any more has no cursor: the pools have it then.
 pub fn stay(model: &mut Model) {
     if !has(model, model.home.section) {
-        model.home.section = Section::Pools;
+        model.home.section = HomeSection::Pools;
     }
 }
 
-fn has(model: &Model, section: Section) -> bool {
+fn has(model: &Model, section: HomeSection) -> bool {
     match section {
-        Section::Pools => true,
-        Section::Problems => !model.problem_keys().is_empty(),
-        Section::Runs => !model.open_runs().is_empty(),
+        HomeSection::Pools => true,
+        HomeSection::Problems => !model.problem_keys().is_empty(),
+        HomeSection::Runs => !model.open_runs().is_empty(),
     }
 }
 
 /// To the next list of home that has something in it.
 fn section(model: &mut Model, forward: bool) {
     let (problems, open) = (model.problem_keys(), model.open_runs());
-    let ring = [Section::Pools, Section::Problems, Section::Runs];
+    let ring = [HomeSection::Pools, HomeSection::Problems, HomeSection::Runs];
     let at = ring
         .iter()
         .position(|it| *it == model.home.section)

@@ -1,21 +1,21 @@
-//! Which servers may be used: ticks by name, lines that are shown, and a `y` that writes them.
+//! Input handling for enabling servers.
 
 use std::collections::BTreeSet;
 
 use crate::deck::{
-    command::{Command, Place},
-    effect::{Effect, Offered},
+    command::{UiCommand, KeyContext},
+    effect::{Effect, ConfirmedFragment},
     model::{Model, Screen},
-    offer::Draft,
+    offer::FragmentPreview,
     preview::DEAF,
-    world::{Candidate, May},
+    world::{OnboardingRow, Readiness},
 };
-use crate::fleet::{ServerName, inventory::offer::Lines};
+use crate::fleet::{ServerName, inventory::offer::EnableFile};
 
 /// Opens by itself in front of a fleet of which nothing is offered and nothing was made: it is the first question.
 pub fn greet(model: &mut Model) {
-    let world = &model.world;
-    let first = !world.servers.is_empty() && world.offered == 0 && world.pools.is_empty();
+    let status = &model.status;
+    let first = !status.servers.is_empty() && status.enabled == 0 && status.pools.is_empty();
     if first && matches!(model.stack[..], [Screen::Pools]) {
         open(model);
     }
@@ -23,9 +23,9 @@ pub fn greet(model: &mut Model) {
 
 /// Opens the question.
 pub fn open(model: &mut Model) {
-    let world = std::sync::Arc::clone(&model.world);
-    let wanted = model.filter_of(Place::Offer).to_owned();
-    model.offer.look(&world, model.now, &wanted);
+    let status = std::sync::Arc::clone(&model.status);
+    let wanted = model.filter_of(KeyContext::Offer).to_owned();
+    model.offer.look(&status, model.now, &wanted);
     let names = std::sync::Arc::clone(&model.offer.names);
     model.offer.list.refocus(&names);
     if !matches!(model.screen(), Screen::Offer) {
@@ -42,10 +42,10 @@ pub fn arrived(model: &mut Model) {
     {
         return;
     }
-    let world = std::sync::Arc::clone(&model.world);
-    let wanted = model.filter_of(Place::Offer).to_owned();
-    let gone = model.offer.look(&world, model.now, &wanted);
-    let refused = |name: &ServerName| model.offer.row(name).is_none_or(|row| row.may != May::Is);
+    let status = std::sync::Arc::clone(&model.status);
+    let wanted = model.filter_of(KeyContext::Offer).to_owned();
+    let gone = model.offer.look(&status, model.now, &wanted);
+    let refused = |name: &ServerName| model.offer.row(name).is_none_or(|row| row.readiness != Readiness::Enabled);
     let gone: Vec<&str> = gone
         .iter()
         .filter(|it| refused(it))
@@ -57,11 +57,11 @@ pub fn arrived(model: &mut Model) {
 }
 
 /// Ticks what is under the cursor, or everything that is shown and on which nothing was found; takes ticks away.
-pub fn tick(model: &mut Model, command: Command) {
+pub fn tick(model: &mut Model, command: UiCommand) {
     let offer = &mut model.offer;
     match command {
-        Command::MarkAll => offer.tick_shown(),
-        Command::ClearMarks => offer.ticked.clear(),
+        UiCommand::MarkAll => offer.tick_shown(),
+        UiCommand::ClearMarks => offer.ticked.clear(),
         _ => {
             let row = offer
                 .list
@@ -69,7 +69,7 @@ pub fn tick(model: &mut Model, command: Command) {
                 .and_then(|name| offer.row(name))
                 .cloned();
             let Some(row) = row else { return };
-            if row.may != May::Offer {
+            if row.readiness != Readiness::Ready {
                 model.notice = Some(refusal(model, &row));
                 return;
             }
@@ -83,19 +83,19 @@ pub fn tick(model: &mut Model, command: Command) {
 }
 
 /// Why a row cannot be ticked.
-fn refusal(model: &Model, row: &Candidate) -> String {
-    let Candidate { name, found, .. } = row;
-    match row.may {
-        May::Is => {
-            let place = model.world.snapshot.fleet.servers.get(name);
+fn refusal(model: &Model, row: &OnboardingRow) -> String {
+    let OnboardingRow { name, findings: found, .. } = row;
+    match row.readiness {
+        Readiness::Enabled => {
+            let place = model.status.snapshot.fleet.servers.get(name);
             let place = place
-                .map(|server| server.place.to_string())
+                .map(|server| server.location.to_string())
                 .unwrap_or_default();
             format!("{name} is offered already; only its file takes that back: {place}")
         }
-        May::HostKey => format!("{name}: compare its host key first; Enter says how"),
-        May::Sudo => format!("{name}: root's rights are missing; Enter says how"),
-        May::Unseen => format!("{name} was not seen: nobody knows what runs on it; Enter says why"),
+        Readiness::UntrustedHostKey => format!("{name}: compare its host key first; Enter says how"),
+        Readiness::NeedsSudo => format!("{name}: root's rights are missing; Enter says how"),
+        Readiness::NotProbed => format!("{name} was not seen: nobody knows what runs on it; Enter says why"),
         _ => format!("{name} cannot be offered: {found}"),
     }
 }
@@ -107,7 +107,7 @@ pub fn lines(model: &mut Model) -> Vec<Effect> {
         model.notice = Some("nothing is ticked: Space ticks, * ticks all free ones".to_owned());
         return Vec::new();
     }
-    model.stack.push(Screen::Lines(Box::new(Draft {
+    model.stack.push(Screen::Lines(Box::new(FragmentPreview {
         names: names.clone(),
         lines: None,
         came: None,
@@ -122,7 +122,7 @@ pub fn lines(model: &mut Model) -> Vec<Effect> {
 pub fn composed(
     model: &mut Model,
     names: &BTreeSet<ServerName>,
-    lines: Result<Box<Lines>, String>,
+    lines: Result<Box<EnableFile>, String>,
 ) {
     let now = model.now;
     if let Some(draft) = draft(model)
@@ -149,7 +149,7 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
     {
         return Vec::new();
     }
-    let offered = Offered::new(read_only, draft.names.clone(), (**lines).clone());
+    let offered = ConfirmedFragment::new(read_only, draft.names.clone(), (**lines).clone());
     draft.asked = offered.is_some();
     if offered.is_none() {
         model.notice = Some("read only: nothing is written; copy the lines".to_owned());
@@ -158,9 +158,9 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
 }
 
 /// They are written, or not.
-pub fn written(model: &mut Model, result: Result<Box<Lines>, String>) {
+pub fn written(model: &mut Model, result: Result<Box<EnableFile>, String>) {
     model.notice = Some(match &result {
-        Ok(lines) if lines.single.is_some() => {
+        Ok(lines) if lines.single_file.is_some() => {
             format!("written to {}; move the lines now", lines.file.display())
         }
         Ok(lines) => format!("written to {}; it is read now", lines.file.display()),
@@ -172,7 +172,7 @@ pub fn written(model: &mut Model, result: Result<Box<Lines>, String>) {
     }
 }
 
-fn draft(model: &mut Model) -> Option<&mut Draft> {
+fn draft(model: &mut Model) -> Option<&mut FragmentPreview> {
     let mut screens = model.stack.iter_mut().rev();
     screens.find_map(|screen| match screen {
         Screen::Lines(draft) => Some(&mut **draft),

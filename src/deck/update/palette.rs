@@ -1,4 +1,4 @@
-//! The palette: typed, completed, done.
+//! Input handling for the command palette.
 
 use crossterm::event::{KeyCode, KeyEvent};
 
@@ -6,7 +6,7 @@ use super::{menu, preview, views};
 use crate::deck::{
     effect::Effect,
     model::{Model, Screen},
-    palette::{Leads, Palette},
+    palette::{PaletteTarget, Palette},
 };
 use crate::plan::{Destroy, Request};
 
@@ -49,7 +49,7 @@ fn edit(model: &mut Model, change: impl FnOnce(&mut String)) {
 fn edit_with(model: &mut Model, change: impl FnOnce(&mut Palette)) {
     if let Some(Screen::Palette(palette)) = model.stack.last_mut() {
         change(palette);
-        palette.search(&model.world);
+        palette.search(&model.status);
     }
 }
 
@@ -71,27 +71,27 @@ pub fn perform(model: &mut Model) -> Vec<Effect> {
     let below = palette.below;
     model.stack.pop();
     match chosen.leads {
-        Leads::Command(command) => super::perform(model, below, command),
-        Leads::Item(label) => menu::open_at(model, &label),
-        Leads::Pool(name) => {
+        PaletteTarget::Command(command) => super::perform(model, below, command),
+        PaletteTarget::Item(label) => menu::open_at(model, &label),
+        PaletteTarget::Pool(name) => {
             views::show_pool(model, name);
             Vec::new()
         }
-        Leads::End(pool) => {
+        PaletteTarget::End(pool) => {
             let wish = Destroy {
                 pool,
                 without_drain: false,
             };
             preview::open(model, Request::Destroy(wish))
         }
-        Leads::Server(name) => {
+        PaletteTarget::Server(name) => {
             model.stack.push(Screen::Server(name, 0));
             Vec::new()
         }
-        Leads::Of(name, label) => {
+        PaletteTarget::Of(name, label) => {
             model.stack.push(Screen::Server(name, 0));
             menu::open_at(model, &label)
         }
-        Leads::Run(id) => views::show_run(model, id),
+        PaletteTarget::Run(id) => views::show_run(model, id),
     }
 }

@@ -1,4 +1,4 @@
-//! The preview: planned, watched, confirmed.
+//! Planning, revalidation and confirmation of a preview.
 
 use crossterm::event::{KeyCode, KeyEvent};
 use jiff::Timestamp;
@@ -11,7 +11,7 @@ use crate::deck::{
 };
 use crate::{
     plan::{IfBlocked, Plan, Request, compare},
-    store::record::What,
+    store::record::CommandKind,
 };
 
 /// Asks the planner; the answer comes with this ticket.
@@ -37,7 +37,7 @@ pub fn open(model: &mut Model, request: Request) -> Vec<Effect> {
 /// The planner's answer: this is what would be done.
 pub fn planned(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, String>) {
     preview.differs = match (preview.ready(), &plan) {
-        (Some(read), Ok(new)) => compare::worse(read, new),
+        (Some(read), Ok(new)) => compare::regressions(read, new),
         _ => Vec::new(),
     };
     preview.stale.clear();
@@ -53,8 +53,8 @@ pub fn checked(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, St
     preview.check = None;
     let Some(read) = preview.ready() else { return };
     let worse = match plan {
-        Ok(plan) => compare::worse(read, &plan),
-        Err(why) => why.lines().map(str::to_owned).collect(),
+        Ok(plan) => compare::regressions(read, &plan),
+        Err(reason) => reason.lines().map(str::to_owned).collect(),
     };
     // What the captain refused stays refused until somebody plans again.
     if preview.stale.is_empty() && !worse.is_empty() {
@@ -158,8 +158,8 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
         }
         return Vec::new();
     };
-    let about = plan.effects.title.clone();
-    let what = What::Confirm {
+    let about = plan.summary.title.clone();
+    let what = CommandKind::Confirm {
         plan: Box::new(plan.clone()),
         typed,
     };

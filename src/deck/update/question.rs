@@ -1,30 +1,30 @@
-//! The question for a few words: typed field by field, confirmed on its last line.
+//! Input handling for prompts.
 
 use crossterm::event::{KeyCode, KeyEvent};
 
 use super::{ask, preview};
 use crate::deck::{
-    command::Command,
+    command::UiCommand,
     effect::Effect,
     model::{Model, Screen},
-    question::{End, Kind, Question, Topic},
+    question::{PromptResult, PromptFieldKind, Prompt, PromptTopic},
 };
 
 /// Opens it.
-pub fn open(model: &mut Model, topic: Topic) -> Vec<Effect> {
-    let question = Question::new(topic, &model.world, model.now);
+pub fn open(model: &mut Model, topic: PromptTopic) -> Vec<Effect> {
+    let question = Prompt::new(topic, &model.status, model.now);
     model.stack.push(Screen::Question(Box::new(question)));
     Vec::new()
 }
 
 /// The question that takes a step now; none while nobody can have read it, or once the captain was asked.
-fn listening(model: &mut Model) -> Option<&mut Question> {
+fn listening(model: &mut Model) -> Option<&mut Prompt> {
     let now = model.now;
     writing(model).filter(|it| !it.is_deaf(now))
 }
 
 /// The question that takes letters now: also the first ones, for of `12h` no `2h` must be left.
-fn writing(model: &mut Model) -> Option<&mut Question> {
+fn writing(model: &mut Model) -> Option<&mut Prompt> {
     match model.stack.last_mut() {
         Some(Screen::Question(it)) if !it.asked => Some(it),
         _ => None,
@@ -54,7 +54,7 @@ pub fn paste(model: &mut Model, text: &str) -> bool {
     };
     let at = question.focus;
     match question.fields.get_mut(at) {
-        Some(field) if !matches!(field.kind, Kind::Name(_)) => {
+        Some(field) if !matches!(field.kind, PromptFieldKind::Name(_)) => {
             field.push(text);
             true
         }
@@ -89,7 +89,7 @@ pub fn enter(model: &mut Model) -> Vec<Effect> {
     match (at_end, question.is_first_of_two()) {
         (true, true) => end(model),
         (true, false) if question.is_written() => {
-            let yes = model.keys.word(Command::Confirm);
+            let yes = model.keys.word(UiCommand::Confirm);
             model.notice = Some(format!("{yes} confirms, Esc drops what was written"));
             Vec::new()
         }
@@ -107,7 +107,7 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
         return end(model);
     }
     if writing(model).is_some() {
-        let yes = model.keys.word(Command::Confirm);
+        let yes = model.keys.word(UiCommand::Confirm);
         model.notice = Some(format!("that was too quick to have been read: {yes} again"));
     }
     Vec::new()
@@ -120,8 +120,8 @@ fn end(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     };
     let what = match question.end(now, &zone) {
-        Ok(End::Ask(what)) => what,
-        Ok(End::Preview(request)) => return preview::open(model, *request),
+        Ok(PromptResult::Ask(what)) => what,
+        Ok(PromptResult::Preview(request)) => return preview::open(model, *request),
         Err(wrong) => {
             for field in &mut question.fields {
                 field.left = true;

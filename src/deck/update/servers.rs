@@ -1,20 +1,20 @@
-//! The servers' list: filter, order and marks. Marks are names; an order that people act on holds still.
+//! Filtering, sorting and marking in the server list.
 
 use std::cmp::Reverse;
 
 use crate::deck::{
-    command::Command,
-    model::{Group, Model, Screen, Sort},
+    command::UiCommand,
+    model::{GroupBy, Model, Screen, SortBy},
     world::ServerRow,
 };
-use crate::fleet::{ServerName, Standing};
+use crate::fleet::{ServerName, ServerState};
 
 /// Typed as the filter it shows what is marked, however many that are.
 pub const MARKED: &str = "*";
 
 /// Why the list is arranged anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum ReorderCause {
     /// The world changed by itself.
     World,
     /// A person wants it so.
@@ -22,52 +22,52 @@ pub enum Why {
 }
 
 /// Does what a command means for the list.
-pub fn perform(model: &mut Model, command: Command) {
+pub fn perform(model: &mut Model, command: UiCommand) {
     let servers = &mut model.servers;
     match command {
-        Command::Mark => toggle(model),
-        Command::MarkAll => servers.marks.extend(servers.shown.iter().cloned()),
-        Command::ClearMarks => {
+        UiCommand::Mark => toggle(model),
+        UiCommand::MarkAll => servers.marks.extend(servers.shown.iter().cloned()),
+        UiCommand::ClearMarks => {
             servers.marks.clear();
-            arrange(model, Why::World);
+            arrange(model, ReorderCause::World);
             // Behind `*` nothing is shown any more, and so nothing may be selected.
             model.servers.list.settle(&model.servers.shown);
         }
-        Command::MarkTo => mark_to(model),
-        Command::ShowHidden => {
+        UiCommand::MarkTo => mark_to(model),
+        UiCommand::ShowHidden => {
             servers.filter.clear();
-            arrange(model, Why::Person);
+            arrange(model, ReorderCause::Person);
         }
-        Command::ClearHidden => {
+        UiCommand::ClearHidden => {
             let shown: std::collections::BTreeSet<_> = servers.shown.iter().collect();
             servers.marks.retain(|mark| shown.contains(mark));
         }
-        Command::Sort => {
+        UiCommand::Sort => {
             servers.sort = match servers.sort {
-                Sort::Name => Sort::State,
-                Sort::State => Sort::Cpus,
-                Sort::Cpus => Sort::Memory,
-                Sort::Memory => Sort::Load,
-                Sort::Load => Sort::Name,
+                SortBy::Name => SortBy::State,
+                SortBy::State => SortBy::Cpus,
+                SortBy::Cpus => SortBy::Memory,
+                SortBy::Memory => SortBy::Load,
+                SortBy::Load => SortBy::Name,
             };
             servers.reversed = false;
-            arrange(model, Why::Person);
+            arrange(model, ReorderCause::Person);
         }
-        Command::Reverse => {
+        UiCommand::Reverse => {
             servers.reversed = !servers.reversed;
-            arrange(model, Why::Person);
+            arrange(model, ReorderCause::Person);
         }
-        Command::Hold => {
+        UiCommand::Hold => {
             servers.held = !servers.held;
-            arrange(model, Why::World);
+            arrange(model, ReorderCause::World);
         }
-        Command::Group => {
+        UiCommand::Group => {
             servers.group = match servers.group {
-                Group::Pool => Group::Zone,
-                Group::Zone => Group::None,
-                Group::None => Group::Pool,
+                GroupBy::Pool => GroupBy::Zone,
+                GroupBy::Zone => GroupBy::None,
+                GroupBy::None => GroupBy::Pool,
             };
-            arrange(model, Why::Person);
+            arrange(model, ReorderCause::Person);
         }
         _ => (),
     }
@@ -97,7 +97,7 @@ fn mark_to(model: &mut Model) {
         .clone()
         .filter(|it| servers.marks.contains(it)));
     let (Some(from), Some(to)) = (from, at(&servers.list.selected().cloned())) else {
-        let mark = model.keys.word(Command::Mark);
+        let mark = model.keys.word(UiCommand::Mark);
         model.notice = Some(format!("a range begins at a mark: {mark} makes one"));
         return;
     };
@@ -107,11 +107,11 @@ fn mark_to(model: &mut Model) {
 
 /// Works out what is shown, in which order. While marks or a dialog exist the world may take rows away
 /// and add some at the end, but never moves one.
-pub fn arrange(model: &mut Model, why: Why) {
-    let frozen = why == Why::World && is_held(model);
+pub fn arrange(model: &mut Model, reason: ReorderCause) {
+    let frozen = reason == ReorderCause::World && is_held(model);
     let filter = model.servers.filter.to_lowercase();
     let mut rows: Vec<&ServerRow> = model
-        .world
+        .status
         .servers
         .iter()
         .filter(|row| match &*filter {
@@ -141,7 +141,7 @@ pub fn arrange(model: &mut Model, why: Why) {
         model.servers.shown = wanted;
     }
     model.servers.heads = heads(model);
-    if why == Why::Person {
+    if reason == ReorderCause::Person {
         model.servers.list.refocus(&model.servers.shown);
     }
 }
@@ -151,18 +151,18 @@ fn heads(model: &Model) -> Vec<(usize, String)> {
     let mut heads: Vec<(usize, String)> = Vec::new();
     let mut last = None;
     for (at, name) in model.servers.shown.iter().enumerate() {
-        let Some(row) = model.world.server(name) else {
+        let Some(row) = model.status.server(name) else {
             continue;
         };
         let key = group_key(row, model.servers.group);
         if last.as_ref() != Some(&key) {
             let word = match (model.servers.group, key.0, key.1.as_str()) {
-                (Group::None, ..) => return Vec::new(),
-                (Group::Zone, _, "") => "no zone".to_owned(),
-                (Group::Zone, _, zone) => format!("zone {zone}"),
-                (Group::Pool, 0, pool) => format!("pool {pool}"),
-                (Group::Pool, 1, _) => "in no pool".to_owned(),
-                (Group::Pool, ..) => "not offered".to_owned(),
+                (GroupBy::None, ..) => return Vec::new(),
+                (GroupBy::Zone, _, "") => "no zone".to_owned(),
+                (GroupBy::Zone, _, zone) => format!("zone {zone}"),
+                (GroupBy::Pool, 0, pool) => format!("pool {pool}"),
+                (GroupBy::Pool, 1, _) => "in no pool".to_owned(),
+                (GroupBy::Pool, ..) => "not offered".to_owned(),
             };
             heads.push((at, word));
             last = Some(key);
@@ -174,7 +174,7 @@ fn heads(model: &Model) -> Vec<(usize, String)> {
 /// Puts the rows in order that could not be moved while something else was looked at, or marked.
 pub fn catch_up(model: &mut Model) {
     if model.servers.resort_due && !is_held(model) {
-        arrange(model, Why::World);
+        arrange(model, ReorderCause::World);
     }
 }
 
@@ -192,31 +192,31 @@ fn holds(row: &ServerRow, filter: &str) -> bool {
     let pool = row.pool.as_ref().map_or("", crate::fleet::PoolName::as_str);
     let zone = row.zone.as_deref().unwrap_or_default();
     let spare = if row.is_spare() { "spare" } else { "" };
-    [row.name.as_str(), pool, zone, spare, &row.os, &row.state]
+    [row.name.as_str(), pool, zone, spare, &row.os, &row.condition]
         .iter()
         .any(|text| text.to_lowercase().contains(filter))
 }
 
 /// Pools by name, then what is spare, then what is not to be had.
-fn group_key(row: &ServerRow, group: Group) -> (u8, String) {
-    match (group, &row.pool, &row.standing) {
-        (Group::None, ..) => (0, String::new()),
-        (Group::Zone, ..) => (0, row.zone.clone().unwrap_or_default()),
-        (Group::Pool, Some(pool), _) => (0, pool.to_string()),
-        (Group::Pool, None, Standing::NotOffered) => (2, String::new()),
-        (Group::Pool, None, _) => (1, String::new()),
+fn group_key(row: &ServerRow, group: GroupBy) -> (u8, String) {
+    match (group, &row.pool, &row.state) {
+        (GroupBy::None, ..) => (0, String::new()),
+        (GroupBy::Zone, ..) => (0, row.zone.clone().unwrap_or_default()),
+        (GroupBy::Pool, Some(pool), _) => (0, pool.to_string()),
+        (GroupBy::Pool, None, ServerState::Disabled) => (2, String::new()),
+        (GroupBy::Pool, None, _) => (1, String::new()),
     }
 }
 
 /// Ascending in what comes first; equal rows go by role and name.
-fn sort_key(row: &ServerRow, sort: Sort) -> (Reverse<u64>, Option<crate::fleet::Role>, String) {
+fn sort_key(row: &ServerRow, sort: SortBy) -> (Reverse<u64>, Option<crate::fleet::Role>, String) {
     let capacity = row.capacity.unwrap_or_default();
     let first = match sort {
-        Sort::Name => 0,
-        Sort::State => row.light as u64,
-        Sort::Cpus => capacity.cores.into(),
-        Sort::Memory => capacity.memory.0,
-        Sort::Load => load_key(row.load),
+        SortBy::Name => 0,
+        SortBy::State => row.health as u64,
+        SortBy::Cpus => capacity.cores.into(),
+        SortBy::Memory => capacity.memory.0,
+        SortBy::Load => load_key(row.load),
     };
     (Reverse(first), row.role, row.name.to_string())
 }

@@ -1,4 +1,4 @@
-//! What leaves the deck: a text for the clipboard, a pool for k9s.
+//! Copies to the clipboard and launches k9s.
 
 use std::path::PathBuf;
 
@@ -6,13 +6,13 @@ use super::menu;
 use crate::deck::{
     effect::Effect,
     model::{Model, Screen},
-    todo::ToDo,
+    todo::SetupTasks,
     ui::text::cut,
-    world::Target,
+    world::ProblemTarget,
 };
 use crate::{
     fleet::PoolName,
-    plan::command::{all_called, called},
+    plan::command::{replace_program, with_program},
 };
 
 /// So much of what was copied is said again.
@@ -35,7 +35,7 @@ pub fn copy(model: &mut Model) -> Vec<Effect> {
 pub fn copied(model: &mut Model, kept: Result<PathBuf, String>) {
     let file = match kept {
         Ok(path) => format!("; as a file: {}", path.display()),
-        Err(why) => format!("; no file: {why}"),
+        Err(reason) => format!("; no file: {reason}"),
     };
     model.notice.get_or_insert_default().push_str(&file);
 }
@@ -44,18 +44,18 @@ fn selected(model: &Model) -> Option<String> {
     match model.screen() {
         Screen::Preview(preview) => {
             let plan = preview.ready()?;
-            Some(called(&model.program, &plan.command_line()))
+            Some(with_program(&model.program, &plan.command_line()))
         }
-        Screen::ToDo(_) => ToDo::of(&model.world, &model.offer.rows).copied(),
+        Screen::ToDo(_) => SetupTasks::new(&model.status, &model.offer.rows).clipboard_text(),
         Screen::Problems => {
             let problem = model.problem()?;
-            let advice = all_called(&model.program, &problem.advice());
-            Some(format!("{}: {}{advice}", problem.subject, problem.text))
+            let advice = replace_program(&model.program, &problem.hint_suffix());
+            Some(format!("{}: {}{advice}", problem.subject, problem.message))
         }
         Screen::History => {
             let key = model.history.selected()?;
-            let act = model.world.history.iter().find(|act| act.key == *key)?;
-            Some(format!("{} {} {}", act.at, act.by, act.what))
+            let act = model.status.history.iter().find(|act| act.key == *key)?;
+            Some(format!("{} {} {}", act.at, act.by, act.description))
         }
         Screen::Pool(_, members) => members.selected().map(ToString::to_string),
         // All that is marked, else the one under the cursor.
@@ -65,10 +65,10 @@ fn selected(model: &Model) -> Option<String> {
             (!names.is_empty()).then(|| names.join("\n"))
         }
         _ => Some(match model.target()? {
-            Target::Pool(name) => name.to_string(),
-            Target::Server(name) => name.to_string(),
-            Target::Run(id) => id.to_string(),
-            Target::Fleet => return None,
+            ProblemTarget::Pool(name) => name.to_string(),
+            ProblemTarget::Server(name) => name.to_string(),
+            ProblemTarget::Run(id) => id.to_string(),
+            ProblemTarget::Fleet => return None,
         }),
     }
 }
@@ -84,28 +84,27 @@ pub fn visit(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     }
     if let Some(pool) = pool(model) {
-        return vec![Effect::Visit(pool)];
+        return vec![Effect::LaunchTool(pool)];
     }
     model.notice = Some("no pool is meant here: select one, or a server of one".to_owned());
     Vec::new()
 }
 
 /// The pool of what the cursor stands on, or of all that is marked.
-#[must_use]
 pub fn pool(model: &Model) -> Option<PoolName> {
     if let (Screen::Servers, false) = (model.screen(), model.servers.marks.is_empty()) {
         let marks = model.servers.marks.iter();
-        let mut pools = marks.map(|name| model.world.server(name)?.pool.clone());
+        let mut pools = marks.map(|name| model.status.server(name)?.pool.clone());
         let first = pools.next()??;
         return pools.all(|it| it.as_ref() == Some(&first)).then_some(first);
     }
     let name = match model.target()? {
-        Target::Pool(name) => name,
-        Target::Server(name) => model.world.server(&name)?.pool.clone()?,
-        Target::Run(id) => model.world.run(id)?.plan().request.pool()?.clone(),
-        Target::Fleet => return None,
+        ProblemTarget::Pool(name) => name,
+        ProblemTarget::Server(name) => model.status.server(&name)?.pool.clone()?,
+        ProblemTarget::Run(id) => model.status.run(id)?.plan().request.pool()?.clone(),
+        ProblemTarget::Fleet => return None,
     };
-    model.world.pool(&name).map(|row| row.name.clone())
+    model.status.pool(&name).map(|row| row.name.clone())
 }
 
 /// `m`: the mouse to the deck, or back to the terminal.

@@ -1,5 +1,4 @@
-//! Taking back what was just done: a key that opens the reverse act's own question.
-//! Must never do it at once: a hand that slipped once may slip again.
+//! Opens the confirmation for the inverse of the last command.
 
 use jiff::SignedDuration;
 
@@ -7,38 +6,37 @@ use super::question;
 use crate::{
     deck::{
         effect::Effect,
-        menu::{Does, Menu},
-        model::{Done, Model, Screen},
+        menu::{MenuAction, Menu},
+        model::{CompletedCommand, Model, Screen},
     },
-    store::record::What,
+    store::record::CommandKind,
 };
 
 /// So long a key takes it back; afterwards it is an act like any other, and in the menu.
 const WITHIN: SignedDuration = SignedDuration::from_secs(10);
 
 /// What was done last, while it can be taken back.
-#[must_use]
-pub fn done(model: &Model) -> Option<&Done> {
+pub fn done(model: &Model) -> Option<&CompletedCommand> {
     let done = model.done.as_ref()?;
     (model.now.duration_since(done.at) < WITHIN).then_some(done)
 }
 
 /// The captain did it: it can be taken back, where something does that.
-pub fn begin(model: &mut Model, what: What) {
+pub fn begin(model: &mut Model, what: CommandKind) {
     let (at, is_said) = (model.now, true);
-    let back = Menu::back(&model.world, &what);
-    model.done = back.map(|_| Done { what, at, is_said });
+    let back = Menu::back(&model.status, &what);
+    model.done = back.map(|_| CompletedCommand { what, at, is_said });
 }
 
 /// `u`: opens its question.
 pub fn open(model: &mut Model) -> Vec<Effect> {
-    let menu = done(model).and_then(|it| Menu::back(&model.world, &it.what));
+    let menu = done(model).and_then(|it| Menu::back(&model.status, &it.what));
     model.done = None;
     let Some(mut menu) = menu else {
         model.notice = Some("nothing was done just now that could be taken back".to_owned());
         return Vec::new();
     };
-    if let Some(Does::Question(topic)) = menu.chosen().map(|item| item.does.clone()) {
+    if let Some(MenuAction::Question(topic)) = menu.chosen().map(|item| item.does.clone()) {
         return question::open(model, topic);
     }
     (menu.armed, menu.changed) = (true, model.now);

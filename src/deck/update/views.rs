@@ -1,4 +1,4 @@
-//! Going from screen to screen.
+//! Navigation between screens.
 
 use std::collections::HashMap;
 
@@ -6,14 +6,14 @@ use crate::deck::{
     effect::Effect,
     list::List,
     model::{Model, Screen},
-    world::{self, Target},
+    world::{self, ProblemTarget},
 };
 use crate::fleet::{PoolName, RunId};
 
 /// To a screen of the first level.
 pub fn root(model: &mut Model, screen: Screen) -> Vec<Effect> {
     let asks = model.stack.iter().any(asks);
-    let mut effects = if asks && model.world.no_captain_since(model.now).is_some() {
+    let mut effects = if asks && model.status.no_captain_since(model.now).is_some() {
         super::ask::turn_away(model)
     } else {
         Vec::new()
@@ -48,8 +48,8 @@ const fn asks(screen: &Screen) -> bool {
 /// Whoever comes to the runs begins on what waits for a person, else on the first: never where an earlier visit ended.
 fn first_run(model: &Model) -> Option<RunId> {
     let waits = |id: &&RunId| {
-        let open = model.world.run(**id).filter(|run| run.is_open());
-        open.is_some_and(|run| run.is_stuck() || run.blockades().next().is_some())
+        let open = model.status.run(**id).filter(|run| run.is_open());
+        open.is_some_and(|run| run.is_stuck() || run.blocked_drains().next().is_some())
     };
     let rows = model.run_rows();
     rows.iter().find(waits).or(rows.first()).copied()
@@ -71,7 +71,7 @@ pub fn back(model: &mut Model) -> Vec<Effect> {
     }
     let asks = asks(model.screen());
     // Without a captain nobody may ever answer.
-    let answers = model.world.no_captain_since(model.now).is_none();
+    let answers = model.status.no_captain_since(model.now).is_none();
     if model.waiting.is_some() && asks && answers {
         // It is asked and cannot be taken back by looking away: its run can be cancelled.
         model.notice = Some("the captain was asked: its answer comes here".to_owned());
@@ -168,18 +168,18 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
     }
 }
 
-fn show(model: &mut Model, target: Option<Target>) -> Vec<Effect> {
+fn show(model: &mut Model, target: Option<ProblemTarget>) -> Vec<Effect> {
     match target {
-        Some(Target::Pool(pool)) => {
+        Some(ProblemTarget::Pool(pool)) => {
             show_pool(model, pool);
             Vec::new()
         }
-        Some(Target::Server(server)) => {
+        Some(ProblemTarget::Server(server)) => {
             model.stack.push(Screen::Server(server, 0));
             Vec::new()
         }
-        Some(Target::Run(run)) => show_run(model, run),
-        Some(Target::Fleet) | None => Vec::new(),
+        Some(ProblemTarget::Run(run)) => show_run(model, run),
+        Some(ProblemTarget::Fleet) | None => Vec::new(),
     }
 }
 
@@ -195,11 +195,11 @@ pub fn show_run(model: &mut Model, id: RunId) -> Vec<Effect> {
     if matches!(model.screen(), Screen::Run(shown, _) if *shown == id) {
         return Vec::new();
     }
-    let Some(run) = model.world.run(id) else {
+    let Some(run) = model.status.run(id) else {
         return Vec::new();
     };
     let mut steps = List::default();
-    let step = world::current(run).or_else(|| run.plan().steps.first().map(|step| step.id));
+    let step = world::current_step(run).or_else(|| run.plan().steps.first().map(|step| step.id));
     if let Some(step) = step {
         steps.select(step);
     }
@@ -213,9 +213,9 @@ pub fn follow(model: &mut Model) -> Vec<Effect> {
     let Some(Screen::Run(id, steps)) = model.stack.last_mut() else {
         return Vec::new();
     };
-    let run = model.world.run(*id).filter(|_| model.follows == Some(*id));
+    let run = model.status.run(*id).filter(|_| model.follows == Some(*id));
     let before = steps.selected().copied();
-    match run.and_then(|run| world::next(run, before)) {
+    match run.and_then(|run| world::step_to_follow(run, before)) {
         Some(step) if Some(step) != before => {
             steps.select(step);
             vec![Effect::Follow(Some((*id, step)))]

@@ -3,9 +3,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Light, Problem, Target};
+use super::{Health, Problem, ProblemTarget};
 use crate::{
-    fleet::{Backup, Pool},
+    fleet::{BackupStatus, Pool},
     store::{note::ProblemId, snapshot::Snapshot},
 };
 
@@ -17,17 +17,17 @@ const NEXT: SignedDuration = SignedDuration::from_hours(24 * 7);
 const KIND: &str = "backup";
 
 /// What is wrong with that at `now`.
-fn overdue(backup: &Backup, now: Timestamp) -> Option<String> {
+fn overdue(backup: &BackupStatus, now: Timestamp) -> Option<String> {
     match backup {
-        Backup::Never { since } if FIRST < now.duration_since(*since) => {
+        BackupStatus::Never { since } if FIRST < now.duration_since(*since) => {
             Some("never backed up".to_owned())
         }
-        Backup::Made { at, .. } if NEXT < now.duration_since(*at) => {
+        BackupStatus::Taken { at, .. } if NEXT < now.duration_since(*at) => {
             let days = now.duration_since(*at).as_hours() / 24;
             Some(format!("last backup {days} days ago"))
         }
         // The clock was wrong: by that date it would be none for a long time.
-        Backup::Made { at, .. } if FIRST < at.duration_since(now) => {
+        BackupStatus::Taken { at, .. } if FIRST < at.duration_since(now) => {
             Some("last backup has a date that is still to come".to_owned())
         }
         _ => None,
@@ -39,8 +39,8 @@ pub(super) fn problems(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     let of_pool = |pool: &Pool| {
         let text = overdue(&snapshot.observed.last_backup(pool), now)?;
         let todo = format!("`pooldeck pool backup {} --to FOLDER`", pool.name);
-        let target = Target::Pool(pool.name.clone());
-        Some(Problem::new(Light::Degraded, target, KIND, text, todo))
+        let target = ProblemTarget::Pool(pool.name.clone());
+        Some(Problem::new(Health::Degraded, target, KIND, text, todo))
     };
     snapshot.fleet.pools.values().filter_map(of_pool).collect()
 }
@@ -59,14 +59,14 @@ mod tests {
     fn a_pool_should_be_backed_up_after_its_first_day_and_then_each_week() {
         let now: Timestamp = "2026-11-21T12:00:00Z".parse().unwrap();
         let ago = |hours| now - SignedDuration::from_hours(hours);
-        let never = |hours| Backup::Never { since: ago(hours) };
-        let made = |hours| Backup::Made {
+        let never = |hours| BackupStatus::Never { since: ago(hours) };
+        let made = |hours| BackupStatus::Taken {
             at: ago(hours),
             size: 1,
             sha256: String::new(),
         };
         for (backup, says) in [
-            (Backup::Unknown, None),
+            (BackupStatus::Unknown, None),
             (never(24), None),
             (never(25), Some("never backed up")),
             (made(24 * 7), None),

@@ -1,148 +1,138 @@
-//! A listed server as somebody sees it who may offer it: how far we get, and whose work is on it.
-//! Must never make a server a candidate: what it would be is said, and nothing else.
+//! Onboarding checks: which inventory servers can be enabled, and what the operator must fix first.
 
 use jiff::Timestamp;
 
-use super::{Light, ServerRow, World};
-use crate::fleet::{Capacity, ServerName, ServerSeen, Standing, TroubleKind, if_offered};
+use super::{Health, ServerRow, FleetStatus};
+use crate::fleet::{Capacity, ServerName, ServerStatus, ServerState, ConnectErrorKind, state_if_enabled};
 
-/// Whether it can be ticked.
+/// Whether a server can be enabled, or what prevents it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum May {
-    /// Nothing was found on it.
-    Offer,
-    /// It is offered already.
-    Is,
-    /// Its host key has to be compared first.
-    HostKey,
-    /// Root's rights are missing.
-    Sudo,
-    /// It was not seen, for another reason.
-    Unseen,
-    /// Something runs on it.
+pub enum Readiness {
+    /// Reachable, eligible and free of other workloads.
+    Ready,
+    Enabled,
+    /// The host key is unknown or has changed.
+    UntrustedHostKey,
+    /// The SSH user cannot become root without a password.
+    NeedsSudo,
+    /// There is no recent probe result, for any other reason.
+    NotProbed,
+    /// Runs foreign workloads or needs cleanup.
     InUse,
-    /// It is of a cluster or a fleet that is not ours.
-    NotOurs,
-    /// It could not become a node, or is the captain's own host.
-    No,
+    /// Belongs to another cluster or fleet.
+    Foreign,
+    /// Fails the node requirements, or hosts the captain.
+    Ineligible,
 }
 
-impl May {
-    /// A word or two for tables.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
+impl Readiness {
+        pub const fn label(self) -> &'static str {
         match self {
-            Self::Offer => "can be",
-            Self::Is => "is",
-            Self::HostKey => "host key first",
-            Self::Sudo => "sudo first",
-            Self::Unseen => "not seen",
+            Self::Ready => "can be",
+            Self::Enabled => "is",
+            Self::UntrustedHostKey => "host key first",
+            Self::NeedsSudo => "sudo first",
+            Self::NotProbed => "not seen",
             Self::InUse => "in use",
-            Self::NotOurs => "not ours",
-            Self::No => "no",
+            Self::Foreign => "not ours",
+            Self::Ineligible => "no",
         }
     }
 
-    /// Somebody has to do something before it can be said what runs on it.
-    #[must_use]
-    pub const fn is_to_do(self) -> bool {
-        matches!(self, Self::HostKey | Self::Sudo | Self::Unseen)
+    /// Returns whether the operator must fix access before the server can be probed.
+        pub const fn needs_setup(self) -> bool {
+        matches!(self, Self::UntrustedHostKey | Self::NeedsSudo | Self::NotProbed)
     }
 }
 
-/// A row of the question which servers may be used.
+/// One inventory server in the onboarding list.
 #[derive(Debug, Clone)]
-pub struct Candidate {
-    /// Which.
+pub struct OnboardingRow {
     pub name: ServerName,
-    /// Whether it can be ticked.
-    pub may: May,
-    /// How it is, as a symbol.
-    pub light: Light,
-    /// Hardware as it was found.
+    pub readiness: Readiness,
+    pub health: Health,
+    /// Probed hardware; `None` before the first successful probe.
     pub capacity: Option<Capacity>,
-    /// How far SSH gets: `ok`, `timeout`, `key unknown`.
+    /// Label for the SSH result, such as `ok` or `timeout`.
     pub ssh: &'static str,
-    /// `ok`, `refused`, `-`.
+    /// Label for the sudo result; `-` if unknown.
     pub sudo: &'static str,
-    /// What was found on it.
-    pub found: String,
+    /// Summary of the workloads or issues that the probe found.
+    pub findings: String,
 }
 
-/// Every listed server, by name.
-#[must_use]
-pub fn candidates(world: &World, now: Timestamp) -> Vec<Candidate> {
-    let row = |row: &ServerRow| candidate(world, row, now);
-    world.servers.iter().map(row).collect()
+/// Evaluates every inventory server as if it were enabled. Sorted by name.
+pub fn onboarding_rows(status: &FleetStatus, now: Timestamp) -> Vec<OnboardingRow> {
+    let row = |row: &ServerRow| onboarding_row(status, row, now);
+    status.servers.iter().map(row).collect()
 }
 
-fn candidate(world: &World, row: &ServerRow, now: Timestamp) -> Candidate {
-    let snapshot = &world.snapshot;
-    let seen = snapshot.observed.servers.get(&row.name);
-    let own_host = snapshot.listed.captain_host.as_ref() == Some(&row.name);
-    let standing = if_offered(&snapshot.fleet, seen, &row.name, now);
-    let may = match row.standing {
-        Standing::NotOffered if own_host => May::No,
-        Standing::NotOffered => may(&standing, seen),
-        _ => May::Is,
+fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> OnboardingRow {
+    let snapshot = &status.snapshot;
+    let observed = snapshot.observed.servers.get(&row.name);
+    let is_captain_host = snapshot.inventory.captain_host.as_ref() == Some(&row.name);
+    let state = state_if_enabled(&snapshot.fleet, observed, &row.name, now);
+    let readiness = match row.state {
+        ServerState::Disabled if is_captain_host => Readiness::Ineligible,
+        ServerState::Disabled => readiness_of(&state, observed),
+        _ => Readiness::Enabled,
     };
-    let light = match may {
-        May::Offer | May::Is => Light::Ok,
-        May::HostKey | May::Sudo => Light::Degraded,
-        May::Unseen => Light::Unknown,
-        May::InUse | May::NotOurs | May::No => Light::Apart,
+    let health = match readiness {
+        Readiness::Ready | Readiness::Enabled => Health::Ok,
+        Readiness::UntrustedHostKey | Readiness::NeedsSudo => Health::Degraded,
+        Readiness::NotProbed => Health::Unknown,
+        Readiness::InUse | Readiness::Foreign | Readiness::Ineligible => Health::Unavailable,
     };
-    let found = match &standing {
-        _ if own_host => "the captain runs here".to_owned(),
-        Standing::Spare => "nothing".to_owned(),
-        Standing::Unknown(why) if seen.is_some_and(|seen| seen.trouble.is_none()) => why.clone(),
-        Standing::Unknown(_) => "-".to_owned(),
+    let findings = match &state {
+        _ if is_captain_host => "the captain runs here".to_owned(),
+        ServerState::Spare => "nothing".to_owned(),
+        ServerState::Unknown(reason) if observed.is_some_and(|observed| observed.error.is_none()) => reason.clone(),
+        ServerState::Unknown(_) => "-".to_owned(),
         other => other.to_string(),
     };
-    Candidate {
+    OnboardingRow {
         name: row.name.clone(),
-        may,
-        light,
+        readiness,
+        health,
         capacity: row.capacity,
-        ssh: ssh(seen),
-        sudo: sudo(seen),
-        found,
+        ssh: ssh_label(observed),
+        sudo: sudo_label(observed),
+        findings,
     }
 }
 
-fn may(standing: &Standing, seen: Option<&ServerSeen>) -> May {
-    let trouble = seen.and_then(|seen| seen.trouble.as_ref());
-    match (standing, trouble.map(|trouble| trouble.kind)) {
-        (_, Some(TroubleKind::HostKeyUnknown | TroubleKind::HostKeyChanged)) => May::HostKey,
-        (_, Some(TroubleKind::SudoRefused)) => May::Sudo,
-        (Standing::Spare, _) => May::Offer,
-        (Standing::InUse(_) | Standing::Leftovers(_), _) => May::InUse,
-        (Standing::NotOurs(_), _) => May::NotOurs,
-        (Standing::Unfit(_), _) if sudo(seen) == NO_ROOT => May::Sudo,
-        (Standing::Unknown(_), _) => May::Unseen,
-        _ => May::No,
+fn readiness_of(state: &ServerState, observed: Option<&ServerStatus>) -> Readiness {
+    let error = observed.and_then(|observed| observed.error.as_ref());
+    match (state, error.map(|error| error.kind)) {
+        (_, Some(ConnectErrorKind::HostKeyUnknown | ConnectErrorKind::HostKeyChanged)) => Readiness::UntrustedHostKey,
+        (_, Some(ConnectErrorKind::SudoRefused)) => Readiness::NeedsSudo,
+        (ServerState::Spare, _) => Readiness::Ready,
+        (ServerState::InUse(_) | ServerState::NeedsCleanup(_), _) => Readiness::InUse,
+        (ServerState::Foreign(_), _) => Readiness::Foreign,
+        (ServerState::Ineligible(_), _) if sudo_label(observed) == NO_ROOT => Readiness::NeedsSudo,
+        (ServerState::Unknown(_), _) => Readiness::NotProbed,
+        _ => Readiness::Ineligible,
     }
 }
 
 const NO_ROOT: &str = "no root";
 
-/// How far SSH gets.
-fn ssh(seen: Option<&ServerSeen>) -> &'static str {
-    match seen {
-        Some(ServerSeen {
-            trouble: Some(trouble),
+fn ssh_label(observed: Option<&ServerStatus>) -> &'static str {
+    match observed {
+        Some(ServerStatus {
+            error: Some(error),
             ..
-        }) if trouble.kind != TroubleKind::SudoRefused => trouble.reach().1,
-        Some(seen) if seen.tried.is_some() => "ok",
+        }) if error.kind != ConnectErrorKind::SudoRefused => error.stage().1,
+        Some(observed) if observed.last_attempt.is_some() => "ok",
         _ => "not tried",
     }
 }
 
-fn sudo(seen: Option<&ServerSeen>) -> &'static str {
-    let trouble = seen.and_then(|seen| seen.trouble.as_ref());
-    let facts = seen.and_then(|seen| seen.facts.as_ref());
-    match (trouble.map(|trouble| trouble.kind), facts) {
-        (Some(TroubleKind::SudoRefused), _) => "refused",
+fn sudo_label(observed: Option<&ServerStatus>) -> &'static str {
+    let error = observed.and_then(|observed| observed.error.as_ref());
+    let facts = observed.and_then(|observed| observed.facts.as_ref());
+    match (error.map(|error| error.kind), facts) {
+        (Some(ConnectErrorKind::SudoRefused), _) => "refused",
         (None, Some(facts)) if facts.root => "ok",
         (None, Some(_)) => NO_ROOT,
         _ => "-",

@@ -1,55 +1,49 @@
-//! When the certificates of a pool's control planes end, and the problem that this becomes in time.
-//! Must never say that one is good that was not seen.
+//! Expiry of control-plane certificates.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Light, Problem, Target};
+use super::{Health, Problem, ProblemTarget};
 use crate::{
     fleet::{Pool, Role, ServerName, cluster::Certificate},
     store::snapshot::Snapshot,
 };
 
-/// Time for an upgrade or a renewal that is planned.
-const SOON: SignedDuration = SignedDuration::from_hours(24 * 30);
-/// From here on it is done today.
-const NOW: SignedDuration = SignedDuration::from_hours(24 * 7);
+/// Leaves enough time to schedule a renewal or an upgrade.
+const WARN_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
+const CRITICAL_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
-/// The first certificate of a control plane that ends.
+/// The certificate that expires first on one control-plane node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ending {
-    /// On whom.
+pub struct CertificateExpiry {
     pub server: ServerName,
-    /// Which, and when; none where none was seen.
-    pub first: Option<Certificate>,
+    /// `None` if the probe has not reported any certificate.
+    pub earliest: Option<Certificate>,
 }
 
-impl Ending {
-    /// How bad it is at `now`.
-    #[must_use]
-    pub fn light(&self, now: Timestamp) -> Light {
-        let left = self.first.as_ref().map(|it| it.ends.duration_since(now));
-        match left {
-            None => Light::Unknown,
-            Some(left) if left <= NOW => Light::Down,
-            Some(left) if left <= SOON => Light::Degraded,
-            Some(_) => Light::Ok,
+impl CertificateExpiry {
+        pub fn health(&self, now: Timestamp) -> Health {
+        let remaining = self.earliest.as_ref().map(|it| it.expires.duration_since(now));
+        match remaining {
+            None => Health::Unknown,
+            Some(remaining) if remaining <= CRITICAL_BEFORE => Health::Down,
+            Some(remaining) if remaining <= WARN_BEFORE => Health::Degraded,
+            Some(_) => Health::Ok,
         }
     }
 
-    /// `ends in 21 days`, `ended 2 days ago`; `-` where nothing is known.
-    #[must_use]
-    pub fn words(&self, now: Timestamp) -> String {
-        let Some(first) = &self.first else {
+    /// Formats the time to or since expiry; `-` if unknown.
+        pub fn describe(&self, now: Timestamp) -> String {
+        let Some(earliest) = &self.earliest else {
             return "-".to_owned();
         };
-        let left = first.ends.duration_since(now);
-        let days = left.abs().as_hours() / 24;
+        let remaining = earliest.expires.duration_since(now);
+        let days = remaining.abs().as_hours() / 24;
         let span = match days {
-            0 => format!("{} h", left.abs().as_hours()),
+            0 => format!("{} h", remaining.abs().as_hours()),
             1 => "1 day".to_owned(),
             days => format!("{days} days"),
         };
-        if left.is_negative() {
+        if remaining.is_negative() {
             format!("ended {span} ago")
         } else {
             format!("ends in {span}")
@@ -57,35 +51,33 @@ impl Ending {
     }
 }
 
-/// Each control plane of a pool with its first certificate that ends; the first of all first, the unknown last.
-#[must_use]
-pub fn endings(snapshot: &Snapshot, pool: &Pool) -> Vec<Ending> {
-    let first = |name: &ServerName| {
+/// Returns one entry per control-plane node, earliest expiry first and unknown last.
+pub fn certificate_expiries(snapshot: &Snapshot, pool: &Pool) -> Vec<CertificateExpiry> {
+    let earliest = |name: &ServerName| {
         let facts = snapshot.observed.servers.get(name)?.facts.as_ref()?;
-        facts.certificates.iter().min_by_key(|it| it.ends).cloned()
+        facts.certificates.iter().min_by_key(|it| it.expires).cloned()
     };
-    let controls = pool.with_role(Role::ControlPlane);
-    let mut all: Vec<Ending> = controls
-        .map(|(name, _)| Ending {
+    let control_planes = pool.with_role(Role::ControlPlane);
+    let mut expiries: Vec<CertificateExpiry> = control_planes
+        .map(|(name, _)| CertificateExpiry {
             server: name.clone(),
-            first: first(name),
+            earliest: earliest(name),
         })
         .collect();
-    let ends = |it: &Ending| it.first.as_ref().map(|first| first.ends);
-    all.sort_by_key(|it| (ends(it).is_none(), ends(it), it.server.clone()));
-    all
+    let expires_at = |it: &CertificateExpiry| it.earliest.as_ref().map(|earliest| earliest.expires);
+    expiries.sort_by_key(|it| (expires_at(it).is_none(), expires_at(it), it.server.clone()));
+    expiries
 }
 
-/// One problem for each pool of which a certificate ends soon, worst first.
 pub(super) fn problems(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     let of_pool = |pool: &Pool| {
-        let ending = endings(snapshot, pool).into_iter().next()?;
-        let light = ending.light(now);
-        let text = format!("certificate on {} {}", ending.server, ending.words(now));
-        let target = Target::Pool(pool.name.clone());
-        let bad = matches!(light, Light::Degraded | Light::Down);
-        let todo = "`kubeadm certs renew all`, then restart its static pods";
-        bad.then(|| Problem::new(light, target, "certificate", text, todo))
+        let expiry = certificate_expiries(snapshot, pool).into_iter().next()?;
+        let health = expiry.health(now);
+        let text = format!("certificate on {} {}", expiry.server, expiry.describe(now));
+        let target = ProblemTarget::Pool(pool.name.clone());
+        let bad = matches!(health, Health::Degraded | Health::Down);
+        let hint = "`kubeadm certs renew all`, then restart its static pods";
+        bad.then(|| Problem::new(health, target, "certificate", text, hint))
     };
     snapshot.fleet.pools.values().filter_map(of_pool).collect()
 }
@@ -95,34 +87,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_a_problem_from_thirty_days_on_and_critical_from_seven() {
+    fn expiry_warns_at_30_days_and_is_critical_at_7() {
         let now: Timestamp = "2026-11-21T12:00:00Z".parse().unwrap();
         let day = SignedDuration::from_hours(24);
-        for (days, light, words) in [
-            (300, Light::Ok, "ends in 300 days"),
-            (31, Light::Ok, "ends in 31 days"),
-            (30, Light::Degraded, "ends in 30 days"),
-            (8, Light::Degraded, "ends in 8 days"),
-            (7, Light::Down, "ends in 7 days"),
-            (1, Light::Down, "ends in 1 day"),
-            (-2, Light::Down, "ended 2 days ago"),
+        for (days, health, text) in [
+            (300, Health::Ok, "ends in 300 days"),
+            (31, Health::Ok, "ends in 31 days"),
+            (30, Health::Degraded, "ends in 30 days"),
+            (8, Health::Degraded, "ends in 8 days"),
+            (7, Health::Down, "ends in 7 days"),
+            (1, Health::Down, "ends in 1 day"),
+            (-2, Health::Down, "ended 2 days ago"),
         ] {
-            let ending = Ending {
+            let expiry = CertificateExpiry {
                 server: "s01".parse().unwrap(),
-                first: Some(Certificate {
+                earliest: Some(Certificate {
                     file: "apiserver.crt".to_owned(),
-                    ends: now + day * days,
+                    expires: now + day * days,
                 }),
             };
-            assert_eq!((ending.light(now), &*ending.words(now)), (light, words));
+            assert_eq!((expiry.health(now), &*expiry.describe(now)), (health, text));
         }
-        let unknown = Ending {
+        let unknown = CertificateExpiry {
             server: "s01".parse().unwrap(),
-            first: None,
+            earliest: None,
         };
         assert_eq!(
-            (unknown.light(now), &*unknown.words(now)),
-            (Light::Unknown, "-")
+            (unknown.health(now), &*unknown.describe(now)),
+            (Health::Unknown, "-")
         );
     }
 }

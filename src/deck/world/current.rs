@@ -1,40 +1,40 @@
-//! Which step of a run is to be looked at.
+//! Run status: health, current activity and the step to display.
 
 use crate::{
     plan::StepId,
-    run::{Run, State},
+    run::{Run, StepState},
 };
 
-/// The step of a run that waits for an answer; else the one that is at work now; else the last that was begun.
-#[must_use]
-pub fn current(run: &Run) -> Option<StepId> {
-    if let Some(blockade) = run.blockades().next() {
-        return Some(blockade.step);
+/// Returns the most relevant step: a blocked drain, else an active step, else the last one started.
+pub fn current_step(run: &Run) -> Option<StepId> {
+    if let Some(blocked) = run.blocked_drains().next() {
+        return Some(blocked.step);
     }
-    let begun = || {
+    let started = || {
         run.progress()
-            .filter(|(_, progress)| progress.began.is_some())
+            .filter(|(_, progress)| progress.started_at.is_some())
     };
-    begun()
-        .find(|(_, progress)| is_at_work(&progress.state))
-        .or_else(|| begun().max_by_key(|(_, progress)| progress.began))
+    started()
+        .find(|(_, progress)| is_active(&progress.state))
+        .or_else(|| started().max_by_key(|(_, progress)| progress.started_at))
         .map(|(step, _)| step.id)
 }
 
-/// Where somebody who follows a run looks next: many servers are at work at once, so as long as the step that is looked at
-/// works, and nothing waits for an answer, it stays.
-#[must_use]
-pub fn next(run: &Run, looked_at: Option<StepId>) -> Option<StepId> {
-    let works = |step: &StepId| run.of(*step).is_some_and(|it| is_at_work(&it.state));
-    let waits = run.blockades().next().is_some();
-    looked_at
-        .filter(|step| !waits && works(step))
-        .or_else(|| current(run))
+/// Returns the step to show when following a run.
+///
+/// Steps run in parallel, so the selection stays put while that step is active and no drain is
+/// blocked.
+pub fn step_to_follow(run: &Run, selected: Option<StepId>) -> Option<StepId> {
+    let still_active = |step: &StepId| run.progress_of(*step).is_some_and(|it| is_active(&it.state));
+    let has_blocked_drain = run.blocked_drains().next().is_some();
+    selected
+        .filter(|step| !has_blocked_drain && still_active(step))
+        .or_else(|| current_step(run))
 }
 
-const fn is_at_work(state: &State) -> bool {
+const fn is_active(state: &StepState) -> bool {
     matches!(
         state,
-        State::Running | State::Retrying { .. } | State::Undoing | State::UndoRetrying { .. }
+        StepState::Running | StepState::Retrying { .. } | StepState::Undoing | StepState::UndoRetrying { .. }
     )
 }

@@ -1,107 +1,101 @@
-//! Who did what: every confirmation, every word that steered a run, every end, read off the runs' own events, so that it cannot
-//! differ from what happened; and what people did that no run tells of, or were refused.
+//! Audit history, derived from run journals and from audit entries of commands that started no run.
 
 use jiff::Timestamp;
 
-use super::Light;
+use super::Health;
 use crate::{
     fleet::RunId,
     run::{Outcome, Run},
-    store::{said::Said, snapshot::Snapshot},
+    store::{said::AuditEntry, snapshot::Snapshot},
 };
 
-/// An act's name.
+/// Stable identity of a [`HistoryEntry`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ActKey {
-    /// Of no run: what was asked.
-    Said(String),
-    /// Of a run: its number in it.
+pub enum HistoryKey {
+    /// Store key of an audit entry.
+    Audit(String),
+    /// A run and the index of the entry within it.
     Run(RunId, usize),
 }
 
-impl ActKey {
-    /// The run that it was done to.
-    #[must_use]
-    pub const fn run(&self) -> Option<RunId> {
+impl HistoryKey {
+        pub const fn run(&self) -> Option<RunId> {
         match self {
             Self::Run(run, _) => Some(*run),
-            Self::Said(_) => None,
+            Self::Audit(_) => None,
         }
     }
 }
 
-/// One line of the history.
+/// An operator action or a run outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Act {
-    /// Which.
-    pub key: ActKey,
-    /// When.
+pub struct HistoryEntry {
+    pub key: HistoryKey,
     pub at: Timestamp,
-    /// Who: `ops1@jump1`, or the rule that acted.
+    /// The operator (`ops1@jump1`) or automatic rule that acted.
     pub by: String,
-    /// What, as a sentence without its subject: `confirmed: shrink web by 2 servers`.
-    pub what: String,
-    /// The plan that was confirmed, in short; none where there was none.
+    /// For example `confirmed: shrink web by 2 servers`.
+    pub description: String,
+    /// Short plan ID, for entries that belong to a run.
     pub plan: Option<String>,
-    /// How it ended, when this is an end.
-    pub light: Option<Light>,
+    /// Set for entries that record an outcome.
+    pub health: Option<Health>,
 }
 
-/// Everything that was done, the newest first.
-#[must_use]
-pub fn all(snapshot: &Snapshot) -> Vec<Act> {
-    let of_runs = snapshot.runs.values().flat_map(of_run);
-    let others = snapshot.said.iter().map(|(name, it)| of_no_run(name, it));
-    let mut acts: Vec<Act> = of_runs.chain(others).collect();
-    acts.sort_by(|a, b| (b.at, &b.key).cmp(&(a.at, &a.key)));
-    acts
+/// Returns the whole history, newest first.
+pub fn entries(snapshot: &Snapshot) -> Vec<HistoryEntry> {
+    let from_runs = snapshot.runs.values().flat_map(run_entries);
+    let from_audit = snapshot.audit_log.iter().map(|(name, it)| audit_entry(name, it));
+    let mut history: Vec<HistoryEntry> = from_runs.chain(from_audit).collect();
+    history.sort_by(|a, b| (b.at, &b.key).cmp(&(a.at, &a.key)));
+    history
 }
 
-fn of_no_run(name: &str, it: &Said) -> Act {
-    let (what, light) = match &it.refused {
-        None => (format!("done: {}", it.what), Light::Ok),
-        Some(why) => (format!("refused: {} ({why})", it.what), Light::Maintenance),
+fn audit_entry(name: &str, audit: &AuditEntry) -> HistoryEntry {
+    let (description, health) = match &audit.rejection {
+        None => (format!("done: {}", audit.action), Health::Ok),
+        Some(reason) => (format!("refused: {} ({reason})", audit.action), Health::Maintenance),
     };
-    Act {
-        key: ActKey::Said(name.to_owned()),
-        at: it.at,
-        by: it.by.clone(),
-        what,
+    HistoryEntry {
+        key: HistoryKey::Audit(name.to_owned()),
+        at: audit.at,
+        by: audit.by.clone(),
+        description,
         plan: None,
-        light: Some(light),
+        health: Some(health),
     }
 }
 
-fn of_run(run: &Run) -> Vec<Act> {
-    let title = &run.plan().effects.title;
+fn run_entries(run: &Run) -> Vec<HistoryEntry> {
+    let title = &run.plan().summary.title;
     let plan = run.plan().id.short();
-    let act = |number, at, by: &str, what: String, light| Act {
-        key: ActKey::Run(run.id(), number),
+    let entry = |index, at, by: &str, description: String, health| HistoryEntry {
+        key: HistoryKey::Run(run.id(), index),
         at,
         by: by.to_owned(),
-        what,
+        description,
         plan: Some(plan.to_string()),
-        light,
+        health,
     };
     let record = &run.record;
-    let mut acts = vec![act(
+    let mut history = vec![entry(
         0,
         record.accepted,
         &record.by,
         format!("confirmed: {title}"),
         None,
     )];
-    for (n, deed) in run.deeds.iter().enumerate() {
-        acts.push(act(
+    for (n, action) in run.interventions.iter().enumerate() {
+        history.push(entry(
             n + 1,
-            deed.at,
-            &deed.by,
-            format!("{}: {title}", deed.what),
+            action.at,
+            &action.by,
+            format!("{}: {title}", action.description),
             None,
         ));
     }
     if let Some(outcome) = &run.outcome {
-        let what = match outcome {
+        let description = match outcome {
             Outcome::SucceededWithout(servers) => {
                 let names: Vec<&str> = servers
                     .iter()
@@ -109,21 +103,19 @@ fn of_run(run: &Run) -> Vec<Act> {
                     .collect();
                 format!("ended without {}: {title}", names.join(" "))
             }
-            _ => format!("{}: {title}", run.ending().unwrap_or(outcome.word())),
+            _ => format!("{}: {title}", run.outcome_label().unwrap_or(outcome.label())),
         };
-        let light = Some(ended(outcome));
-        acts.push(act(run.deeds.len() + 1, run.last, "captain", what, light));
+        let health = Some(outcome_health(outcome));
+        history.push(entry(run.interventions.len() + 1, run.last_event_at, "captain", description, health));
     }
-    acts
+    history
 }
 
-/// How good an end is.
-#[must_use]
-pub const fn ended(outcome: &Outcome) -> Light {
+pub const fn outcome_health(outcome: &Outcome) -> Health {
     match outcome {
-        Outcome::Succeeded => Light::Ok,
-        Outcome::RolledBack | Outcome::Cancelled => Light::Maintenance,
-        Outcome::SucceededWithout(_) | Outcome::Failed(_) => Light::Degraded,
-        Outcome::Stuck(_) => Light::Down,
+        Outcome::Succeeded => Health::Ok,
+        Outcome::RolledBack | Outcome::Cancelled => Health::Maintenance,
+        Outcome::SucceededWithout(_) | Outcome::Failed(_) => Health::Degraded,
+        Outcome::Stuck(_) => Health::Down,
     }
 }

@@ -1,38 +1,34 @@
-//! The state of a thing as a symbol; its word and its colour always stand beside it.
+//! Health levels shared by pools, servers, runs and problems.
 
 use serde::{Deserialize, Serialize};
 
-/// How well a thing is, from well to worst.
+/// Health level, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Light {
-    /// Well.
+pub enum Health {
     Ok,
-    /// Nothing to us: not offered.
-    Off,
-    /// On purpose out of service.
+    /// Not enabled in the inventory.
+    Disabled,
+    /// Deliberately out of service.
     Maintenance,
-    /// Not to be taken: in use, not ours, leftovers, unfit.
-    Apart,
-    /// A run works on it.
+    /// Cannot join a pool: in use, foreign, ineligible or in need of cleanup.
+    Unavailable,
+    /// Being changed by a run.
     Changing,
-    /// Not known.
     Unknown,
-    /// It works, but something is wrong.
+    /// Working, but in need of attention.
     Degraded,
-    /// It does not work.
     Down,
 }
 
-impl Light {
-    /// One cell. The ASCII set has a twin for each.
-    #[must_use]
-    pub const fn symbol(self) -> &'static str {
+impl Health {
+    /// Returns a symbol one terminal cell wide, so that health never depends on colour alone.
+        pub const fn symbol(self) -> &'static str {
         match self {
             Self::Ok => "●",
-            Self::Off => " ",
+            Self::Disabled => " ",
             Self::Maintenance => "■",
-            Self::Apart => "#",
+            Self::Unavailable => "#",
             Self::Changing => "◐",
             Self::Unknown => "?",
             Self::Degraded => "▲",

@@ -1,5 +1,6 @@
-//! The world as the deck shows it: one reading of the store, worked out into rows once, away from the screen.
-//! Must never look at a clock or a terminal: what grows with time is worked out again at the next reading.
+//! Fleet status derived from a store snapshot, shared by the CLI, the dashboard and the wall.
+//!
+//! Nothing here depends on a terminal, and the current time is always a parameter.
 
 mod backup;
 mod candidate;
@@ -16,103 +17,102 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 
 pub use self::{
-    candidate::{Candidate, May, candidates},
-    certificate::{Ending, endings},
-    current::{current, next},
-    history::{Act, ActKey, ended},
-    light::Light,
-    pool::{Figure, Four, PoolRow},
-    problem::{Problem, Target},
-    server::{ServerRow, is_a_number},
+    candidate::{OnboardingRow, Readiness, onboarding_rows},
+    certificate::{CertificateExpiry, certificate_expiries},
+    current::{current_step, step_to_follow},
+    history::{HistoryEntry, HistoryKey, outcome_health},
+    light::Health,
+    pool::{Total, ResourceTotals, PoolRow},
+    problem::{Problem, ProblemTarget},
+    server::{ServerRow, is_recent},
 };
 use crate::{
-    fleet::{Capacity, PoolName, RunId, ServerName, Standing},
+    fleet::{Capacity, PoolName, RunId, ServerName, ServerState},
     plan::Action,
-    run::{Run, Span, State, Times},
-    store::{LEASE, note::ProblemId, snapshot::Snapshot},
+    run::{Run, Estimate, StepState, StepTimings},
+    store::{LEASE_TTL, note::ProblemId, snapshot::Snapshot},
 };
 
-/// A captain that has said nothing for so long holds no lease any more.
-pub const CAPTAIN_GONE: SignedDuration = SignedDuration::from_secs(LEASE.as_secs().cast_signed());
+/// A captain whose last heartbeat is older than this has lost its lease.
+pub const HEARTBEAT_TIMEOUT: SignedDuration = SignedDuration::from_secs(LEASE_TTL.as_secs().cast_signed());
 
-/// One reading of the store and the rows made of it.
+/// A store snapshot and the rows derived from it at one point in time.
 #[derive(Debug, Clone)]
-pub struct World {
-    /// What was read.
+pub struct FleetStatus {
     pub snapshot: Snapshot,
-    /// Every pool, by name.
+    /// Sorted by name.
     pub pools: Vec<PoolRow>,
-    /// Every server, by name.
+    /// Sorted by name.
     pub servers: Vec<ServerRow>,
-    /// What is wrong now, worst first.
+    /// Unacknowledged problems first, then by descending severity.
     pub problems: Vec<Problem>,
-    /// Runs as they are listed: open ones first, then the newest.
+    /// Open runs first, then newest first.
     pub runs: Vec<RunId>,
-    /// Who did what, the newest first.
-    pub history: Vec<Act>,
-    /// Cells that the longest server's name takes, within reason.
-    pub longest: u16,
-    /// How many servers are offered.
-    pub offered: usize,
-    /// The oldest of what is known of offered servers and of pools; what was never seen has no age.
+    /// Newest first.
+    pub history: Vec<HistoryEntry>,
+    /// Width of the server name column in cells, from 6 to 24.
+    pub name_width: u16,
+    /// Number of enabled servers.
+    pub enabled: usize,
+    /// Oldest observation of any enabled server or pool, ignoring those never observed.
     pub oldest: Option<Timestamp>,
-    /// How many servers could be taken now, and their hardware.
+    /// Number and total capacity of spare servers.
     pub spare: (usize, Capacity),
-    /// Offered servers in no pool that could not be taken, each with its state: the first few, and how many in all.
+    /// Enabled servers outside pools that cannot be used: up to [`MAX_NAMED`] `name state` labels,
+    /// and the total count.
     pub unusable: (Vec<String>, usize),
-    /// Offered servers that people work on, members of pools among them.
-    pub maintained: Vec<ServerName>,
-    /// How long steps took here until now.
-    pub times: Times,
+    /// Servers in maintenance, including pool members.
+    pub in_maintenance: Vec<ServerName>,
+    /// Step durations of past runs, used for estimates.
+    pub step_times: StepTimings,
 }
 
-/// As many servers are named on the widest screen; the list of servers has them all.
-pub const NAMED: usize = 12;
+/// Maximum number of servers named in a one-line summary.
+pub const MAX_NAMED: usize = 12;
 
-impl World {
-    /// Works the rows out of a reading at `now`.
-    #[must_use]
-    pub fn of(snapshot: Snapshot, now: Timestamp) -> Self {
-        let at_work = server::at_work(&snapshot);
+impl FleetStatus {
+    /// Derives all rows from `snapshot` as of `now`.
+        pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
+        let activities = server::at_work(&snapshot);
         let servers: Vec<ServerRow> = snapshot
             .fleet
             .servers
             .keys()
-            .map(|name| ServerRow::of(&snapshot, &at_work, name, now))
+            .map(|name| ServerRow::new(&snapshot, &activities, name, now))
             .collect();
         let pools: Vec<PoolRow> = snapshot
             .fleet
             .pools
             .values()
-            .map(|pool| PoolRow::of(&snapshot, &servers, pool, now))
+            .map(|pool| PoolRow::new(&snapshot, &servers, pool, now))
             .collect();
-        let offered = snapshot.fleet.servers.values();
-        let offered = offered.filter(|server| server.offered).count();
-        let oldest = oldest(&snapshot);
+        let enabled = snapshot.fleet.servers.values();
+        let enabled = enabled.filter(|server| server.enabled).count();
+        let oldest = oldest_observation(&snapshot);
         let spares: Vec<Capacity> = servers
             .iter()
             .filter(|row| row.is_spare())
             .map(|row| row.capacity.unwrap_or_default())
             .collect();
         let spare = (spares.len(), spares.into_iter().sum());
-        let out = || {
+        let unusable_rows = || {
             let free = servers.iter().filter(|row| row.is_free());
-            free.filter(|row| !row.is_spare() && row.busy().is_none() && !row.is_maintained())
+            free.filter(|row| !row.is_spare() && row.active_run().is_none() && !row.in_maintenance())
         };
-        let maintained = servers.iter().filter(|row| row.is_maintained());
-        let maintained = maintained.map(|row| row.name.clone()).collect();
-        let named = out()
-            .take(NAMED)
-            .map(|row| format!("{} {}", row.name, row.state));
-        let unusable = (named.collect(), out().count());
+        let in_maintenance = servers.iter().filter(|row| row.in_maintenance());
+        let in_maintenance = in_maintenance.map(|row| row.name.clone()).collect();
+        let named = unusable_rows()
+            .take(MAX_NAMED)
+            .map(|row| format!("{} {}", row.name, row.condition));
+        let unusable = (named.collect(), unusable_rows().count());
         let lengths = servers.iter().map(|row| row.name.as_str().len());
-        let longest = lengths.max().unwrap_or(0).clamp(6, 24);
-        let longest = u16::try_from(longest).unwrap_or(24);
-        let history = history::all(&snapshot);
+        let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
+        let name_width = u16::try_from(name_width).unwrap_or(24);
+        let history = history::entries(&snapshot);
         let problems = problem::all(&snapshot, &servers, &pools, now);
         let mut runs: Vec<RunId> = snapshot.runs.keys().rev().copied().collect();
         runs.sort_by_key(|id| !snapshot.runs[id].is_open());
-        let times = Times::of(&snapshot.runs, None);
+        let step_times = StepTimings::from_runs(&snapshot.runs, None);
         Self {
             snapshot,
             pools,
@@ -120,121 +120,105 @@ impl World {
             problems,
             runs,
             history,
-            longest,
-            offered,
+            name_width,
+            enabled,
             oldest,
             spare,
             unusable,
-            maintained,
-            times,
+            in_maintenance,
+            step_times,
         }
     }
 
-    /// How much of an open run is left; none when that is not known, or nothing new begins.
-    #[must_use]
-    pub fn left(&self, run: &Run, now: Timestamp) -> Option<Span> {
-        let goes_on = self.snapshot.stopped().is_none();
-        goes_on.then(|| self.times.left(run, now)).flatten()
+    /// Estimates the time an open run still needs; `None` if unknown or if the fleet is stopped.
+        pub fn time_remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
+        let is_running = self.snapshot.stopped().is_none();
+        is_running.then(|| self.step_times.remaining(run, now)).flatten()
     }
 
-    /// How many problems are wrong that nobody has acknowledged, and how many somebody has.
-    #[must_use]
-    pub fn wrong(&self) -> (usize, usize) {
-        let known = self.problems.iter().filter(|it| it.acknowledged.is_some());
-        let known = known.count();
-        (self.problems.len() - known, known)
+    /// Returns the numbers of unacknowledged and acknowledged problems.
+        pub fn problem_counts(&self) -> (usize, usize) {
+        let acknowledged = self.problems.iter().filter(|it| it.acknowledged.is_some());
+        let acknowledged = acknowledged.count();
+        (self.problems.len() - acknowledged, acknowledged)
     }
 
-    /// A problem by its name.
-    #[must_use]
-    pub fn problem(&self, id: &ProblemId) -> Option<&Problem> {
+        pub fn problem(&self, id: &ProblemId) -> Option<&Problem> {
         self.problems.iter().find(|it| it.id == *id)
     }
 
-    /// The row of a server.
-    #[must_use]
-    pub fn server(&self, name: &ServerName) -> Option<&ServerRow> {
-        let at = self.servers.binary_search_by(|row| row.name.cmp(name));
-        at.ok().map(|at| &self.servers[at])
+        pub fn server(&self, name: &ServerName) -> Option<&ServerRow> {
+        let index = self.servers.binary_search_by(|row| row.name.cmp(name));
+        index.ok().map(|index| &self.servers[index])
     }
 
-    /// The row of a pool.
-    #[must_use]
-    pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {
+        pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {
         self.pools.iter().find(|row| row.name == *name)
     }
 
-    /// A run.
-    #[must_use]
-    pub fn run(&self, id: RunId) -> Option<&Run> {
+        pub fn run(&self, id: RunId) -> Option<&Run> {
         self.snapshot.runs.get(&id)
     }
 
-    /// Runs that have not ended, oldest first.
+    /// Returns unfinished runs, oldest first.
     pub fn open_runs(&self) -> impl Iterator<Item = &Run> {
         self.snapshot.runs.values().filter(|run| run.is_open())
     }
 
-    /// The open run that works on a pool.
-    #[must_use]
-    pub fn run_of(&self, pool: &PoolName) -> Option<&Run> {
+        pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
         self.open_runs()
             .find(|run| run.plan().request.pool() == Some(pool))
     }
 
-    /// Runs of a pool, the newest first.
+    /// Returns the runs of a pool, newest first.
     pub fn runs_of(&self, pool: &PoolName) -> impl Iterator<Item = &Run> {
         let runs = self.snapshot.runs.values().rev();
         runs.filter(move |run| run.plan().request.pool() == Some(pool))
     }
 
-    /// Runs that touch a server, the newest first.
+    /// Returns the runs that involve a server, newest first.
     pub fn runs_on(&self, server: &ServerName) -> impl Iterator<Item = &Run> {
         let touches = move |run: &&Run| {
             let plan = run.plan();
-            // Of a run that was pruned only who came and who went is known.
-            let mut moved = plan.effects.incoming.iter().chain(&plan.effects.outgoing);
-            plan.steps.iter().any(|it| it.subject == *server)
+            // A pruned run has no steps; only its added and removed servers are known.
+            let mut moved = plan.summary.incoming.iter().chain(&plan.summary.outgoing);
+            plan.steps.iter().any(|it| it.target == *server)
                 || moved.any(|it| it.server == *server)
         };
         self.snapshot.runs.values().rev().filter(touches)
     }
 
-    /// Servers that could be taken now.
     pub fn spares(&self) -> impl Iterator<Item = &ServerRow> {
         self.servers.iter().filter(|row| row.is_spare())
     }
 
-    /// How many offered servers are free by our record, and could not be seen.
-    #[must_use]
-    pub fn unseen(&self) -> usize {
-        let unknown = |row: &&ServerRow| matches!(row.standing, Standing::Unknown(_));
+    /// Counts enabled servers outside pools whose state is unknown.
+        pub fn unknown_count(&self) -> usize {
+        let unknown = |row: &&ServerRow| matches!(row.state, ServerState::Unknown(_));
         self.servers.iter().filter(unknown).count()
     }
 
-    /// Hardware of the named servers, as far as it is known.
-    #[must_use]
-    pub fn capacity<'a>(&self, names: impl IntoIterator<Item = &'a ServerName>) -> Capacity {
+    /// Sums the capacity of the named servers, skipping those never probed.
+        pub fn capacity<'a>(&self, names: impl IntoIterator<Item = &'a ServerName>) -> Capacity {
         let rows = names.into_iter().filter_map(|name| self.server(name));
         rows.filter_map(|row| row.capacity).sum()
     }
 
-    /// Since when no captain acts; none while one does.
-    #[must_use]
-    pub fn no_captain_since(&self, now: Timestamp) -> Option<Option<Timestamp>> {
+    /// Returns `None` while a captain is running, otherwise the last heartbeat, if there ever was
+    /// one.
+        pub fn no_captain_since(&self, now: Timestamp) -> Option<Option<Timestamp>> {
         match &self.snapshot.captain {
             None => Some(None),
-            // A word from the future is none: a clock was set back.
-            Some(captain) if now.duration_since(captain.at).abs() > CAPTAIN_GONE => {
+            // A heartbeat in the future means that the clock was set back.
+            Some(captain) if now.duration_since(captain.at).abs() > HEARTBEAT_TIMEOUT => {
                 Some(Some(captain.at))
             }
             Some(_) => None,
         }
     }
 
-    /// How many of these servers each zone has.
-    #[must_use]
-    pub fn zones<'a>(
+    /// Counts the named servers per zone. Servers without a zone count under `""`.
+        pub fn zones<'a>(
         &self,
         names: impl IntoIterator<Item = &'a ServerName>,
     ) -> BTreeMap<String, usize> {
@@ -248,26 +232,25 @@ impl World {
     }
 }
 
-fn oldest(snapshot: &Snapshot) -> Option<Timestamp> {
+fn oldest_observation(snapshot: &Snapshot) -> Option<Timestamp> {
     let observed = &snapshot.observed;
     let servers = observed.servers.iter();
-    let offered = servers.filter(|(name, _)| snapshot.offers(name));
+    let enabled = servers.filter(|(name, _)| snapshot.is_enabled(name));
     let pools = &snapshot.fleet.pools;
     let pools = pools
         .keys()
-        .filter_map(|name| observed.pools.get(name)?.seen);
-    offered.filter_map(|(_, it)| it.seen).chain(pools).min()
+        .filter_map(|name| observed.pools.get(name)?.last_seen);
+    enabled.filter_map(|(_, it)| it.last_seen).chain(pools).min()
 }
 
-/// The newest step that failed for good on a server, in which run and why; none once a later run did well there.
-#[must_use]
-pub fn failed_on<'w>(world: &'w World, server: &ServerName) -> Option<(RunId, Action, &'w str)> {
-    let run = world.runs_on(server).next()?;
+/// Returns the run, step and error if the server's latest run failed on it.
+pub fn last_failure_on<'w>(status: &'w FleetStatus, server: &ServerName) -> Option<(RunId, Action, &'w str)> {
+    let run = status.runs_on(server).next()?;
     run.progress()
-        .filter(|(step, _)| step.subject == *server)
+        .filter(|(step, _)| step.target == *server)
         .find_map(|(step, progress)| match &progress.state {
-            State::Failed { why } | State::UndoFailed { why } => {
-                Some((run.id(), step.action, &**why))
+            StepState::Failed { reason } | StepState::UndoFailed { reason } => {
+                Some((run.id(), step.action, &**reason))
             }
             _ => None,
         })

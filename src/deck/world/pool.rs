@@ -1,96 +1,87 @@
-//! One pool as a row: its state, its nodes, its four numbers.
+//! Pool status: state, node readiness and resource totals.
 
 use jiff::Timestamp;
 
-use super::{Light, ServerRow, server::is_a_number};
+use super::{Health, ServerRow, server::is_recent};
 use crate::{
-    fleet::{Backup, ClusterSeen, NodeSeen, Pool, PoolName, Role},
+    fleet::{BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role},
     plan::Request,
-    run::{Doing, Run},
+    run::{RunActivity, Run},
     store::snapshot::Snapshot,
 };
 
-/// A total of which a part may be missing.
+/// A resource sum over servers, some of which may not have reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Figure {
-    /// Thousandths of a CPU, or bytes.
+pub struct Total {
+    /// Millicores or bytes.
     pub value: u64,
-    /// Some server's part is not known: the true total is higher.
+    /// At least one server is missing from the sum, so `value` is a lower bound.
     pub partial: bool,
 }
 
-/// The four numbers, of CPUs (in thousandths) or of memory (in bytes); none is unknown, never 0.
+/// CPU (millicores) or memory (bytes) totals of a pool's workers. `None` means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Four {
-    /// Burning now on those whose `max` counts, else a part of it could be above the whole. CPUs: the load average, at most the
-    /// server's CPUs.
-    pub used: Option<Figure>,
-    /// Promised to pods.
-    pub req: Option<Figure>,
-    /// What pods may have: allocatable of nodes that take them (Ready, not cordoned, not tainted by pressure).
-    pub max: Option<Figure>,
-    /// Hardware.
-    pub hw: Option<Figure>,
+pub struct ResourceTotals {
+    /// Usage on schedulable nodes only, so that it is comparable with `allocatable`. CPU usage is
+    /// the load average, capped at each server's core count.
+    pub used: Option<Total>,
+    /// Sum of pod requests.
+    pub requested: Option<Total>,
+    /// Allocatable resources of nodes that are Ready, uncordoned and not under pressure.
+    pub allocatable: Option<Total>,
+    /// Hardware capacity.
+    pub capacity: Option<Total>,
 }
 
-/// A pool's row.
+/// Derived status of one pool.
 #[derive(Debug, Clone)]
 pub struct PoolRow {
-    /// Which.
     pub name: PoolName,
-    /// Its environment's tag.
+    /// Environment tag, such as `prod`.
     pub env: Option<String>,
-    /// How it is.
-    pub light: Light,
-    /// The same as a word.
+    pub health: Health,
     pub state: &'static str,
-    /// Control planes whose nodes are Ready; none while the cluster is not heard.
-    pub controls_up: Option<usize>,
-    /// Control planes wanted.
-    pub controls: usize,
-    /// Workers whose nodes are Ready.
-    pub workers_up: Option<usize>,
-    /// Workers wanted.
+    /// `None` while the API server is unreachable.
+    pub control_planes_ready: Option<usize>,
+    pub control_planes: usize,
+    /// `None` while the API server is unreachable.
+    pub workers_ready: Option<usize>,
     pub workers: usize,
-    /// CPUs of the workers.
-    pub cpus: Four,
-    /// Memory of the workers.
-    pub memory: Four,
-    /// Its API is not heard: what pods asked for and may have is what was known last.
-    pub silent: bool,
-    /// The last one.
-    pub backup: Backup,
-    /// The captain cannot reach its API, nor any of its control planes, for its own network is in the way.
-    pub blind: bool,
+    pub cpus: ResourceTotals,
+    pub memory: ResourceTotals,
+    /// If set, the requested and allocatable totals are the last known values.
+    pub api_unreachable: bool,
+    pub backup: BackupStatus,
+    /// The API server and every control plane are behind a suspected network partition.
+    pub partitioned: bool,
 }
 
 impl PoolRow {
-    /// What is to be said when one of several control planes is not Ready, though the pool goes on: `2 of 3 control planes …`.
-    #[must_use]
-    pub fn lost_controls(&self) -> Option<String> {
-        let (up, all) = (self.controls_up?, self.controls);
-        // With more lost nobody hears its API, which is a trouble of its own.
-        let more = up.checked_sub(all / 2 + 1)?;
-        let then = match more {
+    /// Describes the remaining etcd fault tolerance when some control planes are NotReady.
+        pub fn quorum_warning(&self) -> Option<String> {
+        let (ready, all) = (self.control_planes_ready?, self.control_planes);
+        // Without quorum the API server is down, which is reported separately.
+        let tolerance = ready.checked_sub(all / 2 + 1)?;
+        let consequence = match tolerance {
             0 => "with one more lost its API stops".to_owned(),
-            _ => format!("{more} more may be lost"),
+            _ => format!("{tolerance} more may be lost"),
         };
-        (up < all).then(|| format!("{up} of {all} control planes are Ready: {then}"))
+        (ready < all).then(|| format!("{ready} of {all} control planes are Ready: {consequence}"))
     }
 
-    pub(super) fn of(
+    pub(super) fn new(
         snapshot: &Snapshot,
         servers: &[ServerRow],
         pool: &Pool,
         now: Timestamp,
     ) -> Self {
         let cluster = snapshot.observed.pools.get(&pool.name);
-        let fresh = |at: Timestamp| is_a_number(at, now);
-        let heard = cluster.filter(|cluster| cluster.seen.is_some_and(fresh));
-        // A cluster that is not heard says nothing of who is Ready.
-        let speaks = heard.filter(|cluster| cluster.trouble.is_none());
-        let up = |role| {
-            speaks.map(|cluster| {
+        let fresh = |at: Timestamp| is_recent(at, now);
+        let recent = cluster.filter(|cluster| cluster.last_seen.is_some_and(fresh));
+        // Readiness from an unreachable API server is stale.
+        let reachable = recent.filter(|cluster| cluster.error.is_none());
+        let ready = |role| {
+            reachable.map(|cluster| {
                 pool.with_role(role)
                     .filter(|(name, _)| {
                         let node = cluster.nodes.get(name.as_str());
@@ -107,72 +98,72 @@ impl PoolRow {
             .iter()
             .filter(|row| row.pool.as_ref() == Some(&pool.name))
             .collect();
-        let controls = members
+        let control_planes = members
             .iter()
             .filter(|row| row.role == Some(Role::ControlPlane));
-        let silent = cluster.is_some_and(|cluster| cluster.trouble.is_some());
-        let blind =
-            silent && controls.clone().count() > 0 && controls.into_iter().all(|row| row.blind);
-        let (light, state) = state(run, cluster, &members, blind);
-        let (cpus, memory) = figures(pool, heard, &members);
+        let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
+        let partitioned =
+            api_unreachable && control_planes.clone().count() > 0 && control_planes.into_iter().all(|row| row.partitioned);
+        let (health, state) = pool_state(run, cluster, &members, partitioned);
+        let (cpus, memory) = resource_totals(pool, recent, &members);
         Self {
             name: pool.name.clone(),
             env: pool.env.clone(),
-            light,
+            health,
             state,
-            controls_up: up(Role::ControlPlane),
-            controls: pool.with_role(Role::ControlPlane).count(),
-            workers_up: up(Role::Worker),
+            control_planes_ready: ready(Role::ControlPlane),
+            control_planes: pool.with_role(Role::ControlPlane).count(),
+            workers_ready: ready(Role::Worker),
             workers: pool.with_role(Role::Worker).count(),
             cpus,
             memory,
-            silent,
+            api_unreachable,
             backup: snapshot.observed.last_backup(pool),
-            blind,
+            partitioned,
         }
     }
 }
 
-fn state(
+fn pool_state(
     run: Option<&Run>,
-    cluster: Option<&ClusterSeen>,
+    cluster: Option<&ClusterStatus>,
     members: &[&ServerRow],
-    blind: bool,
-) -> (Light, &'static str) {
+    partitioned: bool,
+) -> (Health, &'static str) {
     if let Some(run) = run {
-        return changing(run);
+        return state_during_run(run);
     }
     let Some(cluster) = cluster else {
-        return (Light::Unknown, "unknown");
+        return (Health::Unknown, "unknown");
     };
-    if cluster.trouble.is_some() && !blind {
-        return (Light::Down, "no API");
+    if cluster.error.is_some() && !partitioned {
+        return (Health::Down, "no API");
     }
-    let seen = members.iter().filter(|row| !row.blind);
-    let worst = seen.map(|row| row.light).max();
-    if worst.is_some_and(|worst| worst >= Light::Unknown) || cluster.pending > 0 {
-        return (Light::Degraded, "degraded");
+    let visible = members.iter().filter(|row| !row.partitioned);
+    let worst = visible.map(|row| row.health).max();
+    if worst.is_some_and(|worst| worst >= Health::Unknown) || cluster.pending > 0 {
+        return (Health::Degraded, "degraded");
     }
-    if members.iter().any(|row| row.blind) {
-        return (Light::Unknown, "unknown");
+    if members.iter().any(|row| row.partitioned) {
+        return (Health::Unknown, "unknown");
     }
-    // For the second that the picture of a new node takes.
-    if worst == Some(Light::Changing) {
-        return (Light::Changing, "changing");
+    // A new node takes about a second to appear in the watch cache.
+    if worst == Some(Health::Changing) {
+        return (Health::Changing, "changing");
     }
-    (Light::Ok, "ok")
+    (Health::Ok, "ok")
 }
 
-fn changing(run: &Run) -> (Light, &'static str) {
-    match run.doing() {
-        Doing::Waits(_) => return (Light::Degraded, "waits"),
-        Doing::Paused(_) if run.works() => return (Light::Maintenance, "pausing"),
-        Doing::Paused(_) => return (Light::Maintenance, "paused"),
-        Doing::Parked(_) => return (Light::Degraded, "parked"),
-        Doing::Undoes => return (Light::Changing, "undoing"),
-        Doing::GoesOn => (),
+fn state_during_run(run: &Run) -> (Health, &'static str) {
+    match run.activity() {
+        RunActivity::DrainBlocked(_) => return (Health::Degraded, "waits"),
+        RunActivity::Paused(_) if run.has_active_step() => return (Health::Maintenance, "pausing"),
+        RunActivity::Paused(_) => return (Health::Maintenance, "paused"),
+        RunActivity::Waiting(_) => return (Health::Degraded, "parked"),
+        RunActivity::RollingBack => return (Health::Changing, "undoing"),
+        RunActivity::Running => (),
     }
-    let effects = &run.plan().effects;
+    let effects = &run.plan().summary;
     let word = match &run.plan().request {
         Request::Create(_) => "creating",
         Request::Destroy(_) => "ending",
@@ -183,11 +174,11 @@ fn changing(run: &Run) -> (Light, &'static str) {
             _ => "changing",
         },
     };
-    (Light::Changing, word)
+    (Health::Changing, word)
 }
 
-/// Adds up what is known; none when nothing is.
-fn total(parts: impl Iterator<Item = Option<u64>>) -> Option<Figure> {
+/// Sums the known parts; `None` if there are none.
+fn total(parts: impl Iterator<Item = Option<u64>>) -> Option<Total> {
     let (mut value, mut known, mut partial) = (0_u64, false, false);
     for part in parts {
         match part {
@@ -195,35 +186,35 @@ fn total(parts: impl Iterator<Item = Option<u64>>) -> Option<Figure> {
             None => partial = true,
         }
     }
-    known.then_some(Figure { value, partial })
+    known.then_some(Total { value, partial })
 }
 
-fn figures(pool: &Pool, cluster: Option<&ClusterSeen>, members: &[&ServerRow]) -> (Four, Four) {
+fn resource_totals(pool: &Pool, cluster: Option<&ClusterStatus>, members: &[&ServerRow]) -> (ResourceTotals, ResourceTotals) {
     let workers: Vec<&&ServerRow> = members
         .iter()
         .filter(|row| row.role == Some(Role::Worker))
         .collect();
     let hw = pool.capacity();
-    let whole = |value| {
-        (value > 0).then_some(Figure {
+    let exact = |value| {
+        (value > 0).then_some(Total {
             value,
             partial: false,
         })
     };
     let load = |row: &ServerRow| {
-        let most = row.capacity.map_or(0, |capacity| capacity.cores);
-        row.load.map(|load| milli(load.min(f64::from(most))))
+        let cores = row.capacity.map_or(0, |capacity| capacity.cores);
+        row.load.map(|load| millicores(load.min(f64::from(cores))))
     };
-    let counts = |row: &ServerRow| {
-        let node = |it: &ClusterSeen| {
+    let is_schedulable = |row: &ServerRow| {
+        let node = |it: &ClusterStatus| {
             it.nodes
                 .get(row.name.as_str())
-                .is_some_and(NodeSeen::takes_pods)
+                .is_some_and(NodeStatus::is_schedulable)
         };
         cluster.is_none_or(node)
     };
-    let burning = || workers.iter().filter(|row| counts(row));
-    let nodes = |part: fn(&NodeSeen) -> Option<u64>| {
+    let schedulable = || workers.iter().filter(|row| is_schedulable(row));
+    let nodes = |part: fn(&NodeStatus) -> Option<u64>| {
         cluster.and_then(|cluster| {
             total(
                 workers
@@ -232,29 +223,29 @@ fn figures(pool: &Pool, cluster: Option<&ClusterSeen>, members: &[&ServerRow]) -
             )
         })
     };
-    let cpus = Four {
-        used: total(burning().map(|row| load(row))),
-        req: nodes(|node| Some(node.req_millicores)),
-        max: nodes(|node| {
-            Some(if node.takes_pods() {
-                node.max_millicores
+    let cpus = ResourceTotals {
+        used: total(schedulable().map(|row| load(row))),
+        requested: nodes(|node| Some(node.requested_millicores)),
+        allocatable: nodes(|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_millicores
             } else {
                 0
             })
         }),
-        hw: whole(u64::from(hw.cores) * 1000),
+        capacity: exact(u64::from(hw.cores) * 1000),
     };
-    let memory = Four {
-        used: total(burning().map(|row| row.used.map(|used| used.0))),
-        req: nodes(|node| Some(node.req_memory.0)),
-        max: nodes(|node| {
-            Some(if node.takes_pods() {
-                node.max_memory.0
+    let memory = ResourceTotals {
+        used: total(schedulable().map(|row| row.memory_used.map(|used| used.0))),
+        requested: nodes(|node| Some(node.requested_memory.0)),
+        allocatable: nodes(|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_memory.0
             } else {
                 0
             })
         }),
-        hw: whole(hw.memory.0),
+        capacity: exact(hw.memory.0),
     };
     (cpus, memory)
 }
@@ -262,8 +253,8 @@ fn figures(pool: &Pool, cluster: Option<&ClusterSeen>, members: &[&ServerRow]) -
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a load average is a small number that is not negative"
+    reason = "a load average is small and non-negative"
 )]
-fn milli(load: f64) -> u64 {
+fn millicores(load: f64) -> u64 {
     (load.max(0.0) * 1000.0) as u64
 }

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 
 use jiff::Timestamp;
 
-use super::{Light, PoolRow, ServerRow, backup, certificate};
+use super::{Health, PoolRow, ServerRow, backup, certificate};
 use crate::{
     fleet::{Note, PoolName, RunId, ServerName},
     store::{
@@ -20,7 +20,7 @@ use crate::{
 
 /// What a problem is about, so that Enter can open it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum ProblemTarget {
     /// The fleet as a whole.
     Fleet,
     /// A pool.
@@ -35,15 +35,15 @@ pub enum Target {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// How bad.
-    pub light: Light,
+    pub health: Health,
     /// About what.
-    pub target: Target,
+    pub target: ProblemTarget,
     /// The name that stands in front.
     pub subject: String,
     /// What is wrong.
-    pub text: String,
+    pub message: String,
     /// What to do next.
-    pub todo: String,
+    pub hint: String,
     /// Since when, where that is known.
     pub since: Option<Timestamp>,
     /// Its name: the same as long as it is the same problem.
@@ -54,36 +54,34 @@ pub struct Problem {
 
 impl Problem {
     /// A problem of a kind (a word or three that stay the same while it lasts), and the way out of it: there is none without one.
-    #[must_use]
-    pub fn new(
-        light: Light,
-        target: Target,
+        pub fn new(
+        health: Health,
+        target: ProblemTarget,
         kind: &str,
-        text: impl Into<String>,
-        todo: impl Into<String>,
+        message: impl Into<String>,
+        hint: impl Into<String>,
     ) -> Self {
         let subject = match &target {
-            Target::Fleet => "fleet".to_owned(),
-            Target::Pool(pool) => pool.to_string(),
-            Target::Server(server) => server.to_string(),
-            Target::Run(run) => format!("run {run}"),
+            ProblemTarget::Fleet => "fleet".to_owned(),
+            ProblemTarget::Pool(pool) => pool.to_string(),
+            ProblemTarget::Server(server) => server.to_string(),
+            ProblemTarget::Run(run) => format!("run {run}"),
         };
         Self {
-            light,
-            id: ProblemId::of(&subject, kind),
+            health,
+            id: ProblemId::new(&subject, kind),
             target,
             subject,
-            text: text.into(),
-            todo: todo.into(),
+            message: message.into(),
+            hint: hint.into(),
             since: None,
             acknowledged: None,
         }
     }
 
     /// How bad it is to a monitoring check.
-    #[must_use]
-    pub fn severity(&self) -> Severity {
-        if self.light >= Light::Down {
+        pub fn severity(&self) -> Severity {
+        if self.health >= Health::Down {
             Severity::Critical
         } else {
             Severity::Warning
@@ -91,16 +89,14 @@ impl Problem {
     }
 
     /// What to do, as it stands behind what is wrong: `: look whether it is on`.
-    #[must_use]
-    pub fn advice(&self) -> String {
+        pub fn hint_suffix(&self) -> String {
         // A sentence has one colon.
-        let mark = if self.text.contains(": ") { ';' } else { ':' };
-        format!("{mark} {}", self.todo)
+        let mark = if self.message.contains(": ") { ';' } else { ':' };
+        format!("{mark} {}", self.hint)
     }
 
     /// Since when it is so.
-    #[must_use]
-    pub fn since(mut self, at: Option<Timestamp>) -> Self {
+        pub fn since(mut self, at: Option<Timestamp>) -> Self {
         self.since = at;
         self
     }
@@ -126,13 +122,13 @@ pub(super) fn all(
     for problem in &mut found {
         let known = snapshot.acknowledged.get(&problem.id);
         // What became worse is not what somebody knew of.
-        let holds = |it: &&Acknowledged| it.note.holds(now) && problem.severity() <= it.severity;
+        let holds = |it: &&Acknowledged| it.note.is_active(now) && problem.severity() <= it.severity;
         problem.acknowledged = known.filter(holds).map(|it| it.note.clone());
     }
     let key = |it: &Problem| {
         (
             it.acknowledged.is_some(),
-            Reverse(it.light),
+            Reverse(it.health),
             backup::can_wait(&it.id),
             it.target.clone(),
         )

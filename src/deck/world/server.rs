@@ -7,12 +7,12 @@ use jiff::{SignedDuration, Timestamp};
 
 pub use self::at_work::{AtWork, at_work};
 use self::health::{NO_NODE, OF_ITS_NODE, health};
-use super::Light;
+use super::Health;
 use crate::{
     deck::runbook,
     fleet::{
-        Bytes, Capacity, Maintenance, Pool, PoolName, Role, ServerName, ServerSeen, Standing,
-        standing,
+        Bytes, Capacity, Maintenance, Pool, PoolName, Role, ServerName, ServerStatus, ServerState,
+        server_state,
     },
     store::snapshot::Snapshot,
 };
@@ -27,8 +27,7 @@ const TOO_OLD: SignedDuration = SignedDuration::from_mins(15);
 const SILENT: SignedDuration = SignedDuration::from_mins(1);
 
 /// True while what was seen then is still shown as a number: it grows with time and stands nowhere else.
-#[must_use]
-pub fn is_a_number(seen: Timestamp, now: Timestamp) -> bool {
+pub fn is_recent(seen: Timestamp, now: Timestamp) -> bool {
     now.duration_since(seen) < TOO_OLD
 }
 
@@ -42,33 +41,33 @@ pub struct ServerRow {
     /// As what.
     pub role: Option<Role>,
     /// How it is.
-    pub light: Light,
+    pub health: Health,
     /// The same as a word or three.
-    pub state: String,
+    pub condition: String,
     /// Since when, where that is known.
     pub since: Option<Timestamp>,
     /// What it is to us.
-    pub standing: Standing,
+    pub state: ServerState,
     /// Hardware as it was found.
     pub capacity: Option<Capacity>,
     /// Load average of one minute; none once it is too old to be one.
     pub load: Option<f64>,
     /// Memory in use; none once that is too old.
-    pub used: Option<Bytes>,
+    pub memory_used: Option<Bytes>,
     /// `pooldeck_zone`.
     pub zone: Option<String>,
     /// `debian12`.
     pub os: String,
     /// When it was seen last.
-    pub seen: Option<Timestamp>,
+    pub last_seen: Option<Timestamp>,
     /// People work on it, or said that they would until now.
     pub maintenance: Option<Maintenance>,
     /// It fell silent with many others, or with the captain's gateway: that is the captain's own network, and not its own.
-    pub blind: bool,
+    pub partitioned: bool,
 }
 
 impl ServerRow {
-    pub(super) fn of(
+    pub(super) fn new(
         snapshot: &Snapshot,
         at_work: &AtWork,
         name: &ServerName,
@@ -78,127 +77,124 @@ impl ServerRow {
         let seen = snapshot.observed.servers.get(name);
         let pool = fleet.pool_of(name);
         let member = pool.and_then(|pool| pool.members.get(name));
-        let standing = standing(fleet, seen, name, now);
-        let trouble = seen.and_then(|seen| seen.trouble.as_ref());
-        let storm = snapshot.captain.as_ref().and_then(|it| it.storm.as_ref());
+        let standing = server_state(fleet, seen, name, now);
+        let trouble = seen.and_then(|seen| seen.error.as_ref());
+        let storm = snapshot.captain.as_ref().and_then(|it| it.partition.as_ref());
         let hidden = storm
             .zip(trouble)
-            .is_some_and(|(storm, it)| storm.hides(it));
+            .is_some_and(|(storm, it)| storm.explains(it));
         // One that never answered was not there before either.
-        let was_there = seen.is_some_and(|seen| seen.seen.is_some());
-        let blind = hidden && was_there && fleet.maintenance(name, now).is_none();
-        let (light, state) = match &standing {
-            Standing::NotOffered => (Light::Off, not_offered(snapshot, name)),
-            Standing::Maintained(_) => maintained(),
-            _ if blind => (Light::Unknown, "unknown".to_owned()),
+        let was_there = seen.is_some_and(|seen| seen.last_seen.is_some());
+        let partitioned = hidden && was_there && fleet.maintenance(name, now).is_none();
+        let (light, condition) = match &standing {
+            ServerState::Disabled => (Health::Disabled, not_offered(snapshot, name)),
+            ServerState::Maintenance(_) => maintained(),
+            _ if partitioned => (Health::Unknown, "unknown".to_owned()),
             // What cannot be reached is not being worked on, whatever its run says.
-            Standing::Busy(_) if trouble.is_none() && at_work.contains_key(name) => {
+            ServerState::Busy(_) if trouble.is_none() && at_work.contains_key(name) => {
                 at_work[name].clone()
             }
-            Standing::Busy(_) if pool.is_none() && trouble.is_some() => {
-                let words = trouble.map_or("", |trouble| trouble.kind.words());
-                (Light::Degraded, words.to_owned())
+            ServerState::Busy(_) if pool.is_none() && trouble.is_some() => {
+                let words = trouble.map_or("", |trouble| trouble.kind.label());
+                (Health::Degraded, words.to_owned())
             }
-            Standing::Busy(_) if pool.is_none() => (Light::Changing, "waiting".to_owned()),
-            Standing::Member(pool) if fleet.maintenance(name, now).is_some() => {
+            ServerState::Busy(_) if pool.is_none() => (Health::Changing, "waiting".to_owned()),
+            ServerState::Member(pool) if fleet.maintenance(name, now).is_some() => {
                 set_aside(snapshot, pool, name)
             }
             // A run that does nothing to a member now leaves it as well as it is.
-            Standing::Busy(_) | Standing::Member(_) => {
+            ServerState::Busy(_) | ServerState::Member(_) => {
                 let cluster = pool.and_then(|pool| snapshot.observed.pools.get(&pool.name));
-                let heard = cluster.is_some_and(|cluster| cluster.seen.is_some());
+                let heard = cluster.is_some_and(|cluster| cluster.last_seen.is_some());
                 let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
-                let listed = snapshot.listed.servers.contains_key(name);
+                let listed = snapshot.inventory.servers.contains_key(name);
                 // What was heard before a run let go of it says nothing of its node: the run has seen it since.
-                let at = cluster.and_then(|cluster| cluster.seen);
+                let at = cluster.and_then(|cluster| cluster.last_seen);
                 let is_old = |left: &Timestamp| {
                     now.duration_since(*left) < HEARD_BY * 2
                         && at.is_none_or(|at| at.duration_since(*left) <= HEARD_BY)
                 };
-                let freed = fleet.left.get(name).is_some_and(is_old);
-                let silent = cluster.is_some_and(|cluster| cluster.trouble.is_some());
+                let freed = fleet.released_at.get(name).is_some_and(is_old);
+                let silent = cluster.is_some_and(|cluster| cluster.error.is_some());
                 let longest = fleet.stale_after(fleet.busy.contains_key(name));
                 match health(seen, longest, listed, heard, node, now) {
                     // It answers itself; of its node nobody can say anything just now.
-                    (light, state)
-                        if silent && (light == Light::Ok || OF_ITS_NODE.contains(&&*state)) =>
+                    (light, condition)
+                        if silent && (light == Health::Ok || OF_ITS_NODE.contains(&&*condition)) =>
                     {
-                        (Light::Unknown, "no API".to_owned())
+                        (Health::Unknown, "no API".to_owned())
                     }
                     // The run that brought it has seen its node; the picture comes a second later.
-                    (_, state) if freed && state == NO_NODE => {
-                        (Light::Changing, "joining".to_owned())
+                    (_, condition) if freed && condition == NO_NODE => {
+                        (Health::Changing, "joining".to_owned())
                     }
-                    (_, state) if freed && OF_ITS_NODE.contains(&&*state) => {
-                        (Light::Changing, "changing".to_owned())
+                    (_, condition) if freed && OF_ITS_NODE.contains(&&*condition) => {
+                        (Health::Changing, "changing".to_owned())
                     }
                     other => other,
                 }
             }
-            Standing::Unknown(why) => match trouble {
-                Some(trouble) => (Light::Degraded, trouble.kind.words().to_owned()),
-                None => (Light::Unknown, why.clone()),
+            ServerState::Unknown(reason) => match trouble {
+                Some(trouble) => (Health::Degraded, trouble.kind.label().to_owned()),
+                None => (Health::Unknown, reason.clone()),
             },
-            Standing::InUse(_)
-            | Standing::NotOurs(_)
-            | Standing::Leftovers(_)
-            | Standing::Unfit(_) => (Light::Apart, standing.word().to_owned()),
-            Standing::Spare => (Light::Ok, "ok".to_owned()),
+            ServerState::InUse(_)
+            | ServerState::Foreign(_)
+            | ServerState::NeedsCleanup(_)
+            | ServerState::Ineligible(_) => (Health::Unavailable, standing.label().to_owned()),
+            ServerState::Spare => (Health::Ok, "ok".to_owned()),
         };
         let facts = seen.and_then(|seen| seen.facts.as_ref());
         // Who does not answer may be off, and uses nothing then.
-        let fresh = |seen: &&ServerSeen| {
-            let limit = if seen.trouble.is_some() {
+        let fresh = |seen: &&ServerStatus| {
+            let limit = if seen.error.is_some() {
                 SILENT
             } else {
                 TOO_OLD
             };
-            seen.seen.is_some_and(|at| now.duration_since(at) < limit)
+            seen.last_seen.is_some_and(|at| now.duration_since(at) < limit)
         };
         let usage = seen.filter(fresh).and_then(|seen| seen.usage);
         Self {
             name: name.clone(),
             pool: pool.map(|pool| pool.name.clone()),
             role: member.map(|member| member.role),
-            light,
+            health: light,
             since: trouble
                 .map(|trouble| trouble.since)
-                .or_else(|| pressed_since(snapshot, pool, name, &state)),
-            state,
-            standing,
+                .or_else(|| pressed_since(snapshot, pool, name, &condition)),
+            condition,
+            state: standing,
             capacity: facts
                 .map(|facts| facts.capacity)
                 .or(member.map(|member| member.capacity)),
             load: usage.map(|usage| usage.load),
-            used: usage.and_then(|usage| usage.memory),
+            memory_used: usage.and_then(|usage| usage.memory),
             zone: fleet
                 .servers
                 .get(name)
                 .and_then(|server| server.zone.clone()),
             os: facts.map(|facts| facts.os.clone()).unwrap_or_default(),
-            seen: seen.and_then(|seen| seen.seen),
-            maintenance: fleet.maintained.get(name).cloned(),
-            blind,
+            last_seen: seen.and_then(|seen| seen.last_seen),
+            maintenance: fleet.maintenance_windows.get(name).cloned(),
+            partitioned,
         }
     }
 
     /// True when it could be taken now.
-    #[must_use]
-    pub fn is_spare(&self) -> bool {
-        self.standing == Standing::Spare
+        pub fn is_spare(&self) -> bool {
+        self.state == ServerState::Spare
     }
 
     /// True while people work on it and it is left alone.
-    #[must_use]
-    pub fn is_maintained(&self) -> bool {
-        self.light == Light::Maintenance
+        pub fn in_maintenance(&self) -> bool {
+        self.health == Health::Maintenance
     }
 
     /// The open run that works on it.
-    #[must_use]
-    pub const fn busy(&self) -> Option<crate::fleet::RunId> {
-        match self.standing {
-            Standing::Busy(run) => Some(run),
+        pub const fn active_run(&self) -> Option<crate::fleet::RunId> {
+        match self.state {
+            ServerState::Busy(run) => Some(run),
             _ => None,
         }
     }
@@ -209,7 +205,7 @@ impl ServerRow {
         let lost = |pool: &&PoolName| {
             let members = snapshot.fleet.pools.get(*pool);
             let others = members.is_some_and(|it| it.with_role(Role::Worker).count() > 1);
-            let idle = self.busy().is_none();
+            let idle = self.active_run().is_none();
             worker && others && idle && snapshot.observed.is_lost(pool, &self.name)
         };
         self.pool.as_ref().filter(lost).map_or_else(
@@ -225,39 +221,38 @@ impl ServerRow {
 
     fn first_of_runbook(&self, snapshot: &Snapshot) -> String {
         let seen = snapshot.observed.servers.get(&self.name);
-        let kind = seen.and_then(|seen| Some(seen.trouble.as_ref()?.kind));
+        let kind = seen.and_then(|seen| Some(seen.error.as_ref()?.kind));
         let server = snapshot.fleet.servers.get(&self.name);
         let steps = match kind.zip(server) {
-            Some((kind, server)) => runbook::of_trouble(kind, server),
-            None => vec![runbook::of_node(&self.state, &self.name)],
+            Some((kind, server)) => runbook::for_connect_error(kind, server),
+            None => vec![runbook::of_node(&self.condition, &self.name)],
         };
         steps.into_iter().next().unwrap_or_default()
     }
 
     /// True when it is offered and in no pool, taken or not.
-    #[must_use]
-    pub fn is_free(&self) -> bool {
-        self.pool.is_none() && self.standing != Standing::NotOffered
+        pub fn is_free(&self) -> bool {
+        self.pool.is_none() && self.state != ServerState::Disabled
     }
 }
 
 /// A member in maintenance; one that takes pods all the same is no member that is left alone.
-fn set_aside(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> (Light, String) {
-    let run = snapshot.fleet.maintained.get(name).and_then(|it| it.run);
-    let ended = run.and_then(|run| Some(snapshot.runs.get(&run)?.last));
+fn set_aside(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> (Health, String) {
+    let run = snapshot.fleet.maintenance_windows.get(name).and_then(|it| it.run);
+    let ended = run.and_then(|run| Some(snapshot.runs.get(&run)?.last_event_at));
     let cluster = snapshot.observed.pools.get(pool);
     // What was heard before the cordon says nothing of it.
     let is_after = |seen: Timestamp| ended.is_none_or(|at| HEARD_BY < seen.duration_since(at));
-    let heard = cluster.filter(|it| it.seen.is_some_and(is_after));
+    let heard = cluster.filter(|it| it.last_seen.is_some_and(is_after));
     let node = heard.and_then(|it| it.nodes.get(name.as_str()));
     match node {
-        Some(node) if node.takes_pods() => (Light::Degraded, "not cordoned".to_owned()),
+        Some(node) if node.is_schedulable() => (Health::Degraded, "not cordoned".to_owned()),
         _ => maintained(),
     }
 }
 
-fn maintained() -> (Light, String) {
-    (Light::Maintenance, "maintenance".to_owned())
+fn maintained() -> (Health, String) {
+    (Health::Maintenance, "maintenance".to_owned())
 }
 
 /// Since when its node has the condition that its state names; nothing where that says something else.
@@ -265,18 +260,18 @@ fn pressed_since(
     snapshot: &Snapshot,
     pool: Option<&Pool>,
     name: &ServerName,
-    state: &str,
+    condition: &str,
 ) -> Option<Timestamp> {
     let cluster = snapshot.observed.pools.get(&pool?.name)?;
     let pressures = &cluster.nodes.get(name.as_str())?.pressures;
     let said = pressures
         .iter()
-        .filter(|it| state.contains(it.kind.words()));
+        .filter(|it| condition.contains(it.kind.label()));
     said.filter_map(|it| it.since).min()
 }
 
 fn not_offered(snapshot: &Snapshot, name: &ServerName) -> String {
-    if snapshot.listed.captain_host.as_ref() == Some(name) {
+    if snapshot.inventory.captain_host.as_ref() == Some(name) {
         "the captain's host".to_owned()
     } else {
         "not offered".to_owned()

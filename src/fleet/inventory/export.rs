@@ -1,5 +1,6 @@
-//! A fleet as Ansible reads it: pools as groups, in YAML and as a dynamic inventory's JSON.
-//! Must never say what Ansible could read as something else: every text is in quotes.
+//! Exports the fleet as a static (YAML) or dynamic (JSON) Ansible inventory, with a group per pool.
+//!
+//! Every string is quoted, because Ansible reads YAML 1.1, where `no` and `12:30` are not strings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,34 +11,34 @@ use serde_json::{Map, Value, json};
 
 use crate::fleet::{Fleet, Pool, Role, Server, ServerName};
 
-/// A group without groups below it.
-type Part<'f> = (String, Vec<&'f ServerName>);
+/// A group name and its hosts.
+type LeafGroup<'f> = (String, Vec<&'f ServerName>);
 
-/// Group names and their servers: `web`'s two groups for each pool, and `spare`.
-struct Groups<'f> {
-    /// The pool's group, its control planes' and its workers'.
-    pools: Vec<(String, [Part<'f>; 2])>,
+struct ExportGroups<'f> {
+    /// Each pool's group, with its control-plane and worker subgroups.
+    pools: Vec<(String, [LeafGroup<'f>; 2])>,
     spare: Vec<&'f ServerName>,
 }
 
-impl<'f> Groups<'f> {
-    fn of(fleet: &'f Fleet, spare: &'f BTreeSet<ServerName>) -> Self {
+impl<'f> ExportGroups<'f> {
+    fn new(fleet: &'f Fleet, spare: &'f BTreeSet<ServerName>) -> Self {
         let listed = |pool: &'f Pool, role| {
             pool.with_role(role)
                 .map(|(name, _)| name)
                 .filter(|name| fleet.servers.contains_key(*name))
                 .collect()
         };
-        // Ansible warns about dashes in a group's name; a pool's name has no `_`, so no two pools collide.
+        // Ansible warns about dashes in group names. Pool names contain no `_`, so this cannot
+        // collide.
         let group = |pool: &Pool| pool.name.as_str().replace('-', "_");
         let groups: BTreeSet<String> = fleet.pools.values().map(group).collect();
-        // A part of `web` is not the pool `web-workers`.
+        // The workers of pool `web` must not collide with a pool named `web-workers`.
         let part = |name: &str, part: &str| {
-            let own = format!("{name}_{part}");
-            if groups.contains(&own) {
-                own + "_"
+            let subgroup = format!("{name}_{part}");
+            if groups.contains(&subgroup) {
+                subgroup + "_"
             } else {
-                own
+                subgroup
             }
         };
         let pools = fleet.pools.values().map(|pool| {
@@ -59,10 +60,10 @@ impl<'f> Groups<'f> {
     }
 }
 
-/// The fleet as one YAML inventory file; `spare` are the servers that could be taken now. Reading it gives the same servers.
-#[must_use]
+/// Renders a YAML inventory that reads back as the same servers. `spare` becomes the group of that
+/// name.
 pub fn yaml(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> String {
-    let groups = Groups::of(fleet, spare);
+    let groups = ExportGroups::new(fleet, spare);
     let mut text = String::from("all:\n  hosts:\n");
     if fleet.servers.is_empty() {
         text.insert_str(text.len() - 1, " {}");
@@ -88,8 +89,8 @@ pub fn yaml(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> String {
 }
 
 fn hosts(text: &mut String, indent: usize, names: &[&ServerName]) {
-    let nothing = if names.is_empty() { " {}" } else { "" };
-    line(text, indent, format_args!("hosts:{nothing}"));
+    let empty = if names.is_empty() { " {}" } else { "" };
+    line(text, indent, format_args!("hosts:{empty}"));
     for name in names {
         line(text, indent + 2, format_args!("{}:", quoted(name.as_str())));
     }
@@ -99,15 +100,14 @@ fn line(text: &mut String, indent: usize, content: Arguments<'_>) {
     text.extend([" ".repeat(indent), content.to_string(), "\n".to_owned()]);
 }
 
-/// JSON's quotes are YAML's double quotes.
+/// A JSON string is also a valid double-quoted YAML scalar.
 fn quoted(text: &str) -> Value {
     Value::String(text.to_owned())
 }
 
-/// What `--list` of a dynamic inventory prints: groups, and all variables under `_meta`.
-#[must_use]
+/// Returns the dynamic inventory output for `--list`, with host variables under `_meta`.
 pub fn list(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> Value {
-    let groups = Groups::of(fleet, spare);
+    let groups = ExportGroups::new(fleet, spare);
     let mut top = Map::new();
     let names: Vec<&str> = groups.pools.iter().map(|(pool, _)| pool.as_str()).collect();
     let children: Vec<&str> = names.into_iter().chain(["spare", "ungrouped"]).collect();
@@ -120,8 +120,8 @@ pub fn list(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> Value {
         }
     }
     top.insert("spare".to_owned(), json!({ "hosts": groups.spare }));
-    let alone = |name: &&ServerName| fleet.pool_of(name).is_none() && !groups.spare.contains(name);
-    let ungrouped: Vec<_> = fleet.servers.keys().filter(alone).collect();
+    let is_ungrouped = |name: &&ServerName| fleet.pool_of(name).is_none() && !groups.spare.contains(name);
+    let ungrouped: Vec<_> = fleet.servers.keys().filter(is_ungrouped).collect();
     top.insert("ungrouped".to_owned(), json!({ "hosts": ungrouped }));
     let hostvars: BTreeMap<_, _> = fleet
         .servers
@@ -132,13 +132,12 @@ pub fn list(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> Value {
     Value::Object(top)
 }
 
-/// What `--host NAME` prints; none for a server that is not in the fleet.
-#[must_use]
+/// Returns the dynamic inventory output for `--host NAME`, or `None` for an unknown server.
 pub fn host(fleet: &Fleet, name: &ServerName) -> Option<Value> {
     fleet.servers.get(name).map(|server| json!(vars(server)))
 }
 
-/// A server's variables, by the keys that the inventory has for them; what is unset is left out.
+/// Returns the inventory variables that are set for a server.
 fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
     let access = &server.access;
     let mut vars = BTreeMap::from([("ansible_host", json!(access.host))]);
@@ -154,7 +153,7 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
         access.key_file.as_ref().map(|file| json!(file)),
     );
     put("ansible_become", access.sudo.then_some(Value::Bool(true)));
-    put("pooldeck_use", server.offered.then_some(Value::Bool(true)));
+    put("pooldeck_use", server.enabled.then_some(Value::Bool(true)));
     put(
         "pooldeck_zone",
         server.zone.as_ref().map(|zone| json!(zone)),
@@ -165,23 +164,23 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
     );
     put(
         "pooldeck_expect_cores",
-        server.expect.cores.map(|cores| json!(cores)),
+        server.expected.cores.map(|cores| json!(cores)),
     );
     put(
         "pooldeck_expect_memory",
-        server.expect.memory.map(|memory| json!(memory.exact())),
+        server.expected.memory.map(|memory| json!(memory.exact())),
     );
     put(
         "pooldeck_address",
         server.node_address.map(|address| json!(address)),
     );
-    put("pooldeck_kubernetes", sources(server));
+    put("pooldeck_kubernetes", repo_vars(server));
     vars
 }
 
-fn sources(server: &Server) -> Option<Value> {
-    let sources = &server.sources;
-    if *sources == crate::fleet::Sources::default() {
+fn repo_vars(server: &Server) -> Option<Value> {
+    let repos = &server.repos;
+    if *repos == crate::fleet::Repos::default() {
         return None;
     }
     let mut map = Map::new();
@@ -190,10 +189,10 @@ fn sources(server: &Server) -> Option<Value> {
             map.insert(key.to_owned(), json!(value));
         }
     };
-    put("version", sources.version.as_ref());
-    put("packages", sources.packages.as_ref());
-    put("packages_key", sources.packages_key.as_ref());
-    put("images", sources.images.as_ref());
-    map.insert("plain_http".to_owned(), json!(sources.plain_http));
+    put("version", repos.version.as_ref());
+    put("packages", repos.packages.as_ref());
+    put("packages_key", repos.packages_key.as_ref());
+    put("images", repos.images.as_ref());
+    map.insert("plain_http".to_owned(), json!(repos.plain_http));
     Some(Value::Object(map))
 }

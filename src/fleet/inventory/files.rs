@@ -1,5 +1,4 @@
-//! The inventory's files: which ones there are, in which order, and where to look for them.
-//! Must never write one.
+//! Locates and loads inventory files in the order Ansible uses.
 
 use std::{
     collections::BTreeMap,
@@ -11,57 +10,57 @@ use std::{
 };
 
 use super::{
-    Problem,
-    value::Problems,
+    InventoryError,
+    value::Errors,
     vars::Vars,
-    yaml::{self, At, Node, Value},
+    yaml::{self, Position, YamlNode, YamlValue},
 };
 
-/// Bytes of one inventory file: far beyond any room.
-const LARGEST: u64 = 64_000_000;
+const MAX_FILE_BYTES: u64 = 64_000_000;
 
-/// Where an inventory is: `--inventory`, `POOLDECK_INVENTORY`, `./inventory`, the XDG configuration
-/// folder, in that order. The first two are taken at their word; the others only where they exist.
-#[must_use]
+/// Locates the inventory: `--inventory`, `POOLDECK_INVENTORY`, `./inventory`, then the XDG
+/// configuration directory.
+///
+/// The first two are returned even if the path does not exist.
 pub fn find(
     flag: Option<&Path>,
     env: impl Fn(&str) -> Option<OsString>,
     cwd: &Path,
 ) -> Option<PathBuf> {
-    let set = |name: &str| {
+    let env_path = |name: &str| {
         env(name)
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    if let Some(said) = flag
+    if let Some(explicit) = flag
         .map(Path::to_owned)
-        .or_else(|| set("POOLDECK_INVENTORY"))
+        .or_else(|| env_path("POOLDECK_INVENTORY"))
     {
-        return Some(said);
+        return Some(explicit);
     }
-    let config = set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config")));
+    let config = env_path("XDG_CONFIG_HOME").or_else(|| env_path("HOME").map(|home| home.join(".config")));
     [
         Some(cwd.to_owned()),
         config.map(|config| config.join("pooldeck")),
     ]
     .into_iter()
     .flatten()
-    .map(|folder| folder.join("inventory"))
-    .find(|place| place.exists())
+    .map(|dir| dir.join("inventory"))
+    .find(|root| root.exists())
 }
 
-/// The YAML files below a folder, in Ansible's order; a file stands for itself.
-pub(super) fn hosts(place: &Path, problems: &mut Problems) -> Vec<PathBuf> {
+/// Lists the host files under `root`, or `root` itself if it is a file.
+pub(super) fn hosts(root: &Path, errors: &mut Errors) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    if place.is_file() {
-        files.push(place.to_owned());
+    if root.is_file() {
+        files.push(root.to_owned());
         return files;
     }
-    if let Err(error) = walk(place, &mut files, is_inventory) {
-        problems.push(unreadable(place, &error));
+    if let Err(error) = walk(root, &mut files, is_inventory) {
+        errors.push(read_error(root, &error));
     } else if files.is_empty() {
-        problems.push(Problem::new(
-            &At::file(&Arc::from(place)),
+        errors.push(InventoryError::new(
+            &Position::file(&Arc::from(root)),
             "no file here ends in `.yaml` or `.yml`",
             "write the servers into `hosts.yaml` in this folder; pooldeck reads YAML inventories only",
         ));
@@ -69,28 +68,29 @@ pub(super) fn hosts(place: &Path, problems: &mut Problems) -> Vec<PathBuf> {
     files
 }
 
-/// `group_vars/` or `host_vars/`: what each group or host that has files there gets from them.
+/// Loads variables for `names` from a `group_vars/` or `host_vars/` directory, and appends the
+/// files read to `loaded`.
 pub(super) fn vars<'n>(
-    folder: &Path,
+    dir: &Path,
     names: impl Iterator<Item = &'n String>,
-    read: &mut Vec<PathBuf>,
-    problems: &mut Problems,
+    loaded: &mut Vec<PathBuf>,
+    errors: &mut Errors,
 ) -> BTreeMap<String, Vars> {
     let mut found = BTreeMap::new();
-    if !folder.is_dir() {
+    if !dir.is_dir() {
         return found;
     }
     for name in names {
         let mut files = Vec::new();
-        // Ansible's order, and it stops at the first that is there.
+        // Ansible uses the first of these that exists.
         let candidate = ["", ".yml", ".yaml", ".json"]
-            .map(|ending| folder.join(format!("{name}{ending}")))
+            .map(|extension| dir.join(format!("{name}{extension}")))
             .into_iter()
             .find(|path| path.exists());
         match candidate {
             Some(path) if path.is_dir() => {
                 if let Err(error) = walk(&path, &mut files, is_vars) {
-                    problems.push(unreadable(&path, &error));
+                    errors.push(read_error(&path, &error));
                 }
             }
             Some(path) => files.push(path),
@@ -98,141 +98,140 @@ pub(super) fn vars<'n>(
         }
         let mut vars = Vars::default();
         for file in files {
-            if let Some(Node { at, value }) = load(&file, problems) {
+            if let Some(YamlNode { at, value }) = load(&file, errors) {
                 match value {
-                    Value::Map(entries) => vars.overlay(&Vars::of(&entries, problems)),
-                    Value::Scalar { text, plain: true } if text.is_empty() => (),
-                    _ => problems.push(Problem::new(
+                    YamlValue::Map(entries) => vars.overlay(&Vars::parse(&entries, errors)),
+                    YamlValue::Scalar { text, plain: true } if text.is_empty() => (),
+                    _ => errors.push(InventoryError::new(
                         &at,
                         "a file of variables must be a mapping",
                         "write one `name: value` a line",
                     )),
                 }
             }
-            read.push(file);
+            loaded.push(file);
         }
         found.insert(name.clone(), vars);
     }
     found
 }
 
-/// A pipe or a device would be read for ever.
-fn regular(file: &Path) -> io::Result<()> {
-    let found = file.metadata()?;
-    let why = match (found.is_file(), found.len() <= LARGEST) {
+/// Rejects oversized files, and pipes and devices, which could block forever.
+fn check_regular_file(file: &Path) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let reason = match (metadata.is_file(), metadata.len() <= MAX_FILE_BYTES) {
         (true, true) => return Ok(()),
         (false, _) => "it is no file",
         (true, false) => "it is larger than 64 MB",
     };
-    Err(io::Error::other(why))
+    Err(io::Error::other(reason))
 }
 
-/// Reads and parses one file; none when it is empty, encrypted or broken.
-pub(super) fn load(file: &Path, problems: &mut Problems) -> Option<Node> {
-    let text = match regular(file).and_then(|()| fs::read_to_string(file)) {
+/// Parses one file. Returns `None` if it is empty, encrypted or invalid.
+pub(super) fn load(file: &Path, errors: &mut Errors) -> Option<YamlNode> {
+    let text = match check_regular_file(file).and_then(|()| fs::read_to_string(file)) {
         Ok(text) => text,
         Err(error) => {
-            problems.push(unreadable(file, &error));
+            errors.push(read_error(file, &error));
             return None;
         }
     };
     yaml::parse(&Arc::from(file), &text)
-        .map_err(|problem| problems.push(problem))
+        .map_err(|problem| errors.push(problem))
         .ok()
         .flatten()
 }
 
 fn walk(
-    folder: &Path,
+    dir: &Path,
     files: &mut Vec<PathBuf>,
-    wanted: fn(&str, &Path) -> bool,
+    include: fn(&str, &Path) -> bool,
 ) -> io::Result<()> {
-    walk_on(folder, files, wanted, &mut Vec::new())
+    walk_recursive(dir, files, include, &mut Vec::new())
 }
 
-/// `above`: the folders that this one lies in, as they are without links. One that leads back to them is passed over, else two such links
-/// were 2^40 files.
-fn walk_on(
-    folder: &Path,
+/// `ancestors` holds canonical parent paths, to skip symlink cycles. Two such links would otherwise
+/// yield 2^40 paths.
+fn walk_recursive(
+    dir: &Path,
     files: &mut Vec<PathBuf>,
-    wanted: fn(&str, &Path) -> bool,
-    above: &mut Vec<PathBuf>,
+    include: fn(&str, &Path) -> bool,
+    ancestors: &mut Vec<PathBuf>,
 ) -> io::Result<()> {
-    let real = folder.canonicalize()?;
-    if above.contains(&real) {
+    let canonical = dir.canonicalize()?;
+    if ancestors.contains(&canonical) {
         return Ok(());
     }
-    above.push(real);
-    let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
+    ancestors.push(canonical);
+    let mut entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let path = entry.path();
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if name.starts_with('.') || name.ends_with('~') || !wanted(&name, &path) {
+        if name.starts_with('.') || name.ends_with('~') || !include(&name, &path) {
             continue;
         }
         if path.is_dir() {
-            walk_on(&path, files, wanted, above)?;
+            walk_recursive(&path, files, include, ancestors)?;
         } else {
             files.push(path);
         }
     }
-    above.pop();
+    ancestors.pop();
     Ok(())
 }
 
-/// Files of the folder whose words do not count here, though Ansible may read them: encrypted ones, and those that are no YAML.
-#[must_use]
-pub fn unread(place: &Path, read: &[PathBuf]) -> Vec<PathBuf> {
-    let is_locked = |file: &&PathBuf| {
-        let mut begin = [0; 14];
-        let opened = fs::File::open(file).and_then(|mut it| it.read_exact(&mut begin));
-        opened.is_ok() && begin == *b"$ANSIBLE_VAULT"
+/// Lists files that Ansible may read but pooldeck ignores: vault-encrypted and non-YAML files.
+pub fn ignored_files(root: &Path, loaded: &[PathBuf]) -> Vec<PathBuf> {
+    let is_encrypted = |file: &&PathBuf| {
+        let mut header = [0; 14];
+        let opened = fs::File::open(file).and_then(|mut it| it.read_exact(&mut header));
+        opened.is_ok() && header == *b"$ANSIBLE_VAULT"
     };
-    let mut found: Vec<PathBuf> = read.iter().filter(is_locked).cloned().collect();
+    let mut found: Vec<PathBuf> = loaded.iter().filter(is_encrypted).cloned().collect();
     let mut all = Vec::new();
-    if place.is_dir() && walk(place, &mut all, is_for_ansible).is_ok() {
-        found.extend(all.into_iter().filter(|file| !read.contains(file)));
+    if root.is_dir() && walk(root, &mut all, is_ansible_source).is_ok() {
+        found.extend(all.into_iter().filter(|file| !loaded.contains(file)));
     }
     found
 }
 
-/// Outside `group_vars` and `host_vars`, whose files count only where there is such a group or host. Ansible passes over these endings, too.
-fn is_for_ansible(name: &str, path: &Path) -> bool {
-    const PASSED_OVER: [&str; 9] = [
+/// Returns whether Ansible would treat this entry as an inventory source.
+fn is_ansible_source(name: &str, path: &Path) -> bool {
+    const IGNORED_EXTENSIONS: [&str; 9] = [
         "bak", "cfg", "md", "orig", "pyc", "pyo", "retry", "rst", "txt",
     ];
     if path.is_dir() {
         return is_inventory(name, path);
     }
-    let ending = path.extension().and_then(|ending| ending.to_str());
-    !ending.is_some_and(|ending| PASSED_OVER.contains(&ending))
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    !extension.is_some_and(|extension| IGNORED_EXTENSIONS.contains(&extension))
 }
 
 fn is_inventory(name: &str, path: &Path) -> bool {
     if path.is_dir() {
         return !matches!(name, "group_vars" | "host_vars" | "vars_plugins");
     }
-    let ending = path.extension().and_then(|ending| ending.to_str());
-    matches!(ending, Some("yaml" | "yml" | "json"))
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    matches!(extension, Some("yaml" | "yml" | "json"))
 }
 
 fn is_vars(_: &str, path: &Path) -> bool {
-    match path.extension().and_then(|ending| ending.to_str()) {
+    match path.extension().and_then(|extension| extension.to_str()) {
         None => true,
-        Some(ending) => !path.is_dir() && matches!(ending, "yml" | "yaml" | "json"),
+        Some(extension) => !path.is_dir() && matches!(extension, "yml" | "yaml" | "json"),
     }
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Problem {
+fn read_error(path: &Path, error: &io::Error) -> InventoryError {
     let hint = if error.kind() == io::ErrorKind::NotFound {
         "name an inventory with `--inventory DIR`, or try `pooldeck demo` without one"
     } else {
         "look at the path and its rights; the text must be UTF-8"
     };
-    Problem::new(
-        &At::file(&Arc::from(path)),
+    InventoryError::new(
+        &Position::file(&Arc::from(path)),
         format!("cannot be read: {error}"),
         hint,
     )

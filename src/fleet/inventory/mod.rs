@@ -1,5 +1,7 @@
-//! The inventory: the operator's Ansible YAML, read into servers. Every problem at once, each with its place.
-//! Must never write the operator's files, never decrypt, never run a template, never load half of it.
+//! Reads servers from an Ansible YAML inventory.
+//!
+//! Loading is all or nothing, and reports every error with its position. This module never writes
+//! files, decrypts vaults or evaluates templates.
 
 pub mod export;
 mod files;
@@ -24,119 +26,115 @@ use std::{
 };
 
 pub use self::{
-    files::{find, unread},
+    files::{find, ignored_files},
     nearest::nearest,
     settings::{Setting, settings},
 };
-use self::{precedence::Layers, tree::Tree, value::Problems, vars::Vars, yaml::At};
-use super::{Place, Server, ServerName};
+use self::{precedence::VarResolver, tree::GroupTree, value::Errors, vars::Vars, yaml::Position};
+use super::{FileLocation, Server, ServerName};
 
-/// What an inventory says.
+/// A successfully loaded inventory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inventory {
-    /// By name.
     pub servers: BTreeMap<ServerName, Server>,
-    /// The file or folder that was named.
+    /// The file or directory it was loaded from.
     pub origin: PathBuf,
     /// Every file that was read, in order.
     pub files: Vec<PathBuf>,
 }
 
-/// One thing that is wrong with the inventory.
+/// An error at a position in an inventory file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Problem {
-    /// Where.
-    pub place: Place,
-    /// What is wrong: a lower-case fragment, values in backticks.
-    pub text: String,
-    /// What to do next.
+pub struct InventoryError {
+    pub location: FileLocation,
+    pub message: String,
     pub hint: String,
 }
 
-impl Problem {
-    fn new(at: &At, text: impl Into<String>, hint: impl Into<String>) -> Self {
+impl InventoryError {
+    fn new(at: &Position, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
-            place: at.place(),
-            text: text.into(),
+            location: at.location(),
+            message: message.into(),
             hint: hint.into(),
         }
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for InventoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}\nhint: {}", self.place, self.text, self.hint)
+        write!(f, "{}: {}\nhint: {}", self.location, self.message, self.hint)
     }
 }
 
-/// Reads the inventory at `place`, a folder or one file.
+/// Reads the inventory file or directory at `root`.
 ///
 /// # Errors
-/// All problems, in the order of files and lines. Nothing is loaded then.
-pub fn read(place: &Path) -> Result<Inventory, Vec<Problem>> {
-    read_with(place, None)
+/// Every error found, sorted by file and line.
+pub fn read(root: &Path) -> Result<Inventory, Vec<InventoryError>> {
+    read_with(root, None)
 }
 
-/// The same as if there was one file more, or that file had another text.
-fn read_with(place: &Path, more: Option<(&Path, &str)>) -> Result<Inventory, Vec<Problem>> {
-    let mut problems = Vec::new();
-    let mut read = files::hosts(place, &mut problems);
-    if let Some((file, _)) = more.filter(|(file, _)| !read.iter().any(|it| it == file)) {
-        read.push(file.to_owned());
+/// Like [`read`], with one file added or replaced by the `(path, contents)` in `extra`.
+fn read_with(root: &Path, extra: Option<(&Path, &str)>) -> Result<Inventory, Vec<InventoryError>> {
+    let mut errors = Vec::new();
+    let mut paths = files::hosts(root, &mut errors);
+    if let Some((file, _)) = extra.filter(|(file, _)| !paths.iter().any(|it| it == file)) {
+        paths.push(file.to_owned());
     }
-    let mut tree = Tree::default();
-    for file in &read {
-        let node = match more.filter(|(path, _)| path == file) {
+    let mut tree = GroupTree::default();
+    for file in &paths {
+        let node = match extra.filter(|(path, _)| path == file) {
             Some((_, text)) => yaml::parse(&Arc::from(file.as_path()), text)
-                .map_err(|problem| problems.push(problem))
+                .map_err(|error| errors.push(error))
                 .ok()
                 .flatten(),
-            None => files::load(file, &mut problems),
+            None => files::load(file, &mut errors),
         };
         if let Some(node) = node {
-            tree.add(&node, &mut problems);
+            tree.add(&node, &mut errors);
         }
     }
-    let base = if place.is_file() {
-        place.parent().unwrap_or(place)
+    let base = if root.is_file() {
+        root.parent().unwrap_or(root)
     } else {
-        place
+        root
     };
-    let always = ["all".to_owned(), "ungrouped".to_owned()];
-    let others = tree.groups.keys().filter(|name| !always.contains(name));
+    let implicit_groups = ["all".to_owned(), "ungrouped".to_owned()];
+    let others = tree.groups.keys().filter(|name| !implicit_groups.contains(name));
     let group_vars = files::vars(
         &base.join("group_vars"),
-        always.iter().chain(others),
-        &mut read,
-        &mut problems,
+        implicit_groups.iter().chain(others),
+        &mut paths,
+        &mut errors,
     );
     let host_vars = files::vars(
         &base.join("host_vars"),
         tree.hosts.keys(),
-        &mut read,
-        &mut problems,
+        &mut paths,
+        &mut errors,
     );
-    let servers = servers(&tree, &group_vars, &host_vars, &mut problems);
-    if problems.is_empty() {
+    let servers = resolve_servers(&tree, &group_vars, &host_vars, &mut errors);
+    if errors.is_empty() {
         return Ok(Inventory {
             servers,
-            origin: place.to_owned(),
-            files: read,
+            origin: root.to_owned(),
+            files: paths,
         });
     }
-    problems.sort();
-    problems.dedup();
-    Err(problems)
+    errors.sort();
+    errors.dedup();
+    Err(errors)
 }
 
-/// The servers, each from all that counts for it.
-fn servers(
-    tree: &Tree,
+/// Resolves each host's variables and rejects duplicate addresses.
+fn resolve_servers(
+    tree: &GroupTree,
     group_vars: &BTreeMap<String, Vars>,
     host_vars: &BTreeMap<String, Vars>,
-    problems: &mut Problems,
+    errors: &mut Errors,
 ) -> BTreeMap<ServerName, Server> {
-    let mut layers = Layers::new(tree, group_vars, problems);
+    let mut layers = VarResolver::new(tree, group_vars, errors);
     let mut servers = BTreeMap::new();
     let mut addresses = BTreeMap::new();
     for (name, host) in &tree.hosts {
@@ -144,21 +142,21 @@ fn servers(
             Ok(name) => name,
             Err(error) => {
                 let (text, hint) = split_hint(&error.to_string());
-                problems.push(Problem::new(&host.at, text, hint));
+                errors.push(InventoryError::new(&host.at, text, hint));
                 continue;
             }
         };
-        let vars = layers.vars(host, host_vars.get(name.as_str()));
-        // Every value was read where it stands, with its problems.
-        let server = vars.server(name.clone(), host.at.place(), &mut Vec::new());
+        let vars = layers.resolve(host, host_vars.get(name.as_str()));
+        // Invalid values were already reported where they are defined.
+        let server = vars.to_server(name.clone(), host.at.location(), &mut Vec::new());
         for (address, key) in server_addresses(&server) {
-            let place = vars.place(key).unwrap_or_else(|| server.place.clone());
+            let location = vars.location(key).unwrap_or_else(|| server.location.clone());
             if let Some((other, first)) =
-                addresses.insert(address.clone(), (name.clone(), place.clone()))
+                addresses.insert(address.clone(), (name.clone(), location.clone()))
             {
-                problems.push(Problem {
-                    place,
-                    text: format!("servers `{other}` and `{name}` have one address: `{address}`"),
+                errors.push(InventoryError {
+                    location,
+                    message: format!("servers `{other}` and `{name}` have one address: `{address}`"),
                     hint: format!("the other one is at {first}; one machine has one name"),
                 });
             }
@@ -168,10 +166,10 @@ fn servers(
     servers
 }
 
-/// Where a server is reached, and its node's address where it was given one; with the key that says so.
+/// Returns the server's SSH address and explicit node IP, each with the variable that sets it.
 fn server_addresses(server: &Server) -> impl Iterator<Item = (String, &'static str)> {
     let access = &server.access;
-    let reached = format!(
+    let ssh = format!(
         "{}:{}",
         access.host.to_ascii_lowercase(),
         access.port.unwrap_or(22)
@@ -179,10 +177,9 @@ fn server_addresses(server: &Server) -> impl Iterator<Item = (String, &'static s
     let node = server
         .node_address
         .map(|address| (address.to_string(), "pooldeck_address"));
-    std::iter::once((reached, "ansible_host")).chain(node)
+    std::iter::once((ssh, "ansible_host")).chain(node)
 }
 
-/// Takes an error's text apart into what is wrong and what to do.
 fn split_hint(text: &str) -> (String, String) {
     let (text, hint) = text
         .split_once("\nhint: ")

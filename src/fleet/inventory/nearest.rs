@@ -1,16 +1,14 @@
-//! The word that somebody probably meant.
 
-/// The nearest of `words` by edits, when it is near enough to be worth saying.
-pub fn nearest<'a>(text: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    words
+/// Returns the candidate closest to `text` if it is similar enough for a "did you mean" hint.
+pub fn nearest<'a>(text: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    candidates
         .into_iter()
-        .map(|word| (distance(text, word), word))
-        .filter(|(edits, word)| *edits <= word.len().max(3) / 3)
+        .map(|candidate| (distance(text, candidate), candidate))
+        .filter(|(edits, candidate)| *edits <= candidate.len().max(3) / 3)
         .min_by_key(|(edits, _)| *edits)
-        .map(|(_, word)| word)
+        .map(|(_, candidate)| candidate)
 }
 
-/// Letters put in, left out or exchanged (Levenshtein).
 pub fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -31,11 +29,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_of_the_finger_finds_its_word_and_nonsense_finds_none() {
-        let words = ["pooldeck_use", "pooldeck_zone", "pooldeck_labels"];
-        assert_eq!(nearest("pooldeck_usee", words), Some("pooldeck_use"));
-        assert_eq!(nearest("pooldeck_lables", words), Some("pooldeck_labels"));
-        assert_eq!(nearest("xyz", words), None);
-        assert_eq!(nearest("", words), None);
+    fn nearest_suggests_only_close_matches() {
+        let candidates = ["pooldeck_use", "pooldeck_zone", "pooldeck_labels"];
+        assert_eq!(nearest("pooldeck_usee", candidates), Some("pooldeck_use"));
+        assert_eq!(nearest("pooldeck_lables", candidates), Some("pooldeck_labels"));
+        assert_eq!(nearest("xyz", candidates), None);
+        assert_eq!(nearest("", candidates), None);
     }
 }

@@ -1,5 +1,6 @@
-//! The lines that offer servers: a fragment of an inventory, in a file of its own beside the operator's.
-//! Must never write anything, and never make lines that the inventory could not be read with.
+//! Generates the inventory file that sets `pooldeck_use: true` for selected servers.
+//!
+//! The result is validated against the rest of the inventory. Writing it is up to the caller.
 
 use std::{
     collections::BTreeSet,
@@ -7,88 +8,85 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Problem, read_with};
+use super::{InventoryError, read_with};
 use crate::fleet::ServerName;
 
-/// The file's name without its ending; a number follows where an edited one is in the way.
-const NAME: &str = "pooldeck-offer";
-/// An operator who edits more of them than this has another plan.
-const MOST: usize = 99;
-/// By which a file is known as one of these, besides being what it would be.
-const HEAD: &str = "\
+/// A number is appended if the user has edited the file with this name.
+const FILE_STEM: &str = "pooldeck-offer";
+const MAX_FILES: usize = 99;
+const HEADER: &str = "\
 # Servers that pooldeck may use. It wrote this file, and never writes one again
 # that you edited. A server that leaves the inventory has to leave it here, too.
 all:
   hosts:
 ";
 
-/// Lines for a file, as they would stand there.
+/// A generated inventory file that has not been written yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lines {
-    /// Where.
+pub struct EnableFile {
     pub file: PathBuf,
-    /// All of the file.
+    /// The complete new contents.
     pub text: String,
-    /// What stands there now: an older one of ours.
-    pub before: Option<String>,
-    /// The inventory is this one file: what is written beside it is not read, the lines have to be moved into it.
-    pub single: Option<PathBuf>,
-    /// An edited file of ours that is left alone.
-    pub left_alone: Option<PathBuf>,
+    /// The current contents, if the file was generated before.
+    pub previous: Option<String>,
+    /// Set if the inventory is this single file. Sibling files are not read, so the user must merge
+    /// the text into it.
+    pub single_file: Option<PathBuf>,
+    /// A previously generated file that the user edited, which is preserved.
+    pub edited_file: Option<PathBuf>,
 }
 
-/// The lines that offer these servers, and those that an older file of ours offers already.
+/// Generates a file that enables `names` and any servers the existing generated file enables.
 ///
 /// # Errors
-/// For people: what the inventory has against it, with a `hint:`.
-pub fn compose(place: &Path, names: &BTreeSet<ServerName>) -> Result<Lines, String> {
-    let single = place.is_file().then(|| place.to_owned());
-    let folder = match &single {
+/// If a server is unknown, would stay disabled, or the resulting inventory is invalid.
+pub fn generate(root: &Path, names: &BTreeSet<ServerName>) -> Result<EnableFile, String> {
+    let single_file = root.is_file().then(|| root.to_owned());
+    let dir = match &single_file {
         Some(file) => file.parent().unwrap_or(file),
-        None => place,
+        None => root,
     };
-    if !folder.is_dir() {
+    if !dir.is_dir() {
         return Err(format!(
             "`{}` is no inventory that lines can stand beside\nhint: name one with `--inventory DIR`",
-            place.display()
+            root.display()
         ));
     }
-    let mut left_alone = None;
-    for number in 1..=MOST {
-        let file = folder.join(match number {
-            1 => format!("{NAME}.yaml"),
-            n => format!("{NAME}-{n}.yaml"),
+    let mut edited_file = None;
+    for number in 1..=MAX_FILES {
+        let file = dir.join(match number {
+            1 => format!("{FILE_STEM}.yaml"),
+            n => format!("{FILE_STEM}-{n}.yaml"),
         });
-        let before = match fs::read_to_string(&file) {
+        let previous = match fs::read_to_string(&file) {
             Ok(text) => Some(text),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(format!("`{}` cannot be read: {error}", file.display())),
         };
-        let Some(offered) = before.as_deref().map_or(Some(BTreeSet::new()), ours) else {
-            left_alone = Some(file);
+        let Some(enabled) = previous.as_deref().map_or(Some(BTreeSet::new()), parse_generated) else {
+            edited_file = Some(file);
             continue;
         };
-        let lines = Lines {
-            text: text(names.iter().chain(&offered)),
+        let generated = EnableFile {
+            text: render(names.iter().chain(&enabled)),
             file,
-            before,
-            single,
-            left_alone,
+            previous,
+            single_file,
+            edited_file,
         };
-        return judge(place, names, lines);
+        return validate(root, names, generated);
     }
     Err(format!(
-        "`{}` has {MOST} edited files of offers\nhint: put their lines where the servers stand",
-        folder.display()
+        "`{}` has {MAX_FILES} edited files of offers\nhint: put their lines where the servers stand",
+        dir.display()
     ))
 }
 
-/// A fragment that offers these servers.
-#[must_use]
-pub fn text<'n>(names: impl IntoIterator<Item = &'n ServerName>) -> String {
+/// Renders a file that enables `names`.
+pub fn render<'n>(names: impl IntoIterator<Item = &'n ServerName>) -> String {
     let names: BTreeSet<&ServerName> = names.into_iter().collect();
     let line = |name: &ServerName| {
-        // A bare number would be no name, and `null` would be nothing.
+        // Quote names that YAML would read as a number or null.
         let plain = name.as_str().starts_with(|c: char| c.is_ascii_alphabetic());
         if plain && name.as_str() != "null" {
             format!("    {name}: {{ pooldeck_use: true }}\n")
@@ -98,11 +96,11 @@ pub fn text<'n>(names: impl IntoIterator<Item = &'n ServerName>) -> String {
     };
     names
         .into_iter()
-        .fold(HEAD.to_owned(), |text, name| text + &line(name))
+        .fold(HEADER.to_owned(), |render, name| render + &line(name))
 }
 
-/// The servers of a file that is as we wrote it; none when somebody edited it.
-fn ours(before: &str) -> Option<BTreeSet<ServerName>> {
+/// Returns the servers in a generated file, or `None` if it has been edited.
+fn parse_generated(previous: &str) -> Option<BTreeSet<ServerName>> {
     let name = |line: &str| -> Option<ServerName> {
         line.trim()
             .split(':')
@@ -111,29 +109,29 @@ fn ours(before: &str) -> Option<BTreeSet<ServerName>> {
             .parse()
             .ok()
     };
-    let lines = before.strip_prefix(HEAD)?.lines();
+    let lines = previous.strip_prefix(HEADER)?.lines();
     let names: BTreeSet<ServerName> = lines.map(name).collect::<Option<_>>()?;
-    (text(&names) == before).then_some(names)
+    (render(&names) == previous).then_some(names)
 }
 
-/// Reads the inventory as it would be, so that no line is written that breaks it or offers nobody.
-fn judge(place: &Path, names: &BTreeSet<ServerName>, lines: Lines) -> Result<Lines, String> {
-    let said = |problems: Vec<Problem>| {
-        let all: Vec<String> = problems.iter().map(ToString::to_string).collect();
+/// Checks that the inventory loads with the new file and that it enables all of `names`.
+fn validate(root: &Path, names: &BTreeSet<ServerName>, generated: EnableFile) -> Result<EnableFile, String> {
+    let describe = |errors: Vec<InventoryError>| {
+        let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
         all.join("\n")
     };
-    let now = read_with(place, None).map_err(said)?;
-    if let Some(name) = names.iter().find(|name| !now.servers.contains_key(*name)) {
+    let current = read_with(root, None).map_err(describe)?;
+    if let Some(name) = names.iter().find(|name| !current.servers.contains_key(*name)) {
         return Err(format!(
             "there is no server `{name}` in the inventory\nhint: `pooldeck server list` shows every server"
         ));
     }
-    let then = read_with(place, Some((&lines.file, &lines.text))).map_err(said)?;
-    let refused = names.iter().find(|name| {
-        let server = then.servers.get(*name);
-        !server.is_some_and(|server| server.offered)
+    let updated = read_with(root, Some((&generated.file, &generated.text))).map_err(describe)?;
+    let still_disabled = names.iter().find(|name| {
+        let server = updated.servers.get(*name);
+        !server.is_some_and(|server| server.enabled)
     });
-    refused.map_or(Ok(lines), |name| {
+    still_disabled.map_or(Ok(generated), |name| {
         Err(format!(
             "`{name}` would still not be offered: its host_vars say no\nhint: change `pooldeck_use` there"
         ))

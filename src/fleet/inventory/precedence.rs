@@ -1,36 +1,38 @@
-//! Which saying counts: Ansible's order, from the weakest to the strongest.
-//!
-//! `all` in the files; the other groups in the files, parents before children, at equal depth by
-//! `ansible_group_priority`, then by name; `group_vars/all`; `group_vars/` of the other groups in the
-//! same order; the host in the files; `host_vars/` (ansible-core 2.14, `vars/manager.py`, proved by
-//! `tests/inventory/ansible-agrees`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Problem,
-    tree::{Host, Tree},
-    value::Problems,
+    InventoryError,
+    tree::{HostEntry, GroupTree},
+    value::Errors,
     vars::Vars,
 };
 
-/// The groups in the order in which they are laid over each other, with the vars of their `group_vars/`.
-pub(super) struct Layers<'t> {
-    tree: &'t Tree,
-    /// Depth below `all`; parents are less deep than their children.
+/// Applies Ansible's variable precedence. From lowest to highest:
+///
+/// 1. Inline variables of `all`.
+/// 2. Inline variables of other groups, by depth, `ansible_group_priority`, then name.
+/// 3. `group_vars/`, in the same order.
+/// 4. Inline host variables.
+/// 5. `host_vars/`.
+///
+/// Source: `vars/manager.py` in ansible-core 2.14. The `ansible-agrees` test compares the two.
+pub(super) struct VarResolver<'t> {
+    tree: &'t GroupTree,
+    /// Distance of each group from `all`.
     depth: BTreeMap<&'t str, usize>,
     parents: BTreeMap<&'t str, Vec<&'t str>>,
-    folder: &'t BTreeMap<String, Vars>,
-    /// What a set of groups comes to; servers of a rack are all in the same ones.
-    known: BTreeMap<BTreeSet<&'t str>, Vars>,
+    group_vars: &'t BTreeMap<String, Vars>,
+    /// Merged variables per set of groups. Many hosts share the same set.
+    cache: BTreeMap<BTreeSet<&'t str>, Vars>,
 }
 
-impl<'t> Layers<'t> {
-    /// Works out depths. A group within itself is a problem.
+impl<'t> VarResolver<'t> {
+    /// Computes group depths and reports cycles.
     pub(super) fn new(
-        tree: &'t Tree,
-        folder: &'t BTreeMap<String, Vars>,
-        problems: &mut Problems,
+        tree: &'t GroupTree,
+        group_vars: &'t BTreeMap<String, Vars>,
+        errors: &mut Errors,
     ) -> Self {
         let mut parents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, group) in &tree.groups {
@@ -38,66 +40,66 @@ impl<'t> Layers<'t> {
                 parents.entry(child).or_default().push(name);
             }
         }
-        let mut layers = Self {
+        let mut resolver = Self {
             tree,
             depth: BTreeMap::new(),
             parents,
-            folder,
-            known: BTreeMap::new(),
+            group_vars,
+            cache: BTreeMap::new(),
         };
         for (name, group) in &tree.groups {
-            if layers.depth_of(name, &mut Vec::new()).is_none() {
-                problems.push(Problem::new(
+            if resolver.depth_of(name, &mut Vec::new()).is_none() {
+                errors.push(InventoryError::new(
                     &group.at,
                     format!("group `{name}` lies within itself, or in a group that does"),
                     "take it out of the `children` of a group below it",
                 ));
             }
         }
-        layers
+        resolver
     }
 
-    /// The longest way down from `all`; none in a circle.
-    fn depth_of(&mut self, name: &'t str, way: &mut Vec<&'t str>) -> Option<usize> {
+    /// Returns the length of the longest path from `all`, or `None` if there is a cycle.
+    fn depth_of(&mut self, name: &'t str, path: &mut Vec<&'t str>) -> Option<usize> {
         if let Some(depth) = self.depth.get(name) {
             return Some(*depth);
         }
-        if way.contains(&name) {
+        if path.contains(&name) {
             return None;
         }
-        way.push(name);
+        path.push(name);
         let mut depth = usize::from(name != "all");
         for parent in self.parents.get(name).cloned().unwrap_or_default() {
-            depth = depth.max(self.depth_of(parent, way)? + 1);
+            depth = depth.max(self.depth_of(parent, path)? + 1);
         }
-        way.pop();
+        path.pop();
         self.depth.insert(name, depth);
         Some(depth)
     }
 
-    /// All that counts for a host, from its groups, itself and its own `host_vars/`.
-    pub(super) fn vars(&mut self, host: &'t Host, own: Option<&Vars>) -> Vars {
+    /// Returns a host's effective variables.
+    pub(super) fn resolve(&mut self, host: &'t HostEntry, host_vars: Option<&Vars>) -> Vars {
         let groups: BTreeSet<&str> = host.groups.iter().map(String::as_str).collect();
-        let known = self.known.get(&groups).cloned();
-        let mut vars = known.unwrap_or_else(|| self.of_groups(&groups));
-        self.known.entry(groups).or_insert_with(|| vars.clone());
+        let cached = self.cache.get(&groups).cloned();
+        let mut vars = cached.unwrap_or_else(|| self.merge_groups(&groups));
+        self.cache.entry(groups).or_insert_with(|| vars.clone());
 
         vars.overlay(&host.vars);
-        if let Some(own) = own {
-            vars.overlay(own);
+        if let Some(host_vars) = host_vars {
+            vars.overlay(host_vars);
         }
         vars
     }
 
-    fn of_groups(&self, direct: &BTreeSet<&'t str>) -> Vars {
+    fn merge_groups(&self, direct: &BTreeSet<&'t str>) -> Vars {
         let mut groups = BTreeSet::new();
-        let mut open: Vec<&str> = direct.iter().copied().collect();
-        while let Some(name) = open.pop() {
+        let mut pending: Vec<&str> = direct.iter().copied().collect();
+        while let Some(name) = pending.pop() {
             if groups.insert(name) {
-                open.extend(self.parents.get(name).into_iter().flatten());
+                pending.extend(self.parents.get(name).into_iter().flatten());
             }
         }
-        // Ansible's own bookkeeping: `ungrouped` holds exactly the hosts that are in nothing else.
+        // In Ansible, `ungrouped` contains exactly the hosts that are in no other group.
         groups.remove("all");
         groups.remove("ungrouped");
         if groups.is_empty() {
@@ -118,7 +120,7 @@ impl<'t> Layers<'t> {
         for group in order.iter().filter_map(|name| self.tree.groups.get(*name)) {
             vars.overlay(&group.vars);
         }
-        for file in order.iter().filter_map(|name| self.folder.get(*name)) {
+        for file in order.iter().filter_map(|name| self.group_vars.get(*name)) {
             vars.overlay(file);
         }
         vars

@@ -1,20 +1,19 @@
-//! Host patterns: `node[01:20]`, `node[a:d]`, `node[0:10:2]-[x:z]`, `s01:2222`, as Ansible expands them.
-//! Must never make more names than a fleet can have.
+//! Expands Ansible host patterns: `node[01:20]`, `node[a:d]`, `node[0:10:2]-[x:z]`, `s01:2222`.
 
-/// Names that one inventory may hold: ten times the largest fleet that is measured.
-pub(super) const MOST: usize = 100_000;
+/// Ten times the largest benchmarked fleet.
+pub(super) const MAX_HOSTS: usize = 100_000;
 
 const LETTERS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
-/// The names of a pattern and the port behind it. The error says what is wrong with it.
+/// Returns the pattern's host names and optional port, or a description of the syntax error.
 pub(super) fn expand(pattern: &str) -> Result<(Vec<String>, Option<u16>), String> {
     let (pattern, port) = split_port(pattern)?;
     let mut names = Vec::new();
-    each(pattern, &mut names)?;
+    expand_into(pattern, &mut names)?;
     Ok((names, port))
 }
 
-/// Splits `:2222` off, but not the colon within a range.
+/// Splits off a `:2222` suffix, ignoring colons inside a range.
 fn split_port(pattern: &str) -> Result<(&str, Option<u16>), String> {
     match pattern.rsplit_once(':') {
         Some((name, port)) if !port.contains(']') && !name.is_empty() => port
@@ -25,10 +24,10 @@ fn split_port(pattern: &str) -> Result<(&str, Option<u16>), String> {
     }
 }
 
-fn each(pattern: &str, names: &mut Vec<String>) -> Result<(), String> {
+fn expand_into(pattern: &str, names: &mut Vec<String>) -> Result<(), String> {
     let Some((head, rest)) = pattern.split_once('[') else {
-        if names.len() >= MOST {
-            return Err(format!("the range makes more than {MOST} names"));
+        if names.len() >= MAX_HOSTS {
+            return Err(format!("the range makes more than {MAX_HOSTS} names"));
         }
         names.push(pattern.to_owned());
         return Ok(());
@@ -36,14 +35,14 @@ fn each(pattern: &str, names: &mut Vec<String>) -> Result<(), String> {
     let (range, tail) = rest
         .split_once(']')
         .ok_or_else(|| "a range has no closing `]`".to_owned())?;
-    for part in bounds(range)? {
-        each(&format!("{head}{part}{tail}"), names)?;
+    for part in expand_range(range)? {
+        expand_into(&format!("{head}{part}{tail}"), names)?;
     }
     Ok(())
 }
 
-/// What stands between the brackets, written out.
-fn bounds(range: &str) -> Result<Vec<String>, String> {
+/// Expands `first:last` or `first:last:step`.
+fn expand_range(range: &str) -> Result<Vec<String>, String> {
     let parts: Vec<&str> = range.split(':').collect();
     let (first, last, step) = match parts[..] {
         [first, last] => (first, last, 1),
@@ -93,8 +92,8 @@ fn numbers(first: &str, last: &str) -> Result<Vec<String>, String> {
     if from > to {
         return Err(format!("the range `[{first}:{last}]` runs backwards"));
     }
-    if to - from >= MOST {
-        return Err(format!("the range makes more than {MOST} names"));
+    if to - from >= MAX_HOSTS {
+        return Err(format!("the range makes more than {MAX_HOSTS} names"));
     }
     Ok((from..=to).map(|n| format!("{n:0width$}")).collect())
 }
@@ -104,10 +103,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_expands_as_ansible_expands_it() {
-        let check = |pattern: &str, expect: &[&str]| {
+    fn expands_ranges_like_ansible() {
+        let check = |pattern: &str, expected: &[&str]| {
             let (names, _) = expand(pattern).unwrap();
-            assert_eq!(names, expect, "{pattern}");
+            assert_eq!(names, expected, "{pattern}");
         };
         check("s01", &["s01"]);
         check("node[08:11]", &["node08", "node09", "node10", "node11"]);
@@ -119,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_behind_the_name_is_no_part_of_it() {
+    fn splits_port_suffix() {
         assert_eq!(
             expand("s[1:2]:2222").unwrap(),
             (vec!["s1".to_owned(), "s2".to_owned()], Some(2222))
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_is_none_says_why() {
+    fn rejects_invalid_ranges() {
         for bad in [
             "n[1:",
             "n[1]",

@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use super::{
-    Problem,
-    yaml::{self, Node, Value},
+    InventoryError,
+    yaml::{self, YamlNode, YamlValue},
 };
-use crate::fleet::Place;
+use crate::fleet::FileLocation;
 
 /// One name of the file and what it is set to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,24 +14,24 @@ pub struct Setting {
     /// The name.
     pub name: String,
     /// Where the name stands.
-    pub place: Place,
+    pub place: FileLocation,
     /// Its values, each with its place; never none.
-    pub values: Vec<(String, Place)>,
+    pub values: Vec<(String, FileLocation)>,
 }
 
 /// Reads them all.
 ///
 /// # Errors
 /// Every problem; nothing counts then.
-pub fn settings(file: &Path, text: &str) -> Result<Vec<Setting>, Vec<Problem>> {
+pub fn settings(file: &Path, text: &str) -> Result<Vec<Setting>, Vec<InventoryError>> {
     let file: Arc<Path> = Arc::from(file);
     let root = yaml::parse(&file, text).map_err(|problem| vec![problem])?;
     let entries = match root.map(|root| (root.at, root.value)) {
         None => return Ok(Vec::new()),
-        Some((_, Value::Scalar { text, .. })) if text.is_empty() => return Ok(Vec::new()),
-        Some((_, Value::Map(entries))) => entries,
+        Some((_, YamlValue::Scalar { text, .. })) if text.is_empty() => return Ok(Vec::new()),
+        Some((_, YamlValue::Map(entries))) => entries,
         Some((at, _)) => {
-            return Err(vec![Problem::new(
+            return Err(vec![InventoryError::new(
                 &at,
                 "this is no list of names and values",
                 "write lines such as `NAME: VALUE`",
@@ -42,15 +42,15 @@ pub fn settings(file: &Path, text: &str) -> Result<Vec<Setting>, Vec<Problem>> {
     for (key, node) in entries {
         if !seen.insert(key.text.clone()) {
             let text = format!("`{}` stands twice", key.text);
-            problems.push(Problem::new(&key.at, text, "keep one of the two"));
+            problems.push(InventoryError::new(&key.at, text, "keep one of the two"));
         }
         match values(&node) {
             Some(values) => found.push(Setting {
                 name: key.text,
-                place: key.at.place(),
+                place: key.at.location(),
                 values,
             }),
-            None => problems.push(Problem::new(
+            None => problems.push(InventoryError::new(
                 &node.at,
                 format!("`{}` has no value", key.text),
                 format!(
@@ -68,15 +68,15 @@ pub fn settings(file: &Path, text: &str) -> Result<Vec<Setting>, Vec<Problem>> {
 }
 
 /// A scalar, or a list of scalars.
-fn values(node: &Node) -> Option<Vec<(String, Place)>> {
-    let scalar = |node: &Node| match &node.value {
-        Value::Scalar { text, plain } if !plain || !text.is_empty() && text != "~" => {
-            Some((text.clone(), node.at.place()))
+fn values(node: &YamlNode) -> Option<Vec<(String, FileLocation)>> {
+    let scalar = |node: &YamlNode| match &node.value {
+        YamlValue::Scalar { text, plain } if !plain || !text.is_empty() && text != "~" => {
+            Some((text.clone(), node.at.location()))
         }
         _ => None,
     };
     match &node.value {
-        Value::List(items) if !items.is_empty() => items.iter().map(scalar).collect(),
+        YamlValue::List(items) if !items.is_empty() => items.iter().map(scalar).collect(),
         _ => scalar(node).map(|value| vec![value]),
     }
 }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Vec<Setting>, Vec<String>> {
-        let problems = |all: Vec<Problem>| all.iter().map(ToString::to_string).collect();
+        let problems = |all: Vec<InventoryError>| all.iter().map(ToString::to_string).collect();
         settings(Path::new("x.yaml"), text).map_err(problems)
     }
 

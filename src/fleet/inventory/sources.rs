@@ -1,13 +1,12 @@
-//! `pooldeck_kubernetes`: where packages and images come from.
-//! Must never allow plain http by itself.
+//! Parses and validates `pooldeck_kubernetes`, which sets the package and image repositories.
 
 use super::{
-    Problem,
+    InventoryError,
     nearest::nearest,
-    value::{Problems, entries, text, twice, yes},
-    yaml::{At, Node},
+    value::{Errors, entries, text, duplicate_key, boolean},
+    yaml::{Position, YamlNode},
 };
-use crate::fleet::Sources;
+use crate::fleet::Repos;
 
 const KEYS: [&str; 5] = [
     "version",
@@ -17,49 +16,49 @@ const KEYS: [&str; 5] = [
     "plain_http",
 ];
 
-/// Reads the mapping; none when it is nothing.
-pub(super) fn sources(key: &str, node: &Node, problems: &mut Problems) -> Option<Sources> {
-    let mut sources = Sources::default();
+/// Returns `None` if the value is null or not a mapping.
+pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Repos> {
+    let mut repos = Repos::default();
     let mut seen = Vec::new();
-    for (key, node) in entries(key, node, problems)? {
+    for (key, node) in entries(key, node, errors)? {
         if seen.contains(&key.text.as_str()) {
-            problems.push(twice(key));
+            errors.push(duplicate_key(key));
         }
         seen.push(&key.text);
         match key.text.as_str() {
-            "version" => sources.version = version(node, problems),
-            "packages" => sources.packages = text("packages", node, problems),
-            "packages_key" => sources.packages_key = text("packages_key", node, problems),
-            "images" => sources.images = text("images", node, problems),
-            "plain_http" => sources.plain_http = yes("plain_http", node, problems).unwrap_or(false),
-            other => problems.push(Problem::new(
+            "version" => repos.version = version(node, errors),
+            "packages" => repos.packages = text("packages", node, errors),
+            "packages_key" => repos.packages_key = text("packages_key", node, errors),
+            "images" => repos.images = text("images", node, errors),
+            "plain_http" => repos.plain_http = boolean("plain_http", node, errors).unwrap_or(false),
+            other => errors.push(InventoryError::new(
                 &key.at,
                 format!("`pooldeck_kubernetes` has no `{other}`"),
                 match nearest(other, KEYS) {
-                    Some(word) => format!("did you mean `{word}`?"),
+                    Some(suggestion) => format!("did you mean `{suggestion}`?"),
                     None => format!("it has {}", KEYS.map(|key| format!("`{key}`")).join(", ")),
                 },
             )),
         }
     }
-    plain_http(&sources, &node.at, problems);
-    passwords(&sources, &node.at, problems);
-    Some(sources)
+    validate_urls(&repos, &node.at, errors);
+    reject_credentials(&repos, &node.at, errors);
+    Some(repos)
 }
 
-/// What stands here is stored, shown in previews and left on servers for people.
-fn passwords(sources: &Sources, at: &At, problems: &mut Problems) {
+/// Repository URLs are stored, displayed and copied to servers, so they must not contain secrets.
+fn reject_credentials(repos: &Repos, at: &Position, errors: &mut Errors) {
     let all = [
-        ("packages", &sources.packages),
-        ("packages_key", &sources.packages_key),
-        ("images", &sources.images),
+        ("packages", &repos.packages),
+        ("packages_key", &repos.packages_key),
+        ("images", &repos.images),
     ];
     for (key, address) in all {
         let address = address.as_deref().unwrap_or_default();
         let host = address.split_once("://").map_or(address, |(_, rest)| rest);
         let host = host.split('/').next().unwrap_or_default();
         if host.contains('@') {
-            problems.push(Problem::new(
+            errors.push(InventoryError::new(
                 at,
                 format!("`{key}` has a login in it, which would be stored and shown"),
                 "leave it out here; apt takes logins from /etc/apt/auth.conf.d on the servers",
@@ -68,39 +67,39 @@ fn passwords(sources: &Sources, at: &At, problems: &mut Problems) {
     }
 }
 
-/// `v1.33.13`; without the `v` it is put in front.
-fn version(node: &Node, problems: &mut Problems) -> Option<String> {
-    let written = text("version", node, problems)?;
-    let bare = written.strip_prefix('v').unwrap_or(&written);
+/// Parses a full version and normalizes it to `v1.33.13`.
+fn version(node: &YamlNode, errors: &mut Errors) -> Option<String> {
+    let value = text("version", node, errors)?;
+    let bare = value.strip_prefix('v').unwrap_or(&value);
     if semver::Version::parse(bare).is_ok() {
         return Some(format!("v{bare}"));
     }
-    problems.push(Problem::new(
+    errors.push(InventoryError::new(
         &node.at,
-        format!("`{written}` is not a version of Kubernetes"),
+        format!("`{value}` is not a version of Kubernetes"),
         "write it whole, such as `v1.33.13`",
     ));
     None
 }
 
-fn plain_http(sources: &Sources, at: &At, problems: &mut Problems) {
+fn validate_urls(repos: &Repos, at: &Position, errors: &mut Errors) {
     let urls = [
-        ("packages", &sources.packages),
-        ("packages_key", &sources.packages_key),
+        ("packages", &repos.packages),
+        ("packages_key", &repos.packages_key),
     ];
     for (key, url) in urls
         .into_iter()
         .filter_map(|(key, url)| Some((key, url.as_ref()?)))
     {
         let plain = url.starts_with("http://");
-        if plain && !sources.plain_http {
-            problems.push(Problem::new(
+        if plain && !repos.plain_http {
+            errors.push(InventoryError::new(
                 at,
                 format!("`{key}` is plain http: `{url}`"),
                 "use https, or allow it with `plain_http: true`",
             ));
         } else if !plain && !url.starts_with("https://") || url.contains(char::is_whitespace) {
-            problems.push(Problem::new(
+            errors.push(InventoryError::new(
                 at,
                 format!("`{key}` is not a URL: `{url}`"),
                 "write it with `https://` in front",

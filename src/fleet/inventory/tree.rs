@@ -1,55 +1,54 @@
-//! Groups and hosts as the files say them: who is in what, and what each place says about it.
-//! Must never decide which of two sayings counts: that is `precedence`.
+//! Ansible's group hierarchy and variable precedence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Problem,
+    InventoryError,
     nearest::nearest,
     not_yaml, range,
-    value::{self, Problems, twice},
+    value::{self, Errors, duplicate_key},
     vars::Vars,
-    word::not_a_name,
-    yaml::{At, Key, Node, Value},
+    word::implicit_type,
+    yaml::{Position, YamlKey, YamlNode, YamlValue},
 };
 
-/// All groups and hosts of all files.
+/// The groups and hosts of all inventory files, before precedence is applied.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
-    pub(super) groups: BTreeMap<String, Group>,
-    pub(super) hosts: BTreeMap<String, Host>,
+pub(super) struct GroupTree {
+    pub(super) groups: BTreeMap<String, GroupEntry>,
+    pub(super) hosts: BTreeMap<String, HostEntry>,
 }
 
-/// One group, from every place that names it.
+/// A group, merged from all its definitions.
 #[derive(Debug)]
-pub(super) struct Group {
-    /// Where it was named first.
-    pub(super) at: At,
+pub(super) struct GroupEntry {
+    /// Position of the first definition.
+    pub(super) at: Position,
     pub(super) vars: Vars,
     pub(super) children: BTreeSet<String>,
-    /// `ansible_group_priority`: among groups of one depth the higher goes before.
+    /// `ansible_group_priority`: among groups of equal depth, the highest wins.
     pub(super) priority: i64,
 }
 
-/// One host, from every place that names it.
+/// A host, merged from all its definitions.
 #[derive(Debug)]
-pub(super) struct Host {
-    /// Where it was named first.
-    pub(super) at: At,
+pub(super) struct HostEntry {
+    /// Position of the first definition.
+    pub(super) at: Position,
     pub(super) vars: Vars,
     pub(super) groups: BTreeSet<String>,
 }
 
-impl Tree {
-    /// Adds what one file says.
-    pub(super) fn add(&mut self, file: &Node, problems: &mut Problems) {
-        let Value::Map(groups) = &file.value else {
+impl GroupTree {
+    /// Adds the groups and hosts of one file.
+    pub(super) fn add(&mut self, file: &YamlNode, errors: &mut Errors) {
+        let YamlValue::Map(groups) = &file.value else {
             let hint = match &file.value {
-                // `s01 ansible_host=…`, and all lines below it, are one long text to YAML.
-                Value::Scalar { text, .. } if not_yaml::is_ini(text) => not_yaml::INI,
+                // YAML parses an INI host list as a single multi-line scalar.
+                YamlValue::Scalar { text, .. } if not_yaml::is_ini(text) => not_yaml::INI_HINT,
                 _ => "begin with `all:`, below it `hosts:` and `children:`",
             };
-            problems.push(Problem::new(
+            errors.push(InventoryError::new(
                 &file.at,
                 "an inventory file must be a mapping of groups",
                 hint,
@@ -57,87 +56,87 @@ impl Tree {
             return;
         };
         if let Some((key, _)) = groups.iter().find(|(key, _)| key.text == "plugin") {
-            problems.push(Problem::new(
+            errors.push(InventoryError::new(
                 &key.at,
                 "this configures an inventory plugin, which pooldeck does not run",
                 "move it out of this folder, or let `ansible-inventory --list --yaml` write the hosts into a file",
             ));
             return;
         }
-        self.children(groups, None, problems);
+        self.add_groups(groups, None, errors);
     }
 
-    /// Reads groups, those of a file or those below `parent`.
-    fn children(&mut self, groups: &[(Key, Node)], parent: Option<&str>, problems: &mut Problems) {
-        let mut here = BTreeSet::new();
+    /// Adds top-level groups, or the children of `parent`.
+    fn add_groups(&mut self, groups: &[(YamlKey, YamlNode)], parent: Option<&str>, errors: &mut Errors) {
+        let mut defined = BTreeSet::new();
         for (key, node) in groups {
-            if !here.insert(&key.text) {
-                problems.push(twice(key));
+            if !defined.insert(&key.text) {
+                errors.push(duplicate_key(key));
             }
-            if named(key, "group", problems) {
+            if check_name(key, "group", errors) {
                 if let Some(parent) = parent.and_then(|parent| self.groups.get_mut(parent)) {
                     parent.children.insert(key.text.clone());
                 }
-                self.group(key, node, problems);
+                self.add_group(key, node, errors);
             }
         }
     }
 
-    fn group(&mut self, key: &Key, node: &Node, problems: &mut Problems) {
+    fn add_group(&mut self, key: &YamlKey, node: &YamlNode, errors: &mut Errors) {
         self.groups
             .entry(key.text.clone())
-            .or_insert_with(|| Group {
+            .or_insert_with(|| GroupEntry {
                 at: key.at.clone(),
                 vars: Vars::default(),
                 children: BTreeSet::new(),
                 priority: 1,
             });
-        let Some(sections) = value::entries(&key.text, node, problems) else {
+        let Some(sections) = value::entries(&key.text, node, errors) else {
             return;
         };
-        let mut here = BTreeSet::new();
+        let mut defined = BTreeSet::new();
         for (section, node) in sections {
-            if !here.insert(&section.text) {
-                problems.push(twice(section));
+            if !defined.insert(&section.text) {
+                errors.push(duplicate_key(section));
             }
             match section.text.as_str() {
-                "vars" => self.vars(&key.text, node, problems),
+                "vars" => self.add_vars(&key.text, node, errors),
                 "children" => {
-                    let groups = names("children", node, problems);
-                    self.children(&groups, Some(&key.text), problems);
+                    let groups = section_entries("children", node, errors);
+                    self.add_groups(&groups, Some(&key.text), errors);
                 }
                 "hosts" => {
-                    let hosts = names("hosts", node, problems);
-                    self.hosts(&hosts, &key.text, problems);
+                    let hosts = section_entries("hosts", node, errors);
+                    self.add_hosts(&hosts, &key.text, errors);
                 }
-                _ => problems.push(stray(section)),
+                _ => errors.push(unknown_section(section)),
             }
         }
     }
 
-    fn vars(&mut self, group: &str, node: &Node, problems: &mut Problems) {
-        let Some(entries) = value::entries("vars", node, problems) else {
+    fn add_vars(&mut self, group: &str, node: &YamlNode, errors: &mut Errors) {
+        let Some(entries) = value::entries("vars", node, errors) else {
             return;
         };
-        let vars = Vars::of(entries, problems);
+        let vars = Vars::parse(entries, errors);
         let priority = entries
             .iter()
             .find(|(key, _)| key.text == "ansible_group_priority")
-            .and_then(|(key, node)| value::parsed::<i64>(&key.text, node, problems));
+            .and_then(|(key, node)| value::parsed::<i64>(&key.text, node, errors));
         if let Some(group) = self.groups.get_mut(group) {
             group.vars.overlay(&vars);
             group.priority = priority.unwrap_or(group.priority);
         }
     }
 
-    fn hosts(&mut self, hosts: &[(Key, Node)], group: &str, problems: &mut Problems) {
-        let mut here = BTreeMap::new();
+    fn add_hosts(&mut self, hosts: &[(YamlKey, YamlNode)], group: &str, errors: &mut Errors) {
+        let mut defined = BTreeMap::new();
         for (key, node) in hosts {
-            if !named(key, "server", problems) {
+            if !check_name(key, "server", errors) {
                 continue;
             }
-            let mut vars = match value::entries(&key.text, node, problems) {
-                Some(entries) => Vars::of(entries, problems),
+            let mut vars = match value::entries(&key.text, node, errors) {
+                Some(entries) => Vars::parse(entries, errors),
                 None => Vars::default(),
             };
             let names = match range::expand(&key.text) {
@@ -145,55 +144,55 @@ impl Tree {
                     vars.port(key, port);
                     names
                 }
-                Err(why) => {
-                    problems.push(Problem::new(
+                Err(reason) => {
+                    errors.push(InventoryError::new(
                         &key.at,
-                        why,
+                        reason,
                         "write ranges as `node[01:20]` or `node[a:d]`",
                     ));
                     continue;
                 }
             };
             for name in names {
-                if let Some(first) = here.insert(name.clone(), &key.at) {
-                    problems.push(Problem::new(
+                if let Some(first) = defined.insert(name.clone(), &key.at) {
+                    errors.push(InventoryError::new(
                         &key.at,
                         format!("server `{name}` stands twice in group `{group}`"),
                         format!(
                             "it stands at {} already; keep one of the two",
-                            first.place()
+                            first.location()
                         ),
                     ));
                 } else {
-                    self.host(&name, &key.at, group, &vars, problems);
+                    self.add_host(&name, &key.at, group, &vars, errors);
                 }
             }
         }
     }
 
-    fn host(&mut self, name: &str, at: &At, group: &str, vars: &Vars, problems: &mut Problems) {
-        if self.hosts.len() >= range::MOST && !self.hosts.contains_key(name) {
-            if self.hosts.len() == range::MOST {
-                problems.push(Problem::new(
+    fn add_host(&mut self, name: &str, at: &Position, group: &str, vars: &Vars, errors: &mut Errors) {
+        if self.hosts.len() >= range::MAX_HOSTS && !self.hosts.contains_key(name) {
+            if self.hosts.len() == range::MAX_HOSTS {
+                errors.push(InventoryError::new(
                     at,
-                    format!("the inventory has more than {} servers", range::MOST),
+                    format!("the inventory has more than {} servers", range::MAX_HOSTS),
                     "look at the ranges; a fleet of this size needs several stores",
                 ));
             }
             return;
         }
-        let host = self.hosts.entry(name.to_owned()).or_insert_with(|| Host {
+        let host = self.hosts.entry(name.to_owned()).or_insert_with(|| HostEntry {
             at: at.clone(),
             vars: Vars::default(),
             groups: BTreeSet::new(),
         });
-        for (key, before, now) in host.vars.contradictions(vars) {
-            problems.push(Problem::new(
-                &now.at,
+        for (key, first, second) in host.vars.conflicts(vars) {
+            errors.push(InventoryError::new(
+                &second.at,
                 format!("server `{name}` is described twice: `{key}` differs"),
                 format!(
                     "it is said at {} already; keep one of the two",
-                    before.at.place()
+                    first.at.location()
                 ),
             ));
         }
@@ -202,18 +201,18 @@ impl Tree {
     }
 }
 
-/// A name that every YAML reader takes for a name.
-fn named(key: &Key, what: &str, problems: &mut Problems) -> bool {
-    let Some(taken_for) = not_a_name(key) else {
+/// Reports a name that YAML 1.1 does not read as a string. Returns whether it is valid.
+fn check_name(key: &YamlKey, kind: &str, errors: &mut Errors) -> bool {
+    let Some(yaml_type) = implicit_type(key) else {
         return true;
     };
-    problems.push(Problem::new(
+    errors.push(InventoryError::new(
         &key.at,
         format!(
-            "`{}` is read as {taken_for} by Ansible and cannot name a {what}",
+            "`{}` is read as {yaml_type} by Ansible and cannot name a {kind}",
             key.text
         ),
-        if taken_for == "a boolean" {
+        if yaml_type == "a boolean" {
             "choose another name; quotes get lost on the way".to_owned()
         } else {
             format!("write it in quotes: `\"{}\"`", key.text)
@@ -222,46 +221,45 @@ fn named(key: &Key, what: &str, problems: &mut Problems) -> bool {
     false
 }
 
-/// The entries of `hosts:` or `children:`; a single word stands for itself, as Ansible has it.
-fn names(section: &str, node: &Node, problems: &mut Problems) -> Vec<(Key, Node)> {
+/// Returns the entries of `hosts:` or `children:`. As in Ansible, a scalar is a single entry.
+fn section_entries(section: &str, node: &YamlNode, errors: &mut Errors) -> Vec<(YamlKey, YamlNode)> {
     match &node.value {
-        Value::Scalar { .. } => value::text(section, node, problems)
+        YamlValue::Scalar { .. } => value::text(section, node, errors)
             .map(|text| {
-                let key = Key {
+                let key = YamlKey {
                     at: node.at.clone(),
                     text,
                     plain: true,
                 };
-                let nothing = Value::Scalar {
+                let null = YamlValue::Scalar {
                     text: String::new(),
                     plain: true,
                 };
-                let node = Node {
+                let node = YamlNode {
                     at: node.at.clone(),
-                    value: nothing,
+                    value: null,
                 };
                 vec![(key, node)]
             })
             .unwrap_or_default(),
-        _ => value::entries(section, node, problems)
+        _ => value::entries(section, node, errors)
             .map(<[_]>::to_vec)
             .unwrap_or_default(),
     }
 }
 
-/// A key of a group that is neither `vars`, `children` nor `hosts`.
-fn stray(key: &Key) -> Problem {
+fn unknown_section(key: &YamlKey) -> InventoryError {
     let hint = if key.text.starts_with("pooldeck_") || key.text.starts_with("ansible_") {
         format!("write `{}` below `vars:` of the group", key.text)
     } else {
         match nearest(&key.text, ["hosts", "vars", "children"]) {
-            Some(word) => format!("did you mean `{word}`?"),
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None => {
                 "a group has `hosts`, `vars` and `children`; groups go below `children`".to_owned()
             }
         }
     };
-    Problem::new(
+    InventoryError::new(
         &key.at,
         format!("a group has no `{}`; Ansible passes over it", key.text),
         hint,

@@ -1,19 +1,20 @@
-//! The variables that pooldeck reads, out of all that an inventory says.
-//! Must never hold a foreign key, and never pass over an own one that is misspelt.
+//! The inventory variables that pooldeck reads.
+//!
+//! All others are dropped, except that a misspelled `pooldeck_*` variable is an error.
 
 use std::collections::BTreeMap;
 
 use super::{
-    Problem,
+    InventoryError,
     nearest::{distance, nearest},
-    sources::sources,
-    value::{self, Problems, twice},
-    yaml::{Key, Node, Value},
+    sources::parse_repos,
+    value::{self, Errors, duplicate_key},
+    yaml::{YamlKey, YamlNode, YamlValue},
 };
-use crate::fleet::{Access, Expect, Place, Server, ServerName};
+use crate::fleet::{SshAccess, ExpectedHardware, FileLocation, Server, ServerName};
 
-/// Ansible's keys that are honoured; every other one is left alone. Those with `ssh` are its older ones, and go before the newer.
-const THEIRS: [&str; 8] = [
+/// The legacy `ansible_ssh_*` spellings take precedence, as in Ansible.
+const ANSIBLE_KEYS: [&str; 8] = [
     "ansible_host",
     "ansible_ssh_host",
     "ansible_port",
@@ -24,8 +25,7 @@ const THEIRS: [&str; 8] = [
     "ansible_become",
 ];
 
-/// Our own keys.
-const OURS: [&str; 7] = [
+const POOLDECK_KEYS: [&str; 7] = [
     "pooldeck_use",
     "pooldeck_zone",
     "pooldeck_labels",
@@ -35,45 +35,44 @@ const OURS: [&str; 7] = [
     "pooldeck_kubernetes",
 ];
 
-/// What one place of the inventory says, or several laid over each other: our keys and their values.
+/// Supported variables from one or more precedence levels.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Vars(BTreeMap<&'static str, Node>);
+pub(super) struct Vars(BTreeMap<&'static str, YamlNode>);
 
 impl Vars {
-    /// Takes what is ours out of a mapping; a misspelt own key, one that stands twice, and a value
-    /// that cannot be read are problems.
-    pub(super) fn of(entries: &[(Key, Node)], problems: &mut Problems) -> Self {
+    /// Extracts the supported variables and reports misspelled keys, duplicates and invalid values.
+    pub(super) fn parse(entries: &[(YamlKey, YamlNode)], errors: &mut Errors) -> Self {
         let mut vars = Self::default();
         for (key, node) in entries {
-            let known = THEIRS.iter().chain(&OURS).find(|known| **known == key.text);
+            let known = ANSIBLE_KEYS.iter().chain(&POOLDECK_KEYS).find(|known| **known == key.text);
             if let Some(known) = known {
                 if vars.0.insert(known, node.clone()).is_some() {
-                    problems.push(twice(key));
+                    errors.push(duplicate_key(key));
                 }
-            } else if is_meant_for_us(&key.text) {
-                problems.push(unknown(key));
+            } else if has_pooldeck_prefix(&key.text) {
+                errors.push(unknown_variable(key));
             }
         }
-        // Read for its problems alone: a bad value is one even where another overrides it.
-        if let Ok(anybody) = "anybody".parse() {
-            drop(vars.server(anybody, Place::default(), problems));
+        // Validate now, so that an invalid value is reported even if it is overridden.
+        if let Ok(placeholder) = "anybody".parse() {
+            drop(vars.to_server(placeholder, FileLocation::default(), errors));
         }
         vars
     }
 
-    /// Lays `upper` over these: what it says goes before.
+    /// Merges in `upper`, whose values take precedence.
     pub(super) fn overlay(&mut self, upper: &Self) {
         for (key, node) in &upper.0 {
             self.0.insert(key, node.clone());
         }
     }
 
-    /// The port that stood behind the name, where no variable says another.
-    pub(super) fn port(&mut self, key: &Key, port: Option<u16>) {
+    /// Applies the port from a `host:port` pattern unless `ansible_port` is set.
+    pub(super) fn port(&mut self, key: &YamlKey, port: Option<u16>) {
         if let Some(port) = port {
-            self.0.entry("ansible_port").or_insert_with(|| Node {
+            self.0.entry("ansible_port").or_insert_with(|| YamlNode {
                 at: key.at.clone(),
-                value: Value::Scalar {
+                value: YamlValue::Scalar {
                     text: port.to_string(),
                     plain: true,
                 },
@@ -81,108 +80,106 @@ impl Vars {
         }
     }
 
-    /// Keys that both say, differently: what stands here and what stands in `other`.
-    pub(super) fn contradictions<'a>(
+    /// Yields `(key, value here, value in other)` for each variable with two different values.
+    pub(super) fn conflicts<'a>(
         &'a self,
         other: &'a Self,
-    ) -> impl Iterator<Item = (&'static str, &'a Node, &'a Node)> {
+    ) -> impl Iterator<Item = (&'static str, &'a YamlNode, &'a YamlNode)> {
         other.0.iter().filter_map(|(key, theirs)| {
             let ours = self.0.get(key)?;
             (!is_same(&ours.value, &theirs.value)).then_some((*key, ours, theirs))
         })
     }
 
-    /// The place of what a key says.
-    pub(super) fn place(&self, key: &str) -> Option<Place> {
-        self.0.get(key).map(|node| node.at.place())
+    pub(super) fn location(&self, key: &str) -> Option<FileLocation> {
+        self.0.get(key).map(|node| node.at.location())
     }
 
-    /// The server that all of it describes.
-    pub(super) fn server(&self, name: ServerName, place: Place, problems: &mut Problems) -> Server {
+    pub(super) fn to_server(&self, name: ServerName, location: FileLocation, errors: &mut Errors) -> Server {
         Server {
-            access: Access {
+            access: SshAccess {
                 host: self
-                    .get("ansible_ssh_host", problems, value::host)
-                    .or_else(|| self.get("ansible_host", problems, value::host))
+                    .get("ansible_ssh_host", errors, value::host)
+                    .or_else(|| self.get("ansible_host", errors, value::host))
                     .unwrap_or_else(|| name.to_string()),
                 port: self
-                    .get("ansible_ssh_port", problems, value::number)
-                    .or_else(|| self.get("ansible_port", problems, value::number)),
+                    .get("ansible_ssh_port", errors, value::number)
+                    .or_else(|| self.get("ansible_port", errors, value::number)),
                 user: self
-                    .get("ansible_ssh_user", problems, value::word)
-                    .or_else(|| self.get("ansible_user", problems, value::word)),
+                    .get("ansible_ssh_user", errors, value::ssh_argument)
+                    .or_else(|| self.get("ansible_user", errors, value::ssh_argument)),
                 key_file: self
-                    .get("ansible_ssh_private_key_file", problems, value::text)
+                    .get("ansible_ssh_private_key_file", errors, value::text)
                     .map(Into::into),
                 sudo: self
-                    .get("ansible_become", problems, value::yes)
+                    .get("ansible_become", errors, value::boolean)
                     .unwrap_or(false),
             },
-            offered: self
-                .get("pooldeck_use", problems, value::yes)
+            enabled: self
+                .get("pooldeck_use", errors, value::boolean)
                 .unwrap_or(false),
-            zone: self.get("pooldeck_zone", problems, value::zone),
+            zone: self.get("pooldeck_zone", errors, value::zone),
             labels: self
-                .get("pooldeck_labels", problems, value::labels)
+                .get("pooldeck_labels", errors, value::labels)
                 .unwrap_or_default(),
-            expect: Expect {
-                cores: self.get("pooldeck_expect_cores", problems, value::number),
-                memory: self.get("pooldeck_expect_memory", problems, value::parsed),
+            expected: ExpectedHardware {
+                cores: self.get("pooldeck_expect_cores", errors, value::number),
+                memory: self.get("pooldeck_expect_memory", errors, value::parsed),
             },
-            node_address: self.get("pooldeck_address", problems, value::address),
-            sources: self
-                .get("pooldeck_kubernetes", problems, sources)
+            node_address: self.get("pooldeck_address", errors, value::address),
+            repos: self
+                .get("pooldeck_kubernetes", errors, parse_repos)
                 .unwrap_or_default(),
             name,
-            place,
+            location,
         }
     }
 
     fn get<T>(
         &self,
         key: &str,
-        problems: &mut Problems,
-        read: fn(&str, &Node, &mut Problems) -> Option<T>,
+        errors: &mut Errors,
+        read: fn(&str, &YamlNode, &mut Errors) -> Option<T>,
     ) -> Option<T> {
-        read(key, self.0.get(key)?, problems)
+        read(key, self.0.get(key)?, errors)
     }
 }
 
-/// They mean the same, wherever they stand and with whatever quotes.
-fn is_same(one: &Value, other: &Value) -> bool {
-    match (one, other) {
-        (Value::Scalar { text, .. }, Value::Scalar { text: other, .. }) => text == other,
-        (Value::List(one), Value::List(other)) => {
-            let mut pairs = one.iter().zip(other);
-            one.len() == other.len() && pairs.all(|(one, other)| is_same(&one.value, &other.value))
+/// Compares values, ignoring position and quoting.
+fn is_same(left: &YamlValue, other: &YamlValue) -> bool {
+    match (left, other) {
+        (YamlValue::Scalar { text, .. }, YamlValue::Scalar { text: other, .. }) => text == other,
+        (YamlValue::List(left), YamlValue::List(other)) => {
+            let mut pairs = left.iter().zip(other);
+            left.len() == other.len() && pairs.all(|(left, other)| is_same(&left.value, &other.value))
         }
-        (Value::Map(one), Value::Map(other)) => {
-            let holds = |(key, node): &(Key, Node)| {
+        (YamlValue::Map(left), YamlValue::Map(other)) => {
+            let in_other = |(key, node): &(YamlKey, YamlNode)| {
                 let mut others = other.iter().filter(|(it, _)| it.text == key.text);
                 others.all(|(_, it)| is_same(&node.value, &it.value))
                     && other.iter().any(|(it, _)| it.text == key.text)
             };
-            one.len() == other.len() && one.iter().all(holds)
+            left.len() == other.len() && left.iter().all(in_other)
         }
-        (one, other) => one == other,
+        (left, other) => left == other,
     }
 }
 
-/// Begins with our word, or with what a typing error makes of it.
-fn is_meant_for_us(key: &str) -> bool {
-    let first = key.split_once('_').map(|(first, _)| first);
-    first.is_some_and(|first| distance(first, "pooldeck") <= 2)
+/// Returns whether the key starts with `pooldeck_` or a likely typo of it.
+fn has_pooldeck_prefix(key: &str) -> bool {
+    let prefix = key.split_once('_').map(|(prefix, _)| prefix);
+    prefix.is_some_and(|prefix| distance(prefix, "pooldeck") <= 2)
 }
 
-fn unknown(key: &Key) -> Problem {
-    Problem::new(
+fn unknown_variable(key: &YamlKey) -> InventoryError {
+    InventoryError::new(
         &key.at,
         format!("`{}` is not a key of pooldeck", key.text),
-        match nearest(&key.text, OURS) {
-            Some(word) => format!("did you mean `{word}`?"),
+        match nearest(&key.text, POOLDECK_KEYS) {
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None => format!(
                 "the keys are {}",
-                OURS.map(|key| format!("`{key}`")).join(", ")
+                POOLDECK_KEYS.map(|key| format!("`{key}`")).join(", ")
             ),
         },
     )

@@ -1,12 +1,12 @@
-//! Names as a YAML 1.1 reader (Ansible's) sees them.
-//! Must never let through a name that another reader takes for something else.
 
-use super::yaml::Key;
+use super::yaml::YamlKey;
 
 const BOOLEANS: [&str; 8] = ["y", "n", "yes", "no", "on", "off", "true", "false"];
 
-/// Why a key is no name to a YAML 1.1 reader, or none.
-pub(super) fn not_a_name(key: &Key) -> Option<&'static str> {
+/// Returns the type that YAML 1.1, which Ansible uses, gives this key, unless it is a string.
+///
+/// Booleans count even when quoted, because tools that rewrite the file tend to drop the quotes.
+pub(super) fn implicit_type(key: &YamlKey) -> Option<&'static str> {
     let lower = key.text.to_ascii_lowercase();
     if BOOLEANS.contains(&lower.as_str()) {
         return Some("a boolean");
@@ -31,32 +31,32 @@ pub(super) fn not_a_name(key: &Key) -> Option<&'static str> {
 mod tests {
     use std::{path::Path, sync::Arc};
 
-    use super::{super::yaml::At, *};
+    use super::{super::yaml::Position, *};
 
-    fn key(text: &str, plain: bool) -> Key {
-        Key {
-            at: At::file(&Arc::from(Path::new("x"))),
+    fn key(text: &str, plain: bool) -> YamlKey {
+        YamlKey {
+            at: Position::file(&Arc::from(Path::new("x"))),
             text: text.to_owned(),
             plain,
         }
     }
 
     #[test]
-    fn booleans_are_no_names_even_in_quotes_because_the_next_writer_leaves_them_off() {
+    fn boolean_names_are_rejected_even_when_quoted() {
         for text in ["no", "NO", "y", "On", "off", "true"] {
-            assert!(not_a_name(&key(text, true)).is_some(), "{text}");
-            assert!(not_a_name(&key(text, false)).is_some(), "{text}");
+            assert!(implicit_type(&key(text, true)).is_some(), "{text}");
+            assert!(implicit_type(&key(text, false)).is_some(), "{text}");
         }
     }
 
     #[test]
-    fn bare_numbers_are_no_names_but_quoted_ones_and_addresses_are() {
+    fn numeric_names_require_quotes() {
         for text in ["12", "1_000", "0x1f", "1.5", "~", "12:30", "-7"] {
-            assert!(not_a_name(&key(text, true)).is_some(), "{text}");
-            assert!(not_a_name(&key(text, false)).is_none(), "{text}");
+            assert!(implicit_type(&key(text, true)).is_some(), "{text}");
+            assert!(implicit_type(&key(text, false)).is_none(), "{text}");
         }
         for text in ["s01", "10.0.0.5", "nodes", "0xen", "1a"] {
-            assert!(not_a_name(&key(text, true)).is_none(), "{text}");
+            assert!(implicit_type(&key(text, true)).is_none(), "{text}");
         }
     }
 }

@@ -1,28 +1,29 @@
-//! YAML with places: text in, a tree whose every value knows where it stands. Nothing else knows YAML.
-//! Must never run a tag, never expand without bound, and never lose a key that stands twice.
+//! Parses YAML into a tree that keeps source positions and duplicate keys, for error reporting.
+//!
+//! Custom tags are never evaluated, and alias expansion is bounded.
 
 use std::{collections::HashMap, path::Path, sync::Arc};
 
 use granit_parser::{Event, Marker, Parser, ScalarStyle, Tag};
 
-use super::{Problem, not_yaml};
-use crate::fleet::Place;
+use super::{InventoryError, not_yaml};
+use crate::fleet::FileLocation;
 
-/// Values that aliases may add to one file; a bomb of aliases stops here.
+/// Limit on nodes created by aliases in one file, against "billion laughs" input.
 const ALIAS_BUDGET: usize = 1_000_000;
-/// How deep values may lie in each other, aliases included.
-const DEPTH: usize = 256;
+/// Nesting limit, including expanded aliases.
+const MAX_DEPTH: usize = 256;
 
-/// Where something stands. Cheap to copy around; becomes a [`Place`] when somebody is to read it.
+/// A [`FileLocation`] that is cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct At {
+pub(super) struct Position {
     file: Arc<Path>,
     line: u32,
     column: u32,
 }
 
-impl At {
-    /// The file as a whole.
+impl Position {
+    /// Refers to the whole file.
     pub(super) fn file(file: &Arc<Path>) -> Self {
         Self {
             file: Arc::clone(file),
@@ -40,8 +41,8 @@ impl At {
         }
     }
 
-    pub(super) fn place(&self) -> Place {
-        Place {
+    pub(super) fn location(&self) -> FileLocation {
+        FileLocation {
             file: self.file.to_path_buf(),
             line: self.line,
             column: self.column,
@@ -49,97 +50,95 @@ impl At {
     }
 }
 
-/// A value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Node {
-    pub(super) at: At,
-    pub(super) value: Value,
+pub(super) struct YamlNode {
+    pub(super) at: Position,
+    pub(super) value: YamlValue,
 }
 
-/// What a value is. Scalars stay text: who needs one decides what it means.
+/// A YAML value. Scalars stay untyped until a variable is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Value {
+pub(super) enum YamlValue {
     Scalar {
         text: String,
-        /// Written without quotes, so that a reader may take it for a number, a boolean or nothing.
+        /// Unquoted, so it may denote a number, boolean or null.
         plain: bool,
     },
-    List(Vec<Node>),
-    /// In the order of the file; a key that stands twice is in it twice.
-    Map(Vec<(Key, Node)>),
-    /// Something with a tag of its own such as `!vault`: its content is nobody's business here.
+    List(Vec<YamlNode>),
+    /// Entries in file order, including duplicates.
+    Map(Vec<(YamlKey, YamlNode)>),
+    /// A value with a custom tag such as `!vault`. Only the tag is kept.
     Tagged(String),
 }
 
-/// A mapping's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Key {
-    pub(super) at: At,
+pub(super) struct YamlKey {
+    pub(super) at: Position,
     pub(super) text: String,
     pub(super) plain: bool,
 }
 
-/// A collection that is not closed yet.
-struct Open {
-    at: At,
+/// A sequence or mapping that is still being parsed.
+struct OpenCollection {
+    at: Position,
     anchor: usize,
     tag: Option<String>,
-    items: Vec<Node>,
-    /// None for a list.
+    items: Vec<YamlNode>,
+    /// `None` for a sequence.
     map: Option<OpenMap>,
 }
 
-/// A mapping's entries so far, and the key whose value comes next.
+/// The entries parsed so far, and a key that is waiting for its value.
 #[derive(Default)]
 struct OpenMap {
-    entries: Vec<(Key, Node)>,
-    key: Option<Key>,
+    entries: Vec<(YamlKey, YamlNode)>,
+    key: Option<YamlKey>,
 }
 
-/// Reads one document. None: the file is empty or encrypted as a whole.
-pub(super) fn parse(file: &Arc<Path>, text: &str) -> Result<Option<Node>, Problem> {
+/// Parses a single document. Returns `None` if the file is empty or vault-encrypted.
+pub(super) fn parse(file: &Arc<Path>, text: &str) -> Result<Option<YamlNode>, InventoryError> {
     if text.starts_with("$ANSIBLE_VAULT") {
         return Ok(None);
     }
-    let mut reader = Reader::default();
+    let mut builder = TreeBuilder::default();
     for next in Parser::new_from_str(text) {
         let (event, span) = next.map_err(|error| {
-            Problem::new(
-                &At::mark(file, error.marker()),
+            InventoryError::new(
+                &Position::mark(file, error.marker()),
                 format!("this is not YAML: {}", error.info()),
-                not_yaml::hint(text),
+                not_yaml::syntax_hint(text),
             )
         })?;
-        reader.event(event, At::mark(file, &span.start))?;
+        builder.event(event, Position::mark(file, &span.start))?;
     }
-    Ok(reader.root)
+    Ok(builder.root)
 }
 
 #[derive(Default)]
-struct Reader {
-    open: Vec<Open>,
-    anchors: HashMap<usize, Node>,
-    spent: usize,
-    root: Option<Node>,
+struct TreeBuilder {
+    open: Vec<OpenCollection>,
+    anchors: HashMap<usize, YamlNode>,
+    alias_nodes: usize,
+    root: Option<YamlNode>,
 }
 
-impl Reader {
-    fn event(&mut self, event: Event<'_>, at: At) -> Result<(), Problem> {
+impl TreeBuilder {
+    fn event(&mut self, event: Event<'_>, at: Position) -> Result<(), InventoryError> {
         match event {
-            Event::DocumentStart(..) if self.root.is_some() => Err(Problem::new(
+            Event::DocumentStart(..) if self.root.is_some() => Err(InventoryError::new(
                 &at,
                 "a second document begins here",
                 "keep one document in a file; remove the line `---`",
             )),
             Event::Scalar(text, style, anchor, tag) => {
-                let value = match own_tag(tag.as_deref()) {
-                    Some(tag) => Value::Tagged(tag),
-                    None => Value::Scalar {
+                let value = match custom_tag(tag.as_deref()) {
+                    Some(tag) => YamlValue::Tagged(tag),
+                    None => YamlValue::Scalar {
                         text: text.into_owned(),
                         plain: style == ScalarStyle::Plain && tag.is_none(),
                     },
                 };
-                self.put(Node { at, value }, anchor)
+                self.put(YamlNode { at, value }, anchor)
             }
             Event::SequenceStart(_, anchor, tag) => self.begin(at, anchor, tag.as_deref(), None),
             Event::MappingStart(_, anchor, tag) => {
@@ -153,51 +152,51 @@ impl Reader {
 
     fn begin(
         &mut self,
-        at: At,
+        at: Position,
         anchor: usize,
         tag: Option<&Tag>,
         map: Option<OpenMap>,
-    ) -> Result<(), Problem> {
-        if self.open.len() >= DEPTH {
+    ) -> Result<(), InventoryError> {
+        if self.open.len() >= MAX_DEPTH {
             return Err(too_deep(&at));
         }
-        self.open.push(Open {
+        self.open.push(OpenCollection {
             at,
             anchor,
-            tag: own_tag(tag),
+            tag: custom_tag(tag),
             items: Vec::new(),
             map,
         });
         Ok(())
     }
 
-    fn end(&mut self) -> Result<(), Problem> {
+    fn end(&mut self) -> Result<(), InventoryError> {
         let Some(open) = self.open.pop() else {
             return Ok(());
         };
         let value = match (open.tag, open.map) {
-            (Some(tag), _) => Value::Tagged(tag),
-            (None, Some(map)) => Value::Map(merged(map.entries)),
-            (None, None) => Value::List(open.items),
+            (Some(tag), _) => YamlValue::Tagged(tag),
+            (None, Some(map)) => YamlValue::Map(resolve_merge_keys(map.entries)),
+            (None, None) => YamlValue::List(open.items),
         };
-        self.put(Node { at: open.at, value }, open.anchor)
+        self.put(YamlNode { at: open.at, value }, open.anchor)
     }
 
-    fn alias(&mut self, anchor: usize, at: &At) -> Result<(), Problem> {
+    fn alias(&mut self, anchor: usize, at: &Position) -> Result<(), InventoryError> {
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            return Err(Problem::new(
+            return Err(InventoryError::new(
                 at,
                 "an alias refers to something that it is a part of",
                 "write the values out",
             ));
         };
-        let (count, depth) = weight(&node);
-        self.spent += count;
-        if self.spent > ALIAS_BUDGET || self.open.len() + depth > DEPTH {
+        let (count, depth) = measure(&node);
+        self.alias_nodes += count;
+        if self.alias_nodes > ALIAS_BUDGET || self.open.len() + depth > MAX_DEPTH {
             return Err(too_deep(at));
         }
         self.put(
-            Node {
+            YamlNode {
                 at: at.clone(),
                 ..node
             },
@@ -205,8 +204,8 @@ impl Reader {
         )
     }
 
-    /// Hands a finished value to whatever is open.
-    fn put(&mut self, node: Node, anchor: usize) -> Result<(), Problem> {
+    /// Adds a completed node to the innermost open collection.
+    fn put(&mut self, node: YamlNode, anchor: usize) -> Result<(), InventoryError> {
         if anchor != 0 {
             self.anchors.insert(anchor, node.clone());
         }
@@ -219,15 +218,15 @@ impl Reader {
             Some(OpenMap { entries, key }) => match key.take() {
                 Some(key) => entries.push((key, node)),
                 None => match node.value {
-                    Value::Scalar { text, plain } => {
-                        *key = Some(Key {
+                    YamlValue::Scalar { text, plain } => {
+                        *key = Some(YamlKey {
                             at: node.at,
                             text,
                             plain,
                         });
                     }
                     _ => {
-                        return Err(Problem::new(
+                        return Err(InventoryError::new(
                             &node.at,
                             "a key must be a single word",
                             "Ansible cannot read a list or a mapping as a key either",
@@ -240,58 +239,57 @@ impl Reader {
     }
 }
 
-fn too_deep(at: &At) -> Problem {
-    Problem::new(
+fn too_deep(at: &Position) -> InventoryError {
+    InventoryError::new(
         at,
         "values lie too deep in each other, or aliases repeat too much",
         "write the values out; an inventory needs a handful of levels",
     )
 }
 
-/// A tag that changes what a value is. YAML's own (`!!str`) and Ansible's `!unsafe` (a text that is no
-/// template) leave it a value.
-fn own_tag(tag: Option<&Tag>) -> Option<String> {
+/// Returns the tag unless it leaves the value readable, like `!!str` and Ansible's `!unsafe`.
+fn custom_tag(tag: Option<&Tag>) -> Option<String> {
     tag.filter(|tag| tag.is_custom())
         .map(Tag::original)
         .filter(|tag| tag != "!unsafe" && tag != "!")
 }
 
-/// Values in it and levels of it.
-fn weight(node: &Node) -> (usize, usize) {
-    let children: &mut dyn Iterator<Item = &Node> = match &node.value {
-        Value::List(items) => &mut items.iter(),
-        Value::Map(entries) => &mut entries.iter().map(|(_, node)| node),
-        Value::Scalar { .. } | Value::Tagged(_) => return (1, 1),
+/// Returns the node count and nesting depth.
+fn measure(node: &YamlNode) -> (usize, usize) {
+    let children: &mut dyn Iterator<Item = &YamlNode> = match &node.value {
+        YamlValue::List(items) => &mut items.iter(),
+        YamlValue::Map(entries) => &mut entries.iter().map(|(_, node)| node),
+        YamlValue::Scalar { .. } | YamlValue::Tagged(_) => return (1, 1),
     };
-    children.map(weight).fold((1, 1), |(count, depth), child| {
+    children.map(measure).fold((1, 1), |(count, depth), child| {
         (count + child.0, depth.max(child.1 + 1))
     })
 }
 
-/// Resolves `<<`: what the mapping says itself goes before what it merges in. Of a list the first goes before the next; of several `<<`
-/// the last before the one above it, as Ansible has it.
-fn merged(entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
-    let is_merge = |key: &Key| key.plain && key.text == "<<";
+/// Resolves `<<` as Ansible does: explicit keys win, then later `<<` entries, then earlier items
+/// within one list.
+fn resolve_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNode)> {
+    let is_merge = |key: &YamlKey| key.plain && key.text == "<<";
     if !entries.iter().any(|(key, _)| is_merge(key)) {
         return entries;
     }
-    let (merges, mut own): (Vec<_>, Vec<_>) =
+    let (merges, mut resolved): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|(key, _)| is_merge(key));
     let sources = merges
         .into_iter()
         .rev()
         .flat_map(|(_, node)| match node.value {
-            Value::List(items) => items,
+            YamlValue::List(items) => items,
             _ => vec![node],
         });
     for source in sources {
-        if let Value::Map(more) = source.value {
-            for (key, node) in more {
-                if !own.iter().any(|(known, _)| known.text == key.text) {
-                    own.push((key, node));
+        if let YamlValue::Map(inherited) = source.value {
+            for (key, node) in inherited {
+                if !resolved.iter().any(|(known, _)| known.text == key.text) {
+                    resolved.push((key, node));
                 }
             }
         }
     }
-    own
+    resolved
 }

@@ -1,11 +1,9 @@
-//! Steps: numbers, needs, the order of a server's life, who comes before who goes.
 
 use std::collections::BTreeSet;
 
 use super::{super::Plan, cleaned, incoming, outgoing};
-use crate::plan::{Action, On, Request, Step, StepId};
+use crate::plan::{Action, RunsOn, Request, Step, StepId};
 
-/// Variables without which a step's script cannot run.
 const fn variables(action: Action) -> &'static [&'static str] {
     match action {
         Action::Preflight => &["MIN_DISK", "MIRRORS", "VERSION"],
@@ -20,8 +18,7 @@ const fn variables(action: Action) -> &'static [&'static str] {
     }
 }
 
-/// Checks the steps.
-pub(super) fn check(plan: &Plan, found: &mut Vec<String>) {
+pub(super) fn check_steps(plan: &Plan, found: &mut Vec<String>) {
     for (at, step) in plan.steps.iter().enumerate() {
         let name = name(step);
         if step.id.0 as usize != at {
@@ -33,7 +30,7 @@ pub(super) fn check(plan: &Plan, found: &mut Vec<String>) {
         if step.needs.iter().any(|need| need.0 >= step.id.0) {
             found.push(format!("{name} needs a step that does not come before it"));
         }
-        if step.deadline == 0 {
+        if step.timeout_s == 0 {
             found.push(format!("{name} has no deadline"));
         }
         for key in variables(step.action) {
@@ -43,19 +40,18 @@ pub(super) fn check(plan: &Plan, found: &mut Vec<String>) {
             }
         }
     }
-    lives(plan, found);
-    given_up(plan, found);
-    subjects(plan, found);
-    set_aside(plan, found);
-    sequence(plan, found);
+    check_server_order(plan, found);
+    check_force_removal(plan, found);
+    check_targets(plan, found);
+    check_maintenance_steps(plan, found);
+    check_dependencies(plan, found);
 }
 
-/// The steps of a server that comes or goes follow each other, each needing the one before.
-fn lives(plan: &Plan, found: &mut Vec<String>) {
+fn check_server_order(plan: &Plan, found: &mut Vec<String>) {
     for server in incoming(plan).into_iter().chain(outgoing(plan)) {
         let of = |step: &&Step| {
             let whole = matches!(step.action, Action::Routes | Action::VerifyPool);
-            step.subject == *server && !whole
+            step.target == *server && !whole
         };
         let steps: Vec<&Step> = plan.steps.iter().filter(of).collect();
         for pair in steps.windows(2) {
@@ -70,10 +66,9 @@ fn lives(plan: &Plan, found: &mut Vec<String>) {
     }
 }
 
-/// Who goes without release is given up: its node is deleted as one that is lost, and nothing else is done.
-fn given_up(plan: &Plan, found: &mut Vec<String>) {
+fn check_force_removal(plan: &Plan, found: &mut Vec<String>) {
     for server in outgoing(plan) {
-        let of = plan.steps.iter().filter(|step| step.subject == *server);
+        let of = plan.steps.iter().filter(|step| step.target == *server);
         let steps: Vec<&Step> = of.filter(|step| step.action != Action::Routes).collect();
         if steps.iter().any(|step| step.action == Action::Release) {
             continue;
@@ -87,8 +82,7 @@ fn given_up(plan: &Plan, found: &mut Vec<String>) {
     }
 }
 
-/// Who is set aside is cordoned and emptied, and no more; who comes back takes pods again, and no more.
-fn set_aside(plan: &Plan, found: &mut Vec<String>) {
+fn check_maintenance_steps(plan: &Plan, found: &mut Vec<String>) {
     let wanted: &[Action] = match &plan.request {
         Request::Maintain(_) => &[Action::Cordon, Action::Drain],
         Request::Return(_) => &[Action::Uncordon],
@@ -109,12 +103,11 @@ fn set_aside(plan: &Plan, found: &mut Vec<String>) {
     }
 }
 
-/// Nobody is touched but who comes, who goes, who must learn routes, and the one that proves the pool.
-fn subjects(plan: &Plan, found: &mut Vec<String>) {
+fn check_targets(plan: &Plan, found: &mut Vec<String>) {
     let (comes, goes) = (incoming(plan), outgoing(plan));
-    let aside = plan.request.set_aside();
+    let aside = plan.request.maintenance_target();
     for step in &plan.steps {
-        let subject = &step.subject;
+        let subject = &step.target;
         let member = plan
             .pool
             .as_ref()
@@ -140,12 +133,11 @@ fn subjects(plan: &Plan, found: &mut Vec<String>) {
     }
 }
 
-/// Who comes is there before anybody goes; the control plane ends after its workers; the proof is last.
-fn sequence(plan: &Plan, found: &mut Vec<String>) {
+fn check_dependencies(plan: &Plan, found: &mut Vec<String>) {
     let of = |action: Action| plan.steps.iter().filter(move |step| step.action == action);
     for cordon in of(Action::Cordon) {
         for ready in of(Action::AwaitReady) {
-            if !reaches(plan, cordon.id, ready.id) {
+            if !depends_on(plan, cordon.id, ready.id) {
                 found.push(format!(
                     "{} does not wait for {}",
                     name(cordon),
@@ -156,7 +148,7 @@ fn sequence(plan: &Plan, found: &mut Vec<String>) {
     }
     for join in of(Action::Join) {
         for init in of(Action::Init) {
-            if !reaches(plan, join.id, init.id) {
+            if !depends_on(plan, join.id, init.id) {
                 found.push(format!("{} does not wait for {}", name(join), name(init)));
             }
         }
@@ -164,7 +156,7 @@ fn sequence(plan: &Plan, found: &mut Vec<String>) {
     let Request::Destroy(wish) = &plan.request else {
         if let Some(proof) = of(Action::VerifyPool).next() {
             let all = plan.steps.iter().filter(|step| step.id != proof.id);
-            for step in all.filter(|step| !reaches(plan, proof.id, step.id)) {
+            for step in all.filter(|step| !depends_on(plan, proof.id, step.id)) {
                 found.push(format!("the proof does not wait for {}", name(step)));
             }
         } else if plan.pool.is_some() && !(incoming(plan).is_empty() && outgoing(plan).is_empty()) {
@@ -176,22 +168,21 @@ fn sequence(plan: &Plan, found: &mut Vec<String>) {
         let asks = plan
             .steps
             .iter()
-            .filter(|step| step.action.on() == On::Executor);
+            .filter(|step| step.action.runs_on() == RunsOn::ControlPlane);
         found.extend(asks.map(|step| format!("{} asks an API that may be gone", name(step))));
         return;
     }
-    let heads: BTreeSet<_> = plan.executors.iter().collect();
-    for stop in of(Action::StopKubelet).filter(|step| heads.contains(&step.subject)) {
+    let heads: BTreeSet<_> = plan.control_planes.iter().collect();
+    for stop in of(Action::StopKubelet).filter(|step| heads.contains(&step.target)) {
         for remove in of(Action::RemoveNode) {
-            if !reaches(plan, stop.id, remove.id) {
+            if !depends_on(plan, stop.id, remove.id) {
                 found.push(format!("{} does not wait for {}", name(stop), name(remove)));
             }
         }
     }
 }
 
-/// True when `from` waits for `to`, at once or by way of others.
-fn reaches(plan: &Plan, from: StepId, to: StepId) -> bool {
+fn depends_on(plan: &Plan, from: StepId, to: StepId) -> bool {
     let mut open = vec![from];
     let mut seen = BTreeSet::new();
     while let Some(id) = open.pop() {
@@ -205,5 +196,5 @@ fn reaches(plan: &Plan, from: StepId, to: StepId) -> bool {
 }
 
 fn name(step: &Step) -> String {
-    format!("{} of {}", step.action.script(), step.subject)
+    format!("{} of {}", step.action.script(), step.target)
 }

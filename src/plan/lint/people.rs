@@ -1,31 +1,28 @@
-//! What people are promised: members, quorum, capacity, confirmation, reasons.
 
 use std::collections::BTreeSet;
 
 use super::{super::Plan, incoming, outgoing};
 use crate::{
     fleet::{Capacity, Pool, Role},
-    plan::{Confirm, Request},
+    plan::{Confirmation, Request},
 };
 
-/// Checks the promises.
-pub(super) fn check(plan: &Plan, found: &mut Vec<String>) {
-    moves(plan, found);
+pub(super) fn check_summary(plan: &Plan, found: &mut Vec<String>) {
+    check_member_changes(plan, found);
     if let Some(pool) = &plan.pool {
-        members(pool, found);
-        promises(plan, pool, found);
+        check_members(pool, found);
+        check_capacity(plan, pool, found);
     }
-    confirm(plan, found);
-    losses(plan, found);
+    check_confirmation(plan, found);
+    check_losses(plan, found);
 }
 
-/// A drain takes from nobody what nobody has read.
-fn losses(plan: &Plan, found: &mut Vec<String>) {
+fn check_losses(plan: &Plan, found: &mut Vec<String>) {
     let read: BTreeSet<String> = plan
-        .effects
+        .summary
         .pods
         .losing()
-        .map(|it| it.pod.maker())
+        .map(|it| it.pod.workload_key())
         .collect();
     let ends = matches!(plan.request, Request::Destroy(_));
     for step in &plan.steps {
@@ -40,13 +37,13 @@ fn losses(plan: &Plan, found: &mut Vec<String>) {
     }
 }
 
-fn moves(plan: &Plan, found: &mut Vec<String>) {
+fn check_member_changes(plan: &Plan, found: &mut Vec<String>) {
     let (comes, goes) = (incoming(plan), outgoing(plan));
     for both in comes.intersection(&goes) {
         found.push(format!("{both} comes and goes"));
     }
-    for it in plan.effects.incoming.iter().chain(&plan.effects.outgoing) {
-        if it.why.is_empty() || it.undo_line.is_empty() {
+    for it in plan.summary.incoming.iter().chain(&plan.summary.outgoing) {
+        if it.reason.is_empty() || it.rollback.is_empty() {
             found.push(format!(
                 "{} moves without a reason or an undo line",
                 it.server
@@ -60,12 +57,12 @@ fn moves(plan: &Plan, found: &mut Vec<String>) {
             found.push(format!("{} moves as something that it is not", it.server));
         }
     }
-    for out in &plan.effects.left_out {
+    for out in &plan.summary.excluded {
         if comes.contains(&out.server) {
             found.push(format!("{} is left out and comes", out.server));
         }
     }
-    for server in plan.subjects() {
+    for server in plan.targets() {
         if !plan.generations.servers.contains_key(server) {
             found.push(format!(
                 "the generation of {server} is not part of the plan"
@@ -74,17 +71,16 @@ fn moves(plan: &Plan, found: &mut Vec<String>) {
     }
 }
 
-/// No two members share what each has for itself.
-fn members(pool: &Pool, found: &mut Vec<String>) {
+fn check_members(pool: &Pool, found: &mut Vec<String>) {
     let count = pool.members.len();
     let each = pool.members.values();
-    let slots: BTreeSet<u16> = each.clone().map(|it| it.slot).collect();
+    let slots: BTreeSet<u16> = each.clone().map(|it| it.cidr_index).collect();
     let machines: BTreeSet<_> = each.clone().map(|it| &it.machine).collect();
     let addresses: BTreeSet<_> = each.clone().map(|it| it.address).collect();
     if [slots.len(), machines.len(), addresses.len()] != [count; 3] {
         found.push("two members share a range, a machine or an address".to_owned());
     }
-    if each.clone().any(|it| pool.node_cidr(it.slot).is_none()) {
+    if each.clone().any(|it| pool.node_cidr(it.cidr_index).is_none()) {
         found.push("a member's range lies outside of the pool's".to_owned());
     }
     if pool.pod_cidr.contains(&pool.service_cidr) || pool.service_cidr.contains(&pool.pod_cidr) {
@@ -92,8 +88,7 @@ fn members(pool: &Pool, found: &mut Vec<String>) {
     }
 }
 
-/// Quorum is never lost, and what is promised is what the members have.
-fn promises(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
+fn check_capacity(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
     if matches!(plan.request, Request::Destroy(_)) {
         if plan.pool_after().is_some() {
             found.push("a pool that ends keeps members".to_owned());
@@ -105,7 +100,7 @@ fn promises(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
         found.push(format!("{heads} control planes"));
     }
     if plan
-        .effects
+        .summary
         .outgoing
         .iter()
         .any(|it| it.role == Role::ControlPlane)
@@ -113,30 +108,28 @@ fn promises(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
         found.push("a control plane goes".to_owned());
     }
     let after = plan.pool_after();
-    if plan.request.set_aside().is_some() {
-        aside(plan, pool, found);
+    if plan.request.maintenance_target().is_some() {
+        check_maintenance(plan, pool, found);
         return;
     }
     let has = after
         .as_ref()
         .map_or_else(Capacity::default, Pool::capacity);
-    if has != plan.effects.after {
+    if has != plan.summary.after {
         found.push("the capacity after is not that of the members".to_owned());
     }
     if after.is_none_or(|pool| pool.with_role(Role::Worker).count() == 0) {
         found.push("no worker is left".to_owned());
     }
-    // Where nobody comes or goes it is what the pool has, and somebody said so then.
-    let same = plan.effects.incoming.is_empty() && plan.effects.outgoing.is_empty();
-    if !same && !has.covers(plan.effects.asked) && plan.effects.offer.is_none() {
+    let same = plan.summary.incoming.is_empty() && plan.summary.outgoing.is_empty();
+    if !same && !has.covers(plan.summary.desired) && plan.summary.near_match.is_none() {
         found.push("less than was asked, and nobody said so".to_owned());
     }
 }
 
-/// Who is set aside stays a member, is a worker, and is not the only one; what is said of the capacity is without it.
-fn aside(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
-    let effects = &plan.effects;
-    let server = plan.request.set_aside();
+fn check_maintenance(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
+    let effects = &plan.summary;
+    let server = plan.request.maintenance_target();
     let member = server.and_then(|server| pool.members.get(server));
     let Some(member) = member.filter(|it| it.role == Role::Worker) else {
         found.push("who is set aside is no worker of the pool".to_owned());
@@ -145,7 +138,7 @@ fn aside(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
     if !effects.incoming.is_empty() || !effects.outgoing.is_empty() {
         found.push("somebody comes or goes where one is only set aside".to_owned());
     }
-    let without = pool.capacity().less(member.capacity);
+    let without = pool.capacity().saturating_sub(member.capacity);
     let (low, high) = match plan.request {
         Request::Maintain(_) => (effects.after, effects.before),
         _ => (effects.before, effects.after),
@@ -158,20 +151,19 @@ fn aside(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
     }
 }
 
-/// What takes something away wants more than a key press.
-fn confirm(plan: &Plan, found: &mut Vec<String>) {
+fn check_confirmation(plan: &Plan, found: &mut Vec<String>) {
     let aside = matches!(plan.request, Request::Maintain(_));
-    let gone = plan.effects.outgoing.len() + usize::from(aside);
+    let gone = plan.summary.outgoing.len() + usize::from(aside);
     let all = plan
         .pool
         .as_ref()
-        .map_or(0, |pool| pool.members.len() - plan.effects.incoming.len());
+        .map_or(0, |pool| pool.members.len() - plan.summary.incoming.len());
     let protected = plan.pool.as_ref().is_some_and(|pool| pool.protected);
     let wants = gone > 0 && (protected || gone * 4 >= all);
-    if wants && plan.effects.confirm == Confirm::Yes {
+    if wants && plan.summary.confirm == Confirmation::Yes {
         found.push("servers go on a key press".to_owned());
     }
-    if gone == 0 && plan.pool.is_some() && plan.effects.confirm != Confirm::Yes {
+    if gone == 0 && plan.pool.is_some() && plan.summary.confirm != Confirmation::Yes {
         found.push("nothing is taken away, and a name is wanted".to_owned());
     }
 }

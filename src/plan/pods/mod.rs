@@ -1,5 +1,6 @@
-//! What becomes of the pods on servers that are emptied: what is lost, what holds it up, and whether the others find room.
-//! Must never call safe what was not looked at: that is unknown, and said.
+//! Predicts the impact of a drain on pods: data loss, blocked evictions and rescheduling.
+//!
+//! Anything that could not be inspected is reported as unknown, never as safe.
 
 pub mod room;
 mod words;
@@ -8,140 +9,139 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::room::{Load, Room};
-use super::World;
+pub use self::room::{PoolLoad, Rescheduling};
+use super::PlanContext;
 use crate::fleet::{
     Capacity, Pool, ServerName,
-    pods::{Leaving, NamedPod},
+    pods::{EvictablePods, NamedPod},
 };
 
-/// A drain may lose whatever it finds: the pool ends, and its name was typed for that.
-pub(super) const EVERYTHING: &str = "*";
+/// Accepts the loss of any workload. Used when the pool is destroyed.
+pub(super) const ANY_WORKLOAD: &str = "*";
 
-/// Pods on servers that are emptied.
+/// The impact on the pods of drained nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Pods {
-    /// Those that lose something, or that a budget keeps.
-    pub named: Vec<Emptied>,
-    /// What follows for a drain that a budget holds up: `waits up to 15 min, then …`.
-    pub then: String,
-    /// Their servers are only set aside: what lies on their disks is there again when they return.
+pub struct PodImpact {
+    /// Pods that lose data or are protected by a PodDisruptionBudget.
+    pub affected: Vec<AffectedPod>,
+    /// Describes what happens if a budget blocks the drain.
+    pub if_blocked: String,
+    /// The nodes stay in the pool, so their local volumes become available again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub aside: bool,
-    /// Where all of them go; none where nobody knows, or where the pool ends.
-    pub room: Option<Room>,
+    pub temporary: bool,
+    /// `None` if pod requests are unknown or the pool is destroyed.
+    pub rescheduling: Option<Rescheduling>,
 }
 
-/// A pod on a server that is emptied.
+/// A pod on a drained node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Emptied {
-    /// Which server.
+pub struct AffectedPod {
     pub server: ServerName,
-    /// Which pod.
     pub pod: NamedPod,
 }
 
-impl Pods {
-    /// The pods of a pool on the servers that are emptied, some of them `lost` already, while others come.
+impl PodImpact {
+    /// Assesses draining `drained`, of which `lost` are force-removed, after workers with the
+    /// `joining` capacities have been added.
     pub(super) fn of(
-        world: &World<'_>,
+        context: &PlanContext<'_>,
         pool: &Pool,
-        goes: &[ServerName],
+        drained: &[ServerName],
         lost: &[ServerName],
-        comes: &[Capacity],
+        joining: &[Capacity],
     ) -> Self {
-        let nodes = world.observed.pools.get(&pool.name).map(|seen| &seen.nodes);
+        let nodes = context.observed.pools.get(&pool.name).map(|cluster| &cluster.nodes);
         let on = |server: &ServerName| {
             let node = nodes.and_then(|nodes| nodes.get(server.as_str()));
-            let leaving = node.and_then(|node| node.leaving.as_ref());
-            let named = leaving.map_or(&[][..], |leaving| &leaving.named[..]);
-            // Nobody asks a budget where there is nobody to evict from.
-            let kept = !lost.contains(server);
-            let pods = named.iter().cloned().map(move |mut pod| {
-                pod.kept_by.retain(|_| kept);
+            let leaving = node.and_then(|node| node.evictable.as_ref());
+            let affected = leaving.map_or(&[][..], |leaving| &leaving.named[..]);
+            // Force removal does not use the eviction API, so budgets do not apply.
+            let evicted = !lost.contains(server);
+            let pods = affected.iter().cloned().map(move |mut pod| {
+                pod.blocked_by.retain(|_| evicted);
                 pod
             });
-            let emptied = |pod| Emptied {
+            let on_server = |pod| AffectedPod {
                 server: server.clone(),
                 pod,
             };
-            let pods = pods.filter(|pod| pod.loses() || !pod.kept_by.is_empty());
-            pods.map(emptied).collect::<Vec<_>>()
+            let pods = pods.filter(|pod| pod.loses_data() || !pod.blocked_by.is_empty());
+            pods.map(on_server).collect::<Vec<_>>()
         };
         Self {
-            named: goes.iter().flat_map(on).collect(),
-            then: String::new(),
-            aside: false,
-            room: room::weigh(world, pool, goes, comes),
+            affected: drained.iter().flat_map(on).collect(),
+            if_blocked: String::new(),
+            temporary: false,
+            rescheduling: room::simulate(context, pool, drained, joining),
         }
     }
 
-    /// Pods that lose something.
-    pub fn losing(&self) -> impl Iterator<Item = &Emptied> {
-        self.named.iter().filter(|it| it.pod.loses())
+    /// Returns the pods that lose data or will not be recreated.
+    pub fn losing(&self) -> impl Iterator<Item = &AffectedPod> {
+        self.affected.iter().filter(|it| it.pod.loses_data())
     }
 
-    /// Pods that a budget keeps now.
-    pub fn kept(&self) -> impl Iterator<Item = &Emptied> {
-        self.named.iter().filter(|it| !it.pod.kept_by.is_empty())
+    /// Returns the pods whose eviction a budget currently forbids.
+    pub fn protected(&self) -> impl Iterator<Item = &AffectedPod> {
+        self.affected.iter().filter(|it| !it.pod.blocked_by.is_empty())
     }
 
-    /// Those whose pods may lose data or not come back, as the drain script is told them: what a person has read, and nobody else.
-    #[must_use]
-    pub fn may_lose(&self) -> String {
-        let makers: BTreeSet<String> = self.losing().map(|it| it.pod.maker()).collect();
-        makers.into_iter().collect::<Vec<_>>().join(" ")
+    /// Lists, separated by spaces, the workloads whose loss the preview shows. The drain script
+    /// refuses to lose any other.
+        pub fn accepted_losses(&self) -> String {
+        let workloads: BTreeSet<String> = self.losing().map(|it| it.pod.workload_key()).collect();
+        workloads.into_iter().collect::<Vec<_>>().join(" ")
     }
 
-    /// What is promised of them: pods come and go, what makes them stays.
-    pub(super) fn promise(&self) -> serde_json::Value {
-        let kept: BTreeSet<_> = self
-            .kept()
-            .map(|it| (it.pod.maker(), &it.pod.kept_by))
+    /// Input for the plan ID. Uses workloads instead of pod names, which change over time.
+    pub(super) fn fingerprint(&self) -> serde_json::Value {
+        let protected: BTreeSet<_> = self
+            .protected()
+            .map(|it| (it.pod.workload_key(), &it.pod.blocked_by))
             .collect();
-        let waiting = self.room.as_ref().map(|room| room.waiting > 0);
-        serde_json::json!([self.may_lose(), kept, waiting])
+        let pending = self.rescheduling.as_ref().map(|rescheduling| rescheduling.pending > 0);
+        serde_json::json!([self.accepted_losses(), protected, pending])
     }
 
-    /// Every way in which it is worse than `old`, for people.
-    pub(super) fn worse(&self, old: &Self, found: &mut Vec<String>) {
-        let loses = |it: &Emptied| (it.pod.maker(), it.pod.local);
-        let read: BTreeSet<_> = old.losing().map(loses).collect();
-        let new = self.only(self.losing().filter(|it| !read.contains(&loses(it))));
+    /// Appends a description of every way in which this is worse than `old`.
+    pub(super) fn regressions(&self, old: &Self, found: &mut Vec<String>) {
+        let loss_key = |it: &AffectedPod| (it.pod.workload_key(), it.pod.local_data);
+        let confirmed: BTreeSet<_> = old.losing().map(loss_key).collect();
+        let new = self.only(self.losing().filter(|it| !confirmed.contains(&loss_key(it))));
         let lost = new.lost(usize::MAX).into_iter();
         found.extend(lost.map(|text| format!("would be lost: {text}")));
-        let keeps = |it: &Emptied| (it.pod.maker(), it.pod.kept_by.clone());
-        let read: BTreeSet<_> = old.kept().map(keeps).collect();
-        let new = self.only(self.kept().filter(|it| !read.contains(&keeps(it))));
+        let budget_key = |it: &AffectedPod| (it.pod.workload_key(), it.pod.blocked_by.clone());
+        let confirmed: BTreeSet<_> = old.protected().map(budget_key).collect();
+        let new = self.only(self.protected().filter(|it| !confirmed.contains(&budget_key(it))));
         let blocked = new.blocked(usize::MAX).into_iter();
         found.extend(blocked.map(|text| format!("would hold it up: {text}")));
-        let waiting = |it: &Self| it.room.as_ref().map_or(0, |room| room.waiting);
-        if waiting(self) > waiting(old) {
+        let pending = |it: &Self| it.rescheduling.as_ref().map_or(0, |rescheduling| rescheduling.pending);
+        if pending(self) > pending(old) {
             let moves = self.moves().unwrap_or_default();
             found.push(format!("would be without room: {moves}"));
         }
     }
 
-    fn only<'a>(&self, named: impl Iterator<Item = &'a Emptied>) -> Self {
+    fn only<'a>(&self, affected: impl Iterator<Item = &'a AffectedPod>) -> Self {
         Self {
-            named: named.cloned().collect(),
-            aside: self.aside,
+            affected: affected.cloned().collect(),
+            temporary: self.temporary,
             ..Self::default()
         }
     }
 }
 
-/// What nobody knows of the pods on these servers.
-pub(super) fn unknown(world: &World<'_>, pool: &Pool, goes: &[ServerName]) -> Vec<String> {
-    let Some(seen) = world.observed.pools.get(&pool.name) else {
+/// Describes what could not be determined about the pods on `drained`.
+pub(super) fn unknown(context: &PlanContext<'_>, pool: &Pool, drained: &[ServerName]) -> Vec<String> {
+    let Some(cluster) = context.observed.pools.get(&pool.name) else {
         return Vec::new();
     };
-    let node = |name: &&ServerName| seen.nodes.get(name.as_str());
-    let unread = |name: &&ServerName| node(name).is_some_and(|node| node.leaving.is_none());
-    let unread: Vec<&ServerName> = goes.iter().filter(unread).collect();
-    let pods: u32 = unread.iter().filter_map(node).map(|node| node.pods).sum();
-    let pods = (!unread.is_empty()).then(|| {
+    let node = |name: &&ServerName| cluster.nodes.get(name.as_str());
+    let uninspected = |name: &&ServerName| node(name).is_some_and(|node| node.evictable.is_none());
+    let uninspected: Vec<&ServerName> = drained.iter().filter(uninspected).collect();
+    let pods: u32 = uninspected.iter().filter_map(node).map(|node| node.pods).sum();
+    let pods = (!uninspected.is_empty()).then(|| {
         let (lose, find) = match pods {
             1 => ("loses", "it finds"),
             _ => ("lose", "they find"),
@@ -149,24 +149,24 @@ pub(super) fn unknown(world: &World<'_>, pool: &Pool, goes: &[ServerName]) -> Ve
         format!(
             "what the {} on {} {lose}, and whether {find} room: the captain has not looked at them one by one; a pod with local data, or that nothing brings back, is not evicted",
             super::words::count(pods as usize, "pod"),
-            super::words::some(unread, 3)
+            super::words::list(uninspected, 3)
         )
     });
-    let budgets = seen.budgets.is_none().then(|| {
+    let budgets = cluster.budgets.is_none().then(|| {
         "whether a disruption budget holds a drain up: the list of budgets cannot be read"
             .to_owned()
     });
-    let volumes = (!seen.volumes).then(|| {
+    let volumes = (!cluster.volumes_known).then(|| {
         "whether pods have a PersistentVolume that only their server has: the list of volumes cannot be read; such a pod is not evicted"
             .to_owned()
     });
-    let leaving = goes.iter().filter_map(|name| node(&name));
-    let leaving = leaving.filter_map(|node| node.leaving.as_deref());
+    let leaving = drained.iter().filter_map(|name| node(&name));
+    let leaving = leaving.filter_map(|node| node.evictable.as_deref());
     let jobs: BTreeSet<&String> = leaving.flat_map(|it| &it.jobs).collect();
     let jobs = (!jobs.is_empty()).then(|| {
         format!(
             "whether Jobs bear that their pods end and begin anew, which counts as a failure: {} are among them",
-            jobs.into_iter().take(Leaving::JOBS).map(String::as_str).collect::<Vec<_>>().join(", ")
+            jobs.into_iter().take(EvictablePods::MAX_JOBS).map(String::as_str).collect::<Vec<_>>().join(", ")
         )
     });
     let known = [pods, budgets, volumes, jobs];

@@ -1,22 +1,20 @@
-//! What a preview says of pods. Every reader says the same; only how many are named differs.
 
 use std::collections::BTreeMap;
 
-use super::{Emptied, Load, Pods};
-use crate::{fleet::pods::Need, plan::words::count};
+use super::{AffectedPod, PoolLoad, PodImpact};
+use crate::{fleet::pods::Resources, plan::words::count};
 
-impl Pods {
-    /// What is lost for good; `most` pods by name.
-    #[must_use]
-    pub fn lost(&self, most: usize) -> Vec<String> {
-        let [fixed, stay, gone] = self.by_loss();
-        let (idle, fixed): (Vec<_>, Vec<_>) =
-            fixed.into_iter().partition(|it| it.pod.is_unused_volume());
-        let pods = |all: &[&Emptied]| count(all.len(), "pod");
+impl PodImpact {
+    /// Describes permanent losses, naming at most `limit` pods of each kind.
+        pub fn lost(&self, limit: usize) -> Vec<String> {
+        let [volumes_lost, data_lost, unmanaged] = self.by_loss();
+        let (idle, volumes_lost): (Vec<_>, Vec<_>) =
+            volumes_lost.into_iter().partition(|it| it.pod.is_unused_volume());
+        let pods = |all: &[&AffectedPod]| count(all.len(), "pod");
         let mut lines = Vec::new();
-        if !fixed.is_empty() {
-            let (pods, names) = (pods(&fixed), names(&fixed, most));
-            lines.push(if self.aside {
+        if !volumes_lost.is_empty() {
+            let (pods, names) = (pods(&volumes_lost), names(&volumes_lost, limit));
+            lines.push(if self.temporary {
                 format!(
                     "service of {pods} until the server returns with its PersistentVolumes: {names}"
                 )
@@ -24,50 +22,51 @@ impl Pods {
                 format!("PersistentVolumes of {pods}, which cannot start without them: {names}")
             });
         }
-        if !idle.is_empty() && !self.aside {
+        if !idle.is_empty() && !self.temporary {
             let volumes = count(idle.len(), "PersistentVolume");
-            let names = names(&idle, most);
+            let names = names(&idle, limit);
             lines.push(format!("{volumes} that no pod uses now: {names}"));
         }
-        if !stay.is_empty() {
-            let names = names(&stay, most);
-            lines.push(format!("local data of {}: {names}", pods(&stay)));
+        if !data_lost.is_empty() {
+            let names = names(&data_lost, limit);
+            lines.push(format!("local data of {}: {names}", pods(&data_lost)));
         }
-        if !gone.is_empty() {
-            let names = names(&gone, most);
-            lines.push(format!("{} that nothing brings back: {names}", pods(&gone)));
+        if !unmanaged.is_empty() {
+            let names = names(&unmanaged, limit);
+            lines.push(format!("{} that nothing brings back: {names}", pods(&unmanaged)));
         }
         lines
     }
 
-    /// Pods that lose a volume that only their server has, local data, or themselves. Where the volume is lost for good that says all;
-    /// where its server returns, what else they lose is said, too.
-    fn by_loss(&self) -> [Vec<&Emptied>; 3] {
-        let owned = |it: &&Emptied| it.pod.owner.is_some();
-        let fixed = |it: &&Emptied| {
-            let waits = self.aside && it.pod.is_unused_volume();
-            it.pod.volume && (owned(it) || !self.aside) && !waits
+    /// Groups pods into those that lose a local PersistentVolume, lose other local data, or have no
+    /// controller.
+    ///
+    /// A pod whose volume is lost permanently appears only in the first group.
+    fn by_loss(&self) -> [Vec<&AffectedPod>; 3] {
+        let owned = |it: &&AffectedPod| it.pod.owner.is_some();
+        let volumes_lost = |it: &&AffectedPod| {
+            let waits = self.temporary && it.pod.is_unused_volume();
+            it.pod.local_volume && (owned(it) || !self.temporary) && !waits
         };
-        let other = |it: &&Emptied| !it.pod.volume || self.aside;
+        let other = |it: &&AffectedPod| !it.pod.local_volume || self.temporary;
         let others = || self.losing().filter(other);
         [
-            self.losing().filter(fixed).collect(),
-            others().filter(|it| owned(it) && it.pod.local).collect(),
+            self.losing().filter(volumes_lost).collect(),
+            others().filter(|it| owned(it) && it.pod.local_data).collect(),
             others().filter(|it| !owned(it)).collect(),
         ]
     }
 
-    /// What holds it up now, and what happens then; `most` pods of each budget by name.
-    #[must_use]
-    pub fn blocked(&self, most: usize) -> Vec<String> {
-        let mut by_budget: BTreeMap<&[String], Vec<&Emptied>> = BTreeMap::new();
-        for it in self.kept() {
-            by_budget.entry(&it.pod.kept_by).or_default().push(it);
+    /// Describes blocked evictions, naming at most `limit` pods per budget.
+        pub fn blocked(&self, limit: usize) -> Vec<String> {
+        let mut by_budget: BTreeMap<&[String], Vec<&AffectedPod>> = BTreeMap::new();
+        for it in self.protected() {
+            by_budget.entry(&it.pod.blocked_by).or_default().push(it);
         }
-        let line = |(budgets, pods): (&[String], Vec<&Emptied>)| {
-            let names = names(&pods, most);
+        let line = |(budgets, pods): (&[String], Vec<&AffectedPod>)| {
+            let names = names(&pods, limit);
             match budgets {
-                [one] => format!("{names}: the disruption budget {one} allows none now"),
+                [budget] => format!("{names}: the disruption budget {budget} allows none now"),
                 more => format!(
                     "{names}: Kubernetes evicts no pod of two disruption budgets ({})",
                     more.join(", ")
@@ -75,99 +74,98 @@ impl Pods {
             }
         };
         let mut lines: Vec<String> = by_budget.into_iter().map(line).collect();
-        if !lines.is_empty() && !self.then.is_empty() {
-            lines.push(self.then.clone());
+        if !lines.is_empty() && !self.if_blocked.is_empty() {
+            lines.push(self.if_blocked.clone());
         }
         lines
     }
 
-    /// Where all of them go; none where nobody knows.
-    #[must_use]
-    pub fn moves(&self) -> Option<String> {
-        let room = self.room.as_ref().filter(|room| room.pods > 0)?;
-        let pods = count(room.pods as usize, "pod");
-        let free = size(room.free);
-        Some(match room.waiting {
-            0 if room.pods == 1 => {
+    /// Describes whether the evicted pods fit elsewhere. `None` if unknown or if no pod moves.
+        pub fn moves(&self) -> Option<String> {
+        let rescheduling = self.rescheduling.as_ref().filter(|rescheduling| rescheduling.pods > 0)?;
+        let pods = count(rescheduling.pods as usize, "pod");
+        let free = size(rescheduling.free);
+        Some(match rescheduling.pending {
+            0 if rescheduling.pods == 1 => {
                 format!("1 pod finds room by CPU and memory; largest free block after: {free}")
             }
             0 => {
                 format!("{pods}, all find room by CPU and memory; largest free block after: {free}")
             }
-            waiting => format!(
-                "{waiting} of {pods} will wait for room, the largest asks for {}; largest free block after: {free}",
-                size(room.largest_waiting)
+            pending => format!(
+                "{pending} of {pods} will wait for room, the largest asks for {}; largest free block after: {free}",
+                size(rescheduling.largest_pending)
             ),
         })
     }
 
-    /// What pods ask for of what they may have, now and afterwards, of that which is scarcer afterwards: `60 %`, `80 %`, `CPUs`.
-    #[must_use]
-    pub fn requested(&self) -> Option<[String; 3]> {
-        let room = self.room.as_ref()?;
-        let (before, after) = (room.before.percent(), room.after.percent());
+    /// Returns `[before, after, resource]`: requests as a share of allocatable, for the scarcer of
+    /// CPU and memory.
+        pub fn requested(&self) -> Option<[String; 3]> {
+        let rescheduling = self.rescheduling.as_ref()?;
+        let (before, after) = (rescheduling.before.percent(), rescheduling.after.percent());
         let (before, after, what) = if after.0 >= after.1 {
             (before.0, after.0, "of CPUs")
         } else {
             (before.1, after.1, "of memory")
         };
-        let said = |load: &Load, percent: u64| {
-            if load.max == Need::default() {
+        let format_load = |load: &PoolLoad, percent: u64| {
+            if load.allocatable == Resources::default() {
                 return "no room".to_owned();
             }
             format!("{percent} %")
         };
-        let (before, after) = (said(&room.before, before), said(&room.after, after));
+        let (before, after) = (format_load(&rescheduling.before, before), format_load(&rescheduling.after, after));
         Some([before, after, what.to_owned()])
     }
 
-    /// Whether the pool outlives its largest worker, now and afterwards, and what is missing afterwards.
-    #[must_use]
-    pub fn largest_lost(&self) -> Option<[String; 3]> {
-        let room = self.room.as_ref()?;
-        let [before, after] = [room.before, room.after].map(|load| {
+    /// Returns `[before, after, shortfall]`: whether all pods would still fit if the largest worker
+    /// failed.
+        pub fn failover_headroom(&self) -> Option<[String; 3]> {
+        let rescheduling = self.rescheduling.as_ref()?;
+        let [before, after] = [rescheduling.before, rescheduling.after].map(|load| {
             let survives = load.survives_largest();
             if survives { "survived" } else { "short" }.to_owned()
         });
-        let missing = match room.after.short_without_largest() {
-            _ if room.after.survives_largest() => String::new(),
-            _ if room.after.largest == room.after.max => "no worker left".to_owned(),
+        let missing = match rescheduling.after.short_without_largest() {
+            _ if rescheduling.after.survives_largest() => String::new(),
+            _ if rescheduling.after.largest == rescheduling.after.allocatable => "no worker left".to_owned(),
             short => format!("{} short", size(short)),
         };
         Some([before, after, missing])
     }
 
-    /// Why a key press is not enough. Without numbers: pods come and go, and the reason stays.
-    pub(in crate::plan) fn why_typed(&self) -> Vec<String> {
-        let [fixed, data, gone] = self.by_loss().map(|pods| !pods.is_empty());
-        let waiting = self.room.as_ref().is_some_and(|room| room.waiting > 0);
+    /// Returns the reasons for typed confirmation.
+    pub(in crate::plan) fn confirmation_reasons(&self) -> Vec<String> {
+        let [volumes_lost, data, unmanaged] = self.by_loss().map(|pods| !pods.is_empty());
+        let pending = self.rescheduling.as_ref().is_some_and(|rescheduling| rescheduling.pending > 0);
         let all = [
-            (fixed && self.aside).then_some("pods are down until the server returns"),
-            (fixed && !self.aside).then_some("PersistentVolumes are lost"),
-            gone.then_some("pods are gone for good"),
+            (volumes_lost && self.temporary).then_some("pods are down until the server returns"),
+            (volumes_lost && !self.temporary).then_some("PersistentVolumes are lost"),
+            unmanaged.then_some("pods are gone for good"),
             data.then_some("pods lose their local data"),
-            waiting.then_some("pods find no room"),
+            pending.then_some("pods find no room"),
         ];
         all.into_iter().flatten().map(str::to_owned).collect()
     }
 }
 
 /// `cache/redis-0 (s08), build/runner-2 (s11) +4 more`.
-fn names(pods: &[&Emptied], most: usize) -> String {
-    let named = pods.iter().take(most);
+fn names(pods: &[&AffectedPod], limit: usize) -> String {
+    let named = pods.iter().take(limit);
     let named: Vec<String> = named
         .map(|it| format!("{} ({})", it.pod.name, it.server))
         .collect();
-    let more = match pods.len().saturating_sub(most) {
+    let more = match pods.len().saturating_sub(limit) {
         0 => String::new(),
         n => format!(" +{n} more"),
     };
     format!("{}{more}", named.join(", "))
 }
 
-/// `6.5 CPUs, 22 GiB`, without a part that is zero; from one CPU on in tenths, never more than there is.
-fn size(need: Need) -> String {
-    let (whole, part) = (need.millicores / 1000, need.millicores % 1000);
+/// Formats as `6.5 CPUs, 22 GiB`, omitting a zero part. CPUs above one are rounded down to tenths.
+fn size(requests: Resources) -> String {
+    let (whole, part) = (requests.millicores / 1000, requests.millicores % 1000);
     let cpus = match (whole, part / 100) {
         (0, _) => format!("0.{part:03}").trim_end_matches('0').to_owned(),
         (_, 0) => whole.to_string(),
@@ -175,15 +173,15 @@ fn size(need: Need) -> String {
     };
     let cpus = format!(
         "{cpus} CPU{}",
-        if need.millicores == 1000 { "" } else { "s" }
+        if requests.millicores == 1000 { "" } else { "s" }
     );
-    let mib = need.memory.0.div_ceil(1 << 20);
+    let mib = requests.memory.0.div_ceil(1 << 20);
     let memory = if mib < 1024 {
         format!("{mib} MiB")
     } else {
-        need.memory.to_string()
+        requests.memory.to_string()
     };
-    match (need.millicores, mib) {
+    match (requests.millicores, mib) {
         (0, 0) => "nothing".to_owned(),
         (0, _) => memory,
         (_, 0) => cpus,

@@ -1,57 +1,56 @@
-//! A good set at once: bring in what covers most of what is missing, let go what is too much, largest first.
-//! Must never end with a set that is not allowed.
+//! Greedy selection with local improvement. Provides a valid starting point for the exact search.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{Choice, Wish, Worth, after, allowed, merit, total};
+use super::{WorkerOption, SelectionGoal, CapacityWeights, after, allowed, rank, total};
 use crate::fleet::Capacity;
 
-/// Swaps are looked for this often over the whole set; each pass is servers moved × servers free.
-const PASSES: usize = 4;
-/// Swaps beyond this many pairs cost more than they bring.
-const PAIRS: usize = 20_000;
+/// Maximum number of improvement passes.
+const MAX_PASSES: usize = 4;
+/// Improvement is skipped if a pass would try more pairs than this.
+const MAX_PAIRS: usize = 20_000;
 
-/// A first answer for a floor that all servers together reach.
-pub(super) fn moves(wish: &Wish<'_, '_>, free: &[Choice<'_>], worth: Worth) -> BTreeSet<usize> {
+/// Returns a valid solution. The caller has checked that the floor is reachable.
+pub(super) fn moves(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], weights: CapacityWeights) -> BTreeSet<usize> {
     let mut moves = BTreeSet::new();
-    bring(wish, free, worth, &mut moves);
-    release(wish, free, worth, &mut moves);
+    add_until_covered(goal, movable, weights, &mut moves);
+    drop_surplus(goal, movable, weights, &mut moves);
     moves
 }
 
-/// Brings in the server that covers most of what is missing, and of equals the smallest, in the zone with the fewest,
-/// until nothing is missing.
-fn bring(wish: &Wish<'_, '_>, free: &[Choice<'_>], worth: Worth, moves: &mut BTreeSet<usize>) {
-    let workers = after(wish, free, moves);
+/// Repeatedly adds the server that covers most of the shortfall. Ties go to the smaller server,
+/// then the emptier zone.
+fn add_until_covered(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], weights: CapacityWeights, moves: &mut BTreeSet<usize>) {
+    let workers = after(goal, movable, moves);
     let mut sum = total(&workers);
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in workers.iter().filter_map(|it| it.zone) {
         *zones.entry(zone).or_default() += 1;
     }
     loop {
-        let missing = wish.floor.less(sum);
+        let missing = goal.floor.saturating_sub(sum);
         if missing == Capacity::default() {
             return;
         }
-        let useful = |it: &Choice<'_>| {
-            worth.of_capacity(Capacity::new(
+        let useful = |it: &WorkerOption<'_>| {
+            weights.score(Capacity::new(
                 it.capacity.cores.min(missing.cores),
                 it.capacity.memory.min(missing.memory),
             ))
         };
-        let crowd = |it: &Choice<'_>| it.zone.and_then(|zone| zones.get(zone)).copied();
-        let Some((next, it)) = free
+        let zone_count = |it: &WorkerOption<'_>| it.zone.and_then(|zone| zones.get(zone)).copied();
+        let Some((next, it)) = movable
             .iter()
             .enumerate()
             .filter(|(index, it)| !it.member && !moves.contains(index))
             .max_by_key(|(_, it)| {
                 (
                     useful(it),
-                    Reverse(worth.of_capacity(it.capacity)),
-                    Reverse(crowd(it)),
+                    Reverse(weights.score(it.capacity)),
+                    Reverse(zone_count(it)),
                     Reverse(it.name),
                 )
             })
@@ -66,64 +65,64 @@ fn bring(wish: &Wish<'_, '_>, free: &[Choice<'_>], worth: Worth, moves: &mut BTr
     }
 }
 
-/// Lets go what could go: what was brought in and proved needless, then, for a wish that lowers, members, the largest first.
-fn release(wish: &Wish<'_, '_>, free: &[Choice<'_>], worth: Worth, moves: &mut BTreeSet<usize>) {
-    let mut sum = total(&after(wish, free, moves));
+/// Drops unnecessary servers: new ones first and then, when shrinking, the largest members.
+fn drop_surplus(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], weights: CapacityWeights, moves: &mut BTreeSet<usize>) {
+    let mut sum = total(&after(goal, movable, moves));
     loop {
-        let spare = sum.less(wish.floor);
-        let Some((index, it)) = free
+        let surplus = sum.saturating_sub(goal.floor);
+        let Some((index, it)) = movable
             .iter()
             .enumerate()
             .filter(|(index, it)| {
                 it.member != moves.contains(index)
-                    && (wish.lowers || !it.member)
-                    && spare.covers(it.capacity)
+                    && (goal.shrinks || !it.member)
+                    && surplus.covers(it.capacity)
             })
-            .max_by_key(|(_, it)| (!it.member, worth.of_capacity(it.capacity), it.name))
+            .max_by_key(|(_, it)| (!it.member, weights.score(it.capacity), it.name))
         else {
             return;
         };
         if !moves.remove(&index) {
             moves.insert(index);
         }
-        sum = sum.less(it.capacity);
+        sum = sum.saturating_sub(it.capacity);
     }
 }
 
-/// Exchanges one moved server for one that is not, while that makes the set better.
+/// Swaps moved and unmoved servers while that improves the rank.
 pub(super) fn swap(
-    wish: &Wish<'_, '_>,
-    free: &[Choice<'_>],
-    worth: Worth,
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    weights: CapacityWeights,
     moves: &mut BTreeSet<usize>,
 ) {
-    if moves.len() * free.len() > PAIRS {
+    if moves.len() * movable.len() > MAX_PAIRS {
         return;
     }
-    let mut best = merit(wish, free, moves, worth);
-    let mut sum = total(&after(wish, free, moves));
-    for _ in 0..PASSES {
+    let mut best = rank(goal, movable, moves, weights);
+    let mut sum = total(&after(goal, movable, moves));
+    for _ in 0..MAX_PASSES {
         let before = moves.clone();
         for out in before.iter().copied() {
-            for into in 0..free.len() {
-                if moves.contains(&into) || free[into].member != free[out].member {
+            for into in 0..movable.len() {
+                if moves.contains(&into) || movable[into].member != movable[out].member {
                     continue;
                 }
-                let (less, more) = if free[out].member {
-                    (free[into], free[out])
+                let (less, more) = if movable[out].member {
+                    (movable[into], movable[out])
                 } else {
-                    (free[out], free[into])
+                    (movable[out], movable[into])
                 };
-                let next = (sum + more.capacity).less(less.capacity);
-                if !next.covers(wish.floor) || worth.off(next, wish.asked) > best.off {
+                let next = (sum + more.capacity).saturating_sub(less.capacity);
+                if !next.covers(goal.floor) || weights.distance(next, goal.desired) > best.distance {
                     continue;
                 }
                 let mut other = moves.clone();
                 other.remove(&out);
                 other.insert(into);
-                let merit = merit(wish, free, &other, worth);
-                if merit < best && allowed(wish, free, &other) {
-                    (best, sum, *moves) = (merit, next, other);
+                let new_rank = rank(goal, movable, &other, weights);
+                if new_rank < best && allowed(goal, movable, &other) {
+                    (best, sum, *moves) = (new_rank, next, other);
                     break;
                 }
             }

@@ -1,23 +1,24 @@
-//! Branch and bound over the moves: exact within its budget. Few moves are tried before many; a branch that cannot reach the floor,
-//! or cannot come closer to it than the best so far, is left.
-//! Must never look at a clock: the budget is counted in branches, so that the same input gives the same answer.
+//! Branch-and-bound search for the best selection, trying fewer moves first.
+//!
+//! The budget counts branches instead of time, which keeps the result deterministic.
 
 use std::collections::BTreeSet;
 
-use super::{Choice, Merit, Wish, Worth, allowed, merit, total};
+use super::{WorkerOption, SelectionRank, SelectionGoal, CapacityWeights, allowed, rank, total};
 use crate::fleet::{Bytes, Capacity};
 
-/// Branches that are looked at before the best so far is taken: a few milliseconds. Ten free servers have 1,024.
+/// Branches to explore before giving up; takes a few milliseconds. Ten servers need 1,024.
 const BUDGET: u32 = 60_000;
 
-/// The best set of moves that the budget allows to find, never worse than `first`, which must be allowed.
+/// Returns the best solution found within the budget. `first` must be valid; the result is never
+/// worse.
 pub(super) fn improve(
-    wish: &Wish<'_, '_>,
-    free: &[Choice<'_>],
-    worth: Worth,
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    weights: CapacityWeights,
     first: BTreeSet<usize>,
 ) -> BTreeSet<usize> {
-    let mut search = Search::new(wish, free, worth, first);
+    let mut search = SelectionSearch::new(goal, movable, weights, first);
     for moves in 0..=search.best.0.moved {
         if search.too_few(moves) {
             continue;
@@ -30,48 +31,48 @@ pub(super) fn improve(
     search.best.1
 }
 
-/// One free server, with what moving it does to the pool's worth.
-struct Item {
+/// A movable server and the change in score from moving it.
+struct SearchItem {
     index: usize,
     gain: i128,
 }
 
-struct Search<'s, 'a> {
-    wish: &'s Wish<'s, 'a>,
-    free: &'s [Choice<'a>],
-    worth: Worth,
-    /// Largest gain first; of equals the one that is preferred first.
-    items: Vec<Item>,
-    /// `gained[n]`: gains of the first n items.
+struct SelectionSearch<'s, 'a> {
+    goal: &'s SelectionGoal<'s, 'a>,
+    movable: &'s [WorkerOption<'a>],
+    weights: CapacityWeights,
+    /// Sorted by descending gain, then by preference.
+    items: Vec<SearchItem>,
+    /// Prefix sums of the gains.
     gained: Vec<i128>,
-    /// The workers' hardware before any move.
+    /// Worker capacity before any move.
     base: Capacity,
-    spare: Most,
-    members: Most,
-    /// Worth of the floor, and of what was asked.
+    spare: CapacityBounds,
+    members: CapacityBounds,
+    /// The scores of the floor and of the desired capacity.
     floor: i128,
-    asked: i128,
-    best: (Merit<'a>, BTreeSet<usize>),
+    desired: i128,
+    best: (SelectionRank<'a>, BTreeSet<usize>),
     budget: u32,
 }
 
-impl<'s, 'a> Search<'s, 'a> {
+impl<'s, 'a> SelectionSearch<'s, 'a> {
     fn new(
-        wish: &'s Wish<'s, 'a>,
-        free: &'s [Choice<'a>],
-        worth: Worth,
+        goal: &'s SelectionGoal<'s, 'a>,
+        movable: &'s [WorkerOption<'a>],
+        weights: CapacityWeights,
         first: BTreeSet<usize>,
     ) -> Self {
-        let mut items: Vec<Item> = free
+        let mut items: Vec<SearchItem> = movable
             .iter()
             .enumerate()
-            .filter(|(_, it)| wish.lowers || !it.member)
-            .map(|(index, it)| Item {
+            .filter(|(_, it)| goal.shrinks || !it.member)
+            .map(|(index, it)| SearchItem {
                 index,
-                gain: gain(it, worth),
+                gain: gain(it, weights),
             })
             .collect();
-        items.sort_by(|a, b| b.gain.cmp(&a.gain).then_with(|| prefer(free, a, b)));
+        items.sort_by(|a, b| b.gain.cmp(&a.gain).then_with(|| prefer(movable, a, b)));
         let gained = std::iter::once(0)
             .chain(items.iter().scan(0, |sum, item| {
                 *sum += item.gain;
@@ -79,34 +80,34 @@ impl<'s, 'a> Search<'s, 'a> {
             }))
             .collect();
         Self {
-            spare: Most::of(free.iter().filter(|it| !it.member)),
-            members: Most::of(free.iter().filter(|it| it.member)),
-            base: total(&super::after(wish, free, &BTreeSet::new())),
-            floor: signed(worth.of_capacity(wish.floor)),
-            asked: signed(worth.of_capacity(wish.asked)),
-            best: (merit(wish, free, &first, worth), first),
+            spare: CapacityBounds::of(movable.iter().filter(|it| !it.member)),
+            members: CapacityBounds::of(movable.iter().filter(|it| it.member)),
+            base: total(&super::after(goal, movable, &BTreeSet::new())),
+            floor: signed(weights.score(goal.floor)),
+            desired: signed(weights.score(goal.desired)),
+            best: (rank(goal, movable, &first, weights), first),
             budget: BUDGET,
-            wish,
-            free,
-            worth,
+            goal,
+            movable,
+            weights,
             items,
             gained,
         }
     }
 
-    /// True when so few moves cannot reach the floor, or must leave a server that could go.
+    /// Returns whether this many moves cannot reach the floor or must leave an unnecessary worker.
     fn too_few(&self, moves: usize) -> bool {
-        if !(self.base + self.spare.most(moves)).covers(self.wish.floor) {
+        if !(self.base + self.spare.upper_bound(moves)).covers(self.goal.floor) {
             return true;
         }
-        if !self.wish.lowers || self.members.count() <= moves {
+        if !self.goal.shrinks || self.members.count() <= moves {
             return false;
         }
         let left = self
             .base
-            .less(self.wish.floor)
-            .less(self.members.most(moves));
-        self.base.covers(self.wish.floor) && left.covers(self.members.most(1))
+            .saturating_sub(self.goal.floor)
+            .saturating_sub(self.members.upper_bound(moves));
+        self.base.covers(self.goal.floor) && left.covers(self.members.upper_bound(1))
     }
 
     /// Tries every set of `rest` more moves from item `from` on.
@@ -115,29 +116,29 @@ impl<'s, 'a> Search<'s, 'a> {
             self.leaf(chosen, sum);
             return;
         }
-        let worth = signed(self.worth.of_capacity(sum));
+        let score = signed(self.weights.score(sum));
         let count = self.items.len();
         let least = self.gained[count] - self.gained[(count + 1).saturating_sub(rest)];
         for at in from..(count + 1).saturating_sub(rest) {
             let most = self.gained[at + rest] - self.gained[at];
-            if self.budget == 0 || worth + most < self.floor {
+            if self.budget == 0 || score + most < self.floor {
                 return;
             }
-            let closest = worth + self.items[at].gain + least - self.asked;
-            let again = at > from && self.same(at - 1, at);
-            if again || self.is_hopeless(chosen.len() + rest, closest) {
+            let closest = score + self.items[at].gain + least - self.desired;
+            let duplicate = at > from && self.interchangeable(at - 1, at);
+            if duplicate || self.can_prune(chosen.len() + rest, closest) {
                 continue;
             }
             self.budget -= 1;
             let index = self.items[at].index;
-            let it = &self.free[index];
+            let it = &self.movable[index];
             let next = if it.member {
-                sum.less(it.capacity)
+                sum.saturating_sub(it.capacity)
             } else {
                 sum + it.capacity
             };
-            // Servers that go come after those that come: from here on it only gets less.
-            if it.member && !next.covers(self.wish.floor) {
+            // Removals are sorted after additions, so capacity only decreases from here.
+            if it.member && !next.covers(self.goal.floor) {
                 continue;
             }
             chosen.push(index);
@@ -146,52 +147,54 @@ impl<'s, 'a> Search<'s, 'a> {
         }
     }
 
-    /// True when sets of this many moves, at least so far above what was asked, cannot be better than the best.
-    fn is_hopeless(&self, moved: usize, above: i128) -> bool {
+    /// Returns whether a solution with `moved` moves and a surplus of at least `above` cannot beat
+    /// the best.
+    fn can_prune(&self, moved: usize, above: i128) -> bool {
         let best = &self.best.0;
-        moved > best.moved || (moved == best.moved && above > signed(best.off))
+        moved > best.moved || (moved == best.moved && above > signed(best.distance))
     }
 
     fn leaf(&mut self, chosen: &[usize], sum: Capacity) {
-        if !sum.covers(self.wish.floor) {
+        if !sum.covers(self.goal.floor) {
             return;
         }
-        let off = signed(self.worth.off(sum, self.wish.asked));
-        if self.is_hopeless(chosen.len(), off) {
+        let distance = signed(self.weights.distance(sum, self.goal.desired));
+        if self.can_prune(chosen.len(), distance) {
             return;
         }
-        // A leaf looks at every server, a branch at one.
-        let cost = u32::try_from(self.free.len() / 8).unwrap_or(u32::MAX);
+        // Evaluating a leaf is linear in the number of servers.
+        let cost = u32::try_from(self.movable.len() / 8).unwrap_or(u32::MAX);
         self.budget = self.budget.saturating_sub(cost);
         let moves: BTreeSet<usize> = chosen.iter().copied().collect();
-        if !allowed(self.wish, self.free, &moves) {
+        if !allowed(self.goal, self.movable, &moves) {
             return;
         }
-        let merit = merit(self.wish, self.free, &moves, self.worth);
-        if merit < self.best.0 {
-            self.best = (merit, moves);
+        let new_rank = rank(self.goal, self.movable, &moves, self.weights);
+        if new_rank < self.best.0 {
+            self.best = (new_rank, moves);
         }
     }
 
-    /// Two items of which only the name differs: whoever leaves the first leaves the second as well.
-    fn same(&self, one: usize, other: usize) -> bool {
+    /// Returns whether two items are interchangeable, so that skipping the first implies skipping
+    /// the second.
+    fn interchangeable(&self, first: usize, other: usize) -> bool {
         let (a, b) = (
-            &self.free[self.items[one].index],
-            &self.free[self.items[other].index],
+            &self.movable[self.items[first].index],
+            &self.movable[self.items[other].index],
         );
-        (a.member, a.capacity, a.zone, a.bound) == (b.member, b.capacity, b.zone, b.bound)
+        (a.member, a.capacity, a.zone, a.disrupted_pods) == (b.member, b.capacity, b.zone, b.disrupted_pods)
     }
 }
 
-/// What so many servers of a kind have at most: cores and memory each for itself, so that it is a bound and seldom a set.
-struct Most {
-    /// Sums of the largest, the first being of none.
+/// Upper bounds on the capacity of any N servers, computed separately per dimension.
+struct CapacityBounds {
+    /// Prefix sums in descending order of size, starting with 0.
     cores: Vec<u32>,
     memory: Vec<u64>,
 }
 
-impl Most {
-    fn of<'c>(all: impl Iterator<Item = &'c Choice<'c>> + Clone) -> Self {
+impl CapacityBounds {
+    fn of<'c>(all: impl Iterator<Item = &'c WorkerOption<'c>> + Clone) -> Self {
         let mut cores: Vec<u32> = all.clone().map(|it| it.capacity.cores).collect();
         let mut memory: Vec<u64> = all.map(|it| it.capacity.memory.0).collect();
         cores.sort_unstable_by(|a, b| b.cmp(a));
@@ -209,39 +212,39 @@ impl Most {
         self.cores.len() - 1
     }
 
-    fn most(&self, servers: usize) -> Capacity {
+    fn upper_bound(&self, servers: usize) -> Capacity {
         let at = servers.min(self.count());
         Capacity::new(self.cores[at], Bytes(self.memory[at]))
     }
 }
 
-fn gain(it: &Choice<'_>, worth: Worth) -> i128 {
-    let worth = signed(worth.of_capacity(it.capacity));
-    if it.member { -worth } else { worth }
+fn gain(it: &WorkerOption<'_>, weights: CapacityWeights) -> i128 {
+    let weights = signed(weights.score(it.capacity));
+    if it.member { -weights } else { weights }
 }
 
-fn signed(worth: u128) -> i128 {
-    i128::try_from(worth).unwrap_or(i128::MAX / 4)
+fn signed(score: u128) -> i128 {
+    i128::try_from(score).unwrap_or(i128::MAX / 4)
 }
 
-/// Of equals the first is preferred: who loses least goes; the first name comes, the last name goes.
-fn prefer(free: &[Choice<'_>], a: &Item, b: &Item) -> std::cmp::Ordering {
-    let key = |item: &Item| {
-        let it = &free[item.index];
+/// Breaks ties: fewest disrupted pods, then add the first name or remove the last.
+fn prefer(movable: &[WorkerOption<'_>], a: &SearchItem, b: &SearchItem) -> std::cmp::Ordering {
+    let key = |item: &SearchItem| {
+        let it = &movable[item.index];
         (
             it.member,
             it.capacity.cores,
             it.capacity.memory,
             it.zone,
-            it.bound,
+            it.disrupted_pods,
         )
     };
-    let (one, other) = (free[a.index].name, free[b.index].name);
+    let (first, other) = (movable[a.index].name, movable[b.index].name);
     key(a).cmp(&key(b)).then_with(|| {
-        if free[a.index].member {
-            other.cmp(one)
+        if movable[a.index].member {
+            other.cmp(first)
         } else {
-            one.cmp(other)
+            first.cmp(other)
         }
     })
 }

@@ -1,19 +1,19 @@
-//! Selection against every subset: what the search finds is the best there is.
+//! Selection tests, including a comparison with brute force.
 
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use super::{Choice, Merit, Wish, Worth, allowed, greedy, merit, search, select, total};
+use super::{WorkerOption, SelectionRank, SelectionGoal, CapacityWeights, allowed, greedy, rank, search, select, total};
 use crate::fleet::{Bytes, Capacity, ServerName};
 
-/// A server as proptest makes it: size, zone, member.
-type Made = (u32, u64, u8, bool);
+/// Cores, memory, zone and membership of a generated server.
+type GeneratedServer = (u32, u64, u8, bool);
 
-fn servers(most: usize) -> impl Strategy<Value = Vec<Made>> {
+fn servers(limit: usize) -> impl Strategy<Value = Vec<GeneratedServer>> {
     // Few sizes, so that many sets are equally good and the later criteria decide.
-    let one = (1_u32..6, 1_u64..6, 0_u8..3, any::<bool>());
-    proptest::collection::vec(one, 1..=most)
+    let server = (1_u32..6, 1_u64..6, 0_u8..3, any::<bool>());
+    proptest::collection::vec(server, 1..=limit)
 }
 
 fn names(count: usize) -> Vec<ServerName> {
@@ -21,33 +21,32 @@ fn names(count: usize) -> Vec<ServerName> {
     (0..count).map(name).collect()
 }
 
-fn choices<'a>(made: &[Made], names: &'a [ServerName]) -> Vec<Choice<'a>> {
+fn choices<'a>(generated: &[GeneratedServer], names: &'a [ServerName]) -> Vec<WorkerOption<'a>> {
     const ZONES: [Option<&str>; 3] = [None, Some("a"), Some("b")];
     let choice =
-        |(n, (name, (cores, gib, zone, member))): (usize, (&'a ServerName, &Made))| Choice {
+        |(n, (name, (cores, gib, zone, member))): (usize, (&'a ServerName, &GeneratedServer))| WorkerOption {
             name,
             capacity: Capacity::new(cores * 4, Bytes::gib(gib * 8)),
             zone: ZONES[usize::from(*zone)],
             member: *member,
-            rests: false,
-            // Some members are bound, so that what is lost decides, too.
-            bound: usize::from(*member) * (n * 7 % 3),
+            unschedulable: false,
+            // Give some members disrupted pods to exercise that criterion.
+            disrupted_pods: usize::from(*member) * (n * 7 % 3),
         };
-    names.iter().zip(made).enumerate().map(choice).collect()
+    names.iter().zip(generated).enumerate().map(choice).collect()
 }
 
-/// Every subset, judged alone.
-fn by_force<'a>(wish: &Wish<'_, 'a>, free: &[Choice<'a>]) -> Option<Merit<'a>> {
-    let sets = (0_u32..1 << free.len()).map(|bits| {
+fn brute_force<'a>(goal: &SelectionGoal<'_, 'a>, movable: &[WorkerOption<'a>]) -> Option<SelectionRank<'a>> {
+    let sets = (0_u32..1 << movable.len()).map(|bits| {
         let taken = |index: &usize| bits & (1 << index) != 0;
-        (0..free.len()).filter(taken).collect::<BTreeSet<usize>>()
+        (0..movable.len()).filter(taken).collect::<BTreeSet<usize>>()
     });
-    let worth = Worth::of(wish.asked);
-    let good = sets.filter(|moves| allowed(wish, free, moves));
-    good.map(|moves| merit(wish, free, &moves, worth)).min()
+    let weights = CapacityWeights::of(goal.desired);
+    let good = sets.filter(|moves| allowed(goal, movable, moves));
+    good.map(|moves| rank(goal, movable, &moves, weights)).min()
 }
 
-fn floor(all: &[Choice<'_>], share: u64) -> Capacity {
+fn floor(all: &[WorkerOption<'_>], share: u64) -> Capacity {
     let sum = total(all);
     let part = |n: u64| n * share / 100;
     Capacity::new(
@@ -57,80 +56,80 @@ fn floor(all: &[Choice<'_>], share: u64) -> Capacity {
 }
 
 #[test]
-fn of_two_that_are_alike_the_one_goes_that_loses_nothing() {
+fn removes_worker_with_fewest_disrupted_pods() {
     let names = names(3);
-    let choice = |(name, bound)| Choice {
+    let choice = |(name, disrupted_pods)| WorkerOption {
         name,
         capacity: Capacity::new(8, Bytes::gib(32)),
         zone: None,
         member: true,
-        rests: false,
-        bound,
+        unschedulable: false,
+        disrupted_pods,
     };
-    let free: Vec<Choice<'_>> = names.iter().zip([0, 2, 1]).map(choice).collect();
-    let asked = Capacity::new(16, Bytes::gib(64));
-    let wish = Wish {
-        asked,
-        floor: asked,
-        lowers: true,
-        kept: &[],
+    let movable: Vec<WorkerOption<'_>> = names.iter().zip([0, 2, 1]).map(choice).collect();
+    let desired = Capacity::new(16, Bytes::gib(64));
+    let goal = SelectionGoal {
+        desired,
+        floor: desired,
+        shrinks: true,
+        fixed: &[],
     };
-    assert_eq!(select(&wish, &free), Some(BTreeSet::from([0])));
-    let mut bound = free;
-    bound[0].bound = 3;
-    assert_eq!(select(&wish, &bound), Some(BTreeSet::from([2])));
+    assert_eq!(select(&goal, &movable), Some(BTreeSet::from([0])));
+    let mut disrupted_pods = movable;
+    disrupted_pods[0].disrupted_pods = 3;
+    assert_eq!(select(&goal, &disrupted_pods), Some(BTreeSet::from([2])));
 }
 
 #[test]
-fn who_takes_no_pods_goes_before_one_that_does_the_work_whatever_their_sizes() {
+fn removes_unschedulable_worker_first() {
     let names = names(3);
     let sizes = [(4, false), (4, true), (16, false)];
-    let choice = |(name, (cores, rests)): (_, &(u32, bool))| Choice {
+    let choice = |(name, (cores, unschedulable)): (_, &(u32, bool))| WorkerOption {
         name,
         capacity: Capacity::new(*cores, Bytes::gib(8)),
         zone: None,
         member: true,
-        rests: *rests,
-        bound: 0,
+        unschedulable: *unschedulable,
+        disrupted_pods: 0,
     };
-    let gone = |sizes: &[(u32, bool)], left: u32| {
-        let free: Vec<Choice<'_>> = names.iter().zip(sizes).map(choice).collect();
-        let asked = Capacity::new(left, Bytes::gib(8));
-        let wish = Wish {
-            asked,
-            floor: asked,
-            lowers: true,
-            kept: &[],
+    let removed = |sizes: &[(u32, bool)], left: u32| {
+        let movable: Vec<WorkerOption<'_>> = names.iter().zip(sizes).map(choice).collect();
+        let desired = Capacity::new(left, Bytes::gib(8));
+        let goal = SelectionGoal {
+            desired,
+            floor: desired,
+            shrinks: true,
+            fixed: &[],
         };
-        select(&wish, &free).unwrap()
+        select(&goal, &movable).unwrap()
     };
-    // The larger one is what was asked for, to the CPU; it is also the last that works.
-    assert_eq!(gone(&sizes[1..], 4), BTreeSet::from([0]));
-    // A smaller one is not enough where another could go as well.
-    assert_eq!(gone(&sizes, 8), BTreeSet::from([2]));
+    // Removing the larger worker would be an exact match, but it is the only schedulable one.
+    assert_eq!(removed(&sizes[1..], 4), BTreeSet::from([0]));
+    // Removing only the small worker would leave an unnecessary one.
+    assert_eq!(removed(&sizes, 8), BTreeSet::from([2]));
 }
 
 #[test]
-fn what_was_not_asked_for_costs_nothing_of_what_was() {
+fn unrequested_dimension_only_breaks_ties() {
     let names = names(3);
-    let of = |sizes: [(u32, u64); 3], asked: Capacity| {
-        let choice = |(name, (cores, gib))| Choice {
+    let of = |sizes: [(u32, u64); 3], desired: Capacity| {
+        let choice = |(name, (cores, gib))| WorkerOption {
             name,
             capacity: Capacity::new(cores, Bytes::gib(gib)),
             zone: None,
             member: false,
-            rests: false,
-            bound: 0,
+            unschedulable: false,
+            disrupted_pods: 0,
         };
-        let free: Vec<Choice<'_>> = names.iter().zip(sizes).map(choice).collect();
-        let (floor, lowers, kept) = (asked, false, &[][..]);
-        let wish = Wish {
-            asked,
+        let movable: Vec<WorkerOption<'_>> = names.iter().zip(sizes).map(choice).collect();
+        let (floor, shrinks, fixed) = (desired, false, &[][..]);
+        let goal = SelectionGoal {
+            desired,
             floor,
-            lowers,
-            kept,
+            shrinks,
+            fixed,
         };
-        select(&wish, &free)
+        select(&goal, &movable)
     };
     let cpus = Capacity::new(40, Bytes(0));
     let sizes = [(16, 63), (24, 251), (32, 125)];
@@ -148,38 +147,38 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn ten_servers_are_chosen_as_by_trying_every_set(
-        made in servers(10),
+    fn matches_brute_force_for_ten_servers(
+        generated in servers(10),
         cores in 0_u64..=110,
         memory in 0_u64..=110,
-        lowers in any::<bool>(),
+        shrinks in any::<bool>(),
     ) {
-        let names = names(made.len());
-        let all = choices(&made, &names);
-        let (kept, free): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.member && !lowers);
-        let asked = Capacity::new(floor(&all, cores).cores, floor(&all, memory).memory);
-        let wish = Wish { asked, floor: asked, lowers, kept: &kept };
-        let worth = Worth::of(asked);
-        let found = select(&wish, &free).map(|moves| merit(&wish, &free, &moves, worth));
-        prop_assert_eq!(found, by_force(&wish, &free));
+        let names = names(generated.len());
+        let all = choices(&generated, &names);
+        let (fixed, movable): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.member && !shrinks);
+        let desired = Capacity::new(floor(&all, cores).cores, floor(&all, memory).memory);
+        let goal = SelectionGoal { desired, floor: desired, shrinks, fixed: &fixed };
+        let weights = CapacityWeights::of(desired);
+        let found = select(&goal, &movable).map(|moves| rank(&goal, &movable, &moves, weights));
+        prop_assert_eq!(found, brute_force(&goal, &movable));
     }
 
     #[test]
-    fn greed_alone_is_always_allowed_and_the_search_never_makes_it_worse(
-        made in servers(40),
+    fn search_never_worsens_valid_greedy_solution(
+        generated in servers(40),
         share in 0_u64..=100,
-        lowers in any::<bool>(),
+        shrinks in any::<bool>(),
     ) {
-        let names = names(made.len());
-        let all = choices(&made, &names);
-        let (kept, free): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.member && !lowers);
-        let asked = floor(&all, share);
-        let wish = Wish { asked, floor: asked, lowers, kept: &kept };
-        let worth = Worth::of(asked);
-        let greedy = greedy::moves(&wish, &free, worth);
-        prop_assert!(allowed(&wish, &free, &greedy));
-        let best = search::improve(&wish, &free, worth, greedy.clone());
-        prop_assert!(allowed(&wish, &free, &best));
-        prop_assert!(merit(&wish, &free, &best, worth) <= merit(&wish, &free, &greedy, worth));
+        let names = names(generated.len());
+        let all = choices(&generated, &names);
+        let (fixed, movable): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.member && !shrinks);
+        let desired = floor(&all, share);
+        let goal = SelectionGoal { desired, floor: desired, shrinks, fixed: &fixed };
+        let weights = CapacityWeights::of(desired);
+        let greedy = greedy::moves(&goal, &movable, weights);
+        prop_assert!(allowed(&goal, &movable, &greedy));
+        let best = search::improve(&goal, &movable, weights, greedy.clone());
+        prop_assert!(allowed(&goal, &movable, &best));
+        prop_assert!(rank(&goal, &movable, &best, weights) <= rank(&goal, &movable, &greedy, weights));
     }
 }

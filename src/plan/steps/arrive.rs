@@ -1,44 +1,44 @@
-//! Whoever comes is prepared at once, and joined when the pool can take it: control planes one by one, then the workers.
-//! Must never let two control planes join at a time: etcd takes one learner, and each must vote before the next one changes the majority.
 
 use std::net::IpAddr;
 
-use super::{Action, Change, Draft, Env, StepId, env};
+use super::{Action, MembershipChange, StepBuilder, Env, StepId, env};
 use crate::fleet::{Member, Role, ServerName};
 
-/// Prepares and joins everybody who comes; the last steps of each.
-pub(super) fn all(draft: &mut Draft, change: &Change<'_>) -> Vec<StepId> {
+/// Prepares all new servers in parallel and joins them. Returns the last step of each.
+///
+/// Control planes join one at a time, because etcd allows only one learner.
+pub(super) fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec<StepId> {
     let mut ready = Vec::new();
     let mut etcd: Vec<IpAddr> = Vec::new();
-    // Workers need an API, and no change of its majority while they join: a vote that fails then would fail them all.
+    // Workers wait until etcd membership is stable: a failed election would fail all their joins.
     let mut gate = Vec::new();
-    for (name, member) in newcomers(change, Role::ControlPlane) {
-        let mut needs = prepare(draft, change, name, member);
+    for (name, member) in joining(change, Role::ControlPlane) {
+        let mut needs = prepare(builder, change, name, member);
         needs.extend(ready.last());
         etcd.push(member.address);
         let others = if etcd.len() > 1 { &etcd[..] } else { &[] };
         let (action, env) = match others {
             [] => (
                 Action::Init,
-                env::init(change.pool, name, member, change.supply),
+                env::init(change.pool, name, member, change.repos),
             ),
             _ => (Action::Join, env::join(name, member, others)),
         };
-        let made = draft.add(action, name, &needs, env);
-        let seen = draft.add(
+        let joined = builder.add(action, name, &needs, env);
+        let node_ready = builder.add(
             Action::AwaitReady,
             name,
-            &[made],
+            &[joined],
             await_env(change, name, member, others),
         );
-        gate = vec![if others.is_empty() { made } else { seen }];
-        ready.push(seen);
+        gate = vec![if others.is_empty() { joined } else { node_ready }];
+        ready.push(node_ready);
     }
-    for (name, member) in newcomers(change, Role::Worker) {
-        let mut needs = prepare(draft, change, name, member);
+    for (name, member) in joining(change, Role::Worker) {
+        let mut needs = prepare(builder, change, name, member);
         needs.extend(&gate);
-        let join = draft.add(Action::Join, name, &needs, env::join(name, member, &[]));
-        ready.push(draft.add(
+        let join = builder.add(Action::Join, name, &needs, env::join(name, member, &[]));
+        ready.push(builder.add(
             Action::AwaitReady,
             name,
             &[join],
@@ -48,8 +48,8 @@ pub(super) fn all(draft: &mut Draft, change: &Change<'_>) -> Vec<StepId> {
     ready
 }
 
-fn newcomers<'a>(
-    change: &Change<'a>,
+fn joining<'a>(
+    change: &MembershipChange<'a>,
     role: Role,
 ) -> impl Iterator<Item = (&'a ServerName, &'a Member)> + use<'a> {
     let members = &change.pool.members;
@@ -59,30 +59,30 @@ fn newcomers<'a>(
 }
 
 fn prepare(
-    draft: &mut Draft,
-    change: &Change<'_>,
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
     name: &ServerName,
     member: &Member,
 ) -> Vec<StepId> {
     let pool = change.pool;
-    draft.chain(
+    builder.chain(
         name,
         &[],
         [
             (Action::Claim, Env::new()),
             (
                 Action::Preflight,
-                env::preflight(member, pool, change.supply),
+                env::preflight(member, pool, change.repos),
             ),
-            (Action::Prepare, env::prepare(pool, member, change.supply)),
+            (Action::Prepare, env::prepare(pool, member, change.repos)),
             (Action::Network, Env::new()),
         ],
     )
 }
 
-fn await_env(change: &Change<'_>, name: &ServerName, member: &Member, etcd: &[IpAddr]) -> Env {
+fn await_env(change: &MembershipChange<'_>, name: &ServerName, member: &Member, etcd: &[IpAddr]) -> Env {
     let server = change.fleet.servers.get(name);
     let mut env = env::await_ready(change.pool, name, member, server);
-    env.extend(env::voters(etcd));
+    env.extend(env::etcd_members(etcd));
     env
 }

@@ -1,13 +1,12 @@
-//! The steps of members that missed their pool's routes: nobody comes, nobody goes, and each step proves itself.
 
-use super::{Action, Draft, Env, Step};
+use super::{Action, StepBuilder, Env, Step};
 use crate::fleet::ServerName;
 
-/// Steps that tell these members the routes of the pool as it is.
-pub(in crate::plan) fn tell(names: &[ServerName]) -> Vec<Step> {
-    let mut draft = Draft::default();
+/// Returns the steps that rewrite the pod routes on `names`.
+pub(in crate::plan) fn sync_routes(names: &[ServerName]) -> Vec<Step> {
+    let mut builder = StepBuilder::default();
     for name in names {
-        draft.add(Action::Routes, name, &[], Env::new());
+        builder.add(Action::Routes, name, &[], Env::new());
     }
-    draft.steps
+    builder.steps
 }

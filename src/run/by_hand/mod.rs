@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 pub use self::recipe::Recipe;
-use super::{Cause, Event, Fact, Outcome, Run, State};
+use super::{RollbackCause, Event, EventKind, Outcome, Run, StepState};
 use crate::{
-    fleet::{Epoch, Fleet, RunId, ServerName, Verb},
+    fleet::{Epoch, Fleet, RunId, ServerName, ScriptVerb},
     plan::{Action, Step, StepId},
 };
 
@@ -88,7 +88,7 @@ pub struct Task {
     /// What it does.
     pub action: Action,
     /// Apply or undo.
-    pub verb: Verb,
+    pub verb: ScriptVerb,
     /// Where it stands, in words.
     pub stands: String,
     /// What it is for.
@@ -114,8 +114,7 @@ pub struct Block {
 
 impl End {
     /// As JSON says it.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
+        pub const fn word(self) -> &'static str {
         match self {
             Self::Finished => "finish",
             Self::TakenBack => "take-back",
@@ -126,8 +125,7 @@ impl End {
 
 impl Run {
     /// What is ahead of it, as commands for a person.
-    #[must_use]
-    pub fn by_hand(&self, fleet: &Fleet) -> ByHand {
+        pub fn by_hand(&self, fleet: &Fleet) -> ByHand {
         let whole = match &self.outcome {
             None => self.both_ways(fleet),
             // What it could not do is still to be done, as far as nobody has; what is owed beside it follows.
@@ -149,7 +147,7 @@ impl Run {
         } else {
             BTreeSet::new()
         };
-        let executors = self.plan().executors.iter();
+        let executors = self.plan().control_planes.iter();
         let mut heads: BTreeSet<_> = executors.filter(|it| held.contains(*it)).cloned().collect();
         let others = held
             .difference(&heads)
@@ -158,53 +156,51 @@ impl Run {
         heads.extend(others);
         ByHand {
             run: self.id(),
-            title: self.plan().effects.title.clone(),
-            at: self.last,
+            title: self.plan().summary.title.clone(),
+            at: self.last_event_at,
             events: self.events,
             outcome: self.outcome.clone(),
-            at_work: self.is_open() && !self.busy().is_empty(),
+            at_work: self.is_open() && !self.busy_targets().is_empty(),
             ways,
             heads,
         }
     }
 
     /// What the first line of its text says of it, without making the text.
-    #[must_use]
-    pub fn by_hand_stamp(&self) -> String {
+        pub fn by_hand_stamp(&self) -> String {
         print::stamp(self.id(), self.events)
     }
 
     /// Servers that it holds now: taken and not given back, and those on which kubectl runs for it.
-    #[must_use]
-    pub fn held_servers(&self) -> BTreeSet<ServerName> {
+        pub fn held_servers(&self) -> BTreeSet<ServerName> {
         let stands = |server: &ServerName, action| {
             let mut steps = self.progress();
-            let found = steps.find(|(step, _)| step.subject == *server && step.action == action);
+            let found = steps.find(|(step, _)| step.target == *server && step.action == action);
             found.map(|(_, progress)| progress.state.clone())
         };
         let taken = |server: &&ServerName| {
-            let given_back = stands(server, Action::Release) == Some(State::Proved);
+            let given_back = stands(server, Action::Release) == Some(StepState::Verified);
             // A member has no such step: it was taken by an earlier run.
             let claimed = stands(server, Action::Claim)
-                .is_none_or(|it| !matches!(it, State::Waiting | State::Running | State::Undone));
+                .is_none_or(|it| !matches!(it, StepState::Pending | StepState::Running | StepState::Undone));
             claimed && !given_back
         };
-        let subjects = self.plan().subjects().into_iter().filter(taken).cloned();
-        let executors = self.plan().executors.iter();
+        let subjects = self.plan().targets().into_iter().filter(taken).cloned();
+        let executors = self.plan().control_planes.iter();
         let made = executors.filter(|it| taken(it)).cloned();
         subjects.chain(made).collect()
     }
 
     /// Forward as it goes now; and back, as it would go were it cancelled now.
     fn both_ways(&self, fleet: &Fleet) -> Vec<Way> {
-        if self.unwinding.is_some() {
+        if self.rollback.is_some() {
             return vec![self.way(End::TakenBack, fleet)];
         }
         let finish = self.way(End::Finished, fleet);
         let cancelled = self.cancelled();
         let takes_back = ahead::ahead(&cancelled)
             .iter()
-            .any(|(_, verb)| *verb == Verb::Undo);
+            .any(|(_, verb)| *verb == ScriptVerb::Undo);
         let back = takes_back.then(|| cancelled.way(End::TakenBack, fleet));
         [finish].into_iter().chain(back).collect()
     }
@@ -212,14 +208,14 @@ impl Run {
     /// The run as a cancel would leave it.
     fn cancelled(&self) -> Self {
         let mut run = self.clone();
-        let (by, cause) = (String::new(), Cause::Cancel);
+        let (by, cause) = (String::new(), RollbackCause::Cancel);
         let follow = |run: &mut Self, fact| {
-            let (at, epoch) = (run.last, Epoch(0));
+            let (at, epoch) = (run.last_event_at, Epoch(0));
             // A fact about the whole run can always follow while it is open.
-            run.apply(&Event { at, epoch, fact }).is_ok()
+            run.apply(&Event { at, epoch, kind: fact }).is_ok()
         };
-        if follow(&mut run, Fact::Unwinding { by, cause }) {
-            for fact in run.after_unwinding() {
+        if follow(&mut run, EventKind::RollingBack { by, cause }) {
+            for fact in run.after_rollback_started() {
                 follow(&mut run, fact);
             }
         }

@@ -3,13 +3,13 @@
 
 use super::{super::Run, End, Way, parts, recipe};
 use crate::{
-    fleet::{Fleet, Role, ServerName, Verb},
+    fleet::{Fleet, Role, ServerName, ScriptVerb},
     plan,
 };
 
 /// Servers that owe because of this run.
 pub(super) fn servers(run: &Run, fleet: &Fleet) -> Vec<ServerName> {
-    let owing = fleet.debts.iter().filter(|(_, debt)| debt.run == run.id());
+    let owing = fleet.pending_cleanups.iter().filter(|(_, debt)| debt.run == run.id());
     owing.map(|(name, _)| name.clone()).collect()
 }
 
@@ -17,19 +17,19 @@ pub(super) fn servers(run: &Run, fleet: &Fleet) -> Vec<ServerName> {
 pub(super) fn way(run: &Run, fleet: &Fleet) -> Option<Way> {
     let owing = servers(run, fleet);
     let parts = owing.iter().zip(1..).filter_map(|(name, number)| {
-        let debt = fleet.debts.get(name)?;
+        let debt = fleet.pending_cleanups.get(name)?;
         let planned = run.plan().pool.as_ref();
         let role = planned.and_then(|pool| Some(pool.members.get(name)?.role));
         let role = role.unwrap_or(Role::Worker);
         let living = fleet.pools.get(&debt.pool);
-        let steps = plan::cleaning(name, debt, role, living.is_some());
+        let steps = plan::cleanup_steps(name, debt, role, living.is_some());
         let env = run.env(&fleet.id);
         let mut part = parts::part(run, name, number);
         part.tasks = steps
             .iter()
             .map(|step| {
-                let mut task = recipe::task(run, step, Verb::Apply, &env);
-                (task.step, task.stands) = (None, format!("owed: {}", debt.why));
+                let mut task = recipe::task(run, step, ScriptVerb::Apply, &env);
+                (task.step, task.stands) = (None, format!("owed: {}", debt.reason));
                 task
             })
             .collect();

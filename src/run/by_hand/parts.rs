@@ -3,31 +3,31 @@
 
 use super::{super::Run, Part, Task, ahead::is_before};
 use crate::{
-    fleet::{ServerName, Verb},
+    fleet::{ServerName, ScriptVerb},
     plan::{Action, Step},
 };
 
 /// Parts in an order in which they can be done, each naming those that it waits for.
 pub(super) fn parts(
     run: &Run,
-    steps: &[(&Step, Verb)],
-    task: impl Fn(&Step, Verb) -> Task,
+    steps: &[(&Step, ScriptVerb)],
+    task: impl Fn(&Step, ScriptVerb) -> Task,
 ) -> Vec<Part> {
-    let mut left: Vec<&(&Step, Verb)> = steps.iter().collect();
-    let mut parts: Vec<(Part, Vec<&(&Step, Verb)>)> = Vec::new();
+    let mut left: Vec<&(&Step, ScriptVerb)> = steps.iter().collect();
+    let mut parts: Vec<(Part, Vec<&(&Step, ScriptVerb)>)> = Vec::new();
     while !left.is_empty() {
-        let free = |it: &&(&Step, Verb)| !left.iter().any(|other| comes_before(run, other, it));
+        let free = |it: &&(&Step, ScriptVerb)| !left.iter().any(|other| comes_before(run, other, it));
         let now = parts.last().map(|(part, _)| &part.server);
         let same = left
             .iter()
-            .position(|it| Some(&it.0.subject) == now && free(it));
+            .position(|it| Some(&it.0.target) == now && free(it));
         let at = same.or_else(|| left.iter().position(free)).unwrap_or(0);
         let next = left.remove(at);
         if same.is_none() {
             let number = parts.len() + 1;
-            parts.push((part(run, &next.0.subject, number), Vec::new()));
+            parts.push((part(run, &next.0.target, number), Vec::new()));
         }
-        let before = |(part, done): &(Part, Vec<&(&Step, Verb)>)| {
+        let before = |(part, done): &(Part, Vec<&(&Step, ScriptVerb)>)| {
             let waits = done.iter().any(|other| comes_before(run, other, next));
             waits.then_some(part.number)
         };
@@ -50,7 +50,7 @@ pub(super) fn part(run: &Run, server: &ServerName, number: usize) -> Part {
     let pool = run.plan().pool.as_ref();
     let member = pool.and_then(|pool| Some((pool, pool.members.get(server)?)));
     let what = member.map_or_else(String::new, |(pool, member)| {
-        let role = member.role.word().replace('-', " ");
+        let role = member.role.as_str().replace('-', " ");
         format!("{role} of {} at {}", pool.name, member.address)
     });
     Part {
@@ -63,13 +63,13 @@ pub(super) fn part(run: &Run, server: &ServerName, number: usize) -> Part {
 }
 
 /// True when `other` has to be done before `step` begins.
-fn comes_before(run: &Run, other: &(&Step, Verb), step: &(&Step, Verb)) -> bool {
+fn comes_before(run: &Run, other: &(&Step, ScriptVerb), step: &(&Step, ScriptVerb)) -> bool {
     let ((before, way), (after, verb)) = (other, step);
     match (*way, *verb) {
-        (Verb::Undo, Verb::Undo) => is_before(run, before, after),
+        (ScriptVerb::Undo, ScriptVerb::Undo) => is_before(run, before, after),
         // The proof comes when nobody is half in the pool any more; and one server goes one way at a time.
-        (Verb::Undo, _) => after.action == Action::VerifyPool || before.subject == after.subject,
-        (_, Verb::Undo) => false,
+        (ScriptVerb::Undo, _) => after.action == Action::VerifyPool || before.target == after.target,
+        (_, ScriptVerb::Undo) => false,
         _ => after.needs.contains(&before.id),
     }
 }

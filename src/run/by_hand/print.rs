@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use super::{Block, ByHand, End, Part, Task, Way};
 use crate::{
-    fleet::{RunId, ServerName, Verb},
-    plan::On,
+    fleet::{RunId, ServerName, ScriptVerb},
+    plan::RunsOn,
     run::Outcome,
 };
 
@@ -25,8 +25,7 @@ const KUBECONFIG: &str = "export KUBECONFIG=/etc/kubernetes/admin.conf";
 
 impl ByHand {
     /// The whole text; of whoever reads it on a server, that server's own parts come first.
-    #[must_use]
-    pub fn text(&self, reader: Option<&ServerName>) -> String {
+        pub fn text(&self, reader: Option<&ServerName>) -> String {
         let mut page = Page::default();
         // Who runs it as a script ends here.
         page.code(&format!(
@@ -52,14 +51,14 @@ impl ByHand {
         let at = self.at.strftime("%Y-%m-%d %H:%M:%S UTC");
         let state = match &self.outcome {
             None => "It is open".to_owned(),
-            Some(Outcome::Failed(why) | Outcome::Stuck(why)) => {
-                let word = self.outcome.as_ref().map_or("", Outcome::word);
+            Some(Outcome::Failed(reason) | Outcome::Stuck(reason)) => {
+                let word = self.outcome.as_ref().map_or("", Outcome::label);
                 format!(
                     "It has ended: {word}: {}",
-                    why.lines().next().unwrap_or_default()
+                    reason.lines().next().unwrap_or_default()
                 )
             }
-            Some(outcome) => format!("It has ended: {}", outcome.word()),
+            Some(outcome) => format!("It has ended: {}", outcome.label()),
         };
         page.say(&format!(
             "{state}. This is what was known at {at}, after event {}. What has been done since is seen by each step's `done when`.",
@@ -154,7 +153,7 @@ fn part_of(page: &mut Page, way: &Way, part: &Part) {
 
 fn task_of(page: &mut Page, part: &Part, task: &Task) {
     let back = match task.verb {
-        Verb::Undo => "take back: ",
+        ScriptVerb::Undo => "take back: ",
         _ => "",
     };
     let number = task
@@ -165,9 +164,9 @@ fn task_of(page: &mut Page, part: &Part, task: &Task) {
     page.say(&format!("STEP{number}  {back}{name}  ({stands})"));
     page.say(&task.why);
     page.gap();
-    let with = match task.action.on() {
-        On::Executor => ", with kubectl",
-        On::Subject => "",
+    let with = match task.action.runs_on() {
+        RunsOn::ControlPlane => ", with kubectl",
+        RunsOn::Target => "",
     };
     page.say(&format!("done when (on {}{with}):", task.on));
     page.code(&task.done_when);

@@ -1,10 +1,10 @@
 //! Which text belongs to which action: files in `assets/by-hand/`, read into what is said and what is typed.
 //! Must never leave an action, or the taking back of one, without its text.
 
-use super::{super::Run, super::State, Block, Task, values};
+use super::{super::Run, super::StepState, Block, Task, values};
 use crate::{
-    fleet::{ServerName, Verb},
-    plan::{Action, On, Step, script::RunEnv},
+    fleet::{ServerName, ScriptVerb},
+    plan::{Action, RunsOn, Step, script::RunEnv},
 };
 
 /// The texts of a step, one after the other.
@@ -74,9 +74,9 @@ pub(super) const fn undo(action: Action) -> Option<Recipe> {
 }
 
 /// The same of one more control plane: etcd counts it.
-fn of_control_plane(verb: Verb) -> Recipe {
+fn of_control_plane(verb: ScriptVerb) -> Recipe {
     match verb {
-        Verb::Undo => &[
+        ScriptVerb::Undo => &[
             text!("undo-join-control-plane"),
             text!("undo-kubernetes"),
             text!("take-kubeadm"),
@@ -87,19 +87,19 @@ fn of_control_plane(verb: Verb) -> Recipe {
 }
 
 /// The commands of a step of a run.
-pub(super) fn task(run: &Run, step: &Step, verb: Verb, env: &RunEnv) -> Task {
+pub(super) fn task(run: &Run, step: &Step, verb: ScriptVerb, env: &RunEnv) -> Task {
     let recipe = match verb {
         _ if step.action == Action::Join && step.env.contains_key("POOLDECK_ETCD") => {
             of_control_plane(verb)
         }
-        Verb::Undo => undo(step.action).unwrap_or_default(),
+        ScriptVerb::Undo => undo(step.action).unwrap_or_default(),
         _ => apply(step.action),
     };
     let values = values::values(run, step, verb, env);
-    let api = api(run).unwrap_or(&step.subject).clone();
-    let on = match step.action.on() {
-        On::Executor => api.clone(),
-        On::Subject => step.subject.clone(),
+    let api = api(run).unwrap_or(&step.target).clone();
+    let on = match step.action.runs_on() {
+        RunsOn::ControlPlane => api.clone(),
+        RunsOn::Target => step.target.clone(),
     };
     let mut task = Task {
         step: Some(step.id),
@@ -136,22 +136,22 @@ pub(super) fn task(run: &Run, step: &Step, verb: Verb, env: &RunEnv) -> Task {
 
 /// Where kubectl is.
 fn api(run: &Run) -> Option<&ServerName> {
-    run.plan().executors.first()
+    run.plan().control_planes.first()
 }
 
 /// Where a step stands, for a person.
 fn stands(run: &Run, step: &Step) -> String {
-    let first = |why: &String| why.lines().next().unwrap_or_default().to_owned();
-    match run.of(step.id).map(|progress| &progress.state) {
-        None | Some(State::Waiting) => "not begun".to_owned(),
-        Some(State::Running) => "at work when this was written".to_owned(),
-        Some(State::Retrying { why, .. }) => format!("tried, not so yet: {}", first(why)),
-        Some(State::Proved) => "done, and proved".to_owned(),
-        Some(State::Failed { why }) => format!("failed: {}", first(why)),
-        Some(State::Undoing) => "being taken back when this was written".to_owned(),
-        Some(State::UndoRetrying { why, .. }) => format!("not taken back yet: {}", first(why)),
-        Some(State::Undone) => "taken back".to_owned(),
-        Some(State::UndoFailed { why }) => format!("could not be taken back: {}", first(why)),
+    let first = |reason: &String| reason.lines().next().unwrap_or_default().to_owned();
+    match run.progress_of(step.id).map(|progress| &progress.state) {
+        None | Some(StepState::Pending) => "not begun".to_owned(),
+        Some(StepState::Running) => "at work when this was written".to_owned(),
+        Some(StepState::Retrying { reason, .. }) => format!("tried, not so yet: {}", first(reason)),
+        Some(StepState::Verified) => "done, and proved".to_owned(),
+        Some(StepState::Failed { reason }) => format!("failed: {}", first(reason)),
+        Some(StepState::Undoing) => "being taken back when this was written".to_owned(),
+        Some(StepState::UndoRetrying { reason, .. }) => format!("not taken back yet: {}", first(reason)),
+        Some(StepState::Undone) => "taken back".to_owned(),
+        Some(StepState::UndoFailed { reason }) => format!("could not be taken back: {}", first(reason)),
     }
 }
 

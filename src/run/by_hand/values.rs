@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{super::Run, cut, yaml};
 use crate::{
-    fleet::Verb,
+    fleet::ScriptVerb,
     plan::{
         Action, Step,
         script::{RunEnv, script},
@@ -18,7 +18,7 @@ use crate::{
 pub(super) struct Values(BTreeMap<String, String>);
 
 /// The values of a step.
-pub(super) fn values(run: &Run, step: &Step, verb: Verb, env: &RunEnv) -> Values {
+pub(super) fn values(run: &Run, step: &Step, verb: ScriptVerb, env: &RunEnv) -> Values {
     let told = script(step, verb, env, run.plan()).env;
     let own = told
         .into_iter()
@@ -44,7 +44,7 @@ pub(super) fn values(run: &Run, step: &Step, verb: Verb, env: &RunEnv) -> Values
         _ => Vec::new(),
     };
     // Chains go with Kubernetes and with the network: where a server is cleaned, or something is taken back.
-    let takes = step.action == Action::Clean || verb == Verb::Undo;
+    let takes = step.action == Action::Clean || verb == ScriptVerb::Undo;
     let chains = takes.then(|| ("REMOVE_CHAINS", cut::remove_chains()));
     let made = made.into_iter().chain(chains);
     all.0.extend(made.map(|(key, it)| (key.to_owned(), it)));

@@ -1,26 +1,26 @@
-//! Scripts about the server itself: claim, release, fence, preflight.
-//! Must never touch Kubernetes.
+//! Models of the scripts that configure a host: claim, release, fence, uploads, preflight, prepare
+//! and network.
 
 use secrecy::ExposeSecret;
 
-use super::{Call, Shell, Stop, claim as own_claim, work};
+use super::{ScriptCall, Shell, ScriptExit, claim as own_claim, work};
 use crate::{
     fleet::{Claim, script::exit},
-    sim::machine::{Machine, Paper},
+    sim::machine::{SimHost, ManualFile},
     ssh::UnitName,
 };
 
-pub fn is_claimed(machine: &Machine, call: &Call) -> Result<(), Stop> {
+pub fn is_claimed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     let Some(claim) = &machine.disk.claim else {
-        return Err(Stop::not_so("no claim yet"));
+        return Err(ScriptExit::unsatisfied("no claim yet"));
     };
-    Stop::unless(
+    ScriptExit::require(
         own_claim(machine, call).is_some(),
         "claimed by another fleet",
     )?;
-    let wanted = ["POOLDECK_POOL", "POOLDECK_ROLE", "POOLDECK_SERVER"].map(|key| call.env(key));
-    Stop::unless(
-        [&claim.pool, &claim.role, &claim.server].map(String::as_str) == wanted,
+    let expected = ["POOLDECK_POOL", "POOLDECK_ROLE", "POOLDECK_SERVER"].map(|key| call.env(key));
+    ScriptExit::require(
+        [&claim.pool, &claim.role, &claim.server].map(String::as_str) == expected,
         &format!(
             "claimed for pool `{}` as {} `{}`",
             claim.pool, claim.role, claim.server
@@ -28,8 +28,8 @@ pub fn is_claimed(machine: &Machine, call: &Call) -> Result<(), Stop> {
     )
 }
 
-pub async fn keep_copy(shell: &Shell) -> Result<(), Stop> {
-    shell.work(60).await;
+pub async fn store_backup(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(60).await;
     let text = shell.call.secret.as_ref();
     let text = text.map(|text| text.expose_secret().to_owned());
     let of = format!(
@@ -41,42 +41,41 @@ pub async fn keep_copy(shell: &Shell) -> Result<(), Stop> {
     Ok(())
 }
 
-pub async fn keep_by_hand(shell: &Shell) -> Result<(), Stop> {
-    shell.work(60).await;
+pub async fn store_manual(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(60).await;
     let text = shell.call.secret.as_ref();
     let text = text.map(|text| text.expose_secret().to_owned());
-    let owes = !shell.env("POOLDECK_OWES").is_empty();
+    let needs_cleanup = !shell.env("POOLDECK_OWES").is_empty();
     shell.machine(|machine| {
         let disk = &mut machine.disk;
-        if disk.claim.is_some() && (owes || disk.by_hand != Paper::Unwanted) {
-            disk.by_hand = text.map_or(Paper::Absent, Paper::Lies);
+        if disk.claim.is_some() && (needs_cleanup || disk.manual != ManualFile::Refused) {
+            disk.manual = text.map_or(ManualFile::Absent, ManualFile::Present);
         }
     });
     Ok(())
 }
 
-pub async fn drop_by_hand(shell: &Shell) -> Result<(), Stop> {
-    shell.work(40).await;
-    shell.machine(|machine| machine.disk.by_hand = Paper::Absent);
+pub async fn remove_manual(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
+    shell.machine(|machine| machine.disk.manual = ManualFile::Absent);
     Ok(())
 }
 
-/// The copies and the text for a person go with the claim.
-fn copies_away(machine: &mut Machine) {
-    (machine.disk.copy, machine.disk.by_hand) = (None, Paper::Absent);
+fn remove_uploads(machine: &mut SimHost) {
+    (machine.disk.copy, machine.disk.manual) = (None, ManualFile::Absent);
 }
 
-pub async fn claim(shell: &Shell) -> Result<(), Stop> {
-    shell.work(60).await;
-    let wanted = shell.env("POOLDECK_POOL").to_owned();
+pub async fn claim(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(60).await;
+    let expected = shell.env("POOLDECK_POOL").to_owned();
     let taken = shell.machine(|machine| {
         let other = machine
             .disk
             .claim
             .as_ref()
-            .filter(|claim| claim.pool != wanted);
+            .filter(|claim| claim.pool != expected);
         if let Some(claim) = other {
-            return Err(Stop::fail(
+            return Err(ScriptExit::fail(
                 &format!(
                     "this server is in pool `{}` of this fleet (run {})",
                     claim.pool, claim.run
@@ -85,8 +84,8 @@ pub async fn claim(shell: &Shell) -> Result<(), Stop> {
             ));
         }
         let text = |key: &str| shell.env(key).to_owned();
-        work::hear_epoch(machine, &shell.call);
-        machine.disk.by_hand = Paper::Absent;
+        work::record_epoch(machine, &shell.call);
+        machine.disk.manual = ManualFile::Absent;
         machine.disk.claim = Some(Claim {
             fleet: text("POOLDECK_FLEET"),
             epoch: shell.call.epoch(),
@@ -102,96 +101,96 @@ pub async fn claim(shell: &Shell) -> Result<(), Stop> {
         Ok(())
     });
     taken.unwrap_or(Ok(()))?;
-    shell.say(&format!("claimed for pool {wanted}"));
+    shell.print(&format!("claimed for pool {expected}"));
     Ok(())
 }
 
-pub async fn unclaim(shell: &Shell) -> Result<(), Stop> {
-    shell.work(40).await;
-    let taken_back = shell.machine(|machine| machine.disk.made.is_empty());
-    if taken_back == Some(false) {
-        return Err(Stop::fail(
+pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
+    let undone = shell.machine(|machine| machine.disk.markers.is_empty());
+    if undone == Some(false) {
+        return Err(ScriptExit::fail(
             "not all of our work here is taken back",
             "the server owes its cleaning and is cleaned when it can be",
         ));
     }
     shell.machine(|machine| {
         machine.disk.claim = None;
-        copies_away(machine);
+        remove_uploads(machine);
     });
-    shell.say("claim given back");
+    shell.print("claim given back");
     Ok(())
 }
 
-pub fn is_released(machine: &Machine) -> Result<(), Stop> {
-    Stop::unless(machine.disk.claim.is_none(), "the claim is still here")
+pub fn is_released(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(machine.disk.claim.is_none(), "the claim is still here")
 }
 
-pub async fn release(shell: &Shell) -> Result<(), Stop> {
-    shell.work(40).await;
+pub async fn release(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
     shell.machine(|machine| {
         machine.disk.claim = None;
-        machine.disk.made.clear();
-        copies_away(machine);
+        machine.disk.markers.clear();
+        remove_uploads(machine);
     });
-    shell.say("released");
+    shell.print("released");
     Ok(())
 }
 
-pub fn is_fenced(machine: &Machine, call: &Call) -> Result<(), Stop> {
-    let heard = work::heard_epoch(machine, call);
-    Stop::unless(
-        heard >= call.epoch(),
-        &format!("it has heard of epoch {heard}"),
+pub fn is_fenced(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let highest = work::highest_epoch(machine, call);
+    ScriptExit::require(
+        highest >= call.epoch(),
+        &format!("it has heard of epoch {highest}"),
     )?;
     if machine.disk.claim.is_none() {
         return Ok(());
     }
     let Some(claim) = own_claim(machine, call) else {
-        return Err(Stop::not_so("claimed by another fleet"));
+        return Err(ScriptExit::unsatisfied("claimed by another fleet"));
     };
-    Stop::unless(
+    ScriptExit::require(
         claim.epoch >= call.epoch(),
         &format!("the claim has epoch {}", claim.epoch),
     )?;
-    let running: Vec<String> = older(machine, call, None);
-    Stop::unless(
+    let running: Vec<String> = older_units(machine, call, None);
+    ScriptExit::require(
         running.is_empty(),
         &format!("still running: {}", running.join(" ")),
     )
 }
 
-/// Running units of our fleet with a lower epoch.
-fn older(machine: &Machine, call: &Call, on_subject: Option<bool>) -> Vec<String> {
+/// Returns this fleet's running units from older epochs.
+fn older_units(machine: &SimHost, call: &ScriptCall, on_target: Option<bool>) -> Vec<String> {
     let ours = format!("pooldeck-{}-", call.env("POOLDECK_FLEET"));
     let units = machine.boot.units.iter().filter(|(name, unit)| {
         name.0.starts_with(&ours)
             && unit.result.is_none()
             && unit.epoch < call.epoch()
-            && on_subject.is_none_or(|on_subject| unit.on_subject == on_subject)
+            && on_target.is_none_or(|on_target| unit.on_target == on_target)
     });
     units.map(|(name, _)| name.0.clone()).collect()
 }
 
-/// Stops what an older captain runs through kubectl, and waits for what it runs on the server until its time is over.
-pub async fn before_fence(shell: &Shell) -> Result<(), Stop> {
-    let clock = shell.rack.clock;
+/// Stops an older captain's kubectl units, and waits for its host units until their deadline.
+pub async fn before_fence(shell: &Shell) -> Result<(), ScriptExit> {
+    let clock = shell.sim.clock;
     shell.machine(|machine| stop_older(machine, shell, Some(false)));
     for _ in 0..300 {
-        let left = shell.machine(|machine| older(machine, &shell.call, None));
+        let left = shell.machine(|machine| older_units(machine, &shell.call, None));
         if left.is_none_or(|left| left.is_empty()) {
             return Ok(());
         }
-        clock.work(std::time::Duration::from_millis(200)).await;
+        clock.sleep(std::time::Duration::from_millis(200)).await;
     }
     let now = clock.now();
     let left = shell.machine(|machine| {
-        let left = older(machine, &shell.call, None).into_iter();
-        let at_work = |name: &String| machine.boot.units[&UnitName(name.clone())].until > now;
-        left.clone().find(at_work)
+        let left = older_units(machine, &shell.call, None).into_iter();
+        let within_deadline = |name: &String| machine.boot.units[&UnitName(name.clone())].deadline > now;
+        left.clone().find(within_deadline)
     });
     if let Some(unit) = left.flatten() {
-        return Err(Stop::later(
+        return Err(ScriptExit::retry(
             &format!("{unit} of an older captain still works"),
             "it is waited for until its time is over",
         ));
@@ -200,31 +199,31 @@ pub async fn before_fence(shell: &Shell) -> Result<(), Stop> {
     Ok(())
 }
 
-/// A stopped unit leaves no result: the world has to be checked.
-fn stop_older(machine: &mut Machine, shell: &Shell, on_subject: Option<bool>) {
-    for name in older(machine, &shell.call, on_subject) {
+/// A stopped unit leaves no result, so its step must be checked again.
+fn stop_older(machine: &mut SimHost, shell: &Shell, on_target: Option<bool>) {
+    for name in older_units(machine, &shell.call, on_target) {
         machine.boot.units.remove(&UnitName(name));
     }
 }
 
-pub async fn fence(shell: &Shell) -> Result<(), Stop> {
-    shell.work(40).await;
+pub async fn fence(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
     let epoch = shell.call.epoch();
     shell.machine(|machine| {
-        work::hear_epoch(machine, &shell.call);
+        work::record_epoch(machine, &shell.call);
         if let Some(claim) = &mut machine.disk.claim {
             claim.epoch = epoch;
             shell.env("POOLDECK_HOLDER").clone_into(&mut claim.holder);
             shell.env("POOLDECK_STORE").clone_into(&mut claim.store);
         }
     });
-    shell.say(&format!("epoch {epoch} is written"));
+    shell.print(&format!("epoch {epoch} is written"));
     Ok(())
 }
 
-/// Everything that is in the way of becoming a node, one line each.
-fn reasons(machine: &Machine, call: &Call) -> Vec<String> {
-    let (disk, strangers) = (&machine.disk, &machine.strangers);
+/// Lists the reasons why the host cannot become a node.
+fn preflight_errors(machine: &SimHost, call: &ScriptCall) -> Vec<String> {
+    let (disk, foreign) = (&machine.disk, &machine.foreign);
     let mut found = Vec::new();
     if !machine.resolves && !disk.hosts_name {
         found.push(format!(
@@ -238,51 +237,51 @@ fn reasons(machine: &Machine, call: &Call) -> Vec<String> {
             "its clock is off by {off:.0} s (30 s are allowed): let it follow a time server"
         ));
     }
-    let least: u64 = call.env("POOLDECK_MIN_DISK").parse().unwrap_or_default();
-    if disk.free.0 < least {
+    let min: u64 = call.env("POOLDECK_MIN_DISK").parse().unwrap_or_default();
+    if disk.free.0 < min {
         found.push(format!(
             "/var/lib has {} MiB free, {} MiB are needed",
             disk.free.0 >> 20,
-            least >> 20
+            min >> 20
         ));
     }
-    if !disk.made.contains("kubernetes") {
-        if machine.cluster_here().is_some() {
+    if !disk.markers.contains("kubernetes") {
+        if machine.api_url().is_some() {
             found.push("`/etc/kubernetes/kubelet.conf` is left from another Kubernetes".to_owned());
         }
         if disk.etcd {
             found.push("/var/lib/etcd holds data of another etcd".to_owned());
         }
-        if strangers.containers > 0 {
+        if foreign.containers > 0 {
             found.push(format!(
                 "{} containers that are not ours run here",
-                strangers.containers
+                foreign.containers
             ));
         }
     }
     found
 }
 
-pub fn is_fit(machine: &Machine, call: &Call) -> Result<(), Stop> {
-    let found = reasons(machine, call);
-    Stop::unless(found.is_empty(), &found.join("\n"))
+pub fn is_eligible(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let found = preflight_errors(machine, call);
+    ScriptExit::require(found.is_empty(), &found.join("\n"))
 }
 
-pub async fn preflight(shell: &Shell) -> Result<(), Stop> {
-    shell.work(500).await;
+pub async fn preflight(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(500).await;
     let found = shell.machine(|machine| {
         if !machine.resolves {
             machine.disk.hosts_name = true;
         }
-        reasons(machine, &shell.call)
+        preflight_errors(machine, &shell.call)
     });
     let found = found.unwrap_or_default();
     if found.is_empty() {
         return Ok(());
     }
     let hint = "hint: mend it, or choose another server; leftovers go with `pooldeck server clean`";
-    Err(Stop {
-        code: exit::NOT_SO,
+    Err(ScriptExit {
+        code: exit::UNSATISFIED,
         text: format!("{}\n{hint}", found.join("\n")),
     })
 }

@@ -1,41 +1,40 @@
-//! Scripts that make a server a node: init, token, join, kubeconfig.
-//! Must never run over what belongs to another cluster.
+//! Models of the scripts that add a host to a cluster or remove it: init, join, token, reset and
+//! clean.
 
 use secrecy::SecretString;
 
 use super::{
-    Call, Shell, Stop,
+    ScriptCall, Shell, ScriptExit,
     leave::{leave_etcd, reset_files},
-    witness::configured,
+    witness::cluster_config,
 };
 use crate::{
     fleet::Role,
     sim::{
-        machine::{Kubernetes, Machine},
+        machine::{KubeadmState, SimHost},
         prng::{CANARY, Prng},
-        world::World,
+        world::SimState,
     },
 };
 
-/// What a failed join says is to be done.
-const ANEW: &str = "the lines above say why; a retry resets this attempt and joins anew";
+const JOIN_HINT: &str = "the lines above say why; a retry resets this attempt and joins anew";
 
-/// Nothing of another cluster is ever stopped, reset or removed, whatever the claim says.
-pub fn only_our_cluster(machine: &Machine, call: &Call) -> Result<(), Stop> {
+/// Refuses to touch a host in another cluster, regardless of its claim.
+pub fn require_own_cluster(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     let pool = call.env("POOLDECK_POOL");
     let claim = machine.disk.claim.as_ref();
     if let Some(claim) = claim.filter(|claim| claim.pool != pool) {
-        let what = format!(
+        let message = format!(
             "this server is claimed for pool `{}`, not `{pool}`",
             claim.pool
         );
-        return Err(Stop::fail(&what, "plan again"));
+        return Err(ScriptExit::fail(&message, "plan again"));
     }
-    match machine.cluster_here() {
+    match machine.api_url() {
         Some(here) if !here.starts_with(&format!("https://{pool}.pooldeck.internal:")) => {
-            let what = format!("the cluster on this server is `{here}`, not pool `{pool}`");
-            Err(Stop::fail(
-                &what,
+            let message = format!("the cluster on this server is `{here}`, not pool `{pool}`");
+            Err(ScriptExit::fail(
+                &message,
                 "somebody made another cluster here; leave it to them",
             ))
         }
@@ -43,26 +42,26 @@ pub fn only_our_cluster(machine: &Machine, call: &Call) -> Result<(), Stop> {
     }
 }
 
-pub fn is_founded(machine: &Machine, call: &Call, serves: bool) -> Result<(), Stop> {
+pub fn is_initialized(machine: &SimHost, call: &ScriptCall, api_available: bool) -> Result<(), ScriptExit> {
     let Some(kubernetes) = &machine.disk.kubernetes else {
-        return Err(Stop::not_so("no control plane here yet"));
+        return Err(ScriptExit::unsatisfied("no control plane here yet"));
     };
     let ours = kubernetes.finished && kubernetes.pool == call.env("POOLDECK_POOL");
-    Stop::unless(ours, "the manifest of kube-apiserver is missing")?;
-    if serves {
+    ScriptExit::require(ours, "the manifest of kube-apiserver is missing")?;
+    if api_available {
         Ok(())
     } else {
-        Err(Stop::cannot_tell("the API does not answer"))
+        Err(ScriptExit::unknown("the API does not answer"))
     }
 }
 
-pub async fn init(shell: &Shell) -> Result<(), Stop> {
+pub async fn init(shell: &Shell) -> Result<(), ScriptExit> {
     let pool = shell.env("POOLDECK_POOL").to_owned();
-    begin(shell)?;
+    begin_kubeadm(shell)?;
     let id = shell.world(|world| {
-        let id = world.found(&pool, &shell.call.server);
+        let id = world.create_cluster(&pool, &shell.call.server);
         if let Some(cluster) = world.clusters.get_mut(&id) {
-            cluster.config = configured(shell.env("POOLDECK_KUBEADM"));
+            cluster.config = cluster_config(shell.env("POOLDECK_KUBEADM"));
         }
         kubeadm_files(world, shell, id, &pool, Role::ControlPlane);
         id
@@ -77,25 +76,25 @@ pub async fn init(shell: &Shell) -> Result<(), Stop> {
         "[api-check] Waiting for a healthy API server",
         "[addons] Applied essential addon: CoreDNS",
     ];
-    shell.narrate(7_000, &lines).await;
+    shell.print_slowly(7_000, &lines).await;
     finish(shell, id, true);
     Ok(())
 }
 
-pub fn is_joined(machine: &Machine, call: &Call) -> Result<(), Stop> {
+pub fn is_joined(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     let Some(kubernetes) = &machine.disk.kubernetes else {
-        return Err(Stop::not_so("not joined yet"));
+        return Err(ScriptExit::unsatisfied("not joined yet"));
     };
     let ours = kubernetes.pool == call.env("POOLDECK_POOL");
-    Stop::unless(
+    ScriptExit::require(
         ours,
         &format!("this server is in the cluster `{}`", kubernetes.pool),
     )?;
-    Stop::unless(kubernetes.finished, "a join was begun and not finished")?;
-    Stop::unless(machine.boot.kubelet, "kubelet does not run")
+    ScriptExit::require(kubernetes.finished, "a join was begun and not finished")?;
+    ScriptExit::require(machine.boot.kubelet, "kubelet does not run")
 }
 
-pub async fn join(shell: &Shell) -> Result<(), Stop> {
+pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
     let joined = shell.machine(|machine| {
         let finished = machine
             .disk
@@ -108,11 +107,11 @@ pub async fn join(shell: &Shell) -> Result<(), Stop> {
         finished
     });
     if joined == Some(true) {
-        shell.say("had joined before; kubelet is started again");
+        shell.print("had joined before; kubelet is started again");
         return Ok(());
     }
     leave_etcd(shell)?;
-    begin(shell)?;
+    begin_kubeadm(shell)?;
     let role = match shell.env("POOLDECK_ETCD") {
         "" => Role::Worker,
         _ => Role::ControlPlane,
@@ -120,13 +119,13 @@ pub async fn join(shell: &Shell) -> Result<(), Stop> {
     let token = shell.call.secret("token");
     let has_key = !shell.call.secret("key").is_empty();
     if token.is_empty() || has_key != (role == Role::ControlPlane) {
-        return Err(Stop::fail(
+        return Err(ScriptExit::fail(
             "no join token came with this step",
             "it is minted anew with the next attempt",
         ));
     }
     shell
-        .narrate(
+        .print_slowly(
             700,
             &[
                 "[preflight] Running pre-flight checks",
@@ -146,32 +145,32 @@ pub async fn join(shell: &Shell) -> Result<(), Stop> {
         id.inspect(|id| kubeadm_files(world, shell, *id, &pool, role))
     });
     let Some(id) = cluster else {
-        shell.say("error: couldn't validate the identity of the API Server");
-        return Err(Stop::later("kubeadm join failed", ANEW));
+        shell.print("error: couldn't validate the identity of the API Server");
+        return Err(ScriptExit::retry("kubeadm join failed", JOIN_HINT));
     };
     shell
-        .narrate(800, &["[kubelet-check] The kubelet is healthy"])
+        .print_slowly(800, &["[kubelet-check] The kubelet is healthy"])
         .await;
     if role == Role::ControlPlane {
         let line = "[etcd] Waiting for the new etcd member to join the cluster";
-        shell.narrate(5_000, &[line]).await;
-        // A learner is promoted by a majority.
+        shell.print_slowly(5_000, &[line]).await;
+        // Promoting a learner needs quorum.
         let is_promoted = shell.world(|world| {
             let (now, it) = (world.now(), world.clusters.get(&id));
             it.is_some_and(|it| it.has_quorum(id, &world.machines, now))
         });
         if !is_promoted {
-            return Err(Stop::later("kubeadm join failed", ANEW));
+            return Err(ScriptExit::retry("kubeadm join failed", JOIN_HINT));
         }
     }
     finish(shell, id, false);
     Ok(())
 }
 
-/// What init and join look at first: an own half attempt is removed, another's work is left alone.
-fn begin(shell: &Shell) -> Result<(), Stop> {
-    let begun = shell.machine(|machine| {
-        only_our_cluster(machine, &shell.call)?;
+/// Checks the preconditions of init and join, and resets an incomplete earlier attempt.
+fn begin_kubeadm(shell: &Shell) -> Result<(), ScriptExit> {
+    let result = shell.machine(|machine| {
+        require_own_cluster(machine, &shell.call)?;
         if machine
             .disk
             .kubernetes
@@ -180,30 +179,31 @@ fn begin(shell: &Shell) -> Result<(), Stop> {
         {
             let hint =
                 "look at `journalctl -u kubelet` on this server; it is not made anew over its data";
-            return Err(Stop::fail(
+            return Err(ScriptExit::fail(
                 "this control plane was made before and does not answer",
                 hint,
             ));
         }
         if machine.disk.prepared.is_none() || machine.disk.packages.is_none() {
-            return Err(Stop::fail(
+            return Err(ScriptExit::fail(
                 "kubeadm: not found",
                 "prepare this server first",
             ));
         }
         reset_files(machine);
         machine.disk.etcd = false;
-        machine.disk.made.insert("kubernetes");
+        machine.disk.markers.insert("kubernetes");
         Ok(())
     });
-    begun.unwrap_or(Ok(()))
+    result.unwrap_or(Ok(()))
 }
 
-/// Half of kubeadm's work: files are there, the kubelet runs and registers, etcd has a learner, nothing is finished.
-fn kubeadm_files(world: &mut World, shell: &Shell, cluster: u64, pool: &str, role: Role) {
+/// Models a half-finished kubeadm: files written, kubelet running, and an etcd learner on a control
+/// plane.
+fn kubeadm_files(world: &mut SimState, shell: &Shell, cluster: u64, pool: &str, role: Role) {
     let since = world.now();
     if let Some(machine) = world.machines.get_mut(&shell.call.server) {
-        machine.disk.kubernetes = Some(Kubernetes {
+        machine.disk.kubernetes = Some(KubeadmState {
             cluster,
             pool: pool.to_owned(),
             role,
@@ -220,7 +220,7 @@ fn kubeadm_files(world: &mut World, shell: &Shell, cluster: u64, pool: &str, rol
     }
 }
 
-fn finish(shell: &Shell, cluster: u64, founder: bool) {
+fn finish(shell: &Shell, cluster: u64, is_init: bool) {
     shell.world(|world| {
         if let Some(machine) = world.machines.get_mut(&shell.call.server) {
             if let Some(kubernetes) = machine
@@ -233,8 +233,8 @@ fn finish(shell: &Shell, cluster: u64, founder: bool) {
             }
             machine
                 .disk
-                .made
-                .insert(if founder { "initialised" } else { "joined" });
+                .markers
+                .insert(if is_init { "initialised" } else { "joined" });
         }
         if let Some(votes) = world
             .clusters
@@ -247,9 +247,9 @@ fn finish(shell: &Shell, cluster: u64, founder: bool) {
     });
 }
 
-pub fn token(world: &mut World, call: &Call) -> Result<SecretString, Stop> {
+pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
     let Some(id) = world.api_on(&call.server) else {
-        return Err(Stop::fail(
+        return Err(ScriptExit::fail(
             "no CA here: this is not a control plane",
             "choose another",
         ));
@@ -259,10 +259,10 @@ pub fn token(world: &mut World, call: &Call) -> Result<SecretString, Stop> {
     let mut until = now
         .checked_add(jiff::SignedDuration::from_secs(seconds))
         .unwrap_or(jiff::Timestamp::MAX);
-    let mut chance = Prng::new(world.prng.draw());
-    let token = format!("{}.{CANARY}{}", chance.hex(6), chance.hex(10));
+    let mut prng = Prng::new(world.prng.draw());
+    let token = format!("{}.{CANARY}{}", prng.hex(6), prng.hex(10));
     let Some(cluster) = world.clusters.get_mut(&id) else {
-        return Err(Stop::cannot_tell("the API does not answer"));
+        return Err(ScriptExit::unknown("the API does not answer"));
     };
     if cluster.stale_tokens > 0 {
         (cluster.stale_tokens, until) = (cluster.stale_tokens - 1, now);
@@ -270,18 +270,18 @@ pub fn token(world: &mut World, call: &Call) -> Result<SecretString, Stop> {
     cluster.tokens.insert(token.clone(), until);
     let server = format!("https://{}.pooldeck.internal:6443", cluster.pool);
     if until == now {
-        world.strikes("join token expired".to_owned());
+        world.record_fault("join token expired".to_owned());
     }
     let mut secret = serde_json::json!({"token": token, "ca": "c2ltdWxhdGVk", "server": server});
-    if call.env("POOLDECK_ROLE") == Role::ControlPlane.word() {
-        secret["key"] = format!("{CANARY}{}", chance.hex(32)).into();
+    if call.env("POOLDECK_ROLE") == Role::ControlPlane.as_str() {
+        secret["key"] = format!("{CANARY}{}", prng.hex(32)).into();
     }
     Ok(secret.to_string().into())
 }
 
-pub fn kubeconfig(world: &mut World, call: &Call) -> Result<SecretString, Stop> {
+pub fn kubeconfig(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
     let Some(id) = world.api_on(&call.server) else {
-        return Err(Stop::fail("no admin.conf on this server", "choose another"));
+        return Err(ScriptExit::fail("no admin.conf on this server", "choose another"));
     };
     let user = format!("users:\n- user: {{token: {CANARY}-{id}}}\n");
     Ok(format!("apiVersion: v1\nkind: Config\nclusters:\n- name: cluster-{id}\n{user}").into())

@@ -1,34 +1,33 @@
-//! Scripts that take a server out of a cluster: stop-kubelet, reset, clean, prove-clean.
-//! Must never reset what belongs to another cluster.
 
-use super::{Shell, Stop, kubeadm::only_our_cluster};
+use super::{Shell, ScriptExit, kubeadm::require_own_cluster};
 use crate::{
-    fleet::Verb,
-    sim::machine::{Machine, Paper},
+    fleet::ScriptVerb,
+    sim::machine::{SimHost, ManualFile},
 };
 
-pub fn is_stopped(machine: &Machine) -> Result<(), Stop> {
-    Stop::unless(!machine.boot.kubelet, "kubelet runs")?;
-    Stop::unless(!machine.disk.kubelet, "kubelet is enabled")
+pub fn is_stopped(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(!machine.boot.kubelet, "kubelet runs")?;
+    ScriptExit::require(!machine.disk.kubelet, "kubelet is enabled")
 }
 
-pub async fn stop(shell: &Shell) -> Result<(), Stop> {
-    shell.work(300).await;
-    own(shell, |machine| {
+pub async fn stop_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(300).await;
+    change_own_host(shell, |machine| {
         (machine.boot.kubelet, machine.disk.kubelet) = (false, false);
     })?;
-    shell.say("kubelet is stopped and disabled");
+    shell.print("kubelet is stopped and disabled");
     Ok(())
 }
 
-pub fn is_reset(machine: &Machine) -> Result<(), Stop> {
-    Stop::unless(!machine.boot.kubelet, "kubelet runs")?;
+pub fn is_reset(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(!machine.boot.kubelet, "kubelet runs")?;
     let gone = machine.disk.kubernetes.is_none();
-    Stop::unless(gone, "`/etc/kubernetes/kubelet.conf` is still here")
+    ScriptExit::require(gone, "`/etc/kubernetes/kubelet.conf` is still here")
 }
 
-/// A control plane whose join is taken back, or begun anew, leaves etcd first; the others decide it.
-pub fn leave_etcd(shell: &Shell) -> Result<(), Stop> {
+/// Removes the host's etcd member before its join is undone or retried. Needs quorum before and
+/// after.
+pub fn leave_etcd(shell: &Shell) -> Result<(), ScriptExit> {
     let server = &shell.call.server;
     if shell.env("POOLDECK_ETCD").is_empty() {
         return Ok(());
@@ -42,24 +41,24 @@ pub fn leave_etcd(shell: &Shell) -> Result<(), Stop> {
         let Some(votes) = cluster.etcd.get(server).copied() else {
             return Ok(());
         };
-        let agreed = cluster.has_quorum(id, &world.machines, now);
+        let had_quorum = cluster.has_quorum(id, &world.machines, now);
         cluster.etcd.remove(server);
-        if agreed && cluster.has_quorum(id, &world.machines, now) {
+        if had_quorum && cluster.has_quorum(id, &world.machines, now) {
             return Ok(());
         }
         cluster.etcd.insert(server.clone(), votes);
-        Err(Stop::later(
+        Err(ScriptExit::retry(
             "no other member of etcd lets this one go",
             "it is tried again; the others need a majority for it",
         ))
     })
 }
 
-pub async fn reset(shell: &Shell) -> Result<(), Stop> {
-    own(shell, |_| ())?;
+pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
+    change_own_host(shell, |_| ())?;
     leave_etcd(shell)?;
     shell
-        .narrate(
+        .print_slowly(
             1_800,
             &[
                 "[reset] Stopping the kubelet service",
@@ -67,66 +66,66 @@ pub async fn reset(shell: &Shell) -> Result<(), Stop> {
             ],
         )
         .await;
-    let undo = shell.call.verb == Verb::Undo;
-    own(shell, |machine| {
+    let undo = shell.call.verb == ScriptVerb::Undo;
+    change_own_host(shell, |machine| {
         reset_files(machine);
-        // Undoing an init takes its data along: that pool has never been ready.
+        // An undo also deletes the etcd data, since the pool was never ready.
         if undo {
             (machine.disk.etcd, machine.disk.backed_up) = (false, None);
-            machine.disk.made.remove("kubernetes");
+            machine.disk.markers.remove("kubernetes");
         }
     })?;
-    shell.say("reset");
+    shell.print("reset");
     Ok(())
 }
 
-pub fn reset_files(machine: &mut Machine) {
+pub fn reset_files(machine: &mut SimHost) {
     machine.disk.kubernetes = None;
     (machine.boot.kubelet, machine.disk.kubelet) = (false, false);
-    machine.disk.made.remove("joined");
-    machine.disk.made.remove("initialised");
+    machine.disk.markers.remove("joined");
+    machine.disk.markers.remove("initialised");
 }
 
-/// Changes a server that carries nobody else's cluster.
-fn own(shell: &Shell, change: impl FnOnce(&mut Machine)) -> Result<(), Stop> {
+/// Applies `change` unless the host is in another cluster.
+fn change_own_host(shell: &Shell, change: impl FnOnce(&mut SimHost)) -> Result<(), ScriptExit> {
     shell.world(|world| match world.machines.get_mut(&shell.call.server) {
-        Some(machine) => only_our_cluster(machine, &shell.call).map(|()| change(machine)),
-        None => Err(Stop::cannot_tell("no such server")),
+        Some(machine) => require_own_cluster(machine, &shell.call).map(|()| change(machine)),
+        None => Err(ScriptExit::unknown("no such server")),
     })
 }
 
-pub fn is_cleaned(machine: &Machine) -> Result<(), Stop> {
-    Stop::unless(machine.disk.made.is_empty(), "our notes are still here")?;
-    is_proved_clean(machine)
+pub fn is_cleaned(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(machine.disk.markers.is_empty(), "our notes are still here")?;
+    has_no_traces(machine)
 }
 
-pub async fn clean(shell: &Shell) -> Result<(), Stop> {
-    own(shell, |_| ())?;
-    shell.work(1_200).await;
-    own(shell, |machine| {
+pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
+    change_own_host(shell, |_| ())?;
+    shell.sleep(1_200).await;
+    change_own_host(shell, |machine| {
         reset_files(machine);
         let disk = &mut machine.disk;
         (disk.network, disk.prepared, disk.etcd, disk.hosts_name) = (None, None, false, false);
         disk.backed_up = None;
-        disk.made.clear();
-        disk.by_hand = Paper::Unwanted;
+        disk.markers.clear();
+        disk.manual = ManualFile::Refused;
     })?;
-    shell.say("cleaned");
+    shell.print("cleaned");
     Ok(())
 }
 
-pub fn is_proved_clean(machine: &Machine) -> Result<(), Stop> {
+pub fn has_no_traces(machine: &SimHost) -> Result<(), ScriptExit> {
     let traces = machine.traces();
-    Stop::unless(traces.is_empty(), &traces.join("\n"))
+    ScriptExit::require(traces.is_empty(), &traces.join("\n"))
 }
 
-pub async fn prove_clean(shell: &Shell) -> Result<(), Stop> {
-    shell.work(150).await;
-    let proved = shell
-        .machine(|machine| is_proved_clean(machine))
+pub async fn verify_clean(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(150).await;
+    let result = shell
+        .machine(|machine| has_no_traces(machine))
         .unwrap_or(Ok(()));
-    proved.map_err(|stop| {
-        Stop::fail(
+    result.map_err(|stop| {
+        ScriptExit::fail(
             &format!("this server is not clean\n{}", stop.text),
             "clean it again; the lines above say what is left",
         )

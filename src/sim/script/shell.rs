@@ -1,117 +1,109 @@
-//! What a script in the rack can do: print, take its time, change its server, end.
-//! Must never reach another server than its own but through its cluster's API.
+//! The model of lib.sh: output, exit codes, the host lock, and the claim and epoch checks.
 
 use std::time::Duration;
 
-use super::Call;
+use super::ScriptCall;
 use crate::{
     fleet::script::exit,
-    sim::{machine::Machine, rack::Rack, world::World},
+    sim::{machine::SimHost, rack::Simulator, world::SimState},
     ssh::UnitName,
 };
 
-/// A running script.
+/// The context of a running script.
 #[derive(Debug)]
 pub struct Shell {
-    /// Where it is.
-    pub rack: Rack,
-    /// What it was told.
-    pub call: Call,
-    /// Its unit.
+    pub sim: Simulator,
+    pub call: ScriptCall,
     pub unit: UnitName,
 }
 
-/// A script's end other than a good one.
+/// A non-zero exit of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stop {
-    /// Its exit code.
+pub struct ScriptExit {
     pub code: i32,
-    /// Its last lines.
+    /// The final output.
     pub text: String,
 }
 
-impl Stop {
-    /// A person, or a new plan, has to do something.
-    pub fn fail(what: &str, hint: &str) -> Self {
+impl ScriptExit {
+    /// A permanent failure.
+    pub fn fail(message: &str, hint: &str) -> Self {
         Self {
-            code: exit::NOT_SO,
-            text: format!("{what}\nhint: {hint}"),
+            code: exit::UNSATISFIED,
+            text: format!("{message}\nhint: {hint}"),
         }
     }
 
-    /// The same step may well succeed in a while.
-    pub fn later(what: &str, hint: &str) -> Self {
+    /// A temporary failure.
+    pub fn retry(message: &str, hint: &str) -> Self {
         Self {
-            code: exit::AGAIN,
-            text: format!("{what}\nhint: {hint}"),
+            code: exit::RETRY,
+            text: format!("{message}\nhint: {hint}"),
         }
     }
 
-    /// What a check answers when it looked and found otherwise.
-    pub fn not_so(what: &str) -> Self {
+    pub fn unsatisfied(message: &str) -> Self {
         Self {
-            code: exit::NOT_SO,
-            text: what.to_owned(),
+            code: exit::UNSATISFIED,
+            text: message.to_owned(),
         }
     }
 
-    /// What a check answers when it could not look.
-    pub fn cannot_tell(what: &str) -> Self {
+    /// A check that could not determine the state.
+    pub fn unknown(message: &str) -> Self {
         Self {
             code: 3,
-            text: what.to_owned(),
+            text: message.to_owned(),
         }
     }
 
-    /// `Ok` when it is so, else what was found.
-    pub fn unless(so: bool, what: &str) -> Result<(), Self> {
-        if so { Ok(()) } else { Err(Self::not_so(what)) }
+    /// Returns an unsatisfied result unless `condition` holds.
+    pub fn require(condition: bool, message: &str) -> Result<(), Self> {
+        if condition { Ok(()) } else { Err(Self::unsatisfied(message)) }
     }
 }
 
 impl Shell {
-    /// Prints a line.
-    pub fn say(&self, line: &str) {
+    pub fn print(&self, line: &str) {
         self.machine(|machine| {
             if let Some(unit) = machine.boot.units.get_mut(&self.unit) {
-                unit.say(line);
+                unit.print(line);
             }
         });
     }
 
-    /// Works for about so long: a fifth more or less.
-    pub async fn work(&self, millis: u64) {
+    /// Sleeps for `millis` ± 20%.
+    pub async fn sleep(&self, millis: u64) {
         let millis = self
-            .rack
+            .sim
             .with(|world| world.prng.between(millis * 4 / 5, millis * 6 / 5));
-        self.rack.clock.work(Duration::from_millis(millis)).await;
+        self.sim.clock.sleep(Duration::from_millis(millis)).await;
     }
 
-    /// Prints lines, evenly over about so long.
-    pub async fn narrate(&self, millis: u64, lines: &[&str]) {
+    /// Prints lines spread over about `millis`.
+    pub async fn print_slowly(&self, millis: u64, lines: &[&str]) {
         let pause = millis / (lines.len() as u64 + 1);
         for line in lines {
-            self.work(pause).await;
-            self.say(line);
+            self.sleep(pause).await;
+            self.print(line);
         }
-        self.work(pause).await;
+        self.sleep(pause).await;
     }
 
-    /// A variable.
     pub fn env(&self, key: &str) -> &str {
         self.call.env(key)
     }
 
-    /// Looks at its own server, or changes it.
-    pub fn machine<R>(&self, look: impl FnOnce(&mut Machine) -> R) -> Option<R> {
-        self.rack.machine(&self.call.server, look)
+    /// Runs `f` on the script's host.
+    pub fn machine<R>(&self, f: impl FnOnce(&mut SimHost) -> R) -> Option<R> {
+        self.sim.machine(&self.call.server, f)
     }
 
-    /// Looks at the world as it is now, or changes it.
-    pub fn world<R>(&self, look: impl FnOnce(&mut World) -> R) -> R {
-        self.rack.with(|world| {
-            world.settle();
-            look(world)
+    /// Runs `f` on the simulator's state, advanced to the current time.
+    pub fn world<R>(&self, f: impl FnOnce(&mut SimState) -> R) -> R {
+        self.sim.with(|world| {
+            world.advance();
+            f(world)
         })
     }
 }

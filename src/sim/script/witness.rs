@@ -1,44 +1,43 @@
-//! What a lost store is made again from: a server's counters, the copy that it keeps, its pool's own words.
-//! Must never change anything.
+//! Models of the read-only scripts that collect data for store recovery.
 
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use secrecy::SecretString;
 
-use super::{Call, Stop};
+use super::{ScriptCall, ScriptExit};
 use crate::{
     fleet::Role,
-    sim::{cluster::Node, machine::Machine, world::World},
+    sim::{cluster::SimNode, machine::SimHost, world::SimState},
 };
 
-/// What `witness.sh` prints.
-pub fn knows(machine: &Machine) -> String {
+/// Returns the host's epoch, backup revision, running units and `applied` log.
+pub fn host_evidence(machine: &SimHost) -> String {
     let disk = &machine.disk;
-    let heard = disk.epoch.as_ref();
-    let heard = heard.map(|(fleet, epoch)| format!("heard {fleet} {epoch}"));
-    let kept = disk.copy_of.as_ref().filter(|_| disk.copy.is_some());
-    let kept = kept.map(|of| format!("copy {of}"));
+    let epoch_line = disk.epoch.as_ref();
+    let epoch_line = epoch_line.map(|(fleet, epoch)| format!("heard {fleet} {epoch}"));
+    let backup = disk.copy_of.as_ref().filter(|_| disk.copy.is_some());
+    let backup = backup.map(|of| format!("copy {of}"));
     let units = machine.boot.units.iter();
-    let at_work = units.filter(|(_, unit)| unit.result.is_none());
-    let at_work = at_work.map(|(name, _)| format!("work {name}.service"));
+    let running = units.filter(|(_, unit)| unit.result.is_none());
+    let running = running.map(|(name, _)| format!("work {name}.service"));
     let run = |line: &String| line.split(' ').next()?.parse::<u64>().ok();
     let last = disk.applied.iter().filter_map(run).max().unwrap_or(0);
     let first = disk.applied.len().saturating_sub(400);
     let applied = disk.applied[first..].iter();
-    let lines = heard.into_iter().chain(kept).chain(at_work);
+    let lines = epoch_line.into_iter().chain(backup).chain(running);
     let lines = lines.chain([format!("last {last}")]);
     let lines = lines.chain(applied.map(|line| format!("applied {line}")));
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// What `fetch-copy.sh` prints: one page.
-pub fn copy(world: &World, call: &Call) -> Result<SecretString, Stop> {
+/// Returns one page of the host's store backup.
+pub fn fetch_backup(world: &SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
     let machine = world.machines.get(&call.server);
     let disk = machine.map(|machine| &machine.disk);
-    let kept = disk.and_then(|disk| Some((disk.copy.as_ref()?, disk.copy_of.as_ref()?)));
-    let Some((text, of)) = kept else {
-        return Err(Stop::fail(
+    let backup = disk.and_then(|disk| Some((disk.copy.as_ref()?, disk.copy_of.as_ref()?)));
+    let Some((text, of)) = backup else {
+        return Err(ScriptExit::fail(
             "no copy is kept on this server",
             "choose another",
         ));
@@ -51,12 +50,12 @@ pub fn copy(world: &World, call: &Call) -> Result<SecretString, Stop> {
     Ok(format!("{of} {}\n{page}", bytes.len()).into())
 }
 
-/// What `describe-pool.sh` prints.
-pub fn pool(world: &World, call: &Call) -> Result<SecretString, Stop> {
+/// Returns the output of `describe-pool.sh`.
+pub fn describe_pool(world: &SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
     let id = world.api_on(&call.server);
     let found = id.and_then(|id| Some((id, world.clusters.get(&id)?)));
     let Some((id, cluster)) = found else {
-        return Err(Stop::fail("no admin.conf on this server", "choose another"));
+        return Err(ScriptExit::fail("no admin.conf on this server", "choose another"));
     };
     let endpoint = format!("{}.pooldeck.internal:6443", cluster.pool);
     let mut lines = vec![
@@ -70,7 +69,7 @@ pub fn pool(world: &World, call: &Call) -> Result<SecretString, Stop> {
     Ok(lines.join("\n").into())
 }
 
-fn line(world: &World, name: &str, node: &Node) -> String {
+fn line(world: &SimState, name: &str, node: &SimNode) -> String {
     let machine = world.machines.get(name);
     let size = machine.map(|machine| machine.hardware.capacity);
     let size = size.unwrap_or_default();
@@ -79,14 +78,14 @@ fn line(world: &World, name: &str, node: &Node) -> String {
     } else {
         Role::Worker
     };
-    let range = node.pods.as_deref().unwrap_or("-");
+    let range = node.pod_cidr.as_deref().unwrap_or("-");
     let (machine, address) = (&node.machine, &node.address);
-    let (role, cores, memory) = (role.word(), size.cores, size.memory.0);
+    let (role, cores, memory) = (role.as_str(), size.cores, size.memory.0);
     format!("node {name} {machine} {range} {address} {role} {cores} {memory}")
 }
 
-/// What kubeadm keeps of its documents in the cluster.
-pub fn configured(documents: &str) -> BTreeMap<&'static str, String> {
+/// Extracts the fields that kubeadm stores in the cluster from its configuration documents.
+pub fn cluster_config(documents: &str) -> BTreeMap<&'static str, String> {
     let documents = documents.split("\n---\n");
     let read = documents.filter_map(|text| serde_json::from_str::<serde_json::Value>(text).ok());
     let is_cluster = |it: &serde_json::Value| it["kind"] == "ClusterConfiguration";

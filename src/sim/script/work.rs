@@ -1,22 +1,20 @@
-//! A unit at work: `main` of lib.sh for apply and undo, with its lock, its fence and its counter.
-//! Must never let a step begin that the claim forbids.
 
 use std::time::Duration;
 
-use super::{Call, Shell, Stop, host, late, step};
+use super::{ScriptCall, Shell, ScriptExit, host, api_delay, step};
 use crate::{
     fleet::script::exit,
-    sim::{fault::Lie, machine::Machine, rack::Rack, world::Begun},
+    sim::{fault::ScriptFault, machine::SimHost, rack::Simulator, world::StartedUnit},
     ssh::UnitName,
 };
 
-/// Runs a unit to its end and leaves its result.
-pub async fn unit(rack: Rack, unit: UnitName, call: Call) {
-    let shell = Shell { rack, call, unit };
+/// Runs a unit to completion and stores its result.
+pub async fn unit(sim: Simulator, unit: UnitName, call: ScriptCall) {
+    let shell = Shell { sim, call, unit };
     let code = match main(&shell).await {
         Ok(()) => exit::OK,
         Err(stop) => {
-            shell.say(&stop.text);
+            shell.print(&stop.text);
             stop.code
         }
     };
@@ -29,18 +27,18 @@ pub async fn unit(rack: Rack, unit: UnitName, call: Call) {
 }
 
 /// `main` of lib.sh for apply and undo: lock, fence, counter, then the step.
-async fn main(shell: &Shell) -> Result<(), Stop> {
+async fn main(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    let subject = call.env("POOLDECK_ON") == "subject";
+    let on_target = call.env("POOLDECK_ON") == "subject";
     let lock = shell.machine(|machine| machine.boot.lock.clone());
-    let _held = match lock.filter(|_| subject) {
+    let _held = match lock.filter(|_| on_target) {
         Some(lock) => {
             if call.script == "fence" {
                 host::before_fence(shell).await?;
             }
             let wait = tokio::time::timeout(Duration::from_secs(20), lock.lock_owned());
             Some(wait.await.map_err(|_| {
-                Stop::later(
+                ScriptExit::retry(
                     "another step still works on this server",
                     "it is tried again",
                 )
@@ -49,11 +47,11 @@ async fn main(shell: &Shell) -> Result<(), Stop> {
         None => None,
     };
     shell
-        .machine(|machine| count(machine, call))
+        .machine(|machine| record_start(machine, call))
         .unwrap_or(Ok(()))?;
-    shell.rack.with(|world| {
+    shell.sim.with(|world| {
         let at = world.now();
-        world.begun.push(Begun {
+        world.started.push(StartedUnit {
             server: call.server.clone(),
             script: call.script,
             verb: call.verb,
@@ -66,86 +64,86 @@ async fn main(shell: &Shell) -> Result<(), Stop> {
             at,
         });
     });
-    late(&shell.rack, call).await;
-    let lie = shell
-        .rack
-        .with(|world| world.lie(&call.server, call.script, call.verb));
-    match lie {
+    api_delay(&shell.sim, call).await;
+    let fault = shell
+        .sim
+        .with(|world| world.take_fault(&call.server, call.script, call.verb));
+    match fault {
         None => step(shell).await,
-        Some(Lie::Fails(code)) => Err(Stop {
+        Some(ScriptFault::Fails(code)) => Err(ScriptExit {
             code,
             text: "it did not work".to_owned(),
         }),
-        Some(Lie::DoesButSays(code)) => {
+        Some(ScriptFault::FalseFailure(code)) => {
             step(shell).await?;
-            Err(Stop {
+            Err(ScriptExit {
                 code,
                 text: "it says that it did not work".to_owned(),
             })
         }
-        Some(Lie::SaysButDoesNot) => Ok(()),
-        Some(Lie::Takes(seconds)) => {
-            shell.work(seconds * 1000).await;
+        Some(ScriptFault::FalseSuccess) => Ok(()),
+        Some(ScriptFault::Slow(seconds)) => {
+            shell.sleep(seconds * 1000).await;
             step(shell).await
         }
-        Some(Lie::Hangs) => std::future::pending().await,
-        Some(Lie::Reboots(after)) => {
-            // At its end nobody could read its result yet.
+        Some(ScriptFault::Hangs) => std::future::pending().await,
+        Some(ScriptFault::Reboots(after)) => {
+            // Reboot before the result can be read, even if the step finishes first.
             tokio::select! {
                 biased;
-                () = shell.work(after) => (),
+                () = shell.sleep(after) => (),
                 _ = step(shell) => (),
             }
-            shell.rack.reboot(&call.server);
+            shell.sim.reboot(&call.server);
             std::future::pending().await
         }
     }
 }
 
-/// Lets pass only who may, and counts him.
-fn count(machine: &mut Machine, call: &Call) -> Result<(), Stop> {
+/// Checks the claim and appends to the host's `applied` log.
+fn record_start(machine: &mut SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     guard(machine, call)?;
     if machine.disk.free.0 < 1 << 20 {
-        let what = "`/var/lib/pooldeck/applied` cannot be written";
-        return Err(Stop::fail(what, "free space on this server"));
+        let message = "`/var/lib/pooldeck/applied` cannot be written";
+        return Err(ScriptExit::fail(message, "free space on this server"));
     }
     let line = format!(
         "{} {} {} {}",
         call.env("POOLDECK_RUN"),
         call.env("POOLDECK_STEP"),
-        call.verb.word(),
+        call.verb.as_str(),
         call.env("POOLDECK_FLEET")
     );
     machine.disk.applied.push(line);
     Ok(())
 }
 
-/// An address may lead elsewhere by now; nothing is believed of another machine, and nothing done on it.
-pub fn right_machine(machine: &Machine, call: &Call) -> Result<(), Stop> {
-    let (meant, found) = (
+/// Rejects a host with an unexpected machine ID, since addresses can be reassigned.
+pub fn check_machine_id(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let (expected, found) = (
         call.env("POOLDECK_HOST_MACHINE"),
         &machine.hardware.machine.0,
     );
-    if meant.is_empty() || meant == found {
+    if expected.is_empty() || expected == found {
         return Ok(());
     }
-    Err(Stop {
-        code: exit::STRANGER,
+    Err(ScriptExit {
+        code: exit::MACHINE_ID_MISMATCH,
         text: format!(
-            "another machine answers here: {found}, not {meant}\nhint: look at the address in the inventory and at the cables"
+            "another machine answers here: {found}, not {expected}\nhint: look at the address in the inventory and at the cables"
         ),
     })
 }
 
-/// The fence: another fleet's claim, or a later captain's, is no claim to work under.
-pub fn guard(machine: &Machine, call: &Call) -> Result<(), Stop> {
-    right_machine(machine, call)?;
+/// Rejects a call if the host is claimed by another fleet or has seen a newer epoch.
+pub fn guard(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    check_machine_id(machine, call)?;
     let Some(claim) = &machine.disk.claim else {
-        not_older(heard_epoch(machine, call), call)?;
+        check_epoch(highest_epoch(machine, call), call)?;
         return if call.may_run_unclaimed() {
             Ok(())
         } else {
-            Err(Stop::fail(
+            Err(ScriptExit::fail(
                 "no fleet has claimed this server",
                 "plan again: somebody gave its claim back",
             ))
@@ -154,22 +152,22 @@ pub fn guard(machine: &Machine, call: &Call) -> Result<(), Stop> {
     if claim.fleet != call.env("POOLDECK_FLEET") {
         let text = format!(
             "{}\nhint: leave this server to that fleet, or give it back from there",
-            claim.by_name()
+            claim.describe()
         );
-        return Err(Stop {
-            code: exit::FOREIGN,
+        return Err(ScriptExit {
+            code: exit::FOREIGN_CLAIM,
             text,
         });
     }
-    not_older(claim.epoch, call)
+    check_epoch(claim.epoch, call)
 }
 
-fn not_older(epoch: u64, call: &Call) -> Result<(), Stop> {
+fn check_epoch(epoch: u64, call: &ScriptCall) -> Result<(), ScriptExit> {
     if epoch <= call.epoch() {
         return Ok(());
     }
     let own = call.epoch();
-    Err(Stop {
+    Err(ScriptExit {
         code: exit::FENCED,
         text: format!(
             "a newer captain (epoch {epoch}) has taken over; this one has epoch {own}\nhint: nothing to do here; the newer captain goes on"
@@ -177,13 +175,13 @@ fn not_older(epoch: u64, call: &Call) -> Result<(), Stop> {
     })
 }
 
-/// The highest epoch of the caller's fleet that was here.
-pub fn heard_epoch(machine: &Machine, call: &Call) -> u64 {
-    let heard = machine.disk.epoch.as_ref();
-    let ours = heard.filter(|(fleet, _)| fleet == call.env("POOLDECK_FLEET"));
+/// Returns the highest epoch of the caller's fleet that the host has seen.
+pub fn highest_epoch(machine: &SimHost, call: &ScriptCall) -> u64 {
+    let recorded = machine.disk.epoch.as_ref();
+    let ours = recorded.filter(|(fleet, _)| fleet == call.env("POOLDECK_FLEET"));
     ours.map_or(0, |(_, epoch)| *epoch)
 }
 
-pub fn hear_epoch(machine: &mut Machine, call: &Call) {
+pub fn record_epoch(machine: &mut SimHost, call: &ScriptCall) {
     machine.disk.epoch = Some((call.env("POOLDECK_FLEET").to_owned(), call.epoch()));
 }

@@ -1,54 +1,48 @@
-//! Which fleet is to be made again: the one that the claims name, or the one of them that a person names.
-//! Must never choose between two.
 
 use std::collections::BTreeMap;
 
-use super::found::Witness;
+use super::found::HostEvidence;
 use crate::fleet::{FleetId, ServerName};
 
-/// The one fleet of the claims; what a person named decides between several.
-///
-/// # Errors
-/// Why there is none to be chosen, for people.
-pub fn choose(
-    servers: &BTreeMap<ServerName, Witness>,
-    named: Option<&str>,
+/// Returns the fleet that the hosts' claims name. If there are several, `prefix` must select one.
+pub fn select_fleet(
+    servers: &BTreeMap<ServerName, HostEvidence>,
+    prefix: Option<&str>,
 ) -> Result<FleetId, String> {
-    let mut held: BTreeMap<&str, usize> = BTreeMap::new();
-    for claim in servers.values().filter_map(Witness::claim) {
-        // A claim that cannot be read is somebody's, and nobody knows whose.
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for claim in servers.values().filter_map(HostEvidence::claim) {
+        // An unreadable claim has no fleet ID.
         if !claim.fleet.is_empty() {
-            *held.entry(&claim.fleet).or_default() += 1;
+            *counts.entry(&claim.fleet).or_default() += 1;
         }
     }
-    let wanted = |fleet: &&str| named.is_none_or(|named| fleet.starts_with(named));
-    let found: Vec<&str> = held.keys().copied().filter(wanted).collect();
-    match (found.as_slice(), named) {
-        ([one], _) => Ok(FleetId((*one).to_owned())),
+    let wanted = |fleet: &&str| prefix.is_none_or(|prefix| fleet.starts_with(prefix));
+    let matching: Vec<&str> = counts.keys().copied().filter(wanted).collect();
+    match (matching.as_slice(), prefix) {
+        ([only], _) => Ok(FleetId((*only).to_owned())),
         ([], None) => Err(
             "no server that answers is claimed by a fleet: there is nothing to recover\nhint: `pooldeck` begins a new fleet"
                 .to_owned(),
         ),
-        ([], Some(named)) => Err(format!(
-            "no server that answers is claimed by fleet `{named}`\nhint: {}",
-            counted(&held)
+        ([], Some(prefix)) => Err(format!(
+            "no server that answers is claimed by fleet `{prefix}`\nhint: {}",
+            format_counts(&counts)
         )),
         (_, _) => Err(format!(
             "servers are claimed by more than one fleet: {}\nhint: name yours with `--fleet ID`; the servers of the others stay `not ours`",
-            counted(&held)
+            format_counts(&counts)
         )),
     }
 }
 
-/// `91c2aabbccddeeff holds 7, 07d1… holds 2`.
-fn counted(held: &BTreeMap<&str, usize>) -> String {
-    let each = held
+fn format_counts(counts: &BTreeMap<&str, usize>) -> String {
+    let parts = counts
         .iter()
         .map(|(fleet, count)| format!("{fleet} holds {count}"));
-    let each: Vec<String> = each.collect();
-    if each.is_empty() {
+    let parts: Vec<String> = parts.collect();
+    if parts.is_empty() {
         "no fleet holds a server that answers".to_owned()
     } else {
-        each.join(", ")
+        parts.join(", ")
     }
 }

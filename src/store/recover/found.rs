@@ -1,5 +1,4 @@
-//! What was found of a lost fleet: on each server, in a copy of its store, in the clusters. Values, and how they are read from text.
-//! Must never guess: what a server did not say is not there.
+//! The input to recovery: what hosts, clusters and the state backup report, and the parsers for it.
 
 use std::collections::BTreeMap;
 
@@ -15,146 +14,123 @@ use crate::{
     plan::StepId,
 };
 
-/// All that was found.
+/// Everything collected about a fleet whose store was lost.
 #[derive(Debug, Clone)]
-pub struct Found {
-    /// When.
+pub struct Evidence {
     pub at: Timestamp,
-    /// Which fleet it is about.
     pub fleet: FleetId,
-    /// Every server that was asked, by its name in the inventory, or in the copy where the inventory does not have it.
-    pub servers: BTreeMap<ServerName, Witness>,
-    /// The newest copy of the store that could be read.
-    pub copy: Option<Copied>,
-    /// Copies that could not be read, and why.
-    pub unread: Vec<(ServerName, String)>,
-    /// What the API on a server said of its pool, or why it said nothing; for each server that is claimed as a control plane.
-    pub told: BTreeMap<ServerName, Result<Told, String>>,
+    /// Every server that was contacted, by inventory name.
+    pub servers: BTreeMap<ServerName, HostEvidence>,
+    /// The newest usable state backup.
+    pub backup: Option<FetchedBackup>,
+    /// Backups that were rejected, with the reason.
+    pub rejected_backups: Vec<(ServerName, String)>,
+    /// The cluster description, or the error, from each host claimed as a control plane.
+    pub clusters: BTreeMap<ServerName, Result<ClusterDescription, String>>,
 }
 
-/// One server.
+/// What one host reported.
 #[derive(Debug, Clone)]
-pub struct Witness {
-    /// How it was reached.
+pub struct HostEvidence {
     pub server: Server,
-    /// What a probe found, or why none came back.
+    /// The probe result or error.
     pub facts: Result<Facts, String>,
-    /// What else it knows; empty where it did not say.
-    pub knows: Knows,
+    pub history: HostHistory,
 }
 
-/// What a server knows beyond its claim (`assets/steps/witness.sh`).
+/// Traces of past controller activity on a host (`assets/steps/witness.sh`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Knows {
-    /// The highest term of that fleet that was here.
-    pub heard: Option<(String, u64)>,
-    /// Whose store's copy it keeps, and of which revision.
-    pub copy: Option<(String, u64)>,
-    /// Seconds since something was done here.
-    pub touched: Option<u64>,
-    /// Units that are at work here now, of whatever fleet.
-    pub work: Vec<String>,
-    /// The highest number of a run that did something here.
-    pub last: u64,
-    /// The newest of what was done here, by whatever fleet.
-    pub applied: Vec<Applied>,
+pub struct HostHistory {
+    /// Fleet ID and the highest epoch seen from it.
+    pub epoch: Option<(String, u64)>,
+    /// Fleet ID and revision of the state backup on this host.
+    pub backup: Option<(String, u64)>,
+    /// Seconds since the last step ran.
+    pub idle_secs: Option<u64>,
+    /// Running pooldeck systemd units, of any fleet.
+    pub running_units: Vec<String>,
+    /// The highest run number that changed the host.
+    pub last_run: u64,
+    /// The most recent steps, of any fleet.
+    pub applied: Vec<AppliedStep>,
 }
 
-/// A step that began its work on a server. Two fleets may have looked after it one after the other, and both count their runs from 1.
+/// A step that started on a host. Run numbers are unique only within a fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
-    /// Whose run.
+pub struct AppliedStep {
     pub fleet: String,
-    /// Which run.
     pub run: RunId,
-    /// Which step of it.
     pub step: StepId,
     /// `apply` or `undo`.
     pub verb: String,
 }
 
-/// A copy of the store.
+/// A state backup downloaded from a host.
 #[derive(Debug, Clone)]
-pub struct Copied {
-    /// Where it was kept.
+pub struct FetchedBackup {
     pub server: ServerName,
-    /// Of which revision.
     pub revision: u64,
-    /// The same, read.
     pub snapshot: Snapshot,
-    /// All that it holds.
-    pub facts: BTreeMap<String, String>,
+    /// The raw records, by key.
+    pub records: BTreeMap<String, String>,
 }
 
-/// What a pool's API says (`assets/steps/describe-pool.sh`).
+/// A cluster as described by its API server (`assets/steps/describe-pool.sh`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told {
-    /// The cluster's own id: the same for as long as it lives.
-    pub cluster: String,
-    /// `v1.33.13`.
+pub struct ClusterDescription {
+    /// A UID that is stable for the cluster's lifetime.
+    pub uid: String,
+    /// Kubernetes version, such as `v1.33.13`.
     pub version: String,
-    /// Range of its pods.
-    pub pods: Ipv4Net,
-    /// Range of its services.
-    pub services: Ipv4Net,
-    /// Its nodes.
-    pub nodes: Vec<NodeTold>,
+    pub pod_cidr: Ipv4Net,
+    pub service_cidr: Ipv4Net,
+    pub nodes: Vec<NodeDescription>,
 }
 
-/// A node as its API has it.
+/// A Node object as reported by the API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeTold {
-    /// Its name.
+pub struct NodeDescription {
     pub name: ServerName,
-    /// Its machine-id.
     pub machine: MachineId,
-    /// Its own range; none while it is not finished.
-    pub pods: Option<Ipv4Net>,
-    /// Its address.
+    /// The node's pod CIDR; `None` if its join never completed.
+    pub pod_cidr: Option<Ipv4Net>,
     pub address: std::net::IpAddr,
-    /// As what.
     pub role: Role,
-    /// Its hardware.
     pub capacity: Capacity,
 }
 
-impl Witness {
-    /// Its claim, when it answered and has one.
-    #[must_use]
-    pub fn claim(&self) -> Option<&Claim> {
+impl HostEvidence {
+        pub fn claim(&self) -> Option<&Claim> {
         self.facts.as_ref().ok()?.claim.as_ref()
     }
 
-    /// The machine that answered.
-    #[must_use]
-    pub fn machine(&self) -> Option<&MachineId> {
+        pub fn machine(&self) -> Option<&MachineId> {
         self.facts.as_ref().ok()?.machine.as_ref()
     }
 
-    /// What that fleet's runs did here.
-    pub fn applied(&self, fleet: &FleetId) -> impl Iterator<Item = &Applied> {
-        let all = self.knows.applied.iter();
-        all.filter(move |it| it.fleet == fleet.0)
+    /// Returns the steps that `fleet` started on this host.
+    pub fn applied(&self, fleet: &FleetId) -> impl Iterator<Item = &AppliedStep> {
+        let steps = self.history.applied.iter();
+        steps.filter(move |step| step.fleet == fleet.0)
     }
 }
 
-impl Knows {
-    /// Reads the script's lines; one that makes no sense says nothing.
-    #[must_use]
-    pub fn read(text: &str) -> Self {
-        let mut knows = Self::default();
+impl HostHistory {
+    /// Parses the script's output, ignoring malformed lines.
+        pub fn parse(text: &str) -> Self {
+        let mut history = Self::default();
         for line in text.lines() {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            match words.as_slice() {
-                ["heard", fleet, number] => knows.heard = numbered(fleet, number),
-                ["copy", fleet, number] => knows.copy = numbered(fleet, number),
-                ["touched", seconds] => knows.touched = seconds.parse().ok(),
-                ["work", unit] => knows.work.push((*unit).to_owned()),
-                ["last", run] => knows.last = run.parse().unwrap_or(0),
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            match fields.as_slice() {
+                ["heard", fleet, number] => history.epoch = fleet_and_number(fleet, number),
+                ["copy", fleet, number] => history.backup = fleet_and_number(fleet, number),
+                ["touched", seconds] => history.idle_secs = seconds.parse().ok(),
+                ["work", unit] => history.running_units.push((*unit).to_owned()),
+                ["last", run] => history.last_run = run.parse().unwrap_or(0),
                 ["applied", run, step, verb, fleet] => {
-                    // A fence and a copy are no steps.
+                    // Skips fence and backup entries, which have no step number.
                     if let (Ok(run), Ok(step)) = (run.parse(), step.parse()) {
-                        knows.applied.push(Applied {
+                        history.applied.push(AppliedStep {
                             fleet: (*fleet).to_owned(),
                             run: RunId(run),
                             step: StepId(step),
@@ -165,65 +141,60 @@ impl Knows {
                 _ => (),
             }
         }
-        knows
+        history
     }
 }
 
-fn numbered(fleet: &str, number: &str) -> Option<(String, u64)> {
+fn fleet_and_number(fleet: &str, number: &str) -> Option<(String, u64)> {
     Some((fleet.to_owned(), number.parse().ok()?))
 }
 
-impl Told {
-    /// Reads the script's lines.
-    ///
-    /// # Errors
-    /// What is missing, for people.
-    pub fn read(text: &str, pool: &PoolName) -> Result<Self, String> {
+impl ClusterDescription {
+    /// Parses the script's output. Fails if a field is missing or the cluster is not `pool`.
+    pub fn parse(text: &str, pool: &PoolName) -> Result<Self, String> {
         let lines: Vec<Vec<&str>> = text
             .lines()
             .map(|line| line.split_whitespace().collect())
             .collect();
-        let said = |first: &[&str]| {
-            let mut found = lines.iter().filter(|line| line.starts_with(first));
-            let value = found.find_map(|line| line.get(first.len()));
-            let missing = || format!("its API does not say `{}`", first.join(" "));
+        let field = |prefix: &[&str]| {
+            let mut matching = lines.iter().filter(|line| line.starts_with(prefix));
+            let value = matching.find_map(|line| line.get(prefix.len()));
+            let missing = || format!("its API does not say `{}`", prefix.join(" "));
             value.map(ToString::to_string).ok_or_else(missing)
         };
-        let range = |key: &str| {
-            let text = said(&["config", key])?;
-            let range = text.parse();
-            range.map_err(|_| format!("`{key}` of its API is `{text}`, which is no range"))
+        let cidr = |key: &str| {
+            let text = field(&["config", key])?;
+            let cidr = text.parse();
+            cidr.map_err(|_| format!("`{key}` of its API is `{text}`, which is no range"))
         };
-        let endpoint = said(&["config", "controlPlaneEndpoint"])?;
+        let endpoint = field(&["config", "controlPlaneEndpoint"])?;
         if !endpoint.starts_with(&format!("{pool}.pooldeck.internal:")) {
             return Err(format!(
                 "the cluster on it is `{endpoint}`, not pool `{pool}`"
             ));
         }
         Ok(Self {
-            cluster: said(&["cluster"])?,
-            version: said(&["config", "kubernetesVersion"])?,
-            pods: range("podSubnet")?,
-            services: range("serviceSubnet")?,
+            uid: field(&["cluster"])?,
+            version: field(&["config", "kubernetesVersion"])?,
+            pod_cidr: cidr("podSubnet")?,
+            service_cidr: cidr("serviceSubnet")?,
             nodes: lines
                 .iter()
                 .filter(|line| line[..].first() == Some(&"node"))
                 .map(|line| {
-                    node(line).ok_or_else(|| format!("`{}` is no node of ours", line.join(" ")))
+                    parse_node(line).ok_or_else(|| format!("`{}` is no node of ours", line.join(" ")))
                 })
                 .collect::<Result<_, _>>()?,
         })
     }
 
-    /// The node of that machine.
-    #[must_use]
-    pub fn node_of(&self, machine: &MachineId) -> Option<&NodeTold> {
+        pub fn node_of(&self, machine: &MachineId) -> Option<&NodeDescription> {
         self.nodes.iter().find(|node| node.machine == *machine)
     }
 }
 
-fn node(line: &[&str]) -> Option<NodeTold> {
-    let [_, name, machine, pods, address, role, cores, memory] = line else {
+fn parse_node(line: &[&str]) -> Option<NodeDescription> {
+    let [_, name, machine, pod_cidr, address, role, cores, memory] = line else {
         return None;
     };
     let role = match *role {
@@ -231,18 +202,18 @@ fn node(line: &[&str]) -> Option<NodeTold> {
         "worker" => Role::Worker,
         _ => return None,
     };
-    Some(NodeTold {
+    Some(NodeDescription {
         name: name.parse().ok()?,
         machine: MachineId((*machine).to_owned()),
-        pods: pods.parse().ok(),
+        pod_cidr: pod_cidr.parse().ok(),
         address: address.parse().ok()?,
         role,
-        capacity: Capacity::new(cores.parse().ok()?, memory_of(memory)?),
+        capacity: Capacity::new(cores.parse().ok()?, parse_memory(memory)?),
     })
 }
 
-/// `4028296Ki`, as a kubelet says it.
-fn memory_of(text: &str) -> Option<Bytes> {
+/// Parses a memory quantity as the kubelet reports it, such as `4028296Ki`.
+fn parse_memory(text: &str) -> Option<Bytes> {
     let number = text.strip_suffix("Ki");
     let bytes = number.map_or_else(
         || text.parse().ok(),
@@ -255,41 +226,41 @@ fn memory_of(text: &str) -> Option<Bytes> {
 mod tests {
     use super::*;
 
-    const TOLD: &str = "cluster 7f3a\nconfig controlPlaneEndpoint web.pooldeck.internal:6443\n\
+    const DESCRIPTION: &str = "cluster 7f3a\nconfig controlPlaneEndpoint web.pooldeck.internal:6443\n\
         config kubernetesVersion v1.33.13\nconfig podSubnet 10.100.0.0/16\nconfig serviceSubnet 10.200.0.0/16\n\
         node s01 aa 10.100.0.0/24 10.0.0.11 control-plane 4 4028296Ki\nnode s02 bb - 10.0.0.12 worker 8 8589934592\n";
 
     #[test]
-    fn what_an_api_says_is_read_whole_or_not_at_all() {
+    fn rejects_incomplete_cluster_description() {
         let pool: PoolName = "web".parse().unwrap();
-        let told = Told::read(TOLD, &pool).unwrap();
-        assert_eq!((told.version.as_str(), told.nodes.len()), ("v1.33.13", 2));
-        assert_eq!(told.nodes[0].capacity.memory, Bytes(4_028_296 << 10));
-        assert_eq!(told.nodes[1].pods, None);
-        for line in TOLD.lines() {
-            let cut = TOLD.replace(line, "");
+        let cluster = ClusterDescription::parse(DESCRIPTION, &pool).unwrap();
+        assert_eq!((cluster.version.as_str(), cluster.nodes.len()), ("v1.33.13", 2));
+        assert_eq!(cluster.nodes[0].capacity.memory, Bytes(4_028_296 << 10));
+        assert_eq!(cluster.nodes[1].pod_cidr, None);
+        for line in DESCRIPTION.lines() {
+            let cut = DESCRIPTION.replace(line, "");
             let is_node = line.starts_with("node");
-            assert_eq!(Told::read(&cut, &pool).is_ok(), is_node, "{line}");
+            assert_eq!(ClusterDescription::parse(&cut, &pool).is_ok(), is_node, "{line}");
         }
-        let broken = TOLD.replace("10.0.0.12", "nowhere");
-        assert!(Told::read(&broken, &pool).is_err());
-        assert!(Told::read(TOLD, &"batch".parse().unwrap()).is_err());
+        let broken = DESCRIPTION.replace("10.0.0.12", "nowhere");
+        assert!(ClusterDescription::parse(&broken, &pool).is_err());
+        assert!(ClusterDescription::parse(DESCRIPTION, &"batch".parse().unwrap()).is_err());
     }
 
     #[test]
-    fn what_a_server_knows_is_read_line_by_line() {
+    fn parses_host_history() {
         let text = "heard 91c2 9\ncopy 91c2 412\ntouched 40\nwork pooldeck-91c2-12-7-1-apply.service\nlast 12\napplied 12 fence apply 91c2\napplied 12 7 apply 91c2\napplied x\n";
-        let knows = Knows::read(text);
-        assert_eq!(knows.heard, Some(("91c2".to_owned(), 9)));
-        let applied = Applied {
+        let history = HostHistory::parse(text);
+        assert_eq!(history.epoch, Some(("91c2".to_owned(), 9)));
+        let applied = AppliedStep {
             fleet: "91c2".to_owned(),
             run: RunId(12),
             step: StepId(7),
             verb: "apply".to_owned(),
         };
-        assert_eq!(knows.applied, [applied]);
-        assert_eq!(knows.work, ["pooldeck-91c2-12-7-1-apply.service"]);
-        assert_eq!((knows.last, knows.touched), (12, Some(40)));
-        assert_eq!(Knows::read("heard \ncopy \n"), Knows::default());
+        assert_eq!(history.applied, [applied]);
+        assert_eq!(history.running_units, ["pooldeck-91c2-12-7-1-apply.service"]);
+        assert_eq!((history.last_run, history.idle_secs), (12, Some(40)));
+        assert_eq!(HostHistory::parse("heard \ncopy \n"), HostHistory::default());
     }
 }

@@ -1,127 +1,113 @@
-//! Each pool that a claim or the copy names: as its cluster says it is, else as the copy has it, else not at all.
-//! Must never call a pool gone whose control plane may only be silent.
+//! Rebuilds each pool from its cluster or the backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Claimed, Recovery, Remade, debts,
-    found::{Found, Told, Witness},
+    ClaimedHost, Recovery, RecoveredPool, debts,
+    found::{Evidence, ClusterDescription, HostEvidence},
     members,
 };
 use crate::fleet::{Facts, Pool, PoolName, Role, ServerName};
 
-/// What there is to be known of a pool.
 pub(super) struct Known<'a> {
     pub name: PoolName,
-    /// As the copy has it.
     pub copy: Option<&'a Pool>,
-    /// Servers that are claimed for it.
-    pub claimed: Vec<Claimed<'a>>,
-    /// Servers that a held run works on: they are as the copy has them.
+    pub claimed: Vec<ClaimedHost<'a>>,
     pub bound: BTreeSet<ServerName>,
 }
 
-/// How a pool's own API stands.
 enum Api<'a> {
-    Answers(&'a Told),
-    /// It may live: why nobody heard it.
+    Answers(&'a ClusterDescription),
     Silent(String),
-    /// No control plane of it stands anywhere.
     Gone,
-    /// Two servers answer, each for a cluster of its own.
     Two(String),
 }
 
-/// Makes all pools again.
-pub(super) fn pools(found: &Found, made: &mut Recovery) {
-    let copied = found.copy.as_ref();
+pub(super) fn pools(evidence: &Evidence, recovery: &mut Recovery) {
+    let copied = evidence.backup.as_ref();
     let copied = copied.map(|copy| &copy.snapshot.fleet.pools);
-    let claimed = found.claimed().map(|it| it.pool);
+    let claimed = evidence.claimed().map(|it| it.pool);
     let names: BTreeSet<PoolName> = claimed
         .chain(copied.into_iter().flat_map(|all| all.keys().cloned()))
         .collect();
     for name in names {
-        let held = made.runs.values().filter(|it| it.over.is_none());
+        let held = recovery.runs.values().filter(|it| it.over.is_none());
         let held = held.filter(|it| {
             let pool = it.run.plan().pool.as_ref();
             pool.is_some_and(|pool| pool.name == name)
         });
-        let subjects = held.flat_map(|it| it.run.plan().subjects());
+        let subjects = held.flat_map(|it| it.run.plan().targets());
         let known = Known {
             bound: subjects.cloned().collect(),
-            claimed: found.claimed().filter(|it| it.pool == name).collect(),
+            claimed: evidence.claimed().filter(|it| it.pool == name).collect(),
             copy: copied.and_then(|all| all.get(&name)),
             name,
         };
-        pool(found, &known, made);
+        pool(evidence, &known, recovery);
     }
 }
 
-fn pool(found: &Found, known: &Known<'_>, made: &mut Recovery) {
-    let remade = match (api(found, known), known.copy) {
-        (Api::Two(why), _) | (Api::Silent(why), None) => Err(why),
+fn pool(evidence: &Evidence, known: &Known<'_>, recovery: &mut Recovery) {
+    let remade = match (api(evidence, known), known.copy) {
+        (Api::Two(reason), _) | (Api::Silent(reason), None) => Err(reason),
         (Api::Answers(told), copy) => match from_cluster(told, copy, known) {
-            // Nobody ever had a range in it: it was never a pool that pods could run in.
-            None if copy.is_none() && told.nodes.iter().all(|node| node.pods.is_none()) => {
-                return debts::of_a_pool_that_is_gone(found, known, made);
+            None if copy.is_none() && told.nodes.iter().all(|node| node.pod_cidr.is_none()) => {
+                return debts::of_a_pool_that_is_gone(evidence, known, recovery);
             }
             None => Err("its control plane has no range for pods".to_owned()),
             Some(mut base) => {
-                let by = members::of_the_cluster(found, known, told, made);
-                // Who is left to a person may run its pods still, with addresses that nobody else must get.
+                let by = members::of_the_cluster(evidence, known, told, recovery);
                 let left = told.nodes.iter().filter(|node| {
-                    !by.contains_key(&node.name) && !made.debts.contains_key(&node.name)
+                    !by.contains_key(&node.name) && !recovery.cleanups.contains_key(&node.name)
                 });
                 let slots = left.filter_map(|node| members::slot(told, node));
-                base.pool.given_up.extend(slots);
+                base.pool.retired_cidr_indexes.extend(slots);
                 Ok((base, by))
             }
         },
         (Api::Silent(_), Some(copy)) => {
-            stopped(known, made);
-            let by = members::of_the_copy(found, known, made);
+            stopped(known, recovery);
+            let by = members::of_the_copy(evidence, known, recovery);
             Ok((remade(copy.clone(), "copy", false), by))
         }
         (Api::Gone, Some(copy)) if !known.bound.is_empty() => {
-            let by = members::of_the_copy(found, known, made);
+            let by = members::of_the_copy(evidence, known, recovery);
             Ok((remade(copy.clone(), "copy", false), by))
         }
-        (Api::Gone, _) => return debts::of_a_pool_that_is_gone(found, known, made),
+        (Api::Gone, _) => return debts::of_a_pool_that_is_gone(evidence, known, recovery),
     };
     let (mut it, members) = match remade {
-        Ok(found) => found,
-        Err(why) => return lost(known, made, why),
+        Ok(evidence) => evidence,
+        Err(reason) => return lost(known, recovery, reason),
     };
     for (name, (member, by)) in members {
-        it.by.insert(name.clone(), by);
+        it.member_sources.insert(name.clone(), by);
         it.pool.members.insert(name, member);
     }
-    // The same of those of whom only the copy tells.
     let left = known.claimed.iter().map(|left| &left.name);
     let left =
-        left.filter(|name| !it.pool.members.contains_key(*name) && !made.debts.contains_key(*name));
-    let slots = left.filter_map(|name| Some(known.copy?.members.get(name)?.slot));
-    it.pool.given_up.extend(slots);
+        left.filter(|name| !it.pool.members.contains_key(*name) && !recovery.cleanups.contains_key(*name));
+    let slots = left.filter_map(|name| Some(known.copy?.members.get(name)?.cidr_index));
+    it.pool.retired_cidr_indexes.extend(slots);
     if it.pool.with_role(Role::ControlPlane).next().is_none() {
         return lost(
             known,
-            made,
+            recovery,
             "none of its control planes is known".to_owned(),
         );
     }
-    if it.sized {
-        it.pool.asked = it.pool.capacity();
+    if it.size_inferred {
+        it.pool.desired = it.pool.capacity();
     }
-    made.pools.insert(known.name.clone(), it);
+    recovery.pools.insert(known.name.clone(), it);
 }
 
-/// Whoever ends a pool stops its control planes' kubelets; the copy may be older than that, and say nothing of it.
-fn stopped(known: &Known<'_>, made: &mut Recovery) {
+fn stopped(known: &Known<'_>, recovery: &mut Recovery) {
     let mut heads = known.claimed.iter().filter(|it| says_control_plane(it));
     let runs = heads.clone().any(debts::kubelet_runs);
     let pool = &known.name;
     if known.bound.is_empty() && heads.next().is_some() && !runs {
-        made.doubt(
+        recovery.add_conflict(
             pool,
             "the copy has it as a pool that lives, and no kubelet runs on its control plane",
             format!(
@@ -131,33 +117,32 @@ fn stopped(known: &Known<'_>, made: &mut Recovery) {
     }
 }
 
-fn lost(known: &Known<'_>, made: &mut Recovery, why: String) {
+fn lost(known: &Known<'_>, recovery: &mut Recovery, reason: String) {
     for it in &known.claimed {
         let what = format!(
             "it is claimed for pool {}, which cannot be made again now",
             known.name
         );
-        made.doubt(&it.name, what, debts::PERSON);
+        recovery.add_conflict(&it.name, what, debts::PERSON);
     }
-    made.lost.insert(known.name.clone(), why);
+    recovery.unrecoverable.insert(known.name.clone(), reason);
 }
 
-/// What its control planes say.
-fn api<'a>(found: &'a Found, known: &Known<'a>) -> Api<'a> {
-    let mut heads: Vec<&Claimed<'a>> = known.claimed.iter().collect();
+fn api<'a>(evidence: &'a Evidence, known: &Known<'a>) -> Api<'a> {
+    let mut heads: Vec<&ClaimedHost<'a>> = known.claimed.iter().collect();
     heads.retain(|it| says_control_plane(it));
-    let mut answers: BTreeMap<&str, (&ServerName, &Told)> = BTreeMap::new();
+    let mut answers: BTreeMap<&str, (&ServerName, &ClusterDescription)> = BTreeMap::new();
     let mut silent = None;
     for head in &heads {
-        match found.told.get(&head.witness.server.name) {
+        match evidence.clusters.get(&head.host.server.name) {
             Some(Ok(told)) => {
-                answers.entry(&told.cluster).or_insert((&head.name, told));
+                answers.entry(&told.uid).or_insert((&head.name, told));
             }
             other => {
-                let why = other.and_then(|it| it.as_ref().err());
-                let why = why.map_or("it was not asked", String::as_str);
+                let reason = other.and_then(|it| it.as_ref().err());
+                let reason = reason.map_or("it was not asked", String::as_str);
                 silent.get_or_insert_with(|| {
-                    format!("{} does not say what is in it: {why}", head.name)
+                    format!("{} does not say what is in it: {reason}", head.name)
                 });
             }
         }
@@ -165,38 +150,35 @@ fn api<'a>(found: &'a Found, known: &Known<'a>) -> Api<'a> {
     let mut each = answers.into_values();
     match (each.next(), each.next()) {
         (Some((one, _)), Some((other, _))) => {
-            let why =
+            let reason =
                 format!("{one} and {other} are each the control plane of a cluster of its name");
-            return Api::Two(why);
+            return Api::Two(reason);
         }
         (Some((_, told)), None) => return Api::Answers(told),
         (None, _) => (),
     }
     let stands = heads.iter().any(|it| {
-        let facts = it.witness.facts.as_ref();
+        let facts = it.host.facts.as_ref();
         facts.is_ok_and(stands)
     });
     match silent {
-        Some(why) if stands => Api::Silent(why),
-        // Another of its control planes may stand, and is only out of reach. Without a copy the one that answers is the best witness there is:
-        // a room always has some server that is silent.
-        Some(_) => match known.copy.map(|copy| silent_heads(found, copy)) {
+        Some(reason) if stands => Api::Silent(reason),
+        Some(_) => match known.copy.map(|copy| silent_heads(evidence, copy)) {
             Some(names) if !names.is_empty() => Api::Silent(format!(
                 "no control plane that answers stands, and {} did not answer",
                 names.join(", ")
             )),
             _ => Api::Gone,
         },
-        None => without_a_head(found, known),
+        None => without_a_head(evidence, known),
     }
 }
 
-fn says_control_plane(it: &Claimed<'_>) -> bool {
-    let claim = it.witness.claim();
-    claim.is_some_and(|claim| claim.role == Role::ControlPlane.word())
+fn says_control_plane(it: &ClaimedHost<'_>) -> bool {
+    let claim = it.host.claim();
+    claim.is_some_and(|claim| claim.role == Role::ControlPlane.as_str())
 }
 
-/// A control plane's files are there: its API may come up again.
 fn stands(facts: &Facts) -> bool {
     let files = ["admin.conf", "manifests"];
     facts
@@ -205,25 +187,24 @@ fn stands(facts: &Facts) -> bool {
         .any(|mark| files.contains(&mark.as_str()))
 }
 
-/// No server that answers is claimed as its control plane.
-fn without_a_head(found: &Found, known: &Known<'_>) -> Api<'static> {
+fn without_a_head(evidence: &Evidence, known: &Known<'_>) -> Api<'static> {
     let endpoint = format!("https://{}.pooldeck.internal:", known.name);
-    let looks_like_it = |it: &&Witness| {
+    let looks_like_it = |it: &&HostEvidence| {
         let facts = it.facts.as_ref();
         facts.is_ok_and(|facts| {
             let cluster = facts.cluster.as_deref();
             stands(facts) && cluster.is_some_and(|it| it.starts_with(&endpoint))
         })
     };
-    if let Some(it) = found.servers.values().find(looks_like_it) {
+    if let Some(it) = evidence.servers.values().find(looks_like_it) {
         let name = &it.server.name;
         return Api::Silent(format!(
             "{name} looks like its control plane, and is not claimed as that"
         ));
     }
     let silent: Vec<String> = match known.copy {
-        Some(copy) => silent_heads(found, copy),
-        None => found
+        Some(copy) => silent_heads(evidence, copy),
+        None => evidence
             .servers
             .iter()
             .filter(|(_, it)| it.facts.is_err())
@@ -239,53 +220,50 @@ fn without_a_head(found: &Found, known: &Known<'_>) -> Api<'static> {
     }
 }
 
-/// Control planes of the copy's pool that did not answer.
-fn silent_heads(found: &Found, copy: &Pool) -> Vec<String> {
+fn silent_heads(evidence: &Evidence, copy: &Pool) -> Vec<String> {
     copy.with_role(Role::ControlPlane)
-        .filter(|(_, member)| found.machine(&member.machine).is_none())
+        .filter(|(_, member)| evidence.machine(&member.machine).is_none())
         .map(|(name, _)| name.to_string())
         .collect()
 }
 
-fn remade(pool: Pool, from: &'static str, sized: bool) -> Remade {
+fn remade(pool: Pool, from: &'static str, sized: bool) -> RecoveredPool {
     let pool = Pool {
         generation: pool.generation + 1,
         members: BTreeMap::new(),
         ..pool
     };
     let by = BTreeMap::new();
-    Remade {
+    RecoveredPool {
         pool,
-        from,
-        sized,
-        by,
+        source: from,
+        size_inferred: sized,
+        member_sources: by,
     }
 }
 
-/// The pool's settings, where its control plane has a range of its own: the cluster's ranges and version, the copy's wishes.
-fn from_cluster(told: &Told, copy: Option<&Pool>, known: &Known<'_>) -> Option<Remade> {
+fn from_cluster(told: &ClusterDescription, copy: Option<&Pool>, known: &Known<'_>) -> Option<RecoveredPool> {
     let mut heads = told
         .nodes
         .iter()
         .filter(|node| node.role == Role::ControlPlane);
     let bound = |name: &ServerName| known.bound.contains(name);
-    heads.find(|node| node.pods.is_some() || bound(&node.name))?;
-    let same = |pool: &&Pool| pool.pod_cidr == told.pods && pool.service_cidr == told.services;
+    heads.find(|node| node.pod_cidr.is_some() || bound(&node.name))?;
+    let same = |pool: &&Pool| pool.pod_cidr == told.pod_cidr && pool.service_cidr == told.service_cidr;
     if let Some(copy) = copy.filter(same) {
         return Some(remade(copy.clone(), "copy and cluster", false));
     }
     let head = known.claimed.iter().find(|it| says_control_plane(it))?;
     let wish = copy.cloned();
     let pool = Pool {
-        given_up: std::collections::BTreeSet::new(),
+        retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: known.name.clone(),
-        asked: wish.as_ref().map(|it| it.asked).unwrap_or_default(),
+        desired: wish.as_ref().map(|it| it.desired).unwrap_or_default(),
         version: told.version.clone(),
-        pod_cidr: told.pods,
-        service_cidr: told.services,
-        sources: head.witness.server.sources.clone(),
+        pod_cidr: told.pod_cidr,
+        service_cidr: told.service_cidr,
+        repos: head.host.server.repos.clone(),
         env: wish.as_ref().and_then(|it| it.env.clone()),
-        // The more careful of the two: nobody is left to ask.
         protected: wish.as_ref().is_none_or(|it| it.protected),
         generation: wish.as_ref().map_or(0, |it| it.generation),
         members: BTreeMap::new(),

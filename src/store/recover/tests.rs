@@ -1,47 +1,47 @@
-//! What must hold of every recovery, whatever was found.
+//! Invariants of recovery over arbitrary evidence.
 
 use ipnet::Ipv4Net;
 use proptest::prelude::*;
 
 use super::*;
-use crate::fleet::{Access, Bytes, Capacity, Claim, Expect, Facts, Place, Role, Server, Sources};
+use crate::fleet::{SshAccess, Bytes, Capacity, Claim, ExpectedHardware, Facts, FileLocation, Role, Server, Repos};
 
 const FLEET: &str = "91c2aabbccddeeff";
 
-/// One server as chance has it.
+/// A randomly generated host.
 #[derive(Debug, Clone)]
-#[expect(clippy::struct_excessive_bools, reason = "each is drawn by itself")]
-struct Drawn {
-    answers: bool,
-    /// 0 nobody's, 1 and 2 ours for web and lab, 3 another fleet's.
+#[expect(clippy::struct_excessive_bools, reason = "independent random inputs")]
+struct HostSpec {
+    reachable: bool,
+    /// 0: unclaimed; 1: pool web; 2: pool lab; 3: another fleet.
     claim: u8,
-    head: bool,
+    control_plane: bool,
     kubelet: bool,
     files: bool,
-    /// 0 none, 1 web's, 2 lab's.
+    /// The cluster that lists it as a node. 0: none; 1: web; 2: lab.
     node: u8,
-    range: bool,
+    has_cidr: bool,
     epoch: u64,
 }
 
-fn drawn() -> impl Strategy<Value = Drawn> {
-    let words = (any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>());
+fn host_spec() -> impl Strategy<Value = HostSpec> {
+    let flags = (any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>());
     (
         prop::bool::weighted(0.8),
         0_u8..4,
         0_u8..3,
         1_u64..3000,
-        words,
+        flags,
     )
         .prop_map(
-            |(answers, claim, node, epoch, (head, kubelet, files, range))| Drawn {
-                answers,
+            |(reachable, claim, node, epoch, (control_plane, kubelet, files, has_cidr))| HostSpec {
+                reachable,
                 claim,
-                head,
+                control_plane,
                 kubelet,
                 files,
                 node,
-                range,
+                has_cidr,
                 epoch,
             },
         )
@@ -58,38 +58,38 @@ fn name(n: usize) -> ServerName {
 fn server(n: usize) -> Server {
     Server {
         name: name(n),
-        access: Access {
+        access: SshAccess {
             host: format!("s{n:02}"),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
         },
-        offered: true,
+        enabled: true,
         zone: None,
         labels: BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place::default(),
+        repos: Repos::default(),
+        location: FileLocation::default(),
     }
 }
 
-fn witness(n: usize, it: &Drawn) -> Witness {
-    let marks = [(it.kubelet, "kubelet-running"), (it.files, "admin.conf")];
+fn host_evidence(n: usize, item: &HostSpec) -> HostEvidence {
+    let marks = [(item.kubelet, "kubelet-running"), (item.files, "admin.conf")];
     let claim = Claim {
-        fleet: if it.claim == 3 { "07d1" } else { FLEET }.to_owned(),
-        pool: pool_name(it.claim).to_owned(),
-        role: if it.head {
+        fleet: if item.claim == 3 { "07d1" } else { FLEET }.to_owned(),
+        pool: pool_name(item.claim).to_owned(),
+        role: if item.control_plane {
             Role::ControlPlane
         } else {
             Role::Worker
         }
-        .word()
+        .as_str()
         .to_owned(),
         server: name(n).to_string(),
         run: "12".to_owned(),
-        epoch: it.epoch,
+        epoch: item.epoch,
         ..Claim::default()
     };
     let facts = Facts {
@@ -100,151 +100,150 @@ fn witness(n: usize, it: &Drawn) -> Witness {
             .filter(|(is, _)| *is)
             .map(|(_, mark)| (*mark).to_owned())
             .collect(),
-        claim: (it.claim != 0).then_some(claim),
+        claim: (item.claim != 0).then_some(claim),
         ..Facts::default()
     };
-    Witness {
+    HostEvidence {
         server: server(n),
-        facts: if it.answers {
+        facts: if item.reachable {
             Ok(facts)
         } else {
             Err("no ssh".to_owned())
         },
-        knows: Knows::default(),
+        history: HostHistory::default(),
     }
 }
 
-/// What the API of that pool says: the nodes that chance put there, each with a range of its own or none.
-fn told(all: &[Drawn], pool: u8) -> Told {
+fn describe_cluster(hosts: &[HostSpec], pool: u8) -> ClusterDescription {
     let pods: Ipv4Net = format!("10.{pool}.0.0/16").parse().unwrap();
-    let nodes = all.iter().enumerate().filter(|(_, it)| it.node == pool);
-    let nodes = nodes.map(|(n, it)| NodeTold {
+    let nodes = hosts.iter().enumerate().filter(|(_, item)| item.node == pool);
+    let nodes = nodes.map(|(n, item)| NodeDescription {
         name: name(n),
         machine: MachineId(format!("m{n}")),
-        pods: it
-            .range
+        pod_cidr: item
+            .has_cidr
             .then(|| format!("10.{pool}.{n}.0/24").parse().unwrap()),
         address: format!("10.20.0.{n}").parse().unwrap(),
-        role: if it.head {
+        role: if item.control_plane {
             Role::ControlPlane
         } else {
             Role::Worker
         },
         capacity: Capacity::new(4, Bytes(8 << 30)),
     });
-    Told {
-        cluster: format!("uid-{pool}"),
+    ClusterDescription {
+        uid: format!("uid-{pool}"),
         version: "v1.33.13".to_owned(),
-        pods,
-        services: "10.200.0.0/16".parse().unwrap(),
+        pod_cidr: pods,
+        service_cidr: "10.200.0.0/16".parse().unwrap(),
         nodes: nodes.collect(),
     }
 }
 
-fn found(all: &[Drawn], apis: [bool; 2]) -> Found {
-    let heads = all
+fn evidence(hosts: &[HostSpec], apis: [bool; 2]) -> Evidence {
+    let control_planes = hosts
         .iter()
         .enumerate()
-        .filter(|(_, it)| it.answers && it.head && (it.claim == 1 || it.claim == 2));
-    let told = heads.map(|(n, it)| {
-        let answers = it.files && apis[usize::from(it.claim - 1)];
-        let silent = || "the API does not answer".to_owned();
+        .filter(|(_, item)| item.reachable && item.control_plane && (item.claim == 1 || item.claim == 2));
+    let cluster = control_planes.map(|(n, item)| {
+        let reachable = item.files && apis[usize::from(item.claim - 1)];
+        let unreachable = || "the API does not answer".to_owned();
         (
             name(n),
-            answers.then(|| told(all, it.claim)).ok_or_else(silent),
+            reachable.then(|| describe_cluster(hosts, item.claim)).ok_or_else(unreachable),
         )
     });
-    Found {
+    Evidence {
         at: Timestamp::from_second(1_800_000_000).unwrap(),
         fleet: FleetId(FLEET.to_owned()),
-        servers: all
+        servers: hosts
             .iter()
             .enumerate()
-            .map(|(n, it)| (name(n), witness(n, it)))
+            .map(|(n, item)| (name(n), host_evidence(n, item)))
             .collect(),
-        copy: None,
-        unread: Vec::new(),
-        told: told.collect(),
+        backup: None,
+        rejected_backups: Vec::new(),
+        clusters: cluster.collect(),
     }
 }
 
 proptest! {
     #[test]
-    fn whatever_is_found_no_server_is_lost_in_two_pools_or_cleaned_for_want_of_knowledge(
-        all in prop::collection::vec(drawn(), 1..7),
+    fn never_loses_duplicates_or_wrongly_cleans_a_server(
+        hosts in prop::collection::vec(host_spec(), 1..7),
         apis in any::<[bool; 2]>(),
     ) {
-        let found = found(&all, apis);
-        let made = recover(&found);
-        prop_assert_eq!(format!("{made:?}"), format!("{:?}", recover(&found)));
-        let members: Vec<&ServerName> = made.pools.values().flat_map(|it| it.pool.members.keys()).collect();
-        let once: BTreeSet<&ServerName> = members.iter().copied().collect();
-        prop_assert_eq!(members.len(), once.len(), "in two pools");
-        let doubted: BTreeSet<&str> = made.doubts.iter().map(|it| it.about.as_str()).collect();
-        let heard = |pool: u8| found.told.values().flatten().any(|told| told.cluster == format!("uid-{pool}"));
-        let silent = all.iter().any(|it| !it.answers);
-        for (n, it) in all.iter().enumerate() {
+        let evidence = evidence(&hosts, apis);
+        let recovery = rebuild(&evidence);
+        prop_assert_eq!(format!("{recovery:?}"), format!("{:?}", rebuild(&evidence)));
+        let members: Vec<&ServerName> = recovery.pools.values().flat_map(|item| item.pool.members.keys()).collect();
+        let unique: BTreeSet<&ServerName> = members.iter().copied().collect();
+        prop_assert_eq!(members.len(), unique.len(), "in two pools");
+        let conflicting: BTreeSet<&str> = recovery.conflicts.iter().map(|item| item.subject.as_str()).collect();
+        let api_responded = |pool: u8| evidence.clusters.values().flatten().any(|cluster| cluster.uid == format!("uid-{pool}"));
+        let unreachable = hosts.iter().any(|item| !item.reachable);
+        for (n, item) in hosts.iter().enumerate() {
             let name = name(n);
-            let (is_member, owes) = (once.contains(&name), made.debts.contains_key(&name));
-            prop_assert!(!(is_member && owes), "{name} is in a pool and owes");
-            let ours = it.answers && (it.claim == 1 || it.claim == 2);
-            let known = is_member || owes || doubted.contains(name.as_str());
-            prop_assert!(!ours || known, "{name} is claimed and nobody says what becomes of it");
-            prop_assert!(!owes || ours, "{name} owes and nobody saw a claim of ours on it");
-            prop_assert!(!(is_member && it.claim == 3 && it.answers), "{name} is another fleet's");
-            if ours && !heard(it.claim) {
-                prop_assert!(!is_member, "{name} is in a pool that nobody heard");
-                let head = all.iter().any(|other| other.answers && other.head && other.claim == it.claim);
-                let stands = all.iter().any(|other| other.answers && other.head && other.claim == it.claim && other.files);
-                let may_live = stands || (!head && silent) || (it.kubelet && !it.head);
-                prop_assert!(!(owes && may_live), "{name} would be cleaned, and its pool may live");
+            let (is_member, needs_cleanup) = (unique.contains(&name), recovery.cleanups.contains_key(&name));
+            prop_assert!(!(is_member && needs_cleanup), "{name} is a member and needs cleanup");
+            let ours = item.reachable && (item.claim == 1 || item.claim == 2);
+            let known = is_member || needs_cleanup || conflicting.contains(name.as_str());
+            prop_assert!(!ours || known, "{name} is claimed but unaccounted for");
+            prop_assert!(!needs_cleanup || ours, "{name} needs cleanup without our claim");
+            prop_assert!(!(is_member && item.claim == 3 && item.reachable), "{name} belongs to another fleet");
+            if ours && !api_responded(item.claim) {
+                prop_assert!(!is_member, "{name} is in a pool whose API did not respond");
+                let control_plane = hosts.iter().any(|other| other.reachable && other.control_plane && other.claim == item.claim);
+                let installed = hosts.iter().any(|other| other.reachable && other.control_plane && other.claim == item.claim && other.files);
+                let may_be_running = installed || (!control_plane && unreachable) || (item.kubelet && !item.control_plane);
+                prop_assert!(!(needs_cleanup && may_be_running), "{name} would be cleaned while its pool may be running");
             }
-            if !it.answers {
-                let named = made.unseen.contains_key(&name);
-                prop_assert!(is_member || named, "{name} does not answer and is forgotten");
-                prop_assert!(!is_member || heard(it.node), "{name} is a member by nobody's word");
+            if !item.reachable {
+                let named = recovery.unreachable.contains_key(&name);
+                prop_assert!(is_member || named, "{name} is unreachable and unreported");
+                prop_assert!(!is_member || api_responded(item.node), "{name} is a member without evidence");
             }
-            prop_assert!(!ours || it.epoch < made.epoch.0);
+            prop_assert!(!ours || item.epoch < recovery.epoch.0);
         }
-        for remade in made.pools.values() {
-            prop_assert!(remade.pool.with_role(Role::ControlPlane).next().is_some());
-            prop_assert!(remade.pool.protected && remade.sized);
-            prop_assert_eq!(remade.pool.asked, remade.pool.capacity());
+        for recovered in recovery.pools.values() {
+            prop_assert!(recovered.pool.with_role(Role::ControlPlane).next().is_some());
+            prop_assert!(recovered.pool.protected && recovered.size_inferred);
+            prop_assert_eq!(recovered.pool.desired, recovered.pool.capacity());
         }
     }
 }
 
 #[test]
-fn a_silent_server_that_two_clusters_count_on_is_left_to_a_person() {
-    let head = |pool| Drawn {
-        answers: true,
+fn unreachable_node_of_two_clusters_is_a_conflict() {
+    let control_plane = |pool| HostSpec {
+        reachable: true,
         claim: pool,
-        head: true,
+        control_plane: true,
         kubelet: true,
         files: true,
         node: pool,
-        range: true,
+        has_cidr: true,
         epoch: 7,
     };
-    let silent = Drawn {
-        answers: false,
-        head: false,
-        ..head(1)
+    let unreachable = HostSpec {
+        reachable: false,
+        control_plane: false,
+        ..control_plane(1)
     };
-    let mut found = found(&[head(1), head(2), silent], [true, true]);
-    assert!(recover(&found).pool_of(&name(2)).is_some());
-    let web = found.told[&name(0)].clone().unwrap();
+    let mut evidence = evidence(&[control_plane(1), control_plane(2), unreachable], [true, true]);
+    assert!(rebuild(&evidence).pool_of(&name(2)).is_some());
+    let web = evidence.clusters[&name(0)].clone().unwrap();
     let node = web.nodes.iter().find(|node| node.name == name(2));
-    let lab = found.told.get_mut(&name(1)).unwrap().as_mut().unwrap();
+    let lab = evidence.clusters.get_mut(&name(1)).unwrap().as_mut().unwrap();
     lab.nodes.push(node.unwrap().clone());
-    let made = recover(&found);
-    assert_eq!(made.pool_of(&name(2)).map(|pool| &pool.name), None);
-    assert!(made.doubts.iter().any(|it| it.about == "s02"));
+    let recovery = rebuild(&evidence);
+    assert_eq!(recovery.pool_of(&name(2)).map(|pool| &pool.name), None);
+    assert!(recovery.conflicts.iter().any(|item| item.subject == "s02"));
 }
 
 #[test]
-fn between_two_fleets_a_person_decides_and_an_unread_claim_is_no_fleet() {
-    let all = |fleets: &[&str]| -> BTreeMap<ServerName, Witness> {
+fn select_fleet_requires_a_unique_match() {
+    let hosts = |fleets: &[&str]| -> BTreeMap<ServerName, HostEvidence> {
         let each = fleets.iter().enumerate().map(|(n, fleet)| {
             let claim = Claim {
                 fleet: (*fleet).to_owned(),
@@ -254,19 +253,19 @@ fn between_two_fleets_a_person_decides_and_an_unread_claim_is_no_fleet() {
                 claim: Some(claim),
                 ..Facts::default()
             };
-            let knows = Knows::default();
+            let history = HostHistory::default();
             (
                 name(n),
-                Witness {
+                HostEvidence {
                     server: server(n),
                     facts: Ok(facts),
-                    knows,
+                    history,
                 },
             )
         });
         each.collect()
     };
-    let chosen = |fleets: &[&str], named| choose(&all(fleets), named).map(|fleet| fleet.0);
+    let chosen = |fleets: &[&str], named| select_fleet(&hosts(fleets), named).map(|fleet| fleet.0);
     assert_eq!(chosen(&["91c2", "91c2", ""], None), Ok("91c2".to_owned()));
     assert_eq!(
         chosen(&["91c2", "07d1"], Some("07d1")),

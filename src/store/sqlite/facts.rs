@@ -1,5 +1,5 @@
-//! What lasts: keys, their revisions, and the lease under which they are written.
-//! Must never check outside the transaction that writes.
+//! Queries for durable records and the lease. Preconditions are checked inside the write
+//! transaction.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,11 +7,11 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{
     fleet::{BootId, Epoch, FleetId},
-    store::{Commit, Lost, Revision, StoreError, Versioned, machine::Moment, term::Term},
+    store::{Commit, RestoredState, Revision, StoreError, Versioned, machine::BootTime, term::LeaseRecord},
 };
 
-/// The end of all keys that begin so, as an SQL expression: U+10FFFF is above every character of a key.
-pub(super) const END: &str = "?1 || char(1114111)";
+/// SQL upper bound for a prefix scan. U+10FFFF sorts after every character used in keys.
+pub(super) const PREFIX_END: &str = "?1 || char(1114111)";
 
 pub(super) fn fleet(connection: &Connection) -> rusqlite::Result<FleetId> {
     connection.query_row("SELECT fleet FROM store", (), |row| row.get(0).map(FleetId))
@@ -40,7 +40,7 @@ pub(super) fn list(
     prefix: &str,
 ) -> rusqlite::Result<BTreeMap<String, Versioned>> {
     let sql = format!(
-        "SELECT key, revision, value FROM facts WHERE key >= ?1 AND key < {END} ORDER BY key"
+        "SELECT key, revision, value FROM facts WHERE key >= ?1 AND key < {PREFIX_END} ORDER BY key"
     );
     let mut statement = connection.prepare_cached(&sql)?;
     let rows = statement.query_map([prefix], |row| {
@@ -52,10 +52,10 @@ pub(super) fn list(
 
 pub(super) fn commit(connection: &Connection, commit: &Commit) -> Result<(), StoreError> {
     if let Some(epoch) = commit.epoch {
-        term(connection)?.fence(epoch)?;
+        lease(connection)?.fence(epoch)?;
     }
-    for (key, read) in &commit.reads {
-        if get(connection, key)?.map_or(0, |fact| fact.revision) != *read {
+    for (key, expected) in &commit.reads {
+        if get(connection, key)?.map_or(0, |record| record.revision) != *expected {
             return Err(StoreError::Conflict(key.clone()));
         }
     }
@@ -75,14 +75,14 @@ pub(super) fn commit(connection: &Connection, commit: &Commit) -> Result<(), Sto
     Ok(())
 }
 
-/// Another fleet's id and facts in place of all that were there.
-pub(super) fn adopt(connection: &Connection, lost: &Lost) -> Result<(), StoreError> {
+/// Replaces the fleet ID and all records.
+pub(super) fn restore(connection: &Connection, state: &RestoredState) -> Result<(), StoreError> {
     connection.execute(
         "UPDATE store SET fleet = ?1, revision = max(revision, ?2)",
-        params![lost.fleet.0, lost.revision],
+        params![state.fleet.0, state.revision],
     )?;
     connection.execute("DELETE FROM facts", ())?;
-    let writes = lost.facts.iter();
+    let writes = state.records.iter();
     let writes = writes.map(|(key, value)| (key.clone(), Some(value.clone())));
     let all = Commit {
         writes: writes.collect(),
@@ -91,31 +91,31 @@ pub(super) fn adopt(connection: &Connection, lost: &Lost) -> Result<(), StoreErr
     commit(connection, &all)
 }
 
-pub(super) fn term(connection: &Connection) -> rusqlite::Result<Term> {
+pub(super) fn lease(connection: &Connection) -> rusqlite::Result<LeaseRecord> {
     connection
         .prepare_cached("SELECT epoch, holder, boot, renewed FROM lease")?
         .query_row((), |row| {
             let boot: Option<String> = row.get(2)?;
             let nanos: Option<u64> = row.get(3)?;
-            Ok(Term {
+            Ok(LeaseRecord {
                 epoch: Epoch(row.get(0)?),
                 holder: row.get(1)?,
-                renewed: boot.zip(nanos).map(|(boot, nanos)| Moment {
+                renewed: boot.zip(nanos).map(|(boot, nanos)| BootTime {
                     boot: BootId(boot),
-                    since: Duration::from_nanos(nanos),
+                    uptime: Duration::from_nanos(nanos),
                 }),
             })
         })
 }
 
-pub(super) fn set_term(connection: &Connection, term: &Term) -> Result<(), StoreError> {
-    let boot = term.renewed.as_ref().map(|renewed| &renewed.boot.0);
-    let nanos = term
+pub(super) fn set_lease(connection: &Connection, lease: &LeaseRecord) -> Result<(), StoreError> {
+    let boot = lease.renewed.as_ref().map(|renewed| &renewed.boot.0);
+    let nanos = lease
         .renewed
         .as_ref()
-        .and_then(|renewed| u64::try_from(renewed.since.as_nanos()).ok());
+        .and_then(|renewed| u64::try_from(renewed.uptime.as_nanos()).ok());
     connection
         .prepare_cached("UPDATE lease SET epoch = ?1, holder = ?2, boot = ?3, renewed = ?4")?
-        .execute(params![term.epoch.0, term.holder, boot, nanos])?;
+        .execute(params![lease.epoch.0, lease.holder, boot, nanos])?;
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! The store as files that several processes of one machine open at the same time: `pooldeck.db` for what
-//! lasts, synced with each commit, and `seen.db` for what was only seen, never synced.
-//! Must never say "committed" before the disk has it.
+//! SQLite backend, shared by the processes of one host.
+//!
+//! `pooldeck.db` holds records and the lease and is synced on every commit. `seen.db` holds the
+//! cache and is never synced.
 
 mod create;
 mod facts;
@@ -18,104 +19,96 @@ use std::{
 
 use rusqlite::ErrorCode;
 
-use self::file::{File, Sync};
+use self::file::{Database, SyncMode};
 use super::{
-    Commit, Lease, Lost, Revision, Store, StoreError, Versioned, disk,
+    Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, disk,
     machine::{self, Clock},
 };
 use crate::fleet::{Epoch, FleetId};
 
-/// The durable file's name, unless another one is asked for.
-pub const NAME: &str = "pooldeck.db";
+/// Default file name of the durable database.
+pub const FILE_NAME: &str = "pooldeck.db";
 
-/// A store in two files.
-pub struct Sqlite {
+/// A [`Store`] backed by two SQLite files.
+pub struct SqliteStore {
     fleet: FleetId,
-    place: String,
+    location: String,
     dir: PathBuf,
     clock: Clock,
-    durable: File,
-    /// None for a copy, which comes without: nothing was seen then.
-    seen: Option<File>,
+    durable: Database,
+    /// `None` for an exported copy that was opened read-only.
+    cache: Option<Database>,
 }
 
-impl Sqlite {
-    /// Opens the store whose durable file is at `path`; makes it when it is not there, and migrates it when
-    /// it is older.
+impl SqliteStore {
+    /// Opens the store at `path`, creating it if necessary.
     ///
     /// # Errors
-    /// [`StoreError::Place`] when it cannot be there or must not be touched, [`StoreError::Broken`].
+    /// Fails if the location is unsafe, or the file is corrupt or has an unsupported format.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::open_with_clock(path, machine::clock()?)
     }
 
-    /// The same with a lease that goes by another clock.
-    ///
-    /// # Errors
-    /// As [`Sqlite::open`].
+    /// Like [`SqliteStore::open`], with a custom lease clock.
     pub fn open_with_clock(path: &Path, clock: Clock) -> Result<Self, StoreError> {
-        let path = &settled(path)?;
+        let path = &resolve_path(path)?;
         create::create(path, &schema::DURABLE, |connection| {
-            let fleet = machine::new_fleet()?;
+            let fleet = machine::new_fleet_id()?;
             connection.execute("INSERT INTO store (one, fleet) VALUES (1, ?1)", [&fleet.0])?;
             Ok(())
         })?;
-        let durable = File::open(path, &schema::DURABLE, Sync::Full)?;
-        let seen = seen::open(&seen_beside(path), &clock().boot)?;
-        Self::of(path, clock, durable, Some(seen))
+        let durable = Database::open(path, &schema::DURABLE, SyncMode::Full)?;
+        let cache = seen::open(&cache_path(path), &clock().boot)?;
+        Self::from_databases(path, clock, durable, Some(cache))
     }
 
-    /// Opens a store that is there, without the right to change it. Nothing is made and nothing migrated.
-    ///
-    /// # Errors
-    /// As [`Sqlite::open`], also when there is none.
+    /// Opens an existing store without creating or changing anything.
     pub fn open_read_only(path: &Path) -> Result<Self, StoreError> {
-        let path = &settled(path)?;
-        let durable = File::open_read_only(path, &schema::DURABLE)?;
-        let beside = seen_beside(path);
-        let seen = beside
+        let path = &resolve_path(path)?;
+        let durable = Database::open_read_only(path, &schema::DURABLE)?;
+        let cache_file = cache_path(path);
+        let cache = cache_file
             .exists()
-            .then(|| File::open_read_only(&beside, &schema::SEEN));
-        let seen = seen.transpose()?;
-        Self::of(path, machine::clock()?, durable, seen)
+            .then(|| Database::open_read_only(&cache_file, &schema::CACHE));
+        let cache = cache.transpose()?;
+        Self::from_databases(path, machine::clock()?, durable, cache)
     }
 
-    /// The same store under another name for people.
-    #[must_use]
-    pub fn shown_as(self, place: String) -> Self {
-        Self { place, ..self }
+    /// Overrides the text returned by [`Store::location`].
+        pub fn with_display_name(self, location: String) -> Self {
+        Self { location, ..self }
     }
 
-    fn of(
+    fn from_databases(
         path: &Path,
         clock: Clock,
-        durable: File,
-        seen: Option<File>,
+        durable: Database,
+        cache: Option<Database>,
     ) -> Result<Self, StoreError> {
-        // A page that is lost can look like one that never was, and its servers like nobody's.
-        if let Some(wrong) = durable.examine()?.first() {
-            return Err(StoreError::Damaged(wrong.clone()));
+        // A lost page can read as empty, which would make pool members look like spares.
+        if let Some(error) = durable.check_integrity()?.first() {
+            return Err(StoreError::Corrupt(error.clone()));
         }
         Ok(Self {
             fleet: durable.read(facts::fleet)?,
-            place: path.display().to_string(),
+            location: path.display().to_string(),
             dir: path.parent().unwrap_or(Path::new("/")).to_owned(),
             clock,
             durable,
-            seen,
+            cache,
         })
     }
 }
 
-impl Store for Sqlite {
+impl Store for SqliteStore {
     fn fleet(&self) -> FleetId {
-        // It may have been made again, as a lost fleet's, since it was opened.
-        let now = self.durable.read(facts::fleet);
-        now.unwrap_or_else(|_| self.fleet.clone())
+        // Recovery may have changed the ID since the store was opened.
+        let current = self.durable.read(facts::fleet);
+        current.unwrap_or_else(|_| self.fleet.clone())
     }
 
-    fn place(&self) -> String {
-        self.place.clone()
+    fn location(&self) -> String {
+        self.location.clone()
     }
 
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
@@ -128,82 +121,83 @@ impl Store for Sqlite {
     }
 
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
-        disk::room(&self.dir, self.free_bytes())?;
+        disk::require_free_space(&self.dir, self.free_bytes())?;
         self.durable
             .write(|connection| facts::commit(connection, commit))
     }
 
     fn version(&self) -> Result<u64, StoreError> {
-        let seen = self.seen.as_ref().map_or(Ok(0), File::version)?;
-        Ok(self.durable.version()? + seen)
+        let cache = self.cache.as_ref().map_or(Ok(0), Database::version)?;
+        Ok(self.durable.version()? + cache)
     }
 
     fn revision(&self) -> Result<Revision, StoreError> {
         self.durable.read(facts::revision)
     }
 
-    fn see(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
-        match &self.seen {
-            Some(file) => file.write(|connection| seen::see(connection, values)),
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+        match &self.cache {
+            Some(file) => file.write(|connection| seen::write(connection, values)),
             None => self.durable.write(|_| Ok(())),
         }
     }
 
-    fn seen(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        let all = |file: &File| file.read(|connection| seen::list(connection, prefix));
-        self.seen.as_ref().map_or_else(|| Ok(BTreeMap::new()), all)
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
+        let all = |file: &Database| file.read(|connection| seen::list(connection, prefix));
+        self.cache.as_ref().map_or_else(|| Ok(BTreeMap::new()), all)
     }
 
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
         self.durable.write(|connection| {
-            let Some(term) = facts::term(connection)?.next(holder, (self.clock)()) else {
+            let Some(lease) = facts::lease(connection)?.acquire(holder, (self.clock)()) else {
                 return Ok(None);
             };
-            facts::set_term(connection, &term)?;
-            Ok(Some(term.epoch))
+            facts::set_lease(connection, &lease)?;
+            Ok(Some(lease.epoch))
         })
     }
 
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
         self.durable.write(|connection| {
-            let term = facts::term(connection)?.renew(epoch, (self.clock)())?;
-            facts::set_term(connection, &term)
+            let lease = facts::lease(connection)?.renew(epoch, (self.clock)())?;
+            facts::set_lease(connection, &lease)
         })
     }
 
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
         self.durable
-            .write(|connection| match facts::term(connection)?.resign(epoch) {
-                Some(term) => facts::set_term(connection, &term),
+            .write(|connection| match facts::lease(connection)?.resign(epoch) {
+                Some(lease) => facts::set_lease(connection, &lease),
                 None => Ok(()),
             })
     }
 
     fn lease(&self) -> Result<Option<Lease>, StoreError> {
-        let term = self.durable.read(facts::term)?;
-        Ok(term.lease(&(self.clock)()))
+        let lease = self.durable.read(facts::lease)?;
+        Ok(lease.status(&(self.clock)()))
     }
 
-    fn adopt(&self, read: Revision, lost: &Lost) -> Result<(), StoreError> {
-        disk::room(&self.dir, self.free_bytes())?;
+    fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError> {
+        disk::require_free_space(&self.dir, self.free_bytes())?;
         self.durable.write(|connection| {
-            let before = facts::term(connection)?;
-            let term = before.adopted(lost.epoch, &(self.clock)());
-            let term = term.ok_or(StoreError::Fenced {
-                now: before.epoch,
-                had: lost.epoch,
+            let before = facts::lease(connection)?;
+            let lease = before.restored(state.epoch, &(self.clock)());
+            let lease = lease.ok_or(StoreError::Fenced {
+                current: before.epoch,
+                stale: state.epoch,
             })?;
-            if facts::revision(connection)? != read {
+            if facts::revision(connection)? != expected {
                 return Err(StoreError::Conflict("the store".to_owned()));
             }
-            facts::set_term(connection, &term)?;
-            facts::adopt(connection, lost)
+            facts::set_lease(connection, &lease)?;
+            facts::restore(connection, state)
         })?;
-        // What was seen was judged by another fleet's word. It is adopted all the same: what stays is seen anew soon.
-        let seen = self
-            .seen("")
+        // Cached observations belong to the previous fleet ID. Failing to clear them is harmless:
+        // the next probes overwrite them.
+        let cache = self
+            .read_cache("")
             .map(|all| all.into_keys().map(|key| (key, None)));
-        drop(seen.and_then(|gone| self.see(&gone.collect())));
+        drop(cache.and_then(|deletes| self.write_cache(&deletes.collect())));
         Ok(())
     }
 
@@ -211,16 +205,16 @@ impl Store for Sqlite {
         disk::free_bytes(&self.dir)
     }
 
-    fn examine(&self) -> Result<Vec<String>, StoreError> {
-        let files = [Some(&self.durable), self.seen.as_ref()];
-        let found = files.into_iter().flatten().map(File::examine);
-        Ok(found.collect::<Result<Vec<_>, _>>()?.concat())
+    fn check_integrity(&self) -> Result<Vec<String>, StoreError> {
+        let files = [Some(&self.durable), self.cache.as_ref()];
+        let errors = files.into_iter().flatten().map(Database::check_integrity);
+        Ok(errors.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    fn copy(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        let folder = std::env::temp_dir();
+    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        let dir = std::env::temp_dir();
         let failed = |error: io::Error| {
-            StoreError::Broken(format!("no copy in `{}`: {error}", folder.display()))
+            StoreError::Backend(format!("no copy in `{}`: {error}", dir.display()))
         };
         let copy = tempfile::NamedTempFile::new().map_err(failed)?;
         let copied = self.durable.read(|connection| {
@@ -228,7 +222,7 @@ impl Store for Sqlite {
             Ok(())
         });
         copied.map_err(|error| match error {
-            // The copy's disk, which need not be the store's.
+            // It is the temporary directory that is full, not necessarily the store's.
             StoreError::Full { .. } => failed(ErrorKind::StorageFull.into()),
             other => other,
         })?;
@@ -239,57 +233,58 @@ impl Store for Sqlite {
 impl From<rusqlite::Error> for StoreError {
     fn from(error: rusqlite::Error) -> Self {
         match error.sqlite_error_code() {
-            // Who knows the place names it (`File::write`).
+            // `Database::write` fills in the real location.
             Some(ErrorCode::DiskFull) => Self::Full {
-                place: "the store's disk".to_owned(),
+                location: "the store's disk".to_owned(),
                 free_mb: 0,
             },
             Some(ErrorCode::ReadOnly) => Self::ReadOnly,
             Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => Self::Busy,
-            _ => Self::Broken(error.to_string()),
+            _ => Self::Backend(error.to_string()),
         }
     }
 }
 
-/// The path without links in its directory, once the directory is found fit. What is left to follow is the
-/// file itself, and that is refused when it is opened.
-fn settled(path: &Path) -> Result<PathBuf, StoreError> {
-    let name = path.file_name().unwrap_or(OsStr::new(NAME));
+/// Validates and canonicalizes the parent directory. A symlink as the last component is rejected
+/// when the file is opened.
+fn resolve_path(path: &Path) -> Result<PathBuf, StoreError> {
+    let name = path.file_name().unwrap_or(OsStr::new(FILE_NAME));
     let parent = match path.parent() {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     };
-    disk::check(parent)?;
+    disk::check_directory(parent)?;
     let dir = parent.canonicalize().map_err(|error| {
-        StoreError::Place(format!("`{}` cannot be read: {error}", parent.display()))
+        StoreError::InvalidLocation(format!("`{}` cannot be read: {error}", parent.display()))
     })?;
     Ok(dir.join(name))
 }
 
-/// The write-ahead log of a database file (`-wal`) or its index (`-shm`), as SQLite names them.
-pub(super) fn log_beside(file: &Path, what: &str) -> PathBuf {
+/// Returns the path of a database's `-wal` or `-shm` file.
+pub(super) fn wal_path(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(what);
+    name.push(suffix);
     PathBuf::from(name)
 }
 
-/// `seen.db` beside `pooldeck.db`, `x.seen.db` beside `x.db`: two stores in one directory share nothing.
-pub(super) fn seen_beside(durable: &Path) -> PathBuf {
-    if durable.file_name() == Some(OsStr::new(NAME)) {
+/// Returns `seen.db` for `pooldeck.db` and `x.seen.db` for `x.db`, so that stores can share a
+/// directory.
+pub(super) fn cache_path(durable: &Path) -> PathBuf {
+    if durable.file_name() == Some(OsStr::new(FILE_NAME)) {
         durable.with_file_name("seen.db")
     } else {
-        beside(durable, "seen.db")
+        companion_path(durable, "seen.db")
     }
 }
 
-/// A file that belongs to a store: `x.seen.db` for `x.db`. Of other names nothing is taken away: `fleet.prod` and `fleet.test` may lie in
-/// one directory.
-pub(super) fn beside(store: &Path, what: &str) -> PathBuf {
+/// Returns the path of a companion file. Only a `.db` extension is replaced, so that `fleet.prod`
+/// and `fleet.test` do not collide.
+pub(super) fn companion_path(store: &Path, suffix: &str) -> PathBuf {
     if store.extension() == Some(OsStr::new("db")) {
-        return store.with_extension(what);
+        return store.with_extension(suffix);
     }
     let mut name = store.as_os_str().to_owned();
     name.push("-");
-    name.push(what);
+    name.push(suffix);
     PathBuf::from(name)
 }

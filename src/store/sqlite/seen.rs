@@ -1,5 +1,5 @@
-//! What was only seen: written without waiting for the disk, so a power cut may damage it.
-//! Must never hold what cannot be seen again.
+//! The cache database. It is not synced and can be corrupted by a power failure, so it holds only
+//! data that can be observed again.
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
@@ -8,35 +8,34 @@ use rusqlite::{Connection, OpenFlags, config::DbConfig};
 
 use super::{
     create::create,
-    facts::END,
-    file::{BUSY, File, Sync, writing},
-    schema::SEEN,
+    facts::PREFIX_END,
+    file::{BUSY_TIMEOUT, Database, SyncMode, connect_writer},
+    schema::CACHE,
 };
 use crate::{fleet::BootId, store::StoreError};
 
-/// Opens the file; the first one to do so after a boot looks whether the file is whole, and empties it
-/// when it is not.
-pub(super) fn open(path: &Path, boot: &BootId) -> Result<File, StoreError> {
-    create(path, &SEEN, |_| Ok(()))?;
-    let file = match File::open(path, &SEEN, Sync::Off) {
-        Err(StoreError::Broken(why)) => again(path, why)?,
-        Err(StoreError::Place(_)) if is_blank(path).unwrap_or(false) => {
-            SEEN.bring_up(&mut writing(path, Sync::Off)?)?;
-            File::open(path, &SEEN, Sync::Off)?
+/// Opens the cache. The first open after each boot checks its integrity and resets it if corrupt.
+pub(super) fn open(path: &Path, boot: &BootId) -> Result<Database, StoreError> {
+    create(path, &CACHE, |_| Ok(()))?;
+    let file = match Database::open(path, &CACHE, SyncMode::Off) {
+        Err(StoreError::Backend(reason)) => recreate(path, reason)?,
+        Err(StoreError::InvalidLocation(_)) if is_blank(path).unwrap_or(false) => {
+            CACHE.initialize(&mut connect_writer(path, SyncMode::Off)?)?;
+            Database::open(path, &CACHE, SyncMode::Off)?
         }
         other => other?,
     };
-    let look = |sql| file.read(|connection| connection.query_row(sql, (), |row| row.get(0)));
-    let checked: Result<String, _> = look("SELECT id FROM boot");
+    let query = |sql| file.read(|connection| connection.query_row(sql, (), |row| row.get(0)));
+    let checked: Result<String, _> = query("SELECT id FROM boot");
     if matches!(&checked, Ok(id) if *id == boot.0) {
         return Ok(file);
     }
-    let answer: Result<String, _> = checked.and_then(|_| look("PRAGMA quick_check(1)"));
-    let file = match answer {
-        Ok(said) if said == "ok" => file,
-        Ok(why) | Err(StoreError::Broken(why)) => {
+    let result: Result<String, _> = checked.and_then(|_| query("PRAGMA quick_check(1)"));
+    let file = match result {
+        Ok(message) if message == "ok" => file,
+        Ok(reason) | Err(StoreError::Backend(reason)) => {
             drop(file);
-            again(path, why)?
+            recreate(path, reason)?
         }
         Err(other) => return Err(other),
     };
@@ -47,39 +46,39 @@ pub(super) fn open(path: &Path, boot: &BootId) -> Result<File, StoreError> {
     Ok(file)
 }
 
-/// True for a file without any table: whoever emptied a damaged one was killed, or is not done yet. A damaged one is not.
+/// Returns whether the file has no tables, as after an interrupted or concurrent reset.
 fn is_blank(path: &Path) -> Result<bool, StoreError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NOFOLLOW;
     let connection = Connection::open_with_flags(path, flags)?;
-    connection.busy_timeout(BUSY)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
     let tables = connection.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get(0));
     Ok(matches!(tables, Ok(0)))
 }
 
-/// Begins anew where the file is ours and damaged. Where it is nothing that SQLite knows, a power cut may have taken its beginning, or
-/// it is a person's: it is kept under another name.
-fn again(path: &Path, why: String) -> Result<File, StoreError> {
-    let failed = |error: io::Error| StoreError::Broken(format!("{why}: {error}"));
-    let head = fs::read(path).map_err(failed)?;
-    if !head.starts_with(b"SQLite format 3\0") {
-        let aside = format!(
+/// Resets a corrupt cache. A file without an SQLite header may not be ours, so it is renamed
+/// instead of overwritten.
+fn recreate(path: &Path, reason: String) -> Result<Database, StoreError> {
+    let failed = |error: io::Error| StoreError::Backend(format!("{reason}: {error}"));
+    let header = fs::read(path).map_err(failed)?;
+    if !header.starts_with(b"SQLite format 3\0") {
+        let renamed = format!(
             "{}.damaged-{}",
             path.display(),
             Timestamp::now().as_second()
         );
-        fs::rename(path, aside).map_err(failed)?;
-        create(path, &SEEN, |_| Ok(()))?;
-    } else if SEEN.marks(&head) {
-        empty(path)?;
+        fs::rename(path, renamed).map_err(failed)?;
+        create(path, &CACHE, |_| Ok(()))?;
+    } else if CACHE.matches_header(&header) {
+        reset(path)?;
     } else {
-        return Err(StoreError::Broken(why));
+        return Err(StoreError::Backend(reason));
     }
-    File::open(path, &SEEN, Sync::Off)
+    Database::open(path, &CACHE, SyncMode::Off)
 }
 
-/// Empties a damaged file in place, as <https://sqlite.org/c3ref/c_dbconfig_defensive.html> describes:
-/// other processes that have it open see a commit, not a file that is gone.
-fn empty(path: &Path) -> Result<(), StoreError> {
+/// Resets the file in place, so that other processes see a commit instead of a deleted file. See
+/// <https://sqlite.org/c3ref/c_dbconfig_defensive.html>.
+fn reset(path: &Path) -> Result<(), StoreError> {
     let mut connection = Connection::open_with_flags(
         path,
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW,
@@ -87,19 +86,19 @@ fn empty(path: &Path) -> Result<(), StoreError> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_RESET_DATABASE, true)?;
     connection.execute_batch("VACUUM")?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_RESET_DATABASE, false)?;
-    SEEN.bring_up(&mut connection)
+    CACHE.initialize(&mut connection)
 }
 
-pub(super) fn see(
+pub(super) fn write(
     connection: &Connection,
     values: &BTreeMap<String, Option<String>>,
 ) -> Result<(), StoreError> {
-    let mut put = connection.prepare_cached("INSERT OR REPLACE INTO seen VALUES (?1, ?2)")?;
-    let mut take = connection.prepare_cached("DELETE FROM seen WHERE key = ?1")?;
+    let mut upsert = connection.prepare_cached("INSERT OR REPLACE INTO seen VALUES (?1, ?2)")?;
+    let mut delete = connection.prepare_cached("DELETE FROM seen WHERE key = ?1")?;
     for (key, value) in values {
         match value {
-            Some(value) => put.execute([key, value])?,
-            None => take.execute([key])?,
+            Some(value) => upsert.execute([key, value])?,
+            None => delete.execute([key])?,
         };
     }
     Ok(())
@@ -109,7 +108,7 @@ pub(super) fn list(
     connection: &Connection,
     prefix: &str,
 ) -> rusqlite::Result<BTreeMap<String, String>> {
-    let sql = format!("SELECT key, value FROM seen WHERE key >= ?1 AND key < {END} ORDER BY key");
+    let sql = format!("SELECT key, value FROM seen WHERE key >= ?1 AND key < {PREFIX_END} ORDER BY key");
     let mut statement = connection.prepare_cached(&sql)?;
     let rows = statement.query_map([prefix], |row| Ok((row.get(0)?, row.get(1)?)))?;
     rows.collect()

@@ -1,5 +1,5 @@
-//! What comes before any value: nobody acts, nothing is seen, or no view comes. The largest thing on the wall, and below it, grey, what was
-//! known last, for a quarter of an hour.
+//! Full-screen alert shown when the data is missing or stale, with the last known values dimmed
+//! below it.
 
 use jiff::Timestamp;
 use ratatui::{
@@ -11,56 +11,54 @@ use ratatui::{
 use super::{
     super::{
         big,
-        model::{Condition, Model},
-        view::{Part, Pool},
+        model::{Freshness, WallModel},
+        view::{Utilization, WallPool},
     },
     edge::Page,
-    put, tile,
+    draw_line, tile,
 };
 use crate::deck::ui::text;
 
-/// Larger letters are for nobody.
-const LARGEST: u16 = 6;
+const MAX_SCALE: u16 = 6;
 
-/// Draws it.
-pub fn draw(model: &Model, condition: Condition, buffer: &mut Buffer, area: Rect) -> Page {
-    let (word, since, sentence) = words(condition);
+pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: Rect) -> Page {
+    let (headline, since, explanation) = banner_text(freshness);
     let since = since.map_or_else(
         || "YET".to_owned(),
         |at| {
-            let at = at.checked_add(model.ahead).unwrap_or(at);
+            let at = at.checked_add(model.clock_offset).unwrap_or(at);
             let moment = text::moment(at, model.now, &model.zone);
             format!("SINCE {}", moment.to_uppercase())
         },
     );
     let pools = model.view.iter().flat_map(|view| &view.pools);
-    let pools: Vec<&Pool> = pools.filter(|pool| !model.hides(pool)).collect();
+    let pools: Vec<&WallPool> = pools.filter(|pool| !model.is_expired(pool)).collect();
     let wrapped = |text: &str| text::wrap(text, usize::from(area.width.max(1)));
-    let why: Vec<String> = model
-        .trouble
+    let error_lines: Vec<String> = model
+        .error
         .iter()
-        .flat_map(|why| why.lines())
+        .flat_map(|error_lines| error_lines.lines())
         .flat_map(wrapped)
         .collect();
-    let below = 2 + why.len() + pools.len().min(usize::from(area.height / 4));
+    let below = 2 + error_lines.len() + pools.len().min(usize::from(area.height / 4));
     let below = u16::try_from(below).unwrap_or(u16::MAX);
-    let said = wrapped(&format!("{word} {}: {sentence}", since.to_lowercase()));
-    // Below the letters the same is said in a line: since when is large only where that line has its place, too. Why it is so has
-    // another place, in the last line of the wall.
-    let least = u16::try_from(said.len()).unwrap_or(u16::MAX);
-    let tall = |(scale, lines): &(u16, Vec<String>)| {
+    let caption = wrapped(&format!("{headline} {}: {explanation}", since.to_lowercase()));
+    // Include the time in the large text only if the explanation still fits below. The error can
+    // move to the footer.
+    let caption_rows = u16::try_from(caption.len()).unwrap_or(u16::MAX);
+    let height_of = |(scale, lines): &(u16, Vec<String>)| {
         u16::try_from(lines.len()).unwrap_or(u16::MAX) * (big::ROWS + 1) * scale
     };
-    let whole = letters(&format!("{word} {since}"), area, below);
-    let fits = tall(&whole).saturating_add(least) <= area.height;
+    let with_time = fit_text(&format!("{headline} {since}"), area, below);
+    let fits = height_of(&with_time).saturating_add(caption_rows) <= area.height;
     let chosen = if fits {
-        whole
+        with_time
     } else {
-        letters(word, area, below)
+        fit_text(headline, area, below)
     };
-    let letters = tall(&chosen);
+    let banner_rows = height_of(&chosen);
     let (scale, lines) = chosen;
-    let mut y = u16::from(letters + below < area.height);
+    let mut y = u16::from(banner_rows + below < area.height);
     for line in &lines {
         let at = Rect {
             y: area.y + y,
@@ -72,73 +70,74 @@ pub fn draw(model: &Model, condition: Condition, buffer: &mut Buffer, area: Rect
             at.intersection(area),
             line,
             scale,
-            model.look.alarm(),
+            model.appearance.alarm(),
         );
         y += (big::ROWS + 1) * scale;
     }
-    for line in said {
-        put(buffer, area, y, &Line::styled(line, model.look.alarm()));
+    for line in caption {
+        draw_line(buffer, area, y, &Line::styled(line, model.appearance.alarm()));
         y += 1;
     }
-    for line in why {
-        put(buffer, area, y, &Line::raw(line));
+    for line in error_lines {
+        draw_line(buffer, area, y, &Line::raw(line));
         y += 1;
     }
     let page = Page {
-        says_why: y <= area.height,
-        ..Page::ONLY
+        shows_error: y <= area.height,
+        ..Page::SINGLE
     };
     for (n, pool) in pools.iter().enumerate() {
-        let left = pools.len() - n;
-        if y + 1 == area.height && left > 1 {
-            let more = format!("and {}", text::count(left, "pool more"));
-            put(buffer, area, y, &Line::styled(more, model.look.dim()));
+        let remaining = pools.len() - n;
+        if y + 1 == area.height && remaining > 1 {
+            let more = format!("and {}", text::count(remaining, "pool more"));
+            draw_line(buffer, area, y, &Line::styled(more, model.appearance.dim()));
             break;
         }
-        put(buffer, area, y, &last_known(model, pool));
+        draw_line(buffer, area, y, &last_known(model, pool));
         y += 1;
     }
     page
 }
 
-fn words(condition: Condition) -> (&'static str, Option<Timestamp>, &'static str) {
-    match condition {
-        Condition::NoView(since) => ("NO VIEW", since, "nothing is known of the room"),
-        Condition::NoNewView(at) => (
+/// Returns the headline, the start of the outage and an explanation.
+fn banner_text(freshness: Freshness) -> (&'static str, Option<Timestamp>, &'static str) {
+    match freshness {
+        Freshness::NoView(since) => ("NO VIEW", since, "nothing is known of the room"),
+        Freshness::StaleView(at) => (
             "NO NEW VIEW",
             Some(at),
             "its captain is gone, or cannot write it; nothing below is current",
         ),
-        Condition::NoCaptain(since) => ("NO CAPTAIN", since, "nothing below is current"),
-        Condition::NothingSeen(at) => ("NOTHING SEEN", Some(at), "the captain reaches no pool"),
-        Condition::Fine => ("", None, ""),
+        Freshness::NoCaptain(since) => ("NO CAPTAIN", since, "nothing below is current"),
+        Freshness::StalePools(at) => ("NOTHING SEEN", Some(at), "the captain reaches no pool"),
+        Freshness::Current => ("", None, ""),
     }
 }
 
-/// The largest letters in which the text fits above what stands below it, and its lines.
-fn letters(words: &str, area: Rect, below: u16) -> (u16, Vec<String>) {
-    let broken = |scale: u16| {
+/// Returns the largest scale at which the text fits above `below` reserved rows, and the wrapped
+/// lines.
+fn fit_text(content: &str, area: Rect, below: u16) -> (u16, Vec<String>) {
+    let wrap_at = |scale: u16| {
         let letters = (area.width + scale) / (big::COLUMNS * scale);
-        (scale, text::wrap(words, usize::from(letters.max(1))))
+        (scale, text::wrap(content, usize::from(letters.max(1))))
     };
-    let room = area.height.saturating_sub(below + 1);
+    let available_rows = area.height.saturating_sub(below + 1);
     let fits = |(scale, lines): &(u16, Vec<String>)| {
         let rows = u16::try_from(lines.len()).unwrap_or(u16::MAX);
-        let whole = lines.iter().all(|line| {
+        let words_intact = lines.iter().all(|line| {
             line.split(' ')
-                .all(|word| words.split(' ').any(|it| it == word))
+                .all(|word| content.split(' ').any(|it| it == word))
         });
-        whole && rows.saturating_mul((big::ROWS + 1) * scale) <= room
+        words_intact && rows.saturating_mul((big::ROWS + 1) * scale) <= available_rows
     };
-    let mut all = (1..=LARGEST).rev().map(broken);
-    all.find(fits).unwrap_or_else(|| broken(1))
+    let mut layouts = (1..=MAX_SCALE).rev().map(wrap_at);
+    layouts.find(fits).unwrap_or_else(|| wrap_at(1))
 }
 
-/// One pool as it was seen last, in one grey row.
-fn last_known(model: &Model, pool: &Pool) -> Line<'static> {
-    let percent = |part: Part| {
-        let mark = if part.partial { "?" } else { "" };
-        let percent = part.percent().map(|percent| format!("{percent}{mark}"));
+fn last_known(model: &WallModel, pool: &WallPool) -> Line<'static> {
+    let percent = |usage: Utilization| {
+        let mark = if usage.partial { "?" } else { "" };
+        let percent = usage.percent().map(|percent| format!("{percent}{mark}"));
         percent.unwrap_or_else(|| "-".to_owned())
     };
     let (cpu, memory) = (percent(pool.cpu_milli), percent(pool.memory_bytes));
@@ -146,6 +145,6 @@ fn last_known(model: &Model, pool: &Pool) -> Line<'static> {
     let mut spans = vec![Span::raw(format!(
         "{name:<16} CPU {cpu:>4} %   memory {memory:>4} %   "
     ))];
-    spans.extend(tile::state(model, pool));
-    Line::from(spans).style(model.look.dim())
+    spans.extend(tile::state_line(model, pool));
+    Line::from(spans).style(model.appearance.dim())
 }

@@ -1,4 +1,4 @@
-//! The line with the clock: which room, who acts, how old the oldest thing is. The line with the page.
+//! Header (title, server counts, captain, clock) and footer (page number, feed error).
 
 use jiff::SignedDuration;
 use ratatui::{
@@ -9,61 +9,57 @@ use ratatui::{
 
 use super::{
     super::{
-        model::{Condition, Model},
+        model::{Freshness, WallModel},
         turn,
     },
-    put,
+    draw_line,
 };
-use crate::deck::{ui::text, world::Light};
+use crate::deck::{ui::text, world::Health};
 
-/// Below this an age is only a digit that changes.
+/// Ages below this are shown as a constant, to avoid a ticking digit.
 const FRESH: SignedDuration = SignedDuration::from_secs(20);
-/// A host's longer name is cut: its beginning tells it from others.
-const HOST: usize = 16;
+const MAX_HOST_WIDTH: usize = 16;
 
-/// Which page is shown and why.
+/// Pagination state for the footer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Page {
-    /// From 0.
-    pub at: usize,
-    /// How many there are.
-    pub of: usize,
-    /// Only pages with something that is down are shown.
-    pub held: bool,
-    /// Why the source says nothing stands there already.
-    pub says_why: bool,
+    /// Zero-based.
+    pub index: usize,
+    pub count: usize,
+    /// Rotation is limited to pages that show an outage.
+    pub pinned: bool,
+    /// The body already shows the feed error.
+    pub shows_error: bool,
 }
 
 impl Page {
-    /// The only one.
-    pub const ONLY: Self = Self {
-        at: 0,
-        of: 1,
-        held: false,
-        says_why: false,
+    pub const SINGLE: Self = Self {
+        index: 0,
+        count: 1,
+        pinned: false,
+        shows_error: false,
     };
 }
 
-/// Draws the line with the clock.
-pub fn head(model: &Model, condition: Condition, buffer: &mut Buffer, area: Rect) {
-    let look = model.look;
+pub fn header(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: Rect) {
+    let appearance = model.appearance;
     let room = model.view.as_ref().and_then(|view| view.room.clone());
     let mut left = vec![Span::styled(
         room.unwrap_or_else(|| "pooldeck".to_owned()),
-        look.bold(),
+        appearance.bold(),
     )];
     let clock = text::clock(model.now, &model.zone);
-    let mut right = captain(model, condition);
+    let mut right = captain(model, freshness);
     right.push(Span::raw("  "));
-    right.push(Span::styled(clock, look.bold()));
+    right.push(Span::styled(clock, appearance.bold()));
     let right = Line::from(right);
-    let need = u16::try_from(right.width()).unwrap_or(area.width);
-    let space = area.width.saturating_sub(need);
+    let right_width = u16::try_from(right.width()).unwrap_or(area.width);
+    let space = area.width.saturating_sub(right_width);
     let used: usize = left.iter().map(Span::width).sum();
     let room = usize::from(space).saturating_sub(used + 6);
     let counts = counts(model).into_iter().find(|it| it.len() <= room);
-    left.extend(counts.map(|it| Span::styled(format!("   {it}"), look.dim())));
-    put(
+    left.extend(counts.map(|it| Span::styled(format!("   {it}"), appearance.dim())));
+    draw_line(
         buffer,
         Rect {
             width: space.saturating_sub(1),
@@ -74,84 +70,83 @@ pub fn head(model: &Model, condition: Condition, buffer: &mut Buffer, area: Rect
     );
     let corner = Rect {
         x: area.x + space,
-        width: need.min(area.width),
+        width: right_width.min(area.width),
         ..area
     };
-    put(buffer, corner, 0, &right);
+    draw_line(buffer, corner, 0, &right);
 }
 
-/// How many servers there are, in more words and in fewer.
-fn counts(model: &Model) -> Vec<String> {
+/// Returns the server count summary in several lengths, longest first.
+fn counts(model: &WallModel) -> Vec<String> {
     let Some(it) = model.view.as_ref().map(|view| view.servers) else {
         return Vec::new();
     };
-    let unseen = match it.unseen {
+    let unknown = match it.unseen {
         0 => String::new(),
         n => format!(", {n} not seen"),
     };
     let all = text::count(it.all, "server");
     vec![
         format!(
-            "{} of {all} offered, {} spare{unseen}",
+            "{} of {all} offered, {} spare{unknown}",
             it.offered, it.spare
         ),
-        format!("{all}, {} spare{unseen}", it.spare),
-        format!("{} spare{unseen}", it.spare),
+        format!("{all}, {} spare{unknown}", it.spare),
+        format!("{} spare{unknown}", it.spare),
     ]
 }
 
-/// Who acts, and how old the oldest thing on the wall is.
-fn captain(model: &Model, condition: Condition) -> Vec<Span<'static>> {
-    let look = model.look;
-    let word = match condition {
-        Condition::NoView(_) => "NO VIEW",
-        Condition::NoNewView(_) => "NO NEW VIEW",
-        Condition::NoCaptain(_) => "NO CAPTAIN",
-        Condition::NothingSeen(_) => "NOTHING SEEN",
-        Condition::Fine => "",
+/// Returns the captain indicator and the age of the oldest data.
+fn captain(model: &WallModel, freshness: Freshness) -> Vec<Span<'static>> {
+    let appearance = model.appearance;
+    let alert = match freshness {
+        Freshness::NoView(_) => "NO VIEW",
+        Freshness::StaleView(_) => "NO NEW VIEW",
+        Freshness::NoCaptain(_) => "NO CAPTAIN",
+        Freshness::StalePools(_) => "NOTHING SEEN",
+        Freshness::Current => "",
     };
     let captain = model.view.as_ref().and_then(|view| view.captain.as_ref());
     let mut spans = match captain {
-        Some(captain) if word.is_empty() => vec![
-            Span::styled("captain ", look.dim()),
-            Span::raw(text::cut(&captain.host, HOST)),
+        Some(captain) if alert.is_empty() => vec![
+            Span::styled("captain ", appearance.dim()),
+            Span::raw(text::cut(&captain.host, MAX_HOST_WIDTH)),
             Span::raw(" "),
-            Span::styled(Light::Ok.symbol(), look.light(Light::Ok)),
+            Span::styled(Health::Ok.symbol(), appearance.health(Health::Ok)),
         ],
-        _ => vec![Span::styled(word, look.alarm())],
+        _ => vec![Span::styled(alert, appearance.alarm())],
     };
     if let Some(oldest) = model.oldest() {
         let (age, style) = if oldest < FRESH {
-            (format!("< {}s", FRESH.as_secs()), look.dim())
+            (format!("< {}s", FRESH.as_secs()), appearance.dim())
         } else {
-            (text::age(oldest), look.warn())
+            (text::age(oldest), appearance.warn())
         };
-        spans.push(Span::styled("  oldest ", look.dim()));
+        spans.push(Span::styled("  oldest ", appearance.dim()));
         spans.push(Span::styled(age, style));
     }
     spans
 }
 
-/// Draws the line with the page, and why the source says nothing while that is news.
-pub fn foot(model: &Model, page: &Page, buffer: &mut Buffer, area: Rect) {
-    let look = model.look;
-    let mut words = format!("page {} of {}", page.at + 1, page.of);
-    if page.held {
-        words += ", held: something is down";
-    } else if page.of > 1 {
-        // A moment and no countdown: it costs no byte until it comes.
+pub fn footer(model: &WallModel, page: &Page, buffer: &mut Buffer, area: Rect) {
+    let appearance = model.appearance;
+    let mut label = format!("page {} of {}", page.index + 1, page.count);
+    if page.pinned {
+        label += ", held: something is down";
+    } else if page.count > 1 {
+        // A fixed time, unlike a countdown, needs no redraw.
         let next = turn::next_page(model.now, model.page_seconds);
-        words = format!("{words} until {}", text::clock(next, &model.zone));
+        label = format!("{label} until {}", text::clock(next, &model.zone));
     }
-    let mut spans = vec![Span::styled(words, look.dim())];
-    if let Some(trouble) = model.trouble.as_ref().filter(|_| !page.says_why) {
+    let mut spans = vec![Span::styled(label, appearance.dim())];
+    if let Some(error) = model.error.as_ref().filter(|_| !page.shows_error) {
         let used: usize = spans.iter().map(Span::width).sum();
-        let trouble = trouble.lines().next().unwrap_or_default();
-        let room = usize::from(area.width).saturating_sub(used + 3);
+        let error = error.lines().next().unwrap_or_default();
+        let available = usize::from(area.width).saturating_sub(used + 3);
         spans.push(Span::styled(
-            format!("   {}", text::cut(trouble, room)),
-            look.warn(),
+            format!("   {}", text::cut(error, available)),
+            appearance.warn(),
         ));
     }
-    put(buffer, area, 0, &Line::from(spans));
+    draw_line(buffer, area, 0, &Line::from(spans));
 }

@@ -1,4 +1,4 @@
-//! What is wrong, worst first, and what runs: sentences of one row, or of two where one is too short.
+//! The list of problems and open runs below the pool tiles.
 
 use ratatui::{
     style::Style,
@@ -6,101 +6,97 @@ use ratatui::{
 };
 
 use super::super::{
-    model::Model,
-    view::{Problem, Running, View},
+    model::WallModel,
+    view::{WallProblem, WallRun, WallView},
 };
-use crate::deck::{ui::text, world::Light};
+use crate::deck::{ui::text, world::Health};
 
-/// What a sentence may take; the deck has the whole.
-const ROWS: usize = 2;
-/// Columns of the name in front.
-const NAME: usize = 8;
+const MAX_ROWS: usize = 2;
+const NAME_WIDTH: usize = 8;
 
-/// One thing to be said: its rows, and whether it holds its page.
-pub struct Item {
-    /// Its rows.
+/// A rendered problem or run.
+pub struct ListItem {
     pub lines: Vec<Line<'static>>,
-    /// Something is down.
+    /// Reports an outage, which pins its page.
     pub alarm: bool,
 }
 
-/// Everything that is to be said, in order.
-pub fn items(model: &Model, view: &View, width: u16) -> Vec<Item> {
+pub fn items(model: &WallModel, view: &WallView, width: u16) -> Vec<ListItem> {
     let width = usize::from(width);
-    let problems = view.problems.iter().map(|it| problem(model, it, width));
-    let runs = view.runs.iter().map(|it| running(model, it, width));
-    let mut all: Vec<Item> = problems.chain(runs).collect();
-    let words = match (all.is_empty(), view.left_out) {
+    let problems = view.problems.iter().map(|it| problem_item(model, it, width));
+    let runs = view.runs.iter().map(|it| run_item(model, it, width));
+    let mut all: Vec<ListItem> = problems.chain(runs).collect();
+    let message = match (all.is_empty(), view.left_out) {
         (true, _) => Some("nothing is wrong, and nothing runs".to_owned()),
         (_, 0) => None,
         (_, n) => Some(format!("and {n} more in the deck")),
     };
-    all.extend(words.map(|words| Item {
-        lines: vec![Line::styled(words, model.look.dim())],
+    all.extend(message.map(|message| ListItem {
+        lines: vec![Line::styled(message, model.appearance.dim())],
         alarm: false,
     }));
     all
 }
 
-fn problem(model: &Model, it: &Problem, width: usize) -> Item {
-    let since = it.since.map_or_else(String::new, |at| {
-        let at = at.checked_add(model.ahead).unwrap_or(at);
+fn problem_item(model: &WallModel, problem: &WallProblem, width: usize) -> ListItem {
+    let since = problem.since.map_or_else(String::new, |at| {
+        let at = at.checked_add(model.clock_offset).unwrap_or(at);
         format!(" since {}", text::moment(at, model.now, &model.zone))
     });
-    let name = format!("{:<NAME$}", it.subject);
-    sentence(
+    let name = format!("{:<NAME_WIDTH$}", problem.subject);
+    render_item(
         model,
-        it.light,
+        problem.light,
         &name,
-        &format!("{}{since}", it.text),
+        &format!("{}{since}", problem.text),
         width,
     )
 }
 
-fn running(model: &Model, it: &Running, width: usize) -> Item {
-    let age = text::age(model.age(it.since));
-    let Running {
+fn run_item(model: &WallModel, run: &WallRun, width: usize) -> ListItem {
+    let age = text::age(model.age(run.since));
+    let WallRun {
         title,
         by,
         phase,
         done,
         all,
         ..
-    } = it;
-    let words = format!("{title}   {by}   {phase}   {done} of {all}   {age}");
-    sentence(model, it.light, "", &words, width)
+    } = run;
+    let message = format!("{title}   {by}   {phase}   {done} of {all}   {age}");
+    render_item(model, run.light, "", &message, width)
 }
 
-/// A symbol, a name, and a sentence beside them.
-fn sentence(model: &Model, light: Light, name: &str, words: &str, width: usize) -> Item {
-    let look = model.look;
+/// Renders a health symbol, a name and a message wrapped to [`MAX_ROWS`].
+fn render_item(model: &WallModel, health: Health, name: &str, message: &str, width: usize) -> ListItem {
+    let appearance = model.appearance;
     let gap = if name.is_empty() { "" } else { " " };
-    let begin = 2 + name.chars().count() + gap.len();
-    let room = width.saturating_sub(begin).max(1);
-    let mut rows = text::wrap(words, room);
-    if rows.len() > ROWS {
-        let rest = rows.split_off(ROWS - 1).join(" ");
-        rows.push(text::cut(&rest, room));
+    let indent = 2 + name.chars().count() + gap.len();
+    let available = width.saturating_sub(indent).max(1);
+    let mut rows = text::wrap(message, available);
+    if rows.len() > MAX_ROWS {
+        let rest = rows.split_off(MAX_ROWS - 1).join(" ");
+        rows.push(text::cut(&rest, available));
     }
     let lines = rows.iter().enumerate().map(|(n, row)| {
         let row = row.trim();
         if n > 0 {
-            return Line::raw(format!("{:begin$}{row}", ""));
+            return Line::raw(format!("{:indent$}{row}", ""));
         }
         Line::from(vec![
-            Span::styled(light.symbol(), look.light(light)),
-            Span::styled(format!(" {name}{gap}"), look.bold()),
+            Span::styled(health.symbol(), appearance.health(health)),
+            Span::styled(format!(" {name}{gap}"), appearance.bold()),
             Span::styled(row.to_owned(), Style::new()),
         ])
     });
-    Item {
+    ListItem {
         lines: lines.collect(),
-        alarm: light == Light::Down,
+        alarm: health == Health::Down,
     }
 }
 
-/// Which items stand on which page of so many rows: the first of each, and where the last ends.
-pub fn pages(items: &[Item], rows: usize) -> Vec<std::ops::Range<usize>> {
+/// Splits `items` into index ranges that each fit in `rows` rows.
+pub fn pages(items: &[ListItem], rows: usize) -> Vec<std::ops::Range<usize>> {
     let mut pages = Vec::new();
     let (mut first, mut used) = (0, 0);
     for (n, item) in items.iter().enumerate() {

@@ -1,5 +1,4 @@
-//! Draws the wall: `view(&Model, &mut Frame)`.
-//! Must never show a value without saying that it is old, nor take a size from anywhere but the frame.
+//! Rendering of the wall. Stale values are always marked as such.
 
 mod banner;
 mod edge;
@@ -10,13 +9,13 @@ mod tile;
 use ratatui::{Frame, buffer::Buffer, layout::Rect, style::Modifier, text::Line};
 
 use super::{
-    model::{Condition, Model},
+    model::{Freshness, WallModel},
     turn,
 };
-use crate::deck::ui::{self, Look, SMALLEST};
+use crate::deck::ui::{self, Appearance, SMALLEST};
 
 /// Draws one frame.
-pub fn view(model: &Model, frame: &mut Frame) {
+pub fn view(model: &WallModel, frame: &mut Frame) {
     let area = frame.area();
     if area.width < SMALLEST.0 || area.height < SMALLEST.1 {
         ui::too_small(area, frame);
@@ -30,28 +29,28 @@ pub fn view(model: &Model, frame: &mut Frame) {
         height: area.height - 2,
         ..area
     };
-    let condition = model.condition();
-    let page = match condition {
-        Condition::Fine => room::draw(model, buffer, body),
-        _ => banner::draw(model, condition, buffer, body),
+    let freshness = model.freshness();
+    let page = match freshness {
+        Freshness::Current => room::draw(model, buffer, body),
+        _ => banner::draw(model, freshness, buffer, body),
     };
     let (clock, foot) = if turn::clock_is_below(model.now) {
         (bottom, top)
     } else {
         (top, bottom)
     };
-    edge::head(model, condition, buffer, clock);
-    edge::foot(model, &page, buffer, foot);
+    edge::header(model, freshness, buffer, clock);
+    edge::footer(model, &page, buffer, foot);
     if model.dim && turn::is_night(model.now, &model.zone) {
-        darken(buffer, model.look);
+        darken(buffer, model.appearance);
     }
-    if model.look.ascii {
+    if model.appearance.ascii {
         ui::to_ascii(buffer);
     }
 }
 
-/// The area without the row and the column that the picture moves by.
-fn shifted(model: &Model, area: Rect) -> Rect {
+/// Returns the drawing area, offset by up to one cell to prevent burn-in.
+fn shifted(model: &WallModel, area: Rect) -> Rect {
     let (x, y) = turn::origin(model.now);
     Rect {
         x: area.x + x,
@@ -61,7 +60,6 @@ fn shifted(model: &Model, area: Rect) -> Rect {
     }
 }
 
-/// One row of an area.
 const fn row(area: Rect, y: u16) -> Rect {
     Rect {
         y: area.y + y,
@@ -70,20 +68,20 @@ const fn row(area: Rect, y: u16) -> Rect {
     }
 }
 
-/// Puts a line on a row of an area, where it is inside.
-fn put(buffer: &mut Buffer, area: Rect, y: u16, line: &Line<'_>) {
+/// Draws `line` on row `y` of `area`, if that row exists.
+fn draw_line(buffer: &mut Buffer, area: Rect, y: u16, line: &Line<'_>) {
     if y < area.height {
         buffer.set_line(area.x, area.y + y, line, area.width);
     }
 }
 
-/// Everything but alarms.
-fn darken(buffer: &mut Buffer, look: Look) {
-    let alarm = look.alarm();
+/// Dims everything except alarms.
+fn darken(buffer: &mut Buffer, appearance: Appearance) {
+    let alarm = appearance.alarm();
     for cell in &mut buffer.content {
-        let alarms = alarm.fg.is_none_or(|colour| cell.fg == colour)
+        let is_alarm = alarm.fg.is_none_or(|colour| cell.fg == colour)
             && cell.modifier.contains(alarm.add_modifier);
-        if !alarms {
+        if !is_alarm {
             cell.modifier.insert(Modifier::DIM);
         }
     }

@@ -1,91 +1,92 @@
-//! The room while somebody acts in it: a tile for each pool, and below them what is wrong and what runs.
+//! The normal screen: a tile per pool, followed by problems and open runs.
 
 use ratatui::{buffer::Buffer, layout::Rect, text::Line};
 
 use super::{
     super::{
-        grid::{self, Grid},
-        model::Model,
+        grid::{self, TileGrid},
+        model::WallModel,
         turn,
     },
     edge::Page,
-    list, put, tile,
+    list, draw_line, tile,
 };
-use crate::deck::world::Light;
+use crate::deck::world::Health;
 
-/// Rows that sentences get at least, where there are so many.
-const FEW: u16 = 3;
+const MIN_LIST_ROWS: u16 = 3;
 
-/// How the tiles stand above so many rows of sentences. Where a page does not hold all tiles, sentences give way first: they have pages,
-/// too. A blank row parts the two, and one row of tiles stands in any case.
-fn grid(tiles: usize, sentences: u16, area: Rect) -> Grid {
+/// Lays out the tiles above a list of `list_rows` rows.
+///
+/// The list shrinks first when the tiles do not fit on one page. At least one row of tiles is
+/// always shown.
+fn layout(tiles: usize, list_rows: u16, area: Rect) -> TileGrid {
     let above = |below: u16| {
-        let rows = area.height.saturating_sub(sentences.min(below) + 1);
-        Grid::fit(
+        let rows = area.height.saturating_sub(list_rows.min(below) + 1);
+        TileGrid::fit(
             tiles,
             area.width,
             rows.max(grid::height(1)).min(area.height),
         )
     };
-    let roomy = above(FEW.max(area.height * 2 / 5));
-    let tight = above(FEW);
-    if roomy.a_page() < tiles && roomy.a_page() < tight.a_page() {
-        tight
+    let with_long_list = above(MIN_LIST_ROWS.max(area.height * 2 / 5));
+    let with_short_list = above(MIN_LIST_ROWS);
+    if with_long_list.tiles_per_page() < tiles && with_long_list.tiles_per_page() < with_short_list.tiles_per_page() {
+        with_short_list
     } else {
-        roomy
+        with_long_list
     }
 }
 
-/// Draws it; which page that was.
-pub fn draw(model: &Model, buffer: &mut Buffer, area: Rect) -> Page {
+/// Draws the current page and returns its pagination state.
+pub fn draw(model: &WallModel, buffer: &mut Buffer, area: Rect) -> Page {
     let Some(view) = &model.view else {
-        return Page::ONLY;
+        return Page::SINGLE;
     };
     let items = list::items(model, view, area.width);
-    let need: usize = items.iter().map(|item| item.lines.len()).sum();
-    let need = u16::try_from(need).unwrap_or(u16::MAX);
-    let grid = grid(view.pools.len(), need, area);
+    let list_rows: usize = items.iter().map(|item| item.lines.len()).sum();
+    let list_rows = u16::try_from(list_rows).unwrap_or(u16::MAX);
+    let grid = layout(view.pools.len(), list_rows, area);
     let used = if view.pools.is_empty() {
         1
     } else {
-        grid.rows()
+        grid.total_height()
     };
     let below = Rect {
         y: area.y + used + 1,
         height: area.height.saturating_sub(used + 1),
         ..area
     };
-    let tile_pages = view.pools.len().div_ceil(grid.a_page()).max(1);
+    let tile_pages = view.pools.len().div_ceil(grid.tiles_per_page()).max(1);
     let list_pages = list::pages(&items, usize::from(below.height));
     let pages = tile_pages.max(list_pages.len());
-    let down = view.pools.iter().filter(|it| it.light == Light::Down);
+    let down = view.pools.iter().filter(|it| it.light == Health::Down);
     let alarms = items.iter().rposition(|item| item.alarm);
-    let alarms = alarms.map_or(0, |at| {
-        1 + list_pages.iter().take_while(|page| page.end <= at).count()
+    let alarms = alarms.map_or(0, |index| {
+        1 + list_pages.iter().take_while(|page| page.end <= index).count()
     });
-    let held = down.count().div_ceil(grid.a_page()).max(alarms);
-    let at = turn::page(model.now, model.page_seconds, pages, held);
+    let pinned = down.count().div_ceil(grid.tiles_per_page()).max(alarms);
+    let index = turn::page(model.now, model.page_seconds, pages, pinned);
 
-    let first = at % tile_pages * grid.a_page();
-    let last = (first + grid.a_page()).min(view.pools.len());
+    let first = index % tile_pages * grid.tiles_per_page();
+    let last = (first + grid.tiles_per_page()).min(view.pools.len());
     tile::draw(model, &view.pools[first..last], grid, buffer, area);
     if view.pools.is_empty() {
-        put(
+        draw_line(
             buffer,
             area,
             0,
-            &Line::styled("no pool yet", model.look.dim()),
+            &Line::styled("no pool yet", model.appearance.dim()),
         );
     }
-    let shown = &items[list_pages[at % list_pages.len()].clone()];
+    let shown = &items[list_pages[index % list_pages.len()].clone()];
     let lines = shown.iter().flat_map(|item| &item.lines);
     for (y, line) in (0..below.height).zip(lines) {
-        put(buffer, below, y, line);
+        draw_line(buffer, below, y, line);
     }
     Page {
-        at,
-        of: pages,
-        held: held > 0 && pages > 1,
-        says_why: false,
+        index,
+        count: pages,
+        pinned: pinned > 0 && pages > 1,
+        shows_error: false,
     }
 }

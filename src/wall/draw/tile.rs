@@ -1,4 +1,4 @@
-//! One pool: its name, its state, and two numbers that can be read from far away. How old they are comes before what they are.
+//! A pool tile: name, state, and CPU and memory utilization in large digits.
 
 use ratatui::{
     buffer::Buffer,
@@ -10,22 +10,21 @@ use ratatui::{
 use super::{
     super::{
         big,
-        grid::{ABOVE, Grid, figure, height, width},
-        model::Model,
-        view::{Part, Pool, Pressure},
+        grid::{HEADER_ROWS, TileGrid, number_width, height, width},
+        model::WallModel,
+        view::{Utilization, WallPool, MemoryLevel},
     },
-    put,
+    draw_line,
 };
 use crate::deck::{
-    ui::{Look, text},
-    world::Light,
+    ui::{Appearance, text},
+    world::Health,
 };
 
-/// Three places.
-const MOST: u64 = 999;
+const MAX_PERCENT: u64 = 999;
 
 /// Draws the tiles of one page.
-pub fn draw(model: &Model, pools: &[Pool], grid: Grid, buffer: &mut Buffer, area: Rect) {
+pub fn draw(model: &WallModel, pools: &[WallPool], grid: TileGrid, buffer: &mut Buffer, area: Rect) {
     for (n, pool) in pools.iter().enumerate() {
         let cell = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
         let tile = Rect {
@@ -34,87 +33,87 @@ pub fn draw(model: &Model, pools: &[Pool], grid: Grid, buffer: &mut Buffer, area
             width: width(grid.scale),
             height: height(grid.scale),
         };
-        one(model, pool, grid.scale, buffer, tile.intersection(area));
+        draw_tile(model, pool, grid.scale, buffer, tile.intersection(area));
     }
 }
 
-fn one(model: &Model, pool: &Pool, scale: u16, buffer: &mut Buffer, area: Rect) {
-    let look = model.look;
-    let grey = model.stale(pool).is_some();
-    let room = usize::from(area.width.saturating_sub(1));
-    let style = |fresh: Style| if grey { look.dim() } else { fresh };
+fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer, area: Rect) {
+    let appearance = model.appearance;
+    let is_stale = model.stale_age(pool).is_some();
+    let available = usize::from(area.width.saturating_sub(1));
+    let style = |fresh: Style| if is_stale { appearance.dim() } else { fresh };
     let tag = pool.env.as_ref().map_or(0, |env| env.chars().count() + 1);
     let mut name = vec![Span::styled(
-        text::cut(&pool.name, room.saturating_sub(tag)),
-        style(look.bold()),
+        text::cut(&pool.name, available.saturating_sub(tag)),
+        style(appearance.bold()),
     )];
     name.extend(
         pool.env
             .iter()
-            .map(|env| Span::styled(format!(" {env}"), style(look.warn()))),
+            .map(|env| Span::styled(format!(" {env}"), style(appearance.warn()))),
     );
-    put(buffer, area, 0, &Line::from(name));
-    put(buffer, area, 1, &state(model, pool));
-    let hidden = model.hides(pool);
-    let shown = |part: Part| if hidden { Part::default() } else { part };
+    draw_line(buffer, area, 0, &Line::from(name));
+    draw_line(buffer, area, 1, &state_line(model, pool));
+    let hidden = model.is_expired(pool);
+    let shown = |usage: Utilization| if hidden { Utilization::default() } else { usage };
     let (cpu, memory) = (shown(pool.cpu_milli), shown(pool.memory_bytes));
-    let (word, pressed) = pressure(look, memory);
-    let labels = [("CPU %", cpu, Style::new()), (word, memory, pressed)];
-    for ((label, part, fresh), n) in labels.into_iter().zip(0..) {
+    let (memory_label, memory_style) = pressure(appearance, memory);
+    let labels = [("CPU %", cpu, Style::new()), (memory_label, memory, memory_style)];
+    for ((label, usage, fresh), n) in labels.into_iter().zip(0..) {
         let left = Rect {
-            x: area.x + n * figure(scale),
-            width: figure(scale),
+            x: area.x + n * number_width(scale),
+            width: number_width(scale),
             ..area
         };
         let left = left.intersection(area);
         let label_style = if fresh == Style::new() {
-            look.dim()
+            appearance.dim()
         } else {
             fresh
         };
-        put(buffer, left, 2, &Line::styled(label, style(label_style)));
+        draw_line(buffer, left, 2, &Line::styled(label, style(label_style)));
         let digits = Rect {
-            y: left.y + ABOVE,
-            height: left.height.saturating_sub(ABOVE),
+            y: left.y + HEADER_ROWS,
+            height: left.height.saturating_sub(HEADER_ROWS),
             ..left
         };
-        let places = part.percent().map_or_else(
+        let number = usage.percent().map_or_else(
             || "  -".to_owned(),
-            |percent| format!("{:>3}", percent.min(MOST)),
+            |percent| format!("{:>3}", percent.min(MAX_PERCENT)),
         );
-        big::write(buffer, digits, &places, scale, style(fresh));
-        if part.partial {
-            // Some server's part is not known: the number is higher.
+        big::write(buffer, digits, &number, scale, style(fresh));
+        if usage.partial {
+            // Some servers did not report, so the number is a lower bound.
             let x = digits.x + big::width(3, scale);
-            buffer.set_span(x, digits.y, &Span::styled("?", style(look.warn())), 1);
+            buffer.set_span(x, digits.y, &Span::styled("?", style(appearance.warn())), 1);
         }
     }
 }
 
-/// How it is, and how old that is when it is old. What is down stays an alarm.
-pub fn state(model: &Model, pool: &Pool) -> Line<'static> {
-    let look = model.look;
-    let stale = model.stale(pool);
-    let light = match stale {
-        Some(_) if pool.light < Light::Down => look.dim(),
-        _ => look.light(pool.light),
+/// Renders the pool state, with its age if stale. An outage is never dimmed.
+pub fn state_line(model: &WallModel, pool: &WallPool) -> Line<'static> {
+    let appearance = model.appearance;
+    let stale = model.stale_age(pool);
+    let style = match stale {
+        Some(_) if pool.light < Health::Down => appearance.dim(),
+        _ => appearance.health(pool.light),
     };
     let mut spans = vec![Span::styled(
         format!("{} {}", pool.light.symbol(), pool.state),
-        light,
+        style,
     )];
     spans.extend(stale.map(|age| {
-        let words = format!("  STALE {}", text::age(age));
-        Span::styled(words, look.bold())
+        let label = format!("  STALE {}", text::age(age));
+        Span::styled(label, appearance.bold())
     }));
     Line::from(spans)
 }
 
-/// What the second number means, with a symbol and a word where it is too high.
-fn pressure(look: Look, memory: Part) -> (&'static str, Style) {
+/// Returns the label and style for memory utilization.
+fn pressure(appearance: Appearance, memory: Utilization) -> (&'static str, Style) {
     match memory.pressure() {
-        Pressure::Full => ("mem % ✖ full", look.alarm()),
-        Pressure::High => ("mem % ▲ high", look.warn()),
-        Pressure::None => ("memory %", Style::new()),
+        MemoryLevel::Full => ("mem % ✖ full", appearance.alarm()),
+        MemoryLevel::High => ("mem % ▲ high", appearance.warn()),
+        MemoryLevel::None => ("memory %", Style::new()),
     }
 }

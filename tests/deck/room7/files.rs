@@ -1,16 +1,16 @@
-//! The room in files, as if it was seen just now: real programs go by the real clock.
+//! Writes the fixture to disk with current timestamps, for process tests.
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
-    deck::World,
-    store::{Commit, Store, snapshot::Snapshot, sqlite::Sqlite},
+    deck::FleetStatus,
+    store::{Commit, Store, snapshot::Snapshot, sqlite::SqliteStore},
 };
 
 /// The room's store in a folder of its own.
 pub struct Files {
     folder: tempfile::TempDir,
     /// What it says.
-    pub world: World,
+    pub world: FleetStatus,
     /// When it was made.
     pub now: Timestamp,
 }
@@ -21,7 +21,7 @@ impl Files {
         let folder = tempfile::tempdir().unwrap();
         let now = Timestamp::from_second(Timestamp::now().as_second()).unwrap();
         let (from, later) = (super::store(), now.duration_since(super::now()));
-        let to = Sqlite::open(&folder.path().join("store.db")).unwrap();
+        let to = SqliteStore::open(&folder.path().join("store.db")).unwrap();
         let lasts = from.list("").unwrap().into_iter();
         let writes = lasts.map(|(key, it)| (key, Some(moved(&it.value, later))));
         let commit = Commit {
@@ -29,16 +29,16 @@ impl Files {
             ..Commit::default()
         };
         to.commit(&commit).unwrap();
-        let seen = from.seen("").unwrap().into_iter();
+        let seen = from.read_cache("").unwrap().into_iter();
         let seen = seen.map(|(key, value)| (key, Some(moved(&value, later))));
-        to.see(&seen.collect()).unwrap();
-        let world = World::of(Snapshot::read(&to).unwrap(), now);
+        to.write_cache(&seen.collect()).unwrap();
+        let world = FleetStatus::new(Snapshot::read(&to).unwrap(), now);
         Self { folder, world, now }
     }
 
     /// A captain holds its lease, for as long as one lasts.
     pub fn lead(&self) {
-        let store = Sqlite::open(&self.folder.path().join("store.db")).unwrap();
+        let store = SqliteStore::open(&self.folder.path().join("store.db")).unwrap();
         store.campaign("ops1 on jump1").unwrap().unwrap();
     }
 

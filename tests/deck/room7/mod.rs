@@ -1,4 +1,4 @@
-//! The room of the deck's tests: 60 servers, three pools, one of them growing, one degraded. The same every time.
+//! A deterministic fleet of 60 servers and three pools.
 
 mod files;
 mod pools;
@@ -17,17 +17,17 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
-    deck::{Look, Model, Theme, World},
+    deck::{Appearance, Model, Theme, FleetStatus},
     fleet::{
-        Access, Backup, BootId, Bytes, Capacity, Debt, Expect, Facts, FleetId, MachineId, Place,
-        RunId, Server, ServerName, ServerSeen, Sources, Trouble, TroubleKind, Usage,
+        SshAccess, BackupStatus, BootId, Bytes, Capacity, PendingCleanup, ExpectedHardware, Facts, FleetId, MachineId, FileLocation,
+        RunId, Server, ServerName, ServerStatus, Repos, ConnectError, ConnectErrorKind, Usage,
         cluster::Certificate,
     },
     store::{
         Commit, Store,
-        machine::Moment,
-        memory::Memory,
-        record::{CaptainSeen, Listed, ServerRecord, key, seen_key},
+        machine::BootTime,
+        memory::MemoryStore,
+        record::{ControllerStatus, InventoryRecord, ServerRecord, key, seen_key},
         snapshot::Snapshot,
     },
 };
@@ -54,12 +54,12 @@ pub fn machine(server: &ServerName) -> MachineId {
 }
 
 /// A store with nothing in it.
-pub fn empty() -> Memory {
-    let clock = Arc::new(|| Moment {
+pub fn empty() -> MemoryStore {
+    let clock = Arc::new(|| BootTime {
         boot: BootId("boot".to_owned()),
-        since: std::time::Duration::from_secs(1),
+        uptime: std::time::Duration::from_secs(1),
     });
-    Memory::with(FleetId("91c2000000000000".to_owned()), clock)
+    MemoryStore::with(FleetId("91c2000000000000".to_owned()), clock)
 }
 
 /// Writes durable values.
@@ -83,27 +83,27 @@ pub fn see<T: Serialize>(store: &dyn Store, values: impl IntoIterator<Item = (St
         .into_iter()
         .map(|(key, value)| (key, text(value)))
         .collect();
-    store.see(&seen).unwrap();
+    store.write_cache(&seen).unwrap();
 }
 
 /// A server as it is listed.
 pub fn listed(name: &ServerName, line: u32, zone: &str, offered: bool) -> Server {
     Server {
         name: name.clone(),
-        access: Access {
+        access: SshAccess {
             host: name.to_string(),
             port: None,
             user: Some("ops".to_owned()),
             key_file: None,
             sudo: true,
         },
-        offered,
+        enabled: offered,
         zone: Some(zone.to_owned()),
         labels: BTreeMap::new(),
-        expect: Expect::default(),
+        expected: ExpectedHardware::default(),
         node_address: None,
-        sources: Sources::default(),
-        place: Place {
+        repos: Repos::default(),
+        location: FileLocation {
             file: "inventory/room7.yaml".into(),
             line,
             column: 7,
@@ -112,13 +112,13 @@ pub fn listed(name: &ServerName, line: u32, zone: &str, offered: bool) -> Server
 }
 
 /// A server as a probe saw it two seconds ago.
-pub fn seen(server: &ServerName, capacity: Capacity, load: f64, used: u64) -> ServerSeen {
+pub fn seen(server: &ServerName, capacity: Capacity, load: f64, used: u64) -> ServerStatus {
     // As `pools` has it: the address ends like the name.
     let number: u8 = server.as_str()[1..].parse().unwrap();
-    ServerSeen {
-        tried: Some(ago(2)),
-        seen: Some(ago(2)),
-        trouble: None,
+    ServerStatus {
+        last_attempt: Some(ago(2)),
+        last_seen: Some(ago(2)),
+        error: None,
         host_key: Some("SHA256:abc".to_owned()),
         facts: Some(Facts {
             hostname: server.to_string(),
@@ -147,7 +147,7 @@ pub fn seen(server: &ServerName, capacity: Capacity, load: f64, used: u64) -> Se
 }
 
 /// The store of the room.
-pub fn store() -> Memory {
+pub fn store() -> MemoryStore {
     let store = empty();
     list(&store, true);
     pools::add(&store);
@@ -179,7 +179,7 @@ pub fn list(store: &dyn Store, is_offered: bool) {
             if let (1 | 12, Some(facts)) = (n, &mut it.facts) {
                 facts.certificates = vec![Certificate {
                     file: "apiserver.crt".to_owned(),
-                    ends: ago(-86_400 * if n == 1 { 21 } else { 200 }),
+                    expires: ago(-86_400 * if n == 1 { 21 } else { 200 }),
                 }];
             }
             if let Some(facts) = &mut it.facts {
@@ -187,10 +187,10 @@ pub fn list(store: &dyn Store, is_offered: bool) {
             }
             match n {
                 17 => {
-                    it.tried = Some(ago(10));
-                    it.seen = Some(ago(250));
-                    it.trouble = Some(Trouble {
-                        kind: TroubleKind::Unreachable,
+                    it.last_attempt = Some(ago(10));
+                    it.last_seen = Some(ago(250));
+                    it.error = Some(ConnectError {
+                        kind: ConnectErrorKind::Unreachable,
                         text: "no answer from `s17` within 5 s\nhint: is it powered on? `ssh s17` by hand says more".to_owned(),
                         since: ago(250),
                     });
@@ -211,13 +211,13 @@ pub fn list(store: &dyn Store, is_offered: bool) {
             ..ServerRecord::default()
         };
         if n == 18 && is_offered {
-            record.debt = Some(Debt {
+            record.pending_cleanup = Some(PendingCleanup {
                 pool: "lab".parse().unwrap(),
                 machine: machine(&name),
                 run: RunId(9),
                 since: ago(7200),
-                why: "clean: `/var/lib/etcd` is a mount point".to_owned(),
-                slot: None,
+                reason: "clean: `/var/lib/etcd` is a mount point".to_owned(),
+                cidr_index: None,
             });
         }
         if matches!(n, 15 | 16) && is_offered {
@@ -225,11 +225,11 @@ pub fn list(store: &dyn Store, is_offered: bool) {
         }
         records.push((key::server(&name), record));
     }
-    let listed = Listed {
+    let listed = InventoryRecord {
         servers,
-        place: "inventory".to_owned(),
-        read: Some(ago(600)),
-        ..Listed::default()
+        path: "inventory".to_owned(),
+        loaded_at: Some(ago(600)),
+        ..InventoryRecord::default()
     };
     write(store, [(key::INVENTORY.to_owned(), listed)]);
     write(store, records);
@@ -238,35 +238,35 @@ pub fn list(store: &dyn Store, is_offered: bool) {
 }
 
 /// The first control plane of web knows of a backup, lab was made this morning, of batch nothing is known.
-fn backup(n: u32) -> Backup {
+fn backup(n: u32) -> BackupStatus {
     match n {
-        1 => Backup::Made {
+        1 => BackupStatus::Taken {
             at: ago(3 * 3600 + 60),
             size: 1_482_211,
             sha256: "5f2a90c17b3e4d68".repeat(4),
         },
-        19 => Backup::Never { since: ago(7200) },
-        _ => Backup::Unknown,
+        19 => BackupStatus::Never { since: ago(7200) },
+        _ => BackupStatus::Unknown,
     }
 }
 
 /// What a room has that nobody prepared: a key that nobody compared, a sudo that wants a password, somebody else's node.
-fn not_ours(n: u32, it: &mut ServerSeen) {
-    let trouble = |kind, text: &str| Trouble {
+fn not_ours(n: u32, it: &mut ServerStatus) {
+    let trouble = |kind, text: &str| ConnectError {
         kind,
         text: text.to_owned(),
         since: ago(40),
     };
     match n {
         24 => {
-            it.trouble = Some(trouble(
-                TroubleKind::HostKeyUnknown,
+            it.error = Some(trouble(
+                ConnectErrorKind::HostKeyUnknown,
                 "`s24` has a host key that is not known: No ED25519 host key is known for s24; it shows ED25519 SHA256:Vw3kQmZt5yT1uB8sXo2pLr9cNf6hJd4aGe7iKq0vEzM\nhint: compare its fingerprint at the machine and run `pooldeck server trust s24`",
             ));
         }
         25 => {
-            it.trouble = Some(trouble(
-                TroubleKind::SudoRefused,
+            it.error = Some(trouble(
+                ConnectErrorKind::SudoRefused,
                 "`s25` refuses sudo: sudo: a password is required\nhint: allow its user `NOPASSWD: ALL` in sudoers",
             ));
         }
@@ -277,14 +277,14 @@ fn not_ours(n: u32, it: &mut ServerSeen) {
             }
         }
     }
-    if it.trouble.is_some() {
-        (it.facts, it.usage, it.seen) = (None, None, None);
+    if it.error.is_some() {
+        (it.facts, it.usage, it.last_seen) = (None, None, None);
     }
 }
 
 /// A captain that is there.
-pub fn captain() -> CaptainSeen {
-    CaptainSeen {
+pub fn captain() -> ControllerStatus {
+    ControllerStatus {
         holder: "ops1 on jump1".to_owned(),
         host: "jump1".to_owned(),
         pid: 812,
@@ -294,26 +294,26 @@ pub fn captain() -> CaptainSeen {
         networks: vec!["10.7.0.0/16".to_owned()],
         machine: None,
         store_free: Some(Bytes::gib(80)),
-        ..CaptainSeen::default()
+        ..ControllerStatus::default()
     }
 }
 
 /// The room as the deck reads it.
-pub fn world() -> World {
-    static WORLD: OnceLock<World> = OnceLock::new();
-    let read = || World::of(Snapshot::read(&store()).unwrap(), now());
+pub fn world() -> FleetStatus {
+    static WORLD: OnceLock<FleetStatus> = OnceLock::new();
+    let read = || FleetStatus::new(Snapshot::read(&store()).unwrap(), now());
     WORLD.get_or_init(read).clone()
 }
 
 /// The same room when its runs have ended and are forgotten.
-pub fn world_without_runs() -> World {
+pub fn world_without_runs() -> FleetStatus {
     let mut snapshot = Snapshot::read(&store()).unwrap();
     snapshot.runs.clear();
-    World::of(snapshot, now())
+    FleetStatus::new(snapshot, now())
 }
 
 /// Colours and line drawing.
-pub const PALETTE: Look = Look {
+pub const PALETTE: Appearance = Appearance {
     theme: Theme::PALETTE,
     ascii: false,
 };
@@ -324,7 +324,7 @@ pub fn model() -> Model {
 }
 
 /// The deck on a world.
-pub fn model_of(world: World, look: Look) -> Model {
+pub fn model_of(world: FleetStatus, look: Appearance) -> Model {
     Model::new(Arc::new(world), now(), jiff::tz::TimeZone::UTC, false, look)
 }
 
@@ -365,11 +365,11 @@ pub fn key_of(word: &str) -> crossterm::event::KeyEvent {
 }
 
 /// The room without some of its servers.
-pub fn without(gone: &std::collections::BTreeSet<String>) -> World {
+pub fn without(gone: &std::collections::BTreeSet<String>) -> FleetStatus {
     let mut snapshot = world().snapshot;
     snapshot
         .fleet
         .servers
         .retain(|name, _| !gone.contains(name.as_str()));
-    World::of(snapshot, now())
+    FleetStatus::new(snapshot, now())
 }

@@ -1,12 +1,12 @@
-//! web: well. batch: growing. lab: a node that is not Ready, and pods that wait.
+//! Fixture pools: `web` is healthy, `batch` is growing and `lab` is degraded.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use pooldeck::{
     fleet::{
-        Bytes, Capacity, ClusterSeen, Member, NodeSeen, Pool, Role, Sources,
-        cluster::{Pressure, PressureKind, Warning},
-        pods::{Leaving, NamedPod},
+        Bytes, Capacity, ClusterStatus, Member, NodeStatus, Pool, Role, Repos,
+        cluster::{Pressure, PressureKind, WarningEvent},
+        pods::{EvictablePods, NamedPod},
     },
     store::{
         Store,
@@ -28,9 +28,9 @@ pub fn pool(text: &str, controls: &[u32], workers: &[u32]) -> Pool {
             role,
             machine: machine(&server),
             address: format!("10.7.0.{n}").parse().unwrap(),
-            slot: u16::try_from(*n).unwrap(),
+            cidr_index: u16::try_from(*n).unwrap(),
             capacity,
-            missed: None,
+            stale_routes: None,
         };
         (server, member)
     };
@@ -41,13 +41,13 @@ pub fn pool(text: &str, controls: &[u32], workers: &[u32]) -> Pool {
         .collect();
     let count = u32::try_from(workers.len()).unwrap();
     Pool {
-        given_up: std::collections::BTreeSet::new(),
+        retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: text.parse().unwrap(),
-        asked: Capacity::new(12 * count, Bytes::gib(47 * u64::from(count))),
+        desired: Capacity::new(12 * count, Bytes::gib(47 * u64::from(count))),
         version: "v1.33.13".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),
-        sources: Sources::default(),
+        repos: Repos::default(),
         env: (text == "web").then(|| "PROD".to_owned()),
         protected: text == "web",
         generation: 3,
@@ -55,37 +55,37 @@ pub fn pool(text: &str, controls: &[u32], workers: &[u32]) -> Pool {
     }
 }
 
-fn nodes(pool: &Pool, req_millicores: u64, req_gib: u64) -> ClusterSeen {
+fn nodes(pool: &Pool, req_millicores: u64, req_gib: u64) -> ClusterStatus {
     let nodes = pool.members.iter().map(|(server, member)| {
-        let node = NodeSeen {
+        let node = NodeStatus {
             ready: true,
             version: "v1.33.13".to_owned(),
             machine: member.machine.to_string(),
-            max_millicores: u64::from(member.capacity.cores) * 1000 - 200,
-            max_memory: Bytes(member.capacity.memory.0 - (1 << 30)),
-            req_millicores,
-            req_memory: Bytes::gib(req_gib),
+            allocatable_millicores: u64::from(member.capacity.cores) * 1000 - 200,
+            allocatable_memory: Bytes(member.capacity.memory.0 - (1 << 30)),
+            requested_millicores: req_millicores,
+            requested_memory: Bytes::gib(req_gib),
             pods: 21,
-            leaving: Some(Arc::new(Leaving {
-                asks: vec![((req_millicores / 21, Bytes::gib(req_gib / 21)).into(), 21)],
+            evictable: Some(Arc::new(EvictablePods {
+                requests: vec![((req_millicores / 21, Bytes::gib(req_gib / 21)).into(), 21)],
                 named: named(server.as_str()),
-                ..Leaving::default()
+                ..EvictablePods::default()
             })),
-            ..NodeSeen::default()
+            ..NodeStatus::default()
         };
         (server.to_string(), node)
     });
-    ClusterSeen {
-        seen: Some(ago(1)),
-        tried: None,
-        trouble: None,
+    ClusterStatus {
+        last_seen: Some(ago(1)),
+        last_attempt: None,
+        error: None,
         nodes: nodes.collect(),
         pending: 0,
-        waiting: pooldeck::fleet::pods::Need::default(),
-        queue: Vec::new(),
+        pending_requests: pooldeck::fleet::pods::Resources::default(),
+        pending_by_size: Vec::new(),
         warnings: Some(Vec::new()),
         budgets: Some(std::collections::BTreeMap::new()),
-        volumes: true,
+        volumes_known: true,
     }
 }
 
@@ -94,8 +94,8 @@ fn named(server: &str) -> Vec<NamedPod> {
     let pod = |name: &str, owner: Option<&str>, kept_by: &[&str]| NamedPod {
         name: name.to_owned(),
         owner: owner.map(str::to_owned),
-        local: owner.is_some() && kept_by.is_empty(),
-        kept_by: kept_by.iter().map(|it| (*it).to_owned()).collect(),
+        local_data: owner.is_some() && kept_by.is_empty(),
+        blocked_by: kept_by.iter().map(|it| (*it).to_owned()).collect(),
         ..NamedPod::default()
     };
     match server {
@@ -116,7 +116,7 @@ fn named(server: &str) -> Vec<NamedPod> {
 pub fn add(store: &dyn Store) {
     let web = pool("web", &[1, 2, 3], &[4, 5, 6, 7, 8, 9, 10, 11]);
     let mut batch = pool("batch", &[12], &[13, 14, 15, 16]);
-    batch.asked = Capacity::new(48, Bytes::gib(188));
+    batch.desired = Capacity::new(48, Bytes::gib(188));
     let lab = pool("lab", &[19], &[20, 21, 22]);
     let seen_web = nodes(&web, 7250, 23);
     let mut seen_batch = nodes(&batch, 11_500, 1);
@@ -133,7 +133,7 @@ pub fn add(store: &dyn Store) {
             since: Some(ago(540)),
         }];
     }
-    let warning = |reason: &str, object: &str, message: &str, count, seconds| Warning {
+    let warning = |reason: &str, object: &str, message: &str, count, seconds| WarningEvent {
         reason: reason.to_owned(),
         object: object.to_owned(),
         message: message.to_owned(),

@@ -1,18 +1,18 @@
-//! Run 11 grew web and is done; run 12 grows batch and joins.
+//! Fixture runs: 11 has grown `web` and 12 is growing `batch`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use pooldeck::{
-    fleet::{Bytes, Capacity, Change, Epoch, PlanId, Role, RunId, ServerName, words::count},
+    fleet::{Bytes, Capacity, SizeChange, Epoch, PlanId, Role, RunId, ServerName, words::count},
     plan::{
-        Action, Confirm, Effects, Generations, IfBlocked, Move, Plan, Quorum, Request, Resize,
+        Action, Confirmation, PlanSummary, Generations, IfBlocked, MemberChange, Plan, Quorum, Request, Resize,
         Step, StepId,
     },
-    run::{Event, Fact, Outcome, RunRecord},
+    run::{Event, EventKind, Outcome, RunRecord},
     store::{
         Store,
-        record::{Line, key, seen_key},
+        record::{OutputLine, key, seen_key},
     },
 };
 
@@ -42,27 +42,27 @@ pub fn grow(pool: &str, cores: u32, servers: &[&str]) -> Plan {
             steps.push(Step {
                 id: StepId(id),
                 action,
-                subject: server.clone(),
+                target: server.clone(),
                 needs,
                 env: BTreeMap::new(),
-                deadline: 600,
+                timeout_s: 600,
             });
         }
     }
     let capacity = Capacity::new(12, Bytes::gib(47));
-    let incoming = servers.iter().map(|server| Move {
+    let incoming = servers.iter().map(|server| MemberChange {
         server: server.clone(),
         role: Role::Worker,
         capacity,
-        why: "the closest fit; zone c has the fewest of the pool".to_owned(),
-        undo_line: "undone until it is Ready".to_owned(),
+        reason: "the closest fit; zone c has the fewest of the pool".to_owned(),
+        rollback: "undone until it is Ready".to_owned(),
     });
     let before = Capacity::new(24, Bytes::gib(94));
     Plan {
         id: PlanId("7f3a00000000".to_owned()),
         request: Request::Resize(Resize {
             pool: pool.parse().unwrap(),
-            cores: Some(Change::To(cores)),
+            cores: Some(SizeChange::To(cores)),
             memory: None,
             add: BTreeSet::new(),
             remove: BTreeSet::new(),
@@ -70,40 +70,40 @@ pub fn grow(pool: &str, cores: u32, servers: &[&str]) -> Plan {
             accept_less: false,
             if_blocked: IfBlocked::Back,
         }),
-        effects: Effects {
+        summary: PlanSummary {
             title: format!("grow {pool} by {}", count(servers.len(), "server")),
             incoming: incoming.collect(),
             before,
             after: Capacity::new(cores, Bytes::gib(188)),
-            asked: Capacity::new(cores, Bytes::gib(94)),
+            desired: Capacity::new(cores, Bytes::gib(94)),
             quorum: Quorum {
                 before: (1, 1),
                 lowest: (1, 1),
                 after: (1, 1),
             },
             unknown: vec!["memory in use on s17: last seen 4 min ago".to_owned()],
-            confirm: Confirm::Yes,
-            ..Effects::default()
+            confirm: Confirmation::Yes,
+            ..PlanSummary::default()
         },
         steps,
         generations: Generations::default(),
         pool: None,
-        executors: vec![name("s12")],
+        control_planes: vec![name("s12")],
     }
 }
 
-fn event(at: Timestamp, fact: Fact) -> Event {
+fn event(at: Timestamp, fact: EventKind) -> Event {
     Event {
         at,
         epoch: Epoch(4),
-        fact,
+        kind: fact,
     }
 }
 
 fn started(step: u32, at: i64) -> Event {
     event(
         ago(at),
-        Fact::Started {
+        EventKind::Started {
             step: StepId(step),
             attempt: 1,
             changes: true,
@@ -113,7 +113,7 @@ fn started(step: u32, at: i64) -> Event {
 }
 
 fn proved(step: u32, at: i64) -> Event {
-    event(ago(at), Fact::Proved { step: StepId(step) })
+    event(ago(at), EventKind::Verified { step: StepId(step) })
 }
 
 fn add_run(store: &dyn Store, id: u64, plan: Plan, by: &str, accepted: i64, events: &[Event]) {
@@ -143,12 +143,12 @@ pub fn add(store: &dyn Store) {
         .collect();
     done.push(event(
         ago(1500),
-        Fact::Ended {
+        EventKind::Ended {
             outcome: Outcome::Succeeded,
         },
     ));
     let mut grown = grow("web", 96, &["s11"]);
-    grown.effects.before = Capacity::new(84, Bytes::gib(141));
+    grown.summary.before = Capacity::new(84, Bytes::gib(141));
     add_run(store, 11, grown, "op2@jump1", 1800, &done);
     let mut now: Vec<Event> = Vec::new();
     for step in [0, 1, 2, 3] {
@@ -172,7 +172,7 @@ pub fn add(store: &dyn Store) {
 }
 
 /// What a join says.
-pub fn lines() -> Vec<Line> {
+pub fn lines() -> Vec<OutputLine> {
     let lines = [
         "waiting for the kubelet",
         "the kubelet runs",
@@ -180,7 +180,7 @@ pub fn lines() -> Vec<Line> {
     ];
     (0_i64..)
         .zip(lines)
-        .map(|(n, text)| Line {
+        .map(|(n, text)| OutputLine {
             at: ago(11 - n * 3),
             text: text.to_owned(),
         })
@@ -190,24 +190,24 @@ pub fn lines() -> Vec<Line> {
 /// A plan that takes two servers out of web, in words of its own.
 pub fn shrink() -> Plan {
     let mut plan = grow("web", 72, &["s10", "s11"]);
-    let effects = &mut plan.effects;
+    let effects = &mut plan.summary;
     "shrink web by 2 servers".clone_into(&mut effects.title);
     effects.outgoing = std::mem::take(&mut effects.incoming);
     for it in &mut effects.outgoing {
-        "fewest pods; zone b has the most servers".clone_into(&mut it.why);
-        "undone until its drain begins; then it is finished".clone_into(&mut it.undo_line);
+        "fewest pods; zone b has the most servers".clone_into(&mut it.reason);
+        "undone until its drain begins; then it is finished".clone_into(&mut it.rollback);
     }
     effects.before = Capacity::new(96, Bytes::gib(376));
     effects.after = Capacity::new(72, Bytes::gib(282));
-    effects.asked = Capacity::new(70, Bytes::gib(280));
+    effects.desired = Capacity::new(70, Bytes::gib(280));
     effects.quorum = Quorum {
         before: (3, 3),
         lowest: (3, 3),
         after: (3, 3),
     };
-    effects.confirm = Confirm::TypeName {
+    effects.confirm = Confirmation::TypeName {
         name: "web".to_owned(),
-        why: "a quarter of web or more goes: 2 of 8 workers, 24 of 96 CPUs, 94 GiB of 376 GiB"
+        reason: "a quarter of web or more goes: 2 of 8 workers, 24 of 96 CPUs, 94 GiB of 376 GiB"
             .to_owned(),
     };
     plan

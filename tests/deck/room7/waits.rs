@@ -1,14 +1,14 @@
-//! Run 13 shrinks web: s08 is almost gone, and the drain of s11 waits for a budget.
+//! Fixture run 13 shrinks `web` and is blocked by a PDB on s11.
 
 use jiff::Timestamp;
 use pooldeck::{
-    deck::{Model, World},
+    deck::{Model, FleetStatus},
     fleet::{Epoch, RunId},
     plan::{Action, Plan, Step, StepId},
-    run::{Event, Fact, Kept, Outcome, Reply, RunRecord},
+    run::{Event, EventKind, BlockedPod, Outcome, Reply, RunRecord},
     store::{
         Store,
-        memory::Memory,
+        memory::MemoryStore,
         record::{key, seen_key},
         snapshot::Snapshot,
     },
@@ -39,10 +39,10 @@ fn plan() -> Plan {
         plan.steps.push(Step {
             id,
             action,
-            subject: name(subject),
+            target: name(subject),
             needs,
             env: pairs.collect(),
-            deadline: 960,
+            timeout_s: 960,
         });
         id
     };
@@ -61,11 +61,11 @@ fn plan() -> Plan {
 pub struct Story(Vec<Event>, Plan);
 
 impl Story {
-    fn at(&mut self, seconds: i64, fact: Fact) {
+    fn at(&mut self, seconds: i64, fact: EventKind) {
         self.0.push(Event {
             at: ago(seconds),
             epoch: Epoch(4),
-            fact,
+            kind: fact,
         });
     }
 
@@ -73,7 +73,7 @@ impl Story {
         let (step, changes, executor) = (StepId(step), true, Some(name("s01")));
         self.at(
             seconds,
-            Fact::Started {
+            EventKind::Started {
                 step,
                 attempt,
                 changes,
@@ -84,7 +84,7 @@ impl Story {
 
     fn done(&mut self, step: u32, began: i64, ended: i64) {
         self.started(step, 1, began);
-        self.at(ended, Fact::Proved { step: StepId(step) });
+        self.at(ended, EventKind::Verified { step: StepId(step) });
     }
 
     /// Until the budget's no was heard.
@@ -95,7 +95,7 @@ impl Story {
         }
         story.done(8, 190, 188);
         story.started(9, 1, 187);
-        let kept = Kept {
+        let kept = BlockedPod {
             pod: "db/pg-1".to_owned(),
             owner: "StatefulSet pg".to_owned(),
             budget: "db/pg".to_owned(),
@@ -103,10 +103,10 @@ impl Story {
             all: 2,
         };
         let (step, kept) = (StepId(9), vec![kept]);
-        story.at(100, Fact::Blocked { step, kept });
-        let why = "node `s11` is not drained yet\nhint: it is tried again until the deadline";
-        let (why, after) = (why.to_owned(), ago(98));
-        story.at(100, Fact::retrying(step, why, after));
+        story.at(100, EventKind::Blocked { step, pods: kept });
+        let reason = "node `s11` is not drained yet\nhint: it is tried again until the deadline";
+        let (reason, after) = (reason.to_owned(), ago(98));
+        story.at(100, EventKind::retrying(step, reason, after));
         story.started(9, 2, 98);
         story.started(4, 1, 12);
         story
@@ -115,8 +115,8 @@ impl Story {
     /// And then a person stopped it.
     pub fn stopped() -> Self {
         let mut story = Self::blocked();
-        let (by, why) = ("ops1@jump1".to_owned(), "paused by a person".to_owned());
-        story.at(60, Fact::Paused { by, why });
+        let (by, reason) = ("ops1@jump1".to_owned(), "paused by a person".to_owned());
+        story.at(60, EventKind::Paused { by, reason });
         story
     }
 
@@ -125,18 +125,18 @@ impl Story {
         let mut story = Self::blocked();
         let (server, by) = (name("s11"), "ops2@jump1".to_owned());
         let reply = Reply::Force("db/pg".to_owned());
-        story.at(10, Fact::Answered { server, by, reply });
+        story.at(10, EventKind::Answered { server, by, reply });
         story
     }
 
     /// And then s11 was put back, and the run ended without it.
     pub fn ended() -> Self {
         let mut story = Self::blocked();
-        let (server, why) = (name("s11"), "ops2@jump1 put it back".to_owned());
-        story.at(10, Fact::PutBack { server, why });
-        story.at(9, Fact::retrying(StepId(9), String::new(), ago(9)));
+        let (server, reason) = (name("s11"), "ops2@jump1 put it back".to_owned());
+        story.at(10, EventKind::RemovalReverted { server, reason });
+        story.at(9, EventKind::retrying(StepId(9), String::new(), ago(9)));
         let outcome = Outcome::SucceededWithout(vec![name("s11")]);
-        story.at(5, Fact::Ended { outcome });
+        story.at(5, EventKind::Ended { outcome });
         story
     }
 
@@ -153,7 +153,7 @@ impl Story {
     }
 
     /// The room in which it is told.
-    pub fn store(self) -> Memory {
+    pub fn store(self) -> MemoryStore {
         let store = super::store();
         let id = RunId(13);
         let record = RunRecord {
@@ -180,6 +180,6 @@ impl Story {
 
 /// The deck on a store at that time.
 pub fn model_at(store: &dyn Store, at: Timestamp) -> Model {
-    let world = World::of(Snapshot::read(store).unwrap(), at);
+    let world = FleetStatus::new(Snapshot::read(store).unwrap(), at);
     model_of(world, super::PALETTE)
 }

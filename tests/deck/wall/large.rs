@@ -1,4 +1,4 @@
-//! The numbers that are read from the other end of the room are those of the deck.
+//! The wall's large digits match the dashboard.
 
 use pooldeck::wall::big;
 use ratatui::{buffer::Buffer, layout::Rect, style::Style};

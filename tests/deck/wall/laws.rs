@@ -1,16 +1,16 @@
-//! What holds for every view, size and time; and a month on the wall.
+//! Properties that hold for every view, terminal size and time.
 
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
-    deck::world::Light,
+    deck::world::Health,
     wall::{
-        Condition, Effect, Model, Msg, View,
-        grid::{self, Grid},
-        link::pause,
+        Freshness, WallEffect, WallModel, WallMsg, WallView,
+        grid::{self, TileGrid},
+        link::backoff,
         turn, update,
-        view::{Part, Pool, Problem, Running},
+        view::{Utilization, WallPool, WallProblem, WallRun},
     },
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
@@ -18,35 +18,35 @@ use proptest::{collection::vec, option, prelude::*, sample::select};
 use super::{deaf, hear, look, shows, text, view, wait, well};
 use crate::room7::{self, ago};
 
-const LIGHTS: [Light; 8] = [
-    Light::Ok,
-    Light::Off,
-    Light::Maintenance,
-    Light::Apart,
-    Light::Changing,
-    Light::Unknown,
-    Light::Degraded,
-    Light::Down,
+const LIGHTS: [Health; 8] = [
+    Health::Ok,
+    Health::Disabled,
+    Health::Maintenance,
+    Health::Unavailable,
+    Health::Changing,
+    Health::Unknown,
+    Health::Degraded,
+    Health::Down,
 ];
 
-fn part() -> impl Strategy<Value = Part> {
+fn part() -> impl Strategy<Value = Utilization> {
     (
         option::of(any::<u64>()),
         option::of(any::<u64>()),
         any::<bool>(),
     )
-        .prop_map(|(used, max, partial)| Part { used, max, partial })
+        .prop_map(|(used, max, partial)| Utilization { used, max, partial })
 }
 
 fn seen() -> impl Strategy<Value = Option<Timestamp>> {
     option::of((-1000_i64..100_000).prop_map(ago))
 }
 
-fn pool() -> impl Strategy<Value = Pool> {
+fn pool() -> impl Strategy<Value = WallPool> {
     let names = ("[a-z0-9-]{1,63}", option::of("[A-Z]{0,9}"), "[a-z ]{0,20}");
     let sources = (seen(), any::<u32>());
     (names, select(LIGHTS.as_slice()), sources, part(), part()).prop_map(
-        |((name, env, state), light, (seen, source_seconds), cpu_milli, memory_bytes)| Pool {
+        |((name, env, state), light, (seen, source_seconds), cpu_milli, memory_bytes)| WallPool {
             source_seconds,
             name,
             env,
@@ -59,14 +59,14 @@ fn pool() -> impl Strategy<Value = Pool> {
     )
 }
 
-fn problem() -> impl Strategy<Value = Problem> {
+fn problem() -> impl Strategy<Value = WallProblem> {
     (
         "\\PC{0,12}",
         "\\PC{0,300}",
         select(LIGHTS.as_slice()),
         seen(),
     )
-        .prop_map(|(subject, text, light, since)| Problem {
+        .prop_map(|(subject, text, light, since)| WallProblem {
             light,
             subject,
             text,
@@ -74,10 +74,10 @@ fn problem() -> impl Strategy<Value = Problem> {
         })
 }
 
-fn run() -> impl Strategy<Value = Running> {
+fn run() -> impl Strategy<Value = WallRun> {
     ("\\PC{0,60}", "\\PC{0,30}", 0_i64..90_000, any::<usize>()).prop_map(
-        |(title, by, age, done)| Running {
-            light: Light::Changing,
+        |(title, by, age, done)| WallRun {
+            light: Health::Changing,
             title,
             by,
             phase: "join s15".to_owned(),
@@ -95,8 +95,8 @@ prop_compose! {
         runs in vec(run(), 0..5),
         at in -1000_i64..100_000,
         left_out in 0_usize..3,
-    ) -> View {
-        View { at: ago(at), pools, problems, runs, left_out, ..view() }
+    ) -> WallView {
+        WallView { at: ago(at), pools, problems, runs, left_out, ..view() }
     }
 }
 
@@ -109,12 +109,12 @@ proptest! {
         later in 0_i64..100_000, colour: bool, ascii: bool, dim: bool,
     ) {
         let mut model = shows(view);
-        model.look = look(colour, ascii);
+        model.appearance = look(colour, ascii);
         model.dim = dim;
         wait(&mut model, later);
         let text = text(&model, width, height);
         prop_assert!(!ascii || text.is_ascii());
-        if width >= 60 && height >= 16 && model.condition() == Condition::Fine {
+        if width >= 60 && height >= 16 && model.freshness() == Freshness::Current {
             prop_assert!(text.contains("page "), "{text}");
         }
     }
@@ -123,7 +123,7 @@ proptest! {
     fn a_value_older_than_a_quarter_of_an_hour_is_nowhere_on_the_wall(
         one in part(), other in part(), age in 901_i64..90_000, dead: bool,
     ) {
-        let picture = |part: Part| {
+        let picture = |part: Utilization| {
             let mut view = view();
             for pool in &mut view.pools {
                 (pool.cpu_milli, pool.memory_bytes, pool.seen) = (part, part, Some(ago(age)));
@@ -133,7 +133,7 @@ proptest! {
             view.at = if dead { ago(age) } else { view.at };
             text(&shows(view), 80, 24)
         };
-        let without_mark = |part: Part| Part { partial: false, ..part };
+        let without_mark = |part: Utilization| Utilization { partial: false, ..part };
         prop_assert_eq!(picture(without_mark(one)), picture(without_mark(other)));
     }
 
@@ -142,11 +142,11 @@ proptest! {
         view in any_view(), width in 60_u16..400, height in 16_u16..100, age in 16_i64..90_000,
         of_the_view: bool, unread: bool,
     ) {
-        let mut view = View { at: ago(if of_the_view { age } else { 1 }), ..view };
+        let mut view = WallView { at: ago(if of_the_view { age } else { 1 }), ..view };
         view.captain.iter_mut().for_each(|it| it.at = ago(age + 1));
         let mut model = shows(view);
-        let why = "`view.json` cannot be read: Permission denied (os error 13)";
-        hear(&mut model, None, unread.then_some(why));
+        let reason = "`view.json` cannot be read: Permission denied (os error 13)";
+        hear(&mut model, None, unread.then_some(reason));
         let word = match (of_the_view, unread) {
             (true, true) => "NO VIEW",
             (true, false) => "NO NEW VIEW",
@@ -162,13 +162,13 @@ proptest! {
     fn tiles_stand_inside_and_are_never_smaller_than_they_could_be(
         tiles in 0_usize..60, columns in 59_u16..400, rows in 8_u16..100,
     ) {
-        let grid = Grid::fit(tiles, columns, rows);
-        prop_assert!(grid.rows() <= rows);
+        let grid = TileGrid::fit(tiles, columns, rows);
+        prop_assert!(grid.total_height() <= rows);
         let across = u16::try_from(grid.columns).unwrap() * grid::width(grid.scale);
         prop_assert!(across <= columns);
-        prop_assert!(grid.a_page() >= tiles || grid.scale == 1);
-        if grid.scale > 1 && grid.a_page() >= tiles {
-            let fewer = Grid::fit(1, columns, rows);
+        prop_assert!(grid.tiles_per_page() >= tiles || grid.scale == 1);
+        if grid.scale > 1 && grid.tiles_per_page() >= tiles {
+            let fewer = TileGrid::fit(1, columns, rows);
             prop_assert!(fewer.scale >= grid.scale);
         }
     }
@@ -192,7 +192,7 @@ proptest! {
     #[test]
     fn the_picture_moves_by_one_cell_and_comes_back(second in 0_i64..4_000_000_000) {
         let at = |moves: i64| {
-            let later = second + moves * turn::MOVE_SECONDS;
+            let later = second + moves * turn::SHIFT_SECONDS;
             turn::origin(Timestamp::from_second(later).unwrap())
         };
         let (one, next) = (at(0), at(1));
@@ -204,7 +204,7 @@ proptest! {
     fn a_line_that_is_lost_is_tried_again_within_a_minute_and_not_within_a_second(
         tries: u32, chance: u64,
     ) {
-        let pause = pause(tries, chance).as_millis();
+        let pause = backoff(tries, chance).as_millis();
         prop_assert!((1000..=60_000).contains(&pause));
         let most = 1000 * (1_u128 << tries.min(6)).min(60);
         prop_assert!(pause >= most / 2 && pause <= most.max(1000));
@@ -217,14 +217,14 @@ proptest! {
         let mut here = deaf(room7::now() + SignedDuration::from_secs(wrong), room7::PALETTE);
         let mut there = well();
         there.pools[0].seen = Some(ago(age));
-        let feed = pooldeck::wall::source::Feed {
+        let feed = pooldeck::wall::source::FeedMessage {
             sent: room7::now(),
             view: Some(there.clone()),
             trouble: None,
         };
-        update(&mut here, Msg::Heard(Box::new(feed)));
-        prop_assert_eq!(here.condition(), Condition::Fine);
-        let stale = here.stale(&there.pools[0]);
+        update(&mut here, WallMsg::Feed(Box::new(feed)));
+        prop_assert_eq!(here.freshness(), Freshness::Current);
+        let stale = here.stale_age(&there.pools[0]);
         prop_assert_eq!(stale, (age > 30).then(|| SignedDuration::from_secs(age)));
     }
 }
@@ -234,7 +234,7 @@ fn at_night_a_dim_wall_is_dark_but_for_alarms() {
     use ratatui::style::{Color, Modifier};
     let mut model = shows(view());
     model.dim = true;
-    let bright = |model: &Model| {
+    let bright = |model: &WallModel| {
         let terminal = super::draw(model, 80, 24);
         let cells = terminal.backend().buffer().content.clone();
         let bright = move |cell: &&ratatui::buffer::Cell| {
@@ -245,7 +245,7 @@ fn at_night_a_dim_wall_is_dark_but_for_alarms() {
     assert!(bright(&model) > 100);
     wait(&mut model, 10 * 3600);
     let now = model.now;
-    let fresh = View { at: now, ..view() };
+    let fresh = WallView { at: now, ..view() };
     hear(&mut model, Some(fresh), None);
     assert_eq!(bright(&model), 0);
 }
@@ -253,7 +253,7 @@ fn at_night_a_dim_wall_is_dark_but_for_alarms() {
 #[test]
 fn the_clock_stands_above_in_one_hour_and_below_in_the_next() {
     let mut model = shows(view());
-    let row_of_the_clock = |model: &Model| {
+    let row_of_the_clock = |model: &WallModel| {
         let clock = model.now.strftime("%H:%M:%S").to_string();
         let text = text(model, 80, 24);
         text.lines()
@@ -268,7 +268,7 @@ fn the_clock_stands_above_in_one_hour_and_below_in_the_next() {
 }
 
 /// What a person could measure of the model, in bytes.
-fn weight(model: &Model) -> usize {
+fn weight(model: &WallModel) -> usize {
     format!("{model:?}").len()
 }
 
@@ -283,14 +283,14 @@ fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
     // Every half minute of 30 days: a view that came, a beat, a silence, or a line that is lost.
     for half in 1..=30 * 24 * 120_i64 {
         let now = begin + SignedDuration::from_secs(half * 30);
-        if update(&mut model, Msg::Time(now)) == Some(Effect::Repaint) {
+        if update(&mut model, WallMsg::Time(now)) == Some(WallEffect::Repaint) {
             repaints += 1;
         }
         match half % 1000 {
             900..940 => (),
             940..990 => drop(update(
                 &mut model,
-                Msg::Lost(format!("the line ended, try {half}")),
+                WallMsg::Disconnected(format!("the line ended, try {half}")),
             )),
             990..1000 => hear(&mut model, None, None),
             _ => {
@@ -306,7 +306,7 @@ fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
         }
         corners.insert(turn::origin(now));
         conditions.insert(
-            format!("{:?}", model.condition())
+            format!("{:?}", model.freshness())
                 .split('(')
                 .next()
                 .unwrap()
@@ -332,11 +332,11 @@ fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
 
 #[test]
 fn a_wall_that_ignores_keys_is_left_by_none() {
-    for (ignores, left) in [(false, Some(Effect::Quit)), (true, None)] {
+    for (ignores, left) in [(false, Some(WallEffect::Quit)), (true, None)] {
         let mut model = deaf(room7::now(), look(true, false));
         model.ignore_keys = ignores;
         for key in ["q", "Ctrl-c"] {
-            let key = Msg::Key(room7::key_of(key));
+            let key = WallMsg::Key(room7::key_of(key));
             assert_eq!(update(&mut model, key), left);
         }
     }

@@ -1,14 +1,14 @@
-//! What reaches the terminal: bytes of a second in which nothing happens.
+//! Bytes written by an idle wall.
 
 use pooldeck::{
-    deck::runtime::backend::{Frames, Quiet},
-    wall::{Model, draw},
+    deck::runtime::backend::{FrameBuffer, BufferedBackend},
+    wall::{WallModel, draw},
 };
 use ratatui::{Terminal, layout::Size};
 
 use super::{hear, shows, view, wait};
 
-fn spent(terminal: &mut Terminal<Quiet>, frames: &Frames, model: &Model) -> usize {
+fn spent(terminal: &mut Terminal<BufferedBackend>, frames: &FrameBuffer, model: &WallModel) -> usize {
     terminal.draw(|frame| draw::view(model, frame)).unwrap();
     frames.take().map_or(0, |frame| frame.len())
 }
@@ -17,9 +17,9 @@ fn spent(terminal: &mut Terminal<Quiet>, frames: &Frames, model: &Model) -> usiz
 fn a_second_in_which_nothing_happens_costs_the_clocks_digits_and_the_same_second_nothing() {
     crossterm::style::force_color_output(true);
     for (width, height) in [(80, 24), (200, 60)] {
-        let frames = Frames::default();
+        let frames = FrameBuffer::default();
         let size = Size { width, height };
-        let mut terminal = Terminal::new(Quiet::new(frames.clone(), size)).unwrap();
+        let mut terminal = Terminal::new(BufferedBackend::new(frames.clone(), size)).unwrap();
         let mut model = shows(view());
         assert!(spent(&mut terminal, &frames, &model) > 1000);
         assert_eq!(spent(&mut terminal, &frames, &model), 0);

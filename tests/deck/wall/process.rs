@@ -1,4 +1,4 @@
-//! The wall as a process in a terminal: how it opens, what it hears, how it ends, and whom it tells that it lives.
+//! The wall as a process: startup, feeds, shutdown and systemd notification.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::wall::{View, notify::Notify, source::Feed};
+use pooldeck::wall::{WallView, notify::Notify, source::FeedMessage};
 use portable_pty::CommandBuilder;
 
 use super::view;
@@ -44,9 +44,9 @@ fn wall(file: &Path) -> CommandBuilder {
 }
 
 /// The room as it is now.
-fn fresh() -> View {
+fn fresh() -> WallView {
     let now = Timestamp::now();
-    let mut view = View { at: now, ..view() };
+    let mut view = WallView { at: now, ..view() };
     view.captain.iter_mut().for_each(|it| it.at = now);
     view.pools.iter_mut().for_each(|it| it.seen = Some(now));
     view
@@ -118,7 +118,7 @@ fn sigterm_gives_the_terminal_back() {
 
 /// A program that stands for ssh: says one line, notes that it was called, and goes.
 fn false_ssh(dir: &Path) -> CommandBuilder {
-    let feed = Feed {
+    let feed = FeedMessage {
         sent: Timestamp::now(),
         view: Some(fresh()),
         trouble: None,
@@ -184,11 +184,11 @@ fn the_feed_prints_the_view_as_one_line_and_ends_with_its_reader() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let first: Feed = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+    let first: FeedMessage = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
     assert_eq!(first.view.unwrap().pools.len(), 3);
     fs::remove_file(&file).unwrap();
     put(&file);
-    let second: Feed = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+    let second: FeedMessage = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
     assert!(second.view.is_some() || second.trouble.is_some());
     drop(lines);
     let end = Instant::now() + Duration::from_secs(20);

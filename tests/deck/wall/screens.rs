@@ -1,8 +1,8 @@
-//! Every state of the wall at four sizes: as it is seen, which cells stand out with colours and without, and in ASCII.
+//! Snapshots of each wall state.
 
 use pooldeck::{
-    deck::world::Light,
-    wall::{Model, View, view::Part},
+    deck::world::Health,
+    wall::{WallModel, WallView, view::Utilization},
 };
 use ratatui::style::{Color, Modifier};
 
@@ -11,7 +11,7 @@ use crate::room7::{self, ago};
 
 const SIZES: [(u16, u16); 4] = [(60, 16), (80, 24), (132, 43), (200, 60)];
 
-fn styles(model: &Model, width: u16, height: u16) -> String {
+fn styles(model: &WallModel, width: u16, height: u16) -> String {
     let terminal = draw(model, width, height);
     let buffer = terminal.backend().buffer();
     let style = |x, y| {
@@ -31,10 +31,10 @@ fn styles(model: &Model, width: u16, height: u16) -> String {
     lines.join("\n")
 }
 
-fn snapshots(name: &str, model: &Model) {
+fn snapshots(name: &str, model: &WallModel) {
     for (width, height) in SIZES {
-        let with = |colour, ascii| Model {
-            look: look(colour, ascii),
+        let with = |colour, ascii| WallModel {
+            appearance: look(colour, ascii),
             ..model.clone()
         };
         let (palette, mono, ascii) = (with(true, false), with(false, false), with(false, true));
@@ -52,13 +52,13 @@ fn snapshots(name: &str, model: &Model) {
 }
 
 /// More pools than a small screen holds, one of them down, one full.
-fn crowded() -> View {
+fn crowded() -> WallView {
     let mut view = view();
     let more = ["db", "ml", "build", "edge", "spare-parts-and-experiments"];
     for (name, n) in more.into_iter().zip(1..) {
         let mut pool = view.pools[1].clone();
         name.clone_into(&mut pool.name);
-        pool.memory_bytes = Part {
+        pool.memory_bytes = Utilization {
             used: Some(17 * n + 12),
             max: Some(100),
             partial: n == 2,
@@ -66,7 +66,7 @@ fn crowded() -> View {
         view.pools.push(pool);
     }
     let down = &mut view.pools[0];
-    (down.light, down.state) = (Light::Down, "no API".to_owned());
+    (down.light, down.state) = (Health::Down, "no API".to_owned());
     view
 }
 
@@ -113,7 +113,7 @@ fn a_view_that_nobody_writes_any_more_is_said_as_that_and_no_captain_is_called_g
 fn where_everything_is_lost_only_that_is_said() {
     let mut model = shows(view());
     wait(&mut model, 34_000);
-    model.trouble = Some(
+    model.error = Some(
         "the line to `jump1` ended: ssh: connect to host … port 22: No route to host".to_owned(),
     );
     snapshots("wall_lost", &model);
@@ -131,7 +131,7 @@ fn a_captain_that_reaches_no_pool_is_said_before_any_number() {
 #[test]
 fn a_wall_without_a_view_says_what_is_missing() {
     let mut model = deaf(room7::now(), room7::PALETTE);
-    let why = "`/var/lib/pooldeck/pooldeck.wall.json` cannot be read: No such file or directory (os error 2)\nhint: is a captain there? it writes the view; `--view FILE` names another place";
-    hear(&mut model, None, Some(why));
+    let reason = "`/var/lib/pooldeck/pooldeck.wall.json` cannot be read: No such file or directory (os error 2)\nhint: is a captain there? it writes the view; `--view FILE` names another place";
+    hear(&mut model, None, Some(reason));
     snapshots("wall_no_view", &model);
 }

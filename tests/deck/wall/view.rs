@@ -1,4 +1,4 @@
-//! The view: what may hang there, how it is written, and what is said of a file that is none.
+//! Redaction, publishing and parsing of the view file.
 
 use std::{
     fs,
@@ -9,13 +9,13 @@ use std::{
 };
 
 use pooldeck::{
-    deck::{World, world::Light},
-    fleet::{MachineId, Sources, Trouble, TroubleKind},
-    store::{Store, memory::Memory, record::key, snapshot::Snapshot},
+    deck::{FleetStatus, world::Health},
+    fleet::{MachineId, Repos, ConnectError, ConnectErrorKind},
+    store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot},
     wall::{
-        View,
-        hang::{Hook, hang},
-        source::{Feed, Reader},
+        WallView,
+        hang::{ViewFile, spawn},
+        source::{FeedMessage, ViewReader},
         view::FORMAT,
     },
 };
@@ -29,9 +29,9 @@ fn canary(of: &str) -> String {
 }
 
 /// The room with a canary in each field that says how to reach a server, and in all that a server says of itself.
-fn room_of_canaries() -> World {
+fn room_of_canaries() -> FleetStatus {
     let mut snapshot = Snapshot::read(&room7::store()).unwrap();
-    let all = [&mut snapshot.listed.servers, &mut snapshot.fleet.servers];
+    let all = [&mut snapshot.inventory.servers, &mut snapshot.fleet.servers];
     for server in all
         .into_iter()
         .flat_map(std::collections::BTreeMap::values_mut)
@@ -39,10 +39,10 @@ fn room_of_canaries() -> World {
         server.access.host = canary("host");
         server.access.user = Some(canary("user"));
         server.access.key_file = Some(format!("/home/{}/key", canary("key")).into());
-        server.place.file = canary("file").into();
+        server.location.file = canary("file").into();
         server.node_address = Some("203.0.113.77".parse().unwrap());
         server.labels.insert(canary("label"), canary("value"));
-        server.sources = Sources {
+        server.repos = Repos {
             version: Some(canary("version")),
             packages: Some(format!("https://{}/deb", canary("packages"))),
             packages_key: Some(canary("packageskey")),
@@ -59,33 +59,33 @@ fn room_of_canaries() -> World {
         facts.addresses = vec!["203.0.113.78/24".to_owned()];
         facts.listeners = vec![canary("listener")];
         if at % 2 == 0 {
-            seen.trouble = Some(Trouble {
-                kind: TroubleKind::Unreachable,
+            seen.error = Some(ConnectError {
+                kind: ConnectErrorKind::Unreachable,
                 text: everything(),
                 since: ago(40),
             });
         }
     }
     for cluster in snapshot.observed.pools.values_mut() {
-        cluster.trouble = Some(everything());
+        cluster.error = Some(everything());
     }
-    snapshot.listed.problems = vec![everything()];
+    snapshot.inventory.problems = vec![everything()];
     if let Some(captain) = &mut snapshot.captain {
         captain.holder = format!("{} on jump1", canary("holder"));
         captain.networks = vec!["203.0.113.0/24".to_owned()];
         captain.machine = Some(MachineId(canary("captain")));
-        captain.holds_back = Some(everything());
-        captain.uncopied = Some(everything());
+        captain.blocked_reason = Some(everything());
+        captain.backup_error = Some(everything());
         captain.store_free = Some(pooldeck::fleet::Bytes(1_000_000));
     }
-    snapshot.place = format!("/var/lib/{}/pooldeck.db", canary("place"));
+    snapshot.location = format!("/var/lib/{}/pooldeck.db", canary("place"));
     for run in snapshot.runs.values_mut() {
-        run.parked.insert(name("s15"), everything());
+        run.waiting.insert(name("s15"), everything());
         run.record.by = format!("ops1@jump1 from {}", "203.0.113.79");
-        std::sync::Arc::make_mut(&mut run.record.plan).effects.title =
+        std::sync::Arc::make_mut(&mut run.record.plan).summary.title =
             format!("grow batch, {}", everything());
     }
-    World::of(snapshot, room7::now())
+    FleetStatus::new(snapshot, room7::now())
 }
 
 /// A sentence that says all of it at once, in one line, as errors do.
@@ -114,7 +114,7 @@ fn everything() -> String {
 
 #[test]
 fn nothing_that_leads_to_a_server_hangs_on_the_wall() {
-    let view = View::of(&room_of_canaries(), room7::now(), None);
+    let view = WallView::new(&room_of_canaries(), room7::now(), None);
     let text = serde_json::to_string(&view).unwrap();
     assert!(view.problems.len() > 10 && !view.runs.is_empty());
     for secret in ["canary", "203.0.113", "fe80", "ssh -i", "key`"] {
@@ -133,14 +133,14 @@ fn what_people_may_read_is_read_as_it_is() {
     let world = room7::world();
     let view = view();
     let pools = |light| view.pools.iter().filter(move |pool| pool.light == light);
-    assert_eq!(pools(Light::Degraded).next().unwrap().name, "lab");
-    let has_no_path = |problem: &&pooldeck::deck::world::Problem| !problem.text.contains("`/");
+    assert_eq!(pools(Health::Degraded).next().unwrap().name, "lab");
+    let has_no_path = |problem: &&pooldeck::deck::world::Problem| !problem.message.contains("`/");
     for problem in world.problems.iter().filter(has_no_path) {
         let hangs = view
             .problems
             .iter()
-            .any(|it| problem.text.starts_with(&it.text));
-        assert!(hangs, "{}", problem.text);
+            .any(|it| problem.message.starts_with(&it.text));
+        assert!(hangs, "{}", problem.message);
     }
     assert_eq!(view.runs[0].title, "grow batch by 2 servers");
     assert_eq!(
@@ -154,16 +154,16 @@ fn the_walls_numbers_are_the_decks() {
     let world = room7::world();
     for pool in view().pools {
         let row = world.pool(&pool.name.parse().unwrap()).unwrap();
-        let value = |figure: Option<pooldeck::deck::world::Figure>| figure.map(|it| it.value);
+        let value = |figure: Option<pooldeck::deck::world::Total>| figure.map(|it| it.value);
         assert_eq!(
             (pool.cpu_milli.used, pool.cpu_milli.max),
-            (value(row.cpus.used), value(row.cpus.max))
+            (value(row.cpus.used), value(row.cpus.allocatable))
         );
         assert_eq!(
             (pool.memory_bytes.used, pool.memory_bytes.max),
-            (value(row.memory.used), value(row.memory.max))
+            (value(row.memory.used), value(row.memory.allocatable))
         );
-        assert_eq!((pool.light, pool.state.as_str()), (row.light, row.state));
+        assert_eq!((pool.light, pool.state.as_str()), (row.health, row.state));
     }
 }
 
@@ -175,7 +175,7 @@ fn a_view_of_this_release_can_be_read_by_every_later_one() {
         fs::write(path, serde_json::to_string_pretty(&view()).unwrap() + "\n").unwrap();
         return;
     }
-    let view = View::read(golden).unwrap();
+    let view = WallView::parse(golden).unwrap();
     assert_eq!(view, self::view());
     let text = serde_json::to_string_pretty(&view).unwrap() + "\n";
     assert_eq!(
@@ -190,12 +190,12 @@ fn a_later_release_may_say_more_and_use_words_that_are_new() {
     later["mood"] = "good".into();
     later["pools"][0]["light"] = "haunted".into();
     later.as_object_mut().unwrap().remove("servers");
-    let view = View::read(&later.to_string()).unwrap();
-    assert_eq!(view.pools[0].light, Light::Unknown);
+    let view = WallView::parse(&later.to_string()).unwrap();
+    assert_eq!(view.pools[0].light, Health::Unknown);
     later["format"] = (FORMAT + 1).into();
-    let why = View::read(&later.to_string()).unwrap_err();
+    let reason = WallView::parse(&later.to_string()).unwrap_err();
     assert_eq!(
-        why,
+        reason,
         "the view has format 2 and this pooldeck knows 1\nhint: use the captain's version of pooldeck here, too"
     );
 }
@@ -205,11 +205,11 @@ fn a_file_that_is_no_view_is_a_sentence_on_the_wall_and_the_last_view_stays() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("room.wall.json");
     let whole = include_str!("view-1.json");
-    let mut reader = Reader::new(vec![file.clone()]);
-    assert_eq!(reader.look(), None);
+    let mut reader = ViewReader::new(vec![file.clone()]);
+    assert_eq!(reader.poll(), None);
     assert!(
         reader
-            .trouble
+            .error
             .as_ref()
             .unwrap()
             .contains("hint: is a captain there?")
@@ -228,27 +228,27 @@ fn a_file_that_is_no_view_is_a_sentence_on_the_wall_and_the_last_view_stays() {
     for text in cuts.chain(others.map(str::to_owned)) {
         drop(fs::remove_file(&file));
         fs::write(&file, &text).unwrap();
-        assert_eq!(reader.look(), None, "{text}");
-        let trouble = reader.trouble.clone().unwrap();
+        assert_eq!(reader.poll(), None, "{text}");
+        let trouble = reader.error.clone().unwrap();
         assert!(trouble.contains("what was read is "), "{trouble}");
         let mut model = shows(view());
         hear(&mut model, None, Some(&trouble));
         assert!(model.view.is_some() && self::text(&model, 80, 24).contains("what was read"));
     }
     fs::write(&file, vec![b'x'; (1 << 20) + 1]).unwrap();
-    assert_eq!(reader.look(), None);
+    assert_eq!(reader.poll(), None);
     assert!(
         reader
-            .trouble
+            .error
             .as_ref()
             .unwrap()
             .contains("larger than any view")
     );
     fs::remove_file(&file).unwrap();
     fs::write(&file, whole).unwrap();
-    assert_eq!(reader.look(), Some(view()));
-    assert_eq!((reader.trouble.clone(), reader.look()), (None, None));
-    assert!(Reader::new(vec![dir.path().to_owned()]).look().is_none());
+    assert_eq!(reader.poll(), Some(view()));
+    assert_eq!((reader.error.clone(), reader.poll()), (None, None));
+    assert!(ViewReader::new(vec![dir.path().to_owned()]).poll().is_none());
 }
 
 #[test]
@@ -256,86 +256,86 @@ fn the_view_is_found_also_where_a_captain_that_comes_later_writes_it() {
     let dir = tempfile::tempdir().unwrap();
     let places = ["readers", "beside"].map(|name| dir.path().join(name));
     let [readers, beside] = places.clone();
-    let mut reader = Reader::new(places.to_vec());
-    assert_eq!(reader.look(), None);
-    assert!(reader.trouble.as_ref().unwrap().starts_with("`beside`"));
+    let mut reader = ViewReader::new(places.to_vec());
+    assert_eq!(reader.poll(), None);
+    assert!(reader.error.as_ref().unwrap().starts_with("`beside`"));
     let write = |file: &PathBuf, age: u64| {
         fs::write(file, include_str!("view-1.json")).unwrap();
         let then = SystemTime::now() - Duration::from_secs(age);
         fs::File::open(file).unwrap().set_modified(then).unwrap();
     };
     write(&readers, 60);
-    assert_eq!(reader.look(), Some(view()));
+    assert_eq!(reader.poll(), Some(view()));
     // Started in another way since.
     write(&beside, 10);
-    assert_eq!(reader.look(), Some(view()));
-    assert_eq!(reader.look(), None, "the same again");
+    assert_eq!(reader.poll(), Some(view()));
+    assert_eq!(reader.poll(), None, "the same again");
     write(&readers, 0);
-    assert_eq!(reader.look(), Some(view()));
+    assert_eq!(reader.poll(), Some(view()));
 }
 
 #[test]
 fn a_line_of_the_feed_is_one_line() {
-    let feed = Feed {
+    let feed = FeedMessage {
         sent: room7::now(),
         view: Some(view()),
         trouble: None,
     };
     let line = serde_json::to_string(&feed).unwrap();
     assert!(!line.contains('\n'));
-    assert_eq!(serde_json::from_str::<Feed>(&line).unwrap(), feed);
-    let beat: Feed = serde_json::from_str("{\"sent\":\"2026-11-21T12:41:07Z\"}").unwrap();
+    assert_eq!(serde_json::from_str::<FeedMessage>(&line).unwrap(), feed);
+    let beat: FeedMessage = serde_json::from_str("{\"sent\":\"2026-11-21T12:41:07Z\"}").unwrap();
     assert_eq!((beat.view, beat.trouble), (None, None));
 }
 
 #[test]
 fn the_view_is_renamed_into_place_for_its_group_to_read_and_nobody_else() {
     let dir = tempfile::tempdir().unwrap();
-    let hook = Hook {
-        file: dir.path().join("view.json"),
+    let hook = ViewFile {
+        path: dir.path().join("view.json"),
         group: Some(rustix::process::getegid().as_raw()),
-        room: None,
+        title: None,
     };
-    hook.put(&view()).unwrap();
-    let first = fs::File::open(&hook.file).unwrap();
-    hook.put(&view()).unwrap();
-    let mode = fs::metadata(&hook.file).unwrap().permissions().mode();
+    hook.write(&view()).unwrap();
+    let first = fs::File::open(&hook.path).unwrap();
+    hook.write(&view()).unwrap();
+    let mode = fs::metadata(&hook.path).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o640);
     // Whoever had opened the first one reads that to its end.
-    let old: View = serde_json::from_reader(first).unwrap();
+    let old: WallView = serde_json::from_reader(first).unwrap();
     assert_eq!(old, view());
     assert_eq!(
         fs::read_dir(dir.path()).unwrap().count(),
         1,
         "nothing else is left"
     );
-    let nowhere = Hook {
-        file: dir.path().join("not/there.json"),
+    let nowhere = ViewFile {
+        path: dir.path().join("not/there.json"),
         ..hook
     };
-    assert!(nowhere.put(&view()).is_err());
+    assert!(nowhere.write(&view()).is_err());
 }
 
 #[test]
 fn a_view_hangs_before_the_captain_acts_and_nobody_writes_it_after_its_end() {
     let dir = tempfile::tempdir().unwrap();
-    let hook = Hook {
-        file: dir.path().join("view.json"),
+    let hook = ViewFile {
+        path: dir.path().join("view.json"),
         group: None,
-        room: Some("room7".to_owned()),
+        title: Some("room7".to_owned()),
     };
-    let store: Arc<Memory> = Arc::new(room7::store());
-    let hanging = hang(
+    let store: Arc<MemoryStore> = Arc::new(room7::store());
+    let hanging = spawn(
         Arc::clone(&store) as Arc<dyn Store>,
         hook.clone(),
         room7::now,
     )
     .unwrap();
-    let text = fs::read_to_string(&hook.file).unwrap();
-    assert_eq!(View::read(&text).unwrap(), view());
+    let text = fs::read_to_string(&hook.path).unwrap();
+    assert_eq!(WallView::parse(&text).unwrap(), view());
     let before = store.revision().unwrap();
     drop(hanging);
     assert_eq!(store.revision().unwrap(), before);
     assert!(store.get(key::STOP).unwrap().is_none());
-    assert_eq!(fs::read_to_string(&hook.file).unwrap(), text);
+    assert_eq!(fs::read_to_string(&hook.path).unwrap(), text);
 }

@@ -1,5 +1,5 @@
-//! Where a captain is killed: at a commit, at a command, at any turn of its own.
-//! Must never let one that was killed do anything more, nor stop what it has sent already.
+//! Kills a controller at a chosen point. It does nothing afterwards, but commands it already sent
+//! still execute.
 
 use std::{
     future::{Future, pending, poll_fn},
@@ -14,133 +14,134 @@ use std::{
 use pooldeck::{
     captain::captain,
     fleet::{Script, Server},
-    sim::Cut,
-    ssh::{Answer, ProbeText, Transport, TransportError, UnitName, UnitState},
+    sim::Disconnect,
+    ssh::{ScriptOutput, ProbeOutput, Transport, TransportError, UnitName, UnitState},
     store::Store,
 };
 use secrecy::SecretString;
 use tokio::{sync::Notify, task::JoinHandle};
 
-use crate::{laws::Law, site::Site, wire::Wire};
+use crate::{laws::Invariant, site::TestSite, wire::CheckedTransport};
 
-/// One moment in a captain's life, counted from its beginning.
+/// Where to inject a failure, counted from the controller's start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
-    /// Its n-th commit; whether it is still written.
+pub enum CrashPoint {
+    /// At the nth commit. The flag tells whether that commit is persisted.
     Commit(u64, bool),
-    /// Its n-th command: before it is sent, while it is on its way, or when it was done and the answer is not read.
-    Command(u64, Cut),
-    /// The n-th time that it wakes up for anything at all.
-    Turn(u64),
-    /// Its n-th command loses its connection so; the captain itself goes on.
-    Link(u64, Cut),
+    /// At the nth remote command: before sending, in flight, or before reading the result.
+    Command(u64, Disconnect),
+    /// At the nth poll of the controller's future.
+    Poll(u64),
+    /// The nth remote command loses its connection. The controller survives.
+    Disconnect(u64, Disconnect),
 }
 
-/// What a captain did in its life, or in all lives that it had.
+/// How many crash points of each kind a controller passed.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Lived {
+pub struct ActivityCounts {
     pub commits: u64,
     pub commands: u64,
-    pub turns: u64,
-    /// Moments that came.
-    pub struck: usize,
+    pub polls: u64,
+    /// Number of injected failures that were reached.
+    pub injected: usize,
 }
 
-/// Counters that a captain's task and its commands share.
+/// Counters shared by a controller's task and its transport.
 #[derive(Default)]
 pub struct Counters {
     commands: AtomicU64,
-    turns: AtomicU64,
-    struck: AtomicU64,
+    polls: AtomicU64,
+    injected: AtomicU64,
 }
 
-/// Captains one after the other, each killed at its moment; the last one lives on.
-pub struct Reign {
+/// Runs controllers in sequence, killing each at its crash point. The last one survives.
+pub struct CrashSequence {
     pub counters: Arc<Counters>,
     pub task: JoinHandle<()>,
 }
 
-impl Reign {
-    pub fn begin(site: &Site, fate: &[Moment]) -> Self {
+impl CrashSequence {
+    pub fn start(site: &TestSite, crashes: &[CrashPoint]) -> Self {
         let counters = Arc::<Counters>::default();
         let (store, rack) = (Arc::clone(&site.store), site.rack.clone());
         let (options, shared) = (site.options(), Arc::clone(&counters));
-        let mut fate: Vec<Moment> = fate.iter().rev().copied().collect();
+        let mut crashes: Vec<CrashPoint> = crashes.iter().rev().copied().collect();
         let task = tokio::spawn(async move {
             loop {
-                let moment = fate.pop();
+                let point = crashes.pop();
                 shared.commands.store(0, Ordering::SeqCst);
-                shared.turns.store(0, Ordering::SeqCst);
-                let mortal = Arc::new(Mortal {
-                    wire: Arc::new(Wire::new(&rack, &store)),
+                shared.polls.store(0, Ordering::SeqCst);
+                let crashing = Arc::new(CrashingTransport {
+                    transport: Arc::new(CheckedTransport::new(&rack, &store)),
                     counters: Arc::clone(&shared),
-                    moment,
+                    point,
                     killed: Notify::new(),
                 });
                 let commits = store.commits.load(Ordering::SeqCst);
-                *store.dies.lock().unwrap() = match moment {
-                    Some(Moment::Commit(at, written)) => Some((commits + at, written)),
+                *store.crash_at.lock().unwrap() = match point {
+                    Some(CrashPoint::Commit(at, written)) => Some((commits + at, written)),
                     _ => None,
                 };
-                if let Some(Moment::Link(at, cut)) = moment {
-                    rack.cut(rack.commands() + at, cut);
-                    shared.struck.fetch_add(1, Ordering::SeqCst);
+                if let Some(CrashPoint::Disconnect(at, cut)) = point {
+                    rack.disconnect(rack.commands() + at, cut);
+                    shared.injected.fetch_add(1, Ordering::SeqCst);
                 }
-                let held: Arc<dyn Store> = store.clone();
+                let dyn_store: Arc<dyn Store> = store.clone();
                 let api = Arc::new(rack.clone());
-                let acts = captain(held, Arc::clone(&mortal), api, options.clone());
-                let ended = Box::pin(mortal.lives(acts)).await;
-                shared.struck.fetch_add(1, Ordering::SeqCst);
-                let by_store = store.dead.swap(false, Ordering::SeqCst);
-                store.must(Law::Captain, by_store || ended.is_none(), || {
-                    format!("a captain ended by itself: {ended:?}")
+                let controller = captain(dyn_store, Arc::clone(&crashing), api, options.clone());
+                let exit = Box::pin(crashing.run_until_killed(controller)).await;
+                shared.injected.fetch_add(1, Ordering::SeqCst);
+                let by_store = store.crashed.swap(false, Ordering::SeqCst);
+                store.require(Invariant::NoUnexpectedExit, by_store || exit.is_none(), || {
+                    format!("the controller exited unexpectedly: {exit:?}")
                 });
             }
         });
         Self { counters, task }
     }
 
-    /// What the captain that is there now has done; `before` is what was committed before the first one came.
-    pub fn lived(&self, site: &Site, before: u64) -> Lived {
+    /// Returns the current counts. `before` is the number of commits before the first controller
+    /// started.
+    pub fn lived(&self, site: &TestSite, before: u64) -> ActivityCounts {
         let read = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
-        Lived {
+        ActivityCounts {
             commits: site.store.commits.load(Ordering::SeqCst) - before,
             commands: read(&self.counters.commands),
-            turns: read(&self.counters.turns),
-            struck: usize::try_from(read(&self.counters.struck)).unwrap(),
+            polls: read(&self.counters.polls),
+            injected: usize::try_from(read(&self.counters.injected)).unwrap(),
         }
     }
 }
 
-/// A captain's way to the rack, on which it can die.
-struct Mortal {
-    wire: Arc<Wire>,
+/// A transport that kills its controller at the crash point.
+struct CrashingTransport {
+    transport: Arc<CheckedTransport>,
     counters: Arc<Counters>,
-    moment: Option<Moment>,
+    point: Option<CrashPoint>,
     killed: Notify,
 }
 
-impl Mortal {
-    /// Lets it act until it is killed: none, or until it ends by itself.
-    async fn lives<R>(&self, acts: impl Future<Output = R>) -> Option<R> {
-        let mut acts = pin!(acts);
+impl CrashingTransport {
+    /// Polls the controller until it exits. Returns `None` if it was killed.
+    async fn run_until_killed<R>(&self, controller: impl Future<Output = R>) -> Option<R> {
+        let mut controller = pin!(controller);
         let mut killed = pin!(self.killed.notified());
         poll_fn(move |context| {
-            let turn = self.counters.turns.fetch_add(1, Ordering::SeqCst);
-            let over = self.moment == Some(Moment::Turn(turn));
-            if over || killed.as_mut().poll(context).is_ready() {
+            let poll = self.counters.polls.fetch_add(1, Ordering::SeqCst);
+            let reached = self.point == Some(CrashPoint::Poll(poll));
+            if reached || killed.as_mut().poll(context).is_ready() {
                 return Poll::Ready(None);
             }
-            acts.as_mut().poll(context).map(Some)
+            controller.as_mut().poll(context).map(Some)
         })
         .await
     }
 
-    /// Counts a command; when it is the last one, what becomes of it.
-    fn last(&self) -> Option<Cut> {
+    /// Counts a command and, if it is the crash point, returns when to crash.
+    fn next_command(&self) -> Option<Disconnect> {
         let number = self.counters.commands.fetch_add(1, Ordering::SeqCst);
-        match self.moment {
-            Some(Moment::Command(at, cut)) if at == number => Some(cut),
+        match self.point {
+            Some(CrashPoint::Command(at, cut)) if at == number => Some(cut),
             _ => None,
         }
     }
@@ -150,19 +151,19 @@ impl Mortal {
         pending().await
     }
 
-    /// A command, which is on its way at once: it arrives whenever its captain is killed meanwhile.
+    /// Runs the command in its own task, so that it completes even if the controller is killed.
     async fn send<R: Send + 'static>(
         &self,
         command: impl Future<Output = R> + Send + 'static,
     ) -> R {
-        match self.last() {
+        match self.next_command() {
             None => tokio::spawn(command).await.unwrap(),
-            Some(Cut::Before) => self.die().await,
-            Some(Cut::During) => {
+            Some(Disconnect::Before) => self.die().await,
+            Some(Disconnect::During) => {
                 drop(tokio::spawn(command));
                 self.die().await
             }
-            Some(Cut::After) => {
+            Some(Disconnect::After) => {
                 command.await;
                 self.die().await
             }
@@ -170,10 +171,10 @@ impl Mortal {
     }
 }
 
-impl Transport for Mortal {
-    async fn check(&self, server: &Server, script: &Script) -> Result<Answer, TransportError> {
-        let (wire, server, script) = (Arc::clone(&self.wire), server.clone(), script.clone());
-        self.send(async move { wire.check(&server, &script).await })
+impl Transport for CrashingTransport {
+    async fn check(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
+        let (transport, server, script) = (Arc::clone(&self.transport), server.clone(), script.clone());
+        self.send(async move { transport.check(&server, &script).await })
             .await
     }
     async fn fetch(
@@ -181,8 +182,8 @@ impl Transport for Mortal {
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        let (wire, server, script) = (Arc::clone(&self.wire), server.clone(), script.clone());
-        self.send(async move { wire.fetch(&server, &script).await })
+        let (transport, server, script) = (Arc::clone(&self.transport), server.clone(), script.clone());
+        self.send(async move { transport.fetch(&server, &script).await })
             .await
     }
     async fn start(
@@ -191,9 +192,9 @@ impl Transport for Mortal {
         unit: &UnitName,
         script: &Script,
     ) -> Result<(), TransportError> {
-        let (wire, server) = (Arc::clone(&self.wire), server.clone());
+        let (transport, server) = (Arc::clone(&self.transport), server.clone());
         let (unit, script) = (unit.clone(), script.clone());
-        self.send(async move { wire.start(&server, &unit, &script).await })
+        self.send(async move { transport.start(&server, &unit, &script).await })
             .await
     }
     async fn follow(
@@ -203,13 +204,13 @@ impl Transport for Mortal {
         from: u64,
         line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        let last = self.last();
-        let follows = self.wire.follow(server, unit, from, line);
-        match last {
+        let cut = self.next_command();
+        let follows = self.transport.follow(server, unit, from, line);
+        match cut {
             None => follows.await,
-            Some(Cut::Before) => self.die().await,
-            // It looks once and hears no end.
-            Some(Cut::During) => {
+            Some(Disconnect::Before) => self.die().await,
+            // Poll once, then crash without reading the result.
+            Some(Disconnect::During) => {
                 tokio::select! {
                     biased;
                     _ = follows => (),
@@ -217,18 +218,18 @@ impl Transport for Mortal {
                 }
                 self.die().await
             }
-            Some(Cut::After) => {
+            Some(Disconnect::After) => {
                 drop(follows.await);
                 self.die().await
             }
         }
     }
-    async fn forget(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
-        let (wire, server, units) = (Arc::clone(&self.wire), server.clone(), units.to_vec());
-        self.send(async move { wire.forget(&server, &units).await })
+    async fn remove_units(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
+        let (transport, server, units) = (Arc::clone(&self.transport), server.clone(), units.to_vec());
+        self.send(async move { transport.remove_units(&server, &units).await })
             .await
     }
-    async fn probe(&self, server: &Server) -> Result<ProbeText, TransportError> {
-        self.wire.probe(server).await
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
+        self.transport.probe(server).await
     }
 }

@@ -1,8 +1,8 @@
-//! Histories side by side on every CPU, and what they prove in one line.
+//! Runs crash trials in parallel and compares them with their baselines.
 
 #![expect(
     clippy::print_stdout,
-    reason = "the proof is a line that machines read"
+    reason = "the summary line is read by scripts"
 )]
 
 use std::{
@@ -21,74 +21,75 @@ use std::{
 };
 
 use super::{
-    doom::{Lived, Moment, Reign},
-    tale::Tale,
+    doom::{ActivityCounts, CrashPoint, CrashSequence},
+    tale::Scenario,
     told,
 };
 
-/// A history without a disturbance: what it tells, and how long it is.
-pub struct Undisturbed {
-    pub tale: Tale,
-    pub told: String,
-    pub lived: Lived,
+/// Final state and activity of a scenario run without crashes.
+pub struct Baseline {
+    pub scenario: Scenario,
+    pub state: String,
+    pub counts: ActivityCounts,
 }
 
-/// One history to try.
+/// A scenario and the crashes to inject into it.
 pub struct Trial<'a> {
-    pub of: &'a Undisturbed,
-    pub fate: Vec<Moment>,
+    pub baseline: &'a Baseline,
+    pub crashes: Vec<CrashPoint>,
 }
 
-/// What was tried.
+/// Number of passed trials by kind, and the failures.
 #[derive(Debug, Default)]
-pub struct Proof {
+pub struct CrashReport {
     pub crash_points: usize,
     pub cuts: usize,
     pub pairs: usize,
     pub requests: usize,
-    pub lost: Vec<String>,
+    pub failures: Vec<String>,
 }
 
-/// One history: what it tells and how long it was, or why it came to no good end.
-fn history(tale: Tale, fate: &[Moment], meant: Option<&str>) -> Result<(String, Lived), String> {
+/// Runs a scenario. Returns its final state, or a diff if that differs from `expected`.
+fn run_trial(scenario: Scenario, crashes: &[CrashPoint], expected: Option<&str>) -> Result<(String, ActivityCounts), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
         .build()
         .unwrap();
     let all = runtime.block_on(async {
-        let site = tale.room().await;
+        let site = scenario.setup().await;
         let before = site.store.commits.load(Ordering::SeqCst);
-        let reign = Reign::begin(&site, fate);
-        let run = tale.live(&site).await;
-        // Files of its last units go after its end.
+        let sequence = CrashSequence::start(&site, crashes);
+        let run = scenario.run(&site).await;
+        // Unit files are removed shortly after the run ends.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let lived = reign.lived(&site, before);
-        // Whoever was killed at the very end has a successor, too, and what is over stays as it is.
+        let counts = sequence.lived(&site, before);
+        // A controller killed at the very end also gets a successor, which must not change
+        // anything.
         tokio::time::sleep(Duration::from_mins(1)).await;
-        site.judge();
-        reign.task.abort();
-        let told = told::told(&site, run, tale.ends_early());
-        let struck = reign.lived(&site, before).struck;
-        let difference = meant.map_or_else(String::new, |meant| {
-            told::difference(meant, &told, &site.run(run))
+        site.assert_consistent();
+        sequence.task.abort();
+        let state = told::dump_state(&site, run, scenario.ends_early());
+        let injected = sequence.lived(&site, before).injected;
+        let difference = expected.map_or_else(String::new, |expected| {
+            told::difference(expected, &state, &site.run(run))
         });
-        (told, Lived { struck, ..lived }, difference)
+        (state, ActivityCounts { injected, ..counts }, difference)
     });
     match all {
-        (told, lived, difference) if difference.is_empty() => Ok((told, lived)),
+        (state, counts, difference) if difference.is_empty() => Ok((state, counts)),
         (_, _, difference) => Err(difference),
     }
 }
 
-fn said(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
     text.unwrap_or_default()
 }
 
-/// Each of them on its own, on every CPU; in the order in which they were asked for.
-pub fn side_by_side<I: Sync, O: Send>(items: &[I], each: impl Fn(&I) -> O + Sync) -> Vec<O> {
+/// Maps `items` on all CPUs, preserving order.
+pub fn parallel_map<I: Sync, O: Send>(items: &[I], each: impl Fn(&I) -> O + Sync) -> Vec<O> {
     let next = AtomicUsize::new(0);
     let done = Mutex::new(Vec::new());
     thread::scope(|scope| {
@@ -108,70 +109,69 @@ pub fn side_by_side<I: Sync, O: Send>(items: &[I], each: impl Fn(&I) -> O + Sync
     done.into_iter().map(|(_, result)| result).collect()
 }
 
-/// What each request comes to when nobody disturbs it.
-pub fn undisturbed(tales: &[Tale]) -> Vec<Undisturbed> {
-    side_by_side(tales, |tale| {
-        let (told, lived) = history(*tale, &[], None).unwrap();
-        let tale = *tale;
-        Undisturbed { tale, told, lived }
+pub fn record_baselines(scenarios: &[Scenario]) -> Vec<Baseline> {
+    parallel_map(scenarios, |scenario| {
+        let (state, counts) = run_trial(*scenario, &[], None).unwrap();
+        let scenario = *scenario;
+        Baseline { scenario, state, counts }
     })
 }
 
-impl Proof {
-    /// Tries them all: each must end as if nothing had been.
-    pub fn of(trials: &[Trial<'_>], requests: usize) -> Self {
-        let ends = side_by_side(trials, |trial| {
-            let told = || history(trial.of.tale, &trial.fate, Some(&trial.of.told));
-            catch_unwind(AssertUnwindSafe(told)).unwrap_or_else(|panic| Err(said(&*panic)))
+impl CrashReport {
+    pub fn run(trials: &[Trial<'_>], requests: usize) -> Self {
+        let results = parallel_map(trials, |trial| {
+            let attempt = || run_trial(trial.baseline.scenario, &trial.crashes, Some(&trial.baseline.state));
+            catch_unwind(AssertUnwindSafe(attempt)).unwrap_or_else(|panic| Err(panic_message(&*panic)))
         });
-        let mut proof = Self {
+        let mut report = Self {
             requests,
             ..Self::default()
         };
-        for (trial, end) in trials.iter().zip(ends) {
-            match end {
-                // It ended before its moment came: nothing was tried.
-                Ok((_, lived)) if lived.struck < trial.fate.len() => (),
-                Ok(_) => match trial.fate.as_slice() {
-                    [Moment::Link(..)] => proof.cuts += 1,
-                    [_] => proof.crash_points += 1,
-                    _ => proof.pairs += 1,
+        for (trial, result) in trials.iter().zip(results) {
+            match result {
+                // The run finished before the crash point, so the trial does not count.
+                Ok((_, counts)) if counts.injected < trial.crashes.len() => (),
+                Ok(_) => match trial.crashes.as_slice() {
+                    [CrashPoint::Disconnect(..)] => report.cuts += 1,
+                    [_] => report.crash_points += 1,
+                    _ => report.pairs += 1,
                 },
-                Err(why) => {
-                    let (tale, fate) = (trial.of.tale, &trial.fate);
-                    proof.lost.push(format!("{tale:?} {fate:?}: {why}"));
+                Err(reason) => {
+                    let (scenario, crashes) = (trial.baseline.scenario, &trial.crashes);
+                    report.failures.push(format!("{scenario:?} {crashes:?}: {reason}"));
                 }
             }
         }
-        proof
+        report
     }
 
-    /// Says it for machines, on standard output and in the file that `POOLDECK_PROOF` names.
-    pub fn tell(&self) {
+    /// Prints the summary, appends it to the `POOLDECK_PROOF` file and asserts that every trial
+    /// passed.
+    pub fn assert_passed(&self) {
         let Self {
             crash_points,
             cuts,
             pairs,
             requests,
-            lost,
+            failures,
         } = self;
-        let lost = lost.len();
+        let failures = failures.len();
         println!(
-            "proof: crash_points={crash_points} cuts={cuts} pairs={pairs} requests={requests} lost={lost}"
+            "crash_points={crash_points} cuts={cuts} pairs={pairs} requests={requests} failures={failures}"
         );
         if let Some(path) = std::env::var_os("POOLDECK_PROOF") {
             let json = serde_json::json!({
                 "proof": "moments", "crash_points": crash_points, "cuts": cuts, "pairs": pairs,
-                "requests": requests, "lost": lost,
+                "requests": requests, "lost": failures,
             });
             let mut file = OpenOptions::new().append(true).create(true).open(path);
             writeln!(file.as_mut().unwrap(), "{json}").unwrap();
         }
         let mut text = String::new();
-        for why in self.lost.iter().take(10) {
-            writeln!(text, "{why}").unwrap();
+        for reason in self.failures.iter().take(10) {
+            writeln!(text, "{reason}").unwrap();
         }
-        assert!(self.lost.is_empty(), "{lost} were lost:\n{text}");
+        assert!(self.failures.is_empty(), "{failures} trials failed:\n{text}");
         assert!(*crash_points > 0, "no captain was killed");
     }
 }

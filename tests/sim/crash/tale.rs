@@ -1,107 +1,105 @@
-//! What is tried: one request each in a small room, from its confirmation to its end, and what people say in between.
+//! The scenarios of the crash enumeration.
 
 use std::time::Duration;
 
 use pooldeck::{
-    fleet::{Bytes, Claim, Debt, Role, RunId, ServerName},
+    fleet::{Bytes, Claim, PendingCleanup, Role, RunId, ServerName},
     plan::{Action, Request, Return},
-    run::{Outcome, Reply, Run, State, Word},
+    run::{Outcome, Reply, Run, StepState, AnswerRequest},
     sim::{Clock, fleet, machine::Prepared},
     store::{
         Commit, Store,
-        record::{ServerRecord, What, key},
+        record::{ServerRecord, CommandKind, key},
     },
 };
 use tokio::time::sleep;
 
 use crate::{
-    crash::without_one,
-    maintenance::setting_aside,
-    planes::three,
-    site::{Site, create, destroy, newcomer, resize, story},
+    crash::remove_worker,
+    maintenance::maintenance_request,
+    planes::create_ha,
+    site::{TestSite, create, destroy, joining_server, resize, describe_run},
 };
 
-/// One history.
+/// One request on a small fleet, from confirmation to outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tale {
+pub enum Scenario {
     Create,
     Grow,
     Shrink,
     Destroy,
     Maintain,
     Return,
-    /// A debt that the captain pays by itself.
+    /// The controller cleans a server pending cleanup automatically.
     Clean,
-    /// A pool with three control planes.
-    Three,
-    /// It gets another worker.
-    ThreeGrow,
-    /// It gives one of two back.
-    ThreeShrink,
-    /// Its end.
-    ThreeEnd,
-    /// A create with three control planes that a person ends when two of them vote.
-    ThreeCancelled,
-    /// A create that a person ends half-way.
+    /// Creates a pool with three control planes.
+    HaCreate,
+    HaGrow,
+    HaShrink,
+    HaDestroy,
+    /// Cancels that creation once etcd has two voters.
+    HaCancelled,
+    /// Cancels a create halfway.
     Cancelled,
-    /// A pool that was to grow and is put back.
+    /// Rolls back a resize halfway.
     RolledBack,
-    /// A create that a person pauses, and goes on with half a minute later.
+    /// Pauses a create and resumes it 30 seconds later.
     Paused,
-    /// A drain that a budget holds up, until a person says by which name it is forced.
-    Answered,
-    /// About sixty servers of a hundred.
+    /// Overrides the PDB that blocks a drain.
+    ForcedDrain,
+    /// Creates a pool of about 60 servers.
     Large,
 }
 
-/// Every request, undisturbed by people.
-pub const REQUESTS: [Tale; 11] = [
-    Tale::Create,
-    Tale::Grow,
-    Tale::Shrink,
-    Tale::Destroy,
-    Tale::Maintain,
-    Tale::Return,
-    Tale::Clean,
-    Tale::Three,
-    Tale::ThreeGrow,
-    Tale::ThreeShrink,
-    Tale::ThreeEnd,
+/// Scenarios without operator intervention.
+pub const REQUESTS: [Scenario; 11] = [
+    Scenario::Create,
+    Scenario::Grow,
+    Scenario::Shrink,
+    Scenario::Destroy,
+    Scenario::Maintain,
+    Scenario::Return,
+    Scenario::Clean,
+    Scenario::HaCreate,
+    Scenario::HaGrow,
+    Scenario::HaShrink,
+    Scenario::HaDestroy,
 ];
 
-/// What people say to a run that is open.
-pub const STEERED: [Tale; 5] = [
-    Tale::Cancelled,
-    Tale::ThreeCancelled,
-    Tale::RolledBack,
-    Tale::Paused,
-    Tale::Answered,
+/// Scenarios in which an operator intervenes in the run.
+pub const INTERACTIVE: [Scenario; 5] = [
+    Scenario::Cancelled,
+    Scenario::HaCancelled,
+    Scenario::RolledBack,
+    Scenario::Paused,
+    Scenario::ForcedDrain,
 ];
 
-/// A room with `small` and `large` servers that are spare, and a pool `web` of one and two more unless it is to be empty.
-fn room(servers: usize, small: usize, large: usize, web: bool) -> Site {
+/// Creates a fleet with `small` and `large` spares and, if `web` is set, a pool with one control
+/// plane and two workers.
+fn build_site(servers: usize, small: usize, large: usize, web: bool) -> TestSite {
     let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-    let mut room = fleet::make(servers, 3, clock).unwrap();
-    let (heads, hands) = (room.small.clone(), room.large.clone());
-    let (head, pair) = if web { (1, 2) } else { (0, 0) };
-    let kept = |name: &ServerName| {
-        heads[..head + small].contains(name) || hands[..pair + large].contains(name)
+    let mut generated = fleet::generate_demo(servers, 3, clock).unwrap();
+    let (control_planes, workers) = (generated.small.clone(), generated.large.clone());
+    let (small_members, large_members) = if web { (1, 2) } else { (0, 0) };
+    let is_used = |name: &ServerName| {
+        control_planes[..small_members + small].contains(name) || workers[..large_members + large].contains(name)
     };
-    room.listed.retain(|name, _| kept(name));
-    room.rack
-        .with(|world| world.machines.retain(|name, _| kept(name)));
-    room.small.truncate(head);
-    room.large.truncate(pair);
-    let site = Site::in_room(room);
-    // Half of its pods, so that one worker can do without the other.
+    generated.inventory.retain(|name, _| is_used(name));
+    generated.sim
+        .with(|world| world.machines.retain(|name, _| is_used(name)));
+    generated.small.truncate(small_members);
+    generated.large.truncate(large_members);
+    let site = TestSite::from_fleet(generated);
+    // Remove half of the pods so that the rest fit on one worker.
     site.rack.cluster("web", |cluster| {
-        cluster.pods.retain(|pod| pod.set != "shop/frontend");
+        cluster.pods.retain(|pod| pod.workload != "shop/frontend");
     });
     site
 }
 
-/// The spare server of that room which owes to a pool that is gone.
-fn owes(site: &Site) -> ServerName {
+/// Marks the first spare as pending cleanup from a pool that no longer exists.
+fn add_pending_cleanup(site: &TestSite) -> ServerName {
     let snapshot = site.snapshot();
     let servers: Vec<ServerName> = site
         .rack
@@ -126,17 +124,17 @@ fn owes(site: &Site) -> ServerName {
         });
         machine.hardware.machine.clone()
     });
-    let debt = Debt {
+    let cleanup = PendingCleanup {
         pool: "old".parse().unwrap(),
         machine: machine.clone().unwrap(),
         run: RunId(0),
         since: now,
-        why: "it was lost".to_owned(),
-        slot: None,
+        reason: "it was lost".to_owned(),
+        cidr_index: None,
     };
     let record = ServerRecord {
         machine,
-        debt: Some(debt),
+        pending_cleanup: Some(cleanup),
         ..ServerRecord::default()
     };
     let mut commit = Commit::default();
@@ -146,46 +144,46 @@ fn owes(site: &Site) -> ServerName {
     server
 }
 
-impl Tale {
-    /// Its room, as it is before the first captain that is to be killed.
-    pub async fn room(self) -> Site {
+impl Scenario {
+    /// Creates the initial state of the scenario.
+    pub async fn setup(self) -> TestSite {
         let site = match self {
-            Self::Create | Self::Cancelled | Self::Paused => room(12, 1, 2, true),
-            Self::Grow | Self::RolledBack => room(12, 0, 2, true),
-            Self::Clean => room(12, 0, 1, true),
-            Self::Three | Self::ThreeCancelled | Self::ThreeEnd => room(12, 3, 1, false),
-            Self::ThreeGrow | Self::ThreeShrink => room(12, 3, 2, false),
-            Self::Large => room(120, 10, 90, false),
-            _ => room(12, 0, 0, true),
+            Self::Create | Self::Cancelled | Self::Paused => build_site(12, 1, 2, true),
+            Self::Grow | Self::RolledBack => build_site(12, 0, 2, true),
+            Self::Clean => build_site(12, 0, 1, true),
+            Self::HaCreate | Self::HaCancelled | Self::HaDestroy => build_site(12, 3, 1, false),
+            Self::HaGrow | Self::HaShrink => build_site(12, 3, 2, false),
+            Self::Large => build_site(120, 10, 90, false),
+            _ => build_site(12, 0, 0, true),
         };
         match self {
-            Self::Clean => drop(owes(&site)),
-            Self::ThreeGrow | Self::ThreeShrink | Self::ThreeEnd => {
+            Self::Clean => drop(add_pending_cleanup(&site)),
+            Self::HaGrow | Self::HaShrink | Self::HaDestroy => {
                 let captain = site.captain();
-                // More than one server has: two workers.
-                let cores = if self == Self::ThreeShrink { 33 } else { 4 };
-                let run = confirmed(&site, &three("fast", cores, 4)).await;
-                assert_eq!(site.ended(run).await, Outcome::Succeeded);
+                // 33 cores need two workers.
+                let cores = if self == Self::HaShrink { 33 } else { 4 };
+                let run = start_with_retry(&site, &create_ha("fast", cores, 4)).await;
+                assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
                 captain.abort();
             }
             Self::Return => {
                 let captain = site.captain();
-                let run = site.start(setting_aside(&site).1).await;
-                assert_eq!(site.ended(run).await, Outcome::Succeeded);
+                let run = site.start(maintenance_request(&site).1).await;
+                assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
                 captain.abort();
             }
-            // Its last pods have nowhere to go.
+            // PDBs would block the last drains, whose pods cannot be rescheduled.
             Self::Destroy => drop(site.rack.cluster("web", |cluster| cluster.budgets.clear())),
-            Self::Answered => {
+            Self::ForcedDrain => {
                 let each = (10, Bytes(1 << 20));
                 site.rack.deploy("web", "db/hold", 2, Some(2), each);
-                let Request::Resize(wish) = without_one(&site, "web") else {
+                let Request::Resize(params) = remove_worker(&site, "web") else {
                     unreachable!()
                 };
-                let leaves = wish.remove.first().map(ToString::to_string);
+                let leaving = params.remove.first().map(ToString::to_string);
                 site.rack.cluster("web", |cluster| {
-                    let held = cluster.pods.iter_mut().filter(|pod| pod.set == "db/hold");
-                    held.for_each(|pod| pod.node.clone_from(&leaves));
+                    let protected = cluster.pods.iter_mut().filter(|pod| pod.workload == "db/hold");
+                    protected.for_each(|pod| pod.node.clone_from(&leaving));
                 });
             }
             _ => (),
@@ -193,125 +191,124 @@ impl Tale {
         site
     }
 
-    fn request(self, site: &Site) -> Request {
+    fn request(self, site: &TestSite) -> Request {
         match self {
             Self::Create | Self::Cancelled | Self::Paused => create("fast", 4, 4),
             Self::Grow | Self::RolledBack => resize("web", "+4"),
-            Self::Shrink | Self::Answered => without_one(site, "web"),
+            Self::Shrink | Self::ForcedDrain => remove_worker(site, "web"),
             Self::Destroy => destroy("web"),
-            Self::Maintain => setting_aside(site).1,
+            Self::Maintain => maintenance_request(site).1,
             Self::Return => {
-                let (server, _) = setting_aside(site);
+                let (server, _) = maintenance_request(site);
                 let pool = "web".parse().unwrap();
                 Request::Return(Return { pool, server })
             }
             Self::Large => create("fast", 1_400, 2_000),
-            Self::Three | Self::ThreeCancelled => three("fast", 4, 4),
-            Self::ThreeGrow => resize("fast", "+4"),
-            Self::ThreeShrink => without_one(site, "fast"),
-            Self::ThreeEnd => destroy("fast"),
-            Self::Clean => unreachable!("nobody asks for it"),
+            Self::HaCreate | Self::HaCancelled => create_ha("fast", 4, 4),
+            Self::HaGrow => resize("fast", "+4"),
+            Self::HaShrink => remove_worker(site, "fast"),
+            Self::HaDestroy => destroy("fast"),
+            Self::Clean => unreachable!("the controller starts this run itself"),
         }
     }
 
-    /// From the confirmation to the end.
-    pub async fn live(self, site: &Site) -> RunId {
+    /// Submits the request, waits for the run and asserts its outcome.
+    pub async fn run(self, site: &TestSite) -> RunId {
         let run = if self == Self::Clean {
-            site.until("paid", |snapshot| snapshot.runs.keys().next().copied())
+            site.wait_until("cleanup finished", |snapshot| snapshot.runs.keys().next().copied())
                 .await
         } else {
-            confirmed(site, &self.request(site)).await
+            start_with_retry(site, &self.request(site)).await
         };
-        self.steer(site, run).await;
-        let outcome = site.ended(run).await;
-        let meant = match self {
-            Self::Cancelled | Self::ThreeCancelled => Outcome::Cancelled,
+        self.intervene(site, run).await;
+        let outcome = site.wait_for_outcome(run).await;
+        let expected = match self {
+            Self::Cancelled | Self::HaCancelled => Outcome::Cancelled,
             Self::RolledBack => Outcome::RolledBack,
             _ => Outcome::Succeeded,
         };
-        assert_eq!(outcome, meant, "{}", story(&site.run(run)));
+        assert_eq!(outcome, expected, "{}", describe_run(&site.run(run)));
         run
     }
 
-    /// What people say to it meanwhile.
-    async fn steer(self, site: &Site, run: RunId) {
+    async fn intervene(self, site: &TestSite, run: RunId) {
         match self {
             Self::Cancelled => {
-                half_way(site, run).await;
-                site.ask(What::Cancel(run)).await;
+                wait_until_halfway(site, run).await;
+                site.submit(CommandKind::Cancel(run)).await;
             }
-            Self::ThreeCancelled => {
-                let second = site.run(run).plan().executors[1].clone();
-                site.reaches(run, Action::AwaitReady, &second, &State::Proved)
+            Self::HaCancelled => {
+                let second = site.run(run).plan().control_planes[1].clone();
+                site.wait_for_step(run, Action::AwaitReady, &second, &StepState::Verified)
                     .await;
-                site.ask(What::Cancel(run)).await;
+                site.submit(CommandKind::Cancel(run)).await;
             }
             Self::RolledBack => {
-                half_way(site, run).await;
-                site.ask(What::Rollback(run)).await;
+                wait_until_halfway(site, run).await;
+                site.submit(CommandKind::Rollback(run)).await;
             }
             Self::Paused => {
-                half_way(site, run).await;
-                site.ask(What::Pause(run)).await;
+                wait_until_halfway(site, run).await;
+                site.submit(CommandKind::Pause(run)).await;
                 sleep(Duration::from_secs(30)).await;
-                assert!(site.run(run).paused.is_some(), "it went on by itself");
-                site.ask(What::Resume(run)).await;
+                assert!(site.run(run).paused.is_some(), "the run resumed without an operator");
+                site.submit(CommandKind::Resume(run)).await;
             }
-            Self::Answered => {
-                let leaves = site.run(run).plan().effects.outgoing[0].server.clone();
-                site.until("blocked", |snapshot| {
-                    snapshot.runs[&run].blockade(&leaves).map(|_| ())
+            Self::ForcedDrain => {
+                let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
+                site.wait_until("blocked", |snapshot| {
+                    snapshot.runs[&run].blocked_drain(&leaving).map(|_| ())
                 })
                 .await;
-                let word = Word {
+                let answer = AnswerRequest {
                     run,
-                    server: leaves,
+                    server: leaving,
                     reply: Reply::Force("db/hold".to_owned()),
                     typed: Some("web db/hold".to_owned()),
                 };
-                site.ask(What::Answer(word)).await;
+                site.submit(CommandKind::Decide(answer)).await;
             }
             _ => (),
         }
     }
 
-    /// Whether what was done before the end depends on when people spoke.
+    /// Returns whether the steps executed depend on the timing of the intervention.
     pub const fn ends_early(self) -> bool {
         matches!(
             self,
-            Self::Cancelled | Self::RolledBack | Self::ThreeCancelled
+            Self::Cancelled | Self::RolledBack | Self::HaCancelled
         )
     }
 }
 
-/// The run of a request, which is asked for again where the world was not ready for it, as people do.
-async fn confirmed(site: &Site, request: &Request) -> RunId {
+/// Starts a run, retrying rejections caused by stale observations.
+async fn start_with_retry(site: &TestSite, request: &Request) -> RunId {
     let listed = |servers: usize| (servers > 0).then_some(());
-    site.until("listed", |snapshot| listed(snapshot.fleet.servers.len()))
+    site.wait_until("inventory loaded", |snapshot| listed(snapshot.fleet.servers.len()))
         .await;
     for _ in 0..6 {
         match site.try_start(request).await {
             Ok(run) => return run,
-            Err(why) => {
-                let again = ["changed since the preview", "it is tried again"];
-                assert!(again.iter().any(|it| why.contains(it)), "{why}");
+            Err(reason) => {
+                let retryable = ["changed since the preview", "it is tried again"];
+                assert!(retryable.iter().any(|it| reason.contains(it)), "{reason}");
                 sleep(Duration::from_secs(3)).await;
             }
         }
     }
-    panic!("the world was never ready for it");
+    panic!("the request was rejected on every attempt");
 }
 
-/// A newcomer is prepared.
-async fn half_way(site: &Site, run: RunId) {
-    let server = newcomer(&site.run(run), Role::Worker);
+/// Waits until a joining worker is prepared.
+async fn wait_until_halfway(site: &TestSite, run: RunId) {
+    let server = joining_server(&site.run(run), Role::Worker);
     let prepared = |run: &Run| {
         let mut steps = run.progress();
         steps.any(|(step, at)| {
-            (step.action, &step.subject) == (Action::Prepare, &server) && at.state == State::Proved
+            (step.action, &step.target) == (Action::Prepare, &server) && at.state == StepState::Verified
         })
     };
-    site.until("half-way", |snapshot| {
+    site.wait_until("half-way", |snapshot| {
         prepared(&snapshot.runs[&run]).then_some(())
     })
     .await;

@@ -1,5 +1,3 @@
-//! A recovery before and after it is written, as text and as JSON.
-//! Must never show a number that no witness said.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -11,88 +9,87 @@ use super::super::super::{
 };
 use crate::{
     fleet::words::count,
-    store::recover::{Carried, Found, Recovery},
+    store::recover::{Carried, Evidence, Recovery},
 };
 
-/// The preview.
-pub fn lines(found: &Found, made: &Recovery) -> Vec<String> {
-    let answered = found.servers.values().filter(|it| it.facts.is_ok()).count();
+pub fn preview_lines(evidence: &Evidence, recovery: &Recovery) -> Vec<String> {
+    let reachable = evidence.servers.values().filter(|it| it.facts.is_ok()).count();
     let mut lines = vec![
         format!(
-            "fleet {}: {answered} of {} servers answer",
-            made.fleet,
-            found.servers.len()
+            "fleet {}: {reachable} of {} servers answer",
+            recovery.fleet,
+            evidence.servers.len()
         ),
-        match &made.copy {
+        match &recovery.backup {
             Some((server, revision)) => format!(
                 "copy of the store: {server}, revision {revision}{}",
-                kept(found)
+                backup_age(evidence)
             ),
             None => "copy of the store: none".to_owned(),
         },
         format!(
             "terms of captains were found up to {}; it goes on above {}, and runs are counted from {} on",
-            made.found,
-            made.epoch,
-            made.run.0 + 1
+            recovery.highest_epoch,
+            recovery.epoch,
+            recovery.run.0 + 1
         ),
     ];
     lines.extend(
-        found
-            .unread
+        evidence
+            .rejected_backups
             .iter()
-            .map(|(name, why)| format!("a copy that cannot be read: {name}: {why}")),
+            .map(|(name, reason)| format!("a copy that cannot be read: {name}: {reason}")),
     );
     lines.extend(
-        made.alive
+        recovery.recent_activity
             .iter()
-            .map(|why| format!("the last captain may still live: {why}")),
+            .map(|reason| format!("the last captain may still live: {reason}")),
     );
-    lines.extend(pools(made));
+    lines.extend(pool_tables(recovery));
     section(
         &mut lines,
         "runs that were open:",
-        made.runs.values().map(run),
+        recovery.runs.values().map(run_line),
     );
     section(
         &mut lines,
         "owe their cleaning, and are cleaned when a captain is there:",
-        made.debts
+        recovery.cleanups
             .iter()
-            .map(|(name, debt)| format!("{name} to {}: {}", debt.pool, debt.why)),
+            .map(|(name, debt)| format!("{name} to {}: {}", debt.pool, debt.reason)),
     );
     section(
         &mut lines,
         "contradictions:",
-        made.doubts
+        recovery.conflicts
             .iter()
-            .map(|it| format!("{}: {}; {}", it.about, it.what, it.so)),
+            .map(|it| format!("{}: {}; {}", it.subject, it.finding, it.resolution)),
     );
     section(
         &mut lines,
         "pools that cannot be made again:",
-        made.lost.iter().map(|(name, why)| format!("{name}: {why}")),
+        recovery.unrecoverable.iter().map(|(name, reason)| format!("{name}: {reason}")),
     );
     section(
         &mut lines,
         "not known what they hold:",
-        made.unseen
+        recovery.unreachable
             .iter()
-            .map(|(name, why)| format!("{name}: {why}")),
+            .map(|(name, reason)| format!("{name}: {reason}")),
     );
     section(
         &mut lines,
         "not ours, and left alone:",
-        made.not_ours
+        recovery.foreign
             .iter()
-            .map(|(name, why)| format!("{name}: {why}")),
+            .map(|(name, reason)| format!("{name}: {reason}")),
     );
     lines
 }
 
-/// How old the copy is, by its newest commit that has a time.
-fn kept(found: &Found) -> String {
-    let newest = newest(found);
+/// Describes the age of the backup by its newest run event.
+fn backup_age(evidence: &Evidence) -> String {
+    let newest = last_event(evidence);
     newest.map_or_else(String::new, |at| {
         format!(
             ", its last run moved at {}",
@@ -101,13 +98,13 @@ fn kept(found: &Found) -> String {
     })
 }
 
-fn newest(found: &Found) -> Option<Timestamp> {
-    let runs = &found.copy.as_ref()?.snapshot.runs;
-    runs.values().map(|run| run.last).max()
+fn last_event(evidence: &Evidence) -> Option<Timestamp> {
+    let runs = &evidence.backup.as_ref()?.snapshot.runs;
+    runs.values().map(|run| run.last_event_at).max()
 }
 
-fn pools(made: &Recovery) -> Vec<String> {
-    if made.pools.is_empty() {
+fn pool_tables(recovery: &Recovery) -> Vec<String> {
+    if recovery.pools.is_empty() {
         return vec!["pools: none".to_owned()];
     }
     let heading = [
@@ -118,19 +115,19 @@ fn pools(made: &Recovery) -> Vec<String> {
         ("ASKED FOR", Align::Left),
         ("LEARNT FROM", Align::Left),
     ];
-    let rows: Vec<[String; 6]> = made
+    let rows: Vec<[String; 6]> = recovery
         .pools
         .values()
         .map(|it| {
-            let (has, asked) = (it.pool.capacity(), it.pool.asked);
-            let sized = if it.sized { ", what it has now" } else { "" };
+            let (actual, desired) = (it.pool.capacity(), it.pool.desired);
+            let sized = if it.size_inferred { ", what it has now" } else { "" };
             [
                 it.pool.name.to_string(),
                 it.pool.version.clone(),
-                has.cores.to_string(),
-                gib(has.memory),
-                format!("{}, {} GiB{sized}", asked.cpus(), gib(asked.memory)),
-                it.from.to_owned(),
+                actual.cores.to_string(),
+                gib(actual.memory),
+                format!("{}, {} GiB{sized}", desired.cpus(), gib(desired.memory)),
+                it.source.to_owned(),
             ]
         })
         .collect();
@@ -142,7 +139,7 @@ fn pools(made: &Recovery) -> Vec<String> {
         ("ROLE", Align::Left),
         ("LEARNT FROM", Align::Left),
     ];
-    let rows: Vec<[String; 4]> = made
+    let rows: Vec<[String; 4]> = recovery
         .pools
         .values()
         .flat_map(|it| {
@@ -151,7 +148,7 @@ fn pools(made: &Recovery) -> Vec<String> {
                     name.to_string(),
                     it.pool.name.to_string(),
                     member.role.to_string(),
-                    it.by.get(name).cloned().unwrap_or_default(),
+                    it.member_sources.get(name).cloned().unwrap_or_default(),
                 ]
             })
         })
@@ -161,10 +158,10 @@ fn pools(made: &Recovery) -> Vec<String> {
     lines
 }
 
-fn run(it: &Carried) -> String {
-    let (id, title) = (it.run.id(), &it.run.plan().effects.title);
+fn run_line(it: &Carried) -> String {
+    let (id, title) = (it.run.id(), &it.run.plan().summary.title);
     match &it.over {
-        Some(why) => format!("{id} {title}: over, since {why}"),
+        Some(reason) => format!("{id} {title}: over, since {reason}"),
         None => format!(
             "{id} {title}: held{}; `pooldeck run resume {id}` shows its rest, `pooldeck run cancel {id}` ends it",
             match it.behind {
@@ -175,23 +172,22 @@ fn run(it: &Carried) -> String {
     }
 }
 
-fn section(lines: &mut Vec<String>, heading: &str, each: impl Iterator<Item = String>) {
-    let each: Vec<String> = each.map(|line| format!("  {line}")).collect();
-    if !each.is_empty() {
+fn section(lines: &mut Vec<String>, heading: &str, items: impl Iterator<Item = String>) {
+    let items: Vec<String> = items.map(|line| format!("  {line}")).collect();
+    if !items.is_empty() {
         lines.extend([String::new(), heading.to_owned()]);
-        lines.extend(each);
+        lines.extend(items);
     }
 }
 
-/// What is said once it is written.
-pub fn done(made: &Recovery) -> Vec<String> {
+pub fn result_lines(recovery: &Recovery) -> Vec<String> {
     let mut lines = vec![format!(
         "fleet {} has its store again: {}, {} still to be cleaned",
-        made.fleet.short(),
-        count(made.pools.len(), "pool"),
-        count(made.debts.len(), "server")
+        recovery.fleet.short(),
+        count(recovery.pools.len(), "pool"),
+        count(recovery.cleanups.len(), "server")
     )];
-    let held = made.runs.values().filter(|it| it.over.is_none());
+    let held = recovery.runs.values().filter(|it| it.over.is_none());
     let held: Vec<String> = held
         .map(|it| format!("`pooldeck run resume {}`", it.run.id()))
         .collect();
@@ -202,14 +198,13 @@ pub fn done(made: &Recovery) -> Vec<String> {
     lines
 }
 
-/// The same as one document.
 pub fn document(
-    found: &Found,
-    made: &Recovery,
+    evidence: &Evidence,
+    recovery: &Recovery,
     blocked: &[(String, String)],
     written: bool,
 ) -> Value {
-    let pools: Vec<Value> = made
+    let pools: Vec<Value> = recovery
         .pools
         .values()
         .map(|it| {
@@ -217,54 +212,54 @@ pub fn document(
                 .pool
                 .members
                 .iter()
-                .map(|(name, member)| json!({ "server": name, "role": member.role, "learnt_from": it.by.get(name) }))
+                .map(|(name, member)| json!({ "server": name, "role": member.role, "learnt_from": it.member_sources.get(name) }))
                 .collect();
             json!({
                 "name": it.pool.name,
                 "version": it.pool.version,
                 "capacity": document::capacity(it.pool.capacity()),
-                "asked": document::capacity(it.pool.asked),
-                "asked_is_what_it_has": it.sized,
-                "learnt_from": it.from,
+                "asked": document::capacity(it.pool.desired),
+                "asked_is_what_it_has": it.size_inferred,
+                "learnt_from": it.source,
                 "members": members,
             })
         })
         .collect();
-    let runs: Vec<Value> = made
+    let runs: Vec<Value> = recovery
         .runs
         .values()
-        .map(|it| json!({ "id": it.run.id(), "title": it.run.plan().effects.title, "over": it.over, "steps_behind": it.behind }))
+        .map(|it| json!({ "id": it.run.id(), "title": it.run.plan().summary.title, "over": it.over, "steps_behind": it.behind }))
         .collect();
-    let debts: Vec<Value> = made
-        .debts
+    let debts: Vec<Value> = recovery
+        .cleanups
         .iter()
-        .map(|(name, debt)| json!({ "server": name, "pool": debt.pool, "run": debt.run, "why": debt.why }))
+        .map(|(name, debt)| json!({ "server": name, "pool": debt.pool, "run": debt.run, "why": debt.reason }))
         .collect();
-    let doubts: Vec<Value> = made
-        .doubts
+    let doubts: Vec<Value> = recovery
+        .conflicts
         .iter()
-        .map(|it| json!({ "about": it.about, "what": it.what, "so": it.so }))
+        .map(|it| json!({ "about": it.subject, "what": it.finding, "so": it.resolution }))
         .collect();
     let named = |all: &mut dyn Iterator<Item = (String, String)>| -> Vec<Value> {
-        all.map(|(name, why)| json!({ "name": name, "why": why }))
+        all.map(|(name, reason)| json!({ "name": name, "why": reason }))
             .collect()
     };
     json!({
         "written": written,
-        "fleet": made.fleet,
-        "copy": made.copy.as_ref().map(|(server, revision)| json!({ "server": server, "revision": revision, "last_event": newest(found) })),
-        "unread_copies": named(&mut found.unread.iter().map(|(name, why)| (name.to_string(), why.clone()))),
-        "epoch_found": made.found,
-        "epoch_above": made.epoch,
-        "run_above": made.run,
-        "captain_may_live": made.alive,
+        "fleet": recovery.fleet,
+        "copy": recovery.backup.as_ref().map(|(server, revision)| json!({ "server": server, "revision": revision, "last_event": last_event(evidence) })),
+        "unread_copies": named(&mut evidence.rejected_backups.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
+        "epoch_found": recovery.highest_epoch,
+        "epoch_above": recovery.epoch,
+        "run_above": recovery.run,
+        "captain_may_live": recovery.recent_activity,
         "pools": pools,
         "runs": runs,
         "debts": debts,
         "contradictions": doubts,
-        "lost_pools": named(&mut made.lost.iter().map(|(name, why)| (name.to_string(), why.clone()))),
-        "unseen": named(&mut made.unseen.iter().map(|(name, why)| (name.to_string(), why.clone()))),
-        "not_ours": named(&mut made.not_ours.iter().map(|(name, why)| (name.to_string(), why.clone()))),
+        "lost_pools": named(&mut recovery.unrecoverable.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
+        "unseen": named(&mut recovery.unreachable.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
+        "not_ours": named(&mut recovery.foreign.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
         "blocked": named(&mut blocked.iter().cloned()),
     })
 }

@@ -1,6 +1,5 @@
-//! What goes from screen to screen, arranges what is shown, and takes it elsewhere.
 
-use super::{C, Entry, P, ch, entry};
+use super::{C, Binding, P, ch, entry};
 
 const COPIED: &[P] = &[
     P::Pools,
@@ -27,7 +26,7 @@ const SEARCHED: &[P] = &[
 ];
 
 /// Its part of the table.
-pub const LOOKING: &[Entry] = &[
+pub const VIEW_BINDINGS: &[Binding] = &[
     entry(
         C::Sort,
         "sort",

@@ -1,11 +1,10 @@
-//! What moves, goes back and leaves.
 
 use crossterm::event::KeyCode;
 
-use super::{super::ctrl, C, Entry, P, ch, entry, key};
+use super::{super::ctrl, C, Binding, P, ch, entry, key};
 
 /// Its part of the table.
-pub const MOVING: &[Entry] = &[
+pub const NAVIGATION_BINDINGS: &[Binding] = &[
     entry(C::Up, "up", &[key(KeyCode::Up), ch('k')], &P::ALL, "one up"),
     entry(
         C::Down,

@@ -1,24 +1,24 @@
-//! Phases across, servers down: every column as wide as what stands in it, and where they do not fit, those around the cursor.
+//! Progress grid with a row per server and a column per step.
 
 use jiff::Timestamp;
 use ratatui::text::{Line, Span};
 
 use super::text;
 use crate::{
-    deck::{list::window, model::Model, world::Light},
+    deck::{list::window, model::Model, world::Health},
     fleet::ServerName,
     plan::{Phase, Step},
-    run::{Progress, Run},
+    run::{StepProgress, Run},
 };
 
 /// One server in one phase.
 #[derive(Debug, Clone, Default)]
-struct Cell {
+struct GridCell {
     /// A symbol and a word.
     text: String,
     /// The same where there is no room for words.
     short: String,
-    light: Option<Light>,
+    health: Option<Health>,
 }
 
 /// The heading and `rows` servers.
@@ -29,14 +29,14 @@ pub fn lines(
     rows: usize,
     width: u16,
 ) -> Vec<Line<'static>> {
-    let look = model.look;
+    let look = model.appearance;
     let phases = phases(run);
-    let servers: Vec<&ServerName> = run.plan().subjects().into_iter().collect();
+    let servers: Vec<&ServerName> = run.plan().targets().into_iter().collect();
     let rows = rows.min(servers.len());
-    let at = selected.and_then(|step| servers.iter().position(|server| **server == step.subject));
+    let at = selected.and_then(|step| servers.iter().position(|server| **server == step.target));
     let first = window(at.unwrap_or(0), rows, servers.len());
     let shown = &servers[first..first + rows];
-    let cells: Vec<Vec<Cell>> = shown
+    let cells: Vec<Vec<GridCell>> = shown
         .iter()
         .map(|server| {
             phases
@@ -54,14 +54,14 @@ pub fn lines(
     let name = names.chain([range.len()]).max().unwrap_or(0).clamp(6, 24) + 2;
     let column = selected.and_then(|step| phases.iter().position(|it| *it == step.action.phase()));
     let room = usize::from(width).saturating_sub(name);
-    let fit = Fit::of(&phases, &cells, column.unwrap_or(0), room);
+    let fit = VisibleColumns::of(&phases, &cells, column.unwrap_or(0), room);
     let mut heading = format!("{range:<name$}");
     for (n, at) in fit.shown.clone().enumerate() {
         let mark = match n {
             0 if fit.shown.start > 0 => "‹",
             _ => "",
         };
-        let word = format!("{mark}{}", phases[at].word());
+        let word = format!("{mark}{}", phases[at].label());
         let pad = fit.pad(at, &word);
         heading.extend([word, pad]);
     }
@@ -78,8 +78,8 @@ pub fn lines(
             let cell = &cells[at];
             let text = if fit.short { &cell.short } else { &cell.text };
             let here = selected
-                .is_some_and(|it| it.subject == **server && it.action.phase() == phases[at]);
-            let mut style = cell.light.map_or_else(|| look.dim(), |it| look.light(it));
+                .is_some_and(|it| it.target == **server && it.action.phase() == phases[at]);
+            let mut style = cell.health.map_or_else(|| look.dim(), |it| look.health(it));
             if here {
                 style = style.patch(look.cursor());
             }
@@ -92,22 +92,22 @@ pub fn lines(
 }
 
 /// Which columns are shown, and how wide.
-struct Fit {
+struct VisibleColumns {
     shown: std::ops::Range<usize>,
     widths: Vec<usize>,
     short: bool,
 }
 
-impl Fit {
+impl VisibleColumns {
     /// All columns with words where they fit, else all with symbols, else as many as fit around the cursor's.
-    fn of(phases: &[Phase], cells: &[Vec<Cell>], column: usize, room: usize) -> Self {
+    fn of(phases: &[Phase], cells: &[Vec<GridCell>], column: usize, room: usize) -> Self {
         let widths = |short: bool, gap: usize| -> Vec<usize> {
             let of = |at: usize| {
                 let words = cells.iter().map(|row| {
                     let it = &row[at];
                     if short { &it.short } else { &it.text }.chars().count()
                 });
-                words.chain([phases[at].word().len()]).max().unwrap_or(0) + gap
+                words.chain([phases[at].label().len()]).max().unwrap_or(0) + gap
             };
             (0..phases.len()).map(of).collect()
         };
@@ -146,7 +146,7 @@ impl Fit {
     }
 }
 
-impl Fit {
+impl VisibleColumns {
     /// The blanks behind a text in a column; none in the run's last, which may end with the screen.
     fn pad(&self, at: usize, text: &str) -> String {
         let last = at + 1 == self.widths.len();
@@ -165,47 +165,47 @@ fn phases(run: &Run) -> Vec<Phase> {
 }
 
 /// The steps of one server in one phase as a symbol, and how long they take.
-fn cell(run: &Run, server: &ServerName, phase: Phase, now: Timestamp) -> Cell {
+fn cell(run: &Run, server: &ServerName, phase: Phase, now: Timestamp) -> GridCell {
     let here =
-        |(step, _): &(&Step, &Progress)| step.subject == *server && step.action.phase() == phase;
-    let steps: Vec<(&str, &Progress)> = run
+        |(step, _): &(&Step, &StepProgress)| step.target == *server && step.action.phase() == phase;
+    let steps: Vec<(&str, &StepProgress)> = run
         .progress()
         .filter(here)
-        .map(|(step, progress)| (run.word(step, progress), progress))
+        .map(|(step, progress)| (run.step_label(step, progress), progress))
         .collect();
-    let is = |symbol: &str, word: &str, light| Cell {
+    let is = |symbol: &str, word: &str, health| GridCell {
         text: format!("{symbol} {word}").trim_end().to_owned(),
         short: symbol.to_owned(),
-        light,
+        health,
     };
     let any = |words: &[&str]| steps.iter().find(|(word, _)| words.contains(word));
     if steps.is_empty() {
-        return Cell::default();
+        return GridCell::default();
     }
     if any(&["failed", "undo-failed"]).is_some() {
-        return is("✖", "failed", Some(Light::Down));
+        return is("✖", "failed", Some(Health::Down));
     }
     if let Some((_, progress)) = any(&["retrying", "undo-retrying"]) {
         let word = format!("try {}", progress.attempt + 1);
-        return is("▲", &word, Some(Light::Degraded));
+        return is("▲", &word, Some(Health::Degraded));
     }
     if let Some((_, progress)) = any(&["running", "undoing"]) {
         let took = progress
-            .began
+            .started_at
             .map(|at| text::elapsed(at.duration_until(now)));
-        return is("◐", &took.unwrap_or_default(), Some(Light::Changing));
+        return is("◐", &took.unwrap_or_default(), Some(Health::Changing));
     }
     if let Some((word, _)) = any(&["cancelled", "given-up"]) {
         return is("·", &word.replace('-', " "), None);
     }
     if steps.iter().all(|(word, _)| *word == "proved") {
-        let began = steps.iter().filter_map(|(_, it)| it.began).min();
-        let ended = steps.iter().filter_map(|(_, it)| it.ended).max();
+        let began = steps.iter().filter_map(|(_, it)| it.started_at).min();
+        let ended = steps.iter().filter_map(|(_, it)| it.ended_at).max();
         let took = began
             .zip(ended)
             .map(|(began, ended)| began.duration_until(ended));
         let long = took.filter(|took| took.as_secs() >= 5).map(text::elapsed);
-        return is("✓", &long.unwrap_or_default(), Some(Light::Ok));
+        return is("✓", &long.unwrap_or_default(), Some(Health::Ok));
     }
     if any(&["undone"]).is_some() {
         return is("·", "undone", None);

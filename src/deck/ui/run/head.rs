@@ -1,4 +1,4 @@
-//! What a run is about, what was foretold, and what came of it.
+//! Run summary: request, expected result and outcome.
 
 use ratatui::{
     style::Style,
@@ -9,8 +9,8 @@ use super::{super::lists, stop, text, wrapped};
 use crate::{
     deck::model::Model,
     fleet::{Bytes, Capacity, Role, ServerName},
-    plan::{Action, Effects, Move, Step},
-    run::{Outcome, Run, State, Times},
+    plan::{Action, PlanSummary, MemberChange, Step},
+    run::{Outcome, Run, StepState, StepTimings},
 };
 
 /// The lines, at most `most` of them: what it waits for counts more than what was foretold, and what is cut is counted.
@@ -21,23 +21,23 @@ pub fn lines(
     width: usize,
     most: usize,
 ) -> Vec<Line<'static>> {
-    let look = model.look;
+    let look = model.appearance;
     let mut lines = first(model, run, width);
     let mut news = stop::lines(model, run, selected, width);
-    if let Some((_, by)) = run.unwinding.as_ref().filter(|_| run.is_open()) {
+    if let Some((_, by)) = run.rollback.as_ref().filter(|_| run.is_open()) {
         news.extend(set(&format!("going back: {by}"), width, look.warn()));
     }
     let note = |word: &str, all: &std::collections::BTreeMap<_, String>| {
-        let line = |(server, why): (&ServerName, &String)| {
-            set(&format!("▲ {server} {word}: {why}"), width, look.warn())
+        let line = |(server, reason): (&ServerName, &String)| {
+            set(&format!("▲ {server} {word}: {reason}"), width, look.warn())
         };
         all.iter().flat_map(line).collect::<Vec<_>>()
     };
-    news.extend(note("is left out", &run.left_out));
-    news.extend(note("stays in the pool", &run.put_back));
+    news.extend(note("is left out", &run.skipped));
+    news.extend(note("stays in the pool", &run.reverted));
     if let Some(it) = run.answers.last() {
         let (at, by) = (text::moment(it.at, model.now, &model.zone), &it.by);
-        let said = format!("{}: {by} said at {at}: {}", it.server, it.reply.words());
+        let said = format!("{}: {by} said at {at}: {}", it.server, it.reply.describe());
         news.extend(set(&said, width, look.dim()));
     }
     let proposed = run.proposed.iter();
@@ -80,13 +80,13 @@ pub fn below(text: &str, width: usize, style: Style) -> Vec<Line<'static>> {
 
 /// What it is called and how far it is; who asked for it where there is room, else below.
 fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
-    let look = model.look;
-    let (done, all) = run.done();
-    let (light, symbol) = lists::light(run);
-    let until = if run.is_open() { model.now } else { run.last };
+    let look = model.appearance;
+    let (done, all) = run.step_counts();
+    let (health, symbol) = lists::light(run);
+    let until = if run.is_open() { model.now } else { run.last_event_at };
     let took = text::elapsed(run.record.accepted.duration_until(until));
-    let left = model.world.left(run, model.now);
-    let left = left.map_or_else(String::new, |it| format!(", {} left", it.words()));
+    let left = model.status.time_remaining(run, model.now);
+    let left = left.map_or_else(String::new, |it| format!(", {} left", it.describe()));
     let right = if run.is_pruned() {
         took
     } else {
@@ -94,7 +94,7 @@ fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
     };
     let who = format!("run {}, {}", run.id(), run.record.by);
     let room = width.saturating_sub(right.chars().count() + 4);
-    let title = text::cut(&run.plan().effects.title, room);
+    let title = text::cut(&run.plan().summary.title, room);
     let used = title.chars().count() + 2;
     let whole = used + 3 + who.chars().count() + 2 + right.chars().count() <= width;
     let middle = if whole {
@@ -104,7 +104,7 @@ fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
     };
     let gap = width.saturating_sub(used + middle.chars().count() + right.chars().count());
     let mut lines = vec![Line::from(vec![
-        Span::styled(format!("{symbol} "), look.light(light)),
+        Span::styled(format!("{symbol} "), look.health(health)),
         Span::styled(title, look.bold()),
         Span::styled(middle, look.dim()),
         Span::styled(format!("{:gap$}{right}", ""), look.dim()),
@@ -117,12 +117,12 @@ fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
 
 /// What people read before they said yes.
 fn foretold(model: &Model, run: &Run) -> String {
-    let Effects {
+    let PlanSummary {
         before,
         after,
         quorum,
         ..
-    } = &run.plan().effects;
+    } = &run.plan().summary;
     let mut parts = Vec::new();
     if before != after {
         let gib = |bytes| text::amount(bytes, 1 << 30);
@@ -148,17 +148,17 @@ fn foretold(model: &Model, run: &Run) -> String {
 
 /// How long it was to take by what was known when it was accepted.
 fn time(model: &Model, run: &Run) -> Option<String> {
-    let times = Times::of(&model.world.snapshot.runs, Some(run.id()));
-    Some(times.of_plan(run.plan())?.words())
+    let times = StepTimings::from_runs(&model.status.snapshot.runs, Some(run.id()));
+    Some(times.for_plan(run.plan())?.describe())
 }
 
 /// At its end: what of it came true.
 fn came(model: &Model, run: &Run) -> Option<String> {
     let outcome = run.outcome.as_ref()?;
     let mut parts = Vec::new();
-    let effects = &run.plan().effects;
+    let effects = &run.plan().summary;
     // A server that is set aside stays a member: what the pool has for pods is not this sum.
-    let moves = run.plan().request.set_aside().is_none();
+    let moves = run.plan().request.maintenance_target().is_none();
     if moves && effects.before != effects.after {
         let has = reached(run);
         let size = format!(
@@ -180,32 +180,32 @@ fn came(model: &Model, run: &Run) -> Option<String> {
         .find(|(step, _)| step.action == Action::VerifyPool);
     // Where nobody looked, nothing is known of it.
     match proof.map(|(_, proof)| &proof.state) {
-        Some(State::Proved) => parts.push("quorum ✓".to_owned()),
-        Some(State::Failed { .. }) => parts.push("quorum ✖".to_owned()),
+        Some(StepState::Verified) => parts.push("quorum ✓".to_owned()),
+        Some(StepState::Failed { .. }) => parts.push("quorum ✖".to_owned()),
         _ => (),
     }
-    let took = text::elapsed(run.record.accepted.duration_until(run.last));
+    let took = text::elapsed(run.record.accepted.duration_until(run.last_event_at));
     let foretold = time(model, run).map_or_else(String::new, |it| format!(" (foretold {it})"));
     parts.push(format!("took {took}{foretold}"));
-    let why = match outcome {
-        Outcome::Failed(why) | Outcome::Stuck(why) => format!("\n{why}"),
+    let reason = match outcome {
+        Outcome::Failed(reason) | Outcome::Stuck(reason) => format!("\n{reason}"),
         _ => String::new(),
     };
-    let ending = run.ending().unwrap_or(outcome.word());
-    Some(format!("{ending}: {}{why}", parts.join("  ")))
+    let ending = run.outcome_label().unwrap_or(outcome.label());
+    Some(format!("{ending}: {}{reason}", parts.join("  ")))
 }
 
 /// The workers' hardware once it was over: who came and who left, whatever was planned.
 fn reached(run: &Run) -> Capacity {
-    let effects = &run.plan().effects;
-    let sum = |all: &[Move], counts: &dyn Fn(&ServerName) -> bool| -> Capacity {
+    let effects = &run.plan().summary;
+    let sum = |all: &[MemberChange], counts: &dyn Fn(&ServerName) -> bool| -> Capacity {
         let workers = all.iter().filter(|it| it.role == Role::Worker);
         workers
             .filter(|it| counts(&it.server))
             .map(|it| it.capacity)
             .sum()
     };
-    let came = sum(&effects.incoming, &|name| run.has_come(name));
+    let came = sum(&effects.incoming, &|name| run.has_joined(name));
     let left = sum(&effects.outgoing, &|name| run.has_left(name));
     let Capacity { cores, memory } = effects.before;
     Capacity::new(

@@ -1,4 +1,4 @@
-//! The whole log of one step: follows its end until somebody moves, and shows every line whole.
+//! Full-screen step log.
 
 use ratatui::{
     Frame,
@@ -11,7 +11,7 @@ use crate::{
     deck::{list::window, model::Model},
     fleet::RunId,
     plan::StepId,
-    store::{KEPT_LINES, record},
+    store::{MAX_OUTPUT_LINES, record},
 };
 
 /// Where a line's text begins, behind the time it was printed at.
@@ -25,8 +25,8 @@ pub fn draw(
     frame: &mut Frame,
     area: Rect,
 ) {
-    let look = model.look;
-    let run = model.world.run(id);
+    let look = model.appearance;
+    let run = model.status.run(id);
     let Some((run, step)) = run.and_then(|run| Some((run, run.plan().step(step)?))) else {
         let gone = Line::raw(format!("There is no run {id}."));
         row(frame.buffer_mut(), area, 0, &gone, None);
@@ -42,16 +42,16 @@ pub fn draw(
         None => "follows its end".to_owned(),
         Some(at) => format!("line {} of {}, G follows", at + 1, printed.len()),
     };
-    let name = format!("{} {}", step.subject, step.action.name());
+    let name = format!("{} {}", step.target, step.action.name());
     let head = format!("   {}   {how}", output::tries(model, run, step));
     let head = vec![
         Span::styled(name, look.bold()),
         Span::styled(head, look.dim()),
     ];
     put(frame, &Line::from(head), None);
-    let is_cut = printed.len() >= KEPT_LINES;
+    let is_cut = printed.len() >= MAX_OUTPUT_LINES;
     if is_cut {
-        let text = format!("only the newest {KEPT_LINES} lines are kept; older ones were dropped");
+        let text = format!("only the newest {MAX_OUTPUT_LINES} lines are kept; older ones were dropped");
         put(frame, &Line::styled(text, look.warn()), None);
     }
     if printed.is_empty() {
@@ -79,7 +79,7 @@ pub fn draw(
 
 /// A screen of rows with the line under the cursor among them: which line, which part of it, its text.
 fn around(
-    printed: &[record::Line],
+    printed: &[record::OutputLine],
     cursor: usize,
     height: usize,
     room: usize,

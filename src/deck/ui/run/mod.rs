@@ -1,4 +1,4 @@
-//! One run: what it is about and waits for, phases across and servers down, and the lines of the step that is looked at.
+//! Run detail screen.
 
 mod grid;
 mod head;
@@ -18,7 +18,7 @@ use crate::{
 
 /// Draws it.
 pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, area: Rect) {
-    let Some(run) = model.world.run(id) else {
+    let Some(run) = model.status.run(id) else {
         let gone = Line::raw(format!("There is no run {id}."));
         row(frame.buffer_mut(), area, 0, &gone, None);
         return;
@@ -38,7 +38,7 @@ pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, a
     put(frame, head);
     if run.is_pruned() {
         let width = usize::from(area.width);
-        put(frame, head::set(PRUNED, width, model.look.dim()));
+        put(frame, head::set(PRUNED, width, model.appearance.dim()));
         return;
     }
     put(frame, grid::lines(model, run, selected, rows, area.width));

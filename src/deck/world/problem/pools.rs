@@ -1,8 +1,8 @@
 //! What is wrong with a pool as a whole.
 
-use super::{super::PoolRow, Light, Problem, Target};
+use super::{super::PoolRow, Health, Problem, ProblemTarget};
 use crate::{
-    fleet::{Bytes, ClusterSeen, Role},
+    fleet::{Bytes, ClusterStatus, Role},
     plan::Request,
     run::Run,
     store::snapshot::Snapshot,
@@ -18,7 +18,7 @@ pub(super) fn of(snapshot: &Snapshot, row: &PoolRow) -> Vec<Problem> {
     found.extend(lost_controls(snapshot, row));
     let pods = match cluster.pending {
         // What it said before it fell silent is no news.
-        _ if cluster.trouble.is_some() => None,
+        _ if cluster.error.is_some() => None,
         0 => None,
         1 => Some("1 pod waits for a place".to_owned()),
         n => Some(format!("{n} pods wait for a place")),
@@ -32,13 +32,13 @@ pub(super) fn of(snapshot: &Snapshot, row: &PoolRow) -> Vec<Problem> {
 }
 
 fn degraded(row: &PoolRow, kind: &str, text: String, todo: &str) -> Problem {
-    let target = Target::Pool(row.name.clone());
-    Problem::new(Light::Degraded, target, kind, text, todo)
+    let target = ProblemTarget::Pool(row.name.clone());
+    Problem::new(Health::Degraded, target, kind, text, todo)
 }
 
 /// Its API does not answer, where it should, and where that is not the captain's own network.
-fn silent(snapshot: &Snapshot, row: &PoolRow, cluster: &ClusterSeen) -> Option<Problem> {
-    let trouble = cluster.trouble.as_ref().filter(|_| !row.blind)?;
+fn silent(snapshot: &Snapshot, row: &PoolRow, cluster: &ClusterStatus) -> Option<Problem> {
+    let trouble = cluster.error.as_ref().filter(|_| !row.partitioned)?;
     if is_made_or_ended(snapshot, row) {
         return None;
     }
@@ -48,16 +48,16 @@ fn silent(snapshot: &Snapshot, row: &PoolRow, cluster: &ClusterSeen) -> Option<P
     let control = pool.and_then(|pool| pool.with_role(Role::ControlPlane).next());
     let off = control.filter(|(name, _)| {
         let seen = snapshot.observed.servers.get(*name);
-        seen.is_some_and(|seen| seen.trouble.is_some())
+        seen.is_some_and(|seen| seen.error.is_some())
     });
     let on = control.map_or_else(String::new, |(name, _)| format!(" on {name}"));
     let todo = match off {
         Some((name, _)) => format!("bring {name} back first: it cannot be reached either"),
         None => format!("see `crictl ps -a` and `journalctl -u kubelet`{on}"),
     };
-    let target = Target::Pool(row.name.clone());
-    let problem = Problem::new(Light::Down, target, "api silent", text, todo);
-    Some(problem.since(cluster.seen))
+    let target = ProblemTarget::Pool(row.name.clone());
+    let problem = Problem::new(Health::Down, target, "api silent", text, todo);
+    Some(problem.since(cluster.last_seen))
 }
 
 /// Then it is no wonder that a part of it is not there.
@@ -71,17 +71,17 @@ fn is_made_or_ended(snapshot: &Snapshot, row: &PoolRow) -> bool {
 
 /// One of several control planes is lost, and the pool goes on.
 fn lost_controls(snapshot: &Snapshot, row: &PoolRow) -> Option<Problem> {
-    let text = row.lost_controls()?;
+    let text = row.quorum_warning()?;
     let todo = "bring the lost one back";
     (!is_made_or_ended(snapshot, row)).then(|| degraded(row, "control planes", text, todo))
 }
 
 /// Pods that use more than they said, where little is left: the next step is an eviction.
 fn memory(row: &PoolRow) -> Option<Problem> {
-    if row.silent {
+    if row.api_unreachable {
         return None;
     }
-    let (used, req, max) = (row.memory.used?, row.memory.req?, row.memory.max?);
+    let (used, req, max) = (row.memory.used?, row.memory.requested?, row.memory.allocatable?);
     let over = 0 < req.value && req.value < used.value;
     let high = max.value * 85 < used.value * 100;
     let gib = |value: u64| Bytes(value).as_gib();
@@ -103,11 +103,11 @@ fn below_asked(snapshot: &Snapshot, row: &PoolRow) -> Option<Problem> {
     if snapshot.runs.values().any(changes) {
         return None;
     }
-    let (hw, asked) = (pool.capacity(), pool.asked);
+    let (hw, asked) = (pool.capacity(), pool.desired);
     let short = |has: u64, asked: u64| has.saturating_mul(100) < asked.saturating_mul(95);
     let is_short = short(hw.cores.into(), asked.cores.into()) || short(hw.memory.0, asked.memory.0);
     is_short.then(|| {
-        let asked = asked.asked_words();
+        let asked = asked.format_desired();
         let text = format!("has {}, {}, and {asked} were asked", hw.cpus(), hw.memory);
         let todo = "add a server, or ask for less";
         degraded(row, "below asked", text, todo)

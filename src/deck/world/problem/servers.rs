@@ -2,54 +2,54 @@
 
 use std::net::IpAddr;
 
-use super::{super::ServerRow, Light, Problem, Target};
+use super::{super::ServerRow, Health, Problem, ProblemTarget};
 use crate::{
-    fleet::{Facts, Role, ServerName, Standing, TroubleKind},
+    fleet::{Facts, Role, ServerName, ServerState, ConnectErrorKind},
     store::snapshot::Snapshot,
 };
 
 pub(super) fn of(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
-    let target = Target::Server(row.name.clone());
-    match (&row.standing, row.light) {
-        (Standing::NotOffered, _) | (_, Light::Maintenance) => None,
+    let target = ProblemTarget::Server(row.name.clone());
+    match (&row.state, row.health) {
+        (ServerState::Disabled, _) | (_, Health::Maintenance) => None,
         // Who worked on it has gone, or forgot it: nobody lifts the cordon but a person.
-        (Standing::Member(_), _) if row.maintenance.is_some() && row.state == "cordoned" => {
+        (ServerState::Member(_), _) if row.maintenance.is_some() && row.condition == "cordoned" => {
             let text = "its maintenance is over, still cordoned";
             let todo = format!("`pooldeck server return {}`", row.name);
             let over = row.maintenance.as_ref().map(|it| it.note.until);
             let kind = "maintenance over";
-            Some(Problem::new(row.light, target, kind, text, todo).since(over))
+            Some(Problem::new(row.health, target, kind, text, todo).since(over))
         }
-        (Standing::Leftovers(why), _) => {
+        (ServerState::NeedsCleanup(reason), _) => {
             let todo = way_to_clean(snapshot, &row.name);
-            Some(Problem::new(Light::Apart, target, "leftovers", why, todo))
+            Some(Problem::new(Health::Unavailable, target, "leftovers", reason, todo))
         }
-        (_, Light::Degraded | Light::Down) => {
+        (_, Health::Degraded | Health::Down) => {
             let pool = row
                 .pool
                 .as_ref()
                 .map(|pool| format!("of {pool}: "))
                 .unwrap_or_default();
-            let (text, todo) = (format!("{pool}{}", row.state), row.way_out(snapshot));
-            Some(Problem::new(row.light, target, kind(row), text, todo).since(row.since))
+            let (text, todo) = (format!("{pool}{}", row.condition), row.way_out(snapshot));
+            Some(Problem::new(row.health, target, kind(row), text, todo).since(row.since))
         }
         _ => expectation(snapshot, row).map(|text| {
             let todo = "look for a part that died, or set what is expected right";
-            Problem::new(Light::Degraded, target, "not as expected", text, todo)
+            Problem::new(Health::Degraded, target, "not as expected", text, todo)
         }),
     }
 }
 
 /// Under which an acknowledgement is kept: a machine that boots again and again is refused in turns with silence, and one problem.
 fn kind(row: &ServerRow) -> &str {
-    let silent = TroubleKind::ALL.into_iter().filter(|kind| kind.is_silent());
+    let silent = ConnectErrorKind::ALL.into_iter().filter(|kind| kind.is_offline());
     let is_silent = silent
-        .map(TroubleKind::words)
-        .any(|words| words == row.state);
+        .map(ConnectErrorKind::label)
+        .any(|words| words == row.condition);
     if is_silent {
-        TroubleKind::Unreachable.words()
+        ConnectErrorKind::Unreachable.label()
     } else {
-        &row.state
+        &row.condition
     }
 }
 
@@ -57,12 +57,12 @@ fn kind(row: &ServerRow) -> &str {
 fn way_to_clean(snapshot: &Snapshot, name: &ServerName) -> String {
     let seen = snapshot.observed.servers.get(name);
     let facts = seen.and_then(|seen| seen.facts.as_ref());
-    let debt = snapshot.fleet.debts.get(name).zip(facts);
-    if !snapshot.offers(name) {
+    let debt = snapshot.fleet.pending_cleanups.get(name).zip(facts);
+    if !snapshot.is_enabled(name) {
         "offer it again, so that it can be cleaned".to_owned()
-    } else if seen.is_none_or(|seen| seen.trouble.is_some()) {
+    } else if seen.is_none_or(|seen| seen.error.is_some()) {
         "it can be cleaned once it answers".to_owned()
-    } else if debt.is_some_and(|(debt, facts)| debt.is_doubtful(facts)) {
+    } else if debt.is_some_and(|(debt, facts)| debt.may_be_obsolete(facts)) {
         format!("a later run has taken it since: see `kubectl get node {name}` before you clean it")
     } else {
         format!("`pooldeck server clean {name}` shows what would go")
@@ -73,19 +73,19 @@ fn way_to_clean(snapshot: &Snapshot, name: &ServerName) -> String {
 pub(super) fn network(snapshot: &Snapshot, row: &ServerRow) -> Vec<Problem> {
     let (name, pool) = (&row.name, snapshot.fleet.pool_of(&row.name));
     let member = pool.and_then(|pool| Some((&pool.name, pool.members.get(name)?)));
-    let Some((pool, member)) = member.filter(|_| row.light != Light::Maintenance) else {
+    let Some((pool, member)) = member.filter(|_| row.health != Health::Maintenance) else {
         return Vec::new();
     };
     let problem = |kind, text: String, todo: String| {
-        let target = Target::Server(name.clone());
-        Problem::new(Light::Degraded, target, kind, text, todo)
+        let target = ProblemTarget::Server(name.clone());
+        Problem::new(Health::Degraded, target, kind, text, todo)
     };
     let seen = snapshot.observed.servers.get(name);
-    let seen = seen.filter(|seen| seen.trouble.is_none());
-    let missed = member.missed.map(|run| {
+    let seen = seen.filter(|seen| seen.error.is_none());
+    let missed = member.stale_routes.map(|run| {
         let text = format!("has missed the routes of {pool} that run {run} sent");
         let now = match seen {
-            Some(_) if snapshot.offers(name) => {
+            Some(_) if snapshot.is_enabled(name) => {
                 format!("; `pooldeck pool resize {pool}` sends them now")
             }
             _ => String::new(),
@@ -124,7 +124,7 @@ fn has_lost(facts: &Facts, address: IpAddr) -> bool {
 
 /// What the operator expects and what was found: a dead DIMM shows itself here.
 fn expectation(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
-    let expect = snapshot.fleet.servers.get(&row.name)?.expect;
+    let expect = snapshot.fleet.servers.get(&row.name)?.expected;
     let found = row.capacity?;
     if let Some(cores) = expect.cores
         && cores != found.cores

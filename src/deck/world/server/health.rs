@@ -3,8 +3,8 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{
-    deck::world::Light,
-    fleet::{NodeSeen, ServerSeen},
+    deck::world::Health,
+    fleet::{NodeStatus, ServerStatus},
 };
 
 /// No pods come to it.
@@ -18,36 +18,36 @@ pub const OF_ITS_NODE: [&str; 3] = [CORDONED, NOT_READY, NO_NODE];
 /// Three facts make a member's health: whether it is listed, whether SSH reaches it, what its node says.
 /// `down` needs two of them. A member that was not seen for longer than `stale` is not known to be well.
 pub fn health(
-    seen: Option<&ServerSeen>,
+    seen: Option<&ServerStatus>,
     stale: SignedDuration,
     listed: bool,
     heard: bool,
-    node: Option<&NodeSeen>,
+    node: Option<&NodeStatus>,
     now: Timestamp,
-) -> (Light, String) {
+) -> (Health, String) {
     let word = |light, text: &str| (light, text.to_owned());
     let ready = node.is_some_and(|node| node.ready);
-    if let Some(trouble) = seen.and_then(|seen| seen.trouble.as_ref()) {
-        return if trouble.kind.is_silent() && heard && !ready {
-            word(Light::Down, "down")
+    if let Some(trouble) = seen.and_then(|seen| seen.error.as_ref()) {
+        return if trouble.kind.is_offline() && heard && !ready {
+            word(Health::Down, "down")
         } else {
-            word(Light::Degraded, trouble.kind.words())
+            word(Health::Degraded, trouble.kind.label())
         };
     }
     let age = seen
-        .and_then(|seen| seen.seen)
+        .and_then(|seen| seen.last_seen)
         .map(|at| now.duration_since(at));
     match (age, node) {
-        (None, _) => word(Light::Unknown, "never seen"),
-        (Some(age), _) if age > stale => word(Light::Unknown, "not seen"),
-        _ if heard && node.is_none() => word(Light::Degraded, NO_NODE),
-        (_, Some(_)) if !ready => word(Light::Degraded, NOT_READY),
+        (None, _) => word(Health::Unknown, "never seen"),
+        (Some(age), _) if age > stale => word(Health::Unknown, "not seen"),
+        _ if heard && node.is_none() => word(Health::Degraded, NO_NODE),
+        (_, Some(_)) if !ready => word(Health::Degraded, NOT_READY),
         (_, Some(node)) if !node.pressures.is_empty() => {
-            let kinds = node.pressures.iter().map(|it| it.kind.words());
-            word(Light::Degraded, kinds.min().unwrap_or_default())
+            let kinds = node.pressures.iter().map(|it| it.kind.label());
+            word(Health::Degraded, kinds.min().unwrap_or_default())
         }
-        (_, Some(node)) if node.cordoned => word(Light::Degraded, CORDONED),
-        _ if !listed => word(Light::Degraded, "not listed"),
-        _ => word(Light::Ok, "ok"),
+        (_, Some(node)) if node.cordoned => word(Health::Degraded, CORDONED),
+        _ if !listed => word(Health::Degraded, "not listed"),
+        _ => word(Health::Ok, "ok"),
     }
 }
