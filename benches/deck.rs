@@ -6,12 +6,12 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use divan::{Bencher, black_box};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use pooldeck::{
-    deck::{Appearance, Model, Msg, Theme, FleetStatus, update, view},
-    fleet::{
-        SshAccess, Bytes, Capacity, ExpectedHardware, Facts, Fleet, FleetId, MachineId, Observed, FileLocation, Server,
-        ServerName, ServerStatus, Repos, Usage,
+    model::{
+        Bytes, Capacity, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
+        Observed, Repos, Server, ServerName, ServerStatus, SshAccess, Usage,
     },
     store::{record::InventoryRecord, snapshot::Snapshot},
+    tui::{Appearance, FleetStatus, Model, Msg, Theme, update, view},
 };
 use ratatui::{Terminal, backend::TestBackend};
 

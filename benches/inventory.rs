@@ -1,14 +1,11 @@
 //! Inventory load time. The target is under 0.3 s for 10,000 servers.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "benchmarks panic on errors"
-)]
+#![expect(clippy::unwrap_used, reason = "benchmarks panic on errors")]
 
 use std::{fmt::Write as _, fs};
 
 use divan::{Bencher, counter::ItemsCount};
-use pooldeck::fleet::inventory;
+use pooldeck::inventory;
 
 fn main() {
     divan::main();

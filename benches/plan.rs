@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use pooldeck::{
-    fleet::{
-        SshAccess, Bytes, Capacity, ExpectedHardware, Facts, Fleet, FleetId, MachineId, Observed, FileLocation, Server,
-        ServerStatus, Repos,
+    model::{
+        Bytes, Capacity, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
+        Observed, Repos, Server, ServerStatus, SshAccess,
     },
     plan::{Create, Plan, Request, Site, plan},
 };
@@ -47,8 +47,8 @@ fn fleet(distinct: bool) -> (Fleet, Observed) {
     (fleet, observed)
 }
 
-fn server(n: u32) -> (pooldeck::fleet::ServerName, Server) {
-    let Ok(name) = format!("s{n:04}").parse::<pooldeck::fleet::ServerName>() else {
+fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
+    let Ok(name) = format!("s{n:04}").parse::<pooldeck::model::ServerName>() else {
         unreachable!("it is a label")
     };
     let server = Server {

@@ -1,15 +1,12 @@
 //! Store benchmarks: commits, change polling, cache access and export.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "benchmarks panic on errors"
-)]
+#![expect(clippy::unwrap_used, reason = "benchmarks panic on errors")]
 
 use std::collections::BTreeMap;
 
 use divan::Bencher;
 use pooldeck::{
-    fleet::Epoch,
+    model::Epoch,
     store::{Commit, Store, sqlite::SqliteStore},
 };
 use tempfile::TempDir;

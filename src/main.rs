@@ -1,14 +1,14 @@
 //! The `pooldeck` binary: parses the command line and runs the command.
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-};
+mod start;
+
+use std::{io, io::Write, process::ExitCode};
 
 use clap::Parser;
-use pooldeck::cli::{self, Cli, CliExit, CliContext};
-
-mod start;
+use pooldeck::{
+    cli,
+    cli::{Cli, CliContext, CliExit},
+};
 
 fn main() -> ExitCode {
     let Cli {

@@ -5,23 +5,27 @@ use std::{ffi::OsString, io, path::PathBuf, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
-    captain::{self, ExitReason, ControllerOptions, InventoryProvider},
+    captain,
+    captain::{ControllerOptions, ExitReason, InventoryProvider},
+    cli,
     cli::{
-        self, CliResult, DisplayArgs, CliExit, CliError, PublishArgs, DashboardSession, RecoverArgs, CliContext, CliCommand, WallArgs,
+        CliCommand, CliContext, CliError, CliExit, CliResult, DashboardSession, DisplayArgs,
+        PublishArgs, RecoverArgs, WallArgs,
     },
-    cluster::kube::KubeApi,
-    deck, sim,
-    ssh::{self, openssh::OpenSsh},
+    k8s::watch::KubeApi,
+    recovery::collect,
+    sim::demo,
+    ssh::{openssh, openssh::OpenSsh},
     store::{
         Store,
         actor::actor,
-        place::{DefaultLocations, StoreLocation},
+        location::{DefaultLocations, StoreLocation},
         snapshot::Snapshot,
     },
+    tui, wall,
     wall::{
-        self,
-        place::{PublishOptions, start},
-        source,
+        feed, publish,
+        publish::{PublishOptions, start},
     },
 };
 
@@ -31,14 +35,18 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayArgs) -> CliResult {
         return ctx.print_all([cli::no_inventory().to_string()]);
     };
     let mut options = dashboard_options(ctx, display);
-    options.autostart = summons.map(|it| -> deck::AutostartFn {
+    options.autostart = summons.map(|it| -> tui::AutostartFn {
         Arc::new(move || it.call().map_err(|failure| failure.to_string()))
     });
     options.kubeconfig = kubeconfig_command(ctx);
     run_dashboard(&store, options)?;
     let snapshot = Snapshot::read(&*store)?;
     for run in snapshot.runs.values().filter(|run| run.is_open()) {
-        let (id, title, state) = (run.id(), &run.plan().summary.title, snapshot.detached_status(run));
+        let (id, title, state) = (
+            run.id(),
+            &run.plan().summary.title,
+            snapshot.detached_status(run),
+        );
         ctx.note(format!(
             "run {id} {state}: {title}; `pooldeck run show {id}` follows it"
         ))?;
@@ -46,8 +54,8 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayArgs) -> CliResult {
     Ok(CliExit::Success)
 }
 
-fn dashboard_options(ctx: &CliContext<'_>, display: &DisplayArgs) -> deck::DashboardOptions {
-    let mut options = deck::DashboardOptions::new(actor());
+fn dashboard_options(ctx: &CliContext<'_>, display: &DisplayArgs) -> tui::DashboardOptions {
+    let mut options = tui::DashboardOptions::new(actor());
     options.theme.clone_from(&display.theme);
     options.appearance.ascii |= display.ascii;
     options.slow_link = display.slow_link;
@@ -56,8 +64,8 @@ fn dashboard_options(ctx: &CliContext<'_>, display: &DisplayArgs) -> deck::Dashb
     options
 }
 
-fn run_dashboard(store: &Arc<dyn Store>, options: deck::DashboardOptions) -> CliResult {
-    deck::dashboard(Arc::clone(store), options)
+fn run_dashboard(store: &Arc<dyn Store>, options: tui::DashboardOptions) -> CliResult {
+    tui::dashboard(Arc::clone(store), options)
         .map_err(|report| CliError::Failed(format!("{report:#}")))?;
     Ok(CliExit::Success)
 }
@@ -84,7 +92,12 @@ pub fn process(ctx: &mut CliContext<'_>, command: &CliCommand, display: &Display
             if *detached {
                 leave_session();
             }
-            captain(ctx, *until_idle, Duration::from_secs(*unreachable_timeout), publish)
+            captain(
+                ctx,
+                *until_idle,
+                Duration::from_secs(*unreachable_timeout),
+                publish,
+            )
         }
         CliCommand::Recover(args) => recover(ctx, args),
         CliCommand::Wall(args) => wall(ctx, args),
@@ -100,13 +113,19 @@ pub fn process(ctx: &mut CliContext<'_>, command: &CliCommand, display: &Display
 const DEMO_NOTICE: &str = "a demo: no server is real, and beside you a simulated operator resizes batch; its runs bear that name";
 
 /// Runs a simulated fleet with its captain and, unless `headless`, a dashboard.
-fn demo(ctx: &mut CliContext<'_>, display: &DisplayArgs, servers: u32, seed: u64, headless: bool) -> CliResult {
+fn demo(
+    ctx: &mut CliContext<'_>,
+    display: &DisplayArgs,
+    servers: u32,
+    seed: u64,
+    headless: bool,
+) -> CliResult {
     ctx.require_writable()?;
-    let options = sim::demo::DemoOptions {
+    let options = demo::DemoOptions {
         servers: servers as usize,
         seed,
     };
-    let mut demo = sim::demo::demo(options, ctx.common.store.as_deref())?;
+    let mut demo = demo::demo(options, ctx.common.store.as_deref())?;
     let location = StoreLocation::resolve(Some(&demo.location), &DefaultLocations::detect()?)?;
     // Must be dropped before `demo`, which may delete the directory.
     let _publisher = start(&demo.store, &location, PublishOptions::default())?;
@@ -132,9 +151,9 @@ fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
             .build()
             .map_err(|error| error.to_string())?;
         runtime.block_on(async {
-            let ssh = OpenSsh::new(ssh::openssh::SshOptions::from_env());
+            let ssh = OpenSsh::new(openssh::SshOptions::from_env());
             let ssh = ssh.map_err(|error| error.to_string())?;
-            captain::recover::collect_evidence(&ssh, servers, fleet, Timestamp::now).await
+            collect::collect_evidence(&ssh, servers, fleet, Timestamp::now).await
         })
     })
 }
@@ -145,7 +164,7 @@ fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
         wall::ViewSource::Via(via.map_err(|reason| CliError::Usage(format!("`--via`: {reason}")))?)
     } else {
         let store = ctx.common.store.as_deref();
-        let paths = wall::place::view_paths(args.view.clone(), store)?;
+        let paths = publish::view_paths(args.view.clone(), store)?;
         if args.feed {
             return feed(ctx, paths);
         }
@@ -156,7 +175,7 @@ fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
         page_seconds: args.page_seconds,
         dim: args.dim,
         ignore_keys: args.ignore_keys,
-        appearance: deck::Appearance::of(|name| std::env::var(name).ok()),
+        appearance: tui::Appearance::of(|name| std::env::var(name).ok()),
         now: Timestamp::now,
     };
     wall::wall(options).map_err(|report| CliError::Failed(format!("{report:#}")))?;
@@ -166,7 +185,7 @@ fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
 /// Prints the wall's view as JSON lines until stdout closes.
 fn feed(ctx: &mut CliContext<'_>, paths: Vec<PathBuf>) -> CliResult {
     let mut written = Ok(());
-    source::follow(paths, Timestamp::now, |feed| {
+    feed::follow(paths, Timestamp::now, |feed| {
         let line = serde_json::to_string(&feed).map_err(io::Error::from);
         written = line.and_then(|line| {
             writeln!(ctx.stdout, "{line}")?;
@@ -179,7 +198,12 @@ fn feed(ctx: &mut CliContext<'_>, paths: Vec<PathBuf>) -> CliResult {
 }
 
 /// Runs the captain until it is idle, terminated or fenced.
-fn captain(ctx: &mut CliContext<'_>, until_idle: bool, unreachable_timeout: Duration, publish: &PublishArgs) -> CliResult {
+fn captain(
+    ctx: &mut CliContext<'_>,
+    until_idle: bool,
+    unreachable_timeout: Duration,
+    publish: &PublishArgs,
+) -> CliResult {
     let inventory = cli::inventory_place(ctx).ok_or_else(cli::no_inventory)?;
     let opened = cli::store(ctx)?;
     let view_options = PublishOptions {
@@ -198,7 +222,7 @@ fn captain(ctx: &mut CliContext<'_>, until_idle: bool, unreachable_timeout: Dura
         .build()
         .map_err(failed)?;
     let exit = runtime.block_on(async {
-        let ssh = Arc::new(OpenSsh::new(ssh::openssh::SshOptions::from_env()).map_err(failed)?);
+        let ssh = Arc::new(OpenSsh::new(openssh::SshOptions::from_env()).map_err(failed)?);
         let exit = captain::captain(
             store,
             Arc::clone(&ssh),

@@ -3,10 +3,7 @@
 //! Run `tests/lab/lab up 5`, then
 //! `tests/lab/lab inside cargo test --features lab --test ssh_lab`.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test helpers may panic"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +15,10 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck::{
-    fleet::{SshAccess, ExpectedHardware, FileLocation, Script, Server, Repos, ConnectErrorKind, ScriptVerb},
+    model::{
+        ConnectErrorKind, ExpectedHardware, FileLocation, Repos, Script, ScriptVerb, Server,
+        SshAccess,
+    },
     ssh::{
         Transport, UnitName, UnitState,
         openssh::{OpenSsh, SshOptions},
@@ -263,7 +263,12 @@ async fn changed_host_key_is_not_retried_until_trusted() {
     lab(&["rekey", "s04"]);
     let second = ssh();
     let error = second.check(&server, &check).await.unwrap_err();
-    assert_eq!(error.kind, ConnectErrorKind::HostKeyChanged, "{}", error.text);
+    assert_eq!(
+        error.kind,
+        ConnectErrorKind::HostKeyChanged,
+        "{}",
+        error.text
+    );
     let dir = tempfile::tempdir().unwrap();
     lab(&["inventory", dir.path().to_str().unwrap()]);
     assert!(
@@ -325,7 +330,10 @@ async fn sessions_are_limited_per_server() {
 #[tokio::test]
 async fn check_and_unit_overhead_is_low() {
     let (ssh, server) = (ssh(), server("s01"));
-    let (check, apply) = (script("true", ScriptVerb::Check), script("true", ScriptVerb::Apply));
+    let (check, apply) = (
+        script("true", ScriptVerb::Check),
+        script("true", ScriptVerb::Apply),
+    );
     let started = Instant::now();
     ssh.check(&server, &check).await.unwrap();
     let first = started.elapsed();

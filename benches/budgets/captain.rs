@@ -7,13 +7,14 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    thread::{self, JoinHandle},
+    thread,
+    thread::JoinHandle,
     time::{Duration, Instant},
 };
 
 use jiff::Timestamp;
 use pooldeck::{
-    fleet::ServerName,
+    model::ServerName,
     store::{
         LEASE_TTL, Store,
         record::{ControllerStatus, seen_key},
@@ -21,7 +22,7 @@ use pooldeck::{
     },
 };
 
-use crate::room;
+use crate::fleet;
 
 /// Probes per second in a large fleet.
 const PROBES_PER_SECOND: usize = 50;
@@ -30,7 +31,10 @@ const PROBES_PER_SECOND: usize = 50;
 pub fn stop(store: &SqliteStore) {
     let start = Instant::now();
     let wait = || {
-        assert!(start.elapsed() < Duration::from_secs(20), "the controller did not start");
+        assert!(
+            start.elapsed() < Duration::from_secs(20),
+            "the controller did not start"
+        );
         thread::sleep(Duration::from_millis(5));
     };
     let status: ControllerStatus = loop {
@@ -42,7 +46,11 @@ pub fn stop(store: &SqliteStore) {
     };
     let killed = Command::new("kill").arg(status.pid.to_string()).status();
     assert!(killed.unwrap().success());
-    while store.lease().unwrap().is_some_and(|lease| lease.age <= LEASE_TTL) {
+    while store
+        .lease()
+        .unwrap()
+        .is_some_and(|lease| lease.age <= LEASE_TTL)
+    {
         wait();
     }
     clear_heartbeat(store);
@@ -75,7 +83,7 @@ impl FakeController {
                 if stop_flag.load(Ordering::SeqCst) {
                     return;
                 }
-                room::record_probes(&store, probed, Timestamp::now(), 0, 1);
+                fleet::record_probes(&store, probed, Timestamp::now(), 0, 1);
                 if second % 3 == 0 {
                     store.renew(epoch).unwrap();
                 }

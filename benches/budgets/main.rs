@@ -2,6 +2,7 @@
 //!
 //! Output size and draw time are measured in-process. Startup, key latency, CPU and memory are
 //! measured on the real binary in a pseudo-terminal.
+
 #![expect(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -9,8 +10,8 @@
 )]
 
 mod captain;
+mod fleet;
 mod process;
-mod room;
 
 use std::{
     sync::Arc,
@@ -20,8 +21,8 @@ use std::{
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use pooldeck::{
-    deck::{FrameBuffer, Appearance, Model, Msg, BufferedBackend, Theme, FleetStatus, update, view},
     store::{memory::MemoryStore, snapshot::Snapshot},
+    tui::{Appearance, BufferedBackend, FleetStatus, FrameBuffer, Model, Msg, Theme, update, view},
 };
 use ratatui::{Terminal, layout::Size};
 
@@ -78,8 +79,8 @@ fn press(model: &mut Model, code: KeyCode) {
 /// Opens the server list for a fleet of `count` on a terminal that records its output.
 fn servers(count: u32) -> (MemoryStore, Model, Terminal<BufferedBackend>, FrameBuffer) {
     let now = Timestamp::now();
-    let store = room::memory();
-    room::fill(&store, count, now, true);
+    let store = fleet::memory();
+    fleet::fill(&store, count, now, true);
     let mut model = model(&store, now);
     press(&mut model, KeyCode::Char('2'));
     let frames = FrameBuffer::default();
@@ -91,7 +92,11 @@ fn servers(count: u32) -> (MemoryStore, Model, Terminal<BufferedBackend>, FrameB
     (store, model, terminal, frames)
 }
 
-fn frame_bytes(model: &Model, terminal: &mut Terminal<BufferedBackend>, frames: &FrameBuffer) -> f64 {
+fn frame_bytes(
+    model: &Model,
+    terminal: &mut Terminal<BufferedBackend>,
+    frames: &FrameBuffer,
+) -> f64 {
     terminal
         .draw(|frame| {
             view(model, frame);
@@ -133,7 +138,7 @@ fn bandwidth(name: &'static str, limit: f64, rows: usize) -> Measurement {
         let now = start + SignedDuration::from_secs(second);
         drop(update(&mut model, Msg::Time(now)));
         if second % 2 == 0 {
-            room::record_probes(&store, &shown, now, rows, second);
+            fleet::record_probes(&store, &shown, now, rows, second);
             let status = FleetStatus::new(Snapshot::read(&store).unwrap(), now);
             drop(update(&mut model, Msg::Status(Arc::new(status))));
         }

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use pooldeck::store::sqlite::SqliteStore;
 use portable_pty::{Child, CommandBuilder, PtyPair, PtySize, native_pty_system};
 
-use crate::{Measurement, captain, p99, room};
+use crate::{Measurement, captain, fleet, p99};
 
 /// Size threshold that separates a full frame from an incremental update.
 const FULL_FRAME_BYTES: usize = 900;
@@ -130,7 +130,7 @@ impl Drop for Program {
 fn store(servers: u32, reachable: bool) -> (tempfile::TempDir, SqliteStore) {
     let dir = tempfile::tempdir().unwrap();
     let store = SqliteStore::open(&dir.path().join("pooldeck.db")).unwrap();
-    room::fill(&store, servers, Timestamp::now(), reachable);
+    fleet::fill(&store, servers, Timestamp::now(), reachable);
     (dir, store)
 }
 
@@ -142,7 +142,7 @@ pub fn all() -> Vec<Measurement> {
 fn first_frame() -> Measurement {
     let (dir, store) = store(200, false);
     let inventory = dir.path().join("hosts.yaml");
-    fs::write(&inventory, room::inventory(200)).unwrap();
+    fs::write(&inventory, fleet::inventory(200)).unwrap();
     let flags = ["--inventory", inventory.to_str().unwrap()];
     captain::clear_heartbeat(&store);
     let times = (0..20).map(|_| {
@@ -173,7 +173,7 @@ fn keys() -> Measurement {
         let mut second = 0;
         while !stop_flag.load(Ordering::SeqCst) {
             second += 1;
-            room::record_probes(
+            fleet::record_probes(
                 &*flapping,
                 &names,
                 Timestamp::now(),

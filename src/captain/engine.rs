@@ -12,18 +12,17 @@ use jiff::Timestamp;
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{
-    door::{StepReporter, ControllerInput},
-    executor::{pick_control_plane, unreachable_for},
+    channel::{ControllerInput, StepReporter},
     options::{Clock, ControllerOptions},
-    quiet::CompletedScan,
     state::ControllerState,
-    step::StepTask,
+    step_task::StepTask,
 };
 use crate::{
-    fleet::{RunId, Script, Server, ServerName, ScriptVerb},
+    model::{RunId, Script, ScriptVerb, Server, ServerName},
     plan::{Action, RunsOn, Step, StepId, script},
-    run::{MAX_KUBECTL_STEPS, Direction, Job, Run, StepState as StepState},
+    run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepState},
     ssh::Transport,
+    store::Revision,
 };
 
 /// Per pool. More concurrent joins time out (kubernetes/kubeadm#3181,
@@ -44,7 +43,11 @@ pub struct Engine<T> {
 }
 
 impl<T: Transport> Engine<T> {
-        pub fn new(transport: Arc<T>, sender: mpsc::Sender<ControllerInput>, options: &ControllerOptions) -> Self {
+    pub fn new(
+        transport: Arc<T>,
+        sender: mpsc::Sender<ControllerInput>,
+        options: &ControllerOptions,
+    ) -> Self {
         Self {
             transport,
             sender,
@@ -63,7 +66,7 @@ impl<T: Transport> Engine<T> {
         while self.tasks.try_join_next().is_some() {}
     }
 
-        pub fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.running.is_empty()
     }
 
@@ -72,7 +75,8 @@ impl<T: Transport> Engine<T> {
     pub fn start_ready(&mut self, state: &ControllerState, holder: &str, suspended: bool) {
         let now = (self.clock)();
         let revision = state.snapshot.revision;
-        if matches!(&self.last_scan, Some(last_scan) if last_scan.is_current(revision, suspended, now)) {
+        if matches!(&self.last_scan, Some(last_scan) if last_scan.is_current(revision, suspended, now))
+        {
             return;
         }
         let mut all_started = true;
@@ -92,9 +96,11 @@ impl<T: Transport> Engine<T> {
                 ];
                 let mut hosts = hosts.iter().copied().flatten();
                 let awaiting_fence = hosts.find(|name| state.unfenced.contains_key(*name));
-                let fence_error = awaiting_fence.and_then(|name| task.fence_timeout_error(state, name, now));
+                let fence_error =
+                    awaiting_fence.and_then(|name| task.fence_timeout_error(state, name, now));
                 if let (Some(name), None) = (awaiting_fence, &fence_error) {
-                    self.awaiting_fence.insert((run.id(), job.step), name.clone());
+                    self.awaiting_fence
+                        .insert((run.id(), job.step), name.clone());
                     all_started = false;
                     continue;
                 }
@@ -112,7 +118,11 @@ impl<T: Transport> Engine<T> {
                     if done.catch_unwind().await.is_err() {
                         reporter.report_panic(server).await;
                     }
-                    drop(sender.send(ControllerInput::TaskExited { run: id, job }).await);
+                    drop(
+                        sender
+                            .send(ControllerInput::TaskExited { run: id, job })
+                            .await,
+                    );
                 });
             }
         }
@@ -145,7 +155,8 @@ impl<T: Transport> Engine<T> {
             return jobs;
         }
         let mut joins = self.count(run, |step| step.action == Action::Join);
-        let mut kubectl_steps = self.count(run, |step| step.action.runs_on() == RunsOn::ControlPlane);
+        let mut kubectl_steps =
+            self.count(run, |step| step.action.runs_on() == RunsOn::ControlPlane);
         let mut busy = self.busy_targets(run);
         let step = |job: &Job| run.plan().step(job.step);
         let mut ready = run.ready(now);
@@ -155,8 +166,8 @@ impl<T: Transport> Engine<T> {
             let Some(step) = step(&job) else { continue };
             let is_join = step.action == Action::Join;
             let uses_kubectl = step.action.runs_on() == RunsOn::ControlPlane;
-            let full =
-                is_join && joins >= MAX_CONCURRENT_JOINS || uses_kubectl && kubectl_steps >= usize::from(MAX_KUBECTL_STEPS);
+            let full = is_join && joins >= MAX_CONCURRENT_JOINS
+                || uses_kubectl && kubectl_steps >= usize::from(MAX_KUBECTL_STEPS);
             if full || is_running(step.id) || !busy.insert(step.target.clone()) {
                 continue;
             }
@@ -168,7 +179,9 @@ impl<T: Transport> Engine<T> {
     }
 
     fn count(&self, run: &Run, predicate: impl Fn(&Step) -> bool) -> usize {
-        self.running_steps(run).filter(|step| predicate(step)).count()
+        self.running_steps(run)
+            .filter(|step| predicate(step))
+            .count()
     }
 
     fn busy_targets(&self, run: &Run) -> BTreeSet<ServerName> {
@@ -198,7 +211,8 @@ impl<T: Transport> Engine<T> {
         let target = fleet.servers.get(&step.target)?.clone();
         let env = state.run_env(run, holder, now);
         let secret_script = StepTask::<T>::secret_script_for(&step, job.verb, &env);
-        let needs_control_plane = step.action.runs_on() == RunsOn::ControlPlane || secret_script.is_some();
+        let needs_control_plane =
+            step.action.runs_on() == RunsOn::ControlPlane || secret_script.is_some();
         let progress = run.progress_at_start(job.step, state.epoch, now)?;
         let control_plane = if needs_control_plane {
             // A resumed attempt must use the control plane where its unit runs.
@@ -211,7 +225,9 @@ impl<T: Transport> Engine<T> {
             // Paused time does not count towards the timeout.
             _ if run.paused.is_some() => None,
             ScriptVerb::Undo => progress.undo_started_at,
-            _ => progress.started_at.map(|started_at| started_at + progress.grace),
+            _ => progress
+                .started_at
+                .map(|started_at| started_at + progress.grace),
         };
         if let Some(deadline) = step.env.get_mut("POOLDECK_DEADLINE") {
             let seconds: i64 = deadline.parse().unwrap_or_default();
@@ -230,7 +246,9 @@ impl<T: Transport> Engine<T> {
             // Deduct the time the host has already been unreachable. A failed undo becomes a
             // pending cleanup, so there is no need to wait twice.
             ScriptVerb::Undo => {
-                let left = self.unreachable_timeout.saturating_sub(unreachable_for(state, host, now));
+                let left = self
+                    .unreachable_timeout
+                    .saturating_sub(unreachable_for(state, host, now));
                 left.min(Duration::from_secs(step.timeout_s.into()))
             }
             _ => self.unreachable_timeout,
@@ -242,9 +260,14 @@ impl<T: Transport> Engine<T> {
             check = check.with("POOLDECK_UNDONE", &1);
         }
         // A control plane that has exceeded the unreachable timeout is no failover candidate.
-        let serving = run.plan().control_planes.iter().filter(|it| run.serves_api(it));
+        let serving = run
+            .plan()
+            .control_planes
+            .iter()
+            .filter(|it| run.serves_api(it));
         let serving = serving.filter_map(|it| fleet.servers.get(it));
-        let serving = serving.filter(|it| unreachable_for(state, it, now) < self.unreachable_timeout);
+        let serving =
+            serving.filter(|it| unreachable_for(state, it, now) < self.unreachable_timeout);
         let secret_script = secret_script.zip(control_plane.as_ref());
         Some(StepTask {
             transport: Arc::clone(&self.transport),
@@ -253,7 +276,8 @@ impl<T: Transport> Engine<T> {
             job,
             check,
             script: action_script,
-            secret_script: secret_script.map(|(secret_script, control_plane)| bind(secret_script, control_plane)),
+            secret_script: secret_script
+                .map(|(secret_script, control_plane)| bind(secret_script, control_plane)),
             env,
             target,
             control_plane,
@@ -267,5 +291,62 @@ impl<T: Transport> Engine<T> {
             clock: Arc::clone(&self.clock),
             step,
         })
+    }
+}
+
+/// Returns `previous` if given, otherwise the healthiest control plane. If none is healthy, the
+/// step reports the connection error.
+pub fn pick_control_plane(
+    state: &ControllerState,
+    run: &Run,
+    previous: Option<&ServerName>,
+) -> Option<Server> {
+    let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
+    let nodes = run.plan().request.pool();
+    let nodes = nodes.and_then(|pool| Some(&observed.pools.get(pool)?.nodes));
+    let penalty = |name: &&ServerName| {
+        let status = observed.servers.get(*name);
+        let node = nodes.and_then(|nodes| nodes.get(name.as_str()));
+        (
+            !run.serves_api(name),
+            run.waiting.contains_key(*name),
+            state.unfenced.get(*name).is_some_and(Option::is_some),
+            status.is_none_or(|status| status.error.is_some()),
+            node.is_some_and(|node| !node.ready),
+        )
+    };
+    let name = previous.or_else(|| run.plan().control_planes.iter().min_by_key(penalty))?;
+    fleet.servers.get(name).cloned()
+}
+
+/// Time since the last successful probe of a failing server; zero if it is healthy.
+pub fn unreachable_for(state: &ControllerState, server: &Server, now: Timestamp) -> Duration {
+    let status = state.snapshot.observed.servers.get(&server.name);
+    let last = status
+        .filter(|status| status.error.is_some())
+        .and_then(|status| status.last_seen);
+    let elapsed = last.map(|last| now.duration_since(last));
+    elapsed
+        .and_then(|elapsed| Duration::try_from(elapsed).ok())
+        .unwrap_or_default()
+}
+
+/// The inputs of a scan that started every ready step. Scanning is skipped until one changes.
+///
+/// Invalidate whenever a step could become ready.
+#[derive(Debug)]
+pub(super) struct CompletedScan {
+    pub revision: Revision,
+    pub suspended: bool,
+    /// When the earliest retry is due.
+    pub next_retry: Option<Timestamp>,
+}
+
+impl CompletedScan {
+    pub(super) fn is_current(&self, revision: Revision, suspended: bool, now: Timestamp) -> bool {
+        (self.revision, self.suspended) == (revision, suspended)
+            && self
+                .next_retry
+                .is_none_or(|next_retry| now < next_retry && next_retry < now + MAX_RETRY_DELAY)
     }
 }

@@ -14,13 +14,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{door::ControllerInput, options::ControllerOptions, state::ControllerState};
+use super::{channel::ControllerInput, options::ControllerOptions, state::ControllerState};
 use crate::{
-    fleet::{RunId, Script, Server, ServerName, ScriptVerb, script::exit},
+    model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
+    recovery::RECOVERED,
     run::Run,
     ssh::{Transport, UnitName, UnitState},
-    store::{Commit, StoreError, json, recover::RECOVERED},
+    store::{Commit, StoreError, json},
 };
 
 /// Retry interval for a server that an open run needs.
@@ -50,15 +51,23 @@ pub fn servers_to_fence(state: &ControllerState) -> BTreeSet<ServerName> {
     let recovered = state.snapshot.recovered.iter();
     let after_recovery = recovered.flat_map(|it| it.unfenced.iter().cloned());
     let cleanups = fenceable_cleanups(state, state.started_at).cloned();
-    open.flat_map(hosts_used).chain(after_recovery).chain(cleanups).collect()
+    open.flat_map(hosts_used)
+        .chain(after_recovery)
+        .chain(cleanups)
+        .collect()
 }
 
 /// Servers pending cleanup that are enabled and not in maintenance.
-pub fn fenceable_cleanups(state: &ControllerState, now: Timestamp) -> impl Iterator<Item = &ServerName> {
+pub fn fenceable_cleanups(
+    state: &ControllerState,
+    now: Timestamp,
+) -> impl Iterator<Item = &ServerName> {
     let snapshot = &state.snapshot;
     let free = move |name: &&ServerName| snapshot.fleet.maintenance(name, now).is_none();
     let cleanups = snapshot.fleet.pending_cleanups.keys();
-    cleanups.filter(|name| snapshot.is_enabled(name)).filter(free)
+    cleanups
+        .filter(|name| snapshot.is_enabled(name))
+        .filter(free)
 }
 
 /// Removes the server from the recovery record's list of servers to fence.
@@ -114,7 +123,8 @@ pub fn spawn_fences<T: Transport>(
             Some(run) => state.run_env(run, &options.holder, now),
             None => env_without_run(state, name, &options.holder, now),
         };
-        let (transport, sender, retrying) = (Arc::clone(transport), sender.clone(), Arc::clone(&retrying));
+        let (transport, sender, retrying) =
+            (Arc::clone(transport), sender.clone(), Arc::clone(&retrying));
         // Fencing is not a plan step, so it has its own name in the host's apply counters.
         let script = env
             .script("fence", ScriptVerb::Apply, name, RunsOn::Target)
@@ -127,7 +137,11 @@ pub fn spawn_fences<T: Transport>(
                 let outcome = if let Ok(outcome) = timeout(FENCE_TIMEOUT, outcome).await {
                     outcome
                 } else {
-                    drop(transport.remove_units(&server, std::slice::from_ref(&unit)).await);
+                    drop(
+                        transport
+                            .remove_units(&server, std::slice::from_ref(&unit))
+                            .await,
+                    );
                     let minutes = FENCE_TIMEOUT.as_secs() / 60;
                     FenceOutcome::Failed(format!("it has said nothing for {minutes} min"))
                 };
@@ -146,13 +160,21 @@ pub fn spawn_fences<T: Transport>(
     }
 }
 
-fn env_without_run(state: &ControllerState, server: &ServerName, holder: &str, now: Timestamp) -> RunEnv {
+fn env_without_run(
+    state: &ControllerState,
+    server: &ServerName,
+    holder: &str,
+    now: Timestamp,
+) -> RunEnv {
     let snapshot = &state.snapshot;
     let fleet = &snapshot.fleet;
     let cleanup = fleet.pending_cleanups.get(server);
     let member = fleet.pool_of(server).map(|pool| pool.name.clone());
     let last = snapshot.runs.keys().last().copied();
-    let run = cleanup.map(|cleanup| cleanup.run).or(last).unwrap_or(RunId(0));
+    let run = cleanup
+        .map(|cleanup| cleanup.run)
+        .or(last)
+        .unwrap_or(RunId(0));
     let pool = member.or_else(|| cleanup.map(|cleanup| cleanup.pool.clone()));
     state.env(run, pool, holder, now)
 }
@@ -188,9 +210,17 @@ async fn try_fence<T: Transport>(
             code: exit::FENCED, ..
         }) => {
             // Remove the unit, or the next attempt would read the same result.
-            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
+            drop(
+                transport
+                    .remove_units(server, std::slice::from_ref(unit))
+                    .await,
+            );
             let (server, reason) = (server.name.clone(), first_line);
-            drop(sender.send(ControllerInput::HigherEpoch { server, reason }).await);
+            drop(
+                sender
+                    .send(ControllerInput::HigherEpoch { server, reason })
+                    .await,
+            );
             FenceOutcome::Unknown
         }
         Err(_) => FenceOutcome::Unknown,
@@ -199,7 +229,11 @@ async fn try_fence<T: Transport>(
         Ok(UnitState::Finished {
             code: exit::RETRY, ..
         }) => {
-            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
+            drop(
+                transport
+                    .remove_units(server, std::slice::from_ref(unit))
+                    .await,
+            );
             FenceOutcome::Busy(first_line)
         }
         // Another fleet or another machine: none of our units run there, and each step detects this
@@ -208,7 +242,11 @@ async fn try_fence<T: Transport>(
             code: exit::FOREIGN_CLAIM | exit::MACHINE_ID_MISMATCH,
             ..
         }) => {
-            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
+            drop(
+                transport
+                    .remove_units(server, std::slice::from_ref(unit))
+                    .await,
+            );
             FenceOutcome::Fenced
         }
         Ok(state @ (UnitState::Finished { .. } | UnitState::Absent)) => {
@@ -217,7 +255,11 @@ async fn try_fence<T: Transport>(
                 ..script.clone()
             };
             let checked = transport.check(server, &check).await;
-            drop(transport.remove_units(server, std::slice::from_ref(unit)).await);
+            drop(
+                transport
+                    .remove_units(server, std::slice::from_ref(unit))
+                    .await,
+            );
             match (checked, state) {
                 (Ok(result), _) if result.code == exit::OK => FenceOutcome::Fenced,
                 (Ok(_), UnitState::Finished { code, .. }) if code != exit::OK => {

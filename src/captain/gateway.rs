@@ -10,7 +10,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::store::captain::GatewayStatus;
+use crate::store::heartbeat::GatewayStatus;
 
 /// Long enough for the kernel to resolve a neighbour or give up.
 const PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
@@ -35,16 +35,25 @@ pub fn probe_default_gateway() -> Option<(IpAddr, bool)> {
 }
 
 /// Returns the updated status, probing at most once per `PROBE_INTERVAL`.
-pub fn refresh(before: Option<GatewayStatus>, probe: &GatewayProbe, now: Timestamp) -> Option<GatewayStatus> {
+pub fn refresh(
+    before: Option<GatewayStatus>,
+    probe: &GatewayProbe,
+    now: Timestamp,
+) -> Option<GatewayStatus> {
     if before.is_some_and(|it| now.duration_since(it.last_attempt).abs() < PROBE_INTERVAL) {
         return before;
     }
     let Some((address, reachable)) = probe() else {
         // A missing route or ARP entry counts as a failed probe.
-        return before.map(|it| GatewayStatus { last_attempt: now, ..it });
+        return before.map(|it| GatewayStatus {
+            last_attempt: now,
+            ..it
+        });
     };
     let same = before.filter(|it| it.address == address);
-    let last_seen = reachable.then_some(now).or(same.and_then(|it| it.last_seen));
+    let last_seen = reachable
+        .then_some(now)
+        .or(same.and_then(|it| it.last_seen));
     Some(GatewayStatus {
         address,
         last_attempt: now,

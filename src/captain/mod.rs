@@ -3,55 +3,36 @@
 //! It journals every action before performing it and stops when another controller takes the lease.
 //! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
 
-mod accept;
-pub mod ask;
-mod buffer;
-mod by_hand;
-mod carry;
-pub mod clusters;
-mod copies;
-mod deadline;
-pub mod debt;
-pub mod door;
+mod cache_writer;
+pub mod channel;
+pub mod cluster_watch;
+pub mod commands;
+mod controller;
 pub mod engine;
-mod errand;
-mod executor;
-mod facts;
+mod external_change;
 pub mod fence;
-mod gate;
+mod finalize;
 pub mod gateway;
-mod hear;
-mod introduce;
-pub mod inventory;
-mod last_look;
-mod life;
-mod news;
-mod note;
-pub mod observe;
+pub mod inventory_watch;
+mod lifecycle;
+mod manual_upload;
+mod metadata;
 pub mod options;
-mod owner;
-mod process;
-mod prune;
-mod quiet;
-pub mod recover;
-mod refit;
+pub mod partition;
+pub mod prober;
+pub mod reconcile;
 mod replacement;
-mod room;
-mod settle;
+mod retention;
 pub mod state;
-pub mod steer;
-mod step;
-pub mod storm;
-mod strangers;
-mod unfenced;
-mod words;
+mod step_task;
+pub mod upload;
 
 use std::{sync::Arc, time::Duration};
 
-pub use self::options::{Clock, Retention, ControllerOptions, InventoryProvider};
+pub use self::options::{Clock, ControllerOptions, InventoryProvider, Retention};
 use crate::{
-    cluster::ClusterApi,
-    fleet::Epoch,
+    k8s::ClusterApi,
+    model::Epoch,
     ssh::Transport,
     store::{Store, StoreError, record::key},
 };
@@ -87,13 +68,13 @@ pub async fn captain<T: Transport, C: ClusterApi>(
         return Err(StoreError::InvalidLocation(text));
     }
     let mut signals = if options.handle_signals {
-        process::ShutdownSignals::new()
+        lifecycle::ShutdownSignals::new()
     } else {
-        process::ShutdownSignals::default()
+        lifecycle::ShutdownSignals::default()
     };
     loop {
         let acquired = tokio::select! {
-            acquired = life::acquire_lease(store.as_ref(), &options) => acquired,
+            acquired = lifecycle::acquire_lease(store.as_ref(), &options) => acquired,
             () = signals.recv() => return Ok(ExitReason::Terminated),
         };
         let result = match acquired {
@@ -108,7 +89,7 @@ pub async fn captain<T: Transport, C: ClusterApi>(
         };
         // Commits are atomic, so it is safe to start over once the store accepts writes.
         tokio::select! {
-            () = tokio::time::sleep(room::STORE_RETRY_INTERVAL) => (),
+            () = tokio::time::sleep(controller::STORE_RETRY_INTERVAL) => (),
             () = signals.recv() => return Ok(ExitReason::Terminated),
         }
     }
@@ -121,10 +102,10 @@ async fn run_epoch<T: Transport, C: ClusterApi>(
     cluster: &Arc<C>,
     options: &ControllerOptions,
     (epoch, lease_age): (Epoch, Option<Duration>),
-    signals: &mut process::ShutdownSignals,
+    signals: &mut lifecycle::ShutdownSignals,
 ) -> Result<ExitReason, StoreError> {
     let (transport, cluster) = (Arc::clone(transport), Arc::clone(cluster));
-    let controller = owner::Controller::new(
+    let controller = controller::Controller::new(
         Arc::clone(store),
         epoch,
         transport,

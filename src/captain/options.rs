@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use jiff::Timestamp;
 use tokio::sync::watch;
 
-use super::gateway::{self, GatewayProbe};
-use crate::fleet::{MachineId, Server, ServerName};
+use super::{gateway, gateway::GatewayProbe};
+use crate::model::{MachineId, Server, ServerName};
 
 /// Where the inventory comes from.
 #[derive(Debug, Clone)]
@@ -74,7 +74,7 @@ pub struct ControllerOptions {
 
 impl ControllerOptions {
     /// Default settings, with host properties read from the running system.
-        pub fn for_this_host(source: InventoryProvider, until_idle: bool) -> Self {
+    pub fn for_this_host(source: InventoryProvider, until_idle: bool) -> Self {
         let text = |path: &str| {
             std::fs::read_to_string(path)
                 .map(|text| text.trim().to_owned())

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use super::state::ControllerState;
 use crate::{
-    fleet::{SizeChange, ServerName},
+    model::{ServerName, SizeChange},
     plan::{IfBlocked, Plan, Request, Resize, plan},
     run::{EventKind, Reply, Run},
     store::record::ControllerStatus,

@@ -7,7 +7,9 @@ use jiff::Timestamp;
 
 use super::fence::Unfenced;
 use crate::{
-    fleet::{PendingCleanup, Epoch, MachineId, Pool, PoolName, RunId, Script, ServerName},
+    model::{
+        Capacity, Epoch, MachineId, PendingCleanup, Pool, PoolName, RunId, Script, ServerName,
+    },
     plan::script::RunEnv,
     run::{EventKind, Run},
     store::{
@@ -35,11 +37,15 @@ pub struct ControllerState {
 impl ControllerState {
     /// Whether an observation made at `at` belongs to this epoch. Assumes so if the clock went
     /// backwards.
-        pub fn is_in_epoch(&self, at: Timestamp, now: Timestamp) -> bool {
+    pub fn is_in_epoch(&self, at: Timestamp, now: Timestamp) -> bool {
         self.started_at <= at || now < self.started_at
     }
 
-    pub fn new(store: Arc<dyn Store>, epoch: Epoch, started_at: Timestamp) -> Result<Self, StoreError> {
+    pub fn new(
+        store: Arc<dyn Store>,
+        epoch: Epoch,
+        started_at: Timestamp,
+    ) -> Result<Self, StoreError> {
         let version = store.version()?;
         let snapshot = Snapshot::read(store.as_ref())?;
         Ok(Self {
@@ -84,12 +90,12 @@ impl ControllerState {
     }
 
     /// The environment shared by all scripts of a run.
-        pub fn run_env(&self, run: &Run, holder: &str, now: Timestamp) -> RunEnv {
+    pub fn run_env(&self, run: &Run, holder: &str, now: Timestamp) -> RunEnv {
         self.with_identity(run.env(&self.snapshot.fleet.id), holder, now)
     }
 
     /// The environment for scripts outside an open run.
-        pub fn env(&self, run: RunId, pool: Option<PoolName>, holder: &str, now: Timestamp) -> RunEnv {
+    pub fn env(&self, run: RunId, pool: Option<PoolName>, holder: &str, now: Timestamp) -> RunEnv {
         let fleet = self.snapshot.fleet.id.clone();
         self.with_identity(RunEnv::new(fleet, run, pool), holder, now)
     }
@@ -106,7 +112,7 @@ impl ControllerState {
 
     /// Makes the script verify the host's machine ID, in case its address now leads to another
     /// machine.
-        pub fn bind_to_machine(&self, script: Script, host: &ServerName) -> Script {
+    pub fn bind_to_machine(&self, script: Script, host: &ServerName) -> Script {
         match self.snapshot.fleet.machines.get(host) {
             Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),
             None => script,
@@ -114,7 +120,11 @@ impl ControllerState {
     }
 
     /// Pins a server name to the machine ID first seen under it.
-    pub fn pin_machine(&mut self, server: &ServerName, machine: MachineId) -> Result<(), StoreError> {
+    pub fn pin_machine(
+        &mut self,
+        server: &ServerName,
+        machine: MachineId,
+    ) -> Result<(), StoreError> {
         let mut record = self
             .snapshot
             .records
@@ -203,7 +213,12 @@ impl ControllerState {
     ///
     /// # Errors
     /// Any store error, or an event that is invalid in the run's current state.
-    pub fn record(&mut self, id: RunId, events: &[EventKind], now: Timestamp) -> Result<(), StoreError> {
+    pub fn record(
+        &mut self,
+        id: RunId,
+        events: &[EventKind],
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
         self.record_with(id, events, now, |_, _| Ok(()))
     }
 
@@ -225,4 +240,39 @@ impl ControllerState {
             }
         }
     }
+
+    /// Updates a member's stored capacity after a hardware change. Skipped while a run is changing
+    /// the pool, because its plan was confirmed with the old capacity.
+    pub(super) fn sync_capacity(
+        &mut self,
+        server: &ServerName,
+        probed: Capacity,
+    ) -> Result<(), StoreError> {
+        // Zero means that the probe could not read the value.
+        if probed.cores == 0 || probed.memory.0 == 0 {
+            return Ok(());
+        }
+        let fleet = &self.snapshot.fleet;
+        let Some(pool) = fleet.pool_of(server) else {
+            return Ok(());
+        };
+        let differs = |stored: Capacity| {
+            let (stored, memory) = (stored.cores, stored.memory.0);
+            stored != probed.cores
+                || memory / 100 * MEMORY_TOLERANCE_PERCENT < memory.abs_diff(probed.memory.0)
+        };
+        let is_busy = || pool.members.keys().any(|it| fleet.busy.contains_key(it));
+        let member = pool.members.get(server);
+        if !member.is_some_and(|it| differs(it.capacity)) || is_busy() {
+            return Ok(());
+        }
+        let mut pool = pool.clone();
+        if let Some(member) = pool.members.get_mut(server) {
+            member.capacity = probed;
+        }
+        self.write_pool(&pool)
+    }
 }
+
+/// Kernels reserve different amounts of memory, so a small difference is not a hardware change.
+const MEMORY_TOLERANCE_PERCENT: u64 = 2;

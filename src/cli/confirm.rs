@@ -1,19 +1,13 @@
 //! Previews an operation, asks for confirmation and submits it.
 
 use super::{
-    CliResult, CliExit, CliError, CliContext,
-    ask::{self, CommandReceipt},
-    document, follow, knowledge,
-    open::{self, OpenStore},
-    preview, summon,
+    CliContext, CliError, CliExit, CliResult, autostart, follow, freshness, json, open,
+    open::OpenStore, preview, submit, submit::CommandReceipt,
 };
 use crate::{
     plan::{Confirmation, Plan, Request, plan},
     run::StepTimings,
-    store::{
-        record::{self, CommandKind},
-        snapshot::Snapshot,
-    },
+    store::{record, record::CommandKind, snapshot::Snapshot},
 };
 
 pub fn request(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
@@ -22,8 +16,8 @@ pub fn request(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     }
     let opened = open::store(ctx)?;
     if !ctx.common.read_only {
-        let started = summon::captain(ctx, &opened)?;
-        knowledge::wait(ctx, &opened, started)?;
+        let started = autostart::captain(ctx, &opened)?;
+        freshness::wait(ctx, &opened, started)?;
     }
     let (plan, times) = preview(ctx, &opened, request)?;
     is_the_plan(ctx, &plan)?;
@@ -45,12 +39,12 @@ pub fn request(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
         }
     }
     let typed = confirmed(ctx, &plan)?;
-    let document = document::plan(&plan);
+    let document = json::plan(&plan);
     let what = CommandKind::Confirm {
         plan: Box::new(plan),
         typed,
     };
-    match ask::submit(ctx, &opened, what)? {
+    match submit::submit(ctx, &opened, what)? {
         CommandReceipt::Run(run) => follow::accepted(ctx, &opened, run, Some(&document)),
         CommandReceipt::Done(text) => Err(CliError::Failed(text)),
     }
@@ -66,7 +60,9 @@ fn preview(
         return Err(CliError::Usage(reason));
     }
     let captain = snapshot.captain.as_ref();
-    let site = captain.map(record::ControllerStatus::site).unwrap_or_default();
+    let site = captain
+        .map(record::ControllerStatus::site)
+        .unwrap_or_default();
     plan(
         &snapshot.fleet,
         &snapshot.observed,
@@ -80,7 +76,7 @@ fn preview(
 
 fn show(ctx: &mut CliContext<'_>, plan: &Plan, times: &StepTimings) -> Result<(), CliError> {
     if ctx.json() {
-        return ctx.print_json(&document::plan(plan));
+        return ctx.print_json(&json::plan(plan));
     }
     for line in preview::lines(plan, times, &ctx.common) {
         ctx.print(line)?;

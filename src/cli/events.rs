@@ -1,10 +1,10 @@
 //! Formats run events and run results as text.
 
-use super::words::{first_line, took};
+use super::format::{first_line, took};
 use crate::{
-    deck::runtime::zone,
     plan::StepId,
-    run::{RollbackCause, RunActivity, Event, EventKind, BlockedPod, Outcome, Run},
+    run::{BlockedPod, Event, EventKind, Outcome, RollbackCause, Run, RunActivity},
+    status::time_zone,
 };
 
 /// Formats an event as `12:40:11  s08  drain: started`. Returns `None` for events that are not
@@ -19,20 +19,27 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
             };
             step_line(run, *step, &format!("begins{suffix}"))
         }
-        EventKind::Verified { step } => step_line(run, *step, &format!("done{}", duration_suffix(run, *step))),
+        EventKind::Verified { step } => {
+            step_line(run, *step, &format!("done{}", duration_suffix(run, *step)))
+        }
         EventKind::Retrying { step, reason, .. } => {
             step_line(run, *step, &format!("tried again: {}", first_line(reason)))
         }
         EventKind::Failed { step, reason } => step_line(run, *step, &format!("failed: {reason}")),
         EventKind::Skipped { server, reason } => {
-            format!("{server}  the run goes on without it: {}", first_line(reason))
+            format!(
+                "{server}  the run goes on without it: {}",
+                first_line(reason)
+            )
         }
         EventKind::RemovalReverted { server, reason } => {
             format!("{server}  put back into its pool: {}", first_line(reason))
         }
         EventKind::UndoStarted { step, .. } => step_line(run, *step, "is being undone"),
         EventKind::Undone { step } => step_line(run, *step, "undone"),
-        EventKind::UndoFailed { step, reason } => step_line(run, *step, &format!("could not be undone: {reason}")),
+        EventKind::UndoFailed { step, reason } => {
+            step_line(run, *step, &format!("could not be undone: {reason}"))
+        }
         EventKind::Paused { by, reason } => format!("paused by {by}: {}", first_line(reason)),
         EventKind::Resumed { by } => format!("resumed by {by}"),
         EventKind::RollingBack { by, cause } => format!(
@@ -51,7 +58,10 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
             // An attempt that started before a PDB was overridden still reports that PDB.
             let server = &run.plan().step(*step)?.target;
             let mut blocking = kept.iter().filter(|it| {
-                let mut decisions = run.answers.iter().filter(|decisions| decisions.at <= event.at);
+                let mut decisions = run
+                    .answers
+                    .iter()
+                    .filter(|decisions| decisions.at <= event.at);
                 !decisions.any(|decisions| decisions.overrides(server, &it.budget))
             });
             let first = blocking.next()?;
@@ -61,7 +71,9 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
                 &format!("waits for {}: {}", first.pod, first.describe()),
             )
         }
-        EventKind::Answered { server, by, reply } => format!("{server}  {by} said: {}", reply.describe()),
+        EventKind::Answered { server, by, reply } => {
+            format!("{server}  {by} said: {}", reply.describe())
+        }
         // Shown by `result_lines`.
         EventKind::Proposed { .. } | EventKind::Ended { .. } => return None,
     };
@@ -70,7 +82,7 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
 
 /// Formats the local time of day.
 pub fn clock(at: jiff::Timestamp) -> String {
-    let local = at.to_zoned(zone::local());
+    let local = at.to_zoned(time_zone::local());
     local.strftime("%H:%M:%S").to_string()
 }
 
@@ -122,7 +134,8 @@ pub fn blocked_drain_lines(run: &Run) -> Vec<String> {
     let mut lines = Vec::new();
     for it in run.blocked_drains() {
         lines.push(format!("{} since {}", it.describe(), clock(it.since)));
-        let pod_line = |pod: &BlockedPod| format!("  {} of {}: {}", pod.pod, pod.owner, pod.describe());
+        let pod_line =
+            |pod: &BlockedPod| format!("  {} of {}: {}", pod.pod, pod.owner, pod.describe());
         lines.extend(it.pods.iter().map(pod_line));
         if let Some(until) = it.until {
             lines.push(format!(

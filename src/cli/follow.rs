@@ -13,19 +13,26 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{
-    CliResult, CliExit, CliError, CliContext, ask::POLL_INTERVAL, document, events, open::OpenStore, summon,
+    CliContext, CliError, CliExit, CliResult, autostart, events, open::OpenStore,
+    submit::POLL_INTERVAL,
 };
 use crate::{
-    fleet::RunId,
+    model::RunId,
     run::{Event, EventKind, Outcome, Run, RunRecord},
     store::{
         Store,
-        record::{OutputLine, EmergencyStop, key, seen_key},
-        snapshot::{self, Snapshot},
+        record::{EmergencyStop, OutputLine, key, seen_key},
+        snapshot,
+        snapshot::Snapshot,
     },
 };
 
-pub fn accepted(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId, plan: Option<&Value>) -> CliResult {
+pub fn accepted(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    id: RunId,
+    plan: Option<&Value>,
+) -> CliResult {
     if ctx.waits() {
         ctx.note(format!("run {id} has begun"))?;
         return follow(ctx, opened, id, plan);
@@ -44,7 +51,12 @@ const ATTEND_AGAIN: Duration = Duration::from_secs(10);
 
 const NOBODY_ACTS: &str = "no captain acts, so the run stands still\nhint: it goes on with `pooldeck captain --inventory FILE`";
 
-pub fn follow(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId, plan: Option<&Value>) -> CliResult {
+pub fn follow(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    id: RunId,
+    plan: Option<&Value>,
+) -> CliResult {
     let stopped = on_interrupt()?;
     let mut told = ProgressPrinter::default();
     let mut version = None;
@@ -63,7 +75,7 @@ pub fn follow(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId, plan: Opt
         }
         let now = opened.store.version()?;
         if version == Some(now) {
-            match summon::attend(ctx, opened) {
+            match autostart::attend(ctx, opened) {
                 Ok(acts) => {
                     if !acts && !stands_still {
                         ctx.note(NOBODY_ACTS)?;
@@ -83,7 +95,7 @@ pub fn follow(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId, plan: Opt
         told.tell(ctx, opened.store.as_ref(), &run, &news)?;
         if let Some(outcome) = &run.outcome {
             if ctx.json() {
-                ctx.print_json(&json!({ "plan": plan, "run": document::run(&run) }))?;
+                ctx.print_json(&json!({ "plan": plan, "run": super::json::run(&run) }))?;
             } else {
                 for line in events::result_lines(&run) {
                     ctx.print(line)?;
@@ -102,7 +114,7 @@ pub fn follow(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId, plan: Opt
                 "run {id} stands still until a person says how it goes on\nhint: {hint}"
             ))?;
             if ctx.json() {
-                ctx.print_json(&json!({ "plan": plan, "run": document::run(&run) }))?;
+                ctx.print_json(&json!({ "plan": plan, "run": super::json::run(&run) }))?;
             }
             return Ok(CliExit::NeedsOperator);
         }

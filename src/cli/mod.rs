@@ -1,38 +1,54 @@
 //! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
 
 pub mod args;
-mod ask;
+mod autostart;
+mod backup;
 mod confirm;
-mod document;
+mod context;
+pub mod detail;
+pub mod doctor;
 mod events;
 mod follow;
-pub mod help;
-mod knowledge;
+mod format;
+mod freshness;
+mod host_keys;
+pub mod inventory;
+mod json;
+pub mod kubeconfig;
+mod manual;
 mod open;
+pub mod pool;
 mod preview;
-mod shell;
-mod summon;
+pub mod problem;
+pub mod recover;
+pub mod reference;
+pub mod run;
+pub mod server;
+mod staged_file;
+pub mod stop;
+mod submit;
 mod table;
-mod verb;
-mod words;
 
 pub use self::{
-    args::{Cli, DisplayArgs, PublishArgs, RecoverArgs, CliCommand, WallArgs},
+    args::{Cli, CliCommand, DisplayArgs, PublishArgs, RecoverArgs, WallArgs},
+    context::{CliContext, CliError, CliExit, CliResult, is_terminal, sanitize},
     open::{DashboardSession, folder, inventory_place, no_inventory, ready, store},
-    shell::{CliResult, CliExit, CliError, CliContext, sanitize, is_terminal},
-    verb::recover::recover,
+    recover::recover,
 };
 
 /// Runs a command. Returns `None` for the commands that the binary wires up itself.
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &CliCommand) -> Option<CliResult> {
     Some(match command {
-        CliCommand::Server(command) => verb::server::dispatch(ctx, command),
-        CliCommand::Pool(command) => verb::pool::dispatch(ctx, command),
-        CliCommand::Run(command) => verb::run::dispatch(ctx, command),
-        CliCommand::Problem(command) => verb::problem::dispatch(ctx, command),
-        CliCommand::Doctor => verb::doctor::doctor(ctx),
-        CliCommand::Inventory(command) => verb::inventory::dispatch(ctx, command),
-        CliCommand::Stop { all, clear } => verb::stop::stop(ctx, *all, *clear),
-        CliCommand::Recover(_) | CliCommand::Wall(_) | CliCommand::Demo { .. } | CliCommand::Captain { .. } => return None,
+        CliCommand::Server(command) => server::dispatch(ctx, command),
+        CliCommand::Pool(command) => pool::dispatch(ctx, command),
+        CliCommand::Run(command) => run::dispatch(ctx, command),
+        CliCommand::Problem(command) => problem::dispatch(ctx, command),
+        CliCommand::Doctor => doctor::doctor(ctx),
+        CliCommand::Inventory(command) => inventory::dispatch(ctx, command),
+        CliCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),
+        CliCommand::Recover(_)
+        | CliCommand::Wall(_)
+        | CliCommand::Demo { .. }
+        | CliCommand::Captain { .. } => return None,
     })
 }

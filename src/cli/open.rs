@@ -11,17 +11,16 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::{
-    CliError, CliContext, knowledge,
-    summon::{self, CaptainLauncher},
-};
+use super::{CliContext, CliError, autostart, autostart::CaptainLauncher, freshness};
 use crate::{
-    deck::world::{ServerRow, FleetStatus},
-    fleet::{ServerName, inventory},
+    inventory,
+    model::ServerName,
+    status::{FleetStatus, ServerRow},
     store::{
         Store, StoreError,
-        place::{DefaultLocations, StoreLocation},
-        record::{self, key, seen_key},
+        location::{DefaultLocations, StoreLocation},
+        record,
+        record::{key, seen_key},
         snapshot::Snapshot,
         sqlite::FILE_NAME,
     },
@@ -64,14 +63,20 @@ fn quietly(ctx: &mut CliContext<'_>) -> Result<OpenStore, CliError> {
 }
 
 pub fn to_look(ctx: &CliContext<'_>) -> Result<OpenStore, CliError> {
-    let place = StoreLocation::resolve_read_only(ctx.common.store.as_deref(), &DefaultLocations::detect()?)?;
+    let place = StoreLocation::resolve_read_only(
+        ctx.common.store.as_deref(),
+        &DefaultLocations::detect()?,
+    )?;
     let store = place.open_read_only()?;
     Ok(OpenStore { store, place })
 }
 
 fn announce(ctx: &CliContext<'_>, store: &dyn Store) -> Result<(), CliError> {
     let key = format!("{}command", seen_key::READERS);
-    match store.write_cache(&BTreeMap::from([(key, Some(record::encode_reader_heartbeat(ctx.now())))])) {
+    match store.write_cache(&BTreeMap::from([(
+        key,
+        Some(record::encode_reader_heartbeat(ctx.now())),
+    )])) {
         Ok(()) | Err(StoreError::Full { .. } | StoreError::ReadOnly) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -94,7 +99,10 @@ pub fn read_since(
         let is_old = |row: &ServerRow| {
             let seen = world.snapshot.observed.servers.get(&row.name);
             let asked = names.is_empty() || names.contains(&row.name);
-            asked && seen.and_then(|it| it.last_attempt).is_none_or(|at| at < since)
+            asked
+                && seen
+                    .and_then(|it| it.last_attempt)
+                    .is_none_or(|at| at < since)
         };
         if !world.servers.iter().any(is_old) || until < Instant::now() {
             return Ok(world);
@@ -107,17 +115,17 @@ pub fn world(ctx: &mut CliContext<'_>) -> Result<FleetStatus, CliError> {
     let opened = store(ctx)?;
     let can_start = !ctx.common.read_only && inventory_place(ctx).is_some();
     let started = if can_start {
-        summon::captain(ctx, &opened)
+        autostart::captain(ctx, &opened)
     } else {
         Ok(None)
     };
     match started {
-        Ok(Some(at)) => knowledge::wait(ctx, &opened, Some(at))?,
+        Ok(Some(at)) => freshness::wait(ctx, &opened, Some(at))?,
         Ok(None) => (),
         Err(CliError::Failed(reason)) if has_looked(&opened)? => ctx.note(reason)?,
         Err(failure) => return Err(failure),
     }
-    if !summon::has_captain(opened.store.as_ref())? {
+    if !autostart::has_captain(opened.store.as_ref())? {
         ctx.note("no captain is there: nothing below is current")?;
     }
     let world = read(ctx, &opened)?;
@@ -135,7 +143,10 @@ pub fn world(ctx: &mut CliContext<'_>) -> Result<FleetStatus, CliError> {
 }
 
 fn has_looked(opened: &OpenStore) -> Result<bool, StoreError> {
-    Ok(Snapshot::read(opened.store.as_ref())?.inventory.loaded_at.is_some())
+    Ok(Snapshot::read(opened.store.as_ref())?
+        .inventory
+        .loaded_at
+        .is_some())
 }
 
 pub struct DashboardSession {
@@ -150,9 +161,11 @@ pub fn ready(ctx: &mut CliContext<'_>) -> Result<Option<DashboardSession>, CliEr
     }
     let opened = quietly(ctx)?;
     let wanted = can_start && !ctx.common.read_only;
-    let summons = wanted.then(|| CaptainLauncher::of(ctx, &opened)).transpose()?;
+    let summons = wanted
+        .then(|| CaptainLauncher::of(ctx, &opened))
+        .transpose()?;
     if let Some(summons) = &summons
-        && !summon::has_captain(opened.store.as_ref())?
+        && !autostart::has_captain(opened.store.as_ref())?
     {
         ctx.note(format!(
             "no captain was there: the deck starts one; {}",
@@ -164,11 +177,16 @@ pub fn ready(ctx: &mut CliContext<'_>) -> Result<Option<DashboardSession>, CliEr
 }
 
 fn has_store(ctx: &CliContext<'_>) -> Result<bool, CliError> {
-    let place = StoreLocation::resolve_read_only(ctx.common.store.as_deref(), &DefaultLocations::detect()?)?;
+    let place = StoreLocation::resolve_read_only(
+        ctx.common.store.as_deref(),
+        &DefaultLocations::detect()?,
+    )?;
     Ok(match place {
         StoreLocation::Memory => false,
         StoreLocation::Explicit(file) => file.exists(),
-        StoreLocation::Shared(folder) | StoreLocation::Private(folder) => folder.join(FILE_NAME).exists(),
+        StoreLocation::Shared(folder) | StoreLocation::Private(folder) => {
+            folder.join(FILE_NAME).exists()
+        }
     })
 }
 

@@ -1,9 +1,9 @@
 //! Renders a plan preview as plain text, with data loss first.
 
-use super::{args::CommonArgs, words::gib};
+use super::{args::CommonArgs, format::gib};
 use crate::{
-    fleet::{Bytes, Capacity},
-    plan::{PlanSummary, MemberChange, Plan, command::with_program},
+    model::{Bytes, Capacity},
+    plan::{MemberChange, Plan, PlanSummary, command::with_program},
     run::StepTimings,
 };
 
@@ -111,7 +111,11 @@ fn capacity(lines: &mut Vec<String>, summary: &PlanSummary, measure: &str) {
     let difference = memory_difference(after.memory, desired.memory);
     lines.push(row(
         &format!("GiB {measure}"),
-        [memory(before), memory(after), minimum(desired_memory.map(gib))],
+        [
+            memory(before),
+            memory(after),
+            minimum(desired_memory.map(gib)),
+        ],
         &difference,
     ));
 }

@@ -8,13 +8,13 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 
 use super::Site;
-use crate::fleet::{
+use crate::model::{
     Capacity, Facts, Fleet, MachineId, Observed, Server, ServerName, ServerState, server_state,
 };
 
 /// A spare server that can become a node.
 #[derive(Debug, Clone)]
-pub(super) struct Candidate<'a> {
+pub(crate) struct Candidate<'a> {
     pub server: &'a Server,
     /// Pool membership is tied to this ID, not to the server name.
     pub machine: &'a MachineId,
@@ -34,7 +34,7 @@ impl Candidate<'_> {
 
 /// A server that cannot be added to a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Exclusion {
+pub(crate) struct Exclusion {
     pub server: ServerName,
     /// Never `Spare`.
     pub state: ServerState,
@@ -57,7 +57,7 @@ impl Exclusion {
 
 /// All servers outside pools, split into candidates and exclusions.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Survey<'a> {
+pub(crate) struct Survey<'a> {
     /// Sorted by name.
     pub candidates: Vec<Candidate<'a>>,
     /// Enabled servers that cannot be used.
@@ -67,7 +67,7 @@ pub(super) struct Survey<'a> {
 }
 
 /// Classifies every server in the fleet.
-pub(super) fn survey<'a>(
+pub(crate) fn survey<'a>(
     fleet: &'a Fleet,
     observed: &'a Observed,
     now: Timestamp,
@@ -89,7 +89,7 @@ pub(super) fn survey<'a>(
 }
 
 /// Returns the server as a candidate, or the state that excludes it.
-pub(super) fn classify<'a>(
+pub(crate) fn classify<'a>(
     fleet: &Fleet,
     observed: &'a Observed,
     server: &'a Server,
@@ -108,7 +108,11 @@ pub(super) fn classify<'a>(
 }
 
 /// Checks the node requirements that apply to every pool.
-fn check_eligible<'a>(server: &'a Server, facts: &'a Facts, site: &Site) -> Result<Candidate<'a>, String> {
+fn check_eligible<'a>(
+    server: &'a Server,
+    facts: &'a Facts,
+    site: &Site,
+) -> Result<Candidate<'a>, String> {
     let machine = facts.machine.as_ref().ok_or("no machine-id")?;
     if site.machine.as_ref() == Some(machine) {
         return Err("the captain runs on it".to_owned());

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt};
 
 use super::{Clean, Confirmation, Create, Destroy, IfBlocked, Plan, Request, Resize, Return};
-use crate::fleet::{Bytes, SizeChange, ServerName};
+use crate::model::{Bytes, ServerName, SizeChange};
 
 /// The program name used in generated commands.
 pub const PROGRAM: &str = "pooldeck";
@@ -27,7 +27,7 @@ pub fn replace_program(program: &str, text: &str) -> String {
 impl Plan {
     /// Returns a command that runs this plan and fails if the plan has changed, such as `pooldeck
     /// pool resize web --cores 112 --plan 7f3a --yes`.
-        pub fn command_line(&self) -> String {
+    pub fn command_line(&self) -> String {
         let confirm = match &self.summary.confirm {
             Confirmation::Yes => "--yes".to_owned(),
             Confirmation::TypeName { name, .. } => format!("--confirm {name}"),
@@ -50,7 +50,8 @@ impl fmt::Display for Request {
             }
             Self::Clean(Clean { server }) => write!(f, "pooldeck server clean {server}"),
             Self::Maintain(request) => {
-                let (server, until, reason) = (&request.server, request.until, quoted(&request.reason));
+                let (server, until, reason) =
+                    (&request.server, request.until, quoted(&request.reason));
                 write!(
                     f,
                     "pooldeck server maintain {server} --until {until} --reason {reason}"

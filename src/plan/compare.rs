@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Confirmation, MemberChange, Plan, Request};
-use crate::fleet::{Pool, ServerName, Repos};
+use crate::model::{Pool, Repos, ServerName};
 
 type Setting = fn(&Pool) -> String;
 
@@ -86,7 +86,12 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
 }
 
 /// Reports differences between two lists of joining or leaving servers.
-fn moves(direction: &str, [old, new]: [&Vec<MemberChange>; 2], plan: &Plan, found: &mut Vec<String>) {
+fn moves(
+    direction: &str,
+    [old, new]: [&Vec<MemberChange>; 2],
+    plan: &Plan,
+    found: &mut Vec<String>,
+) {
     let names = |moves: &[MemberChange]| -> BTreeSet<(ServerName, _)> {
         moves
             .iter()
@@ -98,7 +103,9 @@ fn moves(direction: &str, [old, new]: [&Vec<MemberChange>; 2], plan: &Plan, foun
         let mut excluded = plan.summary.excluded.iter();
         let reason = excluded.find(|it| it.server == *server);
         let reason = reason.map_or_else(String::new, |it| format!(" ({})", it.reason));
-        found.push(format!("{server} no longer moves {direction} as {role}{reason}"));
+        found.push(format!(
+            "{server} no longer moves {direction} as {role}{reason}"
+        ));
     }
     for (server, role) in new.difference(&old) {
         found.push(format!("{server} would move {direction} as {role}"));

@@ -3,9 +3,9 @@
 use super::Action;
 
 /// Seconds a drain waits for blocked evictions.
-pub(super) const DRAIN_SECONDS: u32 = 900;
+pub(crate) const DRAIN_SECONDS: u32 = 900;
 
-pub(super) const fn deadline(action: Action) -> u32 {
+pub(crate) const fn deadline(action: Action) -> u32 {
     match action {
         // Files and one command.
         Action::Claim | Action::Release => 30,

@@ -2,20 +2,25 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
 use super::{
-    Confirmation, PlanSummary, Generations, ExcludedServer, MemberChange, Plan, Request, Step, candidates::Survey, id,
-    reserve::Reservation, settings::ResolvedRepos, steps, words,
+    Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanSummary, Request, Step,
+    builder, candidates::Survey, format, repos::ResolvedRepos, reservation::Reservation,
 };
-use crate::fleet::{Fleet, PlanId, Pool, Role, ServerName};
+use crate::model::{Fleet, PlanId, Pool, Role, ServerName};
 
 /// Evictions cannot be undone.
-const ROLLBACK_LEAVING: &str = "undone until its drain begins; from the first eviction on it is finished";
+const ROLLBACK_LEAVING: &str =
+    "undone until its drain begins; from the first eviction on it is finished";
 /// A replacement stays once the server it replaces starts draining, so the pool cannot lose both.
-const ROLLBACK_REPLACEMENT: &str = "taken back whole until the drain of who leaves begins; from then on it stays";
+const ROLLBACK_REPLACEMENT: &str =
+    "taken back whole until the drain of who leaves begins; from then on it stays";
 const ROLLBACK_JOINING: &str = "taken back whole, whatever step it is at";
 
 /// A plan without its ID.
-pub(super) struct Draft {
+pub(crate) struct Draft {
     pub request: Request,
     pub pool: Option<Pool>,
     pub steps: Vec<Step>,
@@ -28,7 +33,7 @@ impl Draft {
     pub fn for_pool(request: Request, pool: Pool, steps: Vec<Step>) -> Self {
         Self {
             request,
-            control_planes: steps::control_planes(&pool),
+            control_planes: builder::control_planes(&pool),
             pool: Some(pool),
             steps,
             summary: PlanSummary::default(),
@@ -110,7 +115,7 @@ impl Draft {
             names.push(&it.server);
         }
         let line = |(reservation, names): (&Reservation, &Vec<&ServerName>)| {
-            let names = words::list(names, 3);
+            let names = format::list(names, 3);
             format!("reserved on {names}: {}", reservation.describe())
         };
         let lines: Vec<String> = if kinds.len() <= LINES {
@@ -142,7 +147,7 @@ impl Draft {
             .sort_by(|a, b| a.server.cmp(&b.server));
         let count = survey.disabled;
         if count > 0 {
-            let servers = words::count(count, "server");
+            let servers = format::count(count, "server");
             let verb = if count == 1 { "is" } else { "are" };
             self.summary.notes.push(format!(
                 "{servers} {verb} not offered (`pooldeck_use: true` offers)"
@@ -170,7 +175,46 @@ impl Draft {
             pool: self.pool,
             control_planes: self.control_planes,
         };
-        plan.id = id::fingerprint(&plan);
+        plan.id = fingerprint(&plan);
         plan
     }
+}
+
+/// Length of a plan ID in hex digits.
+const ID_DIGITS: usize = 16;
+
+/// Hashes the request, its consequences and the generations it was planned against.
+///
+/// Starting a run increments the generations, so an ID can be used only once. Values that change on
+/// their own, such as ages, are not hashed.
+pub(crate) fn fingerprint(plan: &Plan) -> PlanId {
+    let summary = &plan.summary;
+    let moves = |moves: &[MemberChange]| {
+        let each = moves
+            .iter()
+            .map(|it| json!([it.server, it.role, it.capacity]));
+        each.collect::<Vec<_>>()
+    };
+    let content = json!({
+        "request": plan.request,
+        "incoming": moves(&summary.incoming),
+        "outgoing": moves(&summary.outgoing),
+        "before": summary.before,
+        "after": summary.after,
+        "quorum": summary.quorum,
+        "lost": summary.lost,
+        "blocked": summary.blocked,
+        "pods": summary.pods.fingerprint(),
+        "confirm": summary.confirm,
+        "steps": plan.steps,
+        "pool": plan.pool,
+        "generations": plan.generations,
+    });
+    // serde_json sorts object keys, so the text is canonical.
+    let hash = Sha256::digest(content.to_string());
+    let digits = hash
+        .iter()
+        .take(ID_DIGITS / 2)
+        .map(|byte| format!("{byte:02x}"));
+    PlanId(digits.collect())
 }

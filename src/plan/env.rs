@@ -4,31 +4,31 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{kubeadm, reserve::Reservation, settings::ResolvedRepos};
-use crate::fleet::{MIN_DISK, Member, Pool, Role, RunId, Server, ServerName};
+use super::{kubeadm, repos::ResolvedRepos, reservation::Reservation};
+use crate::model::{MIN_DISK, Member, Pool, Role, RunId, Server, ServerName};
 
 /// Script variables by full name, including the `POOLDECK_` prefix.
-pub(super) type Env = BTreeMap<String, String>;
+pub(crate) type Env = BTreeMap<String, String>;
 
-pub(super) const LEFT: &str = "POOLDECK_LEFT";
+pub(crate) const LEFT: &str = "POOLDECK_LEFT";
 
-pub(super) const BESIDE: &str = "POOLDECK_BESIDE";
+pub(crate) const BESIDE: &str = "POOLDECK_BESIDE";
 
 /// Addresses of the etcd members after a control plane has joined, its own last.
-pub(super) const ETCD: &str = "POOLDECK_ETCD";
+pub(crate) const ETCD: &str = "POOLDECK_ETCD";
 
 /// Free bytes a control plane needs in `/var/lib`: the node minimum plus its images and etcd data.
-pub(super) const CONTROL_PLANE_DISK: u64 = MIN_DISK.0 + (1 << 30);
+pub(crate) const CONTROL_PLANE_DISK: u64 = MIN_DISK.0 + (1 << 30);
 
 /// Builds variables from pairs, adding the `POOLDECK_` prefix.
-pub(super) fn env<const N: usize>(pairs: [(&str, String); N]) -> Env {
+pub(crate) fn env<const N: usize>(pairs: [(&str, String); N]) -> Env {
     pairs
         .into_iter()
         .map(|(key, value)| (format!("POOLDECK_{key}"), value))
         .collect()
 }
 
-pub(super) fn preflight(member: &Member, pool: &Pool, repos: &ResolvedRepos) -> Env {
+pub(crate) fn preflight(member: &Member, pool: &Pool, repos: &ResolvedRepos) -> Env {
     let disk = match member.role {
         Role::ControlPlane => CONTROL_PLANE_DISK,
         Role::Worker => MIN_DISK.0,
@@ -41,7 +41,7 @@ pub(super) fn preflight(member: &Member, pool: &Pool, repos: &ResolvedRepos) -> 
     ])
 }
 
-pub(super) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
+pub(crate) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
     env([
         ("VERSION", pool.version.clone()),
         ("PACKAGES", repos.packages.clone()),
@@ -56,14 +56,14 @@ pub(super) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> En
 }
 
 /// Returns a member's pod CIDR, or an empty string for a non-member.
-pub(super) fn node_cidr(pool: &Pool, name: &ServerName) -> String {
+pub(crate) fn node_cidr(pool: &Pool, name: &ServerName) -> String {
     pool.members
         .get(name)
         .and_then(|member| pool.node_cidr(member.cidr_index))
         .map_or_else(String::new, |net| net.to_string())
 }
 
-pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {
+pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {
     env([
         ("KUBEADM", kubeadm::init(pool, name, member, repos)),
         (
@@ -74,7 +74,7 @@ pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &Reso
 }
 
 /// `etcd` lists the etcd members after the join, and is empty for a worker.
-pub(super) fn join(name: &ServerName, member: &Member, etcd: &[IpAddr]) -> Env {
+pub(crate) fn join(name: &ServerName, member: &Member, etcd: &[IpAddr]) -> Env {
     let mut env = env([
         ("KUBEADM", kubeadm::join(name, member)),
         (
@@ -86,11 +86,11 @@ pub(super) fn join(name: &ServerName, member: &Member, etcd: &[IpAddr]) -> Env {
     env
 }
 
-pub(super) fn etcd_members(etcd: &[IpAddr]) -> Option<(String, String)> {
+pub(crate) fn etcd_members(etcd: &[IpAddr]) -> Option<(String, String)> {
     (!etcd.is_empty()).then(|| (ETCD.to_owned(), space_separated(etcd)))
 }
 
-pub(super) fn await_ready(
+pub(crate) fn await_ready(
     pool: &Pool,
     name: &ServerName,
     member: &Member,
@@ -119,7 +119,7 @@ pub(super) fn await_ready(
 }
 
 /// Identifies a Node by name and machine ID, because another machine may have taken the name.
-pub(super) fn node(pool: &Pool, name: &ServerName) -> Env {
+pub(crate) fn node(pool: &Pool, name: &ServerName) -> Env {
     let mut env = node_name(name);
     if let Some(member) = pool.members.get(name) {
         env.insert("POOLDECK_MACHINE_ID".to_owned(), member.machine.to_string());
@@ -127,19 +127,19 @@ pub(super) fn node(pool: &Pool, name: &ServerName) -> Env {
     env
 }
 
-pub(super) fn node_name(name: &ServerName) -> Env {
+pub(crate) fn node_name(name: &ServerName) -> Env {
     env([("NODE", name.to_string())])
 }
 
 /// `run` is the run that cordoned the node. Other cordons are left in place.
-pub(super) fn uncordon(pool: &Pool, name: &ServerName, run: RunId) -> Env {
+pub(crate) fn uncordon(pool: &Pool, name: &ServerName, run: RunId) -> Env {
     let mut env = node(pool, name);
     env.insert("POOLDECK_CORDONED".to_owned(), run.to_string());
     env
 }
 
 /// `accepted_losses` lists the workloads whose data loss the operator confirmed.
-pub(super) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losses: &str) -> Env {
+pub(crate) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losses: &str) -> Env {
     let mut env = node(pool, name);
     if !accepted_losses.is_empty() {
         env.insert("POOLDECK_MAY_LOSE".to_owned(), accepted_losses.to_owned());
@@ -148,7 +148,7 @@ pub(super) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losse
     env
 }
 
-pub(super) fn verify<'a>(pool: &Pool, exempt: impl Iterator<Item = &'a ServerName>) -> Env {
+pub(crate) fn verify<'a>(pool: &Pool, exempt: impl Iterator<Item = &'a ServerName>) -> Env {
     env([
         ("NODES_LOST", space_separated(exempt)),
         ("VERSION", pool.version.clone()),

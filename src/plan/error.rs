@@ -1,8 +1,7 @@
 //! Reasons for rejecting a request. Risks that do not prevent a plan belong in its summary instead.
 
-use crate::fleet::{Capacity, PoolName, RunId, ServerName};
-
-use super::words;
+use super::format;
+use crate::model::{Capacity, PoolName, RunId, ServerName};
 
 /// Why a request cannot be fulfilled. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -14,9 +13,7 @@ pub enum PlanError {
     #[error("the name `{0}` is taken by a pool\nhint: choose another name, or resize the pool")]
     NameTaken(PoolName),
     #[error("a pool without workers runs nothing\nhint: {hint}")]
-    NoWorkers {
-        hint: String,
-    },
+    NoWorkers { hint: String },
     #[error(
         "`{0}` control planes cannot be made: they work as long as more than half of them do, so an even number bears no more losses than one fewer, and above five each change is slow\nhint: choose 1, 3 or 5"
     )]
@@ -41,10 +38,7 @@ pub enum PlanError {
     #[error(
         "run {run} is open on `{pool}`\nhint: wait for it (`pooldeck run show {run}`), or cancel it (`pooldeck run cancel {run}`)"
     )]
-    RunOpen {
-        pool: PoolName,
-        run: RunId,
-    },
+    RunOpen { pool: PoolName, run: RunId },
     #[error(
         "the API of `{pool}` cannot be reached: {reason}\nhint: look at `systemctl status kubelet` and `crictl ps -a` on `{control_plane}`; `pooldeck pool destroy {pool} --without-drain` needs no API and loses everything in it"
     )]
@@ -76,14 +70,14 @@ impl std::fmt::Display for Shortage {
         write!(
             f,
             "asked for {}, {}{} {} {}",
-            words::amount(self.desired),
-            words::count(self.servers, "spare server"),
+            format::amount(self.desired),
+            format::count(self.servers, "spare server"),
             self.qualifier,
             if self.servers == 1 { "has" } else { "have" },
-            words::amount(self.available),
+            format::amount(self.available),
         )?;
         if !self.excluded.is_empty() {
-            write!(f, " (left out: {})", words::list(&self.excluded, 4))?;
+            write!(f, " (left out: {})", format::list(&self.excluded, 4))?;
         }
         if let Some(near_match) = &self.near_match {
             write!(f, "\nhint: {near_match}: `--accept-less` takes that")
@@ -98,7 +92,7 @@ impl std::fmt::Display for Shortage {
                 // Exact, so that the figure can be pasted: a rounded-up value would be rejected
                 // again.
                 "\nhint: {} and {} would fit; `pooldeck server list` says why the others are not spare",
-                words::cpus(self.available.cores),
+                format::cpus(self.available.cores),
                 self.available.memory.floor_mib().exact()
             )
         }

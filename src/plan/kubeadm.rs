@@ -5,8 +5,8 @@
 
 use serde_json::{Value, json};
 
-use super::settings::ResolvedRepos;
-use crate::fleet::{Member, Pool, Role, ServerName};
+use super::repos::ResolvedRepos;
+use crate::model::{Member, Pool, Role, ServerName};
 
 const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
@@ -14,7 +14,12 @@ const SOCKET: &str = "unix:///run/containerd/containerd.sock";
 const PORT: u16 = 6443;
 
 /// Returns the configuration documents for `kubeadm init`.
-pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> String {
+pub(crate) fn init(
+    pool: &Pool,
+    name: &ServerName,
+    member: &Member,
+    repos: &ResolvedRepos,
+) -> String {
     let init = json!({
         "apiVersion": API,
         "kind": "InitConfiguration",
@@ -71,7 +76,7 @@ pub(super) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &Reso
 ///
 /// The script writes the discovery file and replaces the `POOLDECK_KEY` placeholder with the
 /// certificate key.
-pub(super) fn join(name: &ServerName, member: &Member) -> String {
+pub(crate) fn join(name: &ServerName, member: &Member) -> String {
     let mut join = json!({
         "apiVersion": API,
         "kind": "JoinConfiguration",

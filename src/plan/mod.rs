@@ -3,62 +3,53 @@
 //! Planning is pure: the same fleet, observations and request give the same plan. It reads no
 //! clock, file or network.
 
-mod candidates;
-mod clean;
+mod availability;
+pub mod builder;
+pub mod candidates;
+pub mod cidr;
 pub mod command;
 pub mod compare;
-mod create;
-mod deadline;
-mod destroy;
-mod draft;
-pub mod effects;
-mod env;
+pub mod context;
+pub mod deadline;
+pub mod draft;
+pub mod env;
 pub mod error;
-mod id;
+pub mod format;
 mod kubeadm;
-mod leaving;
 pub mod lint;
-mod maintain;
-mod members;
-mod pick;
+pub mod placement;
 pub mod pods;
-mod ranges;
-mod reasons;
-pub mod request;
-mod reserve;
-mod resize;
-mod room;
+pub mod removal;
+pub mod repos;
+mod reservation;
 pub mod script;
-mod select;
-mod settings;
+pub mod select;
 pub mod site;
 pub mod step;
-mod steps;
-mod team;
-mod told;
-mod totals;
-mod unseen;
-mod version;
-mod words;
-mod workers;
-mod world;
+pub mod summary;
+pub mod workers;
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use self::world::PlanContext;
+pub(crate) use self::context::PlanContext;
 pub use self::{
-    clean::{cleanup_steps, accepted_workloads},
-    create::CONTROL_PLANES,
-    effects::{Confirmation, PlanSummary, ExcludedServer, MemberChange, NearMatch, Quorum},
     error::PlanError,
-    request::{Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return},
     site::Site,
-    step::{Action, RunsOn, Phase, Step, StepId, Undo},
+    step::{Action, Phase, RunsOn, Step, StepId, Undo},
+    summary::{Confirmation, ExcludedServer, MemberChange, NearMatch, PlanSummary, Quorum},
 };
-use crate::fleet::{Fleet, Observed, PlanId, Pool, ServerName};
+pub use crate::ops::{
+    Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return,
+    clean::{accepted_workloads, cleanup_steps},
+    create::CONTROL_PLANES,
+};
+use crate::{
+    model::{Fleet, Observed, PlanId, Pool, ServerName},
+    ops::{clean, create, destroy, maintain, resize},
+};
 
 /// Computes the plan for `request`.
 ///
@@ -85,8 +76,8 @@ pub fn plan(
         Request::Maintain(args) => maintain::maintain(&context, args),
         Request::Return(args) => maintain::end_maintenance(&context, args),
     }?;
-    unseen::check_host_keys(&draft, &context)?;
-    unseen::warn_unavailable(&mut draft, &context);
+    availability::check_host_keys(&draft, &context)?;
+    availability::warn_unavailable(&mut draft, &context);
     if site.forwarded_agent {
         let note = "this run parks when you log out: the captain's logins hang on a forwarded agent, and it goes on when one is back";
         draft.summary.notes.insert(0, note.to_owned());
@@ -122,7 +113,7 @@ pub struct Generations {
 
 impl Plan {
     /// Returns whether there is nothing to do.
-        pub const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
@@ -136,17 +127,17 @@ impl Plan {
         incoming.chain(cleaned)
     }
 
-        pub fn step(&self, id: StepId) -> Option<&Step> {
+    pub fn step(&self, id: StepId) -> Option<&Step> {
         self.steps.get(id.0 as usize)
     }
 
     /// Returns the servers that the steps change.
-        pub fn targets(&self) -> std::collections::BTreeSet<&ServerName> {
+    pub fn targets(&self) -> std::collections::BTreeSet<&ServerName> {
         self.steps.iter().map(|step| &step.target).collect()
     }
 
     /// Returns the pool record after a successful run, or `None` if no member remains.
-        pub fn pool_after(&self) -> Option<Pool> {
+    pub fn pool_after(&self) -> Option<Pool> {
         let mut pool = self.pool.clone()?;
         for leaving in &self.summary.outgoing {
             pool.members.remove(&leaving.server);

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use super::{
-    Action, RunsOn, Plan, Step,
-    env::{BESIDE, ETCD},
-    told,
+    Action, Plan, Request, RunsOn, Step,
+    env::{BESIDE, ETCD, LEFT, env as variables, node_cidr},
 };
-use crate::fleet::{Epoch, FleetId, PoolName, Role, RunId, Script, ServerName, ScriptVerb};
+use crate::model::{
+    Epoch, FleetId, Member, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName,
+};
 
 /// The run-wide values from which script variables are derived.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub struct RunEnv {
 
 impl RunEnv {
     /// Creates an environment with no holder, epoch or time; the caller fills those in.
-        pub const fn new(fleet: FleetId, run: RunId, pool: Option<PoolName>) -> Self {
+    pub const fn new(fleet: FleetId, run: RunId, pool: Option<PoolName>) -> Self {
         Self {
             fleet,
             epoch: Epoch(0),
@@ -50,7 +51,13 @@ impl RunEnv {
     }
 
     /// Returns a script invocation with the variables that every script receives.
-        pub fn script(&self, name: &'static str, verb: ScriptVerb, target: &ServerName, on: RunsOn) -> Script {
+    pub fn script(
+        &self,
+        name: &'static str,
+        verb: ScriptVerb,
+        target: &ServerName,
+        on: RunsOn,
+    ) -> Script {
         let pool = self.pool.as_ref().map_or("", PoolName::as_str);
         let on = match on {
             RunsOn::Target => "subject",
@@ -75,13 +82,18 @@ pub fn script(step: &Step, verb: ScriptVerb, env: &RunEnv, plan: &Plan) -> Scrip
     let member = pool.and_then(|pool| pool.members.get(&step.target));
     let role = member.map_or(Role::Worker, |member| member.role);
     let mut script = env
-        .script(step.action.script(), verb, &step.target, step.action.runs_on())
+        .script(
+            step.action.script(),
+            verb,
+            &step.target,
+            step.action.runs_on(),
+        )
         .with("POOLDECK_STEP", &step.id.0)
         .with("POOLDECK_ROLE", &role.as_str())
         .with("POOLDECK_LIMIT", &step.timeout_s);
     script.env.extend(step.env.clone());
     script.env.remove(BESIDE);
-    told::add_peer_env(&mut script.env, step, plan, env);
+    add_peer_env(&mut script.env, step, plan, env);
     let overridden = env.overridden.get(&step.target);
     if let (Action::Drain, Some(budgets)) = (step.action, overridden) {
         let names: Vec<&str> = budgets.iter().map(String::as_str).collect();
@@ -101,10 +113,114 @@ pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
         } else {
             Role::Worker
         };
-        env.script("token", ScriptVerb::Fetch, &step.target, RunsOn::ControlPlane)
-            .with("POOLDECK_ROLE", &role.as_str())
-            .with("POOLDECK_STEP", &step.id.0)
-            .with("POOLDECK_NODE", &step.target)
-            .with("POOLDECK_TTL", &TOKEN_SECONDS)
+        env.script(
+            "token",
+            ScriptVerb::Fetch,
+            &step.target,
+            RunsOn::ControlPlane,
+        )
+        .with("POOLDECK_ROLE", &role.as_str())
+        .with("POOLDECK_STEP", &step.id.0)
+        .with("POOLDECK_NODE", &step.target)
+        .with("POOLDECK_TTL", &TOKEN_SECONDS)
     })
+}
+
+/// Adds the variables that describe the other members.
+///
+/// They are computed on demand because storing them per step would make a plan quadratic in the
+/// pool size.
+pub(crate) fn add_peer_env(
+    script: &mut BTreeMap<String, String>,
+    step: &Step,
+    plan: &Plan,
+    env: &RunEnv,
+) {
+    let has_left = script.remove(LEFT).is_some();
+    let Some(pool) = &plan.pool else { return };
+    let target = &step.target;
+    let peer_env = match step.action {
+        Action::Preflight => variables([("INBOUND", inbound(pool, target).join(" "))]),
+        Action::Network | Action::Routes => {
+            let is_present = |name: &ServerName| !has_left || stays(plan, env, name);
+            variables([
+                ("POD_CIDR", pool.pod_cidr.to_string()),
+                ("SERVICE_CIDR", pool.service_cidr.to_string()),
+                ("NODE_CIDR", node_cidr(pool, target)),
+                ("ROUTES", routes(pool, target, is_present).join(" ")),
+            ])
+        }
+        Action::VerifyPool => {
+            variables([("NODES", expected_nodes(pool, step, plan, env).join(" "))])
+        }
+        Action::Cordon | Action::Drain | Action::RemoveNode | Action::AwaitReady
+            if matches!(plan.request, Request::Destroy(_) | Request::Create(_)) =>
+        {
+            // Rolling back a create also destroys the pool.
+            let control_planes = pool.with_role(Role::ControlPlane);
+            let control_planes: Vec<String> = control_planes
+                .map(|(_, it)| it.address.to_string())
+                .collect();
+            variables([("ENDS", control_planes.join(" "))])
+        }
+        _ => return,
+    };
+    script.extend(peer_env);
+}
+
+/// Returns whether a server is expected to be a member at the end of the run.
+fn stays(plan: &Plan, env: &RunEnv, name: &ServerName) -> bool {
+    let mut leaving = plan.summary.outgoing.iter();
+    env.reverted.contains(name) || !leaving.any(|it| it.server == *name)
+}
+
+/// Returns the routes to the other members' pods: `10.244.3.0/24=10.0.0.8`.
+fn routes(
+    pool: &Pool,
+    target: &ServerName,
+    is_present: impl Fn(&ServerName) -> bool,
+) -> Vec<String> {
+    let others = pool.members.iter();
+    let others = others.filter(|(name, _)| *name != target && is_present(name));
+    let route = |(_, member): (_, &Member)| {
+        let range = pool.node_cidr(member.cidr_index)?;
+        Some(format!("{range}={}", member.address))
+    };
+    others.filter_map(route).collect()
+}
+
+/// Returns the nodes that the final verification expects to be Ready.
+fn expected_nodes(pool: &Pool, step: &Step, plan: &Plan, env: &RunEnv) -> Vec<String> {
+    let lost = step.env.get("POOLDECK_NODES_LOST");
+    let is_lost = |name: &str| lost.is_some_and(|all| all.split(' ').any(|it| it == name));
+    let wanted = pool.members.keys().filter(|name| {
+        stays(plan, env, name) && !env.skipped.contains(*name) && !is_lost(name.as_str())
+    });
+    wanted.map(ToString::to_string).collect()
+}
+
+/// Returns the `source:port` pairs that a member's firewall must allow: kubelet from control
+/// planes, the API from all members and local pods, and etcd from other control planes.
+fn inbound(pool: &Pool, target: &ServerName) -> Vec<String> {
+    let Some(member) = pool.members.get(target) else {
+        return Vec::new();
+    };
+    let is_control_plane = |it: &Member| it.role == Role::ControlPlane;
+    let others = pool.members.iter().filter(|(other, _)| *other != target);
+    let mut all: Vec<String> = others
+        .flat_map(|(_, other)| {
+            let ports: &[u16] = match (is_control_plane(member), is_control_plane(other)) {
+                (true, true) => &[6443, 10250, 2379, 2380],
+                (true, false) => &[6443],
+                (false, true) => &[10250],
+                (false, false) => &[],
+            };
+            ports.iter().map(|port| format!("{}:{port}", other.address))
+        })
+        .collect();
+    let pods = pool
+        .node_cidr(member.cidr_index)
+        .filter(|_| is_control_plane(member));
+    all.extend(pods.map(|range| format!("{}:6443", range.network())));
+    all
 }

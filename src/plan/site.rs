@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::MachineId;
+use crate::model::MachineId;
 
 /// The newest Kubernetes version tested end to end in the lab.
 pub const TESTED_VERSION: &str = "v1.33.13";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::ServerName;
+use crate::model::ServerName;
 
 /// A step's index in its plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -99,7 +99,7 @@ impl Action {
         Self::VerifyPool,
     ];
 
-        pub const fn script(self) -> &'static str {
+    pub const fn script(self) -> &'static str {
         match self {
             Self::Claim => "claim",
             Self::Preflight => "preflight",
@@ -121,7 +121,7 @@ impl Action {
         }
     }
 
-        pub const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Routes => "routes",
             Self::AwaitReady => "ready",
@@ -133,7 +133,7 @@ impl Action {
         }
     }
 
-        pub const fn runs_on(self) -> RunsOn {
+    pub const fn runs_on(self) -> RunsOn {
         match self {
             Self::AwaitReady
             | Self::Cordon
@@ -145,7 +145,7 @@ impl Action {
         }
     }
 
-        pub const fn undo(self) -> Undo {
+    pub const fn undo(self) -> Undo {
         match self {
             Self::Claim
             | Self::Prepare
@@ -165,7 +165,7 @@ impl Action {
         }
     }
 
-        pub const fn phase(self) -> Phase {
+    pub const fn phase(self) -> Phase {
         match self {
             Self::Claim | Self::Preflight => Phase::Preflight,
             Self::Prepare | Self::Network | Self::Routes => Phase::Prepare,
@@ -195,7 +195,7 @@ impl Phase {
         Self::Verify,
     ];
 
-        pub const fn label(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Preflight => "preflight",
             Self::Prepare => "prepare",

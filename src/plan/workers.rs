@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::{
-    NearMatch,
-    select::{self, WorkerOption, SelectionRank, SelectionGoal, CapacityWeights},
-    words,
+    NearMatch, format, select,
+    select::{CapacityWeights, SelectionGoal, SelectionRank, WorkerOption},
 };
-use crate::fleet::{Bytes, Capacity};
+use crate::model::{Bytes, Capacity, ServerName};
 
 /// Allowed shortfall of a near match. Four "64 GB" servers have 250.8 GiB, not 256.
 const SHORT_PERCENT: u64 = 5;
 
 /// The input of worker selection.
-pub(super) struct WorkerQuery<'s, 'a> {
+pub(crate) struct WorkerQuery<'s, 'a> {
     pub desired: Capacity,
     /// Whether members may be removed.
     pub shrinks: bool,
@@ -26,7 +25,7 @@ pub(super) struct WorkerQuery<'s, 'a> {
 }
 
 /// The workers after the change.
-pub(super) struct WorkerSelection<'a> {
+pub(crate) struct WorkerSelection<'a> {
     /// Sorted by name.
     pub workers: Vec<WorkerOption<'a>>,
     pub rank: SelectionRank<'a>,
@@ -35,7 +34,9 @@ pub(super) struct WorkerSelection<'a> {
 
 /// Selects the workers. If the desired capacity is unreachable, the error holds the near match, if
 /// any.
-pub(super) fn choose<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
+pub(crate) fn choose<'a>(
+    query: &WorkerQuery<'_, 'a>,
+) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
     let exact = attempt(query, query.desired);
     let short = attempt(query, near_match_floor(query.desired));
     let near_match = |set: &WorkerSelection<'_>| NearMatch {
@@ -47,7 +48,10 @@ pub(super) fn choose<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<
         (Some(exact), Some(short)) if short.rank.moved < exact.rank.moved => {
             let near_match = Some(near_match(&short));
             let taken = if query.accept_less { short } else { exact };
-            Ok(WorkerSelection { near_match, ..taken })
+            Ok(WorkerSelection {
+                near_match,
+                ..taken
+            })
         }
         (Some(exact), _) => Ok(exact),
         (None, Some(short)) if query.accept_less => Ok(WorkerSelection {
@@ -68,7 +72,12 @@ fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSel
     let moves: BTreeSet<usize> = select::select(&goal, query.movable)?;
     let mut workers = select::after(&goal, query.movable, &moves);
     workers.sort_by_key(|it| it.name);
-    let rank = select::rank(&goal, query.movable, &moves, CapacityWeights::of(query.desired));
+    let rank = select::rank(
+        &goal,
+        query.movable,
+        &moves,
+        CapacityWeights::of(query.desired),
+    );
     Some(WorkerSelection {
         workers,
         rank,
@@ -92,19 +101,75 @@ fn describe_shortfall(desired: Capacity, set: &WorkerSelection<'_>) -> String {
     let total = select::total(&set.workers);
     let mut parts = Vec::new();
     if total.cores < desired.cores {
-        parts.push(format!("{} of {}", total.cores, words::cpus(desired.cores)));
+        parts.push(format!(
+            "{} of {}",
+            total.cores,
+            format::cpus(desired.cores)
+        ));
     }
     if total.memory < desired.memory {
-        parts.push(format!("{:.1} of {}", total.memory.as_gib(), desired.memory));
+        parts.push(format!(
+            "{:.1} of {}",
+            total.memory.as_gib(),
+            desired.memory
+        ));
     }
     if parts.is_empty() {
-        parts.push(words::size(total));
+        parts.push(format::size(total));
     }
-    let count = words::count(set.workers.len(), "server");
+    let count = format::count(set.workers.len(), "server");
     let verb = if set.workers.len() == 1 {
         "gives"
     } else {
         "give"
     };
     format!("{count} {verb} {}", parts.join(" and "))
+}
+
+/// Explains why a server was selected. `workers` lists all workers after the change.
+pub(crate) fn reason_to_add(
+    workers: &[WorkerOption<'_>],
+    name: &ServerName,
+    desired: Capacity,
+) -> String {
+    let Some(it) = workers.iter().find(|it| it.name == name) else {
+        return "picked by hand".to_owned();
+    };
+    let added = workers.iter().filter(|other| !other.member).count();
+    let total = select::total(workers);
+    // An unconstrained dimension has no surplus.
+    let surplus = match desired.constraints() {
+        (Some(_), Some(_)) => total.saturating_sub(desired),
+        (Some(_), None) => Capacity::new(total.saturating_sub(desired).cores, Bytes(0)),
+        (None, _) => Capacity::new(0, total.saturating_sub(desired).memory),
+    };
+    let fit = if added == 1 {
+        format!("the closest fit: {} over", format::amount(surplus))
+    } else {
+        format!(
+            "{} over; one of {}, the fewest that do",
+            format::amount(surplus),
+            format::count(added, "server")
+        )
+    };
+    let alone = |zone: &str| {
+        let of = |it: &&WorkerOption<'_>| it.zone == Some(zone);
+        workers.iter().filter(of).count() == 1
+    };
+    match it.zone {
+        Some(zone) if workers.len() > 1 && alone(zone) => {
+            format!("{fit}; the only one in zone {zone}")
+        }
+        _ => fit,
+    }
+}
+
+/// Explains why a server can be removed. `workers` lists those that remain.
+pub(crate) fn reason_to_remove(workers: &[WorkerOption<'_>], removed: usize) -> String {
+    let rest = format::size(select::total(workers));
+    if removed == 1 {
+        format!("{rest} stay without it")
+    } else {
+        format!("{rest} stay without these {removed}")
+    }
 }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{BlockedDrain, RollbackCause, EventKind, BlockedPod, Run, block::budgets};
+use super::{BlockedDrain, BlockedPod, EventKind, RollbackCause, Run, drain::budgets};
 use crate::{
-    fleet::{RunId, ServerName},
+    model::{RunId, ServerName},
     plan::Request,
 };
 
@@ -51,19 +51,19 @@ pub struct RecordedAnswer {
 
 impl RecordedAnswer {
     /// Returns whether this answer overrides the given PDB on the given server.
-        pub fn overrides(&self, server: &ServerName, budget: &str) -> bool {
+    pub fn overrides(&self, server: &ServerName, budget: &str) -> bool {
         self.server == *server && matches!(&self.reply, Reply::Force(it) if it == budget)
     }
 }
 
 impl Reply {
     /// Returns whether the drain continues with a fresh timeout.
-        pub const fn restarts_timeout(&self) -> bool {
+    pub const fn restarts_timeout(&self) -> bool {
         matches!(self, Self::Wait | Self::Force(_))
     }
 
     /// Describes the reply for the run's history.
-        pub fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Wait => "keep waiting".to_owned(),
             Self::Back => "put it back".to_owned(),
@@ -77,7 +77,7 @@ impl Reply {
 
     /// Returns the text to type as confirmation: the PDB's name, preceded by the pool's if it is
     /// protected.
-        pub fn required_confirmation(&self, run: &Run, protected: bool) -> Option<String> {
+    pub fn required_confirmation(&self, run: &Run, protected: bool) -> Option<String> {
         let Self::Force(budget) = self else {
             return None;
         };
@@ -92,7 +92,12 @@ impl Run {
     ///
     /// # Errors
     /// If the answer does not apply to the run's state or lacks its confirmation.
-    pub fn answer(&self, answer: &AnswerRequest, by: &str, protected: bool) -> Result<Vec<EventKind>, String> {
+    pub fn answer(
+        &self,
+        answer: &AnswerRequest,
+        by: &str,
+        protected: bool,
+    ) -> Result<Vec<EventKind>, String> {
         let AnswerRequest { server, reply, .. } = answer;
         let id = self.id();
         if let Some(outcome) = &self.outcome {
@@ -114,7 +119,9 @@ impl Run {
                 .and_then(|_| self.revert_for_another(server, by)),
             Reply::Force(budget) => self
                 .check_override(server, budget)
-                .and_then(|()| check_confirmation(answer, reply.required_confirmation(self, protected)))
+                .and_then(|()| {
+                    check_confirmation(answer, reply.required_confirmation(self, protected))
+                })
                 .map(|()| Vec::new()),
             Reply::Without => self.skip_joining(server, by),
         }?;
@@ -127,11 +134,15 @@ impl Run {
         let resumed = awaiting.then(|| EventKind::WaitEnded {
             server: server.clone(),
         });
-        Ok([answered].into_iter().chain(resumed).chain(consequences).collect())
+        Ok([answered]
+            .into_iter()
+            .chain(resumed)
+            .chain(consequences)
+            .collect())
     }
 
     /// Returns the PDBs that operators have overridden, by server.
-        pub fn overridden_budgets(&self) -> BTreeMap<ServerName, BTreeSet<String>> {
+    pub fn overridden_budgets(&self) -> BTreeMap<ServerName, BTreeSet<String>> {
         let mut all: BTreeMap<ServerName, BTreeSet<String>> = BTreeMap::new();
         for it in &self.answers {
             if let Reply::Force(budget) = &it.reply {
@@ -143,17 +154,17 @@ impl Run {
     }
 
     /// Returns whether the run can continue without this new server.
-        pub fn can_skip(&self, server: &ServerName) -> bool {
+    pub fn can_skip(&self, server: &ServerName) -> bool {
         self.rollback.is_none() && self.skip_joining(server, "").is_ok()
     }
 
     /// Returns whether another server could be removed instead of a blocked one.
-        pub fn can_suggest_another(&self) -> bool {
+    pub fn can_suggest_another(&self) -> bool {
         matches!(self.record.plan.request, Request::Resize(_))
     }
 
     /// Lists the `run answer` commands available for a blocked drain.
-        pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> String {
+    pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> String {
         let can_revert = self.can_revert(drain.server);
         let plain = [
             ("put-back", can_revert),
@@ -172,7 +183,7 @@ impl Run {
     }
 
     /// Returns whether the server's removal can still be reverted.
-        pub fn can_revert(&self, server: &ServerName) -> bool {
+    pub fn can_revert(&self, server: &ServerName) -> bool {
         self.rollback.is_none() && self.revert_removal(server, "").is_ok()
     }
 

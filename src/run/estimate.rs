@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Direction, StepProgress, Run, StepState};
+use super::{Direction, Run, StepProgress, StepState};
 use crate::{
-    fleet::RunId,
-    plan::{Action, RunsOn, Plan, Step},
+    model::RunId,
+    plan::{Action, Plan, RunsOn, Step},
 };
 
 /// Only recent runs are sampled, because the fleet changes.
@@ -38,7 +38,7 @@ impl Estimate {
     };
 
     /// Formats the range as `6-11 min`, `40-50 s` or `7 s`.
-        pub fn describe(self) -> String {
+    pub fn describe(self) -> String {
         let (unit, label) = match self.max.as_secs() {
             // Keeps the final countdown moving.
             ..20 => (1, "s"),
@@ -59,7 +59,7 @@ impl Estimate {
 
 impl StepTimings {
     /// Samples the most recent runs, or the most recent before `until`.
-        pub fn from_runs(runs: &BTreeMap<RunId, Run>, until: Option<RunId>) -> Self {
+    pub fn from_runs(runs: &BTreeMap<RunId, Run>, until: Option<RunId>) -> Self {
         let mut samples: BTreeMap<Action, Vec<SignedDuration>> = BTreeMap::new();
         let before = |run: &&Run| until.is_none_or(|id| run.id() < id);
         let newest = runs.values().rev().filter(before).take(SAMPLED_RUNS);
@@ -79,12 +79,12 @@ impl StepTimings {
     }
 
     /// Estimates a whole plan. `None` if one of its actions has no sample.
-        pub fn for_plan(&self, plan: &Plan) -> Option<Estimate> {
+    pub fn for_plan(&self, plan: &Plan) -> Option<Estimate> {
         critical_path(&plan.steps, |step| self.for_action(step.action))
     }
 
     /// Formats a plan's estimate with its basis: `6-11 min, from 9 earlier drains`.
-        pub fn describe(&self, plan: &Plan) -> Option<String> {
+    pub fn describe(&self, plan: &Plan) -> Option<String> {
         let Some(span) = self.for_plan(plan).map(Estimate::describe) else {
             let unknown = "not known: nothing like it was done here yet";
             return (!plan.is_empty()).then(|| unknown.to_owned());
@@ -101,7 +101,7 @@ impl StepTimings {
     }
 
     /// Estimates the remaining time of an open run. `None` if unknown or if the run is waiting.
-        pub fn remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
+    pub fn remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
         let progressing = run.is_open()
             && run.paused.is_none()
             && run.rollback.is_none()
@@ -127,14 +127,24 @@ impl StepTimings {
         })
     }
 
-    fn remaining_for_step(&self, action: Action, progress: &StepProgress, now: Timestamp) -> Option<Estimate> {
-        if matches!(progress.state, StepState::Verified | StepState::Failed { .. }) {
+    fn remaining_for_step(
+        &self,
+        action: Action,
+        progress: &StepProgress,
+        now: Timestamp,
+    ) -> Option<Estimate> {
+        if matches!(
+            progress.state,
+            StepState::Verified | StepState::Failed { .. }
+        ) {
             return Some(Estimate::ZERO);
         }
         let total = self.for_action(action)?;
         let spent = progress
             .started_at
-            .map_or(SignedDuration::ZERO, |started_at| now.duration_since(started_at));
+            .map_or(SignedDuration::ZERO, |started_at| {
+                now.duration_since(started_at)
+            });
         // A step that has exceeded its slowest sample cannot be estimated.
         let max = total
             .max

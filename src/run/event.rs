@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BlockedPod, Reply};
 use crate::{
-    fleet::{Epoch, ServerName},
+    model::{Epoch, ServerName},
     plan::StepId,
 };
 
@@ -158,7 +158,7 @@ pub enum Outcome {
 
 impl EventKind {
     /// Builds a `Retrying` event for a server that stayed reachable.
-        pub const fn retrying(step: StepId, reason: String, after: Timestamp) -> Self {
+    pub const fn retrying(step: StepId, reason: String, after: Timestamp) -> Self {
         let unreachable_for = SignedDuration::ZERO;
         Self::Retrying {
             step,
@@ -171,7 +171,7 @@ impl EventKind {
 
 impl Outcome {
     /// Returns the label shown in tables.
-        pub const fn label(&self) -> &'static str {
+    pub const fn label(&self) -> &'static str {
         match self {
             Self::Succeeded => "succeeded",
             Self::SucceededWithout(_) => "ended without some",

@@ -2,24 +2,18 @@
 //!
 //! This module performs no I/O. It decides which steps are ready, and the captain executes them.
 
-mod again;
+mod activity;
 pub mod answer;
-mod back;
-pub mod block;
-pub mod by_hand;
-mod consequence;
-mod control_planes;
+pub mod drain;
 pub mod estimate;
 pub mod event;
-mod fold;
-mod homeless;
-mod line;
-mod ready;
-mod rest;
-mod routes;
-mod stands;
-mod swap;
-mod unwinding;
+pub mod manual;
+mod policy;
+mod prune;
+mod resume;
+mod rollback;
+mod schedule;
+mod state;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,19 +24,19 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    answer::{RecordedAnswer, Reply, AnswerRequest},
-    block::{BlockedDrain, DrainReport, BlockedPod},
-    consequence::Departure,
-    estimate::{MAX_KUBECTL_STEPS, Estimate, StepTimings},
-    event::{RollbackCause, Event, EventKind, Outcome},
-    fold::IllegalEvent,
-    line::PRUNED,
-    ready::{Direction, Job, MAX_RETRY_DELAY},
-    rest::ResumePreview,
-    stands::{RunActivity, STALE_AFTER},
+    activity::{RunActivity, STALE_AFTER},
+    answer::{AnswerRequest, RecordedAnswer, Reply},
+    drain::{BlockedDrain, BlockedPod, DrainReport},
+    estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
+    event::{Event, EventKind, Outcome, RollbackCause},
+    policy::Departure,
+    prune::PRUNED,
+    resume::ResumePreview,
+    schedule::{Direction, Job, MAX_RETRY_DELAY},
+    state::IllegalEvent,
 };
 use crate::{
-    fleet::{Epoch, FleetId, RunId, ServerName},
+    model::{Epoch, FleetId, RunId, ServerName},
     plan::{Plan, Step, StepId, script::RunEnv},
 };
 
@@ -183,17 +177,17 @@ impl Intervention {
 }
 
 impl Run {
-        pub const fn id(&self) -> RunId {
+    pub const fn id(&self) -> RunId {
         self.record.id
     }
 
-        pub fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &Plan {
         &self.record.plan
     }
 
     /// Returns the script variables shared by all steps. The caller adds the controller's identity
     /// and the time.
-        pub fn env(&self, fleet: &FleetId) -> RunEnv {
+    pub fn env(&self, fleet: &FleetId) -> RunEnv {
         let pool = self.plan().pool.as_ref().map(|pool| pool.name.clone());
         RunEnv {
             skipped: self.failed_to_join().cloned().collect(),
@@ -204,12 +198,12 @@ impl Run {
     }
 
     /// Returns whether the run has not ended.
-        pub const fn is_open(&self) -> bool {
+    pub const fn is_open(&self) -> bool {
         self.outcome.is_none()
     }
 
     /// Returns whether the run is paused, waits for a server, or ended as [`Outcome::Stuck`].
-        pub fn is_stuck(&self) -> bool {
+    pub fn is_stuck(&self) -> bool {
         match &self.outcome {
             Some(outcome) => matches!(outcome, Outcome::Stuck(_)),
             None => self.paused.is_some() || !self.waiting.is_empty(),
@@ -221,12 +215,12 @@ impl Run {
         self.record.plan.steps.iter().zip(&self.steps)
     }
 
-        pub fn progress_of(&self, step: StepId) -> Option<&StepProgress> {
+    pub fn progress_of(&self, step: StepId) -> Option<&StepProgress> {
         self.steps.get(step.0 as usize)
     }
 
     /// Returns `(verified, total)` step counts.
-        pub fn step_counts(&self) -> (usize, usize) {
+    pub fn step_counts(&self) -> (usize, usize) {
         let verified = self
             .steps
             .iter()

@@ -7,12 +7,14 @@ use secrecy::{ExposeSecret, SecretString};
 use super::{
     cluster::{SimCluster, SimPod},
     fault::ApiFault,
-    rack::Simulator,
-    world::SimState,
+    simulator::{SimState, Simulator},
 };
 use crate::{
-    cluster::ClusterApi,
-    fleet::{Bytes, ClusterStatus, NodeStatus, Pool, Server, ServerName, cluster::WarningEvent, pods::Resources},
+    k8s::ClusterApi,
+    model::{
+        Bytes, ClusterStatus, NodeStatus, Pool, Server, ServerName, cluster_health::WarningEvent,
+        pods::Resources,
+    },
 };
 
 /// Time until a watch notices that the API server is gone.
@@ -75,7 +77,9 @@ fn snapshot(
         nodes: nodes(cluster, now),
         pending: waiting().map(|_| 1).sum(),
         pending_by_size: waiting().map(|pod| (requests(pod), 1)).collect(),
-        pending_requests: waiting().map(requests).fold(Resources::default(), Resources::saturating_add),
+        pending_requests: waiting()
+            .map(requests)
+            .fold(Resources::default(), Resources::saturating_add),
         warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
         budgets: Some(cluster.all_budgets(now)),
         volumes_known: true,
@@ -102,7 +106,10 @@ fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
     waiting.take(20).map(warning).collect()
 }
 
-fn nodes(cluster: &SimCluster, now: jiff::Timestamp) -> std::collections::BTreeMap<String, NodeStatus> {
+fn nodes(
+    cluster: &SimCluster,
+    now: jiff::Timestamp,
+) -> std::collections::BTreeMap<String, NodeStatus> {
     let (requested, mut leaving) = (cluster.requested(), cluster.evictable(now));
     let status = cluster.nodes.iter().map(|(name, node)| {
         let (req_millicores, req_memory) = requested.get(name).copied().unwrap_or_default();

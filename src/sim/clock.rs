@@ -17,7 +17,7 @@ pub struct Clock {
 impl Clock {
     /// Starts the clock at `start`. `speedup` divides the duration of work but does not affect
     /// [`Self::now`].
-        pub fn starting(start: Timestamp, speedup: u32) -> Self {
+    pub fn starting(start: Timestamp, speedup: u32) -> Self {
         Self {
             start,
             origin: Instant::now(),
@@ -25,7 +25,7 @@ impl Clock {
         }
     }
 
-        pub fn now(&self) -> Timestamp {
+    pub fn now(&self) -> Timestamp {
         self.start
             .checked_add(self.origin.elapsed())
             .unwrap_or(Timestamp::MAX)
@@ -36,7 +36,7 @@ impl Clock {
         tokio::time::sleep(self.scaled(duration)).await;
     }
 
-        pub fn scaled(&self, duration: Duration) -> Duration {
+    pub fn scaled(&self, duration: Duration) -> Duration {
         duration / self.speedup
     }
 }

@@ -10,16 +10,19 @@ use tempfile::TempDir;
 use tokio::{runtime::Runtime, task::JoinHandle};
 
 use super::{
-    clock::Clock,
-    fleet::{self, SimFleet},
-    furnish, operator,
+    clock::Clock, cluster::PodController, fleet, fleet::SimFleet, populate, prng::Prng,
+    simulator::Simulator,
 };
 use crate::{
-    captain::{self, ExitReason, InventoryProvider, captain},
+    captain,
+    captain::{ExitReason, InventoryProvider, captain},
+    model::{Bytes, Capacity, PoolName, Role, ServerName, SizeChange},
+    plan::{Confirmation, IfBlocked, Plan, Request, Resize, Site, plan},
     store::{
         Commit, Store, StoreError,
-        place::{DefaultLocations, StoreLocation},
-        record::key,
+        location::{DefaultLocations, StoreLocation},
+        record::{Command, CommandKind, CommandResult, ControllerStatus, key},
+        snapshot::Snapshot,
         sqlite::FILE_NAME,
     },
 };
@@ -74,14 +77,10 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
     let captain = {
         let _guard = runtime.enter();
         let clock = Clock::starting(Timestamp::now(), 1);
-        let mut fleet =
-            fleet::generate_demo(options.servers, options.seed, clock).map_err(StoreError::InvalidLocation)?;
-        furnish::populate(&mut fleet, store.as_ref())?;
-        runtime.spawn(operator::operate(
-            fleet.sim.clone(),
-            Arc::clone(&store),
-            options.seed,
-        ));
+        let mut fleet = fleet::generate_demo(options.servers, options.seed, clock)
+            .map_err(StoreError::InvalidLocation)?;
+        populate::populate(&mut fleet, store.as_ref())?;
+        runtime.spawn(operate(fleet.sim.clone(), Arc::clone(&store), options.seed));
         runtime.spawn(run_captain(fleet, Arc::clone(&store)))
     };
     Ok(Demo {
@@ -123,7 +122,10 @@ async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReaso
         machine: None,
         forwarded_agent: false,
         gateway: Arc::new(|| None),
-        ..captain::ControllerOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
+        ..captain::ControllerOptions::for_this_host(
+            InventoryProvider::Fixed(fleet.inventory),
+            false,
+        )
     };
     captain(store, Arc::clone(&sim), sim, options).await
 }
@@ -159,10 +161,179 @@ fn store_url(file: &Path) -> String {
     format!("sqlite:{}", file.display())
 }
 
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "passed to `map_err`"
-)]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn store_error(error: impl ToString) -> StoreError {
     StoreError::Backend(error.to_string())
+}
+
+const OPERATOR: &str = "simulated operator";
+/// The pool that the scripted operator resizes.
+const POOL: &str = "batch";
+const FIRST_RUN_DELAY: Duration = Duration::from_secs(20);
+
+/// Generates activity until the demo ends, using the same commands as a real operator.
+pub async fn operate(sim: Simulator, store: Arc<dyn Store>, seed: u64) {
+    let resizing = resize_periodically(&sim, store.as_ref());
+    let outages = power_cycle_spares(&sim, store.as_ref(), Prng::new(seed));
+    let load = vary_load(&sim, Prng::new(seed ^ 0xff));
+    tokio::join!(resizing, outages, load);
+}
+
+/// Alternately grows and shrinks the pool by one server.
+async fn resize_periodically(sim: &Simulator, store: &dyn Store) {
+    sim.clock.sleep(FIRST_RUN_DELAY).await;
+    for turn in 0_u64.. {
+        let Ok(Some(size)) = worker_capacity(store) else {
+            sim.clock.sleep(Duration::from_secs(30)).await;
+            continue;
+        };
+        let cores = if turn % 2 == 0 {
+            SizeChange::More(size.cores)
+        } else {
+            SizeChange::Less(size.cores)
+        };
+        if resize(sim, store, cores).await.is_err() {
+            return;
+        }
+        sim.clock.sleep(Duration::from_secs(90)).await;
+    }
+}
+
+fn worker_capacity(store: &dyn Store) -> Result<Option<Capacity>, StoreError> {
+    let snapshot = Snapshot::read(store)?;
+    let pool = snapshot.fleet.pools.get(POOL);
+    let mut sizes = pool
+        .into_iter()
+        .flat_map(|pool| pool.with_role(Role::Worker));
+    Ok(sizes.next().map(|(_, member)| member.capacity))
+}
+
+async fn resize(
+    sim: &Simulator,
+    store: &dyn Store,
+    cores: SizeChange<u32>,
+) -> Result<(), StoreError> {
+    let Ok(pool) = POOL.parse::<PoolName>() else {
+        return Ok(());
+    };
+    let request = Request::Resize(Resize {
+        pool,
+        cores: Some(cores),
+        memory: None,
+        add: std::collections::BTreeSet::new(),
+        remove: std::collections::BTreeSet::new(),
+        shrink: true,
+        accept_less: false,
+        if_blocked: IfBlocked::Back,
+    });
+    let snapshot = Snapshot::read(store)?;
+    let site = snapshot
+        .captain
+        .as_ref()
+        .map_or_else(Site::default, ControllerStatus::site);
+    let planned = plan(
+        &snapshot.fleet,
+        &snapshot.observed,
+        &request,
+        sim.clock.now(),
+        &site,
+    );
+    match planned {
+        Ok(plan) if !plan.is_empty() => confirm(sim, store, plan).await,
+        // The pool is busy or there is no spare server. Try again next time.
+        _ => Ok(()),
+    }
+}
+
+/// Confirms a plan and waits for its run to end.
+async fn confirm(sim: &Simulator, store: &dyn Store, plan: Plan) -> Result<(), StoreError> {
+    let typed = match &plan.summary.confirm {
+        Confirmation::Yes => None,
+        Confirmation::TypeName { name, .. } => Some(name.clone()),
+    };
+    let command = Command {
+        by: OPERATOR.to_owned(),
+        at: sim.clock.now(),
+        kind: CommandKind::Confirm {
+            plan: Box::new(plan),
+            typed,
+        },
+        result: None,
+    };
+    let name = command.submit(store)?;
+    loop {
+        sim.clock.sleep(Duration::from_secs(1)).await;
+        let snapshot = Snapshot::read(store)?;
+        let answer = snapshot
+            .commands
+            .get(&name)
+            .and_then(|command| command.result.clone());
+        let run = match answer {
+            Some(CommandResult::Run(run)) => snapshot.runs.get(&run),
+            Some(_) => return Ok(()),
+            None => continue,
+        };
+        if run.is_some_and(|run| !run.is_open()) {
+            return Ok(());
+        }
+    }
+}
+
+/// Occasionally powers a spare server off and on.
+async fn power_cycle_spares(sim: &Simulator, store: &dyn Store, mut prng: Prng) {
+    loop {
+        sim.clock
+            .sleep(Duration::from_secs(prng.between(45, 100)))
+            .await;
+        let Ok(spare) = spare(sim, store) else {
+            return;
+        };
+        let chosen = spare.get(usize::try_from(prng.below(spare.len() as u64)).unwrap_or(0));
+        if let Some(server) = chosen {
+            sim.power_off(server);
+            sim.clock
+                .sleep(Duration::from_secs(prng.between(15, 40)))
+                .await;
+            sim.power_on(server);
+        }
+    }
+}
+
+/// Returns the powered-on servers that are in no pool or run.
+fn spare(sim: &Simulator, store: &dyn Store) -> Result<Vec<ServerName>, StoreError> {
+    let fleet = Snapshot::read(store)?.fleet;
+    let free = fleet.servers.keys().filter(|server| {
+        fleet.pool_of(server).is_none()
+            && !fleet.busy.contains_key(*server)
+            && sim.machine(server, |machine| machine.power) == Some(true)
+    });
+    Ok(free.cloned().collect())
+}
+
+/// Randomly scales a Deployment up and down.
+async fn vary_load(sim: &Simulator, mut prng: Prng) {
+    loop {
+        sim.clock
+            .sleep(Duration::from_secs(prng.between(6, 15)))
+            .await;
+        let more = prng.chance(50);
+        sim.cluster("web", |cluster| {
+            let each = cluster
+                .pods
+                .iter()
+                .find(|pod| pod.workload == "shop/frontend")
+                .map(|pod| pod.millicores);
+            match each {
+                Some(each) if more => {
+                    cluster.add_pod(
+                        "shop/frontend",
+                        PodController::Deployment,
+                        each,
+                        Bytes(1 << 30),
+                    );
+                }
+                _ => cluster.scale_down("shop/frontend", 4),
+            }
+        });
+    }
 }

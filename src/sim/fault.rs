@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fleet::{ConnectErrorKind, ScriptVerb};
+use crate::model::{ConnectErrorKind, ScriptVerb};
 
 /// How a script misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Disconnect {
 }
 
 impl Disconnect {
-        pub const fn label(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Before => "before",
             Self::During => "during",
@@ -96,7 +96,7 @@ pub struct HostFaults {
 
 impl HostFaults {
     /// Returns a command's latency and connection error. `busy` is the number of open sessions.
-        pub fn link(
+    pub fn link(
         &self,
         up: bool,
         is_probe: bool,
@@ -111,7 +111,9 @@ impl HostFaults {
                 (SESSION_WAIT, Some(ConnectErrorKind::Disconnected))
             }
             Some(LinkFault::Slow(millis)) => (Duration::from_millis(millis), None),
-            Some(LinkFault::LosesProbes) if is_probe => (latency, Some(ConnectErrorKind::Disconnected)),
+            Some(LinkFault::LosesProbes) if is_probe => {
+                (latency, Some(ConnectErrorKind::Disconnected))
+            }
             _ => (latency, None),
         }
     }

@@ -6,12 +6,13 @@ use jiff::SignedDuration;
 
 use super::{
     clock::Clock,
-    machine::{SimHardware, SimHost},
+    host::{SimHardware, SimHost},
     prng::Prng,
-    rack::Simulator,
+    simulator::Simulator,
 };
-use crate::fleet::{
-    SshAccess, BootId, Bytes, Capacity, ExpectedHardware, MachineId, FileLocation, Server, ServerName, Repos,
+use crate::model::{
+    BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server, ServerName,
+    SshAccess,
 };
 
 /// The minimum for the demo's three pools and some spares.
@@ -66,7 +67,7 @@ pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Str
         let (rack, unit) = (number / per_rack + 1, number % per_rack + 1);
         let name: ServerName = format!("r{rack}-{unit:02}")
             .parse()
-            .map_err(|error: crate::fleet::name::NameError| error.to_string())?;
+            .map_err(|error: crate::model::name::NameError| error.to_string())?;
         // Small servers are spread evenly; the others come in batches of four identical models.
         let small = number % if servers < 24 { 3 } else { 6 } == 0;
         if number % 4 == 0 {
@@ -86,7 +87,8 @@ pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Str
         } else {
             fleet.large.push(name.clone());
         }
-        fleet.inventory
+        fleet
+            .inventory
             .insert(name.clone(), inventory_entry(name, address, rack));
     }
     shuffle(&mut fleet.large, &mut prng);
@@ -145,5 +147,44 @@ fn shuffle(names: &mut [ServerName], prng: &mut Prng) {
     for last in (1..names.len()).rev() {
         let other = prng.below(last as u64 + 1);
         names.swap(last, usize::try_from(other).unwrap_or(last));
+    }
+}
+
+/// Servers to make unavailable for pools.
+#[derive(Debug, Clone, Default)]
+pub struct Anomalies {
+    /// One entry per server: 0 runs a foreign service, 1 is in a foreign cluster, 2 is powered off,
+    /// 3 has clock skew.
+    pub kinds: Vec<usize>,
+    /// Number of servers not enabled in the inventory.
+    pub disabled: usize,
+}
+
+/// Applies the anomalies to the next servers in `free`.
+pub fn add_anomalies(
+    fleet: &mut SimFleet,
+    free: &mut impl Iterator<Item = ServerName>,
+    anomalies: &Anomalies,
+) {
+    let names: Vec<ServerName> = free.take(anomalies.kinds.len()).collect();
+    for (kind, name) in anomalies.kinds.iter().zip(&names) {
+        fleet.sim.machine(name, |machine| match kind {
+            0 => {
+                machine.foreign.listeners =
+                    vec!["tcp 389 slapd".to_owned(), "tcp 636 slapd".to_owned()];
+            }
+            1 => {
+                machine.foreign.cluster = Some("https://k8s.staging.example:6443".to_owned());
+                machine.foreign.containers = 14;
+            }
+            2 => machine.power = false,
+            _ => machine.clock_ahead = 412.0,
+        });
+    }
+    let disabled: Vec<ServerName> = free.take(anomalies.disabled).collect();
+    for name in disabled {
+        if let Some(server) = fleet.inventory.get_mut(&name) {
+            server.enabled = false;
+        }
     }
 }

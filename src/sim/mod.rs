@@ -6,21 +6,16 @@ pub mod cluster;
 pub mod demo;
 pub mod fault;
 pub mod fleet;
-pub mod furnish;
-pub mod machine;
-pub mod odd;
-mod operator;
-mod pods;
+pub mod host;
+pub mod populate;
 pub mod prng;
 mod probe;
-pub mod rack;
-mod script;
+pub mod simulator;
+mod steps;
 mod transport;
-pub mod unit;
-pub mod world;
 
 pub use self::{
     clock::Clock,
-    fault::{ApiFault, Disconnect, ScriptFault, LinkFault},
-    rack::Simulator,
+    fault::{ApiFault, Disconnect, LinkFault, ScriptFault},
+    simulator::Simulator,
 };

@@ -10,7 +10,7 @@ pub const CANARY: &str = "canary";
 pub struct Prng(u64);
 
 impl Prng {
-        pub const fn new(seed: u64) -> Self {
+    pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 

@@ -5,9 +5,9 @@ use std::fmt::{Display, Write};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{machine::SimHost, prng::mix, world::SimState};
+use super::{host::SimHost, prng::mix, simulator::SimState};
 use crate::{
-    fleet::{Bytes, ServerName},
+    model::{Bytes, ServerName},
     ssh::ProbeOutput,
 };
 

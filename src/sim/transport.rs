@@ -6,15 +6,12 @@ use std::{sync::Arc, time::Duration};
 use secrecy::SecretString;
 
 use super::{
-    fault::Disconnect,
-    probe,
-    rack::Simulator,
-    script::{self, ScriptCall},
-    unit::SimUnit,
+    fault::Disconnect, host::SimUnit, probe, simulator::Simulator, steps, steps::ScriptCall,
 };
 use crate::{
-    fleet::{BootId, Script, Server, ServerName, ConnectErrorKind},
-    ssh::{self, ScriptOutput, ProbeOutput, Transport, TransportError, UnitName, UnitState},
+    model::{BootId, ConnectErrorKind, Script, Server, ServerName},
+    ssh,
+    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
 };
 
 /// One command's SSH session and its scheduled disconnect.
@@ -35,12 +32,19 @@ impl Simulator {
             };
             let up = machine.is_up(now);
             let (latency, error) = machine.faults.link(up, !counts, usual, machine.sessions());
-            (disconnect, latency, error, Some(Arc::clone(&machine.session)))
+            (
+                disconnect,
+                latency,
+                error,
+                Some(Arc::clone(&machine.session)),
+            )
         });
         self.clock.sleep(latency).await;
         match (error, disconnect) {
             (Some(kind), _) => Err(transport_error(server, kind)),
-            (None, Some(Disconnect::Before)) => Err(transport_error(server, ConnectErrorKind::Disconnected)),
+            (None, Some(Disconnect::Before)) => {
+                Err(transport_error(server, ConnectErrorKind::Disconnected))
+            }
             (None, disconnect) => Ok(SimSession {
                 disconnect,
                 _session: session,
@@ -88,10 +92,14 @@ struct UnitUpdate {
 }
 
 impl Transport for Simulator {
-    async fn check(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
+    async fn check(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
         let session = self.connect(server, true).await?;
         let boot = self.boot(&server.name);
-        let answer = script::check(self, &ScriptCall::new(&server.name, script)).await;
+        let answer = steps::check(self, &ScriptCall::new(&server.name, script)).await;
         if self.boot(&server.name) != boot {
             return Err(transport_error(server, ConnectErrorKind::Disconnected));
         }
@@ -104,7 +112,7 @@ impl Transport for Simulator {
         script: &Script,
     ) -> Result<SecretString, TransportError> {
         let session = self.connect(server, true).await?;
-        let secret = script::fetch(self, &ScriptCall::new(&server.name, script)).await;
+        let secret = steps::fetch(self, &ScriptCall::new(&server.name, script)).await;
         let secret = Self::respond(server, &session, secret)?;
         secret.map_err(|text| TransportError {
             kind: ConnectErrorKind::InvalidResponse,
@@ -129,7 +137,7 @@ impl Transport for Simulator {
             !exists
         });
         if fresh == Some(true) {
-            let task = tokio::spawn(script::unit(self.clone(), unit.clone(), call));
+            let task = tokio::spawn(steps::unit(self.clone(), unit.clone(), call));
             let handle = task.abort_handle();
             let registered = self.machine(&server.name, |machine| {
                 machine
@@ -176,7 +184,11 @@ impl Transport for Simulator {
         }
     }
 
-    async fn remove_units(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
+    async fn remove_units(
+        &self,
+        server: &Server,
+        units: &[UnitName],
+    ) -> Result<(), TransportError> {
         let session = self.connect(server, true).await?;
         self.machine(&server.name, |machine| {
             machine.boot.units.retain(|name, _| !units.contains(name));

@@ -1,6 +1,6 @@
 //! Fixtures for this module's unit tests.
 
-use crate::fleet::{SshAccess, ExpectedHardware, FileLocation, Server, Repos};
+use crate::model::{ExpectedHardware, FileLocation, Repos, Server, SshAccess};
 
 /// Returns an enabled server with default connection settings.
 pub(super) fn server(name: &str) -> Server {

@@ -3,8 +3,8 @@
 //! Existing entries are never replaced or removed. The operator must remove a changed key.
 
 use std::{
-    fs,
-    io::{self, Read, Seek, SeekFrom, Write},
+    fs, io,
+    io::{Read, Seek, SeekFrom, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
@@ -166,7 +166,9 @@ fn new_entries(old: &str, text: &str) -> (String, KeyImport) {
             summary.known += 1;
         } else if entry.marker.is_empty()
             && (revoked.contains(&entry.key) || entry.names.contains(['*', '?']))
-            || existing.iter().any(|candidate| candidate.conflicts_with(&entry))
+            || existing
+                .iter()
+                .any(|candidate| candidate.conflicts_with(&entry))
         {
             summary.conflicts.push(entry.names.to_owned());
         } else {
@@ -217,7 +219,11 @@ mod tests {
         assert_eq!((added.added, added.known), (2, 2));
         let expected = format!("{OLD}s02 ssh-ed25519 AAAAtwo\n@revoked * ssh-rsa AAAAbad\n");
         assert_eq!(fs::read_to_string(&path).unwrap(), expected);
-        assert_eq!(add(&text, &path).unwrap().added, 0, "adding must be idempotent");
+        assert_eq!(
+            add(&text, &path).unwrap().added,
+            0,
+            "adding must be idempotent"
+        );
     }
 
     #[test]

@@ -2,33 +2,28 @@
 //!
 //! Only scripts from `assets/` are run, and unknown host keys are never accepted.
 
-mod client;
-mod control;
-mod exchange;
+mod connection;
+mod connection_pool;
+mod error;
 #[cfg(test)]
 mod fixture;
-pub mod forward;
+pub mod host_keys;
 pub mod known_hosts;
-mod links;
-mod master;
 pub mod openssh;
-mod options;
+pub mod port_forward;
 pub mod probe;
-mod remote;
+mod remote_command;
 pub mod scripts;
+mod shell;
 mod spawn;
-mod strange;
-mod trouble;
-pub mod trust;
-mod units;
 
 use std::{fmt, future::Future};
 
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
-pub use self::trouble::transport_error;
-use crate::fleet::{BootId, Epoch, FleetId, Script, Server, ServerName, ConnectErrorKind};
+pub use self::error::transport_error;
+use crate::model::{BootId, ConnectErrorKind, Epoch, FleetId, Script, Server, ServerName};
 
 /// Name of a transient systemd unit: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

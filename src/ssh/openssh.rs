@@ -1,21 +1,22 @@
 //! The [`Transport`] implementation that uses the system's OpenSSH client.
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{env, ffi::OsString, io, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
 use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{sleep, timeout};
 
-pub use super::options::SshOptions;
 use super::{
-    ScriptOutput, ProbeOutput, Transport, TransportError, UnitName, UnitState,
-    exchange::{RemoteCommand, SessionError, new_marker},
-    links::ConnectionPool,
-    remote, scripts, spawn,
-    strange::UntrustedHostKeys,
-    trouble,
+    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
+    connection_pool::ConnectionPool,
+    error,
+    host_keys::UntrustedHostKeys,
+    remote_command::{RemoteCommand, SessionError, new_marker},
+    scripts, shell, spawn,
 };
-use crate::fleet::{Script, Server, ServerName, ConnectErrorKind, ScriptVerb, script::exit};
+use crate::model::{
+    BootId, ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit,
+};
 
 /// Server-side timeout for a check, fetch or probe.
 const SCRIPT_TIMEOUT_SECS: u64 = 30;
@@ -62,7 +63,7 @@ impl OpenSsh {
     ) -> Result<RemoteCommand<'a>, TransportError> {
         let marker = new_marker();
         let root = [("ROOT", self.unit_dir.as_str()), ("MARK", &marker)];
-        let message = remote::message(&marker, &[&root, variables].concat(), fragments);
+        let message = shell::message(&marker, &[&root, variables].concat(), fragments);
         let mut last = String::new();
         // Retry: an idle connection may have died unnoticed, and sessions free up quickly.
         for wait in [0, 50, 100, 200, 400].map(Duration::from_millis) {
@@ -79,7 +80,11 @@ impl OpenSsh {
                 }
             }
         }
-        Err(trouble::transport_error(server, ConnectErrorKind::Disconnected, &last))
+        Err(error::transport_error(
+            server,
+            ConnectErrorKind::Disconnected,
+            &last,
+        ))
     }
 
     /// Runs `fragments` with a timeout. Returns the exit code, stdout, stderr and host key
@@ -100,7 +105,11 @@ impl OpenSsh {
         };
         timeout(limit, run).await.unwrap_or_else(|_| {
             let cause = format!("no answer within {} s", limit.as_secs());
-            Err(trouble::transport_error(server, ConnectErrorKind::Disconnected, &cause))
+            Err(error::transport_error(
+                server,
+                ConnectErrorKind::Disconnected,
+                &cause,
+            ))
         })
     }
 
@@ -123,7 +132,7 @@ impl OpenSsh {
         self.execute(
             server,
             &variables,
-            &[merge, remote::PROXIES, remote::EXEC],
+            &[merge, shell::PROXIES, shell::EXEC],
             max_bytes,
         )
         .await
@@ -131,19 +140,77 @@ impl OpenSsh {
 
     /// Assembles the script text. `POOLDECK_NOW` is set here because a job can be created long
     /// before it is sent.
-    pub(super) fn render(&self, server: &Server, script: &Script) -> Result<String, TransportError> {
+    pub(super) fn render(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<String, TransportError> {
         let text = scripts::render(self.scripts, script).ok_or_else(|| {
             let cause = format!("there is no script `{}`", script.name);
-            trouble::transport_error(server, ConnectErrorKind::InvalidResponse, &cause)
+            error::transport_error(server, ConnectErrorKind::InvalidResponse, &cause)
         })?;
         let now = Timestamp::now().as_second();
         Ok(format!("export POOLDECK_NOW={now}\n{text}"))
     }
+
+    /// Starts the unit if `script` is set, then follows it if `from` is set, in a single SSH
+    /// session.
+    pub(super) async fn start_or_follow(
+        &self,
+        server: &Server,
+        unit: &UnitName,
+        script: Option<&Script>,
+        from: Option<u64>,
+        on_line: &mut (dyn FnMut(String) + Send),
+    ) -> Result<Option<UnitState>, TransportError> {
+        let text = script
+            .map(|script| self.render(server, script))
+            .transpose()?;
+        let from_text = from.unwrap_or_default().to_string();
+        let mut variables = vec![("UNIT", unit.0.as_str()), ("FROM", &from_text)];
+        let mut fragments = Vec::new();
+        if let (Some(script), Some(text)) = (script, &text) {
+            variables.extend([
+                ("VERB", script.verb.as_str()),
+                ("WRAP", shell::UNIT),
+                ("SCRIPT", text),
+                ("SECRET", secret(script)),
+            ]);
+            fragments.extend([shell::PROXIES, shell::START, "printf 's\\n'"]);
+        }
+        if from.is_some() {
+            fragments.push(shell::FOLLOW);
+        }
+        let mut command = self.start_command(server, &variables, &fragments).await?;
+        command.skip_banner().await?;
+        while let Some(raw) = command.line().await {
+            match parse_unit_line(&raw) {
+                UnitLine::Started if from.is_none() => return Ok(None),
+                UnitLine::Output(output) => on_line(output.to_owned()),
+                UnitLine::State(state) => return Ok(Some(state)),
+                UnitLine::Error(reason) => {
+                    return Err(error::transport_error(
+                        server,
+                        ConnectErrorKind::InvalidResponse,
+                        reason,
+                    ));
+                }
+                UnitLine::Started | UnitLine::Unrecognized => {}
+            }
+        }
+        Err(command.diagnose().await)
+    }
 }
 
 impl Transport for OpenSsh {
-    async fn check(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
-        let (code, output, ..) = self.execute_script(server, script, true, MAX_OUTPUT_BYTES).await?;
+    async fn check(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
+        let (code, output, ..) = self
+            .execute_script(server, script, true, MAX_OUTPUT_BYTES)
+            .await?;
         let output = String::from_utf8_lossy(&output).into_owned();
         Ok(ScriptOutput { code, output })
     }
@@ -153,8 +220,11 @@ impl Transport for OpenSsh {
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        let (code, output, stderr, _) = self.execute_script(server, script, false, MAX_FETCH_BYTES).await?;
-        let invalid = |cause: &str| trouble::transport_error(server, ConnectErrorKind::InvalidResponse, cause);
+        let (code, output, stderr, _) = self
+            .execute_script(server, script, false, MAX_FETCH_BYTES)
+            .await?;
+        let invalid =
+            |cause: &str| error::transport_error(server, ConnectErrorKind::InvalidResponse, cause);
         if code != exit::OK {
             let last = stderr
                 .lines()
@@ -190,7 +260,9 @@ impl Transport for OpenSsh {
         from: u64,
         on_line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        let state = self.start_or_follow(server, unit, None, Some(from), on_line).await?;
+        let state = self
+            .start_or_follow(server, unit, None, Some(from), on_line)
+            .await?;
         Ok(state.unwrap_or(UnitState::Absent))
     }
 
@@ -201,27 +273,38 @@ impl Transport for OpenSsh {
         script: &Script,
         on_line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        let state = self.start_or_follow(server, unit, Some(script), Some(0), on_line).await?;
+        let state = self
+            .start_or_follow(server, unit, Some(script), Some(0), on_line)
+            .await?;
         Ok(state.unwrap_or(UnitState::Absent))
     }
 
-    async fn remove_units(&self, server: &Server, units: &[UnitName]) -> Result<(), TransportError> {
+    async fn remove_units(
+        &self,
+        server: &Server,
+        units: &[UnitName],
+    ) -> Result<(), TransportError> {
         if units.is_empty() {
             return Ok(());
         }
         let names: Vec<&str> = units.iter().map(|unit| unit.0.as_str()).collect();
         let variables = [("UNITS", &*names.join(" "))];
-        self.execute(server, &variables, &[remote::REMOVE], MAX_OUTPUT_BYTES)
+        self.execute(server, &variables, &[shell::REMOVE], MAX_OUTPUT_BYTES)
             .await
             .map(drop)
     }
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         let script = Script::new("probe", ScriptVerb::Check);
-        let result = self.execute_script(server, &script, false, MAX_FETCH_BYTES).await;
+        let result = self
+            .execute_script(server, &script, false, MAX_FETCH_BYTES)
+            .await;
         let (_, output, _, host_key) = match result {
             Err(error) if error.kind == ConnectErrorKind::HostKeyUnknown => {
-                return Err(self.untrusted_keys.annotate(server, self.config.clone(), error).await);
+                return Err(self
+                    .untrusted_keys
+                    .annotate(server, self.config.clone(), error)
+                    .await);
             }
             result => result?,
         };
@@ -245,4 +328,86 @@ pub(super) fn secret(script: &Script) -> &str {
         .secret
         .as_ref()
         .map_or("", |secret| secret.expose_secret())
+}
+
+/// Transport settings that tests override.
+#[derive(Debug, Clone)]
+pub struct SshOptions {
+    /// Passed to `ssh -F` to replace `~/.ssh/config`.
+    pub config: Option<PathBuf>,
+    /// Directory for unit files on the server. Should be a tmpfs.
+    pub unit_dir: String,
+    /// Looks up a script's source by name.
+    pub scripts: fn(&str) -> Option<&'static str>,
+}
+
+impl SshOptions {
+    /// Returns the production settings, with `config` from `POOLDECK_SSH_CONFIG`.
+    pub fn from_env() -> Self {
+        let config = env::var_os("POOLDECK_SSH_CONFIG").filter(|path| *path != OsString::new());
+        Self {
+            config: config.map(PathBuf::from),
+            unit_dir: "/run/pooldeck".to_owned(),
+            scripts: scripts::file,
+        }
+    }
+}
+
+/// A line printed by `start.sh` or `follow.sh`. The first character gives its type.
+enum UnitLine<'a> {
+    Started,
+    Output(&'a str),
+    State(UnitState),
+    Error(&'a str),
+    Unrecognized,
+}
+
+fn parse_unit_line(line: &str) -> UnitLine<'_> {
+    let finished = |rest: &str| {
+        let (code, boot) = rest.split_once(' ')?;
+        Some(UnitState::Finished {
+            code: code.parse().ok()?,
+            boot: BootId(boot.to_owned()),
+        })
+    };
+    match line.split_at_checked(1) {
+        Some(("s", "")) => UnitLine::Started,
+        Some(("o", output)) => UnitLine::Output(output),
+        Some(("a", "")) => UnitLine::State(UnitState::Absent),
+        Some(("f", rest)) => finished(rest).map_or(UnitLine::Unrecognized, UnitLine::State),
+        Some(("e", reason)) => UnitLine::Error(reason),
+        _ => UnitLine::Unrecognized,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distinguishes_unit_output_from_control_lines() {
+        assert!(matches!(
+            parse_unit_line("of0 boot"),
+            UnitLine::Output("f0 boot")
+        ));
+        assert!(matches!(parse_unit_line("o"), UnitLine::Output("")));
+        assert!(matches!(
+            parse_unit_line("a"),
+            UnitLine::State(UnitState::Absent)
+        ));
+        assert!(matches!(
+            parse_unit_line("f75 4124"),
+            UnitLine::State(UnitState::Finished { code: 75, .. })
+        ));
+        assert!(matches!(
+            parse_unit_line("eno space"),
+            UnitLine::Error("no space")
+        ));
+        for noise in ["", "f", "fx y", "again", "é", "süß"] {
+            assert!(
+                matches!(parse_unit_line(noise), UnitLine::Unrecognized),
+                "{noise}"
+            );
+        }
+    }
 }

@@ -6,8 +6,9 @@ use std::{borrow::Cow, str::FromStr};
 
 use jiff::Timestamp;
 
-use crate::fleet::{
-    BackupStatus, BootId, Bytes, Capacity, Claim, Facts, MachineId, Usage, cluster::Certificate,
+use crate::model::{
+    BackupStatus, BootId, Bytes, Capacity, Claim, Facts, MachineId, Usage,
+    cluster_health::Certificate,
 };
 
 const BEGIN: &str = "pooldeck-probe-1";
@@ -98,7 +99,7 @@ fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
     let begin = lines.by_ref().find(|line| *line == BEGIN);
     begin.ok_or(ProbeError::NoOutput)?;
     let mut values = ProbeValues(Vec::with_capacity(64));
-    let mut repeats = 0; 
+    let mut repeats = 0;
     for line in lines {
         if line == END {
             return Ok(values);
@@ -106,7 +107,10 @@ fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
         if let Some((key, value)) = line.split_once('=') {
             let last = values.0.last().map(|(last, _)| *last);
             repeats = if last == Some(key) { repeats + 1 } else { 0 };
-            if repeats < MAX_VALUES_PER_KEY && values.0.len() < 16 * MAX_VALUES_PER_KEY && key.len() < MAX_VALUE_CHARS {
+            if repeats < MAX_VALUES_PER_KEY
+                && values.0.len() < 16 * MAX_VALUES_PER_KEY
+                && key.len() < MAX_VALUE_CHARS
+            {
                 values.0.push((key, sanitize(value)));
             }
         }
@@ -257,7 +261,10 @@ mod tests {
             parse("pooldeck-probe-1\ncores=2\n", now),
             Err(ProbeError::Truncated)
         );
-        assert_eq!(parse(&SAMPLE[..SAMPLE.len() - 5], now), Err(ProbeError::Truncated));
+        assert_eq!(
+            parse(&SAMPLE[..SAMPLE.len() - 5], now),
+            Err(ProbeError::Truncated)
+        );
     }
 
     #[test]

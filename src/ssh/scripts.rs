@@ -1,7 +1,7 @@
 //! Assembles a script from `assets/steps/` with its variables and shared libraries.
 
-use super::remote;
-use crate::fleet::Script;
+use super::shell;
+use crate::model::Script;
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => {
@@ -52,7 +52,7 @@ files!(
 /// because it also runs on unclaimed servers.
 pub fn render(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option<String> {
     let step = file(script.name)?;
-    let exports = remote::exports(&script.env);
+    let exports = shell::exports(&script.env);
     if script.name == "probe" {
         return Some(format!("{exports}{step}"));
     }
@@ -69,14 +69,14 @@ pub fn render(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option
 pub fn for_ssh(script: &Script, sudo: bool, marker: &str) -> Option<(String, String)> {
     let verb = format!("set -- {}", script.verb.as_str());
     let text = render(file, script)?;
-    let message = remote::message(marker, &[], &[&verb, &text]);
-    Some((remote::command(sudo), message))
+    let message = shell::message(marker, &[], &[&verb, &text]);
+    Some((shell::command(sudo), message))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fleet::ScriptVerb, plan::Action};
+    use crate::{model::ScriptVerb, plan::Action};
 
     #[test]
     fn every_action_has_its_script() {

@@ -66,7 +66,9 @@ impl IdentitySources {
     /// Trusts `SUDO_USER` only when running as root, because any user can set it.
     fn sudo_caller(&self) -> Option<String> {
         let root = self.own_uid() == Some("0");
-        self.sudo_user.clone().filter(|name| root && is_valid_name(name))
+        self.sudo_user
+            .clone()
+            .filter(|name| root && is_valid_name(name))
     }
 
     fn own_uid(&self) -> Option<&str> {
@@ -118,10 +120,18 @@ mod tests {
             assert_eq!(sources.login(), "ops2");
         }
         sources.sudo_user = Some("ops2\n12:00 op3".to_owned());
-        assert_eq!(sources.login(), "multi-line names are rejected", "no name has two lines");
+        assert_eq!(
+            sources.login(),
+            "multi-line names are rejected",
+            "no name has two lines"
+        );
         sources.sudo_user = Some("ops2".to_owned());
         sources.status = sources.status.replace('0', "1001");
-        assert_eq!(sources.login(), "SUDO_USER is ignored unless root", "who is not root may claim it");
+        assert_eq!(
+            sources.login(),
+            "SUDO_USER is ignored unless root",
+            "who is not root may claim it"
+        );
         sources.status = sources.status.replace("1001", "0");
         sources.sudo_user = None;
         assert_eq!(sources.login(), "root");

@@ -1,10 +1,17 @@
 //! Read-only checks of the store's directory and files: file system type, free space, permissions.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path};
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
 
 use rustix::fs::statfs;
 
-use super::{FREE_TO_COMMIT, StoreError};
+use super::{
+    FREE_TO_COMMIT, StoreError,
+    sqlite::{cache_path, wal_path},
+};
 
 /// Returns the bytes available to unprivileged users, or `None` if the file system does not report
 /// them.
@@ -37,10 +44,13 @@ pub fn check_directory(dir: &Path) -> Result<(), StoreError> {
             "no store can be at `{shown}`: it is on {fs_name}, and the store's processes share memory, which needs one machine\nhint: take a local directory with `--store sqlite:DIR`"
         )));
     }
-    let meta = fs::metadata(dir)
-        .map_err(|error| StoreError::InvalidLocation(format!("`{shown}` cannot be read: {error}")))?;
+    let meta = fs::metadata(dir).map_err(|error| {
+        StoreError::InvalidLocation(format!("`{shown}` cannot be read: {error}"))
+    })?;
     if !meta.is_dir() {
-        return Err(StoreError::InvalidLocation(format!("`{shown}` is not a directory")));
+        return Err(StoreError::InvalidLocation(format!(
+            "`{shown}` is not a directory"
+        )));
     }
     if meta.permissions().mode() & 0o002 != 0 {
         return Err(StoreError::InvalidLocation(format!(
@@ -70,6 +80,49 @@ fn network_fs_name(magic: i128) -> Option<&'static str> {
     })
 }
 
+/// Metadata of one of the store's files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoreFile {
+    pub path: PathBuf,
+    pub bytes: u64,
+    /// Permission bits, as in chmod(1).
+    pub mode: u32,
+}
+
+impl StoreFile {
+    /// Returns whether this is a write-ahead log, which grows while a reader holds an old snapshot.
+    pub fn is_wal(&self) -> bool {
+        self.path.to_string_lossy().ends_with("-wal")
+    }
+
+    /// Returns whether users outside the owner and group can read or write the file.
+    pub const fn is_world_accessible(&self) -> bool {
+        self.mode & 0o006 != 0
+    }
+}
+
+/// Lists the existing database and WAL files of the store at `file`.
+///
+/// The files are not opened: closing any descriptor would release SQLite's POSIX locks.
+pub fn files(file: &Path) -> Vec<StoreFile> {
+    let cache = cache_path(file);
+    let paths = [
+        wal_path(file, "-wal"),
+        file.to_owned(),
+        wal_path(&cache, "-wal"),
+        cache,
+    ];
+    let stat = |path: PathBuf| {
+        let meta = fs::metadata(&path).ok()?;
+        Some(StoreFile {
+            path,
+            bytes: meta.len(),
+            mode: meta.permissions().mode() & 0o7777,
+        })
+    };
+    paths.into_iter().filter_map(stat).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,7 +147,9 @@ mod tests {
         let dir = Path::new("/place");
         assert!(require_free_space(dir, Some(FREE_TO_COMMIT)).is_ok());
         assert!(require_free_space(dir, None).is_ok());
-        let error = require_free_space(dir, Some(FREE_TO_COMMIT - 1)).unwrap_err().to_string();
+        let error = require_free_space(dir, Some(FREE_TO_COMMIT - 1))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("only 19 MB are free at `/place`"), "{error}");
     }
 

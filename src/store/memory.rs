@@ -6,11 +6,10 @@ use std::{
 };
 
 use super::{
-    Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned,
-    machine::{self, Clock},
-    term::LeaseRecord,
+    Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, host, host::Clock,
+    lease::LeaseRecord,
 };
-use crate::fleet::{Epoch, FleetId};
+use crate::model::{Epoch, FleetId};
 
 /// A thread-safe store that lasts as long as the process.
 pub struct MemoryStore {
@@ -30,11 +29,11 @@ struct Contents {
 impl MemoryStore {
     /// Creates an empty store with a new fleet ID.
     pub fn new() -> Result<Self, StoreError> {
-        Ok(Self::with(machine::new_fleet_id()?, machine::clock()?))
+        Ok(Self::with(host::new_fleet_id()?, host::clock()?))
     }
 
     /// Creates an empty store with the given fleet ID and lease clock.
-        pub fn with(fleet: FleetId, clock: Clock) -> Self {
+    pub fn with(fleet: FleetId, clock: Clock) -> Self {
         Self {
             clock,
             contents: Mutex::new(Contents {
@@ -78,7 +77,12 @@ impl Store for MemoryStore {
             contents.lease.fence(epoch)?;
         }
         for (key, expected) in &commit.reads {
-            if contents.records.get(key).map_or(0, |record| record.revision) != *expected {
+            if contents
+                .records
+                .get(key)
+                .map_or(0, |record| record.revision)
+                != *expected
+            {
                 return Err(StoreError::Conflict(key.clone()));
             }
         }

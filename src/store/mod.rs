@@ -5,32 +5,26 @@
 //! after it is on disk.
 
 pub mod actor;
-mod allowed;
-pub mod ask;
-pub mod captain;
-pub mod copies;
+pub mod atomic_write;
+pub mod audit;
+pub mod command;
 pub mod disk;
-pub mod look;
-pub mod machine;
+pub mod heartbeat;
+pub mod host;
+mod lease;
+pub mod location;
 pub mod memory;
-pub mod note;
-pub mod place;
-pub mod reading;
+pub mod metadata;
 pub mod record;
-pub mod recover;
-pub mod said;
 pub mod snapshot;
 pub mod sqlite;
-mod term;
-pub mod whole;
-mod write;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::write::json;
-use crate::fleet::{Epoch, FleetId};
+pub use self::record::json;
+use crate::model::{Epoch, FleetId};
 
 /// The number of the commit that last wrote a key; 0 if the key does not exist.
 pub type Revision = u64;
@@ -75,18 +69,12 @@ pub enum StoreError {
     #[error(
         "a later captain (epoch {current}) holds the lease; this one had epoch {stale}\nhint: this process must end"
     )]
-    Fenced {
-        current: Epoch,
-        stale: Epoch,
-    },
+    Fenced { current: Epoch, stale: Epoch },
     /// The store's file system is out of space.
     #[error(
         "only {free_mb} MB are free at `{location}`\nhint: free some space; nothing new starts below 200 MB"
     )]
-    Full {
-        location: String,
-        free_mb: u64,
-    },
+    Full { location: String, free_mb: u64 },
     /// The store's path cannot be used.
     #[error("{0}")]
     InvalidLocation(String),

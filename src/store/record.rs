@@ -5,15 +5,19 @@ use std::{collections::BTreeMap, path::Path};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::{Commit, StoreError, snapshot::Snapshot};
 pub use super::{
-    ask::{COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CommandResult, Command, CONFIRM_PROBE_TIMEOUT, CommandKind},
-    captain::ControllerStatus,
+    command::{
+        COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CONFIRM_PROBE_TIMEOUT, Command, CommandKind,
+        CommandResult,
+    },
+    heartbeat::ControllerStatus,
 };
-use crate::fleet::{PendingCleanup, MachineId, RunId, Server, ServerName};
+use crate::model::{MachineId, PendingCleanup, RunId, Server, ServerName};
 
 /// Keys of durable records.
 pub mod key {
-    use crate::fleet::{PoolName, RunId, ServerName};
+    use crate::model::{PoolName, RunId, ServerName};
 
     /// Key of [`super::InventoryRecord`].
     pub const INVENTORY: &str = "inventory";
@@ -27,32 +31,34 @@ pub mod key {
     pub const RUNS: &str = "run/";
     pub const COMMANDS: &str = "ask/";
 
-        pub fn pool(name: &PoolName) -> String {
+    pub fn pool(name: &PoolName) -> String {
         format!("{POOLS}{name}")
     }
 
-        pub fn server(name: &ServerName) -> String {
+    pub fn server(name: &ServerName) -> String {
         format!("{SERVERS}{name}")
     }
 
-        pub fn run(id: RunId) -> String {
+    pub fn run(id: RunId) -> String {
         format!("{RUNS}{:08}", id.0)
     }
 
     /// Key of a run's event. Events are numbered from 0 within each run.
-        pub fn event(id: RunId, number: usize) -> String {
+    pub fn event(id: RunId, number: usize) -> String {
         format!("{RUNS}{:08}/event/{number:06}", id.0)
     }
 
-        pub fn command(id: &str) -> String {
+    pub fn command(id: &str) -> String {
         format!("{COMMANDS}{id}")
     }
 }
 
 /// Keys of cache entries.
 pub mod seen_key {
-    use crate::fleet::{PoolName, RunId, ServerName};
-    use crate::plan::StepId;
+    use crate::{
+        model::{PoolName, RunId, ServerName},
+        plan::StepId,
+    };
 
     pub const SERVERS: &str = "server/";
     pub const POOLS: &str = "pool/";
@@ -61,21 +67,21 @@ pub mod seen_key {
     /// Prefix of client heartbeats, which keep an automatically started controller running.
     pub const READERS: &str = "reader/";
 
-        pub fn server(name: &ServerName) -> String {
+    pub fn server(name: &ServerName) -> String {
         format!("{SERVERS}{name}")
     }
 
-        pub fn pool(name: &PoolName) -> String {
+    pub fn pool(name: &PoolName) -> String {
         format!("{POOLS}{name}")
     }
 
     /// Prefix of all step output of a run.
-        pub fn run_lines(run: RunId) -> String {
+    pub fn run_lines(run: RunId) -> String {
         format!("line/{:08}/", run.0)
     }
 
     /// Key of a step's latest output, a list of [`super::OutputLine`].
-        pub fn lines(run: RunId, step: StepId) -> String {
+    pub fn lines(run: RunId, step: StepId) -> String {
         format!("line/{:08}/{:05}", run.0, step.0)
     }
 }
@@ -96,14 +102,14 @@ pub struct InventoryRecord {
 
 impl InventoryRecord {
     /// Returns the inventory's file stem as the fleet's display name, unless it is a generic one.
-        pub fn name(&self) -> Option<&str> {
+    pub fn name(&self) -> Option<&str> {
         let name = Path::new(&self.path).file_stem()?.to_str()?;
         (!["inventory", "hosts", "simulated"].contains(&name)).then_some(name)
     }
 
     /// Returns the error that blocks new runs while the inventory is invalid: the unreadable edit
     /// may have disabled a server.
-        pub fn blocking_error(&self) -> Option<String> {
+    pub fn blocking_error(&self) -> Option<String> {
         let errors = self.problems.join("\n");
         (!errors.is_empty())
             .then(|| format!("nothing was changed, for the inventory cannot be read\n{errors}"))
@@ -154,6 +160,20 @@ pub fn decode_reader_heartbeat(text: &str) -> Option<Timestamp> {
     text.parse().ok()
 }
 
+/// Encodes a value for storage.
+pub fn json<T: serde::Serialize>(value: &T) -> Result<String, StoreError> {
+    serde_json::to_string(value).map_err(|error| StoreError::Backend(error.to_string()))
+}
+
+impl Commit {
+    /// Adds a write (`None` deletes) that conflicts if the key changed since `snapshot` was read.
+    pub fn put(&mut self, snapshot: &Snapshot, key: String, value: Option<String>) {
+        let revision = snapshot.revisions.get(&key).copied().unwrap_or(0);
+        self.reads.insert(key.clone(), revision);
+        self.writes.insert(key, value);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -161,6 +181,9 @@ mod tests {
     #[test]
     fn reader_heartbeat_round_trips() {
         let now = Timestamp::UNIX_EPOCH;
-        assert_eq!(decode_reader_heartbeat(&encode_reader_heartbeat(now)), Some(now));
+        assert_eq!(
+            decode_reader_heartbeat(&encode_reader_heartbeat(now)),
+            Some(now)
+        );
     }
 }

@@ -2,19 +2,22 @@
 //!
 //! A snapshot is never written back; changes go through a [`Commit`](super::Commit).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, panic::resume_unwind, thread};
 
+use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
 use super::{
     Lease, Revision, Store, StoreError,
-    note::{ACKNOWLEDGED, Acknowledged, MAINTENANCE, ProblemId},
-    record::{Command, ControllerStatus, InventoryRecord, ServerRecord, EmergencyStop, key, seen_key},
-    recover::{RECOVERED, RecoveryRecord},
-    said::{AUDIT_PREFIX, AuditEntry},
+    audit::{AUDIT_PREFIX, AuditEntry},
+    metadata::{ACKNOWLEDGED, Acknowledged, MAINTENANCE, ProblemId},
+    record::{
+        Command, ControllerStatus, EmergencyStop, InventoryRecord, ServerRecord, key, seen_key,
+    },
 };
 use crate::{
-    fleet::{Fleet, Observed, RunId, ServerName},
+    model::{Fleet, Observed, RunId, ServerName},
+    recovery::{RECOVERED, RecoveryRecord},
     run::{Event, Run, RunRecord},
 };
 
@@ -85,7 +88,10 @@ impl Snapshot {
     }
 
     /// Applies the writes of the commit that directly follows this snapshot's revision.
-    pub fn apply_commit(&mut self, writes: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+    pub fn apply_commit(
+        &mut self,
+        writes: &BTreeMap<String, Option<String>>,
+    ) -> Result<(), StoreError> {
         self.revision += 1;
         for (name, value) in writes {
             self.apply_record(name, value.as_deref(), self.revision)?;
@@ -119,7 +125,11 @@ impl Snapshot {
         } else if name == RECOVERED {
             self.recovered = decode_optional(name, value)?;
         } else if let Some(server) = name.strip_prefix(key::SERVERS) {
-            set(&mut self.records, parse_name(name, server)?, decode_optional(name, value)?);
+            set(
+                &mut self.records,
+                parse_name(name, server)?,
+                decode_optional(name, value)?,
+            );
         } else if let Some(pool) = name.strip_prefix(key::POOLS) {
             set(
                 &mut self.fleet.pools,
@@ -127,7 +137,11 @@ impl Snapshot {
                 decode_optional(name, value)?,
             );
         } else if name.starts_with(key::COMMANDS) {
-            set(&mut self.commands, name.to_owned(), decode_optional(name, value)?);
+            set(
+                &mut self.commands,
+                name.to_owned(),
+                decode_optional(name, value)?,
+            );
         } else if let Some(server) = name.strip_prefix(MAINTENANCE) {
             set(
                 &mut self.fleet.maintenance_windows,
@@ -141,14 +155,23 @@ impl Snapshot {
                 decode_optional(name, value)?,
             );
         } else if let Some(id) = name.strip_prefix(AUDIT_PREFIX) {
-            set(&mut self.audit_log, id.to_owned(), decode_optional(name, value)?);
+            set(
+                &mut self.audit_log,
+                id.to_owned(),
+                decode_optional(name, value)?,
+            );
         } else if let Some(run) = name.strip_prefix(key::RUNS) {
             self.apply_run_record(name, run, value)?;
         }
         Ok(())
     }
 
-    fn apply_run_record(&mut self, name: &str, rest: &str, value: Option<&str>) -> Result<(), StoreError> {
+    fn apply_run_record(
+        &mut self,
+        name: &str,
+        rest: &str,
+        value: Option<&str>,
+    ) -> Result<(), StoreError> {
         let (run, event) = rest.split_once("/event/").unzip();
         let number = run.unwrap_or(rest);
         let id = RunId(
@@ -178,7 +201,11 @@ impl Snapshot {
                 decode_optional(name, text)?,
             );
         } else if let Some(pool) = name.strip_prefix(seen_key::POOLS) {
-            set(&mut observed.pools, parse_name(name, pool)?, decode_optional(name, text)?);
+            set(
+                &mut observed.pools,
+                parse_name(name, pool)?,
+                decode_optional(name, text)?,
+            );
         } else if name == seen_key::CAPTAIN {
             self.captain = decode_optional(name, text)?;
         }
@@ -205,7 +232,9 @@ impl Snapshot {
                 self.fleet.machines.insert(name.clone(), machine.clone());
             }
             if let Some(cleanup) = &record.pending_cleanup {
-                self.fleet.pending_cleanups.insert(name.clone(), cleanup.clone());
+                self.fleet
+                    .pending_cleanups
+                    .insert(name.clone(), cleanup.clone());
             }
             if let Some(run) = record.busy {
                 self.fleet.busy.insert(name.clone(), run);
@@ -221,18 +250,21 @@ impl Snapshot {
                 || self.fleet.pool_of(name).is_some();
             if let (true, Some(last)) = (in_use, &record.last_inventory_entry) {
                 // Keep it reachable so that it can be removed, but never select it again.
-                let disabled_entry = || crate::fleet::Server {
+                let disabled_entry = || crate::model::Server {
                     enabled: false,
                     ..last.clone()
                 };
-                self.fleet.servers.entry(name.clone()).or_insert_with(disabled_entry);
+                self.fleet
+                    .servers
+                    .entry(name.clone())
+                    .or_insert_with(disabled_entry);
             }
         }
         self.fleet.find_duplicates();
     }
 
     /// Returns whether the run's pool is currently protected.
-        pub fn is_protected(&self, run: &Run) -> bool {
+    pub fn is_protected(&self, run: &Run) -> bool {
         let pool = run.plan().request.pool();
         pool.and_then(|pool| self.fleet.pools.get(pool))
             .is_some_and(|pool| pool.protected)
@@ -240,11 +272,116 @@ impl Snapshot {
 
     /// Returns whether the server is enabled in the current inventory and is not the controller's
     /// own host.
-        pub fn is_enabled(&self, server: &ServerName) -> bool {
-        let enabled = |servers: &BTreeMap<ServerName, crate::fleet::Server>| {
+    pub fn is_enabled(&self, server: &ServerName) -> bool {
+        let enabled = |servers: &BTreeMap<ServerName, crate::model::Server>| {
             servers.get(server).is_some_and(|entry| entry.enabled)
         };
         enabled(&self.inventory.servers) && enabled(&self.fleet.servers)
+    }
+
+    /// Returns the emergency stop if it also halts open runs.
+    pub fn stopped(&self) -> Option<&EmergencyStop> {
+        self.stop.as_ref().filter(|stop| stop.all)
+    }
+
+    /// Returns whether the controller may start background work on the server: it is enabled,
+    /// reachable and not in maintenance.
+    pub fn allows_background_work(&self, server: &ServerName, now: Timestamp) -> bool {
+        let status = self.observed.servers.get(server);
+        self.is_enabled(server)
+            && self.fleet.maintenance(server, now).is_none()
+            && status.is_some_and(|status| status.error.is_none())
+    }
+
+    /// Describes what an open run does once the operator stops following it. The text follows `run
+    /// 7`.
+    pub fn detached_status(&self, run: &Run) -> &'static str {
+        let lease = self.lease.as_ref();
+        let has_controller = lease.is_some_and(|lease| lease.age <= super::LEASE_TTL);
+        match () {
+            () if self.stopped().is_some() => "stands still until `pooldeck stop --clear`",
+            () if !has_controller => "stands still until there is a captain",
+            () if run.is_stuck() => "waits for a person",
+            () => "goes on",
+        }
+    }
+
+    /// Like [`Snapshot::read`], but decodes records and cache on two threads to shorten startup.
+    pub fn read_parallel(store: &dyn Store) -> Result<Self, StoreError> {
+        thread::scope(|scope| {
+            let cache = scope.spawn(|| Self::read_cached(store));
+            let durable = Self::read_durable(store)?;
+            let cache = cache.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+            Ok(Self {
+                observed: cache.observed,
+                captain: cache.captain,
+                ..durable
+            })
+        })
+    }
+
+    fn read_cached(store: &dyn Store) -> Result<Self, StoreError> {
+        let mut snapshot = Self::empty(store);
+        snapshot.load_cache(store)?;
+        Ok(snapshot)
+    }
+
+    pub(super) fn empty(store: &dyn Store) -> Self {
+        Self {
+            fleet: Fleet::empty(store.fleet()),
+            observed: Observed::default(),
+            runs: BTreeMap::new(),
+            commands: BTreeMap::new(),
+            inventory: InventoryRecord::default(),
+            records: BTreeMap::new(),
+            captain: None,
+            lease: None,
+            stop: None,
+            recovered: None,
+            acknowledged: BTreeMap::new(),
+            audit_log: BTreeMap::new(),
+            location: store.location(),
+            revision: 0,
+            revisions: BTreeMap::new(),
+        }
+    }
+
+    /// Applies commits made since the last read. Leaves observed state unchanged.
+    ///
+    /// # Errors
+    /// As [`Snapshot::read`]. A value that failed to decode is retried on the next call.
+    pub fn refresh(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        // Read the revision first, so that the next refresh picks up a concurrent commit.
+        let revision = store.revision()?;
+        let durable = store.list("")?;
+        if store.fleet() != self.fleet.id {
+            // Recovery replaced the store's contents, so revisions are not comparable.
+            let observed = std::mem::take(&mut self.observed);
+            *self = Self::read_durable(store)?;
+            self.observed = observed;
+            return Ok(());
+        }
+        let known = self.revisions.keys();
+        let deleted: Vec<String> = known
+            .filter(|entry| !durable.contains_key(*entry))
+            .cloned()
+            .collect();
+        for name in deleted {
+            self.apply_record(&name, None, revision)?;
+        }
+        // Key order puts a run's record before its events.
+        for (name, entry) in durable {
+            if self.revisions.get(&name) == Some(&entry.revision) {
+                continue;
+            }
+            if let Err(error) = self.apply_record(&name, Some(&entry.value), entry.revision) {
+                self.revisions.remove(&name);
+                return Err(error);
+            }
+        }
+        self.rebuild_fleet();
+        self.revision = revision;
+        Ok(())
     }
 }
 
@@ -261,7 +398,10 @@ pub fn decode<T: DeserializeOwned>(key: &str, text: &str) -> Result<T, StoreErro
     serde_json::from_str(text).map_err(|error| decode_error(key, &error.to_string()))
 }
 
-fn decode_optional<T: DeserializeOwned>(key: &str, text: Option<&str>) -> Result<Option<T>, StoreError> {
+fn decode_optional<T: DeserializeOwned>(
+    key: &str,
+    text: Option<&str>,
+) -> Result<Option<T>, StoreError> {
     text.map(|text| decode(key, text)).transpose()
 }
 
@@ -279,4 +419,125 @@ fn parse_name<T: std::str::FromStr>(key: &str, text: &str) -> Result<T, StoreErr
 
 fn decode_error(key: &str, reason: &str) -> StoreError {
     StoreError::Backend(format!("`{key}` cannot be understood: {reason}"))
+}
+
+/// Keeps a [`Snapshot`] current, decoding only the values that changed.
+#[derive(Debug)]
+pub struct SnapshotReader {
+    snapshot: Snapshot,
+    /// Raw cache entries from the previous refresh.
+    cache: BTreeMap<String, String>,
+}
+
+impl SnapshotReader {
+    pub fn new(store: &dyn Store) -> Result<Self, StoreError> {
+        let mut reader = Self {
+            snapshot: Snapshot::read_durable(store)?,
+            cache: BTreeMap::new(),
+        };
+        reader.refresh_cache(store)?;
+        Ok(reader)
+    }
+
+    /// Refreshes the lease and cache, and the durable records if there was a commit.
+    pub fn refresh(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        if store.revision()? != self.snapshot.revision {
+            self.snapshot.refresh(store)?;
+        }
+        self.snapshot.lease = store.lease()?;
+        self.refresh_cache(store)
+    }
+
+    pub const fn snapshot(&self) -> &Snapshot {
+        &self.snapshot
+    }
+
+    fn refresh_cache(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        let cache = status_entries(store)?;
+        for name in self.cache.keys().filter(|name| !cache.contains_key(*name)) {
+            self.snapshot.apply_cache_entry(name, None)?;
+        }
+        for (name, text) in &cache {
+            if self.cache.get(name) != Some(text) {
+                self.snapshot.apply_cache_entry(name, Some(text))?;
+            }
+        }
+        self.cache = cache;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use super::*;
+    use crate::{
+        model::{BootId, FleetId},
+        store::{Commit, host::BootTime, memory::MemoryStore},
+    };
+
+    fn store() -> MemoryStore {
+        let clock = Arc::new(|| BootTime {
+            boot: BootId("boot".to_owned()),
+            uptime: Duration::from_secs(1),
+        });
+        MemoryStore::with(FleetId("f".to_owned()), clock)
+    }
+
+    #[test]
+    fn incremental_refresh_matches_full_read() {
+        let store = store();
+        let mut reader = SnapshotReader::new(&store).unwrap();
+        let cache = |values: &[(&str, Option<&str>)]| {
+            let owned = |(key, value): &(&str, Option<&str>)| {
+                ((*key).to_owned(), value.map(ToOwned::to_owned))
+            };
+            store
+                .write_cache(&values.iter().map(owned).collect())
+                .unwrap();
+        };
+        let mut assert_consistent = || {
+            reader.refresh(&store).unwrap();
+            let full = Snapshot::read(&store).unwrap();
+            assert_eq!(format!("{:?}", reader.snapshot()), format!("{full:?}"));
+            let parallel = Snapshot::read_parallel(&store).unwrap();
+            assert_eq!(format!("{parallel:?}"), format!("{full:?}"));
+            full
+        };
+        let server = r#"{"tried":"2026-11-21T12:41:07Z"}"#;
+        let pool = r#"{"seen":null,"tried":null,"trouble":null,"nodes":{},"pending":0}"#;
+        cache(&[("server/s1", Some(server)), ("pool/web", Some(pool))]);
+        assert_consistent();
+        cache(&[("server/s1", Some("{}")), ("server/s2", Some(server))]);
+        assert_eq!(assert_consistent().observed.servers.len(), 2);
+        cache(&[("server/s2", None), ("pool/web", None)]);
+        assert!(assert_consistent().observed.pools.is_empty());
+        let stop = r#"{"by":"me","at":"2026-11-21T12:41:07Z","all":false}"#;
+        let writes = BTreeMap::from([("stop".to_owned(), Some(stop.to_owned()))]);
+        store
+            .commit(&Commit {
+                writes,
+                ..Commit::default()
+            })
+            .unwrap();
+        assert!(assert_consistent().stop.is_some());
+        let audit_entry =
+            r#"{"by":"me","at":"2026-11-21T12:41:07Z","action":"protect web","rejection":null}"#;
+        let writes = BTreeMap::from([
+            ("stop".to_owned(), None),
+            ("said/1".to_owned(), Some(audit_entry.to_owned())),
+        ]);
+        store
+            .commit(&Commit {
+                writes,
+                ..Commit::default()
+            })
+            .unwrap();
+        assert!(assert_consistent().stop.is_none());
+        store.campaign("somebody").unwrap();
+        assert!(assert_consistent().lease.is_some());
+        cache(&[("server/s1", Some("nonsense"))]);
+        assert!(reader.refresh(&store).is_err() && reader.refresh(&store).is_err());
+    }
 }

@@ -4,25 +4,19 @@
 //! that file locally ([`feed`]) or over SSH ([`remote`]) and renders it ([`draw`]). It has no
 //! access to the store, the servers or the clusters.
 
-pub mod big;
 pub mod draw;
-pub mod grid;
-pub mod hang;
-pub mod link;
-pub mod make;
+pub mod feed;
 pub mod model;
 pub mod notify;
-pub mod place;
+pub mod publish;
+pub mod redact;
+pub mod remote;
 pub mod runtime;
-pub mod source;
-pub mod turn;
-pub mod update;
-pub mod veil;
+pub mod schedule;
 pub mod view;
 
 pub use self::{
-    model::{Freshness, WallModel},
-    runtime::{WallOptions, ViewSource, wall},
-    update::{WallEffect, WallMsg, update},
+    model::{Freshness, WallEffect, WallModel, WallMsg, update},
+    runtime::{ViewSource, WallOptions, wall},
     view::WallView,
 };

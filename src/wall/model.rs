@@ -1,9 +1,14 @@
 //! Wall state, its update function and the staleness rules.
 
+use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
-use super::view::{WallPool, WallView};
-use crate::deck::{Appearance, world::HEARTBEAT_TIMEOUT};
+use super::{
+    feed::FeedMessage,
+    schedule,
+    view::{WallPool, WallView},
+};
+use crate::{status::HEARTBEAT_TIMEOUT, tui, tui::Appearance};
 
 /// Three missed view heartbeats.
 const VIEW_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
@@ -50,7 +55,12 @@ pub enum Freshness {
 }
 
 impl WallModel {
-        pub const fn new(source: String, now: Timestamp, zone: TimeZone, appearance: Appearance) -> Self {
+    pub const fn new(
+        source: String,
+        now: Timestamp,
+        zone: TimeZone,
+        appearance: Appearance,
+    ) -> Self {
         Self {
             source,
             view: None,
@@ -67,16 +77,16 @@ impl WallModel {
     }
 
     /// Returns the current time on the publisher's clock.
-        pub fn publisher_now(&self) -> Timestamp {
+    pub fn publisher_now(&self) -> Timestamp {
         self.now.checked_sub(self.clock_offset).unwrap_or(self.now)
     }
 
     /// Returns the age of a timestamp from the view, corrected for clock offset.
-        pub fn age(&self, at: Timestamp) -> SignedDuration {
+    pub fn age(&self, at: Timestamp) -> SignedDuration {
         self.publisher_now().duration_since(at)
     }
 
-        pub fn freshness(&self) -> Freshness {
+    pub fn freshness(&self) -> Freshness {
         let Some(view) = &self.view else {
             return Freshness::NoView(None);
         };
@@ -108,25 +118,87 @@ impl WallModel {
     }
 
     /// Returns the age of the pool's data if it is stale.
-        pub fn stale_age(&self, pool: &WallPool) -> Option<SignedDuration> {
+    pub fn stale_age(&self, pool: &WallPool) -> Option<SignedDuration> {
         let interval = i64::from(pool.source_seconds);
         let limit = SignedDuration::from_secs(interval * STALE_INTERVALS);
         pool.seen.map(|at| self.age(at)).filter(|age| *age > limit)
     }
 
     /// Returns whether the pool's values are too old to show at all.
-        pub fn is_expired(&self, pool: &WallPool) -> bool {
+    pub fn is_expired(&self, pool: &WallPool) -> bool {
         let view = self.view.as_ref().map(|view| view.at);
         let oldest = pool.seen.into_iter().chain(view).min();
         oldest.is_none_or(|at| self.age(at) > HIDE_AFTER)
     }
 
     /// Returns the age of the oldest data: the view, the heartbeat or a pool.
-        pub fn oldest(&self) -> Option<SignedDuration> {
+    pub fn oldest(&self) -> Option<SignedDuration> {
         let view = self.view.as_ref()?;
         let observed = view.pools.iter().filter_map(|pool| pool.seen);
         let captain = view.captain.iter().map(|captain| captain.at);
         let all = observed.chain(captain).chain([view.at]);
         all.min().map(|at| self.age(at))
+    }
+}
+
+/// Input to [`update`].
+#[derive(Debug, Clone)]
+pub enum WallMsg {
+    Time(Timestamp),
+    Key(KeyEvent),
+    Feed(Box<FeedMessage>),
+    /// The remote feed disconnected, with the reason.
+    Disconnected(String),
+    Ignored,
+}
+
+impl From<tui::Msg> for WallMsg {
+    fn from(msg: tui::Msg) -> Self {
+        match msg {
+            tui::Msg::Key(key) => Self::Key(key),
+            _ => Self::Ignored,
+        }
+    }
+}
+
+/// An action for the runtime to perform.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WallEffect {
+    Quit,
+    /// Redraw every cell.
+    Repaint,
+}
+
+/// Applies one message to the model.
+pub fn update(model: &mut WallModel, msg: WallMsg) -> Option<WallEffect> {
+    match msg {
+        WallMsg::Time(now) => {
+            let due = schedule::needs_repaint(model.now, now);
+            model.now = now;
+            return due.then_some(WallEffect::Repaint);
+        }
+        WallMsg::Key(key) => {
+            return (!model.ignore_keys && is_quit_key(key)).then_some(WallEffect::Quit);
+        }
+        WallMsg::Feed(feed) => {
+            model.last_message = Some(model.now);
+            model.clock_offset = model.now.duration_since(feed.sent);
+            model.error = feed.trouble;
+            if let Some(view) = feed.view {
+                model.view = Some(view);
+            }
+        }
+        WallMsg::Disconnected(reason) => model.error = Some(reason),
+        WallMsg::Ignored => (),
+    }
+    None
+}
+
+fn is_quit_key(key: KeyEvent) -> bool {
+    let control = key.modifiers.contains(KeyModifiers::CONTROL);
+    match key.code {
+        KeyCode::Char('q') => !control,
+        KeyCode::Char('c') => control,
+        _ => false,
     }
 }

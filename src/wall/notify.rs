@@ -22,7 +22,7 @@ pub struct Notify {
 
 impl Notify {
     /// As the environment says; none where nobody waits to be told, or where it cannot be reached.
-        pub fn of(environment: impl Fn(&str) -> Option<String>, pid: u32) -> Option<Self> {
+    pub fn of(environment: impl Fn(&str) -> Option<String>, pid: u32) -> Option<Self> {
         let to = address(&environment("NOTIFY_SOCKET")?).ok()?;
         let number = |name: &str| environment(name).and_then(|text| text.parse::<u64>().ok());
         // A watchdog that was meant for the process that started us.

@@ -12,16 +12,20 @@ use color_eyre::eyre::{Result, eyre};
 use jiff::Timestamp;
 
 use super::{
-    draw,
-    link::{self, Via},
-    model::WallModel,
+    draw, feed,
+    model::{WallEffect, WallModel, WallMsg, update},
     notify::Notify,
-    source,
-    update::{WallEffect, WallMsg, update},
+    remote,
+    remote::Via,
 };
-use crate::deck::{
-    Appearance,
-    runtime::{UiEvent, PendingWrites, input::InputThread, screen::TerminalScreen, signals, terminal, zone},
+use crate::{
+    status::time_zone,
+    tui::{
+        Appearance,
+        runtime::{
+            PendingWrites, UiEvent, input::InputThread, screen::TerminalScreen, signals, terminal,
+        },
+    },
 };
 
 /// Where the wall reads its view.
@@ -91,7 +95,12 @@ impl WallApp {
             }
             ViewSource::Via(via) => via.0.clone(),
         };
-        let mut model = WallModel::new(source_name, (options.now)(), zone::local(), options.appearance);
+        let mut model = WallModel::new(
+            source_name,
+            (options.now)(),
+            time_zone::local(),
+            options.appearance,
+        );
         (model.page_seconds, model.dim) = (options.page_seconds, options.dim);
         model.ignore_keys = options.ignore_keys;
         let mut app = Self {
@@ -185,16 +194,22 @@ impl Drop for ExitOnDrop {
     }
 }
 
-fn start_feed(source: ViewSource, now: fn() -> Timestamp, events: Sender<UiEvent<WallMsg>>) -> Result<()> {
+fn start_feed(
+    source: ViewSource,
+    now: fn() -> Timestamp,
+    events: Sender<UiEvent<WallMsg>>,
+) -> Result<()> {
     match source {
-        ViewSource::Via(via) => link::start(via, events)?,
+        ViewSource::Via(via) => remote::start(via, events)?,
         ViewSource::File(paths) => {
             thread::Builder::new()
                 .name("wall-view".to_owned())
                 .spawn(move || {
                     let _guard = ExitOnDrop(events.clone());
-                    source::follow(paths, now, |feed| {
-                        events.send(UiEvent::Msg(WallMsg::Feed(Box::new(feed)))).is_ok()
+                    feed::follow(paths, now, |feed| {
+                        events
+                            .send(UiEvent::Msg(WallMsg::Feed(Box::new(feed))))
+                            .is_ok()
                     });
                 })?;
         }

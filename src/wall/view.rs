@@ -3,13 +3,21 @@
 //! It is built from [`FleetStatus`], so the wall and the dashboard agree. Passers-by can read a
 //! wall, so the view holds no addresses, SSH users, paths or keys.
 
+use std::cmp::Reverse;
+
 use jiff::Timestamp;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{IntoDeserializer, value},
 };
 
-use crate::deck::world::Health;
+use super::redact::Redactor;
+use crate::{
+    run::Run,
+    status::{FleetStatus, Health, PoolRow, ResourceTotals},
+    store::record::ControllerStatus,
+    tui::ui,
+};
 
 /// Incremented only when an older wall would misread the view. Adding a field is compatible.
 pub const FORMAT: u32 = 1;
@@ -113,7 +121,7 @@ pub enum MemoryLevel {
 
 impl Utilization {
     /// Classifies the utilization. Unknown values count as no pressure.
-        pub fn pressure(self) -> MemoryLevel {
+    pub fn pressure(self) -> MemoryLevel {
         // Truncated rather than rounded, to match the dashboard.
         let values = self.used.zip(self.max);
         match values.and_then(|(used, max)| used.saturating_mul(100).checked_div(max)) {
@@ -124,7 +132,7 @@ impl Utilization {
     }
 
     /// Returns the rounded percentage; `None` if a value is unknown or nothing is allocatable.
-        pub fn percent(self) -> Option<u64> {
+    pub fn percent(self) -> Option<u64> {
         let (used, max) = (self.used?, self.max?);
         let half = max / 2;
         used.saturating_mul(100)
@@ -168,7 +176,8 @@ pub struct WallRun {
 /// Maps health levels added by a newer release to `Unknown`.
 fn light<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Health, D::Error> {
     let name = String::deserialize(deserializer)?;
-    let known: Result<Health, value::Error> = Health::deserialize(name.as_str().into_deserializer());
+    let known: Result<Health, value::Error> =
+        Health::deserialize(name.as_str().into_deserializer());
     Ok(known.unwrap_or(Health::Unknown))
 }
 
@@ -193,7 +202,7 @@ impl WallView {
     }
 
     /// Compares two views, ignoring their heartbeat timestamps.
-        pub fn has_same_content(&self, other: &Self) -> bool {
+    pub fn has_same_content(&self, other: &Self) -> bool {
         let captain = |view: &Self| view.captain.as_ref().map(|captain| captain.host.clone());
         let counts = |view: &Self| (view.servers, view.left_out);
         captain(self) == captain(other)
@@ -202,6 +211,52 @@ impl WallView {
             && self.problems == other.problems
             && self.runs == other.runs
             && self.pools == other.pools
+    }
+
+    /// Builds the redacted view of `status`.
+    pub fn new(status: &FleetStatus, now: Timestamp, title: Option<String>) -> Self {
+        let redactor = Redactor::new(&status.snapshot);
+        let mut pools: Vec<WallPool> = status
+            .pools
+            .iter()
+            .map(|row| wall_pool(status, row))
+            .collect();
+        let severity = |pool: &WallPool| Reverse((pool.light, pool.memory_bytes.pressure()));
+        pools.sort_by(|a, b| (severity(a), &a.name).cmp(&(severity(b), &b.name)));
+        let unacknowledged = || {
+            status
+                .problems
+                .iter()
+                .filter(|it| it.acknowledged.is_none())
+        };
+        let problems = unacknowledged().map(|problem| WallProblem {
+            light: problem.health,
+            subject: problem.subject.clone(),
+            text: redactor.redact(&problem.message),
+            since: problem.since,
+        });
+        let open = status.open_runs().count();
+        Self {
+            format: FORMAT,
+            at: now,
+            room: title,
+            captain: status.snapshot.captain.as_ref().map(WallCaptain::new),
+            servers: ServerCounts {
+                all: status.servers.len(),
+                offered: status.enabled,
+                spare: status.spare.0,
+                unseen: status.unknown_count(),
+            },
+            pools,
+            problems: problems.take(MAX_ITEMS).collect(),
+            runs: status
+                .open_runs()
+                .take(MAX_ITEMS)
+                .map(|run| wall_run(status, run, &redactor))
+                .collect(),
+            left_out: unacknowledged().count().saturating_sub(MAX_ITEMS)
+                + open.saturating_sub(MAX_ITEMS),
+        }
     }
 }
 
@@ -212,4 +267,68 @@ fn parse_error(error: &serde_json::Error) -> String {
         "is no view"
     };
     format!("what was read {what}: {error}")
+}
+
+/// Limit on problems and, separately, on runs.
+const MAX_ITEMS: usize = 40;
+
+/// Interval at which the cluster watcher polls an idle API server.
+const API_POLL_SECONDS: i64 = 10;
+
+impl WallCaptain {
+    pub fn new(captain: &ControllerStatus) -> Self {
+        Self {
+            host: captain.host.clone(),
+            at: captain.at,
+        }
+    }
+}
+
+fn wall_pool(status: &FleetStatus, row: &PoolRow) -> WallPool {
+    let observed = status.snapshot.observed.pools.get(&row.name);
+    let members = status.servers.iter();
+    let members = members.filter(|server| server.pool.as_ref() == Some(&row.name));
+    // One unreachable member is a separate problem. The pool is stale only when all members are.
+    let last_probe = members.filter_map(|server| server.last_seen).max();
+    let probe_interval = status
+        .snapshot
+        .fleet
+        .probe_interval(status.open_run_of(&row.name).is_some());
+    let interval = probe_interval.as_secs().max(API_POLL_SECONDS);
+    WallPool {
+        name: row.name.to_string(),
+        env: row.env.clone(),
+        light: row.health,
+        state: row.state.to_owned(),
+        seen: observed
+            .and_then(|cluster| cluster.last_seen)
+            .min(last_probe),
+        source_seconds: u32::try_from(interval).unwrap_or(u32::MAX),
+        cpu_milli: utilization(row.cpus),
+        memory_bytes: utilization(row.memory),
+    }
+}
+
+fn utilization(totals: ResourceTotals) -> Utilization {
+    let values = [totals.used, totals.allocatable];
+    Utilization {
+        used: totals.used.map(|total| total.value),
+        max: totals.allocatable.map(|total| total.value),
+        partial: values.into_iter().flatten().any(|total| total.partial),
+    }
+}
+
+fn wall_run(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>) -> WallRun {
+    let (done, all) = run.step_counts();
+    let operator = run.record.by.split_whitespace().next();
+    WallRun {
+        light: ui::light(run).0,
+        title: redactor.redact(&run.plan().summary.title),
+        // Drops the client address that follows the name.
+        by: operator.unwrap_or_default().to_owned(),
+        phase: redactor.redact(&ui::now_doing(&status.snapshot, run)),
+        done,
+        all,
+        since: run.record.accepted,
+    }
 }

@@ -1,10 +1,10 @@
 //! Fuzzes the parsers for cluster output: drain results, API lists, quantities and certificates.
 
 use pooldeck::{
-    cluster::{amount::parse_milli, seen},
-    fleet::cluster::{Certificate, PressureKind},
-    run::{BlockedPod, block::budgets},
-    store::recover::{HostHistory, ClusterDescription},
+    k8s::{quantity::parse_milli, snapshot},
+    model::cluster_health::{Certificate, PressureKind},
+    recovery::{ClusterDescription, HostHistory},
+    run::{BlockedPod, drain::budgets},
 };
 
 use super::{now, text};
@@ -14,7 +14,11 @@ pub fn answers(data: &[u8]) {
     let text = text(data);
     let blocked = BlockedPod::parse_all(&text);
     let lines: Vec<String> = blocked.iter().map(BlockedPod::to_line).collect();
-    assert_eq!(BlockedPod::parse_all(&lines.join("drain output must round-trip")), blocked, "a drain's words");
+    assert_eq!(
+        BlockedPod::parse_all(&lines.join("drain output must round-trip")),
+        blocked,
+        "a drain's words"
+    );
     assert!(budgets(&blocked).len() <= blocked.len());
     for line in text.lines() {
         if let Some(certificate) = Certificate::parse(line) {
@@ -34,7 +38,7 @@ pub fn answers(data: &[u8]) {
         assert!(description.nodes.len() <= text.lines().count());
     }
     let (nodes, pods) = text.split_once("\n---\n").unwrap_or((&text, "{}"));
-    if let Ok(status) = seen::from_json(nodes, pods, now()) {
+    if let Ok(status) = snapshot::from_json(nodes, pods, now()) {
         let pods: u32 = status.nodes.values().map(|node| node.pods).sum();
         assert!(pods as usize <= text.len() && status.pending as usize <= text.len());
         let printed = serde_json::to_string(&status).unwrap_or_default();

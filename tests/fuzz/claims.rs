@@ -1,6 +1,6 @@
 //! Fuzzes the claim file parser.
 
-use pooldeck::fleet::{Claim, FleetId};
+use pooldeck::model::{Claim, FleetId};
 
 use super::text;
 

@@ -7,12 +7,12 @@ use std::{
 };
 
 use pooldeck::{
-    deck::world::FleetStatus,
-    fleet::{BootId, FleetId},
+    model::{BootId, FleetId},
     run::{Event, Run, estimate::StepTimings},
+    status::FleetStatus,
     store::{
         Commit, Store,
-        machine::{Clock, BootTime},
+        host::{BootTime, Clock},
         memory::MemoryStore,
         snapshot::Snapshot,
     },
@@ -35,7 +35,11 @@ pub fn events(data: &[u8]) {
         };
         if let Ok(event) = serde_json::from_str::<Event>(value) {
             let printed = serde_json::to_string(&event).unwrap_or_default();
-            assert_eq!(serde_json::from_str(&printed).ok(), Some(event), "event must round-trip");
+            assert_eq!(
+                serde_json::from_str(&printed).ok(),
+                Some(event),
+                "event must round-trip"
+            );
         }
         match kind {
             "fact" => drop(commit.writes.insert(key.to_owned(), Some(value.to_owned()))),
@@ -71,7 +75,10 @@ fn check_run(run: &Run) {
         "a finished run must have no ready steps"
     );
     for job in ready {
-        assert!(run.plan().step(job.step).is_some(), "ready step is not in the plan");
+        assert!(
+            run.plan().step(job.step).is_some(),
+            "ready step is not in the plan"
+        );
     }
     drop(run.final_outcome());
     drop(run.at_end());

@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use pooldeck::fleet::{Fleet, FleetId, FileLocation, Server, inventory};
+use pooldeck::{
+    inventory,
+    inventory::export,
+    model::{FileLocation, Fleet, FleetId, Server},
+};
 use tempfile::TempDir;
 
 thread_local! {
@@ -28,7 +32,7 @@ pub fn inventory(data: &[u8]) {
     });
 }
 
-type Servers = std::collections::BTreeMap<pooldeck::fleet::ServerName, Server>;
+type Servers = std::collections::BTreeMap<pooldeck::model::ServerName, Server>;
 
 fn read(file: &Path, data: &[u8]) -> Result<Servers, Vec<inventory::InventoryError>> {
     fs::write(file, data).expect("write temporary file");
@@ -46,7 +50,7 @@ fn read(file: &Path, data: &[u8]) -> Result<Servers, Vec<inventory::InventoryErr
 fn assert_round_trips(file: &Path, servers: Servers) {
     let mut fleet = Fleet::empty(FleetId("91c2".to_owned()));
     fleet.servers = servers;
-    let printed = inventory::export::yaml(&fleet, &BTreeSet::new());
+    let printed = export::yaml(&fleet, &BTreeSet::new());
     match read(file, printed.as_bytes()) {
         Ok(servers) => assert_eq!(servers, fleet.servers, "\n{printed}"),
         Err(errors) => panic!("{}\n{printed}", errors[0]),
@@ -57,7 +61,13 @@ fn assert_located(errors: &[inventory::InventoryError], file: &Path) {
     assert!(!errors.is_empty());
     for error in errors {
         assert_eq!(error.location.file, file, "{error}");
-        assert!(0 < error.location.line && 0 < error.location.column, "{error}");
-        assert!(!error.message.is_empty() && !error.hint.is_empty(), "{error}");
+        assert!(
+            0 < error.location.line && 0 < error.location.column,
+            "{error}"
+        );
+        assert!(
+            !error.message.is_empty() && !error.hint.is_empty(),
+            "{error}"
+        );
     }
 }

@@ -2,8 +2,8 @@
 
 use jiff::tz::TimeZone;
 use pooldeck::{
-    fleet::{Bytes, SizeChange, PoolName, ServerName, until::parse_expiry},
-    store::note::ProblemId,
+    model::{Bytes, PoolName, ServerName, SizeChange, note::parse_expiry},
+    store::metadata::ProblemId,
 };
 
 use super::{now, text};

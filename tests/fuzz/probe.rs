@@ -1,7 +1,7 @@
 //! Fuzzes the probe output parser.
 
 use pooldeck::{
-    fleet::{Facts, Usage, fit},
+    model::{Facts, Usage, eligibility},
     ssh::probe::{ProbeError, parse},
 };
 
@@ -55,5 +55,5 @@ fn assert_sane(facts: &Facts, usage: Usage) {
         },
         *facts
     );
-    drop(fit::checks(facts));
+    drop(eligibility::checks(facts));
 }

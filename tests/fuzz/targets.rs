@@ -2,6 +2,13 @@
 //!
 //! `tests/fuzz/run` drives them with libFuzzer, and `cargo test` replays `corpus/`.
 
+use jiff::Timestamp;
+
+pub use self::{
+    answers::answers, claims::claims, events::events, inventory::inventory,
+    known_hosts::known_hosts, names::names, probe::probe,
+};
+
 mod answers;
 mod claims;
 mod events;
@@ -9,13 +16,6 @@ mod inventory;
 mod known_hosts;
 mod names;
 mod probe;
-
-use jiff::Timestamp;
-
-pub use self::{
-    answers::answers, claims::claims, events::events, inventory::inventory,
-    known_hosts::known_hosts, names::names, probe::probe,
-};
 
 /// A fuzz target. It panics if an invariant is violated.
 pub type Target = fn(&[u8]);

@@ -5,8 +5,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{WorkerOption, SelectionGoal, CapacityWeights, after, allowed, rank, total};
-use crate::fleet::Capacity;
+use super::{CapacityWeights, SelectionGoal, WorkerOption, after, allowed, rank, total};
+use crate::model::Capacity;
 
 /// Maximum number of improvement passes.
 const MAX_PASSES: usize = 4;
@@ -14,7 +14,11 @@ const MAX_PASSES: usize = 4;
 const MAX_PAIRS: usize = 20_000;
 
 /// Returns a valid solution. The caller has checked that the floor is reachable.
-pub(super) fn moves(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], weights: CapacityWeights) -> BTreeSet<usize> {
+pub(super) fn moves(
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    weights: CapacityWeights,
+) -> BTreeSet<usize> {
     let mut moves = BTreeSet::new();
     add_until_covered(goal, movable, weights, &mut moves);
     drop_surplus(goal, movable, weights, &mut moves);
@@ -23,7 +27,12 @@ pub(super) fn moves(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], 
 
 /// Repeatedly adds the server that covers most of the shortfall. Ties go to the smaller server,
 /// then the emptier zone.
-fn add_until_covered(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], weights: CapacityWeights, moves: &mut BTreeSet<usize>) {
+fn add_until_covered(
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    weights: CapacityWeights,
+    moves: &mut BTreeSet<usize>,
+) {
     let workers = after(goal, movable, moves);
     let mut sum = total(&workers);
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
@@ -66,7 +75,12 @@ fn add_until_covered(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>],
 }
 
 /// Drops unnecessary servers: new ones first and then, when shrinking, the largest members.
-fn drop_surplus(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], weights: CapacityWeights, moves: &mut BTreeSet<usize>) {
+fn drop_surplus(
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    weights: CapacityWeights,
+    moves: &mut BTreeSet<usize>,
+) {
     let mut sum = total(&after(goal, movable, moves));
     loop {
         let surplus = sum.saturating_sub(goal.floor);
@@ -114,7 +128,8 @@ pub(super) fn swap(
                     (movable[out], movable[into])
                 };
                 let next = (sum + more.capacity).saturating_sub(less.capacity);
-                if !next.covers(goal.floor) || weights.distance(next, goal.desired) > best.distance {
+                if !next.covers(goal.floor) || weights.distance(next, goal.desired) > best.distance
+                {
                     continue;
                 }
                 let mut other = moves.clone();

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{WorkerOption, SelectionRank, SelectionGoal, CapacityWeights, allowed, rank, total};
-use crate::fleet::{Bytes, Capacity};
+use super::{CapacityWeights, SelectionGoal, SelectionRank, WorkerOption, allowed, rank, total};
+use crate::model::{Bytes, Capacity};
 
 /// Branches to explore before giving up; takes a few milliseconds. Ten servers need 1,024.
 const BUDGET: u32 = 60_000;
@@ -182,7 +182,8 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
             &self.movable[self.items[first].index],
             &self.movable[self.items[other].index],
         );
-        (a.member, a.capacity, a.zone, a.disrupted_pods) == (b.member, b.capacity, b.zone, b.disrupted_pods)
+        (a.member, a.capacity, a.zone, a.disrupted_pods)
+            == (b.member, b.capacity, b.zone, b.disrupted_pods)
     }
 }
 

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use super::{WorkerOption, SelectionRank, SelectionGoal, CapacityWeights, allowed, greedy, rank, search, select, total};
-use crate::fleet::{Bytes, Capacity, ServerName};
+use super::{
+    CapacityWeights, SelectionGoal, SelectionRank, WorkerOption, allowed, greedy, rank, search,
+    select, total,
+};
+use crate::model::{Bytes, Capacity, ServerName};
 
 /// Cores, memory, zone and membership of a generated server.
 type GeneratedServer = (u32, u64, u8, bool);
@@ -24,22 +27,34 @@ fn names(count: usize) -> Vec<ServerName> {
 fn choices<'a>(generated: &[GeneratedServer], names: &'a [ServerName]) -> Vec<WorkerOption<'a>> {
     const ZONES: [Option<&str>; 3] = [None, Some("a"), Some("b")];
     let choice =
-        |(n, (name, (cores, gib, zone, member))): (usize, (&'a ServerName, &GeneratedServer))| WorkerOption {
-            name,
-            capacity: Capacity::new(cores * 4, Bytes::gib(gib * 8)),
-            zone: ZONES[usize::from(*zone)],
-            member: *member,
-            unschedulable: false,
-            // Give some members disrupted pods to exercise that criterion.
-            disrupted_pods: usize::from(*member) * (n * 7 % 3),
+        |(n, (name, (cores, gib, zone, member))): (usize, (&'a ServerName, &GeneratedServer))| {
+            WorkerOption {
+                name,
+                capacity: Capacity::new(cores * 4, Bytes::gib(gib * 8)),
+                zone: ZONES[usize::from(*zone)],
+                member: *member,
+                unschedulable: false,
+                // Give some members disrupted pods to exercise that criterion.
+                disrupted_pods: usize::from(*member) * (n * 7 % 3),
+            }
         };
-    names.iter().zip(generated).enumerate().map(choice).collect()
+    names
+        .iter()
+        .zip(generated)
+        .enumerate()
+        .map(choice)
+        .collect()
 }
 
-fn brute_force<'a>(goal: &SelectionGoal<'_, 'a>, movable: &[WorkerOption<'a>]) -> Option<SelectionRank<'a>> {
+fn brute_force<'a>(
+    goal: &SelectionGoal<'_, 'a>,
+    movable: &[WorkerOption<'a>],
+) -> Option<SelectionRank<'a>> {
     let sets = (0_u32..1 << movable.len()).map(|bits| {
         let taken = |index: &usize| bits & (1 << index) != 0;
-        (0..movable.len()).filter(taken).collect::<BTreeSet<usize>>()
+        (0..movable.len())
+            .filter(taken)
+            .collect::<BTreeSet<usize>>()
     });
     let weights = CapacityWeights::of(goal.desired);
     let good = sets.filter(|moves| allowed(goal, movable, moves));

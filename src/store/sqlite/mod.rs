@@ -3,17 +3,16 @@
 //! `pooldeck.db` holds records and the lease and is synced on every commit. `seen.db` holds the
 //! cache and is never synced.
 
-mod create;
-mod facts;
+mod cache;
+mod durable;
 mod file;
 mod schema;
-mod seen;
 
 use std::{
     collections::BTreeMap,
     ffi::OsStr,
-    fs,
-    io::{self, ErrorKind},
+    fs, io,
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -21,10 +20,9 @@ use rusqlite::ErrorCode;
 
 use self::file::{Database, SyncMode};
 use super::{
-    Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, disk,
-    machine::{self, Clock},
+    Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, disk, host, host::Clock,
 };
-use crate::fleet::{Epoch, FleetId};
+use crate::model::{Epoch, FleetId};
 
 /// Default file name of the durable database.
 pub const FILE_NAME: &str = "pooldeck.db";
@@ -46,19 +44,19 @@ impl SqliteStore {
     /// # Errors
     /// Fails if the location is unsafe, or the file is corrupt or has an unsupported format.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        Self::open_with_clock(path, machine::clock()?)
+        Self::open_with_clock(path, host::clock()?)
     }
 
     /// Like [`SqliteStore::open`], with a custom lease clock.
     pub fn open_with_clock(path: &Path, clock: Clock) -> Result<Self, StoreError> {
         let path = &resolve_path(path)?;
-        create::create(path, &schema::DURABLE, |connection| {
-            let fleet = machine::new_fleet_id()?;
+        file::create(path, &schema::DURABLE, |connection| {
+            let fleet = host::new_fleet_id()?;
             connection.execute("INSERT INTO store (one, fleet) VALUES (1, ?1)", [&fleet.0])?;
             Ok(())
         })?;
         let durable = Database::open(path, &schema::DURABLE, SyncMode::Full)?;
-        let cache = seen::open(&cache_path(path), &clock().boot)?;
+        let cache = cache::open(&cache_path(path), &clock().boot)?;
         Self::from_databases(path, clock, durable, Some(cache))
     }
 
@@ -71,11 +69,11 @@ impl SqliteStore {
             .exists()
             .then(|| Database::open_read_only(&cache_file, &schema::CACHE));
         let cache = cache.transpose()?;
-        Self::from_databases(path, machine::clock()?, durable, cache)
+        Self::from_databases(path, host::clock()?, durable, cache)
     }
 
     /// Overrides the text returned by [`Store::location`].
-        pub fn with_display_name(self, location: String) -> Self {
+    pub fn with_display_name(self, location: String) -> Self {
         Self { location, ..self }
     }
 
@@ -90,7 +88,7 @@ impl SqliteStore {
             return Err(StoreError::Corrupt(error.clone()));
         }
         Ok(Self {
-            fleet: durable.read(facts::fleet)?,
+            fleet: durable.read(durable::fleet)?,
             location: path.display().to_string(),
             dir: path.parent().unwrap_or(Path::new("/")).to_owned(),
             clock,
@@ -103,7 +101,7 @@ impl SqliteStore {
 impl Store for SqliteStore {
     fn fleet(&self) -> FleetId {
         // Recovery may have changed the ID since the store was opened.
-        let current = self.durable.read(facts::fleet);
+        let current = self.durable.read(durable::fleet);
         current.unwrap_or_else(|_| self.fleet.clone())
     }
 
@@ -112,18 +110,19 @@ impl Store for SqliteStore {
     }
 
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
-        self.durable.read(|connection| facts::get(connection, key))
+        self.durable
+            .read(|connection| durable::get(connection, key))
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, Versioned>, StoreError> {
         self.durable
-            .read(|connection| facts::list(connection, prefix))
+            .read(|connection| durable::list(connection, prefix))
     }
 
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
         disk::require_free_space(&self.dir, self.free_bytes())?;
         self.durable
-            .write(|connection| facts::commit(connection, commit))
+            .write(|connection| durable::commit(connection, commit))
     }
 
     fn version(&self) -> Result<u64, StoreError> {
@@ -132,65 +131,66 @@ impl Store for SqliteStore {
     }
 
     fn revision(&self) -> Result<Revision, StoreError> {
-        self.durable.read(facts::revision)
+        self.durable.read(durable::revision)
     }
 
     fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
         match &self.cache {
-            Some(file) => file.write(|connection| seen::write(connection, values)),
+            Some(file) => file.write(|connection| cache::write(connection, values)),
             None => self.durable.write(|_| Ok(())),
         }
     }
 
     fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        let all = |file: &Database| file.read(|connection| seen::list(connection, prefix));
+        let all = |file: &Database| file.read(|connection| cache::list(connection, prefix));
         self.cache.as_ref().map_or_else(|| Ok(BTreeMap::new()), all)
     }
 
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
         self.durable.write(|connection| {
-            let Some(lease) = facts::lease(connection)?.acquire(holder, (self.clock)()) else {
+            let Some(lease) = durable::lease(connection)?.acquire(holder, (self.clock)()) else {
                 return Ok(None);
             };
-            facts::set_lease(connection, &lease)?;
+            durable::set_lease(connection, &lease)?;
             Ok(Some(lease.epoch))
         })
     }
 
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
         self.durable.write(|connection| {
-            let lease = facts::lease(connection)?.renew(epoch, (self.clock)())?;
-            facts::set_lease(connection, &lease)
+            let lease = durable::lease(connection)?.renew(epoch, (self.clock)())?;
+            durable::set_lease(connection, &lease)
         })
     }
 
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
-        self.durable
-            .write(|connection| match facts::lease(connection)?.resign(epoch) {
-                Some(lease) => facts::set_lease(connection, &lease),
+        self.durable.write(
+            |connection| match durable::lease(connection)?.resign(epoch) {
+                Some(lease) => durable::set_lease(connection, &lease),
                 None => Ok(()),
-            })
+            },
+        )
     }
 
     fn lease(&self) -> Result<Option<Lease>, StoreError> {
-        let lease = self.durable.read(facts::lease)?;
+        let lease = self.durable.read(durable::lease)?;
         Ok(lease.status(&(self.clock)()))
     }
 
     fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError> {
         disk::require_free_space(&self.dir, self.free_bytes())?;
         self.durable.write(|connection| {
-            let before = facts::lease(connection)?;
+            let before = durable::lease(connection)?;
             let lease = before.restored(state.epoch, &(self.clock)());
             let lease = lease.ok_or(StoreError::Fenced {
                 current: before.epoch,
                 stale: state.epoch,
             })?;
-            if facts::revision(connection)? != expected {
+            if durable::revision(connection)? != expected {
                 return Err(StoreError::Conflict("the store".to_owned()));
             }
-            facts::set_lease(connection, &lease)?;
-            facts::restore(connection, state)
+            durable::set_lease(connection, &lease)?;
+            durable::restore(connection, state)
         })?;
         // Cached observations belong to the previous fleet ID. Failing to clear them is harmless:
         // the next probes overwrite them.

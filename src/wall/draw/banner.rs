@@ -8,16 +8,14 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{
-    super::{
-        big,
+use super::{bars::Page, draw_line, font, tile};
+use crate::{
+    tui::ui::text,
+    wall::{
         model::{Freshness, WallModel},
         view::{Utilization, WallPool},
     },
-    edge::Page,
-    draw_line, tile,
 };
-use crate::deck::ui::text;
 
 const MAX_SCALE: u16 = 6;
 
@@ -42,12 +40,15 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
         .collect();
     let below = 2 + error_lines.len() + pools.len().min(usize::from(area.height / 4));
     let below = u16::try_from(below).unwrap_or(u16::MAX);
-    let caption = wrapped(&format!("{headline} {}: {explanation}", since.to_lowercase()));
+    let caption = wrapped(&format!(
+        "{headline} {}: {explanation}",
+        since.to_lowercase()
+    ));
     // Include the time in the large text only if the explanation still fits below. The error can
     // move to the footer.
     let caption_rows = u16::try_from(caption.len()).unwrap_or(u16::MAX);
     let height_of = |(scale, lines): &(u16, Vec<String>)| {
-        u16::try_from(lines.len()).unwrap_or(u16::MAX) * (big::ROWS + 1) * scale
+        u16::try_from(lines.len()).unwrap_or(u16::MAX) * (font::ROWS + 1) * scale
     };
     let with_time = fit_text(&format!("{headline} {since}"), area, below);
     let fits = height_of(&with_time).saturating_add(caption_rows) <= area.height;
@@ -65,17 +66,22 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
             height: area.height.saturating_sub(y),
             ..area
         };
-        big::write(
+        font::write(
             buffer,
             at.intersection(area),
             line,
             scale,
             model.appearance.alarm(),
         );
-        y += (big::ROWS + 1) * scale;
+        y += (font::ROWS + 1) * scale;
     }
     for line in caption {
-        draw_line(buffer, area, y, &Line::styled(line, model.appearance.alarm()));
+        draw_line(
+            buffer,
+            area,
+            y,
+            &Line::styled(line, model.appearance.alarm()),
+        );
         y += 1;
     }
     for line in error_lines {
@@ -118,7 +124,7 @@ fn banner_text(freshness: Freshness) -> (&'static str, Option<Timestamp>, &'stat
 /// lines.
 fn fit_text(content: &str, area: Rect, below: u16) -> (u16, Vec<String>) {
     let wrap_at = |scale: u16| {
-        let letters = (area.width + scale) / (big::COLUMNS * scale);
+        let letters = (area.width + scale) / (font::COLUMNS * scale);
         (scale, text::wrap(content, usize::from(letters.max(1))))
     };
     let available_rows = area.height.saturating_sub(below + 1);
@@ -128,7 +134,7 @@ fn fit_text(content: &str, area: Rect, below: u16) -> (u16, Vec<String>) {
             line.split(' ')
                 .all(|word| content.split(' ').any(|it| it == word))
         });
-        words_intact && rows.saturating_mul((big::ROWS + 1) * scale) <= available_rows
+        words_intact && rows.saturating_mul((font::ROWS + 1) * scale) <= available_rows
     };
     let mut layouts = (1..=MAX_SCALE).rev().map(wrap_at);
     layouts.find(fits).unwrap_or_else(|| wrap_at(1))

@@ -5,11 +5,14 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::super::{
-    model::WallModel,
-    view::{WallProblem, WallRun, WallView},
+use crate::{
+    status::Health,
+    tui::ui::text,
+    wall::{
+        model::WallModel,
+        view::{WallProblem, WallRun, WallView},
+    },
 };
-use crate::deck::{ui::text, world::Health};
 
 const MAX_ROWS: usize = 2;
 const NAME_WIDTH: usize = 8;
@@ -23,7 +26,10 @@ pub struct ListItem {
 
 pub fn items(model: &WallModel, view: &WallView, width: u16) -> Vec<ListItem> {
     let width = usize::from(width);
-    let problems = view.problems.iter().map(|it| problem_item(model, it, width));
+    let problems = view
+        .problems
+        .iter()
+        .map(|it| problem_item(model, it, width));
     let runs = view.runs.iter().map(|it| run_item(model, it, width));
     let mut all: Vec<ListItem> = problems.chain(runs).collect();
     let message = match (all.is_empty(), view.left_out) {
@@ -68,7 +74,13 @@ fn run_item(model: &WallModel, run: &WallRun, width: usize) -> ListItem {
 }
 
 /// Renders a health symbol, a name and a message wrapped to [`MAX_ROWS`].
-fn render_item(model: &WallModel, health: Health, name: &str, message: &str, width: usize) -> ListItem {
+fn render_item(
+    model: &WallModel,
+    health: Health,
+    name: &str,
+    message: &str,
+    width: usize,
+) -> ListItem {
     let appearance = model.appearance;
     let gap = if name.is_empty() { "" } else { " " };
     let indent = 2 + name.chars().count() + gap.len();

@@ -1,18 +1,23 @@
 //! Rendering of the wall. Stale values are always marked as such.
 
 mod banner;
-mod edge;
+mod bars;
+pub mod font;
+pub mod grid;
 mod list;
-mod room;
+mod overview;
 mod tile;
 
 use ratatui::{Frame, buffer::Buffer, layout::Rect, style::Modifier, text::Line};
 
 use super::{
     model::{Freshness, WallModel},
-    turn,
+    schedule,
 };
-use crate::deck::ui::{self, Appearance, SMALLEST};
+use crate::tui::{
+    ui,
+    ui::{Appearance, SMALLEST},
+};
 
 /// Draws one frame.
 pub fn view(model: &WallModel, frame: &mut Frame) {
@@ -31,17 +36,17 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
     };
     let freshness = model.freshness();
     let page = match freshness {
-        Freshness::Current => room::draw(model, buffer, body),
+        Freshness::Current => overview::draw(model, buffer, body),
         _ => banner::draw(model, freshness, buffer, body),
     };
-    let (clock, foot) = if turn::clock_is_below(model.now) {
+    let (clock, foot) = if schedule::clock_is_below(model.now) {
         (bottom, top)
     } else {
         (top, bottom)
     };
-    edge::header(model, freshness, buffer, clock);
-    edge::footer(model, &page, buffer, foot);
-    if model.dim && turn::is_night(model.now, &model.zone) {
+    bars::header(model, freshness, buffer, clock);
+    bars::footer(model, &page, buffer, foot);
+    if model.dim && schedule::is_night(model.now, &model.zone) {
         darken(buffer, model.appearance);
     }
     if model.appearance.ascii {
@@ -51,7 +56,7 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
 
 /// Returns the drawing area, offset by up to one cell to prevent burn-in.
 fn shifted(model: &WallModel, area: Rect) -> Rect {
-    let (x, y) = turn::origin(model.now);
+    let (x, y) = schedule::origin(model.now);
     Rect {
         x: area.x + x,
         y: area.y + y,

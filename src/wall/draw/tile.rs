@@ -8,23 +8,28 @@ use ratatui::{
 };
 
 use super::{
-    super::{
-        big,
-        grid::{HEADER_ROWS, TileGrid, number_width, height, width},
-        model::WallModel,
-        view::{Utilization, WallPool, MemoryLevel},
-    },
-    draw_line,
+    draw_line, font,
+    grid::{HEADER_ROWS, TileGrid, height, number_width, width},
 };
-use crate::deck::{
-    ui::{Appearance, text},
-    world::Health,
+use crate::{
+    status::Health,
+    tui::ui::{Appearance, text},
+    wall::{
+        model::WallModel,
+        view::{MemoryLevel, Utilization, WallPool},
+    },
 };
 
 const MAX_PERCENT: u64 = 999;
 
 /// Draws the tiles of one page.
-pub fn draw(model: &WallModel, pools: &[WallPool], grid: TileGrid, buffer: &mut Buffer, area: Rect) {
+pub fn draw(
+    model: &WallModel,
+    pools: &[WallPool],
+    grid: TileGrid,
+    buffer: &mut Buffer,
+    area: Rect,
+) {
     for (n, pool) in pools.iter().enumerate() {
         let cell = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
         let tile = Rect {
@@ -55,10 +60,19 @@ fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer
     draw_line(buffer, area, 0, &Line::from(name));
     draw_line(buffer, area, 1, &state_line(model, pool));
     let hidden = model.is_expired(pool);
-    let shown = |usage: Utilization| if hidden { Utilization::default() } else { usage };
+    let shown = |usage: Utilization| {
+        if hidden {
+            Utilization::default()
+        } else {
+            usage
+        }
+    };
     let (cpu, memory) = (shown(pool.cpu_milli), shown(pool.memory_bytes));
     let (memory_label, memory_style) = pressure(appearance, memory);
-    let labels = [("CPU %", cpu, Style::new()), (memory_label, memory, memory_style)];
+    let labels = [
+        ("CPU %", cpu, Style::new()),
+        (memory_label, memory, memory_style),
+    ];
     for ((label, usage, fresh), n) in labels.into_iter().zip(0..) {
         let left = Rect {
             x: area.x + n * number_width(scale),
@@ -81,10 +95,10 @@ fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer
             || "  -".to_owned(),
             |percent| format!("{:>3}", percent.min(MAX_PERCENT)),
         );
-        big::write(buffer, digits, &number, scale, style(fresh));
+        font::write(buffer, digits, &number, scale, style(fresh));
         if usage.partial {
             // Some servers did not report, so the number is a lower bound.
-            let x = digits.x + big::width(3, scale);
+            let x = digits.x + font::width(3, scale);
             buffer.set_span(x, digits.y, &Span::styled("?", style(appearance.warn())), 1);
         }
     }

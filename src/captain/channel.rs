@@ -1,0 +1,124 @@
+//! The channel from background tasks to the controller's event loop.
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::fence::FenceOutcome;
+use crate::{
+    model::{ClusterStatus, PoolName, RunId, ServerName},
+    plan::StepId,
+    run::{EventKind, Job},
+    ssh::{ProbeOutput, TransportError},
+};
+
+/// A message for the event loop.
+#[derive(Debug)]
+pub enum ControllerInput {
+    /// Events to append to a run's journal.
+    Record {
+        run: RunId,
+        events: Vec<EventKind>,
+        /// Signalled once the events are durable; dropped if they are rejected.
+        ack: oneshot::Sender<()>,
+    },
+    /// A step task has exited.
+    TaskExited {
+        run: RunId,
+        job: Job,
+    },
+    /// One line of a step's output.
+    Line {
+        run: RunId,
+        step: StepId,
+        text: String,
+    },
+    /// A probe finished.
+    Probed {
+        server: ServerName,
+        result: Result<ProbeOutput, TransportError>,
+    },
+    /// A new snapshot of a cluster.
+    Cluster {
+        pool: PoolName,
+        status: ClusterStatus,
+    },
+    /// The watch failed on all of a pool's control planes.
+    ClusterLost {
+        pool: PoolName,
+        reason: String,
+    },
+    /// An attempt to fence a server finished.
+    FenceAttempted {
+        server: ServerName,
+        outcome: FenceOutcome,
+    },
+    InventoryChanged,
+    /// A server rejected a script because it has seen a higher epoch.
+    HigherEpoch {
+        server: ServerName,
+        reason: String,
+    },
+}
+
+/// The task must stop: the controller exited, the event was rejected, or the server needs operator
+/// action.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Aborted;
+
+/// A step task's handle for reporting to the event loop.
+#[derive(Debug, Clone)]
+pub struct StepReporter {
+    sender: mpsc::Sender<ControllerInput>,
+    run: RunId,
+    step: StepId,
+}
+
+impl StepReporter {
+    pub const fn new(sender: mpsc::Sender<ControllerInput>, run: RunId, step: StepId) -> Self {
+        Self { sender, run, step }
+    }
+
+    /// Appends events to the journal and waits until they are durable.
+    ///
+    /// # Errors
+    /// [`Aborted`] if they were not stored.
+    pub async fn record(&self, events: Vec<EventKind>) -> Result<(), Aborted> {
+        let (ack, acked) = oneshot::channel();
+        let input = ControllerInput::Record {
+            run: self.run,
+            events,
+            ack,
+        };
+        self.sender.send(input).await.map_err(|_| Aborted)?;
+        acked.await.map_err(|_| Aborted)
+    }
+
+    /// Logs a line of output. The line is dropped if the channel is full.
+    pub fn line(&self, text: String) {
+        drop(self.sender.try_send(ControllerInput::Line {
+            run: self.run,
+            step: self.step,
+            text,
+        }));
+    }
+
+    /// Puts the server on hold after its task panicked, until the operator resumes the run.
+    pub async fn report_panic(&self, server: ServerName) {
+        let run = self.run;
+        let reason = format!(
+            "pooldeck itself made a mistake there: its log says more\nhint: `pooldeck run resume {run}` tries it again"
+        );
+        // If this is rejected, the step is scheduled again.
+        self.record(vec![EventKind::AwaitingOperator { server, reason }])
+            .await
+            .ok();
+    }
+
+    pub async fn report_higher_epoch(&self, server: &ServerName, reason: String) {
+        let server = server.clone();
+        drop(
+            self.sender
+                .send(ControllerInput::HigherEpoch { server, reason })
+                .await,
+        );
+    }
+}

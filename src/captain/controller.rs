@@ -1,0 +1,721 @@
+//! The controller's event loop. It owns all mutable state and handles one input at a time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use jiff::Timestamp;
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{MissedTickBehavior, interval},
+};
+
+use super::{
+    ExitReason,
+    cache_writer::CacheWriter,
+    channel::ControllerInput,
+    cluster_watch::ClusterWatches,
+    commands,
+    commands::ProbeWait,
+    engine::Engine,
+    external_change, fence,
+    fence::FenceOutcome,
+    gateway, inventory_watch, lifecycle,
+    lifecycle::ShutdownSignals,
+    manual_upload::ManualUploader,
+    metadata,
+    options::{ControllerOptions, InventoryProvider},
+    partition::detect_partition,
+    prober::{Prober, merge_probe},
+    reconcile, retention,
+    state::ControllerState,
+};
+use crate::{
+    k8s::ClusterApi,
+    model::{
+        BootId, Bytes, ClusterStatus, Epoch, MachineId, PoolName, RunId, ScriptVerb, ServerName,
+        ServerStatus,
+    },
+    plan::Site,
+    recovery::backup::StateBackup,
+    run::{Direction, EventKind, Run},
+    ssh::{ProbeOutput, Transport, TransportError},
+    store::{
+        FREE_TO_COMMIT, FREE_TO_START, Store, StoreError,
+        heartbeat::{GatewayStatus, SuspectedPartition},
+        record::ControllerStatus,
+    },
+};
+
+/// The lease expires after 10 seconds.
+const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How often inventory file metadata is polled, as a fallback for inotify.
+const INVENTORY_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Inventory fingerprints at the last poll and the last load, and the time of the next poll.
+#[derive(Default)]
+pub struct InventoryPoll {
+    polled: Option<u64>,
+    loaded: Option<u64>,
+    next: Timestamp,
+}
+
+/// Event loop state for one epoch.
+pub struct Controller<T, C> {
+    pub(super) state: ControllerState,
+    pub(super) options: ControllerOptions,
+    pub(super) transport: Arc<T>,
+    pub(super) cluster: Arc<C>,
+    pub(super) engine: Engine<T>,
+    pub(super) prober: Prober<T>,
+    pub(super) watches: ClusterWatches,
+    pub(super) fences: JoinSet<()>,
+    /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
+    pub(super) deferred_fences: BTreeSet<ServerName>,
+    /// Commands waiting for fresh probes, by store key.
+    pub(super) probe_waits: BTreeMap<String, ProbeWait>,
+    pub(super) inventory_poll: InventoryPoll,
+    pub(super) backup: StateBackup,
+    pub(super) manuals: ManualUploader,
+    pub(super) partition: Option<SuspectedPartition>,
+    pub(super) gateway: Option<GatewayStatus>,
+    pub(super) cache: CacheWriter,
+    /// When a client or a run last needed the controller. Drives the idle exit.
+    pub(super) last_needed: Timestamp,
+    pub(super) sender: mpsc::Sender<ControllerInput>,
+    pub(super) receiver: mpsc::Receiver<ControllerInput>,
+}
+
+impl<T: Transport, C: ClusterApi> Controller<T, C> {
+    /// Loads the store. The caller must hold the lease for `epoch`.
+    pub fn new(
+        store: Arc<dyn Store>,
+        epoch: Epoch,
+        transport: Arc<T>,
+        cluster: Arc<C>,
+        options: ControllerOptions,
+    ) -> Result<Self, StoreError> {
+        // When the channel is full, run events wait and output lines are dropped.
+        let (sender, receiver) = mpsc::channel(1024);
+        Ok(Self {
+            state: ControllerState::new(store, epoch, (options.clock)())?,
+            engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
+            prober: Prober::new(Arc::clone(&transport), sender.clone()),
+            watches: ClusterWatches::new(),
+            fences: JoinSet::new(),
+            deferred_fences: BTreeSet::new(),
+            probe_waits: BTreeMap::new(),
+            inventory_poll: InventoryPoll::default(),
+            backup: StateBackup::default(),
+            manuals: ManualUploader::default(),
+            partition: None,
+            gateway: None,
+            cache: CacheWriter::default(),
+            last_needed: (options.clock)(),
+            options,
+            transport,
+            cluster,
+            sender,
+            receiver,
+        })
+    }
+
+    /// Runs the event loop. `lease_age` is the time since the previous holder renewed the lease.
+    ///
+    /// # Errors
+    /// Any store error except a conflict, which is retried, or fencing, which is an exit reason.
+    pub async fn run(
+        mut self,
+        lease_age: Option<Duration>,
+        signals: &mut ShutdownSignals,
+    ) -> Result<ExitReason, StoreError> {
+        let now = self.now();
+        let _watcher = self.watch_inventory();
+        inventory_watch::reload(&mut self.state, &self.options, now)?;
+        lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
+        self.fence_servers(&fence::servers_to_fence(&self.state));
+        let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
+        let deferred_fences =
+            pending_cleanup.filter(|name| !self.state.unfenced.contains_key(*name));
+        self.deferred_fences = deferred_fences.cloned().collect();
+        let (mut tick, mut renew, mut housekeeping) = (
+            interval(self.options.tick_interval),
+            interval(LEASE_RENEW_INTERVAL),
+            interval(Duration::from_secs(1)),
+        );
+        for timer in [&mut tick, &mut renew, &mut housekeeping] {
+            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        }
+        loop {
+            // Timers have priority so that a flood of input cannot delay a cancel. Each restarts
+            // after its handler returns so that timers cannot starve the input.
+            let result = tokio::select! {
+                biased;
+                () = signals.recv() => Ok(Some(ExitReason::Terminated)),
+                _ = renew.tick() => self.renew_lease().map(|()| None),
+                _ = tick.tick() => (self.tick(), tick.reset()).0,
+                _ = housekeeping.tick() => (self.housekeeping(), housekeeping.reset()).0,
+                Some(input) = self.receiver.recv() => self.on_input(input).map(|()| None),
+            };
+            match result {
+                Ok(Some(exit)) => return Ok(exit),
+                Err(error @ StoreError::Fenced { .. }) => {
+                    return Ok(ExitReason::Fenced(error.to_string()));
+                }
+                // A conflict has already refreshed the snapshot; the next tick retries.
+                Ok(None) | Err(StoreError::Conflict(_)) => (),
+                Err(error @ StoreError::Full { .. }) => {
+                    return self.wait_for_disk_space(error, signals).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn on_input(&mut self, input: ControllerInput) -> Result<(), StoreError> {
+        let now = self.now();
+        match input {
+            ControllerInput::Record { run, events, ack } => {
+                // Pick up a concurrent `pooldeck stop`: no step may start after it returns.
+                self.state.refresh()?;
+                if self.accepts_events(run, &events, now) {
+                    self.state.record(run, &events, now)?;
+                    self.probe_retried_targets(run, &events, now);
+                    // The task may have exited already.
+                    ack.send(()).ok();
+                }
+            }
+            ControllerInput::TaskExited { run, job } => {
+                self.engine.on_task_exit(run, job);
+                if self
+                    .state
+                    .snapshot
+                    .runs
+                    .get(&run)
+                    .is_none_or(|run| !run.is_open())
+                {
+                    self.cache.release_run(run);
+                }
+                self.start_ready_steps();
+            }
+            ControllerInput::Line { run, step, text } => self.cache.line(run, step, now, text),
+            ControllerInput::Probed { server, result } => {
+                self.on_probe_result(&server, result, now)?
+            }
+            ControllerInput::Cluster { pool, status } => {
+                self.on_cluster_update(&pool, &status, now)?
+            }
+            ControllerInput::ClusterLost { pool, reason } => {
+                self.on_cluster_lost(&pool, reason, now)
+            }
+            ControllerInput::FenceAttempted { server, outcome } => {
+                self.on_fence_outcome(&server, outcome, now)?
+            }
+            ControllerInput::InventoryChanged => self.on_inventory_changed(now)?,
+            ControllerInput::HigherEpoch { server, reason } => {
+                // The store decides who holds the lease. Renewal fails if we were superseded.
+                self.state.store.renew(self.state.epoch)?;
+                self.on_epoch_conflict(&server, &reason, now)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles queued commands and starts due probes, watches and steps.
+    fn tick(&mut self) -> Result<Option<ExitReason>, StoreError> {
+        let now = self.now();
+        self.state.refresh()?;
+        // Drop commands that were withdrawn while waiting for probes.
+        let commands = &self.state.snapshot.commands;
+        self.probe_waits.retain(|key, _| commands.contains_key(key));
+        for (key, command) in commands::pending_commands(&self.state) {
+            self.handle_command(&key, &command, now)?;
+        }
+        self.prober
+            .start_due(&self.state, self.options.probe_interval, now);
+        self.watches
+            .sync(&self.state, &self.transport, &self.cluster, &self.sender);
+        self.start_ready_steps();
+        Ok(None)
+    }
+
+    /// Runs once a second: partition detection, reconciliation, pruning, uploads and the heartbeat.
+    fn housekeeping(&mut self) -> Result<Option<ExitReason>, StoreError> {
+        let now = self.now();
+        let snapshot = &self.state.snapshot;
+        let fleet = &snapshot.fleet;
+        // Servers in maintenance may be powered off, which is no sign of a partition.
+        let listed = fleet.servers.keys();
+        let listed = listed.filter(|name| fleet.maintenance(name, now).is_none());
+        let statuses = listed.filter_map(|name| snapshot.observed.servers.get(name));
+        self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
+        self.partition = detect_partition(statuses, self.gateway.as_ref(), now);
+        self.poll_inventory(now)?;
+        self.hold_disabled_servers(now)?;
+        self.fence_deferred(now);
+        let can_start =
+            self.state.snapshot.inventory.blocking_error().is_none() && !self.is_low_on_disk();
+        if can_start && self.partition.is_none() && self.state.snapshot.stop.is_none() {
+            let site = self.site();
+            reconcile::start_next_run(&mut self.state, &site, now)?;
+        }
+        commands::prune_commands(&mut self.state, now)?;
+        metadata::prune_expired(&mut self.state, now)?;
+        if self.engine.is_idle() {
+            retention::prune_one_run(&mut self.state, self.options.retention)?;
+        }
+        self.backup
+            .tick(&self.state, &self.transport, &self.options, now);
+        self.manuals
+            .tick(&self.state, &self.transport, &self.options, now);
+        let heartbeat = self.heartbeat(now);
+        self.cache.heartbeat(&heartbeat);
+        self.cache.backups(self.backup.latest());
+        self.state.snapshot.captain = Some(heartbeat);
+        self.cache.flush(self.state.store.as_ref())?;
+        if !self.options.until_idle
+            || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
+        {
+            self.last_needed = now;
+        }
+        let idle_for = now.duration_since(self.last_needed);
+        let limit = jiff::SignedDuration::try_from(self.options.idle_after).unwrap_or_default();
+        Ok((limit < idle_for && self.engine.is_idle()).then_some(ExitReason::Idle))
+    }
+
+    /// Reloads the inventory if its files changed and then stayed the same for one poll interval.
+    fn poll_inventory(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        let directory = match &self.options.source {
+            InventoryProvider::Fixed(_) => return Ok(()),
+            InventoryProvider::Dynamic(_) => {
+                return inventory_watch::reload(&mut self.state, &self.options, now);
+            }
+            InventoryProvider::Path(directory) => directory,
+        };
+        if now < self.inventory_poll.next {
+            return Ok(());
+        }
+        let fingerprint = inventory_watch::fingerprint(directory);
+        let is_stable = self.inventory_poll.polled.replace(fingerprint) == Some(fingerprint);
+        self.inventory_poll.next = now + INVENTORY_POLL_INTERVAL;
+        if is_stable && self.inventory_poll.loaded.replace(fingerprint) != Some(fingerprint) {
+            inventory_watch::reload(&mut self.state, &self.options, now)?;
+        }
+        Ok(())
+    }
+
+    fn watch_inventory(&self) -> Option<notify::RecommendedWatcher> {
+        match &self.options.source {
+            // Without inotify, polling detects changes a few seconds later.
+            InventoryProvider::Path(directory) => {
+                inventory_watch::watch(directory, self.sender.clone()).ok()
+            }
+            InventoryProvider::Fixed(_) | InventoryProvider::Dynamic(_) => None,
+        }
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        (self.options.clock)()
+    }
+
+    pub(super) fn start_ready_steps(&mut self) {
+        let suspended = self.is_suspended();
+        self.engine
+            .start_ready(&self.state, &self.options.holder, suspended);
+    }
+
+    /// Rejects events for a finished run, and the start of a step that was paused or cancelled
+    /// while its first check ran.
+    pub(super) fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
+        let open = |run: &&crate::run::Run| run.is_open();
+        let Some(run) = self.state.snapshot.runs.get(&id).filter(open) else {
+            return false;
+        };
+        let starting = events.iter().find_map(|event| match event {
+            EventKind::Started { step, .. } => Some((*step, ScriptVerb::Apply)),
+            EventKind::UndoStarted { step, .. } => Some((*step, ScriptVerb::Undo)),
+            _ => None,
+        });
+        starting.is_none_or(|starting| {
+            let ready = run.ready(now);
+            !self.is_suspended() && ready.iter().any(|job| (job.step, job.verb) == starting)
+        })
+    }
+
+    fn is_suspended(&self) -> bool {
+        let stop = self.state.snapshot.stop.as_ref();
+        stop.is_some_and(|stop| stop.all) || self.partition.is_some() || self.is_low_on_disk()
+    }
+
+    /// The status that the controller publishes every second.
+    pub(super) fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
+        let partition = self
+            .partition
+            .as_ref()
+            .map(|partition| partition.reason.clone());
+        ControllerStatus {
+            holder: self.options.holder.clone(),
+            host: self.options.host.clone(),
+            pid: std::process::id(),
+            at: now,
+            until_idle: self.options.until_idle,
+            forwarded_agent: self.options.forwarded_agent,
+            networks: self.options.networks.clone(),
+            machine: self.options.machine.clone(),
+            blocked_reason: partition.or_else(|| low_disk_warning(self.state.store.as_ref())),
+            partition: self.partition.clone(),
+            gateway: self.gateway,
+            backup_error: self.backup.last_error(),
+            store_free: self.state.store.free_bytes().map(Bytes),
+        }
+    }
+
+    pub(super) fn is_low_on_disk(&self) -> bool {
+        low_disk_warning(self.state.store.as_ref()).is_some()
+    }
+
+    /// Properties of the controller's host that constrain planning.
+    pub(super) fn site(&self) -> Site {
+        Site {
+            machine: self.options.machine.clone(),
+            networks: self.options.networks.clone(),
+            forwarded_agent: self.options.forwarded_agent,
+            ..Site::default()
+        }
+    }
+
+    /// Renews the lease. A locked store is harmless: no other controller can take the lease either.
+    pub(super) fn renew_lease(&self) -> Result<(), StoreError> {
+        match self.state.store.renew(self.state.epoch) {
+            Err(StoreError::Busy) => Ok(()),
+            renewed => renewed,
+        }
+    }
+
+    /// Publishes only heartbeats until the store has space again. Step tasks that report meanwhile
+    /// are aborted; the next epoch reattaches to their units, as after a crash.
+    ///
+    /// # Errors
+    /// Returns `reason` once space is available. The epoch must end because events may have been
+    /// lost.
+    pub(super) async fn wait_for_disk_space(
+        mut self,
+        reason: StoreError,
+        signals: &mut ShutdownSignals,
+    ) -> Result<ExitReason, StoreError> {
+        let mut retry = interval(STORE_RETRY_INTERVAL);
+        // Discard buffered observations, so that the next epoch sees the same changes and reacts to
+        // them.
+        self.cache = CacheWriter::default();
+        loop {
+            let input = tokio::select! {
+                biased;
+                () = signals.recv() => return Ok(ExitReason::Terminated),
+                _ = retry.tick() => None,
+                input = self.receiver.recv() => input,
+            };
+            if input.is_some() {
+                continue;
+            }
+            let store = self.state.store.as_ref();
+            if let Err(error @ StoreError::Fenced { .. }) = store.renew(self.state.epoch) {
+                return Ok(ExitReason::Fenced(error.to_string()));
+            }
+            let now = self.now();
+            let heartbeat = self.heartbeat(now);
+            self.cache.heartbeat(&heartbeat);
+            // If this fails too, clients see the previous heartbeat and its age.
+            drop(self.cache.flush(store));
+            if store.free_bytes().is_none_or(|free| FREE_TO_COMMIT <= free) {
+                return Err(reason);
+            }
+            let idle = lifecycle::is_idle(&self.state, self.options.idle_after, now);
+            if self.options.until_idle && idle {
+                return Ok(ExitReason::Idle);
+            }
+        }
+    }
+
+    /// Stores a probe result, then applies it to open runs and waiting commands.
+    pub(super) fn on_probe_result(
+        &mut self,
+        server: &ServerName,
+        result: Result<ProbeOutput, TransportError>,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let sent = self.prober.finish(server).unwrap_or(now);
+        let snapshot = &mut self.state.snapshot;
+        let pinned = snapshot.fleet.machines.get(server);
+        let before = snapshot.observed.servers.remove(server);
+        let previous_boot = before.as_ref().and_then(boot_identity);
+        let status = merge_probe(server, before, pinned, result, sent, now);
+        let rebooted = previous_boot.zip(boot_identity(&status)).is_some_and(
+            |((machine, old_boot), (new_machine, new_boot))| {
+                machine == new_machine && old_boot != new_boot
+            },
+        );
+        self.cache.server(server, &status);
+        let healthy = status.error.is_none();
+        let facts = status.facts.as_ref();
+        let (capacity, machine) = (
+            facts.map(|facts| facts.capacity),
+            facts.and_then(|facts| facts.machine.clone()),
+        );
+        snapshot.observed.servers.insert(server.clone(), status);
+        if let (true, None, Some(machine)) = (healthy, snapshot.fleet.machines.get(server), machine)
+        {
+            let own = &self.state.snapshot.inventory.captain_host;
+            let is_own =
+                self.options.machine.as_ref() == Some(&machine) || own.as_ref() == Some(server);
+            self.state.pin_machine(server, machine)?;
+            if is_own {
+                inventory_watch::find_own_host(&mut self.state, &self.options)?;
+            }
+        }
+        if healthy {
+            if let Some(capacity) = capacity {
+                self.state.sync_capacity(server, capacity)?;
+            }
+            self.record_for_open_runs(now, |run| {
+                let held = rebooted
+                    .then(|| external_change::rebooted(run, server))
+                    .flatten();
+                held.or_else(|| resume_event(run, server))
+                    .into_iter()
+                    .collect()
+            })?;
+        }
+        let mut stale_probe = false;
+        for waiting in self.probe_waits.values_mut() {
+            // A probe sent before the command arrived may predate the change that prompted it.
+            if waiting.since <= sent {
+                waiting.unprobed.remove(server);
+            } else {
+                stale_probe |= waiting.unprobed.contains(server);
+            }
+        }
+        if let (true, Some(target)) = (stale_probe, self.state.snapshot.fleet.servers.get(server)) {
+            self.prober.probe_now(target, now);
+        }
+        Ok(())
+    }
+
+    /// Stores a cluster snapshot and detects nodes that were uncordoned externally.
+    pub(super) fn on_cluster_update(
+        &mut self,
+        pool: &PoolName,
+        status: &ClusterStatus,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let status = &ClusterStatus {
+            last_attempt: Some(now),
+            ..status.clone()
+        };
+        self.cache.cluster(pool, status);
+        let pools = &mut self.state.snapshot.observed.pools;
+        let Some(before) = pools.insert(pool.clone(), status.clone()) else {
+            return Ok(());
+        };
+        self.record_for_open_runs(now, |run| {
+            let same_pool = run.plan().pool.as_ref().is_some_and(|it| it.name == *pool);
+            if same_pool {
+                external_change::uncordoned(run, &before, status)
+            } else {
+                Vec::new()
+            }
+        })
+    }
+
+    pub(super) fn on_cluster_lost(&mut self, pool: &PoolName, reason: String, now: Timestamp) {
+        let pools = &mut self.state.snapshot.observed.pools;
+        let status = pools.entry(pool.clone()).or_default();
+        (status.error, status.last_attempt) = (Some(reason), Some(now));
+        self.cache.cluster(pool, status);
+    }
+
+    /// Handles a server whose epoch is higher than the store's: its claim was edited, or a second
+    /// copy of the store is in use.
+    ///
+    /// Only that server is put on hold. Exiting instead would let one server stop every controller.
+    pub(super) fn on_epoch_conflict(
+        &mut self,
+        server: &ServerName,
+        reason: &str,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let reason = reason.lines().next().unwrap_or_default();
+        // The server rejects all our scripts, so fencing it cannot succeed.
+        self.state.unfenced.remove(server);
+        self.record_for_open_runs(now, |run| {
+            let is_control_plane = run.plan().control_planes.contains(server);
+            let involved = is_control_plane || run.plan().targets().contains(&server);
+            let id = run.id();
+            let reason = format!(
+                "{reason}, and this store knows of none\nhint: its claim was edited, or another copy of this store is at work: see to that, then `pooldeck run resume {id}`"
+            );
+            // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
+            let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
+            let server = server.clone();
+            let waits = involved && (is_control_plane || !reverting) && !run.awaiting_operator.contains(&server);
+            waits.then_some(EventKind::AwaitingOperator { server, reason }).into_iter().collect()
+        })
+    }
+
+    /// Starts fencing these servers. No step runs on one until it is fenced.
+    pub(super) fn fence_servers(&mut self, names: &BTreeSet<ServerName>) {
+        let waiting = names.iter().map(|name| (name.clone(), None));
+        self.state.unfenced.extend(waiting);
+        fence::spawn_fences(
+            &mut self.fences,
+            &self.transport,
+            &self.state,
+            &self.options,
+            names,
+            &self.sender,
+        );
+    }
+
+    /// Fences deferred servers that have since been enabled or returned from maintenance.
+    pub(super) fn fence_deferred(&mut self, now: Timestamp) {
+        let fenceable = fence::fenceable_cleanups(&self.state, now);
+        let due = fenceable
+            .filter(|name| self.deferred_fences.contains(*name))
+            .cloned();
+        let due: BTreeSet<ServerName> = due.collect();
+        if !due.is_empty() {
+            self.deferred_fences.retain(|name| !due.contains(name));
+            self.fence_servers(&due);
+        }
+    }
+
+    pub(super) fn on_fence_outcome(
+        &mut self,
+        server: &ServerName,
+        outcome: FenceOutcome,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        if let FenceOutcome::Busy(reason) | FenceOutcome::Failed(reason) = &outcome {
+            self.log_fence_wait(server, reason, now);
+        }
+        match (outcome, self.state.unfenced.get_mut(server)) {
+            (FenceOutcome::Fenced, _) => {
+                self.state.unfenced.remove(server);
+                fence::record_fenced(&mut self.state, server)?;
+                self.start_ready_steps();
+            }
+            (FenceOutcome::Failed(reason), Some(failure)) => {
+                drop(failure.get_or_insert((now, reason)))
+            }
+            (FenceOutcome::Unknown | FenceOutcome::Busy(_), Some(failure)) => *failure = None,
+            (_, None) => (),
+        }
+        Ok(())
+    }
+
+    /// Adds the reason to the log of each step that waits for `server` to be fenced.
+    fn log_fence_wait(&mut self, server: &ServerName, reason: &str, now: Timestamp) {
+        let reason = reason.lines().next().unwrap_or_default();
+        let waits = self
+            .engine
+            .awaiting_fence
+            .iter()
+            .filter(|(_, blocker)| *blocker == server);
+        let text = format!("waits: {server}: {reason}");
+        for ((run, step), _) in waits {
+            // Fencing retries every few seconds; log each reason once.
+            if self.cache.last_line(*run, *step) != Some(&text) {
+                self.cache.line(*run, *step, now, text.clone());
+            }
+        }
+    }
+
+    pub(super) fn on_inventory_changed(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        inventory_watch::reload(&mut self.state, &self.options, now)?;
+        self.hold_disabled_servers(now)
+    }
+
+    /// Puts servers on hold that were disabled in the inventory while joining or being cleaned.
+    pub(super) fn hold_disabled_servers(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        let snapshot = &self.state.snapshot;
+        let runs = self.state.snapshot.runs.values();
+        let open = runs.filter(|run| run.is_open());
+        let wanted = open.flat_map(|run| run.plan().must_be_enabled());
+        let disabled = wanted.filter(|name| !snapshot.is_enabled(name));
+        let disabled: BTreeSet<ServerName> = disabled.cloned().collect();
+        if disabled.is_empty() {
+            return Ok(());
+        }
+        self.record_for_open_runs(now, |run| {
+            let held = |server: &ServerName| external_change::disabled(run, server);
+            disabled.iter().filter_map(held).collect()
+        })
+    }
+
+    /// Probes the target of each retried step immediately, to detect a reboot.
+    pub(super) fn probe_retried_targets(
+        &mut self,
+        run: RunId,
+        events: &[EventKind],
+        now: Timestamp,
+    ) {
+        let Some(run) = self.state.snapshot.runs.get(&run) else {
+            return;
+        };
+        for event in events {
+            if let EventKind::Retrying { step, .. } = event
+                && let Some(step) = run.plan().step(*step)
+                && let Some(server) = self.state.snapshot.fleet.servers.get(&step.target)
+            {
+                self.prober.probe_now(server, now);
+            }
+        }
+    }
+
+    /// Journals the events that `events_for` returns for each open run.
+    fn record_for_open_runs(
+        &mut self,
+        now: Timestamp,
+        events_for: impl Fn(&Run) -> Vec<EventKind>,
+    ) -> Result<(), StoreError> {
+        let runs = self.state.snapshot.runs.values();
+        let open = runs.filter(|run| run.is_open());
+        let all: Vec<(RunId, Vec<EventKind>)> =
+            open.map(|run| (run.id(), events_for(run))).collect();
+        for (run, events) in all {
+            if !events.is_empty() {
+                self.state.record(run, &events, now)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// How often a full or locked store is retried.
+pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns a one-line warning if the store has too little free space to start new work.
+pub fn low_disk_warning(store: &dyn Store) -> Option<String> {
+    let free = store.free_bytes().filter(|free| *free < FREE_TO_START)?;
+    let full = StoreError::Full {
+        location: store.location(),
+        free_mb: free / 1_000_000,
+    };
+    full.to_string().lines().next().map(str::to_owned)
+}
+
+fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {
+    let facts = status.facts.as_ref()?;
+    Some((facts.machine.clone(), facts.boot.clone()?))
+}
+
+/// Resumes a server that is reachable again, unless it awaits the operator.
+fn resume_event(run: &Run, server: &ServerName) -> Option<EventKind> {
+    let waits = run.waiting.contains_key(server) && !run.awaiting_operator.contains(server);
+    waits.then(|| EventKind::WaitEnded {
+        server: server.clone(),
+    })
+}

@@ -1,0 +1,87 @@
+//! Detects outside changes to a run's servers: a reboot, an uncordon, or being disabled in the
+//! inventory.
+//!
+//! Someone else may be working on such a server, so its steps wait for the operator.
+
+use crate::{
+    model::{ClusterStatus, ServerName},
+    plan::Action,
+    run::{Direction, EventKind, Run, StepState},
+};
+
+const INVESTIGATE_HINT: &str = "find out who works on it";
+
+/// Puts a rebooted server on hold if the run has started but not finished changing it.
+pub fn rebooted(run: &Run, server: &ServerName) -> Option<EventKind> {
+    let started = run.progress().any(|(step, progress)| {
+        let in_progress = !matches!(progress.state, StepState::Verified | StepState::Pending);
+        step.target == *server
+            && (in_progress || progress.state == StepState::Verified && progress.changes)
+    });
+    let unfinished = run.progress().any(|(step, progress)| {
+        step.target == *server
+            && !matches!(
+                progress.state,
+                StepState::Verified | StepState::Failed { .. }
+            )
+    });
+    // No step runs on a force-removed server; node removal checks whether it came back.
+    let managed = !run.is_force_removed(server);
+    (started && unfinished && managed).then_some(())?;
+    hold(run, server, "was rebooted", INVESTIGATE_HINT)
+}
+
+/// Puts nodes on hold that became schedulable while the run had them cordoned.
+pub fn uncordoned(run: &Run, before: &ClusterStatus, now: &ClusterStatus) -> Vec<EventKind> {
+    let is_cordoned = |status: &ClusterStatus, server: &ServerName| {
+        status.nodes.get(server.as_str()).map(|node| node.cordoned)
+    };
+    let cordons = run.progress().filter(|(step, progress)| {
+        step.action == Action::Cordon && progress.state == StepState::Verified
+    });
+    cordons
+        .map(|(step, _)| &step.target)
+        .filter(|server| is_cordoned(before, server) == Some(true))
+        .filter(|server| is_cordoned(now, server) == Some(false))
+        .filter_map(|server| {
+            hold(
+                run,
+                server,
+                "was uncordoned by somebody else",
+                INVESTIGATE_HINT,
+            )
+        })
+        .collect()
+}
+
+/// Puts a disabled server on hold if it has not joined yet or is being cleaned.
+pub fn disabled(run: &Run, server: &ServerName) -> Option<EventKind> {
+    let wanted = run.plan().must_be_enabled().any(|it| it == server);
+    (wanted && !run.has_joined(server)).then_some(())?;
+    hold(
+        run,
+        server,
+        "was withdrawn in the inventory",
+        "offer it again there",
+    )
+}
+
+/// Returns the hold event, unless the server is being rolled back or is already on hold.
+fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<EventKind> {
+    let proceeding =
+        run.is_open() && run.rollback.is_none() && run.direction(server) == Direction::Forward;
+    if !proceeding || run.awaiting_operator.contains(server) {
+        return None;
+    }
+    let id = run.id();
+    let cancel_effect = if run.has_left(server) {
+        "finishes what is past its line"
+    } else {
+        "takes it back"
+    };
+    let reason = format!(
+        "it {change} while run {id} worked on it\nhint: {remedy}, then `pooldeck run resume {id}`; `pooldeck run cancel {id}` {cancel_effect}"
+    );
+    let server = server.clone();
+    Some(EventKind::AwaitingOperator { server, reason })
+}

@@ -1,0 +1,217 @@
+//! Keeps a run's manual procedure on the servers it has claimed, so that an operator can finish the
+//! run without pooldeck.
+//!
+//! Uploads run in the background and skip servers that are unclaimed or in maintenance. The file is
+//! removed when the run ends.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use secrecy::SecretString;
+use tokio::task::JoinSet;
+
+use super::{options::ControllerOptions, state::ControllerState, upload::run_upload};
+use crate::{
+    model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
+    plan::{RunsOn, script::RunEnv},
+    run::{Run, manual::ByHand},
+    ssh::{Transport, UnitName, UnitState},
+};
+
+/// Refresh interval for an active run. A stale procedure is safe: each step has a check.
+const ACTIVE_REFRESH: SignedDuration = SignedDuration::from_secs(60);
+/// Refresh interval for a paused or finished run, whose procedure may be needed soon.
+const IDLE_REFRESH: SignedDuration = SignedDuration::from_secs(5);
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+/// Kept low so that uploads do not compete with steps for connections.
+const MAX_CONCURRENT_UPLOADS: usize = 8;
+
+/// Reconciles the manual procedure on each server with the state of its run.
+#[derive(Debug, Default)]
+pub struct ManualUploader {
+    tasks: JoinSet<(ServerName, Option<String>, bool)>,
+    in_flight: BTreeSet<ServerName>,
+    /// The version last uploaded to each server; `None` after a removal.
+    uploaded: BTreeMap<ServerName, Option<String>>,
+    last_attempt: BTreeMap<ServerName, Timestamp>,
+    sequence: u64,
+}
+
+/// The procedure that a server should have.
+struct DesiredManual<'a> {
+    run: &'a Run,
+    version: String,
+    interval: SignedDuration,
+    pending_cleanup: bool,
+}
+
+impl ManualUploader {
+    /// Starts the uploads and removals that are due.
+    pub fn tick<T: Transport>(
+        &mut self,
+        state: &ControllerState,
+        transport: &Arc<T>,
+        options: &ControllerOptions,
+        now: Timestamp,
+    ) {
+        while let Some(done) = self.tasks.try_join_next() {
+            if let Ok((server, version, succeeded)) = done {
+                self.in_flight.remove(&server);
+                if succeeded {
+                    self.uploaded.insert(server, version);
+                }
+            }
+        }
+        let desired = desired_manuals(state);
+        let observed = &state.snapshot.observed.servers;
+        let listed = observed
+            .iter()
+            .filter(|(_, status)| status.error.is_none())
+            .filter_map(|(name, status)| Some((name, status.facts.as_ref()?)));
+        let claimed = listed.filter(|(_, facts)| {
+            let claim = facts.claim.as_ref();
+            claim.is_some_and(|claim| claim.belongs_to(&state.snapshot.fleet.id))
+        });
+        let mut due = Vec::new();
+        for (name, facts) in claimed {
+            let current = self
+                .uploaded
+                .get(name)
+                .unwrap_or(&facts.manual_procedure)
+                .as_ref();
+            let since = self
+                .last_attempt
+                .get(name)
+                .map(|at| now.duration_since(*at));
+            let has_elapsed = |interval| since.is_none_or(|since| interval <= since);
+            let manual = desired.get(name);
+            let is_due = match (manual, current) {
+                (None, None) => false,
+                (None, Some(_)) => has_elapsed(RETRY_INTERVAL),
+                (Some(_), None) => has_elapsed(IDLE_REFRESH),
+                (Some(manual), Some(current)) => {
+                    *current != manual.version && has_elapsed(manual.interval)
+                }
+            };
+            let snapshot = &state.snapshot;
+            // A disabled server is changed only while a run is using it.
+            let may_modify = snapshot.is_enabled(name) || snapshot.fleet.busy.contains_key(name);
+            let is_free = !self.in_flight.contains(name)
+                && may_modify
+                && snapshot.fleet.maintenance(name, now).is_none();
+            if is_due && is_free {
+                due.push((name, manual));
+            }
+        }
+        // Drop the entries of released servers.
+        self.uploaded
+            .retain(|name, current| current.is_some() || desired.contains_key(name));
+        due.truncate(MAX_CONCURRENT_UPLOADS.saturating_sub(self.in_flight.len()));
+        let fleet = &state.snapshot.fleet;
+        // Build each run's procedure once and render it per server.
+        let mut procedures: BTreeMap<RunId, ByHand> = BTreeMap::new();
+        for (name, manual) in due {
+            if let Some(server) = fleet.servers.get(name) {
+                let text = manual.map(|it| {
+                    let procedure = procedures.entry(it.run.id());
+                    let procedure = procedure.or_insert_with(|| it.run.by_hand(fleet));
+                    procedure.text(Some(name))
+                });
+                let script = upload_script(state, options, server, manual.zip(text), now);
+                let version = manual.map(|manual| manual.version.clone());
+                self.spawn_upload(state, transport, server, (script, version), now);
+            }
+        }
+    }
+
+    fn spawn_upload<T: Transport>(
+        &mut self,
+        state: &ControllerState,
+        transport: &Arc<T>,
+        server: &Server,
+        (script, version): (Script, Option<String>),
+        now: Timestamp,
+    ) {
+        self.sequence += 1;
+        let name = server.name.clone();
+        let fleet = &state.snapshot.fleet;
+        let unit = UnitName(format!(
+            "pooldeck-{}-by-hand-{}-{}",
+            fleet.id, state.epoch, self.sequence
+        ));
+        self.last_attempt.insert(name.clone(), now);
+        self.in_flight.insert(name.clone());
+        let (transport, server) = (Arc::clone(transport), server.clone());
+        self.tasks.spawn(async move {
+            let result = run_upload(transport.as_ref(), &server, &unit, &script, &mut |_| ()).await;
+            let succeeded = matches!(result, Ok(UnitState::Finished { code: exit::OK, .. }));
+            (name, version, succeeded)
+        });
+    }
+}
+
+/// The procedure for each server that is claimed by an open run or pending cleanup.
+fn desired_manuals(state: &ControllerState) -> BTreeMap<ServerName, DesiredManual<'_>> {
+    let (runs, fleet) = (&state.snapshot.runs, &state.snapshot.fleet);
+    let cleanups = fleet.pending_cleanups.iter().filter_map(|(name, debt)| {
+        let manual = desired_manual(runs.get(&debt.run)?, true);
+        Some((name.clone(), manual))
+    });
+    let mut desired: BTreeMap<_, _> = cleanups.collect();
+    for run in runs.values().filter(|run| run.is_open()) {
+        let claimed = run.held_servers();
+        desired.extend(
+            claimed
+                .into_iter()
+                .map(|name| (name, desired_manual(run, false))),
+        );
+    }
+    desired
+}
+
+fn desired_manual(run: &Run, pending_cleanup: bool) -> DesiredManual<'_> {
+    let is_idle = run.paused.is_some() || !run.is_open();
+    DesiredManual {
+        run,
+        version: run.by_hand_stamp(),
+        interval: if is_idle {
+            IDLE_REFRESH
+        } else {
+            ACTIVE_REFRESH
+        },
+        pending_cleanup,
+    }
+}
+
+fn upload_script(
+    state: &ControllerState,
+    options: &ControllerOptions,
+    server: &Server,
+    manual: Option<(&DesiredManual<'_>, String)>,
+    now: Timestamp,
+) -> Script {
+    let snapshot = &state.snapshot;
+    let last = || snapshot.runs.values().next_back();
+    let Some(run) = manual.as_ref().map(|(manual, _)| manual.run).or_else(last) else {
+        return Script::new("keep-by-hand", ScriptVerb::Undo);
+    };
+    let verb = manual
+        .as_ref()
+        .map_or(ScriptVerb::Undo, |_| ScriptVerb::Apply);
+    let env: RunEnv = state.run_env(run, &options.holder, now);
+    // No step reads this file, so run it like a kubectl step, without the host lock.
+    let mut script = env
+        .script("keep-by-hand", verb, &server.name, RunsOn::ControlPlane)
+        .with("POOLDECK_STEP", &"by-hand");
+    if let Some((manual, text)) = manual {
+        script = script.with("POOLDECK_STAMP", &manual.version);
+        script.secret = Some(SecretString::from(text));
+        if manual.pending_cleanup {
+            script = script.with("POOLDECK_OWES", &"1");
+        }
+    }
+    state.bind_to_machine(script, &server.name)
+}

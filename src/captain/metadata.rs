@@ -1,0 +1,209 @@
+//! Commands that change only the store: pool protection, acknowledgements and maintenance of
+//! spares.
+
+use jiff::Timestamp;
+
+use super::{
+    commands::{complete, put_result},
+    state::ControllerState,
+};
+use crate::{
+    model::{Maintenance, Note, PoolName, RunId, ServerName},
+    store::{
+        Commit, StoreError, json, metadata,
+        metadata::{Acknowledged, MetadataUpdate},
+        record::{Command, CommandResult, key},
+    },
+};
+
+/// Sets a pool's protection. Removing it requires the pool name as typed confirmation.
+pub fn set_protection(
+    state: &mut ControllerState,
+    command_key: &str,
+    command: &Command,
+    (name, on, typed): (&PoolName, bool, Option<&str>),
+) -> Result<(), StoreError> {
+    let Some(pool) = state.snapshot.fleet.pools.get(name) else {
+        let reason = format!("there is no pool `{name}`\nhint: `pooldeck pool list` shows them");
+        return complete(state, command_key, command, CommandResult::Rejected(reason));
+    };
+    if pool.protected && !on && typed != Some(name.as_str()) {
+        let reason = format!(
+            "a key press is enough to shrink it from then on: the name `{name}` has to be typed\nhint: `--confirm {name}`"
+        );
+        return complete(state, command_key, command, CommandResult::Rejected(reason));
+    }
+    let mut pool = pool.clone();
+    pool.protected = on;
+    let label = if on { "protected" } else { "not protected" };
+    let done = CommandResult::Done(format!("{name} is {label} from now on"));
+    let mut commit = Commit::default();
+    commit.put(&state.snapshot, key::pool(name), Some(json(&pool)?));
+    put_result(state, &mut commit, command_key, command, done)?;
+    state.commit(commit)
+}
+
+/// Applies the update and completes the command in one commit.
+pub fn apply_update(
+    state: &mut ControllerState,
+    command_key: &str,
+    command: &Command,
+    update: &MetadataUpdate,
+    now: Timestamp,
+) -> Result<(), StoreError> {
+    let (key, value, done) = match prepare_write(state, command, update, now) {
+        Ok(write) => write,
+        Err(reason) => {
+            return complete(state, command_key, command, CommandResult::Rejected(reason));
+        }
+    };
+    let mut commit = Commit::default();
+    commit.put(&state.snapshot, key, value);
+    put_result(
+        state,
+        &mut commit,
+        command_key,
+        command,
+        CommandResult::Done(done),
+    )?;
+    state.commit(commit)
+}
+
+/// A store key, its new value (`None` deletes it) and the success message.
+type MetadataWrite = (String, Option<String>, String);
+
+/// Includes the date, because a time of day that has just passed means tomorrow.
+fn format_expiry(at: Timestamp) -> impl std::fmt::Display {
+    at.strftime("%-d %b %H:%M UTC")
+}
+
+fn prepare_write(
+    state: &ControllerState,
+    command: &Command,
+    update: &MetadataUpdate,
+    now: Timestamp,
+) -> Result<MetadataWrite, String> {
+    let text = |error: StoreError| error.to_string();
+    match update {
+        MetadataUpdate::Acknowledge {
+            problem,
+            severity,
+            until,
+            reason,
+        } => {
+            let record = Acknowledged {
+                severity: *severity,
+                note: Note::new(&command.by, now, *until, reason)?,
+            };
+            let done = format!(
+                "{problem} is acknowledged: it does not count until {}",
+                format_expiry(*until)
+            );
+            Ok((
+                metadata::acknowledged_key(problem),
+                Some(json(&record).map_err(text)?),
+                done,
+            ))
+        }
+        MetadataUpdate::Unacknowledge(problem)
+            if !state.snapshot.acknowledged.contains_key(problem) =>
+        {
+            Err(format!(
+                "`{problem}` is not acknowledged\nhint: `pooldeck problem list` shows what is"
+            ))
+        }
+        MetadataUpdate::Unacknowledge(problem) => {
+            let done = format!("{problem} counts again");
+            Ok((metadata::acknowledged_key(problem), None, done))
+        }
+        MetadataUpdate::Maintain {
+            server,
+            until,
+            reason,
+        } => {
+            let run = check_start_maintenance(state, server)?;
+            let note = Note::new(&command.by, now, *until, reason)?;
+            let value = json(&Maintenance { note, run }).map_err(text)?;
+            let done = format!(
+                "{server} is in maintenance: it is left alone until {}",
+                format_expiry(*until)
+            );
+            Ok((metadata::maintenance_key(server), Some(value), done))
+        }
+        MetadataUpdate::EndMaintenance(server) => {
+            check_end_maintenance(state, server)?;
+            let done = format!("{server} is no longer in maintenance");
+            Ok((metadata::maintenance_key(server), None, done))
+        }
+    }
+}
+
+/// Checks that the server can enter maintenance without a drain. When a drained member's
+/// maintenance is extended, returns the run that drained it.
+fn check_start_maintenance(
+    state: &ControllerState,
+    server: &ServerName,
+) -> Result<Option<RunId>, String> {
+    let fleet = &state.snapshot.fleet;
+    let Some(listed) = fleet.servers.get(server) else {
+        return Err(format!(
+            "there is no server `{server}`\nhint: `pooldeck server list` shows every server"
+        ));
+    };
+    if let Some(run) = fleet.busy.get(server) {
+        return Err(format!(
+            "run {run} works on `{server}`\nhint: wait for its end (`pooldeck run show {run}`)"
+        ));
+    }
+    let record = fleet.maintenance_windows.get(server);
+    match fleet.pool_of(server) {
+        Some(_) if record.is_some_and(|it| it.run.is_some()) => Ok(record.and_then(|it| it.run)),
+        Some(pool) => Err(format!(
+            "`{server}` is in pool `{}`: its pods have to go first\nhint: `pooldeck server maintain {server}` shows what that means",
+            pool.name
+        )),
+        None if !listed.enabled => Err(format!(
+            "`{server}` is not offered: nothing is done to it anyway\nhint: `pooldeck_use: true` offers it"
+        )),
+        None => Ok(None),
+    }
+}
+
+fn check_end_maintenance(state: &ControllerState, server: &ServerName) -> Result<(), String> {
+    let fleet = &state.snapshot.fleet;
+    match fleet.maintenance_windows.get(server) {
+        None => Err(format!(
+            "`{server}` is not in maintenance\nhint: `pooldeck server show {server}` says what it is"
+        )),
+        Some(_) if fleet.pool_of(server).is_some() => Err(format!(
+            "`{server}` is cordoned: that is lifted first\nhint: `pooldeck server return {server}`"
+        )),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Deletes expired acknowledgements and maintenance records. A pool member keeps its record because
+/// it stays cordoned until the operator returns it.
+pub fn prune_expired(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+    let record = state.snapshot.acknowledged.iter();
+    let expired = record.filter(|(_, record)| !record.note.is_active(now));
+    let mut keys: Vec<String> = expired
+        .map(|(id, _)| metadata::acknowledged_key(id))
+        .collect();
+    let fleet = &state.snapshot.fleet;
+    let in_maintenance = fleet.maintenance_windows.iter();
+    let expired = in_maintenance.filter(|(server, it)| {
+        !it.note.is_active(now)
+            && fleet.pool_of(server).is_none()
+            && !fleet.busy.contains_key(*server)
+    });
+    keys.extend(expired.map(|(server, _)| metadata::maintenance_key(server)));
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let mut commit = Commit::default();
+    for key in keys {
+        commit.put(&state.snapshot, key, None);
+    }
+    state.commit(commit)
+}

@@ -1,0 +1,229 @@
+//! Probes servers over SSH, at an interval that grows with the size of the fleet.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use tokio::{sync::mpsc, task::JoinSet, time::timeout};
+
+use super::{channel::ControllerInput, state::ControllerState};
+use crate::{
+    model,
+    model::{
+        ConnectError, ConnectErrorKind, MachineId, Server, ServerName, ServerStatus, SshAccess,
+    },
+    ssh::{ProbeOutput, Transport, TransportError, probe},
+    store::Revision,
+};
+
+/// The transport limits concurrent logins separately.
+const MAX_CONCURRENT_PROBES: usize = 64;
+/// Probe interval for an unused server that denies access. By default fail2ban bans an address
+/// after five failures in ten minutes, which locks out every user of a jump host. `server check` or
+/// new connection settings probe immediately.
+const ACCESS_DENIED_INTERVAL: SignedDuration = SignedDuration::from_mins(3);
+
+/// A probe normally takes 100 ms. A server that connects but hangs counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Schedules probes, at most one per server at a time.
+pub struct Prober<T> {
+    transport: Arc<T>,
+    sender: mpsc::Sender<ControllerInput>,
+    tasks: JoinSet<()>,
+    in_flight: BTreeSet<ServerName>,
+    /// The time and connection settings of each server's last probe.
+    last: BTreeMap<ServerName, (Timestamp, SshAccess)>,
+    /// When a probe of the whole fleet was last requested.
+    refresh_requested: Option<Timestamp>,
+    /// No probe is due in this time range, as long as the store stays at this revision.
+    idle_window: Option<(Revision, Range<Timestamp>)>,
+}
+
+impl<T: Transport> Prober<T> {
+    pub fn new(transport: Arc<T>, sender: mpsc::Sender<ControllerInput>) -> Self {
+        Self {
+            transport,
+            sender,
+            tasks: JoinSet::new(),
+            in_flight: BTreeSet::new(),
+            last: BTreeMap::new(),
+            refresh_requested: None,
+            idle_window: None,
+        }
+    }
+
+    /// Starts due probes, least recently probed first. Unreachable servers occupy a slot for
+    /// seconds, so any other order could starve some servers.
+    pub fn start_due(&mut self, state: &ControllerState, min_interval: Duration, now: Timestamp) {
+        while self.tasks.try_join_next().is_some() {}
+        let revision = state.snapshot.revision;
+        let idle_window = self.idle_window.as_ref();
+        if idle_window.is_some_and(|(at, span)| *at == revision && span.contains(&now)) {
+            return;
+        }
+        let fleet = &state.snapshot.fleet;
+        let min_interval = SignedDuration::try_from(min_interval).unwrap_or(SignedDuration::MAX);
+        let interval = min_interval.max(fleet.probe_interval(false));
+        let mut next = now + interval;
+        let mut due = Vec::new();
+        for server in fleet.servers.values() {
+            let interval = match &server.name {
+                name if is_running_steps(state, name) => interval * model::BUSY_PROBE_FACTOR,
+                name if is_denied_and_unused(state, name) => interval.max(ACCESS_DENIED_INTERVAL),
+                _ => interval,
+            };
+            let released_at = state.snapshot.fleet.released_at.get(&server.name);
+            let last = self.last.get(&server.name);
+            let is_due = last.is_none_or(|(last, access)| {
+                // If the clock went backwards, probe now instead of waiting for it to catch up.
+                let is_recent =
+                    (SignedDuration::ZERO..interval).contains(&now.duration_since(*last));
+                !is_recent
+                    || *access != server.access
+                    || self.refresh_requested.is_some_and(|refresh_requested| {
+                        *last < refresh_requested && refresh_requested <= now
+                    })
+                    || released_at
+                        .is_some_and(|released_at| last <= released_at && *released_at <= now)
+            });
+            let last = last.map(|(last, _)| *last);
+            if is_due && !self.in_flight.contains(&server.name) {
+                due.push((last, server));
+            }
+            next = next.min(last.map_or(now, |last| last + interval));
+        }
+        self.idle_window = due.is_empty().then_some((revision, now..next));
+        due.sort_by_key(|(last, _)| *last);
+        let free = MAX_CONCURRENT_PROBES.saturating_sub(self.in_flight.len());
+        for (_, server) in due.into_iter().take(free) {
+            self.probe_now(server, now);
+        }
+    }
+
+    /// Marks every server as due. The concurrency limit still applies.
+    pub fn probe_all(&mut self, now: Timestamp) {
+        (self.refresh_requested, self.idle_window) = (Some(now), None);
+    }
+
+    /// Probes the server now, unless a probe is already in flight.
+    pub fn probe_now(&mut self, server: &Server, now: Timestamp) {
+        if !self.in_flight.insert(server.name.clone()) {
+            return;
+        }
+        self.last
+            .insert(server.name.clone(), (now, server.access.clone()));
+        self.transport.update_access(server);
+        let (transport, sender, server) = (
+            Arc::clone(&self.transport),
+            self.sender.clone(),
+            server.clone(),
+        );
+        self.tasks.spawn(async move {
+            let result = timeout(PROBE_TIMEOUT, transport.probe(&server)).await;
+            let result = result.unwrap_or_else(|_| Err(timeout_error()));
+            drop(
+                sender
+                    .send(ControllerInput::Probed {
+                        server: server.name,
+                        result,
+                    })
+                    .await,
+            );
+        });
+    }
+
+    /// Marks the probe as finished and returns when it was sent.
+    pub fn finish(&mut self, server: &ServerName) -> Option<Timestamp> {
+        self.in_flight.remove(server);
+        self.last.get(server).map(|(at, _)| *at)
+    }
+}
+
+/// Whether a run is executing steps on the server, which makes frequent probes unnecessary.
+fn is_running_steps(state: &ControllerState, server: &ServerName) -> bool {
+    let run = state.snapshot.fleet.busy.get(server);
+    let run = run.and_then(|run| state.snapshot.runs.get(run));
+    run.is_some_and(|run| run.paused.is_none() && !run.waiting.contains_key(server))
+}
+
+/// Whether the server denies login or sudo, and no pool, run or cleanup needs it.
+fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
+    let fleet = &state.snapshot.fleet;
+    let failure = state.snapshot.observed.servers.get(server);
+    let failure = failure.and_then(|status| status.error.as_ref());
+    let denied = [
+        ConnectErrorKind::Authentication,
+        ConnectErrorKind::CredentialsLost,
+        ConnectErrorKind::SudoRefused,
+    ];
+    failure.is_some_and(|it| denied.contains(&it.kind))
+        && !fleet.busy.contains_key(server)
+        && !fleet.pending_cleanups.contains_key(server)
+        && fleet.pool_of(server).is_none()
+}
+
+fn timeout_error() -> TransportError {
+    let seconds = PROBE_TIMEOUT.as_secs();
+    TransportError {
+        kind: ConnectErrorKind::Unreachable,
+        text: format!(
+            "it did not answer within {seconds} s\nhint: log in by hand and look whether it is overloaded or half-way up"
+        ),
+    }
+}
+
+/// Merges a probe result into the server's status. The data is dated `sent`, because the probe may
+/// have missed later changes.
+pub fn merge_probe(
+    server: &ServerName,
+    before: Option<ServerStatus>,
+    pinned: Option<&MachineId>,
+    result: Result<ProbeOutput, TransportError>,
+    sent: Timestamp,
+    now: Timestamp,
+) -> ServerStatus {
+    let mut status = before.unwrap_or_default();
+    status.last_attempt = Some(sent);
+    let failure = match result {
+        Ok(text) => {
+            status.host_key = text.host_key.or(status.host_key);
+            match probe::parse(&text.text, now) {
+                Ok((facts, usage)) => {
+                    let mismatch = pinned.is_some() && facts.machine.as_ref() != pinned;
+                    (status.facts, status.usage) = (Some(facts), Some(usage));
+                    status.last_seen = Some(sent);
+                    mismatch.then(|| {
+                        let text = format!(
+                            "another machine has this name now\nhint: once no pool has that name, `pooldeck server forget {server}` lets it in"
+                        );
+                        (ConnectErrorKind::MachineIdMismatch, text)
+                    })
+                }
+                Err(error) => Some((ConnectErrorKind::InvalidResponse, error.to_string())),
+            }
+        }
+        Err(error)
+            if error.kind == ConnectErrorKind::Authentication && status.last_seen.is_some() =>
+        {
+            Some((ConnectErrorKind::CredentialsLost, error.text))
+        }
+        Err(error) => Some((error.kind, error.text)),
+    };
+    status.error = failure.map(|(kind, text)| {
+        // A server in a boot loop alternates between refusing and timing out. That is one outage.
+        let continues =
+            |old: ConnectErrorKind| old == kind || old.is_unresponsive() && kind.is_unresponsive();
+        let same = status.error.as_ref().filter(|old| continues(old.kind));
+        ConnectError {
+            kind,
+            text,
+            since: same.map_or(now, |old| old.since),
+        }
+    });
+    status
+}

@@ -1,0 +1,138 @@
+//! Starts runs that finish pending cleanups and sync stale routes once a server is reachable again.
+//!
+//! These go through the normal planner. A server is cleaned automatically only if it is enabled,
+//! its claim matches the pending cleanup, and the plan needs no typed confirmation.
+
+use jiff::Timestamp;
+
+use super::{commands, state::ControllerState};
+use crate::{
+    model::{PendingCleanup, Pool, RunId, ServerName},
+    plan::{Clean, Confirmation, Request, Resize, Site, plan},
+    run::Run,
+    store::{Commit, StoreError},
+};
+
+/// After this many unsuccessful runs the problem is left to the operator.
+const MAX_ATTEMPTS: usize = 2;
+
+/// Starts at most one run, for the first cleanup or route sync that is possible now.
+pub fn start_next_run(
+    state: &mut ControllerState,
+    site: &Site,
+    now: Timestamp,
+) -> Result<(), StoreError> {
+    let snapshot = &state.snapshot;
+    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
+    let cleanable = fleet.pending_cleanups.iter();
+    // No step can run on a server until it is fenced.
+    let cleanable = cleanable.filter(|(server, cleanup)| {
+        !state.unfenced.contains_key(*server) && can_auto_clean(state, server, cleanup, now)
+    });
+    let cleanups = cleanable.map(|(server, _)| {
+        let server = server.clone();
+        (Request::Clean(Clean { server }), "captain (owes clean)")
+    });
+    let stale_pools = fleet.pools.values();
+    let stale_pools = stale_pools.filter(|pool| needs_route_sync(state, pool, now));
+    let route_syncs = stale_pools.map(|pool| {
+        let request = Request::Resize(Resize::unchanged(pool.name.clone()));
+        (request, "captain (owes routes)")
+    });
+    // Skip requests that need the pool's API or a confirmation, so that they do not block the rest.
+    let planned = |(request, by)| {
+        let plan = plan(fleet, observed, &request, now, site).ok()?;
+        let can_start = !plan.is_empty() && plan.summary.confirm == Confirmation::Yes;
+        can_start.then_some((plan, by))
+    };
+    let Some((plan, by)) = cleanups.chain(route_syncs).find_map(planned) else {
+        return Ok(());
+    };
+    let mut commit = Commit::default();
+    commands::create_run(state, &mut commit, plan, by, now)?;
+    match state.commit(commit) {
+        Err(StoreError::Conflict(_)) => Ok(()),
+        other => other,
+    }
+}
+
+fn can_auto_clean(
+    state: &ControllerState,
+    server: &ServerName,
+    cleanup: &PendingCleanup,
+    now: Timestamp,
+) -> bool {
+    let snapshot = &state.snapshot;
+    if !snapshot.is_enabled(server) {
+        return false;
+    }
+    if snapshot.fleet.maintenance(server, now).is_some() {
+        return false;
+    }
+    if snapshot.fleet.busy.contains_key(server)
+        || cleanup_attempts(state, server, cleanup, now) >= MAX_ATTEMPTS
+    {
+        return false;
+    }
+    let Some(status) = snapshot.observed.servers.get(server) else {
+        return false;
+    };
+    let Some(facts) = status.facts.as_ref().filter(|_| status.error.is_none()) else {
+        return false;
+    };
+    let Some(claim) = &facts.claim else {
+        return false;
+    };
+    !cleanup.may_be_obsolete(facts)
+        && facts.machine.as_ref() == Some(&cleanup.machine)
+        && claim.belongs_to(&snapshot.fleet.id)
+        && claim.pool == cleanup.pool.as_str()
+        && status
+            .last_seen
+            .is_some_and(|at| cleanup.since < at || clock_went_back(cleanup, now))
+}
+
+/// Whether a reachable member has stale routes and attempts left.
+fn needs_route_sync(state: &ControllerState, pool: &Pool, now: Timestamp) -> bool {
+    let snapshot = &state.snapshot;
+    let request = Request::Resize(Resize::unchanged(pool.name.clone()));
+    let failed_attempts = |name: &ServerName, since: RunId| {
+        let later = snapshot.runs.range(since..);
+        let syncs = later.filter(|(_, run)| run.plan().request == request);
+        // Cancelled runs count too, or the sync would restart after every cancel.
+        let failed = |run: &Run| run.skipped.contains_key(name) || run.rollback.is_some();
+        syncs.filter(|(_, run)| failed(run)).count()
+    };
+    pool.members.iter().any(|(name, member)| {
+        snapshot.allows_background_work(name, now)
+            && member
+                .stale_routes
+                .is_some_and(|run| failed_attempts(name, run) < MAX_ATTEMPTS)
+    })
+}
+
+/// Whether the record is dated in the future, which makes timestamp comparisons useless.
+fn clock_went_back(cleanup: &PendingCleanup, now: Timestamp) -> bool {
+    now < cleanup.since
+}
+
+/// The number of cleanup runs since the record was created.
+fn cleanup_attempts(
+    state: &ControllerState,
+    server: &ServerName,
+    cleanup: &PendingCleanup,
+    now: Timestamp,
+) -> usize {
+    let is_cleanup =
+        |request: &Request| matches!(request, Request::Clean(clean) if clean.server == *server);
+    let is_later = |run: &Run| {
+        if clock_went_back(cleanup, now) {
+            cleanup.run < run.id()
+        } else {
+            cleanup.since <= run.record.accepted
+        }
+    };
+    let runs = state.snapshot.runs.values();
+    runs.filter(|run| is_cleanup(&run.plan().request) && is_later(run))
+        .count()
+}

@@ -1,0 +1,729 @@
+//! Executes one attempt of a step: check, journal the start, apply, check again.
+//!
+//! Only the final check decides success; the exit code selects between retry and failure. A unit is
+//! never started twice: after a disconnect the task reattaches to it.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    channel::{Aborted, StepReporter},
+    options::Clock,
+    state::ControllerState,
+};
+use crate::{
+    model::{ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit},
+    plan::{Action, Phase, RunsOn, Step, accepted_workloads, script, script::RunEnv},
+    run::{BlockedPod, EventKind, Job},
+    ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
+};
+
+/// One attempt to apply or undo a step. It owns its data, so it runs independently of the event
+/// loop.
+pub struct StepTask<T> {
+    pub transport: Arc<T>,
+    pub reporter: StepReporter,
+    pub job: Job,
+    pub step: Step,
+    pub check: Script,
+    /// The apply or undo script.
+    pub script: Script,
+    /// Fetches the secret that the step needs, such as a join token.
+    pub secret_script: Option<Script>,
+    pub env: RunEnv,
+    /// The server that the step changes.
+    pub target: Server,
+    /// The control plane that runs kubectl or creates the secret, if the step needs one.
+    pub control_plane: Option<Server>,
+    /// Whether another control plane could take over.
+    pub can_fail_over: bool,
+    /// The attempt was started earlier, so its unit may already exist.
+    pub resumed: bool,
+    /// The run or this server is being rolled back, so access errors fail instead of waiting.
+    pub reverting: bool,
+    /// Start of the first attempt, from which the timeout is measured.
+    pub started_at: Timestamp,
+    /// Time spent in the queue, which does not count towards the timeout.
+    pub queued_for: SignedDuration,
+    /// How long a server may be unreachable in total.
+    pub unreachable_timeout: Duration,
+    /// The part of `unreachable_timeout` that is left for this attempt.
+    pub reconnect_budget: Duration,
+    /// Time spent reconnecting, which does not count towards the timeout.
+    pub disconnected_ms: AtomicU64,
+    pub clock: Clock,
+}
+
+/// Delay before retrying after a temporary failure (exit code 75).
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A conclusive result of a step's check.
+pub enum CheckOutcome {
+    Satisfied,
+    /// Carries the check's output.
+    Unsatisfied(String),
+}
+
+impl<T: Transport> StepTask<T> {
+    /// Runs the attempt and journals its outcome.
+    pub async fn run(self) {
+        let done = match self.job.verb {
+            ScriptVerb::Undo => self.undo().await,
+            _ => self.apply().await,
+        };
+        // An aborted step keeps its journaled state and is scheduled again from there.
+        done.ok();
+    }
+
+    async fn apply(&self) -> Result<(), Aborted> {
+        let step = self.step.id;
+        if !self.resumed {
+            let first = self.job.attempt == 1;
+            let outcome = match self.initial_check().await? {
+                Ok(outcome) => outcome,
+                Err(mut event) => {
+                    if let EventKind::Retrying {
+                        unreachable_for: excluded,
+                        ..
+                    } = &mut event
+                    {
+                        *excluded += self.queued_for;
+                    }
+                    return self.reporter.record(vec![event]).await;
+                }
+            };
+            let changes = matches!(outcome, CheckOutcome::Unsatisfied(_));
+            let started = EventKind::Started {
+                step,
+                attempt: self.job.attempt,
+                changes: first && changes,
+                executor: self.control_plane_name(),
+            };
+            if !changes {
+                return self
+                    .reporter
+                    .record(vec![started, EventKind::Verified { step }])
+                    .await;
+            }
+            self.reporter.record(vec![started]).await?;
+        }
+        let unit = self.unit();
+        let before = self.disconnected_ms.load(Ordering::Relaxed);
+        let (code, output) = match self.remote_exec(&unit).await? {
+            Ok(result) => result,
+            Err(event) => return self.reporter.record(vec![event]).await,
+        };
+        let checked = self.run_check().await?;
+        // A disconnect may have been a reboot, after which services need time to start. Discard a
+        // successful exit code so that an unsatisfied check is retried.
+        let stayed_connected = self.disconnected_ms.load(Ordering::Relaxed) == before;
+        let code = code.filter(|code| *code != exit::OK || stayed_connected);
+        let event = match checked {
+            Ok(CheckOutcome::Satisfied) => EventKind::Verified { step },
+            Ok(CheckOutcome::Unsatisfied(reason)) => self.on_unsatisfied(code, &output, &reason),
+            Err(event) => event,
+        };
+        let events = self
+            .blocked_event(&output, &event)
+            .into_iter()
+            .chain([event]);
+        self.reporter.record(events.collect()).await?;
+        self.clean_up(&unit).await;
+        Ok(())
+    }
+
+    /// Extracts the pods that a `PodDisruptionBudget` blocks from a drain's output.
+    fn blocked_event(&self, output: &str, event: &EventKind) -> Option<EventKind> {
+        let verified = matches!(event, EventKind::Verified { .. });
+        let pods = if verified {
+            Vec::new()
+        } else {
+            BlockedPod::parse_all(output)
+        };
+        let step = self.step.id;
+        // An attempt that failed before any eviction must not clear the known blocked pods.
+        let reached_pods =
+            verified || output.contains("evicted") || output.contains("has not ended yet");
+        let drains = self.step.action == Action::Drain && reached_pods;
+        drains.then_some(EventKind::Blocked { step, pods })
+    }
+
+    async fn undo(&self) -> Result<(), Aborted> {
+        let step = self.step.id;
+        if !self.resumed {
+            let started = EventKind::UndoStarted {
+                step,
+                attempt: self.job.attempt,
+                executor: self.control_plane_name(),
+            };
+            self.reporter.record(vec![started]).await?;
+        }
+        let unit = self.unit();
+        let event = match self.run_undo(&unit).await? {
+            EventKind::Failed { step, reason } => EventKind::UndoFailed { step, reason },
+            other => other,
+        };
+        self.reporter.record(vec![event]).await?;
+        self.clean_up(&unit).await;
+        Ok(())
+    }
+
+    async fn run_undo(&self, unit: &UnitName) -> Result<EventKind, Aborted> {
+        Ok(match self.remote_exec(unit).await? {
+            // Another fleet has claimed the target, so there is nothing left to undo.
+            Ok((Some(exit::FOREIGN_CLAIM), _)) if self.step.action.runs_on() == RunsOn::Target => {
+                EventKind::Undone { step: self.step.id }
+            }
+            Ok((Some(exit::OK), _)) => match self.run_check().await? {
+                // For example, a running kubelet may have registered its Node again.
+                Ok(CheckOutcome::Satisfied) => {
+                    self.retry_or_fail("it ended well, and is as before".to_owned())
+                }
+                Ok(_) => EventKind::Undone { step: self.step.id },
+                Err(event) => event,
+            },
+            Ok((code, output)) => self.on_unsatisfied(code, &output, "undo did not end well"),
+            Err(event) => event,
+        })
+    }
+
+    /// Handles a host that reports a higher epoch. During a rollback the step fails, which leaves
+    /// the server pending cleanup. Otherwise the controller exits or puts the server on hold.
+    pub(super) async fn on_fenced(&self, reason: String) -> Result<EventKind, Aborted> {
+        self.reporter
+            .report_higher_epoch(&self.host().name, reason.clone())
+            .await;
+        if *self.host() != self.target {
+            // Nothing ran, so another control plane can take over.
+            return Ok(self.retry_or_fail(reason));
+        }
+        let (reverting, step) = (self.is_reverting(), self.step.id);
+        reverting
+            .then_some(EventKind::Failed { step, reason })
+            .ok_or(Aborted)
+    }
+
+    /// Chooses between retry and failure when the step is unsatisfied after its script ran.
+    fn on_unsatisfied(&self, code: Option<i32>, output: &str, check: &str) -> EventKind {
+        let reason = if output.is_empty() {
+            tail(check)
+        } else {
+            tail(output)
+        };
+        let retryable = match code {
+            Some(exit::RETRY) | None => true,
+            Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
+            _ => false,
+        };
+        match code {
+            _ if retryable && !self.is_overdue() => self.retry_or_fail(reason),
+            Some(exit::OK) => EventKind::Failed {
+                step: self.step.id,
+                reason: format!("it ended well but is not so: {}", tail(check)),
+            },
+            _ => EventKind::Failed {
+                step: self.step.id,
+                reason,
+            },
+        }
+    }
+
+    async fn clean_up(&self, unit: &UnitName) {
+        // Best effort: a failure leaks a few kilobytes of tmpfs until the next boot.
+        drop(self.remove_unit(unit).await);
+    }
+
+    /// Stops the unit and removes its files.
+    pub(super) async fn remove_unit(&self, unit: &UnitName) -> Result<(), TransportError> {
+        let unit = std::slice::from_ref(unit);
+        self.transport.remove_units(self.host(), unit).await
+    }
+
+    fn unit(&self) -> UnitName {
+        let verb = self.job.verb.as_str();
+        unit_name(
+            &self.env.fleet,
+            self.env.run.0,
+            self.step.id.0,
+            self.job.attempt,
+            verb,
+        )
+    }
+
+    /// The server that runs the scripts.
+    pub(super) fn host(&self) -> &Server {
+        match (self.step.action.runs_on(), &self.control_plane) {
+            (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
+            _ => &self.target,
+        }
+    }
+
+    fn control_plane_name(&self) -> Option<ServerName> {
+        self.control_plane
+            .as_ref()
+            .map(|server| server.name.clone())
+    }
+
+    /// Runs the check until it is conclusive. The inner `Err` is the event that ends the attempt.
+    pub(super) async fn run_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
+        let (mut attempts, mut outage) = (0, ConnectionOutage::default());
+        loop {
+            let called_at = (self.clock)();
+            match self.transport.check(self.host(), &self.check).await {
+                Ok(ScriptOutput {
+                    code: exit::OK,
+                    output,
+                }) => {
+                    // For a step that was already satisfied, this is its only log output.
+                    output
+                        .lines()
+                        .for_each(|line| self.reporter.line(line.to_owned()));
+                    return Ok(Ok(CheckOutcome::Satisfied));
+                }
+                Ok(ScriptOutput {
+                    code: exit::UNSATISFIED,
+                    output,
+                }) => return Ok(Ok(CheckOutcome::Unsatisfied(output))),
+                Ok(ScriptOutput {
+                    code: exit::MACHINE_ID_MISMATCH,
+                    output,
+                }) if self.mismatch_is_final() => {
+                    let (step, reason) = (self.step.id, tail(&output));
+                    return Ok(Err(EventKind::Failed { step, reason }));
+                }
+                Ok(ScriptOutput {
+                    code: exit::FENCED,
+                    output,
+                }) => return self.on_fenced(output).await.map(Err),
+                Ok(ScriptOutput { output, .. }) => {
+                    outage = ConnectionOutage::default();
+                    attempts += 1;
+                    if attempts >= MAX_CHECK_ATTEMPTS {
+                        let reason =
+                            format!("it cannot be told whether it is so: {}", tail(&output));
+                        return Ok(Err(self.retry_or_fail(reason)));
+                    }
+                    sleep(RETRY_INTERVAL).await;
+                }
+                Err(error) => {
+                    let failure = (self.host(), error);
+                    outage.call_failed(called_at, false, (self.clock)());
+                    if let Some(event) = self.back_off(failure, &mut outage).await {
+                        return Ok(Err(event));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Starts or reattaches to the unit and follows it across reconnects. Returns its exit code
+    /// (`None` if the unit was lost or timed out) and its last output lines.
+    pub(super) async fn remote_exec(
+        &self,
+        unit: &UnitName,
+    ) -> Result<Result<(Option<i32>, String), EventKind>, Aborted> {
+        let (mut outage, mut read, mut output) =
+            (ConnectionOutage::default(), 0_u64, Vec::<String>::new());
+        let mut started = self.resumed;
+        loop {
+            let from = read;
+            let mut line = |text: String| {
+                read += 1;
+                if output.len() == MAX_OUTPUT_LINES {
+                    output.remove(0);
+                }
+                output.push(text.clone());
+                self.reporter.line(BlockedPod::display_line(text));
+            };
+            let called_at = (self.clock)();
+            let running = self.start_or_attach(unit, &mut started, from, &mut line);
+            let result = if let Ok(result) = timeout(self.time_left(), running).await {
+                result
+            } else if let Err(error) = self.remove_unit(unit).await {
+                // The connection is dead, so the timeout is not the unit's fault.
+                Err((self.host(), error))
+            } else {
+                let text = format!(
+                    "it took longer than {} s and was ended",
+                    self.step.timeout_s
+                );
+                return Ok(Ok((None, text)));
+            };
+            match result {
+                // Our own fence may have rejected the previous controller's unit. Treat it as never
+                // started.
+                Ok(UnitState::Finished {
+                    code: exit::FENCED, ..
+                }) if self.resumed => return Ok(Ok((None, output.join("\n")))),
+                Ok(UnitState::Finished {
+                    code: exit::FENCED, ..
+                }) => return self.on_fenced(output.join("\n")).await.map(Err),
+                Ok(UnitState::Finished { code, .. }) => {
+                    return Ok(Ok((Some(code), output.join("\n"))));
+                }
+                Ok(UnitState::Absent) => return Ok(Ok((None, output.join("\n")))),
+                Err(failure) => {
+                    outage.call_failed(called_at, read > from, (self.clock)());
+                    if let Some(event) = self.back_off(failure, &mut outage).await {
+                        return Ok(Err(event));
+                    }
+                }
+            }
+        }
+    }
+
+    async fn start_or_attach(
+        &self,
+        unit: &UnitName,
+        started: &mut bool,
+        from: u64,
+        line: &mut (dyn FnMut(String) + Send),
+    ) -> Result<UnitState, HostFailure<'_>> {
+        let host = self.host();
+        if *started {
+            let followed = self.transport.follow(host, unit, from, line).await;
+            return followed.map_err(|error| (host, error));
+        }
+        let script = self.with_secret().await?;
+        // The unit may start even if this call fails, so from now on only reattach.
+        *started = true;
+        let ran = self.transport.run(host, unit, &script, line).await;
+        ran.map_err(|error| (host, error))
+    }
+
+    async fn with_secret(&self) -> Result<Script, HostFailure<'_>> {
+        let mut script = self.script.clone();
+        if let (Some(secret_script), Some(control_plane)) =
+            (&self.secret_script, &self.control_plane)
+        {
+            let secret = self.transport.fetch(control_plane, secret_script).await;
+            script.secret = Some(secret.map_err(|error| (control_plane, error))?);
+        }
+        Ok(script)
+    }
+
+    pub(super) fn is_reverting(&self) -> bool {
+        self.job.verb == ScriptVerb::Undo || self.reverting
+    }
+
+    /// Whether a machine ID mismatch fails the step immediately. When a server being removed has
+    /// been replaced, waiting cannot help and would block the run. A mismatch on the control plane
+    /// says nothing about the target.
+    pub(super) fn mismatch_is_final(&self) -> bool {
+        let is_leaving = self.is_reverting() || Phase::Leave <= self.step.action.phase();
+        is_leaving && self.step.action.runs_on() == RunsOn::Target
+    }
+
+    /// Sleeps before the next reconnect, or returns the event that ends the attempt.
+    async fn back_off(
+        &self,
+        (host, error): HostFailure<'_>,
+        outage: &mut ConnectionOutage,
+    ) -> Option<EventKind> {
+        let server = host.name.clone();
+        let access_denied = matches!(
+            error.kind,
+            ConnectErrorKind::Authentication
+                | ConnectErrorKind::HostKeyUnknown
+                | ConnectErrorKind::HostKeyChanged
+                | ConnectErrorKind::SudoRefused
+                | ConnectErrorKind::MachineIdMismatch
+                | ConnectErrorKind::CredentialsLost
+        );
+        if self.is_reverting() && access_denied && *host != self.target {
+            // The operator may be about to correct the control plane's address.
+            return Some(self.retry_or_fail(error.text));
+        }
+        let replaced =
+            error.kind == ConnectErrorKind::MachineIdMismatch && self.mismatch_is_final();
+        if self.is_reverting() && access_denied || replaced {
+            // Fail, leaving the server pending cleanup, rather than keep the run open.
+            let (step, reason) = (self.step.id, error.text);
+            return Some(EventKind::Failed { step, reason });
+        }
+        match error.kind {
+            ConnectErrorKind::Authentication | ConnectErrorKind::CredentialsLost => {
+                let reason = format!("needs a key: {}", error.text);
+                return Some(EventKind::Waiting { server, reason });
+            }
+            ConnectErrorKind::HostKeyUnknown
+            | ConnectErrorKind::HostKeyChanged
+            | ConnectErrorKind::SudoRefused
+            | ConnectErrorKind::MachineIdMismatch => {
+                let reason = error.text;
+                return Some(EventKind::Waiting { server, reason });
+            }
+            ConnectErrorKind::Unreachable
+            | ConnectErrorKind::Refused
+            | ConnectErrorKind::Disconnected
+            | ConnectErrorKind::InvalidResponse => (),
+        }
+        let now = (self.clock)();
+        let since = outage.since.unwrap_or(now);
+        let can_fail_over = self.can_fail_over && *host != self.target;
+        if can_fail_over && since + FAILOVER_AFTER < now {
+            return Some(self.retry_or_fail(error.text));
+        }
+        if since + self.reconnect_budget < now {
+            let (step, reason) = (self.step.id, error.text);
+            return Some(EventKind::Failed { step, reason });
+        }
+        let pause = RECONNECT_BACKOFF_SECS
+            .get(outage.attempts)
+            .or(RECONNECT_BACKOFF_SECS.last())
+            .copied()
+            .unwrap_or(8);
+        outage.attempts += 1;
+        // Do not log a single transient failure.
+        if outage.attempts == 2 {
+            let first = error.text.lines().next().unwrap_or_default();
+            let minutes = self.reconnect_budget.as_secs().div_ceil(60);
+            self.reporter.line(format!(
+                "waiting for {server}, {minutes} min at most: {first}"
+            ));
+        }
+        let elapsed = outage
+            .last
+            .replace(now)
+            .map(|last| now.duration_since(last));
+        // At least 1 ms, because `apply` detects a disconnect by this counter changing.
+        let elapsed = elapsed.unwrap_or_default().as_millis().max(1);
+        self.disconnected_ms.fetch_add(
+            u64::try_from(elapsed).unwrap_or_default(),
+            Ordering::Relaxed,
+        );
+        sleep(Duration::from_secs(pause)).await;
+        None
+    }
+
+    /// Schedules a retry, or fails the step if its deadline has passed.
+    pub(super) fn retry_or_fail(&self, reason: String) -> EventKind {
+        if self.is_overdue() {
+            return EventKind::Failed {
+                step: self.step.id,
+                reason,
+            };
+        }
+        EventKind::Retrying {
+            step: self.step.id,
+            reason,
+            after: (self.clock)() + RETRY_INTERVAL,
+            unreachable_for: self.disconnected_for(),
+        }
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        self.deadline() < (self.clock)()
+    }
+
+    pub(super) fn deadline(&self) -> Timestamp {
+        self.started_at + Duration::from_secs(self.step.timeout_s.into()) + self.disconnected_for()
+    }
+
+    fn disconnected_for(&self) -> SignedDuration {
+        let millis = self.disconnected_ms.load(Ordering::Relaxed);
+        SignedDuration::from_millis(i64::try_from(millis).unwrap_or(i64::MAX))
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        let left = self.deadline().duration_since((self.clock)());
+        Duration::try_from(left)
+            .unwrap_or_default()
+            .max(MIN_FOLLOW_TIME)
+    }
+
+    /// Runs the first check. Before a cleanup step it also probes for foreign workloads that the
+    /// operator has not confirmed, because the plan may be hours old.
+    pub(super) async fn initial_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
+        let checked = self.run_check().await?;
+        let Some(confirmed) = accepted_workloads(&self.step) else {
+            return Ok(checked);
+        };
+        if !matches!(checked, Ok(CheckOutcome::Unsatisfied(_))) {
+            return Ok(checked);
+        }
+        let text = match self.transport.probe(self.host()).await {
+            Ok(probed) => probed.text,
+            Err(error) => return Ok(Err(self.retry_or_fail(error.text))),
+        };
+        let facts = match probe::parse(&text, (self.clock)()) {
+            Ok((facts, _)) => facts,
+            Err(error) => return Ok(Err(self.retry_or_fail(error.to_string()))),
+        };
+        let workloads = facts.foreign_workloads().into_iter();
+        let unconfirmed: Vec<String> = workloads
+            .filter(|it| !confirmed.contains(it.as_str()))
+            .collect();
+        if unconfirmed.is_empty() {
+            return Ok(checked);
+        }
+        let (step, server) = (self.step.id, &self.target.name);
+        let reason = format!(
+            "it is in use by now: {}\nhint: `pooldeck server clean {server}` shows what would go, and asks",
+            unconfirmed.join(", ")
+        );
+        Ok(Err(EventKind::Failed { step, reason }))
+    }
+
+    /// Returns an error once an unfenced server has been unreachable, or its fence has kept
+    /// failing, for `unreachable_timeout`. Access errors count only during a rollback.
+    pub fn fence_timeout_error(
+        &self,
+        state: &ControllerState,
+        server: &ServerName,
+        now: Timestamp,
+    ) -> Option<String> {
+        let limit =
+            SignedDuration::try_from(self.unreachable_timeout).unwrap_or(SignedDuration::MAX);
+        let minutes = self.unreachable_timeout.as_secs().div_ceil(60);
+        if let Some(Some((since, output))) = state.unfenced.get(server) {
+            let reason = format!(
+                "{server} could not hear of this captain for more than {minutes} min: {output}\nhint: mend that there: nothing touches it before it has heard"
+            );
+            return (limit < now.duration_since(*since)).then_some(reason);
+        }
+        let status = state.snapshot.observed.servers.get(server);
+        // Ignore the previous controller's probes: its own network may have been down.
+        let tried = status.filter(|status| {
+            status
+                .last_attempt
+                .is_some_and(|tried| state.is_in_epoch(tried, now))
+        });
+        let error = tried.and_then(|status| status.error.as_ref())?;
+        let reverting = self.job.verb == ScriptVerb::Undo || self.reverting;
+        let expired =
+            (error.kind.is_unresponsive() || reverting) && limit < now.duration_since(error.since);
+        expired.then(|| {
+            format!(
+                "{server} was out of reach for more than {minutes} min, and may not be touched before it has heard of this captain\nhint: is it on, and is the network up?"
+            )
+        })
+    }
+
+    /// Fails the attempt without contacting the server, where an older unit may still be running.
+    pub async fn fail_unfenced(self, reason: String) {
+        let (step, attempt) = (self.step.id, self.job.attempt);
+        let control_plane = self.control_plane.as_ref().map(|it| it.name.clone());
+        let started = EventKind::UndoStarted {
+            step,
+            attempt,
+            executor: control_plane,
+        };
+        let events = match self.job.verb {
+            ScriptVerb::Undo if self.resumed => vec![EventKind::UndoFailed { step, reason }],
+            ScriptVerb::Undo => vec![started, EventKind::UndoFailed { step, reason }],
+            _ => vec![EventKind::Failed { step, reason }],
+        };
+        // If this is rejected, the step is scheduled again.
+        self.reporter.record(events).await.ok();
+    }
+}
+
+impl<T> StepTask<T> {
+    pub fn secret_script_for(step: &Step, verb: ScriptVerb, env: &RunEnv) -> Option<Script> {
+        if verb == ScriptVerb::Undo {
+            None
+        } else {
+            script::secret(step, env)
+        }
+    }
+}
+
+/// Returns the last four non-empty lines. If they end with a hint, the error before the hint is
+/// moved to the front, because tables show only one line.
+pub fn tail(text: &str) -> String {
+    let all = text.lines().filter(|line| !line.trim().is_empty());
+    let all: Vec<&str> = all.collect();
+    let mut lines = all[all.len().saturating_sub(4)..].to_vec();
+    if let [before @ .., _, hint] = lines.as_mut_slice()
+        && hint.starts_with("hint:")
+    {
+        let count = before.len() + 1;
+        lines[..count].rotate_right(1);
+    }
+    lines.join("\n")
+}
+
+/// Delays between reconnection attempts. The last one repeats.
+const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
+/// How often an inconclusive check runs before the step is rescheduled.
+const MAX_CHECK_ATTEMPTS: u32 = 3;
+/// How long to wait for an unreachable control plane when another one is available.
+const FAILOVER_AFTER: Duration = Duration::from_secs(15);
+/// How long ssh takes to detect a dead peer: three times `ServerAliveInterval=15`, plus a connect.
+const SSH_DEAD_PEER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// Must fit a drain's report of every blocked pod (up to 110 per node), which the operator reviews
+/// before forcing eviction.
+const MAX_OUTPUT_LINES: usize = 1000;
+
+/// One continuous period of connection failures.
+#[derive(Default)]
+struct ConnectionOutage {
+    since: Option<Timestamp>,
+    last: Option<Timestamp>,
+    attempts: usize,
+}
+
+impl ConnectionOutage {
+    /// Records the failure of a call made at `called_at`. A call that produced output or ran for
+    /// long had a working connection, so it starts a new outage.
+    fn call_failed(&mut self, called_at: Timestamp, had_output: bool, now: Timestamp) {
+        let earliest = now - SSH_DEAD_PEER_TIMEOUT;
+        if had_output || called_at < earliest - SSH_DEAD_PEER_TIMEOUT / 2 {
+            *self = Self::default();
+        }
+        self.since.get_or_insert(called_at.max(earliest));
+    }
+}
+
+/// A transport error and its host, which may be the control plane rather than the target.
+type HostFailure<'a> = (&'a Server, TransportError);
+
+/// A resumed step that is past its deadline still gets this long to read its result.
+const MIN_FOLLOW_TIME: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tail_puts_error_first_and_hint_last() {
+        let output = "begins\nadded s04 to /etc/hosts\n\npod a is blocked\nthe deadline has passed\nhint: see to a";
+        assert_eq!(
+            tail(output),
+            "the deadline has passed\nadded s04 to /etc/hosts\npod a is blocked\nhint: see to a"
+        );
+        assert_eq!(tail("one\ntwo"), "one\ntwo");
+        assert_eq!(tail("hint: alone"), "hint: alone");
+        assert_eq!(tail("held\nhint: wait"), "held\nhint: wait");
+    }
+
+    #[test]
+    fn distant_failures_are_separate_outages() {
+        let start: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
+        let at = |minutes| start + SignedDuration::from_mins(minutes);
+        let mut outage = ConnectionOutage::default();
+        outage.call_failed(at(0), false, at(0));
+        assert_eq!(outage.since, Some(at(0)));
+        // The next call works for 30 minutes before it is disconnected.
+        outage.call_failed(at(0), false, at(30));
+        assert_eq!(
+            outage.since,
+            Some(at(29)),
+            "backdated by the SSH keepalive timeout"
+        );
+        // An immediate failure extends the outage; a failure after output starts a new one.
+        outage.call_failed(at(31), false, at(31));
+        assert_eq!(outage.since, Some(at(29)));
+        outage.call_failed(at(31), true, at(33));
+        assert_eq!(outage.since, Some(at(32)));
+    }
+}

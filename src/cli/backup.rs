@@ -1,0 +1,299 @@
+//! `pooldeck pool backup`: downloads an etcd snapshot, certificates and configuration over SSH.
+//!
+//! The file has mode 0600, appears only when complete and never replaces another file.
+
+use std::{
+    fs::File,
+    io,
+    io::{BufRead, BufReader, Read, Write},
+    path::{Path, PathBuf},
+    process,
+    process::Stdio,
+    thread,
+};
+
+use futures::FutureExt;
+use jiff::Timestamp;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::{
+    CliContext, CliError, CliExit, CliResult,
+    kubeconfig::{from_control_plane, login},
+    open,
+    staged_file::StagedFile,
+    submit,
+};
+use crate::{
+    model::{PoolName, Script, ScriptVerb, SshAccess},
+    ssh::{fence_env, scripts},
+    store::snapshot::Snapshot,
+};
+
+/// Limit on login banner output before the backup data starts.
+const MAX_BANNER_BYTES: u64 = 1 << 20;
+
+/// Writes a backup to `to`. If that is a directory, the file is named after the pool and the time.
+pub fn backup(ctx: &mut CliContext<'_>, name: &PoolName, to: &Path) -> CliResult {
+    ctx.may_act()?;
+    let opened = open::store(ctx)?;
+    open::real_servers(&opened)?;
+    let fleet = Snapshot::read(opened.store.as_ref())?.fleet;
+    let pool = super::pool::find(&fleet, name)?;
+    let file = destination(to, name, ctx.now())?;
+    let epoch = opened
+        .store
+        .lease()?
+        .map_or_else(Default::default, |it| it.epoch);
+    let mut interrupt = InterruptGuard::new()?;
+    let result = from_control_plane(&fleet, pool, "a backup", |access, member| {
+        if interrupt.is_interrupted() {
+            return Err("called off".to_owned());
+        }
+        let mut script = Script::new("backup", ScriptVerb::Fetch)
+            .with("POOLDECK_POOL", name)
+            .with("POOLDECK_HOST_MACHINE", &member.machine);
+        script.env.extend(fence_env(&fleet.id, epoch));
+        fetch(access, &script, &file)
+    });
+    if result.is_err() && interrupt.is_interrupted() {
+        ctx.note("called off: there is no backup")?;
+        return Ok(CliExit::Cancelled);
+    }
+    let (server, (size, stderr)) = result?;
+    submit::audit_secret_access(ctx, &opened, &format!("back up {name}"))?;
+    for line in stderr.lines() {
+        ctx.note(line)?;
+    }
+    if ctx.json() {
+        let (file, from) = (file.display().to_string(), server.as_str());
+        ctx.print_json(&json!({ "pool": name, "file": file, "bytes": size, "from": from }))?;
+        return Ok(CliExit::Success);
+    }
+    ctx.print(format!(
+        "{name}: {size} bytes from {server} in {}\nwho has this file has the pool: keep it as you keep its keys; the README in it restores the pool",
+        file.display()
+    ))?;
+    Ok(CliExit::Success)
+}
+
+fn destination(to: &Path, pool: &PoolName, now: Timestamp) -> Result<PathBuf, CliError> {
+    let file = if to.is_dir() {
+        to.join(format!("{pool}-{}.tar.gz", now.strftime("%Y%m%d-%H%M%S")))
+    } else {
+        to.to_owned()
+    };
+    // A trailing slash means a directory, even one that does not exist.
+    let is_dir = to.as_os_str().as_encoded_bytes().ends_with(b"/");
+    let dir = if is_dir { Some(to) } else { file.parent() };
+    let dir = dir.filter(|it| *it != Path::new(""));
+    if let Some(dir) = dir.filter(|it| !it.is_dir()) {
+        return Err(CliError::Usage(format!(
+            "there is no folder `{}`\nhint: make it first, for nobody but you: `mkdir -m 700`",
+            dir.display()
+        )));
+    }
+    if file.exists() {
+        return Err(CliError::Usage(format!(
+            "`{}` is there already\nhint: name a new file, or a folder",
+            file.display()
+        )));
+    }
+    Ok(file)
+}
+
+/// Catches SIGINT and SIGHUP so that a partial file is removed before the process exits.
+///
+/// The same signals reach `ssh`, whose exit ends the download.
+struct InterruptGuard {
+    runtime: tokio::runtime::Runtime,
+    signals: [Signal; 2],
+    interrupted: bool,
+}
+
+impl InterruptGuard {
+    fn new() -> io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()?;
+        let signals = {
+            let _guard = runtime.enter();
+            [
+                signal(SignalKind::interrupt())?,
+                signal(SignalKind::hangup())?,
+            ]
+        };
+        Ok(Self {
+            runtime,
+            signals,
+            interrupted: false,
+        })
+    }
+
+    fn is_interrupted(&mut self) -> bool {
+        let signals = &mut self.signals;
+        self.interrupted |= self.runtime.block_on(async {
+            // Tokio only polls for signals after the task yields.
+            tokio::task::yield_now().await;
+            let mut signals = signals.iter_mut();
+            signals.any(|it| it.recv().now_or_never().is_some())
+        });
+        self.interrupted
+    }
+}
+
+/// Downloads the backup and returns its size in bytes and the script's stderr.
+///
+/// The server records the backup only after we acknowledge that the file is stored.
+fn fetch(access: &SshAccess, script: &Script, file: &Path) -> Result<(u64, String), String> {
+    let marker = format!("pooldeck-backup-{}", process::id());
+    let (line, text) =
+        scripts::for_ssh(script, access.needs_sudo(), &marker).ok_or("no such script")?;
+    let describe = |error: io::Error| error.to_string();
+    let mut ssh = login(access)
+        .arg(line)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(describe)?;
+    let (Some(mut input), Some(output), Some(mut errors)) =
+        (ssh.stdin.take(), ssh.stdout.take(), ssh.stderr.take())
+    else {
+        return Err("ssh cannot be talked to".to_owned());
+    };
+    let stderr = thread::spawn(move || {
+        let mut stderr = Vec::new();
+        // Partial output is still useful after a read error.
+        errors.read_to_end(&mut stderr).ok();
+        String::from_utf8_lossy(&stderr).into_owned()
+    });
+    // The pipe closes if the login fails, and ssh's stderr explains that better.
+    input.write_all(text.as_bytes()).ok();
+    let received = receive(BufReader::new(output), &marker, file);
+    if received.is_ok() {
+        input.write_all(b"kept\n").ok();
+    }
+    drop(input);
+    let status = ssh.wait().map_err(describe)?;
+    let stderr = stderr.join().unwrap_or_default();
+    match received {
+        Ok(Some(size)) if status.success() => Ok((size, stderr)),
+        // The backup is valid, but the pool's last backup time will not be updated.
+        Ok(Some(size)) => Ok((
+            size,
+            format!("not noted on the server: {}", last_error(&stderr)),
+        )),
+        Ok(None) => Err(last_error(&stderr)),
+        Err(error) => Err(format!("`{}` is not written: {error}", file.display())),
+    }
+}
+
+/// Reads the marker line, a `SIZE SHA256` line and the data into `file`. Returns `None` if nothing
+/// was sent.
+fn receive(mut from: impl BufRead, marker: &str, file: &Path) -> io::Result<Option<u64>> {
+    let mut preamble = from.by_ref().take(MAX_BANNER_BYTES);
+    let mut lines = preamble.by_ref().lines();
+    if !lines
+        .by_ref()
+        .any(|line| line.is_ok_and(|line| line == marker))
+    {
+        return Ok(None);
+    }
+    let Some(header) = lines.next().transpose()? else {
+        return Ok(None);
+    };
+    let (size, sha256) = header.split_once(' ').unwrap_or_default();
+    let size: u64 = size.parse().map_err(io::Error::other)?;
+    let dir = match file.parent() {
+        Some(dir) if dir != Path::new("") => dir,
+        _ => Path::new("."),
+    };
+    let mut part = StagedFile::new_in(dir)?;
+    let mut hash = Sha256::new();
+    let mut rest = from.take(size);
+    loop {
+        let chunk = rest.fill_buf()?;
+        if chunk.is_empty() {
+            break;
+        }
+        hash.update(chunk);
+        part.write_all(chunk)?;
+        let length = chunk.len();
+        rest.consume(length);
+    }
+    let hash = hash.finalize();
+    let digits = hash.iter().map(|byte| format!("{byte:02x}"));
+    if digits.collect::<String>() != sha256 {
+        return Err(io::Error::other(
+            "what came is not what was sent: the connection broke",
+        ));
+    }
+    part.persist(file)?;
+    File::open(dir)?.sync_all()?;
+    Ok(Some(size))
+}
+
+/// Extracts the error from the end of the script's stderr.
+fn last_error(stderr: &str) -> String {
+    let lines: Vec<&str> = stderr.lines().collect();
+    match lines[..] {
+        [.., what, hint] if hint.starts_with("hint: ") => format!("{what}\n{hint}"),
+        [.., what] => what.to_owned(),
+        [] => "ssh failed".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    /// Returns the result of receiving `sent`, and the names and modes of the files created.
+    fn receive_into_temp_dir(sent: &str) -> (Result<Option<u64>, String>, Vec<String>) {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("web.tar.gz");
+        let received = receive(sent.as_bytes(), "m", &file).map_err(|error| error.to_string());
+        let names = dir.path().read_dir().unwrap().map(|entry| {
+            let entry = entry.unwrap();
+            let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
+            format!("{} {mode:o}", entry.file_name().display())
+        });
+        (received, names.collect())
+    }
+
+    #[test]
+    fn only_complete_backup_is_stored_with_mode_0600() {
+        const SHA: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        let complete = receive_into_temp_dir(&format!("Welcome\nm\n3 {SHA}\nabc"));
+        assert_eq!(complete, (Ok(Some(3)), vec!["web.tar.gz 600".to_owned()]));
+        for broken in [
+            format!("m\n3 {SHA}\nab"),
+            format!("m\n3 {SHA}\nabd"),
+            "m\nno\n".to_owned(),
+        ] {
+            let (received, files) = receive_into_temp_dir(&broken);
+            assert!(
+                received.is_err() && files.is_empty(),
+                "{broken}: {received:?} {files:?}"
+            );
+        }
+        assert_eq!(
+            receive_into_temp_dir("Permission denied\n"),
+            (Ok(None), Vec::new())
+        );
+    }
+
+    #[test]
+    fn destination_rejects_existing_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (web, now) = ("web".parse().unwrap(), Timestamp::UNIX_EPOCH);
+        let file = destination(dir.path(), &web, now).unwrap();
+        assert_eq!(file, dir.path().join("web-19700101-000000.tar.gz"));
+        std::fs::write(&file, "the last one").unwrap();
+        assert!(destination(dir.path(), &web, now).is_err());
+        assert!(destination(&file, &web, now).is_err());
+    }
+}

@@ -1,0 +1,150 @@
+//! Waits until the captain's observations are recent enough to plan with.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::{CliContext, CliError, open::OpenStore, submit::POLL_INTERVAL};
+use crate::{model::ServerStatus, store::snapshot::Snapshot};
+
+/// Exceeds the captain's SSH connect timeout (15 s) plus the time to store the result.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Allows for an SSH login and the first Kubernetes list request on a busy machine.
+const API_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Waits until the captain has loaded the inventory, probed every server and contacted every pool's
+/// API.
+///
+/// `started` is the time at which the caller started the captain, if it did. A timeout is not an
+/// error: the planner rejects stale observations itself.
+pub fn wait(
+    ctx: &CliContext<'_>,
+    opened: &OpenStore,
+    started: Option<Timestamp>,
+) -> Result<(), CliError> {
+    let store = opened.store.as_ref();
+    let requested_at = ctx.now();
+    let since = Instant::now();
+    let (mut version, mut freshness) = (None, Freshness::default());
+    while since.elapsed() < API_TIMEOUT {
+        let now = store.version()?;
+        if version.replace(now) != Some(now) {
+            freshness = Freshness::of(&Snapshot::read(store)?, started, requested_at);
+        }
+        if (freshness.servers || since.elapsed() > PROBE_TIMEOUT) && freshness.pools {
+            break;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Whether the observations of all servers and of all pools are current.
+#[derive(Default)]
+struct Freshness {
+    servers: bool,
+    pools: bool,
+}
+
+impl Freshness {
+    fn of(snapshot: &Snapshot, started: Option<Timestamp>, requested_at: Timestamp) -> Self {
+        let fleet = &snapshot.fleet;
+        let probed = |name| {
+            let released = fleet.released_at.get(name).copied();
+            let fresh = fleet.stale_after(fleet.busy.contains_key(name));
+            let status = snapshot.observed.servers.get(name);
+            status.is_some_and(|status| is_current(status, fresh, released, started, requested_at))
+        };
+        let inventory_loaded =
+            snapshot.inventory.loaded_at.is_some() || !snapshot.inventory.problems.is_empty();
+        // A recorded API error may come from the previous captain, so wait for a new attempt.
+        let contacted = |pool| {
+            let Some(status) = snapshot.observed.pools.get(pool) else {
+                // Not contacted yet. A pool that is still being created has no API.
+                let mut runs = snapshot.runs.values();
+                return runs.any(|run| run.is_open() && run.plan().request.pool() == Some(pool));
+            };
+            let fresh = |at| requested_at.duration_since(at) < fleet.stale_after(false);
+            Some(requested_at) < status.last_attempt
+                || status.error.is_none() && status.last_attempt.is_some_and(fresh)
+        };
+        Self {
+            servers: inventory_loaded && snapshot.inventory.servers.keys().all(probed),
+            pools: fleet.pools.keys().all(contacted),
+        }
+    }
+}
+
+/// Returns whether the last probe of a server can be used for planning.
+///
+/// Probes from before a run `released` the server are stale, and so are connection errors from
+/// before the captain `started`.
+fn is_current(
+    status: &ServerStatus,
+    fresh: SignedDuration,
+    released: Option<Timestamp>,
+    started: Option<Timestamp>,
+    now: Timestamp,
+) -> bool {
+    let since = match status.error {
+        Some(_) => released.max(started),
+        None => released,
+    };
+    let fresh = |at| since < Some(at) && now.duration_since(at) < fresh;
+    status.last_attempt.is_some_and(fresh)
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::ToSpan;
+
+    use super::*;
+    use crate::model::{ConnectError, ConnectErrorKind};
+
+    #[test]
+    fn connection_error_from_previous_captain_is_stale() {
+        let now: Timestamp = "2026-12-24T02:00:00Z".parse().unwrap();
+        let ago = |seconds: i64| now - seconds.seconds();
+        let status = |probed, error| ServerStatus {
+            last_attempt: Some(ago(probed)),
+            error,
+            ..ServerStatus::default()
+        };
+        let unreachable = || {
+            Some(ConnectError {
+                kind: ConnectErrorKind::Unreachable,
+                text: "no answer".to_owned(),
+                since: ago(60),
+            })
+        };
+        let (started, fresh) = (Some(ago(5)), SignedDuration::from_mins(3));
+        assert!(!is_current(
+            &status(20, unreachable()),
+            fresh,
+            None,
+            started,
+            now
+        ));
+        assert!(is_current(
+            &status(4, unreachable()),
+            fresh,
+            None,
+            started,
+            now
+        ));
+        assert!(
+            is_current(&status(20, unreachable()), fresh, None, None, now),
+            "the same captain is still running"
+        );
+        assert!(is_current(&status(20, None), fresh, None, started, now));
+        assert!(
+            !is_current(&status(20, None), fresh, Some(ago(10)), started, now),
+            "a run released the server after the probe"
+        );
+        assert!(!is_current(&status(181, None), fresh, None, started, now));
+    }
+}

@@ -1,0 +1,251 @@
+//! Adds SSH host keys to the operator's known_hosts file.
+//!
+//! Every key is displayed and confirmed first. Existing keys are never removed.
+
+use std::{collections::BTreeSet, fs, io::Write, path::Path, process::Command};
+
+use super::{CliContext, CliError, CliExit, CliResult, autostart, confirm, open, submit};
+use crate::{
+    model::{ServerName, SshAccess},
+    ssh::{
+        host_keys, host_keys::HostKey, known_hosts, known_hosts::KeyImport, openssh::SshOptions,
+    },
+    store::{record::CommandKind, snapshot::Snapshot},
+};
+
+/// Fetches, displays and, after confirmation, trusts the host key of each server.
+pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
+    ctx.may_act()?;
+    let opened = open::store(ctx)?;
+    open::real_servers(&opened)?;
+    autostart::captain(ctx, &opened)?;
+    let servers = Snapshot::read(opened.store.as_ref())?.fleet.servers;
+    for name in names {
+        let server = servers.get(name).ok_or_else(|| {
+            CliError::Failed(format!(
+                "there is no server `{name}`\nhint: `pooldeck server list` shows every server"
+            ))
+        })?;
+        let host_key = host_keys::scan(server, SshOptions::from_env().config.as_deref())
+            .map_err(|error| CliError::Failed(error.text))?;
+        let HostKey {
+            fingerprint, kind, ..
+        } = &host_key;
+        let host = &server.access.host;
+        ctx.note(format!("{name} ({host}) shows: {kind} {fingerprint}"))?;
+        confirm::yes(
+            ctx,
+            &format!("this makes it the host key of {name}; compare it at the machine"),
+        )?;
+        let added = host_key.trust()?;
+        // Use the name as ssh wrote it, which is `[HOST]:PORT` for a non-default port.
+        let entry = added
+            .conflicts
+            .first()
+            .and_then(|names| names.split(',').next());
+        reject_conflicts(&added, entry.unwrap_or(host), &host_key.file)?;
+        submit::submit(ctx, &opened, CommandKind::Trust(name.clone()))?;
+        let count = added.added;
+        ctx.note(format!(
+            "{name}: {count} keys added to {}",
+            host_key.file.display()
+        ))?;
+    }
+    let names: Vec<&str> = names.iter().map(ServerName::as_str).collect();
+    ctx.done(format!("trusted: {}", names.join(", ")))
+}
+
+/// Fails if a host already has a different key, because ssh would accept both.
+fn reject_conflicts(added: &KeyImport, host: &str, file: &Path) -> Result<(), CliError> {
+    if added.conflicts.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "`{}` has another key for {}\nhint: if that machine was installed anew, run `ssh-keygen -R '{host}' -f {}` and again",
+        file.display(),
+        added.conflicts.join(", "),
+        file.display()
+    )))
+}
+
+/// Imports the entries for inventory servers from a file in known_hosts format.
+pub fn import(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
+    ctx.may_act()?;
+    let inventory = open::inventory(ctx)?;
+    let text = fs::read_to_string(file).map_err(|error| {
+        CliError::Usage(format!(
+            "`{}` cannot be read: {error}\nhint: give a file in the format of ~/.ssh/known_hosts",
+            file.display()
+        ))
+    })?;
+    let inventory_hosts: BTreeSet<String> = inventory
+        .servers
+        .values()
+        .flat_map(|server| [known_hosts_name(&server.access), server.name.to_string()])
+        .collect();
+    let is_relevant = |line: &&str| applies_to(line, &inventory_hosts);
+    let keys: String = text
+        .lines()
+        .filter(is_relevant)
+        .flat_map(|line| [line, "\n"])
+        .collect();
+    if keys.is_empty() {
+        return Err(CliError::Failed(format!(
+            "`{}` has no key of a server in the inventory\nhint: look at the names in it: they are compared with `ansible_host` and the server's name",
+            file.display()
+        )));
+    }
+    for line in fingerprints(&keys)? {
+        ctx.note(format!("  {line}"))?;
+    }
+    confirm::yes(ctx, "this adds these host keys to your known_hosts")?;
+    let Some(server) = inventory.servers.values().next() else {
+        return Ok(CliExit::Success);
+    };
+    let destination =
+        host_keys::known_hosts_file(server, SshOptions::from_env().config.as_deref())?;
+    let added = known_hosts::add(&keys, &destination)?;
+    let text = format!("{} keys added to {}", added.added, destination.display());
+    if !added.conflicts.is_empty() {
+        ctx.note(&text)?;
+    }
+    reject_conflicts(&added, "HOST", &destination)?;
+    ctx.done(text)
+}
+
+/// Returns whether a known_hosts line applies to one of `inventory_hosts`. See sshd(8) for the
+/// format.
+fn applies_to(line: &str, inventory_hosts: &BTreeSet<String>) -> bool {
+    let mut fields = line.split_whitespace();
+    let first = fields.next().unwrap_or_default();
+    let marker = first.starts_with('@');
+    let hosts = if marker {
+        fields.next().unwrap_or_default()
+    } else {
+        first
+    };
+    if marker {
+        let has_match = |host: &str, sign| {
+            let mut patterns = hosts.split(',').filter_map(|it| match sign {
+                "" => Some(it).filter(|it| !it.starts_with('!')),
+                sign => it.strip_prefix(sign),
+            });
+            patterns.any(|pattern| matches(pattern.as_bytes(), host.as_bytes()))
+        };
+        return inventory_hosts
+            .iter()
+            .any(|host| has_match(host, "") && !has_match(host, "!"));
+    }
+    // Hashed names are imported without matching; ssh resolves them.
+    hosts.starts_with("|1|") || hosts.split(',').any(|host| inventory_hosts.contains(host))
+}
+
+/// Matches a pattern with the wildcards `*` and `?`.
+fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    match (pattern, text) {
+        ([], []) => true,
+        ([b'*', rest @ ..], _) => (0..=text.len()).any(|at| matches(rest, &text[at..])),
+        ([b'?', rest @ ..], [_, text @ ..]) => matches(rest, text),
+        ([a, rest @ ..], [b, text @ ..]) => a == b && matches(rest, text),
+        _ => false,
+    }
+}
+
+pub(super) fn ssh() -> Command {
+    let mut command = Command::new("ssh");
+    if let Some(config) = SshOptions::from_env().config {
+        command.arg("-F").arg(config);
+    }
+    command
+}
+
+/// Returns one fingerprint per line. Markers are stripped first because `ssh-keygen -l` skips
+/// marked lines.
+fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
+    let mut file = tempfile::NamedTempFile::new()?;
+    let (mut prefixes, mut bare) = (Vec::new(), String::new());
+    for line in keys.lines() {
+        let marked = line.trim_start().strip_prefix('@');
+        let (marker, rest) = marked
+            .and_then(|marked| marked.split_once(char::is_whitespace))
+            .unwrap_or(("", line));
+        prefixes.push(match marker {
+            "" => String::new(),
+            "cert-authority" => {
+                "a certificate authority, whose word counts for every host named so: ".to_owned()
+            }
+            other => format!("{other}: "),
+        });
+        bare.extend([rest, "\n"]);
+    }
+    file.write_all(bare.as_bytes())?;
+    let output = Command::new("ssh-keygen")
+        .arg("-lf")
+        .arg(file.path())
+        .output()?;
+    if !output.status.success() {
+        return Err(CliError::Failed(format!(
+            "these are no host keys: {}\nhint: give a file in the format of ~/.ssh/known_hosts",
+            String::from_utf8_lossy(&output.stderr).trim()
+        )));
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    let listed: Vec<&str> = text.lines().collect();
+    if listed.len() != prefixes.len() {
+        return Err(CliError::Failed(format!(
+            "{} of these lines are no host keys, and none is taken that was not shown\nhint: remove them from the file",
+            prefixes.len().saturating_sub(listed.len())
+        )));
+    }
+    let lines = prefixes.into_iter().zip(listed);
+    Ok(lines
+        .map(|(marker, line)| format!("{marker}{line}"))
+        .collect())
+}
+
+/// Returns the host as written in known_hosts: `[host]:2222` for a non-default port.
+fn known_hosts_name(access: &SshAccess) -> String {
+    match access.port {
+        Some(port) if port != 22 => format!("[{}]:{port}", access.host),
+        _ => access.host.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fingerprints_include_certificate_authorities() {
+        let key =
+            "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ0mLBQbm0Xv0gM9Wn7OQd1kYp2cW1Bq0hQ0oTn8nJ5Z";
+        let listed = fingerprints(&format!("s01 {key}\n@cert-authority * {key}\n")).unwrap();
+        assert_eq!(listed.len(), 2, "{listed:?}");
+        assert!(
+            listed[1].starts_with("a certificate authority"),
+            "{listed:?}"
+        );
+        assert!(fingerprints(&format!("s01 {key}\ns02 nonsense\n")).is_err());
+    }
+
+    #[test]
+    fn only_entries_for_inventory_hosts_apply() {
+        let inventory_hosts =
+            BTreeSet::from(["s01.room7.example".to_owned(), "10.0.0.5".to_owned()]);
+        for (line, expected) in [
+            ("@cert-authority *.room7.example ssh-ed25519 AAAA", true),
+            (
+                "@cert-authority *.room8.example,10.0.0.? ssh-ed25519 AAAA",
+                true,
+            ),
+            ("@cert-authority *.room8.example ssh-ed25519 AAAA", false),
+            ("@cert-authority *,!10.*,!s01.* ssh-ed25519 AAAA", false),
+            ("@revoked 10.0.0.5 ssh-ed25519 AAAA", true),
+            ("s01.room7.example ssh-ed25519 AAAA", true),
+            ("*.room7.example ssh-ed25519 AAAA", false),
+            ("|1|x|y ssh-ed25519 AAAA", true),
+        ] {
+            assert_eq!(applies_to(line, &inventory_hosts), expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Watches a cluster through an SSH tunnel to a control plane, so the API needs no route or DNS
+//! entry.
+
+use std::{fmt::Debug, sync::Arc, time::Duration};
+
+use ::kube::{
+    Api, Client, Config, Resource,
+    config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
+    runtime::{WatchStreamExt, watcher},
+};
+use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    core::v1::{Event, Node, PersistentVolume, Pod},
+    policy::v1::PodDisruptionBudget,
+};
+use secrecy::{ExposeSecret, SecretString};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+
+use super::{
+    ClusterApi, pdb, pods, snapshot, volumes, warnings::WarningCache, watch_cache::WatchCache,
+};
+use crate::{
+    model::{ClusterStatus, Pool, Server},
+    ssh::openssh::OpenSsh,
+};
+
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
+/// An idle watch sends nothing, so liveness is checked separately.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Long enough to ride out a kube-apiserver restart.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
+
+type WatchResult<T> = Result<T, watcher::Error>;
+
+/// The [`ClusterApi`] for real clusters.
+#[derive(Debug, Clone)]
+pub struct KubeApi {
+    ssh: Arc<OpenSsh>,
+}
+
+impl KubeApi {
+    pub const fn new(ssh: Arc<OpenSsh>) -> Self {
+        Self { ssh }
+    }
+}
+
+impl ClusterApi for KubeApi {
+    async fn watch(
+        &self,
+        pool: &Pool,
+        control_plane: &Server,
+        kubeconfig: SecretString,
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+    ) -> String {
+        let mut config = match sanitized_config(pool, &kubeconfig).await {
+            Ok(config) => config,
+            Err(error) => {
+                return format!("the kubeconfig of `{}` cannot be used: {error}", pool.name);
+            }
+        };
+        let port = config.cluster_url.port_u16().unwrap_or(6443);
+        // kube-apiserver listens on all addresses, including loopback.
+        let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
+            Ok(forward) => forward,
+            Err(error) => return error.text,
+        };
+        let url = format!("https://127.0.0.1:{}", forward.port).parse();
+        let client = url.map_err(|_| "no such port".to_owned()).and_then(|url| {
+            config.cluster_url = url;
+            Client::try_from(config).map_err(|error| error.to_string())
+        });
+        let reason = match client {
+            Ok(client) => stream_snapshots(client, || forward.is_alive(), on_update).await,
+            Err(reason) => reason,
+        };
+        format!(
+            "the API of `{}` on `{}` does not answer: {reason}\nhint: look whether that server is up and `crictl ps` there shows kube-apiserver",
+            pool.name, control_plane.name
+        )
+    }
+}
+
+/// Builds a client configuration from inline credentials only. The kubeconfig comes from a server
+/// and is untrusted, so exec plugins, local file paths, proxies and TLS opt-outs are removed.
+async fn sanitized_config(
+    pool: &Pool,
+    kubeconfig: &SecretString,
+) -> Result<Config, KubeconfigError> {
+    let mut kubeconfig = Kubeconfig::from_yaml(kubeconfig.expose_secret())?;
+    for user in kubeconfig
+        .auth_infos
+        .iter_mut()
+        .filter_map(|named| named.auth_info.as_mut())
+    {
+        user.exec = None;
+        user.auth_provider = None;
+        user.token_file = None;
+        user.client_certificate = None;
+        user.client_key = None;
+    }
+    for cluster in kubeconfig
+        .clusters
+        .iter_mut()
+        .filter_map(|named| named.cluster.as_mut())
+    {
+        cluster.certificate_authority = None;
+        cluster.insecure_skip_tls_verify = None;
+        cluster.proxy_url = None;
+    }
+    let options = KubeConfigOptions::default();
+    let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
+    config.proxy_url = None;
+    config.accept_invalid_certs = false;
+    config.tls_server_name = Some(pool.endpoint());
+    config.connect_timeout = Some(REQUEST_TIMEOUT);
+    Ok(config)
+}
+
+/// Publishes snapshots until the API becomes unreachable, then returns the last error.
+async fn stream_snapshots(
+    client: Client,
+    is_connected: impl Fn() -> bool,
+    on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+) -> String {
+    let (mut nodes, mut pods) = (WatchCache::new(), WatchCache::new());
+    let (mut budgets, mut volumes) = (WatchCache::new(), WatchCache::new());
+    // Paginate, so that the full pod objects are never all in memory.
+    let options = watcher::Config::default().page_size(250);
+    let mut node_events = watch_all::<Node>(&client, options.clone());
+    let mut pod_events = watch_all::<Pod>(&client, options.clone());
+    let mut pdb_events = watch_all::<PodDisruptionBudget>(&client, options.clone());
+    let mut volume_events = watch_all::<PersistentVolume>(&client, options.clone());
+    // Filter on the server: about 90% of events are not warnings.
+    let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
+    let mut warnings = WarningCache::default();
+    let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
+    snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ping_timer = interval(PING_INTERVAL);
+    ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut changed, mut observed_at, mut last_response) =
+        (false, Timestamp::now(), Instant::now());
+    let mut due = true;
+    let mut reason = "it has not answered yet".to_owned();
+    loop {
+        let result = tokio::select! {
+            event = node_events.try_next() => apply_event(&mut nodes, event, snapshot::summarize_node),
+            event = pod_events.try_next() => apply_event(&mut pods, event, pods::summarize_pod),
+            event = pdb_events.try_next() => {
+                changed |= invalidate_on_list_error(&mut budgets, &event);
+                apply_event(&mut budgets, event, pdb::summarize_pdb)
+            }
+            event = volume_events.try_next() => {
+                changed |= invalidate_on_list_error(&mut volumes, &event);
+                apply_event(&mut volumes, event, volumes::summarize_volume)
+            }
+            event = warning_events.try_next() => {
+                event.map(|event| event.map(|event| warnings.apply(event)))
+                    .map_err(|error| error.to_string())
+            }
+            _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
+            _ = snapshot_timer.tick() => {
+                if !is_connected() {
+                    return "the connection to its server ended".to_owned();
+                }
+                if last_response.elapsed() > UNREACHABLE_AFTER {
+                    return reason;
+                }
+                due = true;
+                Ok(None)
+            }
+        };
+        match result {
+            Ok(Some(new)) => {
+                changed |= new;
+                (observed_at, last_response) = (Timestamp::now(), Instant::now());
+            }
+            Ok(None) => {}
+            Err(error) => reason = error,
+        }
+        // Publish the first snapshot immediately and then at most one per interval.
+        if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
+            on_update(snapshot::build_status(
+                nodes,
+                pods,
+                budgets.items(),
+                volumes.items(),
+                warnings.recent(observed_at),
+                observed_at,
+            ));
+            (changed, due) = (false, false);
+        }
+    }
+}
+
+/// Watches a resource in all namespaces, retrying with backoff.
+fn watch_all<K>(
+    client: &Client,
+    options: watcher::Config,
+) -> BoxStream<'static, WatchResult<watcher::Event<K>>>
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+{
+    let api = Api::<K>::all(client.clone());
+    watcher(api, options).default_backoff().boxed()
+}
+
+/// Applies a watch event and returns whether the cache changed; `None` if there was no event.
+fn apply_event<K: Resource, T: PartialEq>(
+    cache: &mut WatchCache<T>,
+    event: WatchResult<Option<watcher::Event<K>>>,
+    summarize: fn(&K) -> T,
+) -> Result<Option<bool>, String> {
+    let event = event.map_err(|error| error.to_string())?;
+    Ok(event.map(|event| cache.apply(event, summarize)))
+}
+
+/// Marks the cache as unknown if listing failed. Returns whether it held data.
+fn invalidate_on_list_error<T: PartialEq, E>(
+    cache: &mut WatchCache<T>,
+    event: &WatchResult<E>,
+) -> bool {
+    matches!(event, Err(watcher::Error::InitialListFailed(_))) && cache.invalidate()
+}
+
+/// Requests `/version`, the cheapest API call.
+async fn ping(client: &Client) -> Result<(), String> {
+    match timeout(REQUEST_TIMEOUT, client.apiserver_version()).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())),
+    }
+}

@@ -1,0 +1,298 @@
+//! CPU and memory quantities: arithmetic, parsing and formatting.
+
+use std::{fmt, iter::Sum, ops::Add, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use super::plural::count_formatted;
+
+/// Hardware capacity of one server or a group of servers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Capacity {
+    /// Logical CPUs, as Kubernetes counts them: sockets × cores × threads.
+    pub cores: u32,
+    /// `MemTotal` as reported by the kernel.
+    pub memory: Bytes,
+}
+
+impl Capacity {
+    pub const fn new(cores: u32, memory: Bytes) -> Self {
+        Self { cores, memory }
+    }
+
+    /// Formats the core count: `1 CPU`, `24 CPUs`.
+    pub fn cpus(self) -> String {
+        count_formatted(&self.cores.to_string(), "CPU")
+    }
+
+    /// Returns whether both cores and memory are at least `required`.
+    pub fn covers(self, required: Self) -> bool {
+        required.cores <= self.cores && required.memory <= self.memory
+    }
+
+    /// Interprets this as a desired size, in which zero means unconstrained (`None`).
+    pub fn constraints(self) -> (Option<u32>, Option<Bytes>) {
+        let cores = Some(self.cores).filter(|cores| *cores > 0);
+        (cores, Some(self.memory).filter(|memory| memory.0 > 0))
+    }
+
+    /// Formats a desired size: `24 CPUs, any memory`.
+    pub fn format_desired(self) -> String {
+        let (cores, memory) = self.constraints();
+        let cores = cores.map_or_else(|| "any CPUs".to_owned(), |_| self.cpus());
+        let memory = memory.map_or_else(|| "any memory".to_owned(), |memory| memory.to_string());
+        format!("{cores}, {memory}")
+    }
+
+    pub fn saturating_sub(self, other: Self) -> Self {
+        Self {
+            cores: self.cores.saturating_sub(other.cores),
+            memory: Bytes(self.memory.0.saturating_sub(other.memory.0)),
+        }
+    }
+}
+
+impl Add for Capacity {
+    type Output = Self;
+    fn add(self, other: Self) -> Self {
+        Self {
+            cores: self.cores.saturating_add(other.cores),
+            memory: Bytes(self.memory.0.saturating_add(other.memory.0)),
+        }
+    }
+}
+
+impl Sum for Capacity {
+    fn sum<I: Iterator<Item = Self>>(iter: I) -> Self {
+        iter.fold(Self::default(), Add::add)
+    }
+}
+
+const GIB: u64 = 1 << 30;
+
+const UNITS: [(&str, u64); 8] = [
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", GIB),
+    ("TiB", 1 << 40),
+    ("kB", 1_000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+    ("TB", 1_000_000_000_000),
+];
+
+/// An amount of memory or disk space. Parsing requires a unit: `48GiB`, `48GB`.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(transparent)]
+pub struct Bytes(pub u64);
+
+impl Bytes {
+    /// `n` GiB (2³⁰ bytes each).
+    pub const fn gib(n: u64) -> Self {
+        Self(n * GIB)
+    }
+
+    /// The amount in GiB, for display only.
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "a display value; 2⁵³ bytes is 8 PiB"
+    )]
+    pub fn as_gib(self) -> f64 {
+        self.0 as f64 / GIB as f64
+    }
+
+    /// Rounds down to a whole number of MiB.
+    pub const fn floor_mib(self) -> Self {
+        Self(self.0 >> 20 << 20)
+    }
+
+    /// Formats without rounding, in the largest unit that divides the value: `128GB`, `48GiB`.
+    pub fn exact(self) -> String {
+        let largest_unit = UNITS
+            .into_iter()
+            .filter(|(_, unit)| self.0.is_multiple_of(*unit))
+            .max_by_key(|(_, unit)| *unit);
+        match largest_unit {
+            Some((name, unit)) => format!("{}{name}", self.0 / unit),
+            None => format!("{}.{:03}kB", self.0 / 1000, self.0 % 1000),
+        }
+    }
+}
+
+impl fmt::Display for Bytes {
+    /// Formats as GiB with at most one decimal: `250.8 GiB`, `48 GiB`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let gib = self.as_gib();
+        if (gib - gib.round()).abs() < 0.05 {
+            write!(f, "{gib:.0} GiB")
+        } else {
+            write!(f, "{gib:.1} GiB")
+        }
+    }
+}
+
+/// An error from parsing [`Bytes`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum QuantityError {
+    #[error("`{0}` is not an amount\nhint: write a number and a unit, such as `48GiB` or `48GB`")]
+    NotANumber(String),
+    /// The unit is missing or unknown.
+    #[error(
+        "`{0}` has no unit that is known\nhint: `48GiB` and `48Gi` are 48 × 2³⁰ bytes, `48GB` and `48G` are 48 × 10⁹; M and T work alike"
+    )]
+    Unit(String),
+    #[error("`{0}` is too large\nhint: give a total below 8 EiB")]
+    TooLarge(String),
+}
+
+impl FromStr for Bytes {
+    type Err = QuantityError;
+
+    fn from_str(text: &str) -> Result<Self, QuantityError> {
+        let text = text.trim();
+        let end = text
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .unwrap_or(text.len());
+        let (number, unit) = text.split_at(end);
+        let factor: u64 = match unit.trim() {
+            "Ki" | "KiB" => 1 << 10,
+            "Mi" | "MiB" => 1 << 20,
+            "Gi" | "GiB" => GIB,
+            "Ti" | "TiB" => 1 << 40,
+            "k" | "K" | "kB" | "KB" => 1_000,
+            "M" | "MB" => 1_000_000,
+            "G" | "GB" => 1_000_000_000,
+            "T" | "TB" => 1_000_000_000_000,
+            _ if number.is_empty() => return Err(QuantityError::NotANumber(text.to_owned())),
+            _ => return Err(QuantityError::Unit(text.to_owned())),
+        };
+        scale_decimal(number, factor)
+            .ok_or_else(|| {
+                if number.bytes().filter(|b| *b == b'.').count() > 1 || number.starts_with('.') {
+                    QuantityError::NotANumber(text.to_owned())
+                } else {
+                    QuantityError::TooLarge(text.to_owned())
+                }
+            })
+            .map(Self)
+    }
+}
+
+/// Computes `number` × `factor` in integer arithmetic. Returns `None` if `number` is malformed or
+/// the result exceeds `i64::MAX`.
+fn scale_decimal(number: &str, factor: u64) -> Option<u64> {
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if fraction.len() > 6 || fraction.contains('.') {
+        return None;
+    }
+    let integer = integer.parse::<u64>().ok()?.checked_mul(factor)?;
+    let scale = 10_u64.pow(u32::try_from(fraction.len()).ok()?);
+    let fraction = if fraction.is_empty() {
+        0
+    } else {
+        fraction.parse::<u64>().ok()?
+    };
+    let part = u128::from(fraction) * u128::from(factor) / u128::from(scale);
+    let total = integer.checked_add(u64::try_from(part).ok()?)?;
+    i64::try_from(total).ok()?;
+    Some(total)
+}
+
+/// A requested total, either absolute (`24`) or relative (`+8`, `-8`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SizeChange<T> {
+    To(T),
+    More(T),
+    Less(T),
+}
+
+impl<T: FromStr> FromStr for SizeChange<T> {
+    type Err = T::Err;
+
+    fn from_str(text: &str) -> Result<Self, T::Err> {
+        match text.as_bytes().first() {
+            Some(b'+') => text[1..].parse().map(Self::More),
+            Some(b'-') => text[1..].parse().map(Self::Less),
+            _ => text.parse().map(Self::To),
+        }
+    }
+}
+
+impl<T: Copy + Into<u64>> SizeChange<T> {
+    /// Applies the change to `current`, saturating at zero.
+    pub fn total(self, current: u64) -> u64 {
+        match self {
+            Self::To(n) => n.into(),
+            Self::More(n) => current.saturating_add(n.into()),
+            Self::Less(n) => current.saturating_sub(n.into()),
+        }
+    }
+}
+
+impl From<Bytes> for u64 {
+    fn from(bytes: Bytes) -> Self {
+        bytes.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_binary_and_decimal_units() {
+        for (text, bytes) in [
+            ("48GiB", 48 * GIB),
+            ("48Gi", 48 * GIB),
+            ("48GB", 48_000_000_000),
+            ("48G", 48_000_000_000),
+            ("1.5 TiB", 3 << 39),
+            ("512Mi", 512 << 20),
+        ] {
+            assert_eq!(text.parse::<Bytes>(), Ok(Bytes(bytes)), "{text}");
+        }
+    }
+
+    #[test]
+    fn exact_format_round_trips() {
+        for (bytes, text) in [
+            (128_000_000_000, "128GB"),
+            (48 * GIB, "48GiB"),
+            (3 << 39, "1536GiB"),
+            (1_234_567, "1234.567kB"),
+        ] {
+            assert_eq!(Bytes(bytes).exact(), text);
+            assert_eq!(text.parse(), Ok(Bytes(bytes)));
+        }
+        assert_eq!(Bytes(8_452_495_360).floor_mib().exact(), "8060MiB");
+    }
+
+    #[test]
+    fn rejects_malformed_quantities() {
+        for bad in [
+            "48",
+            "48 GG",
+            "",
+            "GiB",
+            "1.2.3GiB",
+            "-4GiB",
+            "99999999999TiB",
+        ] {
+            assert!(bad.parse::<Bytes>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn signed_change_is_relative_and_saturates() {
+        assert_eq!("+8".parse::<SizeChange<u32>>(), Ok(SizeChange::More(8)));
+        assert_eq!(
+            "-16GiB".parse::<SizeChange<Bytes>>(),
+            Ok(SizeChange::Less(Bytes::gib(16)))
+        );
+        assert_eq!(SizeChange::Less(Bytes(9)).total(4), 0);
+        assert_eq!(SizeChange::To(7_u32).total(100), 7);
+    }
+}

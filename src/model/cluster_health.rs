@@ -1,0 +1,110 @@
+//! Cluster health signals: node pressure conditions, warning events and certificate expiry.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// An abnormal node condition that is currently true.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pressure {
+    pub kind: PressureKind,
+    pub since: Option<Timestamp>,
+}
+
+/// Node condition types other than `Ready`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PressureKind {
+    /// `MemoryPressure`.
+    Memory,
+    /// `DiskPressure`.
+    Disk,
+    /// `PIDPressure`.
+    Pid,
+    /// `NetworkUnavailable`.
+    Network,
+}
+
+impl PressureKind {
+    pub const ALL: [Self; 4] = [Self::Memory, Self::Disk, Self::Pid, Self::Network];
+
+    /// Maps a Kubernetes condition type. Returns `None` for any other condition.
+    pub fn from_condition(text: &str) -> Option<Self> {
+        Some(match text {
+            "MemoryPressure" => Self::Memory,
+            "DiskPressure" => Self::Disk,
+            "PIDPressure" => Self::Pid,
+            "NetworkUnavailable" => Self::Network,
+            _ => return None,
+        })
+    }
+
+    /// Short label for tables.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Memory => "low memory",
+            Self::Disk => "low disk",
+            Self::Pid => "low on PIDs",
+            Self::Network => "no network",
+        }
+    }
+}
+
+/// Kubernetes `Warning` events, aggregated by reason and object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WarningEvent {
+    /// `BackOff`.
+    pub reason: String,
+    /// `pod shop/api-1`.
+    pub object: String,
+    /// Message of the newest event, truncated.
+    pub message: String,
+    pub count: u64,
+    /// Time of the newest event.
+    pub last: Timestamp,
+}
+
+/// A control-plane certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// Path relative to `/etc/kubernetes/pki`, such as `apiserver.crt`.
+    pub file: String,
+    pub expires: Timestamp,
+}
+
+impl Certificate {
+    /// Parses the probe's value: `20271122022017 apiserver.crt` (expiry in UTC).
+    pub fn parse(line: &str) -> Option<Self> {
+        let (expires, file) = line.split_once(' ')?;
+        // `strptime` would also accept a signed year.
+        if expires.len() != 14 || !expires.bytes().all(|c| c.is_ascii_digit()) {
+            return None;
+        }
+        let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", expires).ok()?;
+        let expires = time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp();
+        Some(Self {
+            file: file.to_owned(),
+            expires,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_certificate_and_rejects_malformed_lines() {
+        let certificate = Certificate::parse("20271122022017 etcd/server.crt").unwrap();
+        assert_eq!(certificate.file, "etcd/server.crt");
+        assert_eq!(certificate.expires.to_string(), "2027-11-22T02:20:17Z");
+        for line in [
+            "",
+            "apiserver.crt",
+            "2027 x.crt",
+            "20271322022017 x.crt",
+            "-0070101000000 x.crt",
+        ] {
+            assert_eq!(Certificate::parse(line), None, "{line}");
+        }
+    }
+}

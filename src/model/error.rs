@@ -1,0 +1,98 @@
+//! The structured error that is shown to operators, stored in the journal and printed as JSON.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The class of an error. Code and scripts branch on this, never on the message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ErrorKind {
+    /// An argument or file is malformed.
+    InvalidInput,
+    /// The named pool, server or run does not exist.
+    NotFound,
+    /// Another run, captain or fleet holds or has changed the resource.
+    Conflict,
+    /// The request is valid but not allowed in the current state.
+    FailedPrecondition,
+    /// Authentication failed, or the user lacks a permission.
+    PermissionDenied,
+    /// A server, API server or captain cannot be reached.
+    Unavailable,
+    /// A deadline passed.
+    Timeout,
+    /// An operator cancelled or declined the operation.
+    Cancelled,
+    /// A step script failed, or its result could not be verified.
+    StepFailed,
+    /// The store cannot be read or written.
+    Store,
+    /// A local file, process or terminal operation failed.
+    Io,
+    /// A bug in pooldeck.
+    Internal,
+}
+
+/// What failed, why, and what to do next.
+///
+/// `Display` prints the message, followed by `cause:` and `hint:` lines where present.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Diagnostic {
+    pub kind: ErrorKind,
+    /// What failed, in lower case and without a final period.
+    pub message: String,
+    /// The underlying error, quoted from its source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The operator's next action.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+}
+
+impl Diagnostic {
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self {
+            kind,
+            message: message.into(),
+            cause: None,
+            hint: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_cause(mut self, cause: impl fmt::Display) -> Self {
+        self.cause = Some(cause.to_string());
+        self
+    }
+
+    #[must_use]
+    pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
+
+    /// Returns `message: cause` without the hint, for tables and logs.
+    pub fn summary(&self) -> String {
+        match &self.cause {
+            Some(cause) => format!("{}: {cause}", self.message),
+            None => self.message.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Diagnostic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        if let Some(cause) = &self.cause {
+            write!(f, "\ncause: {cause}")?;
+        }
+        if let Some(hint) = &self.hint {
+            write!(f, "\nhint: {hint}")?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for Diagnostic {}

@@ -1,0 +1,179 @@
+//! Domain types: the desired state ([`Fleet`]), the observed state ([`Observed`]) and their parts.
+//!
+//! This module performs no I/O and never reads the clock.
+
+pub mod backup;
+pub mod capacity;
+pub mod claim;
+pub mod cluster_health;
+pub mod connect;
+pub mod eligibility;
+pub mod error;
+pub mod id;
+pub mod name;
+pub mod note;
+pub mod observed;
+pub mod plural;
+pub mod pods;
+pub mod pool;
+pub mod script;
+pub mod server;
+pub mod server_state;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    backup::BackupStatus,
+    capacity::{Bytes, Capacity, SizeChange},
+    claim::Claim,
+    connect::{ConnectError, ConnectErrorKind},
+    eligibility::MIN_DISK,
+    error::{Diagnostic, ErrorKind},
+    id::{BootId, Epoch, FleetId, MachineId, PlanId, RunId},
+    name::{PoolName, ServerName},
+    note::{Maintenance, Note},
+    observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
+    pool::{Member, Pool, Role},
+    script::{Script, ScriptVerb},
+    server::{ExpectedHardware, FileLocation, Repos, Server, SshAccess},
+    server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
+};
+
+/// Desired state: the servers from the inventory and the pools from the store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fleet {
+    pub id: FleetId,
+    /// Includes pool members that have been removed from the inventory.
+    pub servers: BTreeMap<ServerName, Server>,
+    pub pools: BTreeMap<PoolName, Pool>,
+    /// Servers that left a pool without verified cleanup.
+    pub pending_cleanups: BTreeMap<ServerName, PendingCleanup>,
+    /// The machine ID first observed under each name. It stays pinned until `server forget`.
+    pub machines: BTreeMap<ServerName, MachineId>,
+    /// Incremented by every accepted run that affects the server.
+    pub generations: BTreeMap<ServerName, u64>,
+    /// Servers that an open run is changing.
+    pub busy: BTreeMap<ServerName, RunId>,
+    /// Maps each duplicate name to the primary name with the same machine ID. Duplicates are never
+    /// acted on.
+    pub duplicates: BTreeMap<ServerName, ServerName>,
+    /// When a run last released each server. Earlier probe results are obsolete.
+    pub released_at: BTreeMap<ServerName, Timestamp>,
+    /// Maintenance windows, including expired ones. See [`Fleet::maintenance`].
+    #[serde(default)]
+    pub maintenance_windows: BTreeMap<ServerName, Maintenance>,
+}
+
+impl Fleet {
+    pub fn empty(id: FleetId) -> Self {
+        Self {
+            id,
+            servers: BTreeMap::new(),
+            pools: BTreeMap::new(),
+            pending_cleanups: BTreeMap::new(),
+            machines: BTreeMap::new(),
+            generations: BTreeMap::new(),
+            busy: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
+            released_at: BTreeMap::new(),
+            maintenance_windows: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the pool that `server` is a member of.
+    pub fn pool_of(&self, server: &ServerName) -> Option<&Pool> {
+        self.pools
+            .values()
+            .find(|pool| pool.members.contains_key(server))
+    }
+
+    /// Recomputes [`Fleet::duplicates`].
+    ///
+    /// The primary name is the one in a pool, in a run or pending cleanup, otherwise the first
+    /// alphabetically.
+    pub fn find_duplicates(&mut self) {
+        let mut names: BTreeMap<&MachineId, Vec<&ServerName>> = BTreeMap::new();
+        for (name, machine) in &self.machines {
+            if self.servers.contains_key(name) {
+                names.entry(machine).or_default().push(name);
+            }
+        }
+        let members: BTreeSet<&ServerName> = self
+            .pools
+            .values()
+            .flat_map(|pool| pool.members.keys())
+            .collect();
+        let in_use = |name: &ServerName| {
+            members.contains(name)
+                || self.pending_cleanups.contains_key(name)
+                || self.busy.contains_key(name)
+        };
+        let mut duplicates = BTreeMap::new();
+        for names in names.values().filter(|names| names.len() > 1) {
+            let primary = names.iter().find(|name| in_use(name)).unwrap_or(&names[0]);
+            let others = names.iter().filter(|name| *name != primary);
+            duplicates.extend(others.map(|name| ((*name).clone(), (*primary).clone())));
+        }
+        self.duplicates = duplicates;
+    }
+
+    /// Returns the server's maintenance window unless it has expired.
+    pub fn maintenance(&self, server: &ServerName, now: Timestamp) -> Option<&Maintenance> {
+        let window = self.maintenance_windows.get(server)?;
+        window.note.is_active(now).then_some(window)
+    }
+
+    /// Returns how many accepted runs have affected the server.
+    pub fn generation(&self, server: &ServerName) -> u64 {
+        self.generations.get(server).copied().unwrap_or(0)
+    }
+
+    /// Returns the time between two probes of one server that the rate limit allows.
+    pub fn probe_interval(&self, busy: bool) -> SignedDuration {
+        probe_interval(self.servers.len(), busy)
+    }
+
+    /// Returns the age at which a probe result is too old to act on: two probe intervals, and at
+    /// least three minutes.
+    pub fn stale_after(&self, busy: bool) -> SignedDuration {
+        stale_after(self.servers.len(), busy)
+    }
+}
+
+/// Fleet-wide probe rate limit: 1,000 servers are each probed every 20 seconds.
+const PROBES_PER_SECOND: i64 = 50;
+/// How many times less often a server is probed while a run is changing it. A probe takes about 0.1
+/// CPU-seconds (measured) and competes with apt and kubeadm.
+pub const BUSY_PROBE_FACTOR: i32 = 5;
+/// Long enough for a normal reboot.
+const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
+
+fn probe_interval(servers: usize, busy: bool) -> SignedDuration {
+    let servers = i64::try_from(servers).unwrap_or(i64::MAX / 1000);
+    let interval = SignedDuration::from_millis(servers * 1000 / PROBES_PER_SECOND);
+    if busy {
+        interval * BUSY_PROBE_FACTOR
+    } else {
+        interval
+    }
+}
+
+fn stale_after(servers: usize, busy: bool) -> SignedDuration {
+    MIN_STALE_AGE.max(probe_interval(servers, busy) * 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_age_grows_with_fleet_size() {
+        assert_eq!(stale_after(60, true), MIN_STALE_AGE);
+        assert_eq!(probe_interval(10_000, false).as_secs(), 200);
+        assert_eq!(stale_after(10_000, false).as_secs(), 400);
+        assert_eq!(stale_after(10_000, true).as_secs(), 2000);
+    }
+}

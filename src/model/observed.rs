@@ -1,0 +1,310 @@
+//! Observed state: timestamped results of SSH probes and Kubernetes watches.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    backup::BackupStatus,
+    capacity::{Bytes, Capacity},
+    claim::Claim,
+    cluster_health::{Certificate, Pressure, PressureKind, WarningEvent},
+    connect::ConnectError,
+    id::{BootId, MachineId},
+    name::{PoolName, ServerName},
+    pods::{BudgetStatus, EvictablePods, Resources},
+    pool::{Pool, Role},
+};
+
+/// The latest observations of all servers and clusters.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Observed {
+    /// A server is absent until its first probe attempt.
+    pub servers: BTreeMap<ServerName, ServerStatus>,
+    /// A pool is absent until its first watch attempt.
+    pub pools: BTreeMap<PoolName, ClusterStatus>,
+}
+
+impl Observed {
+    /// Returns whether a member is both gone over SSH and not Ready in a reachable cluster.
+    ///
+    /// Either signal alone could be a network fault or a hung kubelet.
+    pub fn is_lost(&self, pool: &PoolName, server: &ServerName) -> bool {
+        let status = self.servers.get(server);
+        let error = status.and_then(|status| status.error.as_ref());
+        error.is_some_and(|error| error.kind.is_gone())
+            && self.reachable_cluster(pool).is_some_and(|it| {
+                let node = it.nodes.get(server.as_str());
+                node.is_none_or(|node| !node.ready)
+            })
+    }
+
+    /// Returns whether a member is reachable over SSH but not Ready. Its pods cannot terminate
+    /// without a working kubelet.
+    pub fn is_kubelet_down(&self, pool: &PoolName, server: &ServerName) -> bool {
+        let reachable =
+            |status: &ServerStatus| status.error.is_none() && status.last_seen.is_some();
+        self.servers.get(server).is_some_and(reachable)
+            && self.reachable_cluster(pool).is_some_and(|it| {
+                let node = it.nodes.get(server.as_str());
+                node.is_some_and(|node| !node.ready)
+            })
+    }
+
+    /// Returns the newest backup recorded on any of the pool's control planes.
+    pub fn last_backup(&self, pool: &Pool) -> BackupStatus {
+        let backup_of = |name| {
+            let status = self.servers.get(name);
+            let facts = status.and_then(|status| status.facts.as_ref());
+            facts.map_or(BackupStatus::Unknown, |facts| facts.backup.clone())
+        };
+        let control_planes = pool.with_role(Role::ControlPlane);
+        BackupStatus::newest(control_planes.map(|(name, _)| backup_of(name)).collect())
+    }
+
+    fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
+        let cluster = self.pools.get(pool);
+        cluster.filter(|it| it.error.is_none() && it.last_seen.is_some())
+    }
+}
+
+/// The latest probe results for a server.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerStatus {
+    /// Time of the last probe attempt.
+    pub last_attempt: Option<Timestamp>,
+    /// Time of the last successful probe, which produced `facts` and `usage`.
+    pub last_seen: Option<Timestamp>,
+    /// Why the last attempt failed, or `None` if it succeeded.
+    pub error: Option<ConnectError>,
+    /// Fingerprint of the SSH host key (`SHA256:…`).
+    pub host_key: Option<String>,
+    pub facts: Option<Facts>,
+    pub usage: Option<Usage>,
+}
+
+/// Host properties reported by `assets/steps/probe.sh`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    pub hostname: String,
+    pub machine: Option<MachineId>,
+    pub boot: Option<BootId>,
+    /// Zero cores or memory means unknown.
+    pub capacity: Capacity,
+    /// Number of CPU sockets.
+    pub sockets: u32,
+    /// Size of the file system that holds `/var/lib`.
+    pub disk_total: Bytes,
+    pub disk_free: Bytes,
+    /// Distribution and version, such as `debian12`.
+    pub os: String,
+    pub kernel: String,
+    /// As printed by `uname -m`.
+    pub arch: String,
+    /// Clock skew relative to the captain, in seconds. Negative if the server is behind.
+    pub clock_ahead: f64,
+    /// Total active swap.
+    pub swap: Bytes,
+    /// cgroup version: 1, 2, or 0 if unknown.
+    pub cgroup: u8,
+    /// The server-side address of the SSH connection.
+    pub ssh_address: Option<std::net::IpAddr>,
+    /// Interface addresses in CIDR notation (`10.0.0.5/24`).
+    pub addresses: Vec<String>,
+    /// Route destinations.
+    pub routes: Vec<String>,
+    /// Whether root access is available.
+    pub root: bool,
+    /// Whether the server can resolve its own hostname.
+    pub resolves_itself: bool,
+    /// Installed containerd version.
+    pub containerd: Option<String>,
+    /// Installed kubelet version.
+    pub kubelet: Option<String>,
+    /// Listening sockets other than standard system services: `tcp 389 slapd`.
+    pub listeners: Vec<String>,
+    /// A workload check that could not run. If set, the server may be in use.
+    pub failed_check: Option<String>,
+    /// Number of running containers outside the pool's cluster.
+    pub containers: u32,
+    /// Kubernetes files and processes found, such as `kubelet.conf` or `manifests`.
+    pub kubernetes: Vec<String>,
+    /// API server URL from the kubelet or admin kubeconfig.
+    pub cluster: Option<String>,
+    /// Configuration written by pooldeck that is present, such as `hosts` or `network`.
+    pub marks: Vec<String>,
+    /// pooldeck's systemd units and their states: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB.service
+    /// active/exited`.
+    pub units: Vec<String>,
+    pub claim: Option<Claim>,
+    /// Version of the manual procedure stored on the server: `run 7, event 24`.
+    pub manual_procedure: Option<String>,
+    pub reboot_required: bool,
+    /// Only reported by control planes.
+    pub certificates: Vec<Certificate>,
+    /// Only reported by control planes.
+    pub backup: BackupStatus,
+}
+
+impl Facts {
+    pub fn runs_kubelet(&self) -> bool {
+        self.kubernetes.iter().any(|mark| mark == "kubelet-running")
+    }
+
+    /// Names the workloads that do not belong to a pool's node. A check that could not run counts
+    /// as one.
+    ///
+    /// On a claimed server, the probe already excludes the pool's own pods.
+    pub fn foreign_workloads(&self) -> BTreeSet<String> {
+        let containers = (self.containers > 0).then_some("containers");
+        let unchecked = self
+            .failed_check
+            .as_ref()
+            .map(|check| format!("unseen: {check}"));
+        let found = self.foreign_listeners().chain(containers);
+        found.map(str::to_owned).chain(unchecked).collect()
+    }
+
+    /// Names the listening processes that are not Kubernetes components.
+    pub fn foreign_listeners(&self) -> impl Iterator<Item = &str> {
+        let names = self.listeners.iter().map(|it| process_name(it));
+        names.filter(|name| !KUBERNETES_PROCESSES.contains(name))
+    }
+}
+
+/// Resource usage reported by the probe.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Usage {
+    /// One-minute load average.
+    pub load: f64,
+    /// `MemTotal` minus `MemAvailable`.
+    pub memory: Option<Bytes>,
+    /// Seconds since boot.
+    pub uptime: u64,
+}
+
+/// The latest watch results for a pool's cluster.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterStatus {
+    /// Time of the last response from the API server.
+    pub last_seen: Option<Timestamp>,
+    /// Time of the last connection attempt.
+    pub last_attempt: Option<Timestamp>,
+    /// Why the API server is currently unreachable.
+    pub error: Option<String>,
+    /// By node name.
+    pub nodes: BTreeMap<String, NodeStatus>,
+    /// Number of unscheduled pods.
+    pub pending: u32,
+    /// Total requests of the unscheduled pods.
+    pub pending_requests: Resources,
+    /// Warning events of the last hour, newest first. `None` if events could not be listed.
+    pub warnings: Option<Vec<WarningEvent>>,
+    /// PodDisruptionBudgets that require at least one healthy pod, by `namespace/name`. `None` if
+    /// they could not be listed.
+    pub budgets: Option<BTreeMap<String, BudgetStatus>>,
+    /// Unscheduled pods grouped by request size, with a count for each.
+    pub pending_by_size: Vec<(Resources, u32)>,
+    /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
+    pub volumes_known: bool,
+}
+
+/// A node as reported by the Kubernetes API.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeStatus {
+    pub ready: bool,
+    pub cordoned: bool,
+    /// kubelet version.
+    pub version: String,
+    /// `status.nodeInfo.machineID`.
+    pub machine: String,
+    pub allocatable_millicores: u64,
+    pub allocatable_memory: Bytes,
+    pub requested_millicores: u64,
+    pub requested_memory: Bytes,
+    /// Number of pods on the node.
+    pub pods: u32,
+    /// Allocatable pod count, or 0 if not reported.
+    pub max_pods: u32,
+    /// Pods that a drain would evict, or `None` if unknown. Behind an `Arc` because this is the
+    /// bulk of the status, which is cloned on every store read.
+    pub evictable: Option<Arc<EvictablePods>>,
+    /// When the node stopped being Ready. The condition's heartbeat time is too coarse: the kubelet
+    /// updates it only every five minutes.
+    pub not_ready_since: Option<Timestamp>,
+    pub pressures: Vec<Pressure>,
+    /// The node has a custom taint, so ordinary pods are not scheduled on it.
+    pub tainted: bool,
+}
+
+impl NodeStatus {
+    /// Returns whether the node is Ready, uncordoned and free of pressure taints. Memory pressure
+    /// is ignored because most pods tolerate it.
+    pub fn is_schedulable(&self) -> bool {
+        let mut pressures = self.pressures.iter();
+        self.ready && !self.cordoned && pressures.all(|it| it.kind == PressureKind::Memory)
+    }
+}
+
+/// Process names are truncated to 15 characters by the kernel.
+const KUBERNETES_PROCESSES: [&str; 6] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller",
+    "kube-proxy",
+    "kube-scheduler",
+    "kubelet",
+];
+
+/// Extracts `slapd` from `tcp 389 slapd`. Returns the whole entry if the process is unknown.
+fn process_name(listener: &str) -> &str {
+    let name = listener.splitn(3, ' ').nth(2);
+    name.filter(|name| *name != "-").unwrap_or(listener)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn foreign_workloads_exclude_kubernetes_components() {
+        let foreign_workloads = |listeners: &[&str], containers| {
+            let listeners = listeners.iter().map(|it| (*it).to_owned()).collect();
+            let facts = Facts {
+                listeners,
+                containers,
+                ..Facts::default()
+            };
+            facts
+                .foreign_workloads()
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let kubernetes = ["tcp 10250 kubelet", "tcp 10257 kube-controller"];
+        assert_eq!(foreign_workloads(&kubernetes, 0), "");
+        let k3s = [
+            "tcp 6443 k3s-server",
+            "tcp 10250 k3s-server",
+            "tcp 8080 -",
+            "virtual machine kvm",
+        ];
+        assert_eq!(
+            foreign_workloads(&k3s, 2),
+            "containers, k3s-server, kvm, tcp 8080 -"
+        );
+        let unchecked = Facts {
+            failed_check: Some("what listens there (ss)".to_owned()),
+            ..Facts::default()
+        };
+        assert_eq!(unchecked.foreign_workloads().len(), 1);
+    }
+}

@@ -1,0 +1,123 @@
+//! Pools and their members. A pool is one kubeadm cluster with a desired size.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::IpAddr,
+};
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    capacity::Capacity,
+    id::{MachineId, RunId},
+    name::{PoolName, ServerName},
+    server::Repos,
+};
+
+/// A member's Kubernetes node role.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    ControlPlane,
+    Worker,
+}
+
+impl Role {
+    /// Returns the name used in scripts, claims and JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::ControlPlane => "control-plane",
+            Self::Worker => "worker",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::ControlPlane => "control",
+            Self::Worker => "worker",
+        })
+    }
+}
+
+/// A pool's desired state. Kept in the store; each member's part is also in its claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pool {
+    pub name: PoolName,
+    /// Desired total capacity of the workers. Zero means unconstrained.
+    pub desired: Capacity,
+    /// Kubernetes version, such as `v1.33.13`.
+    pub version: String,
+    pub pod_cidr: Ipv4Net,
+    pub service_cidr: Ipv4Net,
+    pub repos: Repos,
+    /// Environment tag shown next to the name, such as `PROD`.
+    pub env: Option<String>,
+    /// Whether removing servers requires typing the pool name. On by default.
+    pub protected: bool,
+    /// Incremented by every accepted run that affects the pool.
+    pub generation: u64,
+    pub members: BTreeMap<ServerName, Member>,
+    /// Node CIDRs that are never reused, because their servers were forgotten before cleanup and
+    /// may still be running. In testing, two nodes with the same CIDR assigned duplicate pod IPs.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub retired_cidr_indexes: BTreeSet<u16>,
+}
+
+/// A server's membership in a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Member {
+    pub role: Role,
+    pub machine: MachineId,
+    /// Node IP.
+    pub address: IpAddr,
+    /// Index of the node's /24 within the pool's pod CIDR.
+    pub cidr_index: u16,
+    /// Hardware capacity, as last probed while the pool had no open run.
+    pub capacity: Capacity,
+    /// The run whose route update this member missed. Cleared once its routes are synced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale_routes: Option<RunId>,
+}
+
+impl Pool {
+    /// Returns the API server hostname, which never changes: `web.pooldeck.internal`.
+    pub fn endpoint(&self) -> String {
+        format!("{}.pooldeck.internal", self.name)
+    }
+
+    /// Returns the control-plane addresses in the order `member` tries them. A control plane starts
+    /// with itself; workers are spread evenly.
+    pub fn api_addresses(&self, member: &Member) -> Vec<IpAddr> {
+        let control_planes = self.with_role(Role::ControlPlane);
+        let mut addresses: Vec<IpAddr> = control_planes.map(|(_, it)| it.address).collect();
+        let own_index = addresses
+            .iter()
+            .position(|address| *address == member.address);
+        let first =
+            own_index.unwrap_or_else(|| usize::from(member.cidr_index) % addresses.len().max(1));
+        addresses.rotate_left(first);
+        addresses
+    }
+
+    pub fn with_role(&self, role: Role) -> impl Iterator<Item = (&ServerName, &Member)> {
+        self.members
+            .iter()
+            .filter(move |(_, member)| member.role == role)
+    }
+
+    /// Returns the total capacity of the workers.
+    pub fn capacity(&self) -> Capacity {
+        self.with_role(Role::Worker)
+            .map(|(_, member)| member.capacity)
+            .sum()
+    }
+
+    /// Returns the /24 at `cidr_index` in the pod CIDR, or `None` if it is out of range.
+    pub fn node_cidr(&self, cidr_index: u16) -> Option<Ipv4Net> {
+        self.pod_cidr.subnets(24).ok()?.nth(cidr_index.into())
+    }
+}

@@ -1,0 +1,233 @@
+//! Classifies a server as spare, pool member, in use, pending cleanup and so on.
+//!
+//! A server is spare only if it is enabled and a recent probe found it clean and eligible.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Facts, Fleet, MachineId, Note, PoolName, RunId, ServerName, ServerStatus, claim::Claim,
+    eligibility::first_failure,
+};
+
+/// Whether a server is available to pools. String payloads are reasons for display.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ServerState {
+    /// Listed in the inventory without `pooldeck_use: true`.
+    Disabled,
+    Member(PoolName),
+    /// An open run is changing it.
+    Busy(RunId),
+    Maintenance(Note),
+    /// There is no recent, complete probe result.
+    Unknown(String),
+    /// It runs workloads that pooldeck did not start.
+    InUse(String),
+    /// It belongs to another fleet or to an unmanaged cluster.
+    Foreign(String),
+    /// It left a pool without verified cleanup, or still has this fleet's claim.
+    NeedsCleanup(String),
+    /// It is clean but does not meet the node requirements.
+    Ineligible(String),
+    /// It can join a pool.
+    Spare,
+}
+
+impl ServerState {
+    /// Short label for tables.
+    pub const fn label(&self) -> &'static str {
+        match self {
+            Self::Disabled => "not offered",
+            Self::Member(_) => "ok",
+            Self::Busy(_) => "changing",
+            Self::Maintenance(_) => "maintenance",
+            Self::Unknown(_) => "unknown",
+            Self::InUse(_) => "in use",
+            Self::Foreign(_) => "not ours",
+            Self::NeedsCleanup(_) => "leftovers",
+            Self::Ineligible(_) => "unfit",
+            Self::Spare => "spare",
+        }
+    }
+
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            Self::Unknown(reason)
+            | Self::InUse(reason)
+            | Self::Foreign(reason)
+            | Self::NeedsCleanup(reason)
+            | Self::Ineligible(reason) => Some(reason),
+            Self::Maintenance(note) => Some(&note.reason),
+            Self::Disabled | Self::Member(_) | Self::Busy(_) | Self::Spare => None,
+        }
+    }
+}
+
+impl fmt::Display for ServerState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self, self.reason()) {
+            (Self::Member(pool), _) => write!(f, "in pool {pool}"),
+            (Self::Busy(run), _) => write!(f, "run {run} works on it"),
+            (Self::Maintenance(note), _) => {
+                let until = note.until.strftime("%-d %b %H:%M UTC");
+                write!(
+                    f,
+                    "maintenance until {until}, {}: {}",
+                    note.user(),
+                    note.reason
+                )
+            }
+            (_, Some(reason)) => write!(f, "{}: {reason}", self.label()),
+            (_, None) => f.write_str(self.label()),
+        }
+    }
+}
+
+/// Classifies `server` from the fleet's records and its latest probe.
+pub fn server_state(
+    fleet: &Fleet,
+    status: Option<&ServerStatus>,
+    server: &ServerName,
+    now: Timestamp,
+) -> ServerState {
+    let needs_cleanup = fleet.pending_cleanups.contains_key(server);
+    let managed =
+        needs_cleanup || fleet.busy.contains_key(server) || fleet.pool_of(server).is_some();
+    let listed = fleet.servers.get(server);
+    if !managed && !listed.is_some_and(|server| server.enabled) {
+        return ServerState::Disabled;
+    }
+    state_if_enabled(fleet, status, server, now)
+}
+
+/// Like [`server_state`], but assumes the server is enabled. For display only; never use it to
+/// select servers.
+pub fn state_if_enabled(
+    fleet: &Fleet,
+    status: Option<&ServerStatus>,
+    server: &ServerName,
+    now: Timestamp,
+) -> ServerState {
+    if let Some(run) = fleet.busy.get(server) {
+        return ServerState::Busy(*run);
+    }
+    if let Some(pool) = fleet.pool_of(server) {
+        return ServerState::Member(pool.name.clone());
+    }
+    if let Some(window) = fleet.maintenance(server, now) {
+        return ServerState::Maintenance(window.note.clone());
+    }
+    if let Some(primary) = fleet.duplicates.get(server) {
+        return ServerState::Unknown(format!("it is the machine of {primary}"));
+    }
+    if let Some(cleanup) = fleet.pending_cleanups.get(server) {
+        let reason = format!("owes clean to {}: {}", cleanup.pool, cleanup.reason);
+        return ServerState::NeedsCleanup(
+            reason + &foreign_workloads_suffix(status.and_then(|status| status.facts.as_ref())),
+        );
+    }
+    let Some(status) = status else {
+        return ServerState::Unknown("never seen".to_owned());
+    };
+    if let Some(error) = &status.error {
+        return ServerState::Unknown(error.kind.label().to_owned());
+    }
+    let (Some(facts), Some(probed_at)) = (&status.facts, status.last_seen) else {
+        return ServerState::Unknown("never seen".to_owned());
+    };
+    // Ignore a release time in the future: the clock was wrong when it was written.
+    let released_at = fleet
+        .released_at
+        .get(server)
+        .filter(|released_at| **released_at <= now);
+    if released_at.is_some_and(|released_at| probed_at <= *released_at) {
+        return ServerState::Unknown("not looked at since a run let go of it".to_owned());
+    }
+    if now.duration_since(probed_at) > fleet.stale_after(false) {
+        return ServerState::Unknown(format!(
+            "last seen {} min ago",
+            now.duration_since(probed_at).as_mins()
+        ));
+    }
+    state_from_facts(fleet, fleet.machines.get(server), facts)
+}
+
+/// Lists workloads started since the server left its pool. They block cleanup until an operator
+/// confirms it.
+fn foreign_workloads_suffix(facts: Option<&Facts>) -> String {
+    let workloads = facts.map(Facts::foreign_workloads).unwrap_or_default();
+    if workloads.is_empty() {
+        return String::new();
+    }
+    let names: Vec<String> = workloads.into_iter().collect();
+    format!("; in use by now ({})", names.join(", "))
+}
+
+/// Classifies an enabled server that the store considers free.
+fn state_from_facts(fleet: &Fleet, pinned: Option<&MachineId>, facts: &Facts) -> ServerState {
+    if let Some(claim) = &facts.claim {
+        return if claim.belongs_to(&fleet.id) {
+            let reason = format!("our claim of pool {} is still on it", claim.pool);
+            ServerState::NeedsCleanup(reason + &foreign_workloads_suffix(Some(facts)))
+        } else {
+            ServerState::Foreign(claim.describe())
+        };
+    }
+    if pinned.is_some() && pinned != facts.machine.as_ref() {
+        return ServerState::Unknown("another machine has this name".to_owned());
+    }
+    if let Some(cluster) = &facts.cluster {
+        return ServerState::Foreign(format!("node of the cluster at {cluster}"));
+    }
+    if !facts.kubernetes.is_empty() {
+        return ServerState::Foreign(format!(
+            "Kubernetes is on it: {}",
+            facts.kubernetes.join(", ")
+        ));
+    }
+    if facts.containers > 0 {
+        return ServerState::InUse(format!("{} containers run on it", facts.containers));
+    }
+    if let Some(first) = facts.listeners.first() {
+        let more = facts.listeners.len() - 1;
+        return ServerState::InUse(if more == 0 {
+            first.clone()
+        } else {
+            format!("{first} and {more} more")
+        });
+    }
+    if let Some(check) = &facts.failed_check {
+        return ServerState::Unknown(format!("it could not be seen {check}"));
+    }
+    first_failure(facts).map_or(ServerState::Spare, ServerState::Ineligible)
+}
+
+/// Records that a server left a pool without verified cleanup. The server cannot join a pool until
+/// it is cleaned.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingCleanup {
+    /// The pool it left.
+    pub pool: PoolName,
+    /// The machine to clean. The record does not apply to a replacement with the same name.
+    pub machine: MachineId,
+    /// The run that removed it.
+    pub run: RunId,
+    pub since: Timestamp,
+    pub reason: String,
+    /// Its node CIDR, which stays reserved because its pods may still be running.
+    #[serde(default)]
+    pub cidr_index: Option<u16>,
+}
+
+impl PendingCleanup {
+    /// Returns whether a later run claimed the server and a kubelet is running on it.
+    ///
+    /// In a recovered or restored store, this record can predate the server's current membership.
+    pub fn may_be_obsolete(&self, facts: &Facts) -> bool {
+        let later = |claim: &Claim| claim.is_later_than(self.run);
+        facts.claim.as_ref().is_some_and(later) && facts.runs_kubelet()
+    }
+}

@@ -1,0 +1,521 @@
+//! `pool resize`: adds and removes workers, by capacity or by name.
+//!
+//! Workers are removed only if the request names them or lowers a total. Control planes are never
+//! removed.
+
+use crate::{
+    model::{Bytes, Capacity, Pool, Role, ServerName, SizeChange},
+    plan::{
+        PlanError, Request, Resize, Step, builder,
+        builder::sync_routes,
+        candidates::{Exclusion, Survey},
+        cidr::allocate_node_cidr,
+        context,
+        context::PlanContext,
+        draft::Draft,
+        error::Shortage,
+        format, placement,
+        placement::worker_option,
+        pods::PodImpact,
+        removal, repos,
+        repos::ResolvedRepos,
+        select,
+        select::{CapacityWeights, WorkerOption},
+        workers,
+        workers::{WorkerQuery, WorkerSelection},
+    },
+};
+
+/// The membership change that a resize resolves to.
+struct Resolution<'a> {
+    /// The pool before the change.
+    pool: &'a Pool,
+    request: &'a Resize,
+    totals: Option<ResizeTotals>,
+    /// All workers after the change.
+    workers: Vec<WorkerOption<'a>>,
+    incoming: Vec<ServerName>,
+    outgoing: Vec<ServerName>,
+}
+
+pub(crate) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
+    let pool = context.pool(&request.pool)?;
+    context.cluster(pool)?;
+    let mut survey = context.survey();
+    placement::retain_compatible(context, pool, &mut survey);
+    check_names(context, pool, request, &survey)?;
+    let WorkerSelection {
+        workers,
+        near_match,
+        ..
+    } = select_workers(context, pool, request, &survey)?;
+    let resolution = resolve(pool, request, workers)?;
+    let next = resolution.pool_during_run(context, &survey)?;
+    let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
+    let lost: Vec<ServerName> = resolution
+        .outgoing
+        .iter()
+        .filter(|name| context.observed.is_lost(&pool.name, name))
+        .cloned()
+        .collect();
+    let joining = resolution.workers.iter().filter(|it| !it.member);
+    let joining: Vec<Capacity> = joining.map(|it| it.capacity).collect();
+    let pods = PodImpact::of(context, pool, &resolution.outgoing, &lost, &joining);
+    let steps = resolution.steps(context, &next, &repos, &lost, &pods);
+    let desired = resolution
+        .totals
+        .as_ref()
+        .map_or(next.desired, |totals| totals.desired);
+    let mut draft = Draft::for_pool(Request::Resize(request.clone()), next, steps);
+    draft.incoming(&resolution.incoming, |name, _| {
+        if request.add.contains(name) {
+            "picked by hand".to_owned()
+        } else {
+            workers::reason_to_add(&resolution.workers, name, desired)
+        }
+    });
+    draft.outgoing(&resolution.outgoing, |name, _| {
+        if request.remove.contains(name) {
+            "picked by hand".to_owned()
+        } else {
+            workers::reason_to_remove(&resolution.workers, resolution.outgoing.len())
+        }
+    });
+    let summary = &mut draft.summary;
+    summary.title = if resolution.keeps_membership() && !draft.steps.is_empty() {
+        let targets = draft.steps.iter().map(|step| &step.target);
+        format!(
+            "tell {} the routes of {}",
+            format::list(targets, 3),
+            pool.name
+        )
+    } else {
+        title(pool, &resolution.incoming, &resolution.outgoing)
+    };
+    summary.before = pool.capacity();
+    summary.after = select::total(&resolution.workers);
+    summary.desired = desired;
+    summary.desired_before = pool.desired;
+    summary.quorum.before = context.healthy(pool);
+    summary.quorum.lowest = summary.quorum.before;
+    summary.quorum.after = summary.quorum.before;
+    summary.near_match = near_match;
+    draft.note_survey(&survey);
+    // Adding or removing servers by name also changes the desired capacity.
+    if resolution.totals.is_none() && !resolution.keeps_membership() && desired != pool.desired {
+        let (now, before) = (desired.format_desired(), pool.desired.format_desired());
+        let note = format!(
+            "from then on {} is asked for {now}, no more for {before}",
+            pool.name
+        );
+        draft.summary.notes.push(note);
+    }
+    if !resolution.incoming.is_empty() {
+        draft.note_repos(&repos);
+        draft.note_reservations();
+    }
+    if resolution.outgoing.is_empty() {
+        draft.summary.cannot_shrink = resolution.explain_no_shrink();
+    } else {
+        draft.summary.pods = pods;
+        removal::summarize(&mut draft, context, pool, request.if_blocked, &lost);
+    }
+    Ok(draft)
+}
+
+/// Derives the joining and leaving servers. Rejects an absolute size that removes workers without
+/// `--shrink`.
+fn resolve<'a>(
+    pool: &'a Pool,
+    request: &'a Resize,
+    workers: Vec<WorkerOption<'a>>,
+) -> Result<Resolution<'a>, PlanError> {
+    if workers.is_empty() || removes_everything(pool, request) {
+        return Err(PlanError::NoWorkers {
+            hint: format!("`pooldeck pool destroy {}` ends the pool", pool.name),
+        });
+    }
+    let leaving = |name: &&ServerName| !workers.iter().any(|it| it.name == *name);
+    let members = pool.with_role(Role::Worker).map(|(name, _)| name);
+    let outgoing: Vec<ServerName> = members.filter(leaving).cloned().collect();
+    let joining = workers.iter().filter(|it| !it.member);
+    let incoming = joining.map(|it| it.name.clone()).collect();
+    let totals = ResizeTotals::of(pool, request);
+    let implicit_shrinks = totals.as_ref().map(|totals| &totals.implicit_shrinks);
+    let removes_unnamed = outgoing.iter().any(|name| !request.remove.contains(name));
+    if let Some(implicit_shrinks) = implicit_shrinks.filter(|implicit_shrinks| {
+        removes_unnamed && !request.shrink && !implicit_shrinks.is_empty()
+    }) {
+        return Err(PlanError::WouldShrink(implicit_shrinks.clone()));
+    }
+    Ok(Resolution {
+        pool,
+        request,
+        totals,
+        workers,
+        incoming,
+        outgoing,
+    })
+}
+
+impl Resolution<'_> {
+    /// Returns the pool record during the run, with both joining and leaving members.
+    fn pool_during_run(
+        &self,
+        context: &PlanContext<'_>,
+        survey: &Survey<'_>,
+    ) -> Result<Pool, PlanError> {
+        let mut next = self.pool.clone();
+        if !self.keeps_membership() {
+            next.version = context::current_version(context, self.pool, &self.outgoing)?;
+        }
+        let after = select::total(&self.workers);
+        next.desired = if let Some(totals) = &self.totals {
+            totals.stored
+        } else if self.keeps_membership() {
+            self.pool.desired
+        } else {
+            // Servers added by name raise the desired capacity; removals cap it at what remains.
+            let desired = self.pool.desired + self.added();
+            Capacity::new(
+                desired.cores.min(after.cores),
+                desired.memory.min(after.memory),
+            )
+        };
+        for name in &self.incoming {
+            if let Some(it) = survey.candidates.iter().find(|it| it.name() == name) {
+                let member = allocate_node_cidr(context.fleet, &next, it, Role::Worker)?;
+                next.members.insert(name.clone(), member);
+            }
+        }
+        Ok(next)
+    }
+
+    fn added(&self) -> Capacity {
+        let joining = self.workers.iter().filter(|it| !it.member);
+        select::total(joining)
+    }
+
+    fn steps(
+        &self,
+        context: &PlanContext<'_>,
+        next: &Pool,
+        repos: &ResolvedRepos,
+        lost: &[ServerName],
+        pods: &PodImpact,
+    ) -> Vec<Step> {
+        if self.keeps_membership() {
+            return sync_routes(&self.stale_routes(context));
+        }
+        builder::change(&builder::MembershipChange {
+            pool: next,
+            fleet: context.fleet,
+            repos,
+            incoming: &self.incoming,
+            outgoing: &self.outgoing,
+            lost,
+            unavailable: &self.unavailable(context),
+            accepted_losses: &pods.accepted_losses(),
+        })
+    }
+
+    /// Returns the remaining members that are in maintenance or lost. Their routes are synced when
+    /// they return.
+    fn unavailable(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
+        let remaining = self.pool.members.keys();
+        let remaining = remaining.filter(|name| !self.outgoing.contains(name));
+        let is_unavailable = |name: &&ServerName| {
+            context.fleet.maintenance(name, context.now).is_some()
+                || context.observed.is_lost(&self.pool.name, name)
+        };
+        remaining.filter(is_unavailable).cloned().collect()
+    }
+
+    fn keeps_membership(&self) -> bool {
+        self.incoming.is_empty() && self.outgoing.is_empty()
+    }
+
+    /// Returns the enabled, reachable members whose routes are out of date.
+    fn stale_routes(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
+        let is_available = |name: &ServerName| {
+            let status = context.observed.servers.get(name);
+            let in_service = context.fleet.maintenance(name, context.now).is_none();
+            let server = context.fleet.servers.get(name);
+            let is_enabled = server.is_some_and(|it| it.enabled);
+            is_enabled && in_service && status.is_some_and(|status| status.error.is_none())
+        };
+        let members = self.pool.members.iter();
+        let stale = members.filter(|(name, it)| it.stale_routes.is_some() && is_available(name));
+        stale.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Explains why a request to shrink removes nothing, and suggests the worker that comes
+    /// closest.
+    fn explain_no_shrink(&self) -> Option<String> {
+        let totals = self.totals.as_ref().filter(|totals| totals.shrinks)?;
+        let (desired, all) = (totals.desired, select::total(&self.workers));
+        let weights = CapacityWeights::of(desired);
+        let missing =
+            |it: &WorkerOption<'_>| desired.saturating_sub(all.saturating_sub(it.capacity));
+        let members = self.workers.iter().filter(|it| it.member);
+        let first = members.min_by_key(|it| (weights.score(missing(it)), it.name))?;
+        let left = all.saturating_sub(first.capacity);
+        let reasons = [
+            (left.cores < desired.cores).then(|| format::cpus(desired.cores)),
+            (left.memory < desired.memory).then(|| desired.memory.to_string()),
+        ];
+        let kept = reasons
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+            .join(" and ");
+        let name = &self.pool.name;
+        let hint = if self.pool.with_role(Role::Worker).count() == 1 {
+            format!("`pooldeck pool destroy {name}` ends the pool")
+        } else {
+            let first = first.name;
+            format!("`pooldeck pool resize {name} --remove {first}` lets it go all the same")
+        };
+        let omitted = self.omitted_dimension(left, desired);
+        Some(format!(
+            "no server can go: without {} the pool has {}, less than the {kept} that it is asked for{omitted}\nhint: {hint}",
+            first.name,
+            format::size(left)
+        ))
+    }
+
+    /// Points out when the limiting dimension is one that the request did not mention.
+    fn omitted_dimension(&self, left: Capacity, desired: Capacity) -> &'static str {
+        match (self.request.cores, self.request.memory) {
+            (_, None) if left.memory < desired.memory => {
+                "; memory was not named, so it stays as it was asked"
+            }
+            (None, _) if left.cores < desired.cores => {
+                "; CPUs were not named, so they stay as they were asked"
+            }
+            _ => "",
+        }
+    }
+}
+
+fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName]) -> String {
+    let name = &pool.name;
+    // Name a single server, so that the run history identifies it.
+    let by = |all: &[ServerName]| match all {
+        [only] => format!("1 server ({only})"),
+        all => format::count(all.len(), "server"),
+    };
+    match (joining, leaving) {
+        ([], []) => format!("{name} stays as it is"),
+        (all, []) => format!("grow {name} by {}", by(all)),
+        ([], all) => format!("shrink {name} by {}", by(all)),
+        ([added], [removed]) => format!("change {name}: {added} in, {removed} out"),
+        (all, out) => {
+            let joining = format::count(all.len(), "server");
+            format!("change {name}: {joining} in, {} out", out.len())
+        }
+    }
+}
+
+/// Checks that servers named with `--add` are spare and those named with `--remove` are workers of
+/// the pool.
+pub(crate) fn check_names(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    request: &Resize,
+    survey: &Survey<'_>,
+) -> Result<(), PlanError> {
+    for name in &request.add {
+        if request.remove.contains(name) {
+            return Err(PlanError::NotUsable {
+                what: "taken",
+                server: name.clone(),
+                reason: "it is to be added and removed at once".to_owned(),
+                hint: "name it once".to_owned(),
+            });
+        }
+        if pool.members.contains_key(name) {
+            continue;
+        }
+        if let Some(exclusion) = survey
+            .excluded
+            .iter()
+            .find(|exclusion| exclusion.server == *name)
+        {
+            return Err(PlanError::NotUsable {
+                what: "taken",
+                server: name.clone(),
+                reason: exclusion.state.to_string(),
+                hint: format!("`pooldeck server show {name}` says more; name another"),
+            });
+        }
+        context.require_spare(survey, name)?;
+    }
+    for name in &request.remove {
+        let reason = match pool.members.get(name).map(|member| member.role) {
+            Some(Role::Worker) => continue,
+            Some(Role::ControlPlane) if pool.with_role(Role::ControlPlane).count() == 1 => {
+                "it is the control plane, and the only one\nhint: remove a worker, or destroy the pool"
+            }
+            Some(Role::ControlPlane) => {
+                "it is a control plane, and none can take its place yet: one fewer would leave an even number, which bears no loss more\nhint: bring it back, or create a pool anew while a majority answers"
+            }
+            None => "it is not in it\nhint: `pooldeck pool show` lists its servers",
+        };
+        return Err(PlanError::NotRemovable {
+            server: name.clone(),
+            pool: pool.name.clone(),
+            reason: reason.to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// Selects the workers after the resize. Named servers always take precedence.
+pub(crate) fn select_workers<'a>(
+    context: &PlanContext<'a>,
+    pool: &'a Pool,
+    request: &Resize,
+    survey: &Survey<'a>,
+) -> Result<WorkerSelection<'a>, PlanError> {
+    let zone = |name: &ServerName| context.fleet.servers.get(name)?.zone.as_deref();
+    let nodes = context.observed.pools.get(&pool.name);
+    let unschedulable = |name: &ServerName| {
+        let node = nodes.and_then(|cluster| cluster.nodes.get(name.as_str()));
+        node.is_some_and(|node| !node.is_schedulable())
+    };
+    let disrupted_pods = |name: &ServerName| {
+        let node = nodes.and_then(|cluster| cluster.nodes.get(name.as_str()));
+        let leaving = node.and_then(|node| node.evictable.as_ref());
+        let pods = leaving.into_iter().flat_map(|leaving| &leaving.named);
+        let disrupted_pods = pods.filter(|pod| pod.loses_data() || !pod.blocked_by.is_empty());
+        disrupted_pods.count()
+    };
+    let members = pool
+        .with_role(Role::Worker)
+        .filter(|(name, _)| !request.remove.contains(*name))
+        .map(|(name, member)| WorkerOption {
+            name,
+            capacity: member.capacity,
+            zone: zone(name),
+            member: true,
+            unschedulable: unschedulable(name),
+            disrupted_pods: disrupted_pods(name),
+        });
+    let totals = ResizeTotals::of(pool, request);
+    let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks);
+    let all = members.chain(survey.candidates.iter().map(worker_option));
+    let is_named = |it: &WorkerOption<'_>| request.add.contains(it.name);
+    // A worker in maintenance is removed only by name.
+    let in_maintenance =
+        |it: &WorkerOption<'_>| context.fleet.maintenance(it.name, context.now).is_some();
+    let (fixed, mut movable): (Vec<_>, Vec<_>) =
+        all.partition(|it| is_named(it) || it.member && (!shrinks || in_maintenance(it)));
+    if totals.is_none() {
+        movable.clear();
+    }
+    let desired = totals.map_or_else(Capacity::default, |totals| totals.desired);
+    let query = WorkerQuery {
+        desired,
+        shrinks,
+        fixed: &fixed,
+        movable: &movable,
+        accept_less: request.accept_less,
+    };
+    workers::choose(&query).map_err(|near_match| {
+        let all = fixed.iter().chain(&movable);
+        PlanError::Shortage(Box::new(Shortage {
+            desired,
+            servers: all.clone().filter(|it| !it.member).count(),
+            available: select::total(all),
+            excluded: survey.excluded.iter().map(Exclusion::describe).collect(),
+            qualifier: " with the workers of now",
+            near_match: near_match.map(|near_match| near_match.text),
+        }))
+    })
+}
+
+/// A resize as absolute totals. Relative changes count from the current capacity; an omitted
+/// dimension keeps its desired value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ResizeTotals {
+    pub current: Capacity,
+    /// The capacity that the selection must reach.
+    pub desired: Capacity,
+    /// The desired capacity to store in the pool record.
+    pub stored: Capacity,
+    pub shrinks: bool,
+    /// Describes absolute values that lower a total: `CPUs 96 → 8: shrink by 88`.
+    pub implicit_shrinks: Vec<String>,
+}
+
+/// Returns whether a relative decrease is at least the pool's whole capacity.
+pub(crate) fn removes_everything(pool: &Pool, request: &Resize) -> bool {
+    let current = pool.capacity();
+    let cores = matches!(request.cores, Some(SizeChange::Less(n)) if n >= current.cores);
+    cores || matches!(request.memory, Some(SizeChange::Less(n)) if n >= current.memory)
+}
+
+impl ResizeTotals {
+    /// Returns `None` if the request gives neither cores nor memory.
+    pub fn of(pool: &Pool, request: &Resize) -> Option<Self> {
+        if request.cores.is_none() && request.memory.is_none() {
+            return None;
+        }
+        let current = pool.capacity();
+        let cores = request.cores.map(|change| {
+            let total = change.total(current.cores.into());
+            u32::try_from(total).unwrap_or(u32::MAX)
+        });
+        let memory = request
+            .memory
+            .map(|change| Bytes(change.total(current.memory.0)));
+        let fewer = lowers(request.cores, pool.desired.cores, current.cores);
+        let less = lowers(request.memory, pool.desired.memory, current.memory);
+        let mut implicit_shrinks = Vec::new();
+        if let (Some(SizeChange::To(to)), true) = (request.cores, fewer) {
+            let decrease = current.cores - to;
+            implicit_shrinks.push(format!(
+                "CPUs {} → {to}: shrink by {decrease}",
+                current.cores
+            ));
+        }
+        if let (Some(SizeChange::To(to)), true) = (request.memory, less) {
+            let decrease = Bytes(current.memory.0 - to.0);
+            implicit_shrinks.push(format!(
+                "memory {} → {to}: shrink by {decrease}",
+                current.memory
+            ));
+        }
+        Some(Self {
+            current,
+            // Do not make up an existing shortfall in a dimension that was not requested.
+            desired: Capacity::new(
+                cores.unwrap_or(pool.desired.cores.min(current.cores)),
+                memory.unwrap_or(pool.desired.memory.min(current.memory)),
+            ),
+            stored: Capacity::new(
+                cores.unwrap_or(pool.desired.cores),
+                memory.unwrap_or(pool.desired.memory),
+            ),
+            shrinks: fewer || less,
+            implicit_shrinks,
+        })
+    }
+}
+
+/// Returns whether a change lowers a total.
+///
+/// An absolute value must be below both the current and the desired capacity. Repeating a request
+/// therefore never removes a server, however oversized the pool is.
+fn lowers<T: Ord + Copy + Into<u64>>(
+    change: Option<SizeChange<T>>,
+    desired: T,
+    current: T,
+) -> bool {
+    match change {
+        Some(SizeChange::To(to)) => to < current && to < desired,
+        Some(SizeChange::Less(by)) => by.into() > 0,
+        Some(SizeChange::More(_)) | None => false,
+    }
+}

@@ -1,0 +1,145 @@
+//! The inputs of planning, and lookups that all operations share.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use super::{PlanError, Site, candidates, candidates::Survey};
+use crate::model::{
+    ClusterStatus, ConnectError, Fleet, Observed, Pool, PoolName, Role, ServerName,
+};
+
+/// Everything an operation may read while planning.
+#[derive(Clone, Copy)]
+pub(crate) struct PlanContext<'a> {
+    pub fleet: &'a Fleet,
+    pub observed: &'a Observed,
+    pub now: Timestamp,
+    pub site: &'a Site,
+}
+
+impl<'a> PlanContext<'a> {
+    /// Classifies all servers as candidates or exclusions.
+    pub fn survey(&self) -> Survey<'a> {
+        candidates::survey(self.fleet, self.observed, self.now, self.site)
+    }
+
+    /// Looks up a pool. Fails if it does not exist or has an open run.
+    pub fn pool(&self, name: &PoolName) -> Result<&'a Pool, PlanError> {
+        let pool = self
+            .fleet
+            .pools
+            .get(name)
+            .ok_or_else(|| PlanError::NoSuchPool(name.clone()))?;
+        let run = pool
+            .members
+            .keys()
+            .find_map(|member| self.fleet.busy.get(member));
+        match run {
+            None => Ok(pool),
+            Some(run) => Err(PlanError::RunOpen {
+                pool: name.clone(),
+                run: *run,
+            }),
+        }
+    }
+
+    /// Returns the observed cluster. Fails if its API is unreachable.
+    pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, PlanError> {
+        let unreachable = |reason: &str| PlanError::Unreachable {
+            pool: pool.name.clone(),
+            reason: reason.to_owned(),
+            control_plane: pool.with_role(Role::ControlPlane).next().map_or_else(
+                || "its control plane".to_owned(),
+                |(name, _)| name.to_string(),
+            ),
+        };
+        let Some(status) = self.observed.pools.get(&pool.name) else {
+            return Err(unreachable("it was never heard"));
+        };
+        match (&status.error, status.last_seen) {
+            (Some(error), _) => Err(unreachable(error)),
+            (None, None) => Err(unreachable("it was never heard")),
+            (None, Some(_)) => Ok(status),
+        }
+    }
+
+    /// Returns the number of control planes as `(Ready, total)`.
+    pub fn healthy(&self, pool: &Pool) -> (u8, u8) {
+        let nodes = self
+            .observed
+            .pools
+            .get(&pool.name)
+            .map(|status| &status.nodes);
+        let ready = |name: &ServerName| {
+            nodes
+                .and_then(|nodes| nodes.get(name.as_str()))
+                .is_some_and(|node| node.ready)
+        };
+        let all = pool.with_role(Role::ControlPlane).count();
+        let healthy = pool
+            .with_role(Role::ControlPlane)
+            .filter(|(name, _)| ready(name))
+            .count();
+        let number = |n: usize| u8::try_from(n).unwrap_or(u8::MAX);
+        (number(healthy), number(all))
+    }
+
+    /// Fails with the reason if a named server is not a candidate.
+    pub fn require_spare(&self, survey: &Survey<'_>, name: &ServerName) -> Result<(), PlanError> {
+        if survey.candidates.iter().any(|it| it.name() == name) {
+            return Ok(());
+        }
+        let Some(server) = self.fleet.servers.get(name) else {
+            return Err(PlanError::NoSuchServer(name.clone()));
+        };
+        let reason = candidates::classify(self.fleet, self.observed, server, self.now, self.site)
+            .err()
+            .map_or_else(String::new, |state| state.to_string());
+        Err(PlanError::NotUsable {
+            what: "taken",
+            server: name.clone(),
+            reason,
+            hint: self.hint(name, "leave it out, or name another"),
+        })
+    }
+
+    /// Returns the hint of the server's connection error, or a generic one that ends in `fallback`.
+    pub fn hint(&self, name: &ServerName, fallback: &str) -> String {
+        let status = self.observed.servers.get(name);
+        let error = status.and_then(|status| status.error.as_ref());
+        match error.and_then(ConnectError::hint) {
+            Some(hint) => hint.to_owned(),
+            None => format!("`pooldeck server show {name}` says more; {fallback}"),
+        }
+    }
+}
+
+/// Returns the version that the nodes report, which differs from the record after a manual `kubeadm
+/// upgrade`. Ignores nodes that are leaving, lost or in maintenance.
+///
+/// # Errors
+/// If the nodes report different versions.
+pub(crate) fn current_version(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    outgoing: &[ServerName],
+) -> Result<String, PlanError> {
+    let observed = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
+    let relevant = pool.members.keys().filter(|name| {
+        !outgoing.contains(name)
+            && !context.fleet.maintenance_windows.contains_key(*name)
+            && !context.observed.is_lost(&pool.name, name)
+    });
+    let nodes = relevant.filter_map(|name| observed?.get(name.as_str()));
+    let versions: BTreeSet<&str> = nodes.map(|node| node.version.as_str()).collect();
+    let mut versions = versions.into_iter().filter(|it| !it.is_empty());
+    match (versions.next(), versions.next()) {
+        (None, _) => Ok(pool.version.clone()),
+        (Some(first), None) => Ok(first.to_owned()),
+        (Some(first), Some(other)) => Err(PlanError::Setting(format!(
+            "some nodes of `{}` have {first}, and some {other}\nhint: end its upgrade first (`kubeadm upgrade node`, then kubelet); `kubectl get nodes` shows each",
+            pool.name
+        ))),
+    }
+}

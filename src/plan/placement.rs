@@ -1,0 +1,355 @@
+//! Decides which servers can share a pool, and picks the first members of a new one.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use ipnet::Ipv4Net;
+use semver::Version;
+
+use super::{
+    Create, NearMatch, PlanError,
+    candidates::{Candidate, Exclusion, Survey},
+    cidr, context,
+    context::PlanContext,
+    env::CONTROL_PLANE_DISK,
+    error::Shortage,
+    format, repos,
+    repos::ResolvedRepos,
+    select::{CapacityWeights, SelectionRank, WorkerOption},
+    workers,
+    workers::WorkerQuery,
+};
+use crate::model::{Bytes, Capacity, Pool, Repos, Role};
+
+/// What all members of a pool share: architecture, layer-2 subnet and repositories.
+pub(crate) type PlacementGroup<'a> = (&'a str, Ipv4Net, &'a Repos);
+
+/// Repositories in the request override those of the inventory.
+pub(crate) fn group_of<'a>(candidate: &Candidate<'a>, request: &'a Create) -> PlacementGroup<'a> {
+    let sources = request.sources.as_ref().unwrap_or(&candidate.server.repos);
+    (candidate.facts.arch.as_str(), candidate.subnet, sources)
+}
+
+/// Groups the candidates. Named servers must all be in one group, and only that group is returned.
+pub(crate) fn group_candidates<'a>(
+    request: &'a Create,
+    survey: &Survey<'a>,
+) -> Result<BTreeMap<PlacementGroup<'a>, Vec<Candidate<'a>>>, PlanError> {
+    let mut groups: BTreeMap<PlacementGroup<'a>, Vec<Candidate<'a>>> = BTreeMap::new();
+    for candidate in &survey.candidates {
+        groups
+            .entry(group_of(candidate, request))
+            .or_default()
+            .push(candidate.clone());
+    }
+    let mut picked = survey
+        .candidates
+        .iter()
+        .filter(|candidate| request.servers.contains(candidate.name()));
+    if let Some(first) = picked.next() {
+        let group = group_of(first, request);
+        if let Some(outlier) = picked.find(|candidate| group_of(candidate, request) != group) {
+            return Err(PlanError::NotUsable {
+                server: outlier.name().clone(),
+                what: "taken",
+                reason: describe_mismatch(first, outlier),
+                hint: "a pool needs one architecture, one subnet and one set of sources".to_owned(),
+            });
+        }
+        groups.retain(|other, _| *other == group);
+    }
+    Ok(groups)
+}
+
+/// Explains why two servers cannot share a pool.
+pub(crate) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) -> String {
+    if first.facts.arch != other.facts.arch {
+        let (actual, expected) = (&other.facts.arch, &first.facts.arch);
+        format!("it is {actual}, `{}` is {expected}", first.name())
+    } else if first.subnet != other.subnet {
+        let (actual, expected) = (other.subnet, first.subnet);
+        format!(
+            "it is on the subnet {actual}, `{}` on {expected}",
+            first.name()
+        )
+    } else {
+        format!(
+            "its `pooldeck_kubernetes` is not that of `{}`",
+            first.name()
+        )
+    }
+}
+
+/// Excludes candidates whose architecture, network or runtime is incompatible with an existing
+/// pool.
+pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
+    let Some((name, control_plane)) = pool.with_role(Role::ControlPlane).next() else {
+        return;
+    };
+    let facts = context
+        .observed
+        .servers
+        .get(name)
+        .and_then(|status| status.facts.as_ref());
+    let arch = facts
+        .map(|facts| facts.arch.as_str())
+        .filter(|arch| !arch.is_empty());
+    let version =
+        context::current_version(context, pool, &[]).unwrap_or_else(|_| pool.version.clone());
+    let version = repos::parse_version(&version).ok();
+    let incompatibility = |candidate: &Candidate<'_>| {
+        if let Some(arch) = arch.filter(|arch| *arch != candidate.facts.arch) {
+            return Some(format!(
+                "it is {}, {} is {arch}",
+                candidate.facts.arch, pool.name
+            ));
+        }
+        if !matches!(control_plane.address, IpAddr::V4(address) if candidate.subnet.contains(&address))
+        {
+            let (actual, expected) = (candidate.subnet, control_plane.address);
+            return Some(format!(
+                "it is on the subnet {actual}, where the control plane {expected} is not"
+            ));
+        }
+        if let Some(net) = cidr::conflicting_network(pool, candidate.facts) {
+            return Some(format!(
+                "its network {net} lies in the ranges of {}",
+                pool.name
+            ));
+        }
+        version
+            .as_ref()
+            .and_then(|version| repos::incompatibility(version, candidate.facts))
+    };
+    let all = std::mem::take(&mut survey.candidates);
+    for candidate in all {
+        match incompatibility(&candidate) {
+            None => survey.candidates.push(candidate),
+            Some(reason) => survey
+                .excluded
+                .push(Exclusion::ineligible(candidate.name(), reason)),
+        }
+    }
+}
+
+/// kubeadm's minimum: 2 CPUs and 1700 MB, which is what the kernel leaves of 2 GiB.
+const MIN_CONTROL_PLANE: Capacity = Capacity::new(2, Bytes(1_700 << 20));
+
+/// A control plane may be this many times larger than necessary if that adds a zone.
+const MAX_OVERSIZE_FOR_ZONE: u128 = 2;
+
+/// The initial members and settings of a new pool.
+pub(crate) struct Placement<'a> {
+    /// Sorted by name. The first runs `kubeadm init`.
+    pub control_planes: Vec<Candidate<'a>>,
+    /// False if smaller eligible servers were needed as workers.
+    pub smallest: bool,
+    pub workers: Vec<Candidate<'a>>,
+    pub rank: SelectionRank<'a>,
+    pub near_match: Option<NearMatch>,
+    pub version: Version,
+    pub repos: ResolvedRepos,
+    pub sources: Repos,
+}
+
+/// Picks the smallest control planes of a group that leave enough capacity for the workers.
+pub(crate) fn place<'a>(
+    context: &PlanContext<'_>,
+    request: &Create,
+    (_, _, sources): PlacementGroup<'a>,
+    candidates: Vec<Candidate<'a>>,
+    excluded: &mut Vec<Exclusion>,
+) -> Result<Placement<'a>, PlanError> {
+    let named = request.version.as_ref().or(sources.version.as_ref());
+    let version = repos::parse_version(named.unwrap_or(&context.site.version))?;
+    let repos = ResolvedRepos::of(sources, &version)?;
+    let compatible = filter_by_version(request, &version, candidates, excluded)?;
+    let picked = |candidate: &Candidate<'_>| request.servers.contains(candidate.name());
+    let mut eligible: Vec<&Candidate<'a>> = compatible
+        .iter()
+        .filter(|candidate| !picked(candidate) && can_be_control_plane(candidate))
+        .collect();
+    let weights = CapacityWeights::of(Capacity::default());
+    eligible.sort_by_key(|candidate| (weights.score(candidate.capacity), candidate.name()));
+    let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
+    let count = usize::from(request.control_planes);
+    let Some(smallest) = spread_over_zones(&eligible, count, size) else {
+        return Err(too_few_control_planes(
+            request,
+            eligible.len(),
+            compatible.len(),
+        ));
+    };
+    let mut short = None;
+    for from in 0..eligible.len() {
+        let Some(chosen) = spread_over_zones(&eligible[from..], count, size) else {
+            break;
+        };
+        let rest: Vec<WorkerOption<'a>> = compatible
+            .iter()
+            .filter(|candidate| !contains(&chosen, candidate))
+            .map(worker_option)
+            .collect();
+        match select_workers(request, rest) {
+            Ok(selection) => {
+                let is_worker = |candidate: &&Candidate<'a>| {
+                    selection
+                        .workers
+                        .iter()
+                        .any(|worker| worker.name == candidate.name())
+                };
+                return Ok(Placement {
+                    smallest: from == 0,
+                    workers: compatible.iter().filter(is_worker).cloned().collect(),
+                    control_planes: chosen.into_iter().cloned().collect(),
+                    rank: selection.rank,
+                    near_match: selection.near_match,
+                    version,
+                    repos,
+                    sources: sources.clone(),
+                });
+            }
+            Err(near_match) => short = short.or(near_match),
+        }
+    }
+    let rest = compatible.iter().filter(|candidate| {
+        !contains(&smallest, candidate) && (request.servers.is_empty() || picked(candidate))
+    });
+    Err(shortage(request.desired, rest, excluded, short))
+}
+
+/// Mirrors the preflight check. An unknown disk size is left for preflight to judge.
+fn can_be_control_plane(candidate: &Candidate<'_>) -> bool {
+    let disk =
+        candidate.facts.disk_total.0 == 0 || candidate.facts.disk_free.0 >= CONTROL_PLANE_DISK;
+    disk && candidate.capacity.covers(MIN_CONTROL_PLANE)
+}
+
+fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> bool {
+    chosen.iter().any(|other| other.name() == candidate.name())
+}
+
+/// Picks `count` servers from `eligible`, which is sorted by size. Prefers distinct zones so that a
+/// zone failure keeps quorum.
+fn spread_over_zones<'b, 'a>(
+    eligible: &[&'b Candidate<'a>],
+    count: usize,
+    size: impl Fn(&Candidate<'_>) -> u128,
+) -> Option<Vec<&'b Candidate<'a>>> {
+    let largest = MAX_OVERSIZE_FOR_ZONE * size(eligible.get(count.checked_sub(1)?)?);
+    let mut chosen: Vec<&'b Candidate<'a>> = Vec::new();
+    while chosen.len() < count {
+        let zone_count = |candidate: &&&Candidate<'_>| {
+            let zone = &candidate.server.zone;
+            let same = chosen.iter().filter(|other| other.server.zone == *zone);
+            zone.as_ref().map_or(0, |_| same.count())
+        };
+        let free = eligible
+            .iter()
+            .filter(|candidate| !contains(&chosen, candidate));
+        let next = free
+            .filter(|candidate| size(candidate) <= largest)
+            .min_by_key(zone_count)?;
+        chosen.push(next);
+    }
+    chosen.sort_by_key(|candidate| candidate.name());
+    Some(chosen)
+}
+
+/// Uses the named workers, or selects them from `rest`.
+fn select_workers<'a>(
+    request: &Create,
+    rest: Vec<WorkerOption<'a>>,
+) -> Result<workers::WorkerSelection<'a>, Option<NearMatch>> {
+    let (fixed, free) = if request.servers.is_empty() {
+        (Vec::new(), rest)
+    } else {
+        let picked = rest
+            .into_iter()
+            .filter(|candidate| request.servers.contains(candidate.name));
+        (picked.collect(), Vec::new())
+    };
+    workers::choose(&WorkerQuery {
+        desired: request.desired,
+        shrinks: false,
+        fixed: &fixed,
+        movable: &free,
+        accept_less: request.accept_less,
+    })
+}
+
+/// Keeps the candidates that can run `version`. Fails if a named server cannot.
+fn filter_by_version<'a>(
+    request: &Create,
+    version: &Version,
+    candidates: Vec<Candidate<'a>>,
+    excluded: &mut Vec<Exclusion>,
+) -> Result<Vec<Candidate<'a>>, PlanError> {
+    let mut filter_by_version = Vec::new();
+    for candidate in candidates {
+        match repos::incompatibility(version, candidate.facts) {
+            None => filter_by_version.push(candidate),
+            Some(reason) if request.servers.contains(candidate.name()) => {
+                return Err(PlanError::NotUsable {
+                    server: candidate.name().clone(),
+                    what: "taken",
+                    reason,
+                    hint: "choose another server, or another version".to_owned(),
+                });
+            }
+            Some(reason) => excluded.push(Exclusion::ineligible(candidate.name(), reason)),
+        }
+    }
+    Ok(filter_by_version)
+}
+
+pub(crate) fn worker_option<'a>(candidate: &Candidate<'a>) -> WorkerOption<'a> {
+    WorkerOption {
+        name: &candidate.server.name,
+        capacity: candidate.capacity,
+        zone: candidate.server.zone.as_deref(),
+        member: false,
+        unschedulable: false,
+        disrupted_pods: 0,
+    }
+}
+
+fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) -> PlanError {
+    let rest = format::count(
+        compatible.saturating_sub(request.servers.len()),
+        "spare server",
+    );
+    let besides = if request.servers.is_empty() {
+        ""
+    } else {
+        " besides those picked by hand"
+    };
+    if eligible > 0 {
+        let all = request.control_planes;
+        return PlanError::Setting(format!(
+            "{all} control planes need as many servers with 2 CPUs, 2 GiB and 6 GiB of free disk each, and {eligible} of {rest}{besides} have all\nhint: offer more servers, or create the pool with `--control-planes 1`"
+        ));
+    }
+    PlanError::Setting(format!(
+        "no server is fit for the control plane: it needs 2 CPUs, 2 GiB and 6 GiB of free disk, and none of {rest}{besides} has all\nhint: offer one more server, or pick one fewer by hand"
+    ))
+}
+
+pub(crate) fn shortage<'a>(
+    desired: Capacity,
+    rest: impl IntoIterator<Item = &'a Candidate<'a>>,
+    excluded: &[Exclusion],
+    near_match: Option<NearMatch>,
+) -> PlanError {
+    let rest: Vec<Capacity> = rest
+        .into_iter()
+        .map(|candidate| candidate.capacity)
+        .collect();
+    PlanError::Shortage(Box::new(Shortage {
+        desired,
+        servers: rest.len(),
+        available: rest.into_iter().sum(),
+        excluded: excluded.iter().map(Exclusion::describe).collect(),
+        qualifier: " beside the control plane",
+        near_match: near_match.map(|near_match| near_match.text),
+    }))
+}

@@ -1,0 +1,306 @@
+//! Invariants of recovery over arbitrary evidence.
+
+use ipnet::Ipv4Net;
+use proptest::prelude::*;
+
+use super::*;
+use crate::model::{
+    Bytes, Capacity, Claim, ExpectedHardware, Facts, FileLocation, Repos, Role, Server, SshAccess,
+};
+
+const FLEET: &str = "91c2aabbccddeeff";
+
+/// A randomly generated host.
+#[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "independent random inputs")]
+struct HostSpec {
+    reachable: bool,
+    /// 0: unclaimed; 1: pool web; 2: pool lab; 3: another fleet.
+    claim: u8,
+    control_plane: bool,
+    kubelet: bool,
+    files: bool,
+    /// The cluster that lists it as a node. 0: none; 1: web; 2: lab.
+    node: u8,
+    has_cidr: bool,
+    epoch: u64,
+}
+
+fn host_spec() -> impl Strategy<Value = HostSpec> {
+    let flags = (any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>());
+    (
+        prop::bool::weighted(0.8),
+        0_u8..4,
+        0_u8..3,
+        1_u64..3000,
+        flags,
+    )
+        .prop_map(
+            |(reachable, claim, node, epoch, (control_plane, kubelet, files, has_cidr))| HostSpec {
+                reachable,
+                claim,
+                control_plane,
+                kubelet,
+                files,
+                node,
+                has_cidr,
+                epoch,
+            },
+        )
+}
+
+fn pool_name(number: u8) -> &'static str {
+    ["", "web", "lab"][usize::from(number % 3)]
+}
+
+fn name(n: usize) -> ServerName {
+    format!("s{n:02}").parse().unwrap()
+}
+
+fn server(n: usize) -> Server {
+    Server {
+        name: name(n),
+        access: SshAccess {
+            host: format!("s{n:02}"),
+            port: None,
+            user: None,
+            key_file: None,
+            sudo: false,
+        },
+        enabled: true,
+        zone: None,
+        labels: BTreeMap::new(),
+        expected: ExpectedHardware::default(),
+        node_address: None,
+        repos: Repos::default(),
+        location: FileLocation::default(),
+    }
+}
+
+fn host_evidence(n: usize, item: &HostSpec) -> HostEvidence {
+    let marks = [
+        (item.kubelet, "kubelet-running"),
+        (item.files, "admin.conf"),
+    ];
+    let claim = Claim {
+        fleet: if item.claim == 3 { "07d1" } else { FLEET }.to_owned(),
+        pool: pool_name(item.claim).to_owned(),
+        role: if item.control_plane {
+            Role::ControlPlane
+        } else {
+            Role::Worker
+        }
+        .as_str()
+        .to_owned(),
+        server: name(n).to_string(),
+        run: "12".to_owned(),
+        epoch: item.epoch,
+        ..Claim::default()
+    };
+    let facts = Facts {
+        machine: Some(MachineId(format!("m{n}"))),
+        capacity: Capacity::new(4, Bytes(8 << 30)),
+        kubernetes: marks
+            .iter()
+            .filter(|(is, _)| *is)
+            .map(|(_, mark)| (*mark).to_owned())
+            .collect(),
+        claim: (item.claim != 0).then_some(claim),
+        ..Facts::default()
+    };
+    HostEvidence {
+        server: server(n),
+        facts: if item.reachable {
+            Ok(facts)
+        } else {
+            Err("no ssh".to_owned())
+        },
+        history: HostHistory::default(),
+    }
+}
+
+fn describe_cluster(hosts: &[HostSpec], pool: u8) -> ClusterDescription {
+    let pods: Ipv4Net = format!("10.{pool}.0.0/16").parse().unwrap();
+    let nodes = hosts
+        .iter()
+        .enumerate()
+        .filter(|(_, item)| item.node == pool);
+    let nodes = nodes.map(|(n, item)| NodeDescription {
+        name: name(n),
+        machine: MachineId(format!("m{n}")),
+        pod_cidr: item
+            .has_cidr
+            .then(|| format!("10.{pool}.{n}.0/24").parse().unwrap()),
+        address: format!("10.20.0.{n}").parse().unwrap(),
+        role: if item.control_plane {
+            Role::ControlPlane
+        } else {
+            Role::Worker
+        },
+        capacity: Capacity::new(4, Bytes(8 << 30)),
+    });
+    ClusterDescription {
+        uid: format!("uid-{pool}"),
+        version: "v1.33.13".to_owned(),
+        pod_cidr: pods,
+        service_cidr: "10.200.0.0/16".parse().unwrap(),
+        nodes: nodes.collect(),
+    }
+}
+
+fn evidence(hosts: &[HostSpec], apis: [bool; 2]) -> Evidence {
+    let control_planes = hosts.iter().enumerate().filter(|(_, item)| {
+        item.reachable && item.control_plane && (item.claim == 1 || item.claim == 2)
+    });
+    let cluster = control_planes.map(|(n, item)| {
+        let reachable = item.files && apis[usize::from(item.claim - 1)];
+        let unreachable = || "the API does not answer".to_owned();
+        (
+            name(n),
+            reachable
+                .then(|| describe_cluster(hosts, item.claim))
+                .ok_or_else(unreachable),
+        )
+    });
+    Evidence {
+        at: Timestamp::from_second(1_800_000_000).unwrap(),
+        fleet: FleetId(FLEET.to_owned()),
+        servers: hosts
+            .iter()
+            .enumerate()
+            .map(|(n, item)| (name(n), host_evidence(n, item)))
+            .collect(),
+        backup: None,
+        rejected_backups: Vec::new(),
+        clusters: cluster.collect(),
+    }
+}
+
+proptest! {
+    #[test]
+    fn never_loses_duplicates_or_wrongly_cleans_a_server(
+        hosts in prop::collection::vec(host_spec(), 1..7),
+        apis in any::<[bool; 2]>(),
+    ) {
+        let evidence = evidence(&hosts, apis);
+        let recovery = rebuild(&evidence);
+        prop_assert_eq!(format!("{recovery:?}"), format!("{:?}", rebuild(&evidence)));
+        let members: Vec<&ServerName> = recovery.pools.values().flat_map(|item| item.pool.members.keys()).collect();
+        let unique: BTreeSet<&ServerName> = members.iter().copied().collect();
+        prop_assert_eq!(members.len(), unique.len(), "in two pools");
+        let conflicting: BTreeSet<&str> = recovery.conflicts.iter().map(|item| item.subject.as_str()).collect();
+        let api_responded = |pool: u8| evidence.clusters.values().flatten().any(|cluster| cluster.uid == format!("uid-{pool}"));
+        let unreachable = hosts.iter().any(|item| !item.reachable);
+        for (n, item) in hosts.iter().enumerate() {
+            let name = name(n);
+            let (is_member, needs_cleanup) = (unique.contains(&name), recovery.cleanups.contains_key(&name));
+            prop_assert!(!(is_member && needs_cleanup), "{name} is a member and needs cleanup");
+            let ours = item.reachable && (item.claim == 1 || item.claim == 2);
+            let known = is_member || needs_cleanup || conflicting.contains(name.as_str());
+            prop_assert!(!ours || known, "{name} is claimed but unaccounted for");
+            prop_assert!(!needs_cleanup || ours, "{name} needs cleanup without our claim");
+            prop_assert!(!(is_member && item.claim == 3 && item.reachable), "{name} belongs to another fleet");
+            if ours && !api_responded(item.claim) {
+                prop_assert!(!is_member, "{name} is in a pool whose API did not respond");
+                let control_plane = hosts.iter().any(|other| other.reachable && other.control_plane && other.claim == item.claim);
+                let installed = hosts.iter().any(|other| other.reachable && other.control_plane && other.claim == item.claim && other.files);
+                let may_be_running = installed || (!control_plane && unreachable) || (item.kubelet && !item.control_plane);
+                prop_assert!(!(needs_cleanup && may_be_running), "{name} would be cleaned while its pool may be running");
+            }
+            if !item.reachable {
+                let named = recovery.unreachable.contains_key(&name);
+                prop_assert!(is_member || named, "{name} is unreachable and unreported");
+                prop_assert!(!is_member || api_responded(item.node), "{name} is a member without evidence");
+            }
+            prop_assert!(!ours || item.epoch < recovery.epoch.0);
+        }
+        for recovered in recovery.pools.values() {
+            prop_assert!(recovered.pool.with_role(Role::ControlPlane).next().is_some());
+            prop_assert!(recovered.pool.protected && recovered.size_inferred);
+            prop_assert_eq!(recovered.pool.desired, recovered.pool.capacity());
+        }
+    }
+}
+
+#[test]
+fn unreachable_node_of_two_clusters_is_a_conflict() {
+    let control_plane = |pool| HostSpec {
+        reachable: true,
+        claim: pool,
+        control_plane: true,
+        kubelet: true,
+        files: true,
+        node: pool,
+        has_cidr: true,
+        epoch: 7,
+    };
+    let unreachable = HostSpec {
+        reachable: false,
+        control_plane: false,
+        ..control_plane(1)
+    };
+    let mut evidence = evidence(
+        &[control_plane(1), control_plane(2), unreachable],
+        [true, true],
+    );
+    assert!(rebuild(&evidence).pool_of(&name(2)).is_some());
+    let web = evidence.clusters[&name(0)].clone().unwrap();
+    let node = web.nodes.iter().find(|node| node.name == name(2));
+    let lab = evidence
+        .clusters
+        .get_mut(&name(1))
+        .unwrap()
+        .as_mut()
+        .unwrap();
+    lab.nodes.push(node.unwrap().clone());
+    let recovery = rebuild(&evidence);
+    assert_eq!(recovery.pool_of(&name(2)).map(|pool| &pool.name), None);
+    assert!(recovery.conflicts.iter().any(|item| item.subject == "s02"));
+}
+
+#[test]
+fn select_fleet_requires_a_unique_match() {
+    let hosts = |fleets: &[&str]| -> BTreeMap<ServerName, HostEvidence> {
+        let each = fleets.iter().enumerate().map(|(n, fleet)| {
+            let claim = Claim {
+                fleet: (*fleet).to_owned(),
+                ..Claim::default()
+            };
+            let facts = Facts {
+                claim: Some(claim),
+                ..Facts::default()
+            };
+            let history = HostHistory::default();
+            (
+                name(n),
+                HostEvidence {
+                    server: server(n),
+                    facts: Ok(facts),
+                    history,
+                },
+            )
+        });
+        each.collect()
+    };
+    let chosen = |fleets: &[&str], named| select_fleet(&hosts(fleets), named).map(|fleet| fleet.0);
+    assert_eq!(chosen(&["91c2", "91c2", ""], None), Ok("91c2".to_owned()));
+    assert_eq!(
+        chosen(&["91c2", "07d1"], Some("07d1")),
+        Ok("07d1".to_owned())
+    );
+    let two = chosen(&["91c2", "91c2", "07d1"], None).unwrap_err();
+    assert!(
+        two.contains("07d1 holds 1, 91c2 holds 2") && two.contains("--fleet"),
+        "{two}"
+    );
+    assert!(
+        chosen(&["", ""], None)
+            .unwrap_err()
+            .contains("nothing to recover")
+    );
+    assert!(
+        chosen(&["91c2"], Some("ffff"))
+            .unwrap_err()
+            .contains("91c2 holds 1")
+    );
+}

@@ -1,0 +1,384 @@
+//! Tracks drains that are blocked by a PodDisruptionBudget (PDB), as reported by the drain script.
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{Direction, EventKind, Reply, Run, StepState};
+use crate::{
+    model::{ClusterStatus, ServerName},
+    plan::{Action, IfBlocked, Request, Step, StepId},
+};
+
+/// A pod whose eviction a PDB refuses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockedPod {
+    /// `namespace/name`.
+    pub pod: String,
+    /// The pod's controller, for example `StatefulSet pg`.
+    pub owner: String,
+    /// The PDB, as `namespace/name`.
+    pub budget: String,
+    /// Ready pods covered by the PDB.
+    pub ready: u32,
+    /// All pods covered by the PDB.
+    pub all: u32,
+}
+
+/// The latest report from a blocked drain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DrainReport {
+    /// Start of the current uninterrupted block.
+    pub since: Timestamp,
+    /// One entry per pod and PDB, in the order reported.
+    pub pods: Vec<BlockedPod>,
+}
+
+/// A blocked drain, with the details an operator needs to answer it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlockedDrain<'a> {
+    pub step: StepId,
+    pub server: &'a ServerName,
+    pub since: Timestamp,
+    pub pods: &'a [BlockedPod],
+    /// When retries stop. `None` while the drain waits for an operator.
+    pub until: Option<Timestamp>,
+    /// What happens at `until`.
+    pub on_timeout: IfBlocked,
+}
+
+impl BlockedPod {
+    /// Parses the output of `assets/steps/drain.sh`, keeping the latest entry for each pod and PDB.
+    pub fn parse_all(output: &str) -> Vec<Self> {
+        let mut found: Vec<Self> = Vec::new();
+        for blocked in output.lines().filter_map(Self::parse_line) {
+            match found
+                .iter_mut()
+                .find(|it| (&it.pod, &it.budget) == (&blocked.pod, &blocked.budget))
+            {
+                Some(same) => *same = blocked,
+                None => found.push(blocked),
+            }
+        }
+        found
+    }
+
+    /// `PDB db/pg allows no disruption (1 of 2 ready)`.
+    pub fn describe(&self) -> String {
+        let Self {
+            budget, ready, all, ..
+        } = self;
+        format!("PDB {budget} allows no disruption ({ready} of {all} ready)")
+    }
+
+    /// Formats a blocked-pod line for display. Other lines are returned unchanged.
+    pub fn display_line(line: String) -> String {
+        match Self::parse_line(&line) {
+            Some(it) => format!("{} not evicted: {}", it.pod, it.describe()),
+            None => line,
+        }
+    }
+
+    /// `db/pg-1 not evicted: budget=db/pg ready=1 all=2 owner=StatefulSet/pg`.
+    fn parse_line(line: &str) -> Option<Self> {
+        let (pod, rest) = line.split_once(" not evicted: ")?;
+        let mut fields = rest.split_whitespace();
+        let mut value = |key: &str| fields.next()?.strip_prefix(key)?.strip_prefix('=');
+        Some(Self {
+            pod: pod.to_owned(),
+            budget: value("budget")?.to_owned(),
+            ready: value("ready")?.parse().ok()?,
+            all: value("all")?.parse().ok()?,
+            owner: value("owner")?.replacen('/', " ", 1),
+        })
+    }
+
+    /// Formats the pod as the drain script prints it.
+    pub fn to_line(&self) -> String {
+        let Self {
+            pod,
+            owner,
+            budget,
+            ready,
+            all,
+        } = self;
+        let owner = owner.replacen(' ', "/", 1);
+        format!("{pod} not evicted: budget={budget} ready={ready} all={all} owner={owner}")
+    }
+
+    /// Returns whether `object` (for example `pod db/pg-0`) is another pod of the same controller.
+    fn has_same_owner(&self, object: &str) -> bool {
+        let suffix = || {
+            let (namespace, _) = self.pod.split_once('/')?;
+            let (_, owner) = self.owner.split_once(' ')?;
+            object.strip_prefix(&format!("pod {namespace}/{owner}-"))
+        };
+        suffix().is_some() && object.strip_prefix("pod ") != Some(&self.pod)
+    }
+}
+
+/// Returns the distinct PDB names, sorted.
+pub fn budgets(pods: &[BlockedPod]) -> Vec<&str> {
+    let mut names: Vec<&str> = pods.iter().map(|it| it.budget.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+impl BlockedDrain<'_> {
+    /// `s11 drain waits for db/pg`.
+    pub fn describe(&self) -> String {
+        let budgets = budgets(self.pods).join(", ");
+        format!("{} drain waits for {budgets}", self.server)
+    }
+
+    /// Describes each pod that overriding `budget` would delete.
+    pub fn override_effects(&self, budget: &str) -> Vec<String> {
+        let covered = self.pods.iter().filter(|it| it.budget == budget);
+        let line = |it: &BlockedPod| {
+            let (pod, owner) = (&it.pod, &it.owner);
+            format!("{pod} of {owner} is deleted, though {}", it.describe())
+        };
+        covered.map(line).collect()
+    }
+
+    /// Describes what happens if the timeout expires without an answer.
+    pub fn timeout_effect(&self) -> String {
+        let server = self.server;
+        match self.on_timeout {
+            IfBlocked::Wait => format!("{server} waits for a person"),
+            IfBlocked::Back => format!("{server} is uncordoned and stays in its pool"),
+            IfBlocked::Another => {
+                format!("{server} is uncordoned and stays, and another server is named")
+            }
+        }
+    }
+
+    /// Explains a PDB that cannot recover because the replacement of an evicted pod is
+    /// unschedulable.
+    pub fn unschedulable_replacement(&self, cluster: &ClusterStatus) -> Option<String> {
+        if cluster.pending == 0 {
+            return None;
+        }
+        let warnings = cluster.warnings.iter().flatten();
+        let mut unschedulable = warnings.filter(|it| it.reason == "FailedScheduling");
+        let found = unschedulable.find(|it| {
+            self.pods
+                .iter()
+                .any(|blocked| blocked.has_same_owner(&it.object))
+        })?;
+        let (object, reason) = (&found.object, &found.message);
+        Some(format!("{object} finds no place: {reason}"))
+    }
+}
+
+impl Run {
+    /// Returns the drains that are currently blocked.
+    pub fn blocked_drains(&self) -> impl Iterator<Item = BlockedDrain<'_>> {
+        self.blocked.iter().filter_map(|(id, blocked)| {
+            let (step, progress) = (self.plan().step(*id)?, self.progress_of(*id)?);
+            let waits = matches!(
+                progress.state,
+                StepState::Running | StepState::Retrying { .. }
+            );
+            let forward = self.is_open()
+                && self.rollback.is_none()
+                && self.direction(&step.target) == Direction::Forward;
+            let unattended =
+                self.paused.is_none() && !self.awaiting_operator.contains(&step.target);
+            // A deadline that overflows is treated as no deadline.
+            let until = || {
+                let began = progress.started_at?.checked_add(progress.grace).ok()?;
+                began.checked_add(eviction_timeout(step)).ok()
+            };
+            (waits && forward).then(|| BlockedDrain {
+                step: *id,
+                server: &step.target,
+                since: blocked.since,
+                pods: &blocked.pods,
+                until: unattended.then(until).flatten(),
+                on_timeout: self.on_timeout(&step.target),
+            })
+        })
+    }
+
+    pub fn blocked_drain(&self, server: &ServerName) -> Option<BlockedDrain<'_>> {
+        self.blocked_drains().find(|it| it.server == server)
+    }
+
+    /// Returns what happens when the server's drain times out. An operator's answer overrides the
+    /// plan.
+    pub fn on_timeout(&self, server: &ServerName) -> IfBlocked {
+        let waits = |it: &&super::RecordedAnswer| it.server == *server && it.reply == Reply::Wait;
+        if self.answers.iter().any(|it| waits(&it)) {
+            return IfBlocked::Wait;
+        }
+        match &self.plan().request {
+            Request::Resize(wish) => wish.if_blocked,
+            _ => IfBlocked::Back,
+        }
+    }
+
+    /// Returns whether this report equals the one already recorded.
+    pub fn is_reported(&self, step: StepId, pods: &[BlockedPod]) -> bool {
+        let known = self.blocked.get(&step);
+        known.map_or(&[][..], |it| &it.pods) == pods
+    }
+
+    fn is_overridden(&self, server: &ServerName, budget: &str) -> bool {
+        let mut answers = self.answers.iter();
+        answers.any(|it| it.overrides(server, budget))
+    }
+
+    /// Records a report. Overridden PDBs are dropped, since an attempt that predates the override
+    /// still reports them.
+    fn record_blocked(&mut self, step: StepId, pods: &[BlockedPod], at: Timestamp) {
+        let server = self.plan().step(step).map(|it| it.target.clone());
+        let still_blocks = |it: &&BlockedPod| {
+            let server = server.as_ref();
+            !server.is_some_and(|server| self.is_overridden(server, &it.budget))
+        };
+        let pods: Vec<BlockedPod> = pods.iter().filter(still_blocks).cloned().collect();
+        if pods.is_empty() {
+            self.blocked.remove(&step);
+            return;
+        }
+        let fresh = DrainReport {
+            since: at,
+            pods: Vec::new(),
+        };
+        self.blocked.entry(step).or_insert(fresh).pods = pods;
+    }
+
+    pub(super) fn apply_drain_event(&mut self, kind: &EventKind, at: Timestamp) {
+        match kind {
+            EventKind::Blocked { step, pods } => self.record_blocked(*step, pods, at),
+            EventKind::Answered { server, by, reply } => {
+                let drain =
+                    |(step, _): &(&Step, _)| step.action == Action::Drain && step.target == *server;
+                let drain = self.progress().find(drain);
+                let attempts = drain.map_or(0, |(_, progress)| progress.attempt_times.len());
+                let drain = drain.map(|(step, _)| step.id);
+                self.answers.push(super::RecordedAnswer {
+                    at,
+                    by: by.clone(),
+                    server: server.clone(),
+                    reply: reply.clone(),
+                    attempts,
+                });
+                let known = |drain| Some((drain, self.blocked.get(&drain)?.pods.clone()));
+                if let Some((drain, pods)) = drain.and_then(known) {
+                    self.record_blocked(drain, &pods, at);
+                }
+                if reply.restarts_timeout() {
+                    self.restart_timeouts(Some(server), at);
+                }
+            }
+            _ => (),
+        }
+    }
+
+    /// Returns whether the running attempt predates an answer that restarted the timeout. Its
+    /// failure is then not final.
+    pub(super) fn is_outdated(&self, step: &Step) -> bool {
+        // Compare attempt counts, since an attempt and an answer can share a timestamp. Requiring
+        // `Running` prevents endless retries of an attempt that fails before it starts.
+        let running = self
+            .progress_of(step.id)
+            .filter(|it| it.state == StepState::Running);
+        let Some(attempts) = running.map(|it| it.attempt_times.len()) else {
+            return false;
+        };
+        let since = |it: &super::RecordedAnswer| {
+            it.server == step.target && it.reply.restarts_timeout() && it.attempts == attempts
+        };
+        step.action == Action::Drain && self.answers.iter().any(since)
+    }
+}
+
+/// Returns the eviction timeout that the drain script enforces.
+fn eviction_timeout(step: &Step) -> SignedDuration {
+    let seconds = step.env.get("POOLDECK_DEADLINE");
+    let seconds = seconds.and_then(|text| text.parse().ok());
+    SignedDuration::from_secs(seconds.unwrap_or_else(|| step.timeout_s.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::{
+        model::cluster_health::WarningEvent,
+        plan::{IfBlocked, StepId},
+    };
+
+    #[test]
+    fn reports_unschedulable_replacement_pod() {
+        let blocked = [BlockedPod {
+            pod: "db/pg-1".to_owned(),
+            owner: "StatefulSet pg".to_owned(),
+            budget: "db/pg".to_owned(),
+            ready: 1,
+            all: 2,
+        }];
+        let server = "s11".parse().unwrap();
+        let drain = BlockedDrain {
+            step: StepId(0),
+            server: &server,
+            since: Timestamp::UNIX_EPOCH,
+            pods: &blocked,
+            until: None,
+            on_timeout: IfBlocked::Back,
+        };
+        let cluster = |pending, object: &str, reason: &str| ClusterStatus {
+            pending,
+            warnings: Some(vec![WarningEvent {
+                reason: reason.to_owned(),
+                object: object.to_owned(),
+                message: "0/3 nodes are available: 3 Insufficient cpu".to_owned(),
+                count: 4,
+                last: Timestamp::UNIX_EPOCH,
+            }]),
+            ..ClusterStatus::default()
+        };
+        let actual =
+            drain.unschedulable_replacement(&cluster(1, "pod db/pg-0", "FailedScheduling"));
+        let expected = "pod db/pg-0 finds no place: 0/3 nodes are available: 3 Insufficient cpu";
+        assert_eq!(actual.as_deref(), Some(expected));
+        // Already scheduled, another namespace, another owner, the blocked pod itself, an unrelated
+        // warning.
+        for (pending, object, reason) in [
+            (0, "pod db/pg-0", "FailedScheduling"),
+            (1, "pod web/pg-0", "FailedScheduling"),
+            (1, "pod db/shop-0", "FailedScheduling"),
+            (1, "pod db/pg-1", "FailedScheduling"),
+            (1, "pod db/pg-0", "BackOff"),
+        ] {
+            assert_eq!(
+                drain.unschedulable_replacement(&cluster(pending, object, reason)),
+                None
+            );
+        }
+    }
+
+    #[test]
+    fn parses_only_blocked_pod_lines() {
+        let output = "web/shop-1 evicted\n\
+        db/pg-1 not evicted: budget=db/pg ready=1 all=2 owner=StatefulSet/pg\n\
+        db/pg-1 not evicted: budget=db/pg ready=2 all=2 owner=StatefulSet/pg\n\
+        db/old-1 not evicted: a disruption budget allows none\n\
+        cache/redis-0 not evicted: it has local data (emptyDir or hostPath)\n\
+        hint: it is tried again until the deadline";
+        let pod = BlockedPod {
+            pod: "db/pg-1".to_owned(),
+            owner: "StatefulSet pg".to_owned(),
+            budget: "db/pg".to_owned(),
+            ready: 2,
+            all: 2,
+        };
+        let line = pod.to_line();
+        let expected = [pod];
+        assert_eq!(BlockedPod::parse_all(output), expected);
+        assert_eq!(BlockedPod::parse_all(&line), expected);
+    }
+}

@@ -1,0 +1,309 @@
+//! A simulated host: hardware, persistent disk state, and per-boot state such as systemd units.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use tokio::{
+    sync::{Mutex, watch},
+    task::AbortHandle,
+};
+
+use super::fault::HostFaults;
+use crate::{
+    model::{BootId, Bytes, Capacity, Claim, MachineId, Role, ServerName},
+    ssh::UnitName,
+};
+
+/// Delay between sshd and the control plane's static pods coming up after a boot. An estimate.
+const STATIC_POD_DELAY: SignedDuration = SignedDuration::from_secs(12);
+
+/// A host's fixed properties.
+#[derive(Debug, Clone)]
+pub struct SimHardware {
+    /// Both the inventory name and the hostname.
+    pub name: ServerName,
+    /// Logical CPUs and MemTotal.
+    pub capacity: Capacity,
+    pub sockets: u32,
+    pub disk: Bytes,
+    pub address: Ipv4Addr,
+    /// `/etc/machine-id`.
+    pub machine: MachineId,
+    /// SSH host key fingerprint.
+    pub host_key: String,
+    /// Seeds the host's load curve.
+    pub seed: u64,
+}
+
+/// Workloads on a host that pooldeck does not manage.
+#[derive(Debug, Clone, Default)]
+pub struct SimWorkloads {
+    /// For example `tcp 389 slapd`.
+    pub listeners: Vec<String>,
+    pub containers: u32,
+    /// API URL of a foreign cluster that the host belongs to.
+    pub cluster: Option<String>,
+}
+
+/// State that survives a reboot.
+#[derive(Debug, Clone, Default)]
+pub struct SimDisk {
+    pub free: Bytes,
+    /// `/var/lib/pooldeck/claim`.
+    pub claim: Option<Claim>,
+    /// `/var/lib/pooldeck/applied`, line by line: `RUN STEP VERB FLEET`.
+    pub applied: Vec<String>,
+    /// `/var/lib/pooldeck/epoch`: a fleet ID and its highest epoch.
+    pub epoch: Option<(String, u64)>,
+    /// `/var/lib/pooldeck/copy.db`, in base64.
+    pub copy: Option<String>,
+    /// `/var/lib/pooldeck/copy.of`: the backup's fleet ID and revision.
+    pub copy_of: Option<String>,
+    pub manual: ManualFile,
+    /// Whether preflight added the hostname to `/etc/hosts`.
+    pub hosts_name: bool,
+    /// Installed Kubernetes version. Cleanup leaves packages in place.
+    pub packages: Option<String>,
+    pub prepared: Option<Prepared>,
+    pub network: Option<PodNetwork>,
+    pub kubernetes: Option<KubeadmState>,
+    /// `/var/lib/etcd/member`.
+    pub etcd: bool,
+    /// `/var/lib/pooldeck/backed-up`.
+    pub backed_up: Option<String>,
+    /// Whether kubelet is enabled.
+    pub kubelet: bool,
+    /// Marker files in `/var/lib/pooldeck/made`.
+    pub markers: BTreeSet<&'static str>,
+}
+
+/// The manual procedure stored on a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum ManualFile {
+    #[default]
+    Absent,
+    Present(String),
+    /// The host was cleaned, so late uploads are discarded.
+    Refused,
+}
+
+impl ManualFile {
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Self::Present(text) => Some(text),
+            Self::Absent | Self::Refused => None,
+        }
+    }
+}
+
+/// State written by the prepare step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Prepared {
+    pub version: String,
+    /// Address and name of the pool's API in `/etc/hosts`.
+    pub endpoint: String,
+    /// The role whose images were pulled.
+    pub role: String,
+}
+
+/// State written by the network step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PodNetwork {
+    pub pod_cidr: String,
+    pub node_cidr: String,
+    /// `RANGE=ADDRESS`, sorted.
+    pub routes: Vec<String>,
+}
+
+/// State written by kubeadm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KubeadmState {
+    /// Key in the simulator's cluster map.
+    pub cluster: u64,
+    pub pool: String,
+    pub role: Role,
+    /// Whether kubeadm ran to completion.
+    pub finished: bool,
+    /// When kubeadm started. Certificates expire a year later.
+    pub since: Timestamp,
+}
+
+/// State that a reboot discards.
+#[derive(Debug)]
+pub struct BootState {
+    pub id: BootId,
+    pub since: Timestamp,
+    /// Whether kubelet is running.
+    pub kubelet: bool,
+    pub units: BTreeMap<UnitName, SimUnit>,
+    /// `/var/lib/pooldeck/lock`.
+    pub lock: Arc<Mutex<()>>,
+}
+
+/// One simulated server.
+#[derive(Debug)]
+pub struct SimHost {
+    pub hardware: SimHardware,
+    pub foreign: SimWorkloads,
+    pub disk: SimDisk,
+    pub boot: BootState,
+    pub power: bool,
+    /// Whether DNS resolves the hostname.
+    pub resolves: bool,
+    /// When the current boot completes.
+    pub up_from: Timestamp,
+    /// Clock skew in seconds.
+    pub clock_ahead: f64,
+    pub faults: HostFaults,
+    /// Cloned by each command in flight, so the reference count gives the open sessions.
+    pub session: Arc<()>,
+}
+
+impl SimHost {
+    /// Creates a clean host that booted at `since`.
+    pub fn new(hardware: SimHardware, boot: BootId, since: Timestamp) -> Self {
+        let disk = SimDisk {
+            free: Bytes(hardware.disk.0 / 10 * 9),
+            ..SimDisk::default()
+        };
+        Self {
+            foreign: SimWorkloads::default(),
+            disk,
+            boot: BootState::new(boot, since),
+            power: true,
+            resolves: true,
+            up_from: since,
+            clock_ahead: 0.0,
+            faults: HostFaults::default(),
+            session: Arc::default(),
+            hardware,
+        }
+    }
+
+    pub fn sessions(&self) -> usize {
+        Arc::strong_count(&self.session) - 1
+    }
+
+    pub fn is_up(&self, now: Timestamp) -> bool {
+        self.power && self.up_from <= now
+    }
+
+    /// Returns whether the host runs a kubelet joined to `cluster`.
+    pub fn is_alive_in(&self, cluster: u64, now: Timestamp) -> bool {
+        let joined = self.disk.kubernetes.as_ref();
+        self.is_up(now)
+            && self.boot.kubelet
+            && joined.is_some_and(|kubernetes| kubernetes.cluster == cluster)
+    }
+
+    /// Returns whether the host's static pods for `cluster` have also had time to start.
+    pub fn serves_in(&self, cluster: u64, now: Timestamp) -> bool {
+        let created = self.disk.kubernetes.as_ref().map(|it| it.since);
+        // kubeadm itself waits for the static pods that it creates.
+        let created_this_boot = created.is_some_and(|since| self.boot.since <= since);
+        self.is_alive_in(cluster, now)
+            && (created_this_boot || self.up_from + STATIC_POD_DELAY <= now)
+    }
+
+    /// Returns the API URL in the host's kubelet configuration.
+    pub fn api_url(&self) -> Option<String> {
+        let ours = self.disk.kubernetes.as_ref();
+        ours.map(|kubernetes| format!("https://{}.pooldeck.internal:6443", kubernetes.pool))
+            .or_else(|| self.foreign.cluster.clone())
+    }
+
+    /// Lists what pooldeck or Kubernetes left on the host, like `traces` in lib.sh.
+    pub fn traces(&self) -> Vec<String> {
+        let disk = &self.disk;
+        let found = [
+            (self.boot.kubelet, "kubelet runs"),
+            (
+                disk.kubernetes.is_some() || self.foreign.cluster.is_some(),
+                "`/etc/kubernetes/kubelet.conf` is left",
+            ),
+            (disk.network.is_some(), "`/etc/pooldeck` is left"),
+            (
+                disk.prepared.is_some(),
+                "`/etc/sysctl.d/90-pooldeck.conf` is left",
+            ),
+            (disk.etcd, "/var/lib/etcd holds data"),
+            (
+                disk.backed_up.is_some(),
+                "`/var/lib/pooldeck/backed-up` is left",
+            ),
+            (disk.hosts_name, "our marks are in `/etc/hosts`"),
+            (
+                disk.manual.text().is_some(),
+                "`/var/lib/pooldeck/by-hand` is left",
+            ),
+        ];
+        let left = found.into_iter().filter(|(present, _)| *present);
+        left.map(|(_, what)| what.to_owned()).collect()
+    }
+}
+
+impl BootState {
+    pub fn new(id: BootId, since: Timestamp) -> Self {
+        Self {
+            id,
+            since,
+            kubelet: false,
+            units: BTreeMap::new(),
+            lock: Arc::new(Mutex::new(())),
+        }
+    }
+}
+
+/// A transient systemd unit with its files in `/run/pooldeck/UNIT/`. It survives disconnects but
+/// not reboots.
+#[derive(Debug)]
+pub struct SimUnit {
+    pub lines: Vec<String>,
+    /// The result file: exit code and boot ID.
+    pub result: Option<(i32, BootId)>,
+    /// Epoch of the captain that started it.
+    pub epoch: u64,
+    /// Whether it runs on its target and so holds the host lock.
+    pub on_target: bool,
+    pub deadline: Timestamp,
+    /// Aborted when the unit is dropped.
+    pub task: Option<AbortHandle>,
+    /// Notifies followers of output and completion. Closed when the unit is dropped.
+    pub updates: watch::Sender<u64>,
+}
+
+impl SimUnit {
+    pub fn new(epoch: u64, on_target: bool, deadline: Timestamp) -> Self {
+        Self {
+            lines: Vec::new(),
+            result: None,
+            epoch,
+            on_target,
+            deadline,
+            task: None,
+            updates: watch::Sender::new(0),
+        }
+    }
+
+    pub fn print(&mut self, line: &str) {
+        self.lines.extend(line.lines().map(str::to_owned));
+        self.updates.send_modify(|count| *count += 1);
+    }
+
+    pub fn end(&mut self, code: i32, boot: BootId) {
+        self.result = Some((code, boot));
+        self.updates.send_modify(|count| *count += 1);
+    }
+}
+
+impl Drop for SimUnit {
+    fn drop(&mut self) {
+        if let Some(task) = &self.task {
+            task.abort();
+        }
+    }
+}

@@ -1,0 +1,411 @@
+//! Models of the scripts that configure a host: claim, release, fence, uploads, preflight, prepare
+//! and network.
+
+use secrecy::ExposeSecret;
+
+use super::{ScriptCall, ScriptExit, Shell, claim as own_claim, shell};
+use crate::{
+    model::{Bytes, Claim, script::exit},
+    sim::host::{ManualFile, PodNetwork, Prepared, SimHost},
+    ssh::UnitName,
+};
+
+pub fn is_claimed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let Some(claim) = &machine.disk.claim else {
+        return Err(ScriptExit::unsatisfied("no claim yet"));
+    };
+    ScriptExit::require(
+        own_claim(machine, call).is_some(),
+        "claimed by another fleet",
+    )?;
+    let expected = ["POOLDECK_POOL", "POOLDECK_ROLE", "POOLDECK_SERVER"].map(|key| call.env(key));
+    ScriptExit::require(
+        [&claim.pool, &claim.role, &claim.server].map(String::as_str) == expected,
+        &format!(
+            "claimed for pool `{}` as {} `{}`",
+            claim.pool, claim.role, claim.server
+        ),
+    )
+}
+
+pub async fn store_backup(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(60).await;
+    let text = shell.call.secret.as_ref();
+    let text = text.map(|text| text.expose_secret().to_owned());
+    let of = format!(
+        "{} {}",
+        shell.env("POOLDECK_FLEET"),
+        shell.env("POOLDECK_REVISION")
+    );
+    shell.machine(|machine| (machine.disk.copy, machine.disk.copy_of) = (text, Some(of)));
+    Ok(())
+}
+
+pub async fn store_manual(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(60).await;
+    let text = shell.call.secret.as_ref();
+    let text = text.map(|text| text.expose_secret().to_owned());
+    let needs_cleanup = !shell.env("POOLDECK_OWES").is_empty();
+    shell.machine(|machine| {
+        let disk = &mut machine.disk;
+        if disk.claim.is_some() && (needs_cleanup || disk.manual != ManualFile::Refused) {
+            disk.manual = text.map_or(ManualFile::Absent, ManualFile::Present);
+        }
+    });
+    Ok(())
+}
+
+pub async fn remove_manual(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
+    shell.machine(|machine| machine.disk.manual = ManualFile::Absent);
+    Ok(())
+}
+
+fn remove_uploads(machine: &mut SimHost) {
+    (machine.disk.copy, machine.disk.manual) = (None, ManualFile::Absent);
+}
+
+pub async fn claim(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(60).await;
+    let expected = shell.env("POOLDECK_POOL").to_owned();
+    let taken = shell.machine(|machine| {
+        let other = machine
+            .disk
+            .claim
+            .as_ref()
+            .filter(|claim| claim.pool != expected);
+        if let Some(claim) = other {
+            return Err(ScriptExit::fail(
+                &format!(
+                    "this server is in pool `{}` of this fleet (run {})",
+                    claim.pool, claim.run
+                ),
+                &format!("take it out of `{}` first", claim.pool),
+            ));
+        }
+        let text = |key: &str| shell.env(key).to_owned();
+        shell::record_epoch(machine, &shell.call);
+        machine.disk.manual = ManualFile::Absent;
+        machine.disk.claim = Some(Claim {
+            fleet: text("POOLDECK_FLEET"),
+            epoch: shell.call.epoch(),
+            store: text("POOLDECK_STORE"),
+            holder: text("POOLDECK_HOLDER"),
+            pool: text("POOLDECK_POOL"),
+            role: text("POOLDECK_ROLE"),
+            run: text("POOLDECK_RUN"),
+            server: text("POOLDECK_SERVER"),
+            at: text("POOLDECK_AT"),
+            ..Claim::default()
+        });
+        Ok(())
+    });
+    taken.unwrap_or(Ok(()))?;
+    shell.print(&format!("claimed for pool {expected}"));
+    Ok(())
+}
+
+pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
+    let undone = shell.machine(|machine| machine.disk.markers.is_empty());
+    if undone == Some(false) {
+        return Err(ScriptExit::fail(
+            "not all of our work here is taken back",
+            "the server owes its cleaning and is cleaned when it can be",
+        ));
+    }
+    shell.machine(|machine| {
+        machine.disk.claim = None;
+        remove_uploads(machine);
+    });
+    shell.print("claim given back");
+    Ok(())
+}
+
+pub fn is_released(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(machine.disk.claim.is_none(), "the claim is still here")
+}
+
+pub async fn release(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
+    shell.machine(|machine| {
+        machine.disk.claim = None;
+        machine.disk.markers.clear();
+        remove_uploads(machine);
+    });
+    shell.print("released");
+    Ok(())
+}
+
+pub fn is_fenced(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let highest = shell::highest_epoch(machine, call);
+    ScriptExit::require(
+        highest >= call.epoch(),
+        &format!("it has heard of epoch {highest}"),
+    )?;
+    if machine.disk.claim.is_none() {
+        return Ok(());
+    }
+    let Some(claim) = own_claim(machine, call) else {
+        return Err(ScriptExit::unsatisfied("claimed by another fleet"));
+    };
+    ScriptExit::require(
+        claim.epoch >= call.epoch(),
+        &format!("the claim has epoch {}", claim.epoch),
+    )?;
+    let running: Vec<String> = older_units(machine, call, None);
+    ScriptExit::require(
+        running.is_empty(),
+        &format!("still running: {}", running.join(" ")),
+    )
+}
+
+/// Returns this fleet's running units from older epochs.
+fn older_units(machine: &SimHost, call: &ScriptCall, on_target: Option<bool>) -> Vec<String> {
+    let ours = format!("pooldeck-{}-", call.env("POOLDECK_FLEET"));
+    let units = machine.boot.units.iter().filter(|(name, unit)| {
+        name.0.starts_with(&ours)
+            && unit.result.is_none()
+            && unit.epoch < call.epoch()
+            && on_target.is_none_or(|on_target| unit.on_target == on_target)
+    });
+    units.map(|(name, _)| name.0.clone()).collect()
+}
+
+/// Stops an older captain's kubectl units, and waits for its host units until their deadline.
+pub async fn before_fence(shell: &Shell) -> Result<(), ScriptExit> {
+    let clock = shell.sim.clock;
+    shell.machine(|machine| stop_older(machine, shell, Some(false)));
+    for _ in 0..300 {
+        let left = shell.machine(|machine| older_units(machine, &shell.call, None));
+        if left.is_none_or(|left| left.is_empty()) {
+            return Ok(());
+        }
+        clock.sleep(std::time::Duration::from_millis(200)).await;
+    }
+    let now = clock.now();
+    let left = shell.machine(|machine| {
+        let left = older_units(machine, &shell.call, None).into_iter();
+        let within_deadline =
+            |name: &String| machine.boot.units[&UnitName(name.clone())].deadline > now;
+        left.clone().find(within_deadline)
+    });
+    if let Some(unit) = left.flatten() {
+        return Err(ScriptExit::retry(
+            &format!("{unit} of an older captain still works"),
+            "it is waited for until its time is over",
+        ));
+    }
+    shell.machine(|machine| stop_older(machine, shell, None));
+    Ok(())
+}
+
+/// A stopped unit leaves no result, so its step must be checked again.
+fn stop_older(machine: &mut SimHost, shell: &Shell, on_target: Option<bool>) {
+    for name in older_units(machine, &shell.call, on_target) {
+        machine.boot.units.remove(&UnitName(name));
+    }
+}
+
+pub async fn fence(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(40).await;
+    let epoch = shell.call.epoch();
+    shell.machine(|machine| {
+        shell::record_epoch(machine, &shell.call);
+        if let Some(claim) = &mut machine.disk.claim {
+            claim.epoch = epoch;
+            shell.env("POOLDECK_HOLDER").clone_into(&mut claim.holder);
+            shell.env("POOLDECK_STORE").clone_into(&mut claim.store);
+        }
+    });
+    shell.print(&format!("epoch {epoch} is written"));
+    Ok(())
+}
+
+/// Lists the reasons why the host cannot become a node.
+fn preflight_errors(machine: &SimHost, call: &ScriptCall) -> Vec<String> {
+    let (disk, foreign) = (&machine.disk, &machine.foreign);
+    let mut found = Vec::new();
+    if !machine.resolves && !disk.hosts_name {
+        found.push(format!(
+            "its own name `{}` does not resolve",
+            machine.hardware.name
+        ));
+    }
+    if machine.clock_ahead.abs() > 30.0 {
+        let off = machine.clock_ahead;
+        found.push(format!(
+            "its clock is off by {off:.0} s (30 s are allowed): let it follow a time server"
+        ));
+    }
+    let min: u64 = call.env("POOLDECK_MIN_DISK").parse().unwrap_or_default();
+    if disk.free.0 < min {
+        found.push(format!(
+            "/var/lib has {} MiB free, {} MiB are needed",
+            disk.free.0 >> 20,
+            min >> 20
+        ));
+    }
+    if !disk.markers.contains("kubernetes") {
+        if machine.api_url().is_some() {
+            found.push("`/etc/kubernetes/kubelet.conf` is left from another Kubernetes".to_owned());
+        }
+        if disk.etcd {
+            found.push("/var/lib/etcd holds data of another etcd".to_owned());
+        }
+        if foreign.containers > 0 {
+            found.push(format!(
+                "{} containers that are not ours run here",
+                foreign.containers
+            ));
+        }
+    }
+    found
+}
+
+pub fn is_eligible(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let found = preflight_errors(machine, call);
+    ScriptExit::require(found.is_empty(), &found.join("\n"))
+}
+
+pub async fn preflight(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(500).await;
+    let found = shell.machine(|machine| {
+        if !machine.resolves {
+            machine.disk.hosts_name = true;
+        }
+        preflight_errors(machine, &shell.call)
+    });
+    let found = found.unwrap_or_default();
+    if found.is_empty() {
+        return Ok(());
+    }
+    let hint = "hint: mend it, or choose another server; leftovers go with `pooldeck server clean`";
+    Err(ScriptExit {
+        code: exit::UNSATISFIED,
+        text: format!("{}\n{hint}", found.join("\n")),
+    })
+}
+
+/// Approximate size of packages and images, in bytes.
+const INSTALL_SIZE: u64 = 2 << 30;
+
+fn desired_install(call: &ScriptCall) -> Prepared {
+    Prepared {
+        version: call.env("POOLDECK_VERSION").to_owned(),
+        endpoint: format!(
+            "{} {}",
+            call.env("POOLDECK_ENDPOINT_IP"),
+            call.env("POOLDECK_ENDPOINT")
+        ),
+        role: call.env("POOLDECK_ROLE").to_owned(),
+    }
+}
+
+pub fn is_prepared(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let desired = desired_install(call);
+    let Some(found) = &machine.disk.prepared else {
+        return Err(ScriptExit::unsatisfied(
+            "the pool's name is not in /etc/hosts",
+        ));
+    };
+    ScriptExit::require(
+        found.endpoint == desired.endpoint,
+        "the pool's name is not in /etc/hosts",
+    )?;
+    let packages = machine.disk.packages.as_deref() == Some(&desired.version);
+    ScriptExit::require(packages, "packages are missing: kubelet kubeadm kubectl")?;
+    ScriptExit::require(*found == desired, "images are missing")
+}
+
+pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
+    let desired = desired_install(&shell.call);
+    let installed = shell
+        .machine(|machine| machine.disk.packages.clone())
+        .flatten();
+    if installed.as_ref() == Some(&desired.version) {
+        shell
+            .print_slowly(1_600, &["image pause:3.10", "image kube-proxy"])
+            .await;
+    } else {
+        shell
+            .print_slowly(
+                2_400,
+                &["swap is off and stays off", "fetching package lists"],
+            )
+            .await;
+        if shell.machine(|machine| machine.disk.free.0 < INSTALL_SIZE) == Some(true) {
+            shell.print("E: You don't have enough free space in /var/cache/apt/archives/.");
+            return Err(ScriptExit::retry(
+                "installing containerd failed",
+                "the lines above are from apt",
+            ));
+        }
+        let images = [
+            "image pause:3.10",
+            "image kube-proxy",
+            "image coredns",
+            "image etcd",
+            "image kube-apiserver",
+        ];
+        let count = if desired.role == "worker" {
+            2
+        } else {
+            images.len()
+        };
+        shell.print_slowly(2_600, &images[..count]).await;
+        shell.machine(|machine| {
+            machine.disk.free = Bytes(machine.disk.free.0.saturating_sub(INSTALL_SIZE / 2));
+        });
+    }
+    shell.machine(|machine| {
+        machine.disk.packages = Some(desired.version.clone());
+        machine.disk.prepared = Some(desired);
+    });
+    Ok(())
+}
+
+pub async fn undo_prepare(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(500).await;
+    shell.machine(|machine| machine.disk.prepared = None);
+    Ok(())
+}
+
+fn desired_network(call: &ScriptCall) -> PodNetwork {
+    let mut routes: Vec<String> = call
+        .env("POOLDECK_ROUTES")
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect();
+    routes.sort();
+    PodNetwork {
+        pod_cidr: call.env("POOLDECK_POD_CIDR").to_owned(),
+        node_cidr: call.env("POOLDECK_NODE_CIDR").to_owned(),
+        routes,
+    }
+}
+
+pub fn is_networked(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let desired = desired_network(call);
+    let Some(found) = &machine.disk.network else {
+        return Err(ScriptExit::unsatisfied(
+            "the pod network is not configured so",
+        ));
+    };
+    let same = (&found.pod_cidr, &found.node_cidr) == (&desired.pod_cidr, &desired.node_cidr);
+    ScriptExit::require(same, "the pod network is not configured so")?;
+    ScriptExit::require(found.routes == desired.routes, "the routes are otherwise")
+}
+
+pub async fn network(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(350).await;
+    let desired = desired_network(&shell.call);
+    shell.machine(|machine| machine.disk.network = Some(desired));
+    Ok(())
+}
+
+pub async fn undo_network(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(250).await;
+    shell.machine(|machine| machine.disk.network = None);
+    Ok(())
+}

@@ -1,0 +1,302 @@
+//! Models of the scripts that run kubectl on a control plane: await-ready, cordon, uncordon,
+//! remove-node and verify-pool.
+
+use std::time::Duration;
+
+use super::{ScriptCall, ScriptExit, Shell};
+use crate::sim::{
+    cluster::{SimCluster, SimNode},
+    simulator::SimState,
+};
+
+/// Returns the cluster served by this host, or an unknown result if its API is down.
+pub fn cluster<'a>(
+    world: &'a mut SimState,
+    call: &ScriptCall,
+) -> Result<&'a mut SimCluster, ScriptExit> {
+    let id = world.api_on(&call.server);
+    let cluster = id.and_then(|id| world.clusters.get_mut(&id));
+    cluster.ok_or_else(|| {
+        ScriptExit::unknown(
+            "The connection to the server was refused - did you specify the right host or port?",
+        )
+    })
+}
+
+/// Returns whether the control planes of a pool being destroyed were already wiped manually.
+pub fn pool_has_ended(world: &SimState, call: &ScriptCall) -> bool {
+    let ends = !call.env("POOLDECK_ENDS").is_empty();
+    let machine = world.machines.get(&call.server);
+    let wiped = machine.is_some_and(|it| it.disk.kubernetes.is_none() && !it.disk.etcd);
+    ends && wiped && world.cluster_of(call.env("POOLDECK_POOL")).is_none()
+}
+
+fn node<'a>(cluster: &'a mut SimCluster, call: &ScriptCall) -> Option<&'a mut SimNode> {
+    cluster.nodes.get_mut(call.env("POOLDECK_NODE"))
+}
+
+/// Turns an API error into a temporary failure.
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+pub fn retryable(stop: ScriptExit) -> ScriptExit {
+    ScriptExit::retry(&stop.text, "it is tried again")
+}
+
+pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let name = call.env("POOLDECK_NODE").to_owned();
+    let cluster = cluster(world, call)?;
+    let members = call.env("POOLDECK_ETCD").split_whitespace().count();
+    let voters = cluster.etcd.values().filter(|votes| **votes).count();
+    let etcd_complete = members == 0 || [voters, cluster.etcd.len()] == [members; 2];
+    let Some(node) = node(cluster, call) else {
+        return Err(ScriptExit::unsatisfied(&format!("no node `{name}` yet")));
+    };
+    if call.env("POOLDECK_UNDONE") == "1" {
+        let own = node.machine == call.env("POOLDECK_MACHINE_ID");
+        return ScriptExit::require(own, &format!("node `{name}` is another machine"));
+    }
+    let pods = node.pod_cidr.clone().unwrap_or_default();
+    let found = [&node.machine, &node.address, &node.version, &pods].map(String::as_str);
+    let keys = [
+        "POOLDECK_MACHINE_ID",
+        "POOLDECK_NODE_IP",
+        "POOLDECK_VERSION",
+        "POOLDECK_NODE_CIDR",
+    ];
+    let expected = keys.map(|key| call.env(key));
+    let text = format!(
+        "node `{name}` is `{}` (ready: {}), wanted is `{}`",
+        found.join(" "),
+        node.ready,
+        expected.join(" ")
+    );
+    ScriptExit::require(found == expected && node.ready, &text)?;
+    ScriptExit::require(
+        etcd_complete,
+        &format!("etcd has {voters} voters, wanted are {members}"),
+    )
+}
+
+pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
+    let (call, name) = (&shell.call, shell.env("POOLDECK_NODE").to_owned());
+    shell.print(&format!("waiting for node {name}"));
+    for _ in 0..600 {
+        let ready = shell.world(|world| {
+            let now = world.now();
+            let Some(node) = node(cluster(world, call).map_err(retryable)?, call) else {
+                return Ok(false);
+            };
+            if node.machine != call.env("POOLDECK_MACHINE_ID") {
+                let hint =
+                    "two servers with one name, or a clone with one machine-id: mend that first";
+                return Err(ScriptExit::fail(
+                    &format!("node `{name}` is another machine ({})", node.machine),
+                    hint,
+                ));
+            }
+            let range = call.env("POOLDECK_NODE_CIDR");
+            let has = node.pod_cidr.get_or_insert_with(|| range.to_owned());
+            if has != range {
+                let hint = "remove that node and join it anew: a range cannot be changed";
+                return Err(ScriptExit::fail(
+                    &format!("node `{name}` has the pod range {has}, not {range}"),
+                    hint,
+                ));
+            }
+            let labels = call
+                .env("POOLDECK_LABELS")
+                .split(',')
+                .filter_map(|pair| pair.split_once('='));
+            node.labels
+                .extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+            Ok(node.ready && now >= node.last_heartbeat)
+        })?;
+        if ready {
+            return Ok(());
+        }
+        shell.sim.clock.sleep(Duration::from_millis(200)).await;
+    }
+    Err(ScriptExit::retry(
+        &format!("node `{name}` is not Ready within 120 s"),
+        "look at `journalctl -u kubelet` on that server",
+    ))
+}
+
+pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let (name, run) = (call.env("POOLDECK_NODE"), call.env("POOLDECK_RUN"));
+    let node = node(cluster(world, call)?, call);
+    if call.env("POOLDECK_UNDONE") == "1" {
+        let ours = node.is_some_and(|node| node.cordoned.as_deref() == Some(run));
+        return ScriptExit::require(ours, &format!("node `{name}` has no cordon of this run"));
+    }
+    let schedulable = node.is_some_and(|node| node.cordoned.is_none());
+    ScriptExit::require(!schedulable, &format!("node `{name}` takes pods"))
+}
+
+/// Rejects a Node with an unexpected machine ID.
+pub fn same_machine(cluster: &mut SimCluster, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let expected = call.env("POOLDECK_MACHINE_ID");
+    match node(cluster, call) {
+        Some(node) if node.machine != expected => Err(ScriptExit::fail(
+            &format!(
+                "node `{}` is another machine ({})",
+                call.env("POOLDECK_NODE"),
+                node.machine
+            ),
+            "plan again: the node was replaced by hand",
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(150).await;
+    shell.world(|world| {
+        let cluster = cluster(world, &shell.call).map_err(retryable)?;
+        same_machine(cluster, &shell.call)?;
+        if let Some(node) = node(cluster, &shell.call) {
+            node.cordoned
+                .get_or_insert_with(|| shell.env("POOLDECK_RUN").to_owned());
+        }
+        Ok(())
+    })
+}
+
+pub async fn undo_cordon(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(150).await;
+    let run = shell.env("POOLDECK_RUN");
+    let ours = shell.world(|world| {
+        let found = node(cluster(world, &shell.call).map_err(retryable)?, &shell.call);
+        let ours = found.filter(|node| node.cordoned.as_deref() == Some(run));
+        Ok(ours
+            .map(|node| (node.cordoned, node.drain) = (None, None))
+            .is_some())
+    })?;
+    if !ours {
+        shell.print("not cordoned by this run; left as it is");
+    }
+    Ok(())
+}
+
+pub fn is_uncordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let (name, run) = (call.env("POOLDECK_NODE"), call.env("POOLDECK_CORDONED"));
+    let Some(node) = node(cluster(world, call)?, call) else {
+        return ScriptExit::require(false, &format!("no node `{name}`"));
+    };
+    let by = match node.cordoned.as_deref() {
+        None => return Ok(()),
+        Some(by) if by == run => format!("run {run}"),
+        Some(_) => "somebody else".to_owned(),
+    };
+    ScriptExit::require(false, &format!("node `{name}` is cordoned by {by}"))
+}
+
+pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(150).await;
+    let run = shell.env("POOLDECK_CORDONED");
+    shell.world(|world| {
+        let cluster = cluster(world, &shell.call).map_err(retryable)?;
+        same_machine(cluster, &shell.call)?;
+        let Some(node) = node(cluster, &shell.call) else {
+            return Err(ScriptExit::fail(
+                "no node of that name",
+                "look at kubelet's log on it",
+            ));
+        };
+        match node.cordoned.as_deref() {
+            Some(by) if by == run => (node.cordoned, node.drain) = (None, None),
+            Some(_) => {
+                let message = "the node is cordoned by somebody else";
+                return Err(ScriptExit::fail(
+                    message,
+                    "lift it when that is right, and ask again",
+                ));
+            }
+            None => (),
+        }
+        Ok(())
+    })
+}
+
+pub fn is_removed(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let exists = node(cluster(world, call)?, call).is_some();
+    ScriptExit::require(
+        !exists,
+        &format!("node/{} is there", call.env("POOLDECK_NODE")),
+    )
+}
+
+pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(200).await;
+    shell.world(|world| {
+        if shell.call.script == "await-ready" && pool_has_ended(world, &shell.call) {
+            return Ok(());
+        }
+        let now = world.now();
+        let cluster = cluster(world, &shell.call).map_err(retryable)?;
+        same_machine(cluster, &shell.call)?;
+        let ready = node(cluster, &shell.call).is_some_and(|node| node.ready);
+        if ready && !shell.env("POOLDECK_LOST").is_empty() {
+            let message = format!("node `{}` is Ready again", shell.env("POOLDECK_NODE"));
+            return Err(ScriptExit::fail(
+                &message,
+                "plan again: now it can be drained",
+            ));
+        }
+        cluster.remove(shell.env("POOLDECK_NODE"), now);
+        Ok(())
+    })
+}
+
+pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let now = world.now();
+    let cluster = cluster(world, call)?;
+    let list = |key| -> Vec<&str> { call.env(key).split_whitespace().collect() };
+    let (expected, ignored) = (list("POOLDECK_NODES"), list("POOLDECK_NODES_LOST"));
+    let mut problems = Vec::new();
+    let counts = |name: &&String| !ignored.contains(&name.as_str());
+    for (name, node) in cluster.nodes.iter().filter(|(name, _)| counts(name)) {
+        let version = call.env("POOLDECK_VERSION");
+        match () {
+            () if !expected.contains(&name.as_str()) => {
+                problems.push(format!("node `{name}` is not of this pool"));
+            }
+            () if !node.ready => problems.push(format!("node `{name}` is not Ready")),
+            () if node.version != version => problems.push(format!(
+                "node `{name}` has {}, the pool {version}",
+                node.version
+            )),
+            () => (),
+        }
+    }
+    let missing = expected
+        .iter()
+        .filter(|name| !cluster.nodes.contains_key(**name));
+    problems.extend(missing.map(|name| format!("node `{name}` is missing")));
+    ScriptExit::require(problems.is_empty(), &problems.join("\n"))?;
+    let dns = cluster
+        .pods
+        .iter()
+        .any(|pod| pod.workload == "kube-system/coredns" && pod.ready_at <= now);
+    ScriptExit::require(dns, "CoreDNS is not available")
+}
+
+/// Returns the output of a successful pool verification.
+pub fn verify_output(call: &ScriptCall) -> String {
+    let (version, nodes) = (call.env("POOLDECK_VERSION"), call.env("POOLDECK_NODES"));
+    format!(
+        "Ready at {version}: {nodes}\nno other node is in the cluster, and CoreDNS is available"
+    )
+}
+
+pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {
+    let nodes = shell.env("POOLDECK_NODES");
+    shell.print(&format!("waiting until every node is Ready: {nodes}"));
+    for _ in 0..240 {
+        match shell.world(|world| is_pool_healthy(world, &shell.call)) {
+            Ok(()) => break,
+            Err(stop) if stop.code == 1 => shell.sim.clock.sleep(Duration::from_millis(500)).await,
+            Err(stop) => return Err(retryable(stop)),
+        }
+    }
+    Err(ScriptExit::retry("whether it is so", "is the check's word"))
+}

@@ -1,0 +1,245 @@
+//! Runs one command on a connection and reads its output with bounded memory.
+
+use std::{
+    hash::{BuildHasher, Hasher, RandomState},
+    sync::Arc,
+    time::Duration,
+};
+
+use openssh::{Child, ChildStderr, ChildStdin, ChildStdout, Session, Stdio};
+use tokio::{
+    io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    runtime::Handle,
+    task::JoinHandle,
+    time::timeout,
+};
+
+use super::{
+    TransportError, connection::SshConnection, connection_pool::SessionPermit, error, shell,
+};
+use crate::model::{ConnectErrorKind, Server};
+
+const MAX_LINE_BYTES: usize = 16 * 1024;
+const MAX_STDERR_BYTES: usize = 4 * 1024;
+
+/// How long to wait for a session to close before releasing its permit anyway.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A running command. Dropping it closes stdin, which tells `follow.sh` to exit.
+pub(super) struct RemoteCommand<'a> {
+    server: &'a Server,
+    connection: Arc<SshConnection>,
+    marker: String,
+    output: BufReader<ChildStdout>,
+    stderr: JoinHandle<String>,
+    open: Option<OpenSession>,
+}
+
+/// The handles that keep the SSH session open.
+struct OpenSession {
+    permit: SessionPermit,
+    stdin: ChildStdin,
+    child: Child<Arc<Session>>,
+}
+
+/// The command was not started, so it is safe to retry.
+pub(super) enum SessionError {
+    Disconnected(Arc<SshConnection>),
+    /// sshd's `MaxSessions` limit was reached.
+    SessionLimit,
+}
+
+/// Returns a random delimiter that does not occur in script output.
+pub(super) fn new_marker() -> String {
+    format!(
+        "pooldeck-{:016x}",
+        RandomState::new().build_hasher().finish()
+    )
+}
+
+impl<'a> RemoteCommand<'a> {
+    /// Opens a session and writes `message` to its stdin.
+    pub(super) async fn start(
+        server: &'a Server,
+        permit: SessionPermit,
+        marker: String,
+        message: &str,
+    ) -> Result<Self, SessionError> {
+        let session = Arc::clone(&permit.connection.session);
+        let mut command = session.arc_raw_command(shell::command(permit.sudo));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let Ok(mut child) = command.spawn().await else {
+            return Err(session_error(&permit).await);
+        };
+        let (Some(mut stdin), Some(output), Some(stderr)) = (
+            child.stdin().take(),
+            child.stdout().take(),
+            child.stderr().take(),
+        ) else {
+            return Err(SessionError::Disconnected(Arc::clone(&permit.connection)));
+        };
+        // The write fails if the shell exits early, as when sudo is denied. Its stderr gives a
+        // better error.
+        drop(stdin.write_all(message.as_bytes()).await);
+        Ok(Self {
+            server,
+            connection: Arc::clone(&permit.connection),
+            marker,
+            output: BufReader::new(output),
+            stderr: tokio::spawn(read_stderr_tail(stderr)),
+            open: Some(OpenSession {
+                permit,
+                stdin,
+                child,
+            }),
+        })
+    }
+
+    pub(super) fn host_key(&self) -> Option<String> {
+        self.connection.host_key.clone()
+    }
+
+    /// Skips whatever the login shell prints before the marker.
+    ///
+    /// # Errors
+    /// If the output ends first.
+    pub(super) async fn skip_banner(&mut self) -> Result<(), TransportError> {
+        while let Some(line) = self.line().await {
+            if line == self.marker {
+                return Ok(());
+            }
+        }
+        Err(self.diagnose().await)
+    }
+
+    /// Returns the next line of stdout, truncated to 16 KiB, or `None` at EOF.
+    pub(super) async fn line(&mut self) -> Option<String> {
+        let mut line = Vec::new();
+        bounded_line(&mut self.output, &mut line)
+            .await
+            .then(|| String::from_utf8_lossy(&line).into_owned())
+    }
+
+    /// Returns the exit code, the last `max_bytes` of stdout, and stderr.
+    ///
+    /// # Errors
+    /// If the end marker is missing, because the connection was lost or sudo was denied.
+    pub(super) async fn wait(
+        mut self,
+        max_bytes: usize,
+    ) -> Result<(i32, Vec<u8>, String), TransportError> {
+        self.skip_banner().await?;
+        let mut output = Vec::new();
+        let mut chunk = [0; 8192];
+        loop {
+            match self.output.read(&mut chunk).await {
+                Ok(n) if n > 0 => output.extend_from_slice(&chunk[..n]),
+                _ => break,
+            }
+            // Do not wait for EOF: a background process may keep stdout open.
+            if output.ends_with(b"\n") && parse_exit_code(&output, &self.marker).is_some() {
+                break;
+            }
+            if output.len() > 2 * max_bytes + MAX_STDERR_BYTES {
+                output.drain(..output.len() - max_bytes - MAX_STDERR_BYTES);
+            }
+        }
+        let Some((code, length)) = parse_exit_code(&output, &self.marker) else {
+            return Err(self.diagnose().await);
+        };
+        output.truncate(length);
+        output.drain(..output.len().saturating_sub(max_bytes));
+        Ok((code, output, self.stderr().await))
+    }
+
+    /// Determines why the output is incomplete.
+    pub(super) async fn diagnose(&mut self) -> TransportError {
+        if !self.connection.is_responsive().await {
+            let last = self.connection.last_error();
+            return error::transport_error(self.server, ConnectErrorKind::Disconnected, &last);
+        }
+        error::classify_command(self.server, &self.stderr().await)
+    }
+
+    /// Returns stderr, or an empty string if it stays open.
+    async fn stderr(&mut self) -> String {
+        let stderr = timeout(Duration::from_secs(1), &mut self.stderr).await;
+        stderr.map_or_else(|_| String::new(), Result::unwrap_or_default)
+    }
+}
+
+impl Drop for RemoteCommand<'_> {
+    /// Closes stdin. The permit is held until the session ends, because sshd counts it until then.
+    fn drop(&mut self) {
+        let (Some(open), Ok(runtime)) = (self.open.take(), Handle::try_current()) else {
+            return;
+        };
+        runtime.spawn(async move {
+            let OpenSession {
+                permit,
+                stdin,
+                child,
+            } = open;
+            drop(stdin);
+            drop(timeout(CLOSE_TIMEOUT, child.wait()).await);
+            drop(permit);
+        });
+    }
+}
+
+async fn session_error(permit: &SessionPermit) -> SessionError {
+    if permit.connection.is_responsive().await {
+        return SessionError::SessionLimit;
+    }
+    SessionError::Disconnected(Arc::clone(&permit.connection))
+}
+
+/// Returns the exit code after the final marker, and the length of the output before it.
+fn parse_exit_code(output: &[u8], marker: &str) -> Option<(i32, usize)> {
+    let marker = format!("\n{marker} ");
+    // The marker is followed by at most `-2147483648`.
+    let from = output.len().saturating_sub(marker.len() + 16);
+    let tail = &output[from..];
+    let at = from
+        + tail
+            .windows(marker.len())
+            .rposition(|chunk| chunk == marker.as_bytes())?;
+    let code = std::str::from_utf8(&output[at + marker.len()..]).ok()?;
+    Some((code.trim().parse().ok()?, at))
+}
+
+async fn bounded_line(reader: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> bool {
+    let mut read_any = false;
+    loop {
+        let chunk = match reader.fill_buf().await {
+            Ok(chunk) if !chunk.is_empty() => chunk,
+            _ => return read_any,
+        };
+        read_any = true;
+        let end = chunk.iter().position(|c| *c == b'\n');
+        let taken = end.unwrap_or(chunk.len());
+        let remaining = MAX_LINE_BYTES.saturating_sub(line.len());
+        line.extend_from_slice(&chunk[..taken.min(remaining)]);
+        reader.consume(end.map_or(taken, |end| end + 1));
+        if end.is_some() {
+            return true;
+        }
+    }
+}
+
+async fn read_stderr_tail(mut reader: ChildStderr) -> String {
+    let mut stderr = Vec::new();
+    let mut chunk = [0; 1024];
+    while let Ok(n) = reader.read(&mut chunk).await {
+        if n == 0 {
+            break;
+        }
+        stderr.extend_from_slice(&chunk[..n]);
+        let surplus = stderr.len().saturating_sub(MAX_STDERR_BYTES);
+        stderr.drain(..surplus);
+    }
+    String::from_utf8_lossy(&stderr).into_owned()
+}

@@ -1,0 +1,127 @@
+//! Expiry of control-plane certificates.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::{Health, Problem, ProblemTarget};
+use crate::{
+    model::{Pool, Role, ServerName, cluster_health::Certificate},
+    store::snapshot::Snapshot,
+};
+
+/// Leaves enough time to schedule a renewal or an upgrade.
+const WARN_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
+const CRITICAL_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 7);
+
+/// The certificate that expires first on one control-plane node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateExpiry {
+    pub server: ServerName,
+    /// `None` if the probe has not reported any certificate.
+    pub earliest: Option<Certificate>,
+}
+
+impl CertificateExpiry {
+    pub fn health(&self, now: Timestamp) -> Health {
+        let remaining = self
+            .earliest
+            .as_ref()
+            .map(|it| it.expires.duration_since(now));
+        match remaining {
+            None => Health::Unknown,
+            Some(remaining) if remaining <= CRITICAL_BEFORE => Health::Down,
+            Some(remaining) if remaining <= WARN_BEFORE => Health::Degraded,
+            Some(_) => Health::Ok,
+        }
+    }
+
+    /// Formats the time to or since expiry; `-` if unknown.
+    pub fn describe(&self, now: Timestamp) -> String {
+        let Some(earliest) = &self.earliest else {
+            return "-".to_owned();
+        };
+        let remaining = earliest.expires.duration_since(now);
+        let days = remaining.abs().as_hours() / 24;
+        let span = match days {
+            0 => format!("{} h", remaining.abs().as_hours()),
+            1 => "1 day".to_owned(),
+            days => format!("{days} days"),
+        };
+        if remaining.is_negative() {
+            format!("ended {span} ago")
+        } else {
+            format!("ends in {span}")
+        }
+    }
+}
+
+/// Returns one entry per control-plane node, earliest expiry first and unknown last.
+pub fn certificate_expiries(snapshot: &Snapshot, pool: &Pool) -> Vec<CertificateExpiry> {
+    let earliest = |name: &ServerName| {
+        let facts = snapshot.observed.servers.get(name)?.facts.as_ref()?;
+        facts
+            .certificates
+            .iter()
+            .min_by_key(|it| it.expires)
+            .cloned()
+    };
+    let control_planes = pool.with_role(Role::ControlPlane);
+    let mut expiries: Vec<CertificateExpiry> = control_planes
+        .map(|(name, _)| CertificateExpiry {
+            server: name.clone(),
+            earliest: earliest(name),
+        })
+        .collect();
+    let expires_at = |it: &CertificateExpiry| it.earliest.as_ref().map(|earliest| earliest.expires);
+    expiries.sort_by_key(|it| (expires_at(it).is_none(), expires_at(it), it.server.clone()));
+    expiries
+}
+
+pub(super) fn problems(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
+    let of_pool = |pool: &Pool| {
+        let expiry = certificate_expiries(snapshot, pool).into_iter().next()?;
+        let health = expiry.health(now);
+        let text = format!("certificate on {} {}", expiry.server, expiry.describe(now));
+        let target = ProblemTarget::Pool(pool.name.clone());
+        let bad = matches!(health, Health::Degraded | Health::Down);
+        let hint = "`kubeadm certs renew all`, then restart its static pods";
+        bad.then(|| Problem::new(health, target, "certificate", text, hint))
+    };
+    snapshot.fleet.pools.values().filter_map(of_pool).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_warns_at_30_days_and_is_critical_at_7() {
+        let now: Timestamp = "2026-11-21T12:00:00Z".parse().unwrap();
+        let day = SignedDuration::from_hours(24);
+        for (days, health, text) in [
+            (300, Health::Ok, "ends in 300 days"),
+            (31, Health::Ok, "ends in 31 days"),
+            (30, Health::Degraded, "ends in 30 days"),
+            (8, Health::Degraded, "ends in 8 days"),
+            (7, Health::Down, "ends in 7 days"),
+            (1, Health::Down, "ends in 1 day"),
+            (-2, Health::Down, "ended 2 days ago"),
+        ] {
+            let expiry = CertificateExpiry {
+                server: "s01".parse().unwrap(),
+                earliest: Some(Certificate {
+                    file: "apiserver.crt".to_owned(),
+                    expires: now + day * days,
+                }),
+            };
+            assert_eq!((expiry.health(now), &*expiry.describe(now)), (health, text));
+        }
+        let unknown = CertificateExpiry {
+            server: "s01".parse().unwrap(),
+            earliest: None,
+        };
+        assert_eq!(
+            (unknown.health(now), &*unknown.describe(now)),
+            (Health::Unknown, "-")
+        );
+    }
+}

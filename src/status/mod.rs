@@ -1,0 +1,270 @@
+//! Fleet status derived from a store snapshot, shared by the CLI, the dashboard and the wall.
+//!
+//! Nothing here depends on a terminal, and the current time is always a parameter.
+
+mod backup;
+mod certificates;
+pub mod doctor;
+mod health;
+mod history;
+pub mod onboarding;
+mod pools;
+mod problems;
+pub mod runbook;
+mod runs;
+mod servers;
+pub mod time_zone;
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+
+pub use self::{
+    certificates::{CertificateExpiry, certificate_expiries},
+    health::Health,
+    history::{HistoryEntry, HistoryKey, outcome_health},
+    onboarding::{OnboardingRow, Readiness, onboarding_rows},
+    pools::{PoolRow, ResourceTotals, Total},
+    problems::{Problem, ProblemTarget},
+    runs::{current_step, step_to_follow},
+    servers::{ServerRow, is_recent},
+};
+use crate::{
+    model::{Capacity, PoolName, RunId, ServerName, ServerState},
+    plan::Action,
+    run::{Estimate, Run, StepState, StepTimings},
+    store::{LEASE_TTL, metadata::ProblemId, snapshot::Snapshot},
+};
+
+/// A captain whose last heartbeat is older than this has lost its lease.
+pub const HEARTBEAT_TIMEOUT: SignedDuration =
+    SignedDuration::from_secs(LEASE_TTL.as_secs().cast_signed());
+
+/// A store snapshot and the rows derived from it at one point in time.
+#[derive(Debug, Clone)]
+pub struct FleetStatus {
+    pub snapshot: Snapshot,
+    /// Sorted by name.
+    pub pools: Vec<PoolRow>,
+    /// Sorted by name.
+    pub servers: Vec<ServerRow>,
+    /// Unacknowledged problems first, then by descending severity.
+    pub problems: Vec<Problem>,
+    /// Open runs first, then newest first.
+    pub runs: Vec<RunId>,
+    /// Newest first.
+    pub history: Vec<HistoryEntry>,
+    /// Width of the server name column in cells, from 6 to 24.
+    pub name_width: u16,
+    /// Number of enabled servers.
+    pub enabled: usize,
+    /// Oldest observation of any enabled server or pool, ignoring those never observed.
+    pub oldest: Option<Timestamp>,
+    /// Number and total capacity of spare servers.
+    pub spare: (usize, Capacity),
+    /// Enabled servers outside pools that cannot be used: up to [`MAX_NAMED`] `name state` labels,
+    /// and the total count.
+    pub unusable: (Vec<String>, usize),
+    /// Servers in maintenance, including pool members.
+    pub in_maintenance: Vec<ServerName>,
+    /// Step durations of past runs, used for estimates.
+    pub step_times: StepTimings,
+}
+
+/// Maximum number of servers named in a one-line summary.
+pub const MAX_NAMED: usize = 12;
+
+impl FleetStatus {
+    /// Derives all rows from `snapshot` as of `now`.
+    pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
+        let activities = servers::at_work(&snapshot);
+        let servers: Vec<ServerRow> = snapshot
+            .fleet
+            .servers
+            .keys()
+            .map(|name| ServerRow::new(&snapshot, &activities, name, now))
+            .collect();
+        let pools: Vec<PoolRow> = snapshot
+            .fleet
+            .pools
+            .values()
+            .map(|pool| PoolRow::new(&snapshot, &servers, pool, now))
+            .collect();
+        let enabled = snapshot.fleet.servers.values();
+        let enabled = enabled.filter(|server| server.enabled).count();
+        let oldest = oldest_observation(&snapshot);
+        let spares: Vec<Capacity> = servers
+            .iter()
+            .filter(|row| row.is_spare())
+            .map(|row| row.capacity.unwrap_or_default())
+            .collect();
+        let spare = (spares.len(), spares.into_iter().sum());
+        let unusable_rows = || {
+            let free = servers.iter().filter(|row| row.is_free());
+            free.filter(|row| {
+                !row.is_spare() && row.active_run().is_none() && !row.in_maintenance()
+            })
+        };
+        let in_maintenance = servers.iter().filter(|row| row.in_maintenance());
+        let in_maintenance = in_maintenance.map(|row| row.name.clone()).collect();
+        let named = unusable_rows()
+            .take(MAX_NAMED)
+            .map(|row| format!("{} {}", row.name, row.condition));
+        let unusable = (named.collect(), unusable_rows().count());
+        let lengths = servers.iter().map(|row| row.name.as_str().len());
+        let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
+        let name_width = u16::try_from(name_width).unwrap_or(24);
+        let history = history::entries(&snapshot);
+        let problems = problems::all(&snapshot, &servers, &pools, now);
+        let mut runs: Vec<RunId> = snapshot.runs.keys().rev().copied().collect();
+        runs.sort_by_key(|id| !snapshot.runs[id].is_open());
+        let step_times = StepTimings::from_runs(&snapshot.runs, None);
+        Self {
+            snapshot,
+            pools,
+            servers,
+            problems,
+            runs,
+            history,
+            name_width,
+            enabled,
+            oldest,
+            spare,
+            unusable,
+            in_maintenance,
+            step_times,
+        }
+    }
+
+    /// Estimates the time an open run still needs; `None` if unknown or if the fleet is stopped.
+    pub fn time_remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
+        let is_running = self.snapshot.stopped().is_none();
+        is_running
+            .then(|| self.step_times.remaining(run, now))
+            .flatten()
+    }
+
+    /// Returns the numbers of unacknowledged and acknowledged problems.
+    pub fn problem_counts(&self) -> (usize, usize) {
+        let acknowledged = self.problems.iter().filter(|it| it.acknowledged.is_some());
+        let acknowledged = acknowledged.count();
+        (self.problems.len() - acknowledged, acknowledged)
+    }
+
+    pub fn problem(&self, id: &ProblemId) -> Option<&Problem> {
+        self.problems.iter().find(|it| it.id == *id)
+    }
+
+    pub fn server(&self, name: &ServerName) -> Option<&ServerRow> {
+        let index = self.servers.binary_search_by(|row| row.name.cmp(name));
+        index.ok().map(|index| &self.servers[index])
+    }
+
+    pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {
+        self.pools.iter().find(|row| row.name == *name)
+    }
+
+    pub fn run(&self, id: RunId) -> Option<&Run> {
+        self.snapshot.runs.get(&id)
+    }
+
+    /// Returns unfinished runs, oldest first.
+    pub fn open_runs(&self) -> impl Iterator<Item = &Run> {
+        self.snapshot.runs.values().filter(|run| run.is_open())
+    }
+
+    pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
+        self.open_runs()
+            .find(|run| run.plan().request.pool() == Some(pool))
+    }
+
+    /// Returns the runs of a pool, newest first.
+    pub fn runs_of(&self, pool: &PoolName) -> impl Iterator<Item = &Run> {
+        let runs = self.snapshot.runs.values().rev();
+        runs.filter(move |run| run.plan().request.pool() == Some(pool))
+    }
+
+    /// Returns the runs that involve a server, newest first.
+    pub fn runs_on(&self, server: &ServerName) -> impl Iterator<Item = &Run> {
+        let touches = move |run: &&Run| {
+            let plan = run.plan();
+            // A pruned run has no steps; only its added and removed servers are known.
+            let mut moved = plan.summary.incoming.iter().chain(&plan.summary.outgoing);
+            plan.steps.iter().any(|it| it.target == *server) || moved.any(|it| it.server == *server)
+        };
+        self.snapshot.runs.values().rev().filter(touches)
+    }
+
+    pub fn spares(&self) -> impl Iterator<Item = &ServerRow> {
+        self.servers.iter().filter(|row| row.is_spare())
+    }
+
+    /// Counts enabled servers outside pools whose state is unknown.
+    pub fn unknown_count(&self) -> usize {
+        let unknown = |row: &&ServerRow| matches!(row.state, ServerState::Unknown(_));
+        self.servers.iter().filter(unknown).count()
+    }
+
+    /// Sums the capacity of the named servers, skipping those never probed.
+    pub fn capacity<'a>(&self, names: impl IntoIterator<Item = &'a ServerName>) -> Capacity {
+        let rows = names.into_iter().filter_map(|name| self.server(name));
+        rows.filter_map(|row| row.capacity).sum()
+    }
+
+    /// Returns `None` while a captain is running, otherwise the last heartbeat, if there ever was
+    /// one.
+    pub fn no_captain_since(&self, now: Timestamp) -> Option<Option<Timestamp>> {
+        match &self.snapshot.captain {
+            None => Some(None),
+            // A heartbeat in the future means that the clock was set back.
+            Some(captain) if now.duration_since(captain.at).abs() > HEARTBEAT_TIMEOUT => {
+                Some(Some(captain.at))
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Counts the named servers per zone. Servers without a zone count under `""`.
+    pub fn zones<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a ServerName>,
+    ) -> BTreeMap<String, usize> {
+        let mut zones = BTreeMap::new();
+        for row in names.into_iter().filter_map(|name| self.server(name)) {
+            *zones
+                .entry(row.zone.clone().unwrap_or_default())
+                .or_default() += 1;
+        }
+        zones
+    }
+}
+
+fn oldest_observation(snapshot: &Snapshot) -> Option<Timestamp> {
+    let observed = &snapshot.observed;
+    let servers = observed.servers.iter();
+    let enabled = servers.filter(|(name, _)| snapshot.is_enabled(name));
+    let pools = &snapshot.fleet.pools;
+    let pools = pools
+        .keys()
+        .filter_map(|name| observed.pools.get(name)?.last_seen);
+    enabled
+        .filter_map(|(_, it)| it.last_seen)
+        .chain(pools)
+        .min()
+}
+
+/// Returns the run, step and error if the server's latest run failed on it.
+pub fn last_failure_on<'w>(
+    status: &'w FleetStatus,
+    server: &ServerName,
+) -> Option<(RunId, Action, &'w str)> {
+    let run = status.runs_on(server).next()?;
+    run.progress()
+        .filter(|(step, _)| step.target == *server)
+        .find_map(|(step, progress)| match &progress.state {
+            StepState::Failed { reason } | StepState::UndoFailed { reason } => {
+                Some((run.id(), step.action, &**reason))
+            }
+            _ => None,
+        })
+}

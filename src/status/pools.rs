@@ -1,0 +1,265 @@
+//! Pool status: state, node readiness and resource totals.
+
+use jiff::Timestamp;
+
+use super::{Health, ServerRow, servers::is_recent};
+use crate::{
+    model::{BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role},
+    plan::Request,
+    run::{Run, RunActivity},
+    store::snapshot::Snapshot,
+};
+
+/// A resource sum over servers, some of which may not have reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Total {
+    /// Millicores or bytes.
+    pub value: u64,
+    /// At least one server is missing from the sum, so `value` is a lower bound.
+    pub partial: bool,
+}
+
+/// CPU (millicores) or memory (bytes) totals of a pool's workers. `None` means unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ResourceTotals {
+    /// Usage on schedulable nodes only, so that it is comparable with `allocatable`. CPU usage is
+    /// the load average, capped at each server's core count.
+    pub used: Option<Total>,
+    /// Sum of pod requests.
+    pub requested: Option<Total>,
+    /// Allocatable resources of nodes that are Ready, uncordoned and not under pressure.
+    pub allocatable: Option<Total>,
+    /// Hardware capacity.
+    pub capacity: Option<Total>,
+}
+
+/// Derived status of one pool.
+#[derive(Debug, Clone)]
+pub struct PoolRow {
+    pub name: PoolName,
+    /// Environment tag, such as `prod`.
+    pub env: Option<String>,
+    pub health: Health,
+    pub state: &'static str,
+    /// `None` while the API server is unreachable.
+    pub control_planes_ready: Option<usize>,
+    pub control_planes: usize,
+    /// `None` while the API server is unreachable.
+    pub workers_ready: Option<usize>,
+    pub workers: usize,
+    pub cpus: ResourceTotals,
+    pub memory: ResourceTotals,
+    /// If set, the requested and allocatable totals are the last known values.
+    pub api_unreachable: bool,
+    pub backup: BackupStatus,
+    /// The API server and every control plane are behind a suspected network partition.
+    pub partitioned: bool,
+}
+
+impl PoolRow {
+    /// Describes the remaining etcd fault tolerance when some control planes are NotReady.
+    pub fn quorum_warning(&self) -> Option<String> {
+        let (ready, all) = (self.control_planes_ready?, self.control_planes);
+        // Without quorum the API server is down, which is reported separately.
+        let tolerance = ready.checked_sub(all / 2 + 1)?;
+        let consequence = match tolerance {
+            0 => "with one more lost its API stops".to_owned(),
+            _ => format!("{tolerance} more may be lost"),
+        };
+        (ready < all).then(|| format!("{ready} of {all} control planes are Ready: {consequence}"))
+    }
+
+    pub(super) fn new(
+        snapshot: &Snapshot,
+        servers: &[ServerRow],
+        pool: &Pool,
+        now: Timestamp,
+    ) -> Self {
+        let cluster = snapshot.observed.pools.get(&pool.name);
+        let fresh = |at: Timestamp| is_recent(at, now);
+        let recent = cluster.filter(|cluster| cluster.last_seen.is_some_and(fresh));
+        // Readiness from an unreachable API server is stale.
+        let reachable = recent.filter(|cluster| cluster.error.is_none());
+        let ready = |role| {
+            reachable.map(|cluster| {
+                pool.with_role(role)
+                    .filter(|(name, _)| {
+                        let node = cluster.nodes.get(name.as_str());
+                        node.is_some_and(|node| node.ready)
+                    })
+                    .count()
+            })
+        };
+        let run = snapshot
+            .runs
+            .values()
+            .find(|run| run.is_open() && run.plan().request.pool() == Some(&pool.name));
+        let members: Vec<&ServerRow> = servers
+            .iter()
+            .filter(|row| row.pool.as_ref() == Some(&pool.name))
+            .collect();
+        let control_planes = members
+            .iter()
+            .filter(|row| row.role == Some(Role::ControlPlane));
+        let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
+        let partitioned = api_unreachable
+            && control_planes.clone().count() > 0
+            && control_planes.into_iter().all(|row| row.partitioned);
+        let (health, state) = pool_state(run, cluster, &members, partitioned);
+        let (cpus, memory) = resource_totals(pool, recent, &members);
+        Self {
+            name: pool.name.clone(),
+            env: pool.env.clone(),
+            health,
+            state,
+            control_planes_ready: ready(Role::ControlPlane),
+            control_planes: pool.with_role(Role::ControlPlane).count(),
+            workers_ready: ready(Role::Worker),
+            workers: pool.with_role(Role::Worker).count(),
+            cpus,
+            memory,
+            api_unreachable,
+            backup: snapshot.observed.last_backup(pool),
+            partitioned,
+        }
+    }
+}
+
+fn pool_state(
+    run: Option<&Run>,
+    cluster: Option<&ClusterStatus>,
+    members: &[&ServerRow],
+    partitioned: bool,
+) -> (Health, &'static str) {
+    if let Some(run) = run {
+        return state_during_run(run);
+    }
+    let Some(cluster) = cluster else {
+        return (Health::Unknown, "unknown");
+    };
+    if cluster.error.is_some() && !partitioned {
+        return (Health::Down, "no API");
+    }
+    let visible = members.iter().filter(|row| !row.partitioned);
+    let worst = visible.map(|row| row.health).max();
+    if worst.is_some_and(|worst| worst >= Health::Unknown) || cluster.pending > 0 {
+        return (Health::Degraded, "degraded");
+    }
+    if members.iter().any(|row| row.partitioned) {
+        return (Health::Unknown, "unknown");
+    }
+    // A new node takes about a second to appear in the watch cache.
+    if worst == Some(Health::Changing) {
+        return (Health::Changing, "changing");
+    }
+    (Health::Ok, "ok")
+}
+
+fn state_during_run(run: &Run) -> (Health, &'static str) {
+    match run.activity() {
+        RunActivity::DrainBlocked(_) => return (Health::Degraded, "waits"),
+        RunActivity::Paused(_) if run.has_active_step() => return (Health::Maintenance, "pausing"),
+        RunActivity::Paused(_) => return (Health::Maintenance, "paused"),
+        RunActivity::Waiting(_) => return (Health::Degraded, "parked"),
+        RunActivity::RollingBack => return (Health::Changing, "undoing"),
+        RunActivity::Running => (),
+    }
+    let effects = &run.plan().summary;
+    let word = match &run.plan().request {
+        Request::Create(_) => "creating",
+        Request::Destroy(_) => "ending",
+        Request::Maintain(_) | Request::Return(_) => "changing",
+        _ => match (effects.incoming.is_empty(), effects.outgoing.is_empty()) {
+            (false, true) => "growing",
+            (true, false) => "shrinking",
+            _ => "changing",
+        },
+    };
+    (Health::Changing, word)
+}
+
+/// Sums the known parts; `None` if there are none.
+fn total(parts: impl Iterator<Item = Option<u64>>) -> Option<Total> {
+    let (mut value, mut known, mut partial) = (0_u64, false, false);
+    for part in parts {
+        match part {
+            Some(part) => (value, known) = (value.saturating_add(part), true),
+            None => partial = true,
+        }
+    }
+    known.then_some(Total { value, partial })
+}
+
+fn resource_totals(
+    pool: &Pool,
+    cluster: Option<&ClusterStatus>,
+    members: &[&ServerRow],
+) -> (ResourceTotals, ResourceTotals) {
+    let workers: Vec<&&ServerRow> = members
+        .iter()
+        .filter(|row| row.role == Some(Role::Worker))
+        .collect();
+    let hw = pool.capacity();
+    let exact = |value| {
+        (value > 0).then_some(Total {
+            value,
+            partial: false,
+        })
+    };
+    let load = |row: &ServerRow| {
+        let cores = row.capacity.map_or(0, |capacity| capacity.cores);
+        row.load.map(|load| millicores(load.min(f64::from(cores))))
+    };
+    let is_schedulable = |row: &ServerRow| {
+        let node = |it: &ClusterStatus| {
+            it.nodes
+                .get(row.name.as_str())
+                .is_some_and(NodeStatus::is_schedulable)
+        };
+        cluster.is_none_or(node)
+    };
+    let schedulable = || workers.iter().filter(|row| is_schedulable(row));
+    let nodes = |part: fn(&NodeStatus) -> Option<u64>| {
+        cluster.and_then(|cluster| {
+            total(
+                workers
+                    .iter()
+                    .map(|row| cluster.nodes.get(row.name.as_str()).map_or(Some(0), part)),
+            )
+        })
+    };
+    let cpus = ResourceTotals {
+        used: total(schedulable().map(|row| load(row))),
+        requested: nodes(|node| Some(node.requested_millicores)),
+        allocatable: nodes(|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_millicores
+            } else {
+                0
+            })
+        }),
+        capacity: exact(u64::from(hw.cores) * 1000),
+    };
+    let memory = ResourceTotals {
+        used: total(schedulable().map(|row| row.memory_used.map(|used| used.0))),
+        requested: nodes(|node| Some(node.requested_memory.0)),
+        allocatable: nodes(|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_memory.0
+            } else {
+                0
+            })
+        }),
+        capacity: exact(hw.memory.0),
+    };
+    (cpus, memory)
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a load average is small and non-negative"
+)]
+fn millicores(load: f64) -> u64 {
+    (load.max(0.0) * 1000.0) as u64
+}

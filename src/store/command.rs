@@ -1,0 +1,156 @@
+//! The command queue from clients to the controller.
+
+use std::{
+    collections::BTreeMap,
+    process,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
+use crate::{
+    model::{PoolName, RunId, ServerName},
+    plan::Plan,
+    run::AnswerRequest,
+};
+
+/// A queued command and, once processed, its result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command {
+    /// The operator, such as `ops1@jump1`.
+    pub by: String,
+    /// Submission time. The command expires after [`COMMAND_TTL`].
+    pub at: Timestamp,
+    pub kind: CommandKind,
+    /// `None` while the command is pending.
+    pub result: Option<CommandResult>,
+}
+
+impl Command {
+    /// Queues the command and returns its unique key. Keys sort in submission order.
+    pub fn submit(&self, store: &dyn Store) -> Result<String, StoreError> {
+        static SEQUENCE: AtomicU64 = AtomicU64::new(0);
+        let number = SEQUENCE.fetch_add(1, Ordering::Relaxed);
+        // Zero-padding makes the keys sort numerically; 15 digits last until the year 33658.
+        let at = self.at.as_millisecond();
+        let key = key::command(&format!("{at:015}-{}-{number}", process::id()));
+        let text = serde_json::to_string(self)
+            .map_err(|error| StoreError::Backend(format!("an ask cannot be written: {error}")))?;
+        store.commit(&Commit {
+            reads: BTreeMap::from([(key.clone(), 0)]),
+            writes: BTreeMap::from([(key.clone(), Some(text))]),
+            epoch: None,
+        })?;
+        Ok(key)
+    }
+
+    /// Removes a pending command. Returns `false` if the controller has already processed it.
+    pub fn withdraw(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
+        let Some(stored) = store.get(key)? else {
+            return Ok(true);
+        };
+        if snapshot::decode::<Self>(key, &stored.value)?
+            .result
+            .is_some()
+        {
+            return Ok(false);
+        }
+        let delete = Commit {
+            reads: BTreeMap::from([(key.to_owned(), stored.revision)]),
+            writes: BTreeMap::from([(key.to_owned(), None)]),
+            epoch: None,
+        };
+        match store.commit(&delete) {
+            Ok(()) => Ok(true),
+            Err(StoreError::Conflict(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// How long a command waits for a controller before it expires.
+pub const COMMAND_TTL: SignedDuration = SignedDuration::from_secs(60);
+
+/// How long the controller may probe incoming servers before it accepts a plan. Covers two
+/// 15-second probes, since one may already be running.
+pub const CONFIRM_PROBE_TIMEOUT: SignedDuration = SignedDuration::from_secs(35);
+
+/// How long a client waits for a result: the command's lifetime, the probes and a margin.
+pub const COMMAND_RESULT_TIMEOUT: SignedDuration =
+    SignedDuration::from_secs(COMMAND_TTL.as_secs() + CONFIRM_PROBE_TIMEOUT.as_secs() + 5);
+
+/// What a client can ask the controller to do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CommandKind {
+    /// Start a run for a previewed plan.
+    Confirm {
+        /// The previewed plan. The controller plans again and compares; it never executes this
+        /// copy.
+        plan: Box<Plan>,
+        /// The name the operator typed, if the plan requires typed confirmation.
+        typed: Option<String>,
+    },
+    /// Start no further steps in this run.
+    Pause(RunId),
+    /// Continue a paused run.
+    Resume(RunId),
+    /// Roll back each server, or finish it if it is past the point of no return.
+    Cancel(RunId),
+    /// Undo the run's changes.
+    Rollback(RunId),
+    /// Decide how to proceed with a server that is awaiting the operator.
+    Decide(AnswerRequest),
+    /// Probe these servers now, or all servers if empty.
+    Check(Vec<ServerName>),
+    /// Reconnect to a server whose host key was just accepted.
+    Trust(ServerName),
+    /// Forget the machine ID recorded for a server that was replaced.
+    Forget(ServerName),
+    /// Set whether removing servers from a pool requires typed confirmation.
+    Protect {
+        pool: PoolName,
+        on: bool,
+        /// The pool name as typed; required to turn protection off.
+        typed: Option<String>,
+    },
+    /// Record a change that needs no run.
+    UpdateMetadata(MetadataUpdate),
+}
+
+/// The controller's response to a [`Command`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CommandResult {
+    /// The command started this run.
+    Run(RunId),
+    /// The command completed, with a message for the operator.
+    Done(String),
+    Rejected(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::memory::MemoryStore;
+
+    #[test]
+    fn only_pending_commands_can_be_withdrawn() {
+        let store = MemoryStore::new().unwrap();
+        let mut command = Command {
+            by: "ops1@jump1".to_owned(),
+            at: Timestamp::UNIX_EPOCH,
+            kind: CommandKind::Pause(RunId(1)),
+            result: None,
+        };
+        let pending = command.submit(&store).unwrap();
+        assert!(Command::withdraw(&store, &pending).unwrap());
+        assert_eq!(store.get(&pending).unwrap(), None);
+        command.result = Some(CommandResult::Run(RunId(1)));
+        let completed = command.submit(&store).unwrap();
+        assert!(!Command::withdraw(&store, &completed).unwrap());
+        assert!(store.get(&completed).unwrap().is_some());
+    }
+}

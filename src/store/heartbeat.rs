@@ -1,0 +1,114 @@
+//! Status that the controller publishes in the cache: its heartbeat and its latest state backup.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{Revision, Store, StoreError, snapshot};
+use crate::{
+    model::{Bytes, ConnectError, MachineId, ServerName},
+    plan::Site,
+};
+
+/// The controller's heartbeat, written once per second.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControllerStatus {
+    /// Display name, such as `ops1 on jump1`.
+    pub holder: String,
+    pub host: String,
+    pub pid: u32,
+    /// Time of this heartbeat.
+    pub at: Timestamp,
+    /// The controller was started automatically and exits when idle.
+    pub until_idle: bool,
+    /// SSH authentication depends on a forwarded agent; runs wait if it disconnects.
+    pub forwarded_agent: bool,
+    /// CIDRs routed from the controller's host. Pool CIDRs must not overlap them.
+    pub networks: Vec<String>,
+    /// Machine ID of the controller's host, which is never selected for a pool.
+    pub machine: Option<MachineId>,
+    /// Why the controller is not starting new work, if it is not.
+    pub blocked_reason: Option<String>,
+    #[serde(default)]
+    pub partition: Option<SuspectedPartition>,
+    /// The host's default gateway, if known.
+    #[serde(default)]
+    pub gateway: Option<GatewayStatus>,
+    /// Why the latest state backup failed, if it did.
+    #[serde(default)]
+    pub backup_error: Option<String>,
+    /// Free space on the store's file system.
+    pub store_free: Option<Bytes>,
+}
+
+impl ControllerStatus {
+    /// Returns the facts about the controller's host that the planner needs.
+    pub fn site(&self) -> Site {
+        let mut site = Site::default();
+        (site.machine, site.networks) = (self.machine.clone(), self.networks.clone());
+        site.forwarded_agent = self.forwarded_agent;
+        site
+    }
+}
+
+/// Many servers or the gateway became unreachable at once, which suggests that the controller
+/// itself is cut off.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SuspectedPartition {
+    /// Servers that became unreachable from this time on count as unknown, not lost.
+    pub since: Timestamp,
+    pub reason: String,
+}
+
+impl SuspectedPartition {
+    /// Returns whether the partition accounts for this connection error.
+    pub fn explains(&self, error: &ConnectError) -> bool {
+        error.kind.may_be_partition() && self.since <= error.since
+    }
+}
+
+/// Spans several checks, because one can miss while the neighbour entry is being refreshed.
+const GATEWAY_TIMEOUT: SignedDuration = SignedDuration::from_secs(12);
+
+/// Reachability of the controller's default gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayStatus {
+    pub address: IpAddr,
+    pub last_attempt: Timestamp,
+    /// `None` if the gateway never responded, in which case no outage is inferred.
+    pub last_seen: Option<Timestamp>,
+}
+
+impl GatewayStatus {
+    /// Returns when the gateway last responded, if it has since become unreachable.
+    pub fn unreachable_since(&self) -> Option<Timestamp> {
+        let timed_out =
+            |last_seen: &Timestamp| GATEWAY_TIMEOUT < self.last_attempt.duration_since(*last_seen);
+        self.last_seen.filter(timed_out)
+    }
+}
+
+/// Cache key of [`StateBackupStatus`].
+pub const BACKUP_STATUS_KEY: &str = "copies";
+
+/// When and where the latest state backup was uploaded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateBackupStatus {
+    pub at: Timestamp,
+    /// The store revision that was backed up.
+    pub revision: Revision,
+    pub servers: BTreeSet<ServerName>,
+}
+
+impl StateBackupStatus {
+    /// Returns `None` if the cache has no record of a backup.
+    pub fn read(store: &dyn Store) -> Result<Option<Self>, StoreError> {
+        let entry = store
+            .read_cache(BACKUP_STATUS_KEY)?
+            .remove(BACKUP_STATUS_KEY);
+        entry
+            .map(|text| snapshot::decode(BACKUP_STATUS_KEY, &text))
+            .transpose()
+    }
+}

@@ -1,0 +1,174 @@
+//! Operator metadata that changes without a run: problem acknowledgements and maintenance windows.
+
+use std::{fmt, str::FromStr};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Note, ServerName, name::is_label};
+
+/// Key prefix of [`Acknowledged`] records.
+pub const ACKNOWLEDGED: &str = "acknowledged/";
+
+pub fn acknowledged_key(problem: &ProblemId) -> String {
+    format!("{ACKNOWLEDGED}{problem}")
+}
+
+/// Key prefix of maintenance windows.
+pub const MAINTENANCE: &str = "maintenance/";
+
+pub fn maintenance_key(server: &ServerName) -> String {
+    format!("{MAINTENANCE}{server}")
+}
+
+/// A change to operator metadata.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MetadataUpdate {
+    /// Silence a problem until the given time.
+    Acknowledge {
+        problem: ProblemId,
+        /// Current severity. The acknowledgement does not cover a higher one.
+        severity: Severity,
+        until: Timestamp,
+        reason: String,
+    },
+    Unacknowledge(ProblemId),
+    /// Start a maintenance window, or change the end of the current one.
+    Maintain {
+        server: ServerName,
+        until: Timestamp,
+        reason: String,
+    },
+    EndMaintenance(ServerName),
+}
+
+/// An operator's acknowledgement of a problem.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acknowledged {
+    /// Severity when it was acknowledged.
+    pub severity: Severity,
+    #[serde(flatten)]
+    pub note: Note,
+}
+
+/// How serious a problem is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// Degraded but working.
+    Warning,
+    /// Not working.
+    Critical,
+}
+
+impl Severity {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// A stable problem identifier of the form `subject/kind`, such as `s17/no-ssh`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ProblemId(String);
+
+impl ProblemId {
+    /// Builds an ID by converting both parts to slugs.
+    pub fn new(subject: &str, kind: &str) -> Self {
+        Self(format!("{}/{}", slug(subject, "."), slug(kind, "")))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Lowercases `text` and joins its words with `-`. Characters in `extra` count as letters. The
+/// result is never empty.
+fn slug(text: &str, extra: &str) -> String {
+    let is_word = |c: char| c.is_ascii_alphanumeric() || extra.contains(c);
+    let words = text.split(|c| !is_word(c)).filter(|word| !word.is_empty());
+    let words: Vec<String> = words.map(str::to_ascii_lowercase).collect();
+    if words.is_empty() {
+        "unnamed".to_owned()
+    } else {
+        words.join("-")
+    }
+}
+
+impl FromStr for ProblemId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_id = |(subject, kind): (&str, &str)| {
+            let too_long = 300 < text.len();
+            !too_long && subject.split('.').all(is_label) && kind.split('-').all(is_label)
+        };
+        if text.split_once('/').is_some_and(is_id) {
+            return Ok(Self(text.to_owned()));
+        }
+        Err(format!(
+            "`{}` is no problem's name\nhint: `pooldeck problem list` shows them, such as `s17/no-ssh`",
+            text.escape_debug()
+        ))
+    }
+}
+
+impl TryFrom<String> for ProblemId {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<ProblemId> for String {
+    fn from(id: ProblemId) -> Self {
+        id.0
+    }
+}
+
+impl fmt::Display for ProblemId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn problem_ids_are_slugs() {
+        for (subject, kind, id) in [
+            ("s17", "no ssh", "s17/no-ssh"),
+            (
+                "s17.room7.example",
+                "not Ready",
+                "s17.room7.example/not-ready",
+            ),
+            ("run 12", "s05 waits", "run-12/s05-waits"),
+            ("web", "…", "web/unnamed"),
+        ] {
+            assert_eq!(ProblemId::new(subject, kind).as_str(), id);
+        }
+        for bad in ["", "web", "web/", "/x", "Web/x", "web/x y", "a/b/c"] {
+            assert!(bad.parse::<ProblemId>().is_err(), "{bad}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn problem_id_round_trips(subject in "[a-z0-9][a-z0-9.-]{0,20}[a-z0-9]", kind in ".{0,40}") {
+            prop_assume!(subject.split('.').all(is_label));
+            let id = ProblemId::new(&subject, &kind);
+            prop_assert_eq!(id.as_str().parse(), Ok(id.clone()));
+        }
+    }
+}

@@ -1,0 +1,598 @@
+//! The action menu for the selected pool, server, run or problem.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use super::{
+    model::{Model, Screen},
+    preview::DEAF,
+    prompt::PromptTopic,
+};
+use crate::{
+    model::{ConnectErrorKind, PoolName, Role, RunId, ServerName, ServerState},
+    plan::{Clean, Destroy, Request, Return},
+    run::{AnswerRequest, BlockedDrain, Reply, Run, StepState, drain::budgets},
+    status::{FleetStatus, Problem, ProblemTarget, ServerRow},
+    store::{metadata::MetadataUpdate, record::CommandKind},
+};
+
+/// The menu.
+#[derive(Debug, Clone)]
+pub struct Menu {
+    /// What it is about.
+    pub title: String,
+    /// Whose that is.
+    pub pool: Option<PoolName>,
+    /// The servers that it is about, where the title does not name them all.
+    pub named: Vec<ServerName>,
+    /// What can be done.
+    pub items: Vec<MenuItem>,
+    /// Which is chosen; none where it can no longer be done, until somebody moves again.
+    pub cursor: Option<usize>,
+    /// When something else came to stand in it: keys that were on their way then are no answer to it.
+    pub changed: Timestamp,
+    /// It was chosen with Enter and waits for its `y`.
+    pub armed: bool,
+    /// What can be done follows the world: it is worked out again at each reading.
+    pub follows: bool,
+}
+
+/// One thing that can be done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MenuItem {
+    /// Verb, object.
+    pub label: String,
+    /// What happens.
+    pub does: MenuAction,
+}
+
+impl MenuItem {
+    /// The same thing to do: what is wrong may be said with another number by now.
+    fn is(&self, other: &Self) -> bool {
+        let problem = |item: &Self| match &item.does {
+            MenuAction::Question(PromptTopic::Acknowledge { problem, .. }) => Some(problem.clone()),
+            _ => None,
+        };
+        self.does == other.does || problem(self).is_some_and(|it| problem(other) == Some(it))
+    }
+}
+
+/// What an item does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MenuAction {
+    /// Opens the resize dialog, with servers chosen by hand.
+    Resize(PoolName, BTreeSet<ServerName>),
+    /// Opens the dialog for a new pool, with servers chosen by hand.
+    Create(BTreeSet<ServerName>),
+    /// Opens the preview of a request.
+    Preview(Box<Request>),
+    /// Asks the captain, after a `y`.
+    Ask(CommandKind),
+    /// Opens the question for a few words.
+    Question(PromptTopic),
+}
+
+fn item(label: impl Into<String>, does: MenuAction) -> MenuItem {
+    MenuItem {
+        label: label.into(),
+        does,
+    }
+}
+
+impl Menu {
+    /// The menu of what is under the cursor.
+    pub fn of(model: &Model) -> Self {
+        let status = &model.status;
+        let (title, mut items) = match model.target() {
+            _ if matches!(model.screen(), Screen::Servers) => of_servers(model),
+            _ if model.is_on_problem() => self::problem(model),
+            Some(ProblemTarget::Pool(name)) => of_pool(model, &name),
+            Some(ProblemTarget::Server(name)) => {
+                (name.to_string(), servers(status, &BTreeSet::from([name])))
+            }
+            Some(ProblemTarget::Run(id)) => {
+                let looked_at = looked_at(model, id);
+                (
+                    self::title(status, id, looked_at),
+                    run(status, id, looked_at),
+                )
+            }
+            Some(ProblemTarget::Fleet) | None => ("fleet".to_owned(), Vec::new()),
+        };
+        if !items
+            .iter()
+            .any(|item| matches!(item.does, MenuAction::Create(_)))
+        {
+            items.push(item("new pool …", MenuAction::Create(BTreeSet::new())));
+        }
+        Self {
+            follows: true,
+            pool: super::update::pool(model),
+            ..Self::titled(title, items)
+        }
+        .naming(&super::update::chosen(model))
+    }
+
+    /// The same menu on a newer reading: the cursor stays on its item, and what was chosen with Enter stays
+    /// chosen only while it can still be done. True when that went away.
+    pub fn renewed(&self, fresh: Self, now: Timestamp) -> (Self, bool) {
+        let chosen = self.chosen();
+        let same = |item: &MenuItem| chosen.is_some_and(|it| it.is(item));
+        let at = fresh.items.iter().position(same);
+        let lost = chosen.is_some() && at.is_none();
+        let moved = self.items.len() != fresh.items.len()
+            || self
+                .items
+                .iter()
+                .zip(&fresh.items)
+                .any(|(old, new)| !old.is(new));
+        let menu = Self {
+            cursor: at,
+            armed: self.armed && at.is_some(),
+            changed: if moved { now } else { self.changed },
+            ..fresh
+        };
+        (menu, lost)
+    }
+
+    /// The item that is chosen.
+    pub fn chosen(&self) -> Option<&MenuItem> {
+        self.items.get(self.cursor?)
+    }
+
+    /// True when keys are not an answer yet.
+    pub fn is_deaf(&self, now: Timestamp) -> bool {
+        now.duration_since(self.changed) < DEAF
+    }
+
+    /// To which pool do these spare servers go?
+    pub fn where_to(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Self {
+        let pools = status.pools.iter().map(|row| {
+            item(
+                format!("add to {} …", row.name),
+                MenuAction::Resize(row.name.clone(), chosen.clone()),
+            )
+        });
+        let new = item("new pool of these …", MenuAction::Create(chosen.clone()));
+        Self::titled(names(chosen), pools.chain([new]).collect()).naming(chosen)
+    }
+
+    /// Says all of them by name, however many they are.
+    fn naming(mut self, chosen: &BTreeSet<ServerName>) -> Self {
+        if chosen.len() > FEW {
+            self.named = chosen.iter().cloned().collect();
+        }
+        self
+    }
+
+    const fn titled(title: String, items: Vec<MenuItem>) -> Self {
+        Self {
+            title,
+            pool: None,
+            named: Vec::new(),
+            items,
+            cursor: Some(0),
+            // What a person has just opened is what that person meant.
+            changed: Timestamp::UNIX_EPOCH,
+            armed: false,
+            follows: false,
+        }
+    }
+
+    /// A menu of nothing but what takes `what` back; none where nothing does, or not any more.
+    pub fn back(status: &FleetStatus, what: &CommandKind) -> Option<Self> {
+        let (item, pool) = match what {
+            CommandKind::Protect { pool, .. } => {
+                status.pool(pool)?;
+                (protection(status, pool), Some(pool.clone()))
+            }
+            CommandKind::UpdateMetadata(
+                MetadataUpdate::Acknowledge { problem, .. }
+                | MetadataUpdate::Unacknowledge(problem),
+            ) => (acknowledgement(status.problem(problem)?), None),
+            // A pool's worker comes back by a plan, which is no small thing to do in passing. What was only prolonged would end with its
+            // reverse, while people are at work there: a maintenance that begins is ended from the menu.
+            CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server)) => {
+                let row = status.server(server).filter(|row| row.pool.is_none())?;
+                (maintenance(row).pop()?, None)
+            }
+            CommandKind::Pause(id) | CommandKind::Resume(id) => {
+                let pauses = matches!(what, CommandKind::Pause(_));
+                let reverse = |item: &MenuItem| match item.does {
+                    MenuAction::Ask(CommandKind::Resume(_)) => pauses,
+                    MenuAction::Ask(CommandKind::Pause(_)) => !pauses,
+                    _ => false,
+                };
+                let pool = status.run(*id)?.plan().request.pool().cloned();
+                (run(status, *id, None).into_iter().find(reverse)?, pool)
+            }
+            _ => return None,
+        };
+        let same = item.does == MenuAction::Ask(what.clone());
+        (!same).then(|| Self {
+            pool,
+            ..Self::titled("take it back".to_owned(), vec![item])
+        })
+    }
+}
+
+fn of_servers(model: &Model) -> (String, Vec<MenuItem>) {
+    let chosen = super::update::chosen(model);
+    (names(&chosen), servers(&model.status, &chosen))
+}
+
+fn of_pool(model: &Model, name: &PoolName) -> (String, Vec<MenuItem>) {
+    let title = format!("pool {name}");
+    // A pool that ended has no actions, and those of another one are not its own.
+    if model.status.pool(name).is_none() {
+        return (title, Vec::new());
+    }
+    let mut items = pool(&model.status, name);
+    // On its own page one of its servers is under the cursor.
+    if let Screen::Pool(_, members) = model.screen()
+        && let Some(server) = members.selected()
+    {
+        items.extend(servers(&model.status, &BTreeSet::from([server.clone()])));
+    }
+    (title, items)
+}
+
+fn pool(status: &FleetStatus, name: &PoolName) -> Vec<MenuItem> {
+    let mut items = Vec::new();
+    items.push(item(
+        format!("resize {name} …"),
+        MenuAction::Resize(name.clone(), BTreeSet::new()),
+    ));
+    items.push(item("new pool …", MenuAction::Create(BTreeSet::new())));
+    if let Some(open) = status.open_run_of(name) {
+        items.extend(run(status, open.id(), None));
+    }
+    items.extend(known(status, &ProblemTarget::Pool(name.clone())));
+    items.push(protection(status, name));
+    let destroy = |without_drain| {
+        let pool = name.clone();
+        MenuAction::Preview(Box::new(Request::Destroy(Destroy {
+            pool,
+            without_drain,
+        })))
+    };
+    items.push(item(format!("destroy {name} …"), destroy(false)));
+    let cluster = status.snapshot.observed.pools.get(name);
+    if cluster.is_some_and(|cluster| cluster.error.is_some()) {
+        items.push(item(
+            format!("destroy {name} without drain …"),
+            destroy(true),
+        ));
+    }
+    items
+}
+
+/// The server whose step is looked at on a run's own screen.
+fn looked_at(model: &Model, id: RunId) -> Option<&ServerName> {
+    let Screen::Run(_, steps) = model.screen() else {
+        return None;
+    };
+    let step = steps.selected()?;
+    Some(&model.status.run(id)?.plan().step(*step)?.target)
+}
+
+/// What the menu of a run is about.
+pub fn title(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> String {
+    let run = status.run(id);
+    let waits = run.and_then(|run| blockade(run, looked_at));
+    waits.map_or_else(
+        || format!("run {id}"),
+        |it| format!("run {id}: what becomes of {}?", it.server),
+    )
+}
+
+/// The drain that is answered: of the server that is looked at, else the first.
+fn blockade<'a>(run: &'a Run, looked_at: Option<&ServerName>) -> Option<BlockedDrain<'a>> {
+    let blockade = looked_at.and_then(|server| run.blocked_drain(server));
+    blockade.or_else(|| run.blocked_drains().next())
+}
+
+/// The menu of a run. Where more than one drain waits, the answers are about the server that is looked at, else about the first.
+pub fn run(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> Vec<MenuItem> {
+    let Some(run) = status.run(id).filter(|run| run.is_open()) else {
+        return Vec::new();
+    };
+    let mut items = blockade(run, looked_at).map_or_else(Vec::new, |it| answers(run, &it));
+    let stuck = run.plan().targets().into_iter();
+    items.extend(stuck.filter_map(|server| without(status, run, server)));
+    if run.paused.is_some() || !run.waiting.is_empty() {
+        items.push(item(
+            format!("resume run {id}: {}", ahead(run)),
+            MenuAction::Ask(CommandKind::Resume(id)),
+        ));
+    }
+    if run.paused.is_none() {
+        items.push(item(
+            format!("pause run {id}: start nothing new"),
+            MenuAction::Ask(CommandKind::Pause(id)),
+        ));
+    }
+    if run.rollback.is_none() {
+        let what = match run.nodes_lost_on_rollback()[..] {
+            [] => "undo each server, or finish it where it is too late for that".to_owned(),
+            [one] => format!("undo each server; pods on {one} end, with their data"),
+            [one, ref more @ ..] => {
+                let more = more.len();
+                format!("undo each server; pods on {one} and {more} more end, with their data")
+            }
+        };
+        items.push(item(
+            format!("cancel run {id}: {what}"),
+            MenuAction::Ask(CommandKind::Cancel(id)),
+        ));
+        // Nothing undoes what is past its line.
+        if !run.any_irreversible() {
+            items.push(item(
+                format!("roll run {id} back: undo what it changed"),
+                MenuAction::Ask(CommandKind::Rollback(id)),
+            ));
+        }
+    }
+    items
+}
+
+fn answer(run: &Run, server: &ServerName, reply: Reply) -> MenuAction {
+    MenuAction::Ask(CommandKind::Decide(AnswerRequest {
+        run: run.id(),
+        server: server.clone(),
+        reply,
+        typed: None,
+    }))
+}
+
+/// What a drain that waits can be answered.
+fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
+    let server = it.server;
+    let mut items = vec![item(
+        format!("keep waiting for {server}: its whole time again, then for you"),
+        answer(run, server, Reply::Wait),
+    )];
+    if run.can_revert(server) {
+        items.push(item(
+            format!("put {server} back: uncordon it, the rest goes on"),
+            answer(run, server, Reply::Back),
+        ));
+    }
+    if run.can_revert(server) && run.can_suggest_another() {
+        items.push(item(
+            format!("put {server} back; at its end the run names another that would do"),
+            answer(run, server, Reply::Another),
+        ));
+    }
+    for budget in budgets(it.pods) {
+        let topic = PromptTopic::Force {
+            run: run.id(),
+            server: server.clone(),
+            budget: budget.to_owned(),
+        };
+        items.push(item(
+            format!("evict by force what {budget} keeps on {server} …"),
+            MenuAction::Question(topic),
+        ));
+    }
+    items
+}
+
+/// Going on without a newcomer that is waited for.
+fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuItem> {
+    let seen = status.snapshot.observed.servers.get(server);
+    let away = seen.and_then(|seen| seen.error.as_ref());
+    let tried = |(step, progress): (&crate::plan::Step, &crate::run::StepProgress)| {
+        step.target == *server && matches!(progress.state, StepState::Retrying { .. })
+    };
+    let waited_for = run.waiting.contains_key(server)
+        || away.is_some_and(|it| it.kind != ConnectErrorKind::InvalidResponse)
+        || run.progress().any(tried);
+    (waited_for && run.can_skip(server)).then(|| {
+        item(
+            format!("go on without {server}: what was begun on it is taken back"),
+            answer(run, server, Reply::Without),
+        )
+    })
+}
+
+/// What a run would go on with, in a few words.
+fn ahead(run: &Run) -> String {
+    let servers = run
+        .remaining_steps()
+        .into_iter()
+        .map(|(server, _)| server)
+        .collect();
+    format!("steps of {} are ahead", names(&servers))
+}
+
+/// What can be done with these servers.
+fn servers(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Vec<MenuItem> {
+    let rows: Vec<&ServerRow> = chosen
+        .iter()
+        .filter_map(|name| status.server(name))
+        .collect();
+    let mut items = Vec::new();
+    if !rows.is_empty() {
+        let these = names(chosen);
+        let all = chosen.iter().cloned().collect();
+        items.push(item(
+            format!("look at {these} now"),
+            MenuAction::Ask(CommandKind::Check(all)),
+        ));
+    }
+    let pools: BTreeSet<&PoolName> = rows.iter().filter_map(|row| row.pool.as_ref()).collect();
+    let workers = rows.iter().all(|row| row.role == Some(Role::Worker));
+    if let ([pool], true) = (&pools.into_iter().collect::<Vec<_>>()[..], workers) {
+        items.push(item(
+            format!("take {} out of {pool} …", names(chosen)),
+            MenuAction::Resize((*pool).clone(), chosen.clone()),
+        ));
+    }
+    if !rows.is_empty() && rows.iter().all(|row| row.is_spare()) {
+        items.push(item(
+            "new pool of these …",
+            MenuAction::Create(chosen.clone()),
+        ));
+    }
+    if let [row] = rows[..] {
+        items.extend(one_server(status, row));
+    }
+    items
+}
+
+fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
+    let name = &row.name;
+    let mut items = maintenance(row);
+    items.extend(known(status, &ProblemTarget::Server(name.clone())));
+    if matches!(row.state, ServerState::NeedsCleanup(_)) {
+        let clean = Request::Clean(Clean {
+            server: name.clone(),
+        });
+        items.push(item(
+            format!("clean {name} …"),
+            MenuAction::Preview(Box::new(clean)),
+        ));
+    }
+    let trouble = status.snapshot.observed.servers.get(name);
+    let Some(trouble) = trouble.and_then(|seen| seen.error.as_ref()) else {
+        return items;
+    };
+    match trouble.kind {
+        ConnectErrorKind::HostKeyUnknown => {
+            items.push(item(
+                format!(
+                    "look at {name} again: its key was trusted with `pooldeck server trust {name}`"
+                ),
+                MenuAction::Ask(CommandKind::Trust(name.clone())),
+            ));
+        }
+        ConnectErrorKind::MachineIdMismatch => items.push(item(
+            format!("forget the machine that {name} was"),
+            MenuAction::Ask(CommandKind::Forget(name.clone())),
+        )),
+        _ => (),
+    }
+    items
+}
+
+/// So many servers are named in a title and in an item; more stand once, above the items.
+const FEW: usize = 6;
+
+/// Servers as a title and an item name them.
+fn names(chosen: &BTreeSet<ServerName>) -> String {
+    let names: Vec<&str> = chosen.iter().map(ServerName::as_str).collect();
+    match names.len() {
+        0..=FEW => names.join(" "),
+        n => format!("these {n} servers"),
+    }
+}
+
+/// Taking it away wants the pool's name typed.
+fn protection(status: &FleetStatus, name: &PoolName) -> MenuItem {
+    let pool = status.snapshot.fleet.pools.get(name);
+    if pool.is_some_and(|pool| pool.protected) {
+        return item(
+            format!("take the protection of {name} away …"),
+            MenuAction::Question(PromptTopic::Unprotect(name.clone())),
+        );
+    }
+    let on = CommandKind::Protect {
+        pool: name.clone(),
+        on: true,
+        typed: None,
+    };
+    item(
+        format!("protect {name}: who takes servers away types its name"),
+        MenuAction::Ask(on),
+    )
+}
+
+/// What can be said of the problem under the cursor, and what can be done about what it is about.
+fn problem(model: &Model) -> (String, Vec<MenuItem>) {
+    let status = &model.status;
+    let selected = model.home.problems.selected();
+    let Some(problem) = selected.and_then(|(_, id)| status.problem(id)) else {
+        return ("problems".to_owned(), Vec::new());
+    };
+    let id = &problem.id;
+    let mut items = match &problem.target {
+        ProblemTarget::Fleet => Vec::new(),
+        ProblemTarget::Pool(name) => pool(status, name),
+        ProblemTarget::Server(name) => servers(status, &BTreeSet::from([name.clone()])),
+        ProblemTarget::Run(id) => run(status, *id, None),
+    };
+    // Whoever opens the menu on a problem means that one first.
+    let own = acknowledgement(problem);
+    items.retain(|item| *item != own);
+    items.insert(0, own);
+    (format!("problem {id}"), items)
+}
+
+/// What can be said of each problem of a pool or a server.
+fn known(status: &FleetStatus, target: &ProblemTarget) -> Vec<MenuItem> {
+    let problems = status.problems.iter().filter(|it| it.target == *target);
+    problems.map(acknowledgement).collect()
+}
+
+fn acknowledgement(problem: &Problem) -> MenuItem {
+    let id = &problem.id;
+    if problem.acknowledged.is_some() {
+        return item(
+            format!("take the acknowledgement of {id} back: it counts again"),
+            MenuAction::Ask(CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(
+                id.clone(),
+            ))),
+        );
+    }
+    item(
+        format!("acknowledge {id} …"),
+        MenuAction::Question(PromptTopic::Acknowledge {
+            problem: id.clone(),
+            severity: problem.severity(),
+            text: problem.message.clone(),
+        }),
+    )
+}
+
+/// A server in no pool is left alone by a word, a pool's worker by a plan; what it was left alone for ends the same way.
+pub fn maintenance(row: &ServerRow) -> Vec<MenuItem> {
+    let name = &row.name;
+    let begin = |label, topic| item(label, MenuAction::Question(topic));
+    let prolong = || {
+        let label = format!("prolong maintenance of {name} …");
+        begin(label, PromptTopic::Maintain(name.clone()))
+    };
+    let label = format!("put {name} into maintenance …");
+    let end = || {
+        item(
+            format!("end maintenance of {name}: it may be taken again"),
+            MenuAction::Ask(CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(
+                name.clone(),
+            ))),
+        )
+    };
+    let give_back = |pool: &PoolName| {
+        let wish = Return {
+            pool: pool.clone(),
+            server: name.clone(),
+        };
+        item(
+            format!("return {name} to {pool} …"),
+            MenuAction::Preview(Box::new(Request::Return(wish))),
+        )
+    };
+    if row.active_run().is_some() {
+        return Vec::new();
+    }
+    match (&row.pool, row.role, &row.maintenance) {
+        (Some(pool), Some(Role::Worker), Some(_)) => vec![give_back(pool), prolong()],
+        (Some(pool), Some(Role::Worker), None) => {
+            vec![begin(label, PromptTopic::Empty(pool.clone(), name.clone()))]
+        }
+        (None, _, Some(_)) if row.is_free() => vec![prolong(), end()],
+        (None, _, None) if row.is_free() => vec![begin(label, PromptTopic::Maintain(name.clone()))],
+        _ => Vec::new(),
+    }
+}

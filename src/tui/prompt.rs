@@ -1,0 +1,361 @@
+//! State of dialogs that prompt for a reason, a duration or a typed confirmation.
+
+use jiff::{SignedDuration, Timestamp, tz::TimeZone};
+
+use super::{keymap::KeyContext, preview::DEAF};
+use crate::{
+    model::{
+        PoolName, RunId, ServerName, note,
+        note::{MAX_REASON_CHARS, is_unprintable, parse_expiry},
+    },
+    plan::{Maintain, Request},
+    run::{AnswerRequest, Reply},
+    status::{FleetStatus, ProblemTarget},
+    store::{
+        metadata::{MetadataUpdate, ProblemId, Severity},
+        record::CommandKind,
+    },
+};
+
+/// So many pods are named; the run shows them all.
+const NAMED: usize = 3;
+
+/// What a question is about: it makes the words that are wanted, and of them what is asked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PromptTopic {
+    /// A pool's protection is taken away.
+    Unprotect(PoolName),
+    /// A problem is known for a while.
+    Acknowledge {
+        /// Which.
+        problem: ProblemId,
+        /// How bad it is now.
+        severity: Severity,
+        /// What stands in the list.
+        text: String,
+    },
+    /// A server in no pool is left alone for a while, or one that is in maintenance for longer.
+    Maintain(ServerName),
+    /// A member is emptied and left alone for a while: by a plan, so its preview comes first.
+    Empty(PoolName, ServerName),
+    /// Pods that a budget keeps are deleted all the same.
+    Force {
+        /// By which run.
+        run: RunId,
+        /// On which server.
+        server: ServerName,
+        /// Which budget.
+        budget: String,
+    },
+}
+
+/// What a question ends as.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PromptResult {
+    /// The captain is asked.
+    Ask(CommandKind),
+    /// Its preview opens; nothing has changed yet.
+    Preview(Box<Request>),
+}
+
+/// The question.
+#[derive(Debug, Clone)]
+pub struct Prompt {
+    /// What it is about.
+    pub topic: PromptTopic,
+    /// What would be done to what.
+    pub title: String,
+    /// What comes of it.
+    pub consequence: String,
+    /// The words that are wanted, one to three.
+    pub fields: Vec<PromptField>,
+    /// Which field has the focus; behind the last it is on Cancel, where nothing was written.
+    pub focus: usize,
+    /// When it was opened, or the focus came to the last line.
+    pub changed: Timestamp,
+    /// The captain was asked.
+    pub asked: bool,
+    /// Why the captain refused.
+    pub refused: Vec<String>,
+}
+
+impl Prompt {
+    /// Asks about it.
+    pub fn new(topic: PromptTopic, status: &FleetStatus, now: Timestamp) -> Self {
+        let (title, consequence, fields) = match &topic {
+            PromptTopic::Unprotect(pool) => (
+                format!("take the protection of {pool} away"),
+                format!(
+                    "From then on a key press is enough to take servers out of {pool}, unless they are a quarter of its workers, CPUs or memory, or more."
+                ),
+                vec![PromptField::new("name", PromptFieldKind::Name(pool.to_string()))],
+            ),
+            PromptTopic::Empty(pool, server) => (
+                format!("maintenance of {server} of {pool}"),
+                "Its pods go elsewhere first, and it stays in its pool. Nothing changes before the preview of that."
+                    .to_owned(),
+                vec![
+                    PromptField::new("until", PromptFieldKind::Until),
+                    PromptField::new("why", PromptFieldKind::Words),
+                ],
+            ),
+            PromptTopic::Maintain(server) => (
+                format!("maintenance of {server}"),
+                "Until then it is left alone: nothing takes it, and what is wrong with it does not count."
+                    .to_owned(),
+                vec![
+                    PromptField::new("until", PromptFieldKind::Until),
+                    PromptField::new("why", PromptFieldKind::Words),
+                ],
+            ),
+            PromptTopic::Acknowledge { problem, text, .. } => (
+                format!("acknowledge {problem}: {text}"),
+                "Until then it does not count. It comes back at once when it is another or a worse one."
+                    .to_owned(),
+                vec![
+                    PromptField::new("until", PromptFieldKind::Until),
+                    PromptField::new("why", PromptFieldKind::Words),
+                ],
+            ),
+            PromptTopic::Force {
+                run,
+                server,
+                budget,
+            } => (
+                format!("evict by force what {budget} keeps on {server}"),
+                force(status, *run, server, budget),
+                vec![PromptField::new("name", PromptFieldKind::Name(wanted(status, *run, budget)))],
+            ),
+        };
+        Self {
+            topic,
+            title,
+            consequence,
+            fields,
+            focus: 0,
+            changed: now,
+            asked: false,
+            refused: Vec::new(),
+        }
+    }
+
+    /// Whose servers it is about; none where those are in no pool.
+    pub fn pool(&self, status: &FleetStatus) -> Option<PoolName> {
+        match &self.topic {
+            PromptTopic::Unprotect(pool) | PromptTopic::Empty(pool, _) => Some(pool.clone()),
+            PromptTopic::Maintain(server) => status.server(server)?.pool.clone(),
+            PromptTopic::Force { run, .. } => status.run(*run)?.plan().request.pool().cloned(),
+            PromptTopic::Acknowledge { problem, .. } => match &status.problem(problem)?.target {
+                ProblemTarget::Pool(pool) => Some(pool.clone()),
+                ProblemTarget::Server(server) => status.server(server)?.pool.clone(),
+                ProblemTarget::Run(run) => status.run(*run)?.plan().request.pool().cloned(),
+                ProblemTarget::Fleet => None,
+            },
+        }
+    }
+
+    /// True when a preview comes next, so that nothing is confirmed here.
+    pub const fn is_first_of_two(&self) -> bool {
+        matches!(self.topic, PromptTopic::Empty(..))
+    }
+
+    /// What it ends as with these words; the first field that is not as it should be, when one is not.
+    ///
+    /// # Errors
+    /// Which field that is.
+    pub fn end(&self, now: Timestamp, zone: &TimeZone) -> Result<PromptResult, usize> {
+        let mut fields = self.fields.iter();
+        if let Some(wrong) = fields.position(|field| field.trouble(now, zone).is_some()) {
+            return Err(wrong);
+        }
+        let text = |at: usize| {
+            let field = self.fields.get(at);
+            field.map(|field| field.text.trim().to_owned())
+        };
+        let time =
+            |at: usize| parse_expiry(&text(at).unwrap_or_default(), now, zone).map_err(|_| at);
+        Ok(PromptResult::Ask(match &self.topic {
+            PromptTopic::Empty(pool, server) => {
+                let wish = Maintain {
+                    pool: pool.clone(),
+                    server: server.clone(),
+                    until: time(0)?,
+                    reason: text(1).unwrap_or_default(),
+                };
+                return Ok(PromptResult::Preview(Box::new(Request::Maintain(wish))));
+            }
+            PromptTopic::Unprotect(pool) => CommandKind::Protect {
+                pool: pool.clone(),
+                on: false,
+                typed: text(0),
+            },
+            PromptTopic::Maintain(server) => {
+                CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
+                    server: server.clone(),
+                    until: time(0)?,
+                    reason: text(1).unwrap_or_default(),
+                })
+            }
+            PromptTopic::Acknowledge {
+                problem, severity, ..
+            } => CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
+                problem: problem.clone(),
+                severity: *severity,
+                until: time(0)?,
+                reason: text(1).unwrap_or_default(),
+            }),
+            PromptTopic::Force {
+                run,
+                server,
+                budget,
+            } => CommandKind::Decide(AnswerRequest {
+                run: *run,
+                server: server.clone(),
+                reply: Reply::Force(budget.clone()),
+                typed: text(0),
+            }),
+        }))
+    }
+
+    /// Where keys go: into a field, every letter of them, or to the last line, where `Y` confirms.
+    pub fn place(&self) -> KeyContext {
+        if self.field().is_some() {
+            KeyContext::Field
+        } else {
+            KeyContext::Question
+        }
+    }
+
+    /// Something was written: Enter, which comes often, must not throw it away.
+    pub fn is_written(&self) -> bool {
+        self.fields.iter().any(|field| !field.text.is_empty())
+    }
+
+    /// The field that has the focus.
+    pub fn field(&self) -> Option<&PromptField> {
+        self.fields.get(self.focus)
+    }
+
+    /// True when keys are not an answer yet.
+    pub fn is_deaf(&self, now: Timestamp) -> bool {
+        now.duration_since(self.changed) < DEAF
+    }
+
+    /// Moves the focus. What is typed in a hurry into the last field must not confirm.
+    pub fn go(&mut self, to: usize, now: Timestamp) {
+        let to = to.min(self.fields.len());
+        if to == self.focus {
+            return;
+        }
+        if let Some(field) = self.fields.get_mut(self.focus) {
+            field.left = true;
+        }
+        self.focus = to;
+        if to == self.fields.len() {
+            self.changed = now;
+        }
+    }
+}
+
+/// What breaks, by pod.
+fn force(status: &FleetStatus, run: RunId, server: &ServerName, budget: &str) -> String {
+    let blockade = status.run(run).and_then(|run| run.blocked_drain(server));
+    let breaks = blockade.map_or_else(Vec::new, |it| it.override_effects(budget));
+    let more = match breaks.len().saturating_sub(NAMED) {
+        0 => String::new(),
+        n => format!("; and {n} more of the same budget"),
+    };
+    let named = breaks.into_iter().take(NAMED).collect::<Vec<_>>();
+    format!(
+        "{}{more}. Every other budget keeps its pods; so does this one in every other run.",
+        named.join("; ")
+    )
+}
+
+/// What has to be typed for it.
+fn wanted(status: &FleetStatus, run: RunId, budget: &str) -> String {
+    let run = status.run(run);
+    let wanted = run.and_then(|run| {
+        let protected = status.snapshot.is_protected(run);
+        Reply::Force(budget.to_owned()).required_confirmation(run, protected)
+    });
+    wanted.unwrap_or_else(|| budget.to_owned())
+}
+
+/// One line of words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PromptField {
+    /// What is wanted.
+    pub label: &'static str,
+    /// Which words it takes.
+    pub kind: PromptFieldKind,
+    /// What was typed.
+    pub text: String,
+    /// The focus was here and went on: from then on it says what is wrong.
+    pub left: bool,
+}
+
+/// Which words a field takes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PromptFieldKind {
+    /// Anything, but not nothing.
+    Words,
+    /// A time ahead.
+    Until,
+    /// Exactly this name, typed by hand.
+    Name(String),
+}
+
+impl PromptField {
+    /// An empty one.
+    pub const fn new(label: &'static str, kind: PromptFieldKind) -> Self {
+        Self {
+            label,
+            kind,
+            text: String::new(),
+            left: false,
+        }
+    }
+
+    /// Why these words are not what is wanted.
+    pub fn trouble(&self, now: Timestamp, zone: &TimeZone) -> Option<String> {
+        match &self.kind {
+            PromptFieldKind::Words => self.text.trim().is_empty().then(|| "say why".to_owned()),
+            PromptFieldKind::Until => parse_expiry(&self.text, now, zone).err().map(|error| {
+                let reason = error.to_string();
+                reason.lines().next().unwrap_or_default().to_owned()
+            }),
+            PromptFieldKind::Name(name) => {
+                (*name != self.text).then(|| "this is not the name that is wanted".to_owned())
+            }
+        }
+    }
+
+    /// What the field takes, in a few words; of a time that is there, which it is.
+    pub fn hint(&self, now: Timestamp, zone: &TimeZone) -> String {
+        match &self.kind {
+            PromptFieldKind::Words => "a few words for the others".to_owned(),
+            PromptFieldKind::Until => match parse_expiry(&self.text, now, zone) {
+                Ok(at) => {
+                    let ahead = at.duration_since(now) + SignedDuration::from_secs(30);
+                    let (days, hours) = (ahead.as_hours() / 24, ahead.as_hours() % 24);
+                    let day = zone.to_datetime(at).strftime("%-d %b %H:%M");
+                    let minutes = ahead.as_mins() % 60;
+                    match days {
+                        0 => format!("{day}, in {hours}h{minutes:02}m"),
+                        _ => format!("{day}, in {days}d {hours}h"),
+                    }
+                }
+                Err(_) => note::EXPIRY_EXAMPLES.to_owned(),
+            },
+            PromptFieldKind::Name(name) => format!("type {name}"),
+        }
+    }
+
+    /// Takes a text in as far as it fits. One line, and nothing that a terminal would obey.
+    pub fn push(&mut self, text: &str) {
+        let room = MAX_REASON_CHARS.saturating_sub(self.text.chars().count());
+        let plain = text.chars().filter(|c| !is_unprintable(*c));
+        self.text.extend(plain.take(room));
+    }
+}

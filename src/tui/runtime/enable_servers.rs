@@ -1,0 +1,140 @@
+//! Writes the inventory fragment that enables servers. Files edited by the operator are never
+//! modified.
+
+use std::{io, path::Path};
+
+use crate::{
+    inventory::enable::{EnableFile, generate},
+    store::{atomic_write, atomic_write::WriteOptions},
+    tui::effect::ConfirmedFragment,
+};
+
+/// Atomically writes the fragment that the operator confirmed.
+///
+/// # Errors
+/// If the inventory changed since the preview, or the file cannot be written.
+pub fn write(path: &Path, confirmed: &ConfirmedFragment) -> Result<EnableFile, String> {
+    let lines = generate(path, confirmed.names())?;
+    if lines != *confirmed.lines() {
+        return Err(
+            "the inventory changed since these lines were made: nothing was written\nhint: go back, and `w` makes them anew"
+                .to_owned(),
+        );
+    }
+    let write_error = |error: io::Error| {
+        format!(
+            "`{}` cannot be written: {error}\nhint: `pooldeck inventory offer NAME…` prints the lines, to be put there by hand",
+            lines.file.display()
+        )
+    };
+    let options = WriteOptions {
+        // The captain may run as another user, and the file holds no secrets.
+        mode: 0o644,
+        group: None,
+        overwrite: lines.previous.is_some(),
+        sync: true,
+    };
+    atomic_write::write(&lines.file, lines.text.as_bytes(), options).map_err(write_error)?;
+    Ok(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, fs, path::PathBuf};
+
+    use super::*;
+    use crate::{inventory, model::ServerName};
+
+    const HOSTS: &str =
+        "all:\n  hosts:\n    s01: { ansible_host: 10.0.0.1 }\n    s02:\n    \"7\":\n";
+
+    fn inventory_dir() -> (tempfile::TempDir, PathBuf) {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("hosts.yaml"), HOSTS).unwrap();
+        let path = dir.path().to_owned();
+        (dir, path)
+    }
+
+    fn names(all: &[&str]) -> BTreeSet<ServerName> {
+        all.iter().map(|name| name.parse().unwrap()).collect()
+    }
+
+    fn enable(path: &Path, all: &[&str]) -> Result<EnableFile, String> {
+        let lines = generate(path, &names(all))?;
+        write(
+            path,
+            &ConfirmedFragment::new(false, names(all), lines).unwrap(),
+        )
+    }
+
+    fn enabled(path: &Path) -> Vec<String> {
+        let read = inventory::read(path).unwrap();
+        let enabled = read.servers.values().filter(|it| it.enabled);
+        enabled.map(|it| it.name.to_string()).collect()
+    }
+
+    #[test]
+    fn written_fragment_enables_servers() {
+        let (_dir, path) = inventory_dir();
+        enable(&path, &["s02", "7"]).unwrap();
+        assert_eq!(enabled(&path), ["7", "s02"]);
+        enable(&path, &["s01"]).unwrap();
+        assert_eq!(
+            enabled(&path),
+            ["7", "s01", "s02"],
+            "enabled servers stay enabled"
+        );
+        assert_eq!(fs::read_to_string(path.join("hosts.yaml")).unwrap(), HOSTS);
+    }
+
+    #[test]
+    fn edited_fragment_is_not_overwritten() {
+        let (_dir, path) = inventory_dir();
+        let first = enable(&path, &["s01"]).unwrap().file;
+        let edited = format!("{}# mine\n", fs::read_to_string(&first).unwrap());
+        fs::write(&first, &edited).unwrap();
+        let second = enable(&path, &["s02"]).unwrap();
+        assert_eq!(fs::read_to_string(&first).unwrap(), edited);
+        assert_eq!(second.edited_file.as_ref(), Some(&first));
+        assert_ne!(second.file, first);
+        assert_eq!(enabled(&path), ["s01", "s02"]);
+    }
+
+    #[test]
+    fn stale_preview_is_rejected() {
+        let (_dir, path) = inventory_dir();
+        let lines = generate(&path, &names(&["s01"])).unwrap();
+        let read = ConfirmedFragment::new(false, names(&["s01"]), lines).unwrap();
+        enable(&path, &["s02"]).unwrap();
+        let reason = write(&path, &read).unwrap_err();
+        assert!(reason.contains("nothing was written"), "{reason}");
+        assert_eq!(enabled(&path), ["s02"]);
+    }
+
+    #[test]
+    fn explicitly_disabled_server_is_rejected() {
+        let (_dir, path) = inventory_dir();
+        let no = "all:\n  hosts:\n    s01: { pooldeck_use: false }\n    s02:\n";
+        fs::write(path.join("hosts.yaml"), no).unwrap();
+        let reason = generate(&path, &names(&["s01"])).unwrap_err();
+        assert!(reason.contains("described twice"), "{reason}");
+        fs::create_dir(path.join("host_vars")).unwrap();
+        fs::write(path.join("host_vars/s02.yaml"), "pooldeck_use: false\n").unwrap();
+        let reason = generate(&path, &names(&["s02"])).unwrap_err();
+        assert!(reason.contains("still not be offered"), "{reason}");
+    }
+
+    #[test]
+    fn fragment_is_flagged_for_single_file_inventory() {
+        let (_dir, path) = inventory_dir();
+        let file = path.join("hosts.yaml");
+        let lines = enable(&file, &["s01"]).unwrap();
+        assert_eq!(lines.single_file.as_deref(), Some(&*file));
+        assert_eq!(enabled(&file), Vec::<String>::new());
+        assert_eq!(
+            enabled(&path),
+            ["the directory includes the fragment"],
+            "and are a fragment all the same"
+        );
+    }
+}

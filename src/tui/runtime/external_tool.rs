@@ -1,0 +1,121 @@
+//! Runs k9s, or a shell with kubectl, against a pool using a temporary admin kubeconfig.
+
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    fs, io,
+    io::Write,
+    os::unix::fs::PermissionsExt,
+    path::PathBuf,
+    process::{Command, Stdio},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+        mpsc::Sender,
+    },
+    thread,
+};
+
+use super::{UiEvent, terminal};
+use crate::model::PoolName;
+
+static RUNNING: AtomicBool = AtomicBool::new(false);
+static KUBECONFIG_PATH: Mutex<Option<PathBuf>> = Mutex::new(None);
+
+/// Returns whether an external tool has the terminal.
+pub fn is_running() -> bool {
+    RUNNING.load(Ordering::SeqCst)
+}
+
+/// Deletes the temporary kubeconfig. Call on every exit path: it grants cluster-admin access.
+pub fn remove_kubeconfig() {
+    if let Some(path) = KUBECONFIG_PATH
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .take()
+    {
+        drop(fs::remove_file(path));
+    }
+}
+
+/// Launches the tool and sends [`UiEvent::ToolExited`] when it ends.
+///
+/// `fetch` is the command that prints the kubeconfig of the pool appended to it.
+pub fn start(pool: PoolName, fetch: Vec<OsString>, events: Sender<UiEvent>) -> io::Result<()> {
+    RUNNING.store(true, Ordering::SeqCst);
+    thread::Builder::new()
+        .name("deck-visit".to_owned())
+        .spawn(move || {
+            let result = run_tool(&pool, &fetch);
+            remove_kubeconfig();
+            RUNNING.store(false, Ordering::SeqCst);
+            drop(events.send(UiEvent::ToolExited(result)));
+        })?;
+    Ok(())
+}
+
+fn run_tool(pool: &PoolName, fetch: &[OsString]) -> Result<(), String> {
+    let (mut command, tool) = if on_path("k9s") {
+        (Command::new("k9s"), "k9s")
+    } else if on_path("kubectl") {
+        let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
+        (
+            Command::new(shell.unwrap_or_else(|| "/bin/sh".into())),
+            "a shell with kubectl",
+        )
+    } else {
+        return Err("neither k9s nor kubectl is installed here; `pooldeck pool kubeconfig` prints what others need".to_owned());
+    };
+    // The caller of the dashboard may hold the `io::stdout` lock.
+    let mut out = terminal::open().map_err(|error| error.to_string())?;
+    drop(writeln!(
+        out,
+        "{tool} on pool {pool}; when it ends, the deck comes back"
+    ));
+    let path = fetch_kubeconfig(pool, fetch)?;
+    let status = command.env("KUBECONFIG", &path).status();
+    let status = status.map_err(|error| format!("{tool} cannot be started: {error}"))?;
+    // A shell exits with the status of its last command, which is not an error here.
+    if tool == "k9s" && !status.success() {
+        return Err(format!("k9s ended with a failure: {status}"));
+    }
+    Ok(())
+}
+
+/// Writes the kubeconfig to a mode 0600 file, in `XDG_RUNTIME_DIR` (a tmpfs) if that is set.
+fn fetch_kubeconfig(pool: &PoolName, fetch: &[OsString]) -> Result<PathBuf, String> {
+    let failed = |error: io::Error| format!("the kubeconfig of {pool} was not fetched: {error}");
+    let [program, args @ ..] = fetch else {
+        return Err("there is nothing that fetches a kubeconfig".to_owned());
+    };
+    let output = Command::new(program)
+        .args(args)
+        .arg(pool.as_str())
+        .stderr(Stdio::piped())
+        .output()
+        .map_err(failed)?;
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
+    }
+    let dir = env::var_os("XDG_RUNTIME_DIR").map_or_else(env::temp_dir, PathBuf::from);
+    let mut file = tempfile::Builder::new()
+        .prefix("pooldeck-kubeconfig-")
+        .permissions(fs::Permissions::from_mode(0o600))
+        .tempfile_in(dir)
+        .map_err(failed)?;
+    *KUBECONFIG_PATH
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner) = Some(file.path().to_path_buf());
+    file.write_all(&output.stdout).map_err(failed)?;
+    file.keep()
+        .map(|(_, path)| path)
+        .map_err(|error| failed(error.error))
+}
+
+fn on_path(name: &str) -> bool {
+    let executable = |dir: PathBuf| {
+        let file = fs::metadata(dir.join(OsStr::new(name)));
+        file.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    };
+    env::var_os("PATH").is_some_and(|path| env::split_paths(&path).any(executable))
+}

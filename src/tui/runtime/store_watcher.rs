@@ -1,0 +1,231 @@
+//! Polls the store's version and rebuilds the fleet status when it changes.
+
+use std::{
+    collections::BTreeMap,
+    process,
+    sync::{
+        Arc,
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use jiff::Timestamp;
+
+use super::{UiEvent, own::Own};
+use crate::{
+    model::RunId,
+    plan::StepId,
+    run::Run,
+    store::{
+        Store, StoreError, record,
+        record::{OutputLine, seen_key},
+        snapshot::SnapshotReader,
+    },
+    tui::{FleetStatus, Msg},
+};
+
+/// A read takes about 5 ms on a slow machine, and many dashboards may stay open for days.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// Used while a run is open.
+const RUN_INTERVAL: Duration = Duration::from_secs(1);
+/// Used while waiting for a command result.
+const FAST_INTERVAL: Duration = Duration::from_millis(200);
+/// Status depends on the time, so it is rebuilt even if the store is unchanged.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// An autostarted captain stays up while a reader has sent a heartbeat in the last minute.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
+/// Pause for this multiple of the read time, which limits the thread to 5% of a core.
+const IDLE_FACTOR: u32 = 20;
+/// Caps the pause after an outlier, such as a read interrupted by Ctrl-Z.
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A request from the UI thread.
+#[derive(Debug)]
+pub enum WatcherRequest {
+    /// Also read this step's output.
+    Follow(Option<(RunId, StepId)>),
+    Reload,
+    /// Poll quickly for ten seconds, because a command result is expected.
+    PollFast,
+}
+
+/// Starts the thread, which exits when the returned sender is dropped.
+pub fn start(
+    store: Arc<dyn Store>,
+    now: fn() -> Timestamp,
+    read_only: bool,
+    own: Own,
+    events: Sender<UiEvent>,
+) -> std::io::Result<Sender<WatcherRequest>> {
+    let (sender, requests) = channel();
+    let watcher = StoreWatcher {
+        store,
+        now,
+        events,
+        version: None,
+        reader: None,
+        last_poll: None,
+        last_read: None,
+        read_time: Duration::ZERO,
+        fast_until: None,
+        follow: None,
+        lines: None,
+        own,
+    };
+    thread::Builder::new()
+        .name("deck-store".to_owned())
+        .spawn(move || watcher.run(&requests, read_only))?;
+    Ok(sender)
+}
+
+struct StoreWatcher {
+    store: Arc<dyn Store>,
+    now: fn() -> Timestamp,
+    events: Sender<UiEvent>,
+    version: Option<u64>,
+    /// `None` before the first read and after an error.
+    reader: Option<SnapshotReader>,
+    last_poll: Option<Instant>,
+    last_read: Option<Instant>,
+    read_time: Duration,
+    fast_until: Option<Instant>,
+    follow: Option<(RunId, StepId)>,
+    lines: Option<(RunId, StepId, Vec<OutputLine>)>,
+    own: Own,
+}
+
+impl StoreWatcher {
+    fn run(mut self, requests: &Receiver<WatcherRequest>, read_only: bool) {
+        let mut last_heartbeat: Option<Instant> = None;
+        loop {
+            match requests.recv_timeout(self.until_next_poll()) {
+                Ok(WatcherRequest::Follow(step)) => {
+                    self.follow = step;
+                    self.follow_lines();
+                }
+                Ok(WatcherRequest::Reload) => self.like(),
+                Ok(WatcherRequest::PollFast) => {
+                    self.fast_until = Some(Instant::now() + 10 * RUN_INTERVAL)
+                }
+                Err(RecvTimeoutError::Timeout) => self.poll(),
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+            if self.own.changed() {
+                self.like();
+            }
+            if !read_only && last_heartbeat.is_none_or(|at| at.elapsed() > HEARTBEAT_INTERVAL) {
+                last_heartbeat = Some(Instant::now());
+                self.write_heartbeat(Some(record::encode_reader_heartbeat((self.now)())));
+            }
+        }
+        if !read_only {
+            self.write_heartbeat(None);
+        }
+    }
+
+    /// Writes or removes this reader's heartbeat. Failure is reported, since commands would fail
+    /// too.
+    fn write_heartbeat(&self, value: Option<String>) {
+        let key = format!("{}{}", seen_key::READERS, process::id());
+        let result = self.store.write_cache(&BTreeMap::from([(key, value)]));
+        self.send(Msg::HeartbeatError(
+            result.err().map(|error| error.to_string()),
+        ));
+    }
+
+    fn until_next_poll(&self) -> Duration {
+        let fast = self.fast_until.is_some_and(|until| Instant::now() < until);
+        let snapshot = self.reader.as_ref().map(SnapshotReader::snapshot);
+        let has_open_run = snapshot.is_some_and(|it| it.runs.values().any(Run::is_open));
+        let pause = match (fast, has_open_run) {
+            (true, _) => FAST_INTERVAL,
+            (false, true) => RUN_INTERVAL,
+            (false, false) => IDLE_INTERVAL,
+        };
+        // Keep command results prompt even on a loaded machine.
+        let limit = if fast { RUN_INTERVAL } else { MAX_INTERVAL };
+        let pause = pause.max((self.read_time * IDLE_FACTOR).min(limit));
+        let last_poll = self.last_poll.map(|at| at.elapsed());
+        last_poll.map_or(Duration::ZERO, |since| pause.saturating_sub(since))
+    }
+
+    fn poll(&mut self) {
+        self.last_poll = Some(Instant::now());
+        match self.store.version() {
+            Ok(version) if Some(version) == self.version => {
+                if self
+                    .last_read
+                    .is_none_or(|at| at.elapsed() > REFRESH_INTERVAL)
+                {
+                    self.refresh();
+                }
+            }
+            Ok(version) => {
+                self.version = Some(version);
+                self.refresh();
+                self.follow_lines();
+            }
+            Err(error) => {
+                self.version = None;
+                self.send(Msg::StoreError(error.to_string()));
+            }
+        }
+    }
+
+    fn refresh(&mut self) {
+        let start = Instant::now();
+        let result = match self.read_status() {
+            Ok(status) => Msg::Status(Arc::new(status)),
+            Err(error) => {
+                // Retry at the next poll, so that the error clears even if the store does not
+                // change.
+                (self.reader, self.version) = (None, None);
+                Msg::StoreError(error.to_string())
+            }
+        };
+        self.send(result);
+        self.read_time = start.elapsed();
+        self.last_read = Some(Instant::now());
+    }
+
+    fn read_status(&mut self) -> Result<FleetStatus, StoreError> {
+        let reader = match &mut self.reader {
+            Some(reader) => {
+                reader.refresh(&*self.store)?;
+                reader
+            }
+            none => none.insert(SnapshotReader::new(&*self.store)?),
+        };
+        Ok(FleetStatus::new(reader.snapshot().clone(), (self.now)()))
+    }
+
+    fn like(&mut self) {
+        let taste = self.own.read();
+        self.send(Msg::Config(Box::new(taste)));
+    }
+
+    fn follow_lines(&mut self) {
+        let Some((run, step)) = self.follow else {
+            return;
+        };
+        let key = seen_key::lines(run, step);
+        let Ok(mut entries) = self.store.read_cache(&key) else {
+            return;
+        };
+        let text = entries.remove(&key).unwrap_or_default();
+        let lines: Vec<OutputLine> = serde_json::from_str(&text).unwrap_or_default();
+        let found = Some((run, step, lines));
+        if found != self.lines {
+            self.lines.clone_from(&found);
+            if let Some((run, step, lines)) = found {
+                self.send(Msg::StepOutput(run, step, lines));
+            }
+        }
+    }
+
+    fn send(&self, msg: Msg) {
+        drop(self.events.send(UiEvent::Msg(msg)));
+    }
+}

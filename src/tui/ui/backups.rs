@@ -1,0 +1,49 @@
+//! Backup ages on the home screen.
+
+use ratatui::text::{Line, Span};
+
+use super::text;
+use crate::{model::BackupStatus, tui::model::Model};
+
+/// Every pool and its age, as many as `width` has room for; how many more there are is said.
+pub fn line(model: &Model, width: u16) -> Line<'static> {
+    let pools = &model.status.pools;
+    let mut spans = vec![Span::styled("BACKUP", model.appearance.bold())];
+    // What is kept free for `   9 more`.
+    let mut room = usize::from(width).saturating_sub("BACKUP   99 more".len());
+    for (at, pool) in pools.iter().enumerate() {
+        let (name, age) = (pool.name.to_string(), age(model, &pool.backup));
+        let needs = name.len() + age.len() + 4;
+        if room < needs {
+            let more = format!("   {} more", pools.len() - at);
+            spans.push(Span::styled(more, model.appearance.dim()));
+            break;
+        }
+        room -= needs;
+        spans.push(Span::raw(format!("   {name} ")));
+        spans.push(Span::styled(age, model.appearance.dim()));
+    }
+    Line::from(spans)
+}
+
+/// `3h`, `never`, `-`.
+pub fn age(model: &Model, backup: &BackupStatus) -> String {
+    match backup {
+        BackupStatus::Unknown => "-".to_owned(),
+        BackupStatus::Never { .. } => "never".to_owned(),
+        BackupStatus::Taken { at, .. } => text::age(model.now.duration_since(*at)),
+    }
+}
+
+/// The same with what tells its file from others: `3h ago, 1.4 MB, SHA-256 5f2a90c17b3e…`.
+pub fn words(model: &Model, backup: &BackupStatus) -> String {
+    let age = age(model, backup);
+    match backup {
+        BackupStatus::Taken { size, sha256, .. } => format!(
+            "{age} ago, {} MB, SHA-256 {}",
+            text::amount(*size, 1_000_000),
+            text::cut(sha256, 13)
+        ),
+        BackupStatus::Unknown | BackupStatus::Never { .. } => age,
+    }
+}

@@ -1,0 +1,289 @@
+//! Header and footer.
+
+use ratatui::{
+    Frame,
+    layout::{Constraint, Layout, Rect},
+    text::{Line, Span},
+};
+
+use super::{table::put, text};
+use crate::{
+    status::Health,
+    tui::{
+        keymap,
+        keymap::UiCommand,
+        model::{Model, Screen},
+        update::done,
+    },
+};
+
+/// Keys that stay on every width: back, and help.
+const LAST: usize = 2;
+
+/// Header, body and footer, which is as high as what it has to say: nothing is said over a row of the body.
+pub fn areas(model: &Model, area: Rect) -> [Rect; 3] {
+    let below = notice(model, area.width).len().max(1);
+    Layout::vertical([
+        Constraint::Length(1),
+        Constraint::Min(0),
+        Constraint::Length(u16::try_from(below).unwrap_or(1)),
+    ])
+    .areas(area)
+}
+
+/// Where the person is.
+fn place(model: &Model) -> String {
+    match model.screen() {
+        Screen::Pools => "Pools".to_owned(),
+        Screen::Pool(name, _) => format!("Pools › {name}"),
+        Screen::Servers => "Servers".to_owned(),
+        Screen::Server(name, _) => format!("Servers › {name}"),
+        Screen::Runs => "Runs".to_owned(),
+        Screen::Run(id, _) => format!("Runs › {id}"),
+        Screen::Problems => "Problems".to_owned(),
+        Screen::History => "History".to_owned(),
+        Screen::Log(id, ..) => format!("Runs › {id} › log"),
+        Screen::Help(..) => "Keys".to_owned(),
+        Screen::Form(form) if form.pool.is_some() => "Resize".to_owned(),
+        Screen::Form(_) => "New pool".to_owned(),
+        Screen::Preview(_) => "Preview".to_owned(),
+        Screen::Menu(_) | Screen::Question(_) => "Actions".to_owned(),
+        Screen::Palette(_) => "Find".to_owned(),
+        Screen::Offer => "Offer".to_owned(),
+        Screen::ToDo(_) => "Offer › to do".to_owned(),
+        Screen::Lines(_) => "Offer › lines".to_owned(),
+    }
+}
+
+/// How many of what are shown.
+fn counts(model: &Model) -> String {
+    let all = model.status.servers.len();
+    match model.screen() {
+        Screen::Servers if model.servers.shown.len() < all => {
+            format!("{} of {all} shown", model.servers.shown.len())
+        }
+        Screen::Pools | Screen::Servers => {
+            let offered = model.status.enabled;
+            format!("{offered} of {all} offered")
+        }
+        Screen::Offer if model.status.enabled == 0 && model.status.pools.is_empty() => {
+            "nothing is touched yet".to_owned()
+        }
+        Screen::Offer => format!("{} of {all} offered", model.status.enabled),
+        _ => String::new(),
+    }
+}
+
+/// What stands first on every width where nothing can be changed.
+const READ_ONLY: &str = "read only ";
+
+/// Draws the line above. What gives way first: words behind an alarm, the fleet's name, the place; never the badge.
+pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
+    let look = model.appearance;
+    let badge = if model.read_only { READ_ONLY } else { "" };
+    let (width, place) = (usize::from(area.width), place(model));
+    let least = badge.len() + place.chars().count() + 1;
+    let mut right = captain(model, "");
+    for more in ["not current ", "nothing below is current "] {
+        let longer = captain(model, more);
+        if longer.width() + least <= width {
+            right = longer;
+        }
+    }
+    let room = width.saturating_sub(right.width()).max(badge.len());
+    let mut left = vec![Span::styled(badge, look.warn())];
+    let name = model.status.snapshot.inventory.name().unwrap_or("pooldeck");
+    let name = format!("{} › ", text::short(name, 16));
+    if name.chars().count() + least <= room {
+        left.push(Span::styled(name, look.dim()));
+    }
+    left.push(Span::styled(place, look.bold()));
+    let counts = counts(model);
+    let used: usize = left.iter().map(Span::width).sum();
+    if !counts.is_empty() && used + counts.len() + 4 < room {
+        left.push(Span::raw("   "));
+        left.push(Span::raw(counts));
+    }
+    let room = u16::try_from(room).unwrap_or(area.width).min(area.width);
+    let buffer = frame.buffer_mut();
+    let left = Line::from(left);
+    put(buffer, (area.x, area.y), &left, room.saturating_sub(1));
+    put(buffer, (area.x + room, area.y), &right, area.width - room);
+}
+
+/// Who acts, or since when nobody does, with so much of what that means; and the clock.
+fn captain(model: &Model, means: &str) -> Line<'static> {
+    let look = model.appearance;
+    let clock = if model.slow {
+        "slow link".to_owned()
+    } else {
+        text::clock(model.now, &model.zone)
+    };
+    let said = |what: &str, style| {
+        let colon = if means.is_empty() { "" } else { ":" };
+        let said = format!("{what}{colon} {means}");
+        Line::from(vec![Span::styled(said, style), Span::raw(clock.clone())])
+    };
+    let alarm = |what: &str| said(what, look.alarm());
+    if model.trouble.is_some() {
+        return alarm("STORE NOT READ");
+    }
+    if model.unsaid.is_some() {
+        return alarm("STORE NOT WRITTEN");
+    }
+    if model.is_summoning() {
+        return said("starting a captain", look.warn());
+    }
+    let seen = &model.status.snapshot.captain;
+    match (model.status.no_captain_since(model.now), seen) {
+        (None, Some(captain)) => Line::from(vec![
+            Span::styled("captain ", look.dim()),
+            Span::raw(captain.host.clone()),
+            Span::raw(" "),
+            Span::styled(Health::Ok.symbol(), look.health(Health::Ok)),
+            Span::styled(oldest(model), look.dim()),
+            Span::raw(format!("  {clock}")),
+        ]),
+        (Some(Some(since)), _) => {
+            let since = text::moment(since, model.now, &model.zone);
+            alarm(&format!("NO CAPTAIN since {since}"))
+        }
+        _ => alarm("NO CAPTAIN yet"),
+    }
+}
+
+/// How old the oldest knowledge is; nothing while all of it is fresh.
+fn oldest(model: &Model) -> String {
+    let Some(at) = model.status.oldest else {
+        return String::new();
+    };
+    match text::staleness(Some(at), model.now) {
+        fresh if fresh.is_empty() => fresh,
+        age => format!("  oldest {age}"),
+    }
+}
+
+/// What a notice is wrapped to at most; more of it is cut, with a mark.
+const NOTICE: usize = 4;
+
+/// The sentence for the person, in whole words.
+fn notice(model: &Model, width: u16) -> Vec<String> {
+    let back = done(model).filter(|it| it.is_said).map(|_| {
+        let key = model.keys.word(UiCommand::TakeBack);
+        format!("   {key} takes it back")
+    });
+    let back = back.unwrap_or_default();
+    let words = model.notice.iter().map(|words| format!("{words}{back}"));
+    let mut lines: Vec<String> = words
+        .flat_map(|words| text::wrap(&words, width.into()))
+        .collect();
+    if lines.len() > NOTICE {
+        lines.truncate(NOTICE);
+        let last = format!("{} …", lines[NOTICE - 1]);
+        lines[NOTICE - 1] = text::cut(&last, width.into());
+    }
+    lines
+}
+
+/// Draws what stands below: a sentence for the person while there is one, else the keys.
+pub fn footer(model: &Model, frame: &mut Frame, area: Rect) {
+    let look = model.appearance;
+    let notice = notice(model, area.width);
+    let lines = if !notice.is_empty() {
+        let line = |words| Line::styled(words, look.focus());
+        notice.into_iter().map(line).collect()
+    } else if model.is_typing() {
+        vec![Line::from(vec![
+            Span::styled("/", look.focus()),
+            Span::raw(model.filter().to_owned()),
+            Span::styled("▏", look.focus()),
+            Span::styled("   Enter keep  Esc back", look.dim()),
+        ])]
+    } else {
+        vec![keys(model, usize::from(area.width))]
+    };
+    for (y, line) in (area.y..area.bottom()).zip(&lines) {
+        put(frame.buffer_mut(), (area.x, y), line, area.width);
+    }
+}
+
+/// `12 of 118 (filter: web)`: nobody must take a part of a list for all of it.
+fn filtered(model: &Model) -> Option<String> {
+    let (shown, all) = model.let_through()?;
+    let text = text::cut(model.filter(), 20);
+    Some(format!("{shown} of {all} (filter: {text})"))
+}
+
+/// Key and word, the most wanted first.
+fn wanted(model: &Model) -> Vec<(String, String)> {
+    let word = |command| model.keys.word(command);
+    let keys = |all: &[(String, &str)]| {
+        let own = |(key, word): &(String, &str)| (key.clone(), (*word).to_owned());
+        all.iter().map(own).collect()
+    };
+    let of_place: Vec<(String, &str)> = keymap::footer(&model.keys, model.place()).collect();
+    match model.screen() {
+        Screen::Menu(menu) if menu.armed => keys(&[
+            (word(UiCommand::Agree), "does it now"),
+            (word(UiCommand::Back), "keeps things as they are"),
+        ]),
+        Screen::Question(it) if it.is_first_of_two() && it.field().is_none() => keys(&[
+            (word(UiCommand::Open), "preview"),
+            (word(UiCommand::Next), "first field"),
+            (word(UiCommand::Back), "back"),
+        ]),
+        Screen::Preview(it) if it.is_in_field() => keys(&[
+            (word(UiCommand::Confirm), "confirm"),
+            (word(UiCommand::PageDown), "page"),
+            (word(UiCommand::Next), "to the other keys"),
+            (word(UiCommand::Back), "back"),
+        ]),
+        Screen::Preview(it) if !it.has_drains() => {
+            let held_up = word(UiCommand::Blocked);
+            let others = of_place.iter().filter(|(key, _)| *key != held_up);
+            keys(&others.cloned().collect::<Vec<_>>())
+        }
+        // What is over is not answered, paused or cancelled any more.
+        Screen::Run(id, _) if model.status.run(*id).is_none_or(|run| !run.is_open()) => {
+            let actions = word(UiCommand::Actions);
+            let others = of_place.iter().filter(|(key, _)| *key != actions);
+            keys(&others.cloned().collect::<Vec<_>>())
+        }
+        Screen::Form(form) => match form.in_the_way(&model.status) {
+            None => keys(&of_place),
+            Some(run) => {
+                let shows = |(key, word): (String, &str)| match word {
+                    "preview" => (key, format!("run {run}")),
+                    word => (key, word.to_owned()),
+                };
+                of_place.into_iter().map(shows).collect()
+            }
+        },
+        _ => keys(&of_place),
+    }
+}
+
+fn keys(model: &Model, width: usize) -> Line<'static> {
+    let mut spans = Vec::new();
+    let mut keys = wanted(model);
+    // The servers' list has a line of its own for it.
+    let filtered = filtered(model).filter(|_| !matches!(model.screen(), Screen::Servers));
+    let filtered = filtered.map(|text| Span::styled(format!("{text}  "), model.appearance.warn()));
+    let width = width.saturating_sub(filtered.as_ref().map_or(0, Span::width));
+    spans.extend(filtered);
+    let enter = model.keys.word(UiCommand::Open);
+    let need = |(key, word): &(String, String)| key.chars().count() + word.chars().count() + 3;
+    // The last ones lead back and to the help, which names all the others, and Enter goes on: what gives way stands before them.
+    while keys.iter().map(need).sum::<usize>() > width + 2 {
+        let others = keys.len().saturating_sub(LAST);
+        let Some(at) = (0..others).rev().find(|at| keys[*at].0 != enter) else {
+            break;
+        };
+        keys.remove(at);
+    }
+    for (key, word) in keys {
+        spans.push(Span::styled(key, model.appearance.bold()));
+        spans.push(Span::styled(format!(" {word}  "), model.appearance.dim()));
+    }
+    Line::from(spans)
+}

@@ -1,0 +1,120 @@
+//! Confirmation area of the plan preview.
+
+use ratatui::{
+    style::Style,
+    text::{Line, Span},
+};
+
+use super::text;
+use crate::{
+    plan::{Confirmation, Plan, command::with_program},
+    store::record::COMMAND_TTL,
+    tui::{
+        keymap::UiCommand,
+        model::{Model, PendingCommand},
+        preview::Preview,
+    },
+};
+
+/// What stands below: the command line, and how it is confirmed, or why it cannot be.
+pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let mut lines = vec![Line::default()];
+    let command = with_program(&model.program, &plan.command_line());
+    lines.extend(
+        text::wrap(&command, width)
+            .into_iter()
+            .map(|line| Line::styled(line, look.dim())),
+    );
+    lines.push(Line::default());
+    if !preview.stale.is_empty() {
+        let text = format!("CHANGED since this preview: {}", preview.stale.join("; "));
+        let wrapped = text::wrap(&text, width);
+        lines.extend(
+            wrapped
+                .into_iter()
+                .map(|line| Line::styled(line, look.warn())),
+        );
+        lines.push(Line::from(vec![
+            Span::styled(model.keys.word(UiCommand::Replan), look.bold()),
+            Span::raw(" plans again; until then this cannot be confirmed"),
+        ]));
+        return lines;
+    }
+    if let Some(waiting) = model.waiting.as_ref().filter(|_| preview.asked) {
+        lines.push(Line::styled(asked(model, waiting), look.focus()));
+        return lines;
+    }
+    if model.read_only {
+        lines.push(Line::styled(
+            "read only: this plan cannot be confirmed here",
+            look.dim(),
+        ));
+        return lines;
+    }
+    if model.status.no_captain_since(model.now).is_some() {
+        lines.push(Line::styled(nobody_takes_it(), look.warn()));
+    }
+    lines.extend(confirm(model, preview, plan, width));
+    lines
+}
+
+/// What was asked and has no answer yet.
+pub(super) fn asked(model: &Model, waiting: &PendingCommand) -> String {
+    let took = text::elapsed(model.now.duration_since(waiting.since));
+    format!("asked the captain, {took}: {}", void())
+}
+
+/// What becomes of a question without a captain.
+pub(super) fn nobody_takes_it() -> String {
+    format!("no captain: nobody would take it, and it is {}", void())
+}
+
+fn void() -> String {
+    format!("void after {} s", COMMAND_TTL.as_secs())
+}
+
+fn confirm(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let yes = model.keys.word(UiCommand::Confirm);
+    let cancel = Span::styled(
+        "[ Cancel ]",
+        if preview.is_in_field() {
+            Style::new()
+        } else {
+            look.cursor()
+        },
+    );
+    match &plan.summary.confirm {
+        Confirmation::Yes => vec![Line::from(vec![
+            cancel,
+            Span::raw("   "),
+            Span::styled(yes, look.bold()),
+            Span::raw(format!(" confirms: {}", plan.summary.title)),
+        ])],
+        Confirmation::TypeName { name, reason } => {
+            let next = model.keys.word(UiCommand::Next);
+            let (cursor, style, way) = if preview.is_in_field() {
+                ("▏", look.focus(), String::new())
+            } else {
+                ("", Style::new(), format!("   {next} goes to the field"))
+            };
+            let reason = text::wrap(reason, width).into_iter();
+            let mut lines: Vec<_> = reason.map(|line| Line::styled(line, look.warn())).collect();
+            lines.push(Line::from(vec![
+                cancel,
+                Span::raw("   type "),
+                Span::styled(name.clone(), look.bold()),
+                Span::raw(" "),
+                Span::styled(
+                    format!("[ {:<10} ]", format!("{}{cursor}", preview.typed)),
+                    style,
+                ),
+                Span::raw(" then "),
+                Span::styled(yes, look.bold()),
+                Span::styled(way, look.dim()),
+            ]));
+            lines
+        }
+    }
+}

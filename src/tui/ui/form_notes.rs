@@ -1,0 +1,122 @@
+//! Planner notes and zone totals in the resize dialog.
+
+use ratatui::text::{Line, Span};
+
+use super::text;
+use crate::{
+    model::{Bytes, Capacity, ServerName},
+    tui::{
+        form::{Form, PlanAttempt},
+        model::Model,
+    },
+};
+
+/// More than these would leave no room for servers on a small terminal.
+const MOST: usize = 4;
+
+/// The lines, the most important first.
+pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let mut notes = Vec::new();
+    let mut warn = |words: &str| {
+        let lines = words.lines().flat_map(|line| text::wrap(line, width));
+        notes.extend(lines.map(|line| Line::styled(line, look.warn())));
+    };
+    if let (Some(run), Some(pool)) = (form.in_the_way(&model.status), &form.pool) {
+        warn(&format!(
+            "run {run} is at work on {pool}: no other size before it ends; Enter shows it"
+        ));
+    }
+    match &form.thought {
+        _ if form.by_hand => notes.push(Line::from(vec![
+            Span::raw("ticked by hand: the numbers do not count   "),
+            Span::styled("=", look.bold()),
+            Span::raw(" goes back to them"),
+        ])),
+        // The run that is at work there is named already.
+        PlanAttempt::Refused(_) if form.in_the_way(&model.status).is_some() => (),
+        PlanAttempt::Refused(reason) => warn(reason),
+        PlanAttempt::Plan(plan) => {
+            let nobody = plan.summary.cannot_shrink.as_ref();
+            let nobody = nobody.and_then(|reason| reason.lines().next());
+            nobody.into_iter().for_each(&mut warn);
+            notes.extend(plan.summary.near_match.as_ref().map(|offer| {
+                Line::from(vec![
+                    Span::styled(offer.text.clone(), look.warn()),
+                    Span::styled("   =", look.bold()),
+                    Span::raw(if form.less {
+                        " takes the full set"
+                    } else {
+                        " takes these"
+                    }),
+                ])
+            }));
+        }
+        PlanAttempt::None | PlanAttempt::Asked => (),
+    }
+    notes.truncate(MOST - 1);
+    notes.extend(zones(model, form, width));
+    notes
+}
+
+/// `zones  a 3, b 3, c 2 → 3`, and whether what pods asked for still fits without the largest server.
+fn zones(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
+    let zones = super::zones::words(&model.status, &form.workers, &form.ticked);
+    let survives = survives(model, form).unwrap_or_default();
+    let mut lines = Vec::new();
+    if !zones.is_empty() {
+        lines.push(Line::from(vec![
+            Span::styled("zones  ", model.appearance.dim()),
+            Span::raw(zones),
+        ]));
+    }
+    if !survives.is_empty() {
+        let room = width.saturating_sub(survives.chars().count());
+        match lines.last_mut() {
+            Some(line) if line.width() + 3 <= room => {
+                line.push_span(Span::raw(format!("   {survives}")));
+            }
+            _ => lines.push(Line::raw(survives)),
+        }
+    }
+    lines
+}
+
+/// Whether what pods asked for fits without the largest worker; nothing where that is not known.
+fn survives(model: &Model, form: &Form) -> Option<String> {
+    let pool = form.pool.as_ref()?;
+    let row = model.status.pool(pool).filter(|row| !row.api_unreachable)?;
+    let (cpus, memory) = (row.cpus.requested?, row.memory.requested?);
+    if cpus.partial || memory.partial || form.ticked.is_empty() {
+        return None;
+    }
+    let cluster = model.status.snapshot.observed.pools.get(pool)?;
+    let max = |name: &ServerName| -> Option<(u64, u64)> {
+        let node = cluster.nodes.get(name.as_str());
+        let of_node = node.map(|node| {
+            if node.is_schedulable() {
+                (node.allocatable_millicores, node.allocatable_memory.0)
+            } else {
+                (0, 0)
+            }
+        });
+        let of_hardware = |it: Capacity| (u64::from(it.cores) * 1000, it.memory.0);
+        of_node.or_else(|| form.size(&model.status, name).map(of_hardware))
+    };
+    let all: Vec<(u64, u64)> = form.ticked.iter().map(max).collect::<Option<_>>()?;
+    let left = |part: fn(&(u64, u64)) -> u64| {
+        let largest = all.iter().map(part).max().unwrap_or(0);
+        all.iter().map(part).sum::<u64>().saturating_sub(largest)
+    };
+    let short_cpus = cpus.value.saturating_sub(left(|it| it.0));
+    let short_memory = memory.value.saturating_sub(left(|it| it.1));
+    Some(match (short_cpus, short_memory) {
+        _ if all.len() == 1 => "without its only worker nothing runs".to_owned(),
+        (0, 0) => "survives the loss of its largest".to_owned(),
+        (0, bytes) => format!("without its largest {} short", Bytes(bytes)),
+        (cpus, _) => format!(
+            "without its largest {} short",
+            text::count_formatted(&text::amount(cpus, 1000), "CPU")
+        ),
+    })
+}

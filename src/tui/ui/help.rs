@@ -1,0 +1,108 @@
+//! Help screen: key bindings and legend.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::text;
+use crate::{
+    status::Health,
+    tui::{
+        keymap::{KeyContext, UiCommand},
+        model::Model,
+    },
+};
+
+/// Cells of the keys: the widest is `Esc  Backspace`.
+const KEYS: usize = 16;
+/// Cells of a command's name, the gap behind it included.
+const NAME: usize = 14;
+
+/// Draws it.
+pub fn draw(
+    model: &Model,
+    place: KeyContext,
+    scroll: usize,
+    frame: &mut Frame,
+    area: Rect,
+) -> usize {
+    let look = model.appearance;
+    let width = usize::from(area.width);
+    let mut said = Vec::new();
+    for entry in model.entries(place) {
+        let keys = model.keys.of(entry).iter().map(ToString::to_string);
+        let mut keys: Vec<String> = keys.collect();
+        if keys.is_empty() {
+            // By its name, through the palette.
+            keys.push(format!("{} …", model.keys.word(UiCommand::Palette)));
+        }
+        let room = width.saturating_sub(KEYS + NAME).max(20);
+        let mut left = vec![
+            Span::styled(format!("{:<KEYS$}", keys.join("  ")), look.bold()),
+            Span::raw(format!("{:<NAME$}", entry.name)),
+        ];
+        for text in text::wrap(entry.help, room) {
+            left.push(Span::styled(text, look.dim()));
+            said.push(Line::from(left));
+            left = vec![Span::raw(" ".repeat(KEYS + NAME))];
+        }
+    }
+    // Whoever looks for a key wants no legend.
+    if !model.filter().is_empty() {
+        return super::lines(model, &said, scroll, frame, area);
+    }
+    said.push(Line::default());
+    let lights = [
+        (Health::Ok, "ok"),
+        (Health::Changing, "changing"),
+        (Health::Degraded, "degraded"),
+        (Health::Down, "down"),
+        (Health::Unknown, "unknown"),
+        (Health::Maintenance, "paused"),
+        (Health::Unavailable, "leftovers, in use, not ours"),
+    ];
+    // Two lines, so that the narrowest screen shows them whole.
+    for lights in lights.chunks(4) {
+        let legend = lights.iter().map(|(health, word)| {
+            Span::styled(
+                format!("{} {word}  ", health.symbol()),
+                look.health(*health),
+            )
+        });
+        said.push(legend.collect());
+    }
+    for text in [
+        "used   burning now on the nodes that max counts; of CPUs the load average, at most the server's CPUs",
+        "req    promised to pods by their requests",
+        "max    what pods may have: allocatable of the nodes that take pods",
+        "hw     hardware of the workers",
+        "-      not known",
+        "41?    at least 41: a part of it is not known",
+        "8!     memory is tight: 85 % of max in use, or 90 % of it promised",
+    ] {
+        said.extend(text::wrap(text, width).into_iter().map(Line::raw));
+    }
+    said.push(Line::default());
+    let word = |command| model.keys.word(command);
+    let rule = format!(
+        "Nothing changes the world but {} and {}, and both show first what would happen. {} writes a file beside the inventory, once you have read its lines.",
+        word(UiCommand::Actions),
+        word(UiCommand::Resize),
+        word(UiCommand::Offer),
+    );
+    said.extend(text::wrap(&rule, width).into_iter().map(Line::raw));
+    for mistake in &model.mistakes {
+        let lines = mistake.lines().flat_map(|line| text::wrap(line, width));
+        said.push(Line::default());
+        said.extend(lines.map(|line| Line::styled(line, look.warn())));
+    }
+    if model.dropped > 0 {
+        said.push(Line::styled(
+            format!("the link is slow: {} frames were dropped", model.dropped),
+            look.warn(),
+        ));
+    }
+    super::lines(model, &said, scroll, frame, area)
+}

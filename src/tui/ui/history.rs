@@ -1,0 +1,108 @@
+//! Audit history screen.
+
+use ratatui::{Frame, layout::Rect, style::Style, text::Line};
+
+use super::{
+    table::{Cells, Column, TableView, row},
+    text,
+};
+use crate::{
+    status::{Health, HistoryEntry, HistoryKey},
+    tui::{list::window, model::Model},
+};
+
+/// Who did it has a sixth of the width, where a name needs so much: what was done needs the rest.
+fn columns(acts: &[&HistoryEntry], width: u16) -> [Column; 4] {
+    let longest = acts.iter().map(|act| act.by.chars().count()).max();
+    let who = u16::try_from(longest.unwrap_or(0)).unwrap_or(width);
+    [
+        Column::text("WHEN", 12, 0),
+        Column::number("RUN", 4, 2),
+        Column::text("WHO", who.min(width / 6).max(14), 3),
+        Column::text("WHAT", 24, 0).growing(160),
+    ]
+}
+
+/// Draws the list.
+pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
+    let look = model.appearance;
+    let acts = model.acts();
+    if acts.is_empty() {
+        let none = "Nothing was done yet: what people confirm and how it ended stands here.";
+        for (y, line) in (0..).zip(text::wrap(none, area.width.into())) {
+            row(
+                frame.buffer_mut(),
+                area,
+                y,
+                &Line::styled(line, look.dim()),
+                None,
+            );
+        }
+        return;
+    }
+    let keys = model.act_keys();
+    let detail = detail(model, area.width.into());
+    let under = u16::try_from(detail.len())
+        .unwrap_or(0)
+        .min(area.height / 2);
+    let height = usize::from(area.height - under).saturating_sub(1);
+    let first = window(model.history.row(&keys), height, acts.len());
+    let shown: Vec<&HistoryEntry> = acts.iter().copied().skip(first).take(height).collect();
+    let rows: Vec<Cells> = shown.iter().map(|act| cells(model, act)).collect();
+    let table = TableView::fit_numbers(&columns(&shown, area.width), &rows, area.width, 1);
+    row(frame.buffer_mut(), area, 0, &table.heading(look), None);
+    for (y, (act, cells)) in (1..).zip(shown.into_iter().zip(rows)) {
+        let here = model.history.selected() == Some(&act.key);
+        let cursor = here.then(|| look.cursor());
+        row(frame.buffer_mut(), area, y, &table.line(cells), cursor);
+    }
+    for (y, line) in (area.height - under..area.height).zip(&detail) {
+        row(frame.buffer_mut(), area, y, line, None);
+    }
+}
+
+/// The selected act in full: a line is often too short for it.
+fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
+    let selected = model.history.selected();
+    let act = model
+        .status
+        .history
+        .iter()
+        .find(|act| Some(&act.key) == selected);
+    let Some(act) = act else { return Vec::new() };
+    let when = text::moment(act.at, model.now, &model.zone);
+    // The confirmation is the only act of a run that names its plan.
+    let of = match (&act.key, &act.plan) {
+        (HistoryKey::Run(run, 0), Some(plan)) => format!(" (run {run}, plan {plan})"),
+        (HistoryKey::Run(run, _), _) => format!(" (run {run})"),
+        (HistoryKey::Audit(_), _) => String::new(),
+    };
+    let said = format!("{when}  {}  {}{of}", act.by, act.description);
+    let rule = Line::styled("─".repeat(width), model.appearance.dim());
+    let wrapped = text::wrap(&said, width).into_iter().map(Line::raw);
+    [rule].into_iter().chain(wrapped).collect()
+}
+
+fn cells(model: &Model, act: &HistoryEntry) -> Cells {
+    let look = model.appearance;
+    let style = act
+        .health
+        .map_or(Style::new(), |health| look.health(health));
+    let symbol = act.health.map_or("  ".to_owned(), |health| {
+        let symbol = if health == Health::Ok {
+            "✓"
+        } else {
+            health.symbol()
+        };
+        format!("{symbol} ")
+    });
+    vec![
+        (text::moment(act.at, model.now, &model.zone), Style::new()),
+        (
+            act.key.run().map(|run| run.to_string()).unwrap_or_default(),
+            look.dim(),
+        ),
+        (act.by.clone(), look.dim()),
+        (format!("{symbol}{}", act.description), style),
+    ]
+}

@@ -1,0 +1,254 @@
+//! Home screen: pools, spare capacity, problems and runs.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    style::Style,
+    text::{Line, Span},
+};
+
+use super::{
+    Appearance, home_lists, onboarding,
+    table::{Cells, Column, TableView, position, row},
+    text,
+};
+use crate::{
+    status::{MAX_NAMED, PoolRow, ResourceTotals, Total},
+    tui::{
+        list::window,
+        model::{HomeSection, Model},
+        trend::Trend,
+    },
+};
+
+const COLUMNS: [Column; 16] = [
+    Column::name("POOL", 8, 0).growing(24),
+    Column::name("ENV", 4, 4),
+    Column::text("STATE", 11, 0),
+    Column::number("CTRL", 4, 5),
+    Column::number("WORK", 5, 1),
+    Column::number("used", 4, 2),
+    Column::number("req", 4, 6),
+    Column::number("max", 4, 7),
+    Column::number("hw", 4, 1),
+    // From 110 columns on the trend says more than this bar.
+    Column::text("█used▓req░max", 14, 10),
+    Column::text("5 minutes", 10, 9),
+    Column::number("used", 5, 2),
+    Column::number("req", 5, 6),
+    Column::number("max", 5, 7),
+    Column::number("hw", 5, 1),
+    Column::text("█used▓req░max", 14, 8),
+];
+
+/// Draws home.
+pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
+    if model.status.servers.is_empty() {
+        onboarding::no_inventory(model, frame, area);
+        return;
+    }
+    let said = if model.status.pools.is_empty() {
+        onboarding::no_pool(model, area)
+    } else {
+        Vec::new()
+    };
+    let taken = u16::try_from(said.len()).unwrap_or(area.height);
+    let room = home_lists::share(model, area.height.saturating_sub(taken));
+    let look = model.appearance;
+    let names = model.pool_names();
+    let selected = model.home.pools.row(&names);
+    let first = window(selected, room.pools, names.len());
+    let pools = model.status.pools.iter().skip(first).take(room.pools);
+    let mut rows: Vec<Cells> = pools.clone().map(|pool| cells(model, pool)).collect();
+    rows.push(spare(model));
+    let table = TableView::fit_numbers(&COLUMNS, &rows, area.width, 1);
+    let mut y = 0;
+    let mut put = |frame: &mut Frame, line: &Line<'_>, cursor: Option<Style>| {
+        row(frame.buffer_mut(), area, y, line, cursor);
+        y += 1;
+    };
+    let groups = [("CPUs", 5..11), ("memory GiB", 11..16)];
+    put(frame, &table.gather(&groups, look), None);
+    put(frame, &table.heading(look), None);
+    for (pool, cells) in pools.zip(&mut rows) {
+        let here = model.home.section == HomeSection::Pools
+            && model.home.pools.selected() == Some(&pool.name);
+        let line = table.line(std::mem::take(cells));
+        put(frame, &line, here.then(|| look.cursor()));
+    }
+    for line in rows
+        .pop()
+        .map(|spare| table.line(spare))
+        .into_iter()
+        .chain(not_usable(model, area.width))
+        .chain(maintenance(model, area.width))
+    {
+        put(frame, &line, None);
+    }
+    if room.legend {
+        let legend = "used: now   req: promised   max: what pods may have   hw: hardware   ! tight";
+        put(frame, &Line::styled(legend, look.dim()), None);
+    }
+    // Above the names, where the line that gathers numbers is empty.
+    let shown = position(first, room.pools, names.len());
+    frame
+        .buffer_mut()
+        .set_string(area.x, area.y, shown, look.dim());
+    let rest = Rect {
+        y: area.y + y,
+        height: area.height.saturating_sub(y),
+        ..area
+    };
+    super::lines(model, &said, 0, frame, rest);
+    home_lists::draw(model, &room, frame, below(rest, taken));
+}
+
+const fn below(area: Rect, rows: u16) -> Rect {
+    Rect {
+        y: area.y + rows,
+        height: area.height.saturating_sub(rows),
+        ..area
+    }
+}
+
+fn cells(model: &Model, pool: &PoolRow) -> Cells {
+    let look = model.appearance;
+    // A bar moves with every reading and says nothing that the numbers do not.
+    let bar = |four: &ResourceTotals| if model.slow { String::new() } else { bar(four) };
+    let plain = Style::new();
+    let of = |up: Option<usize>, all: usize| {
+        let up = up.map_or_else(|| "-".to_owned(), |up| up.to_string());
+        format!("{up}/{all}")
+    };
+    let mut cells = vec![
+        (pool.name.to_string(), look.bold()),
+        (pool.env.clone().unwrap_or_default(), look.warn()),
+        (
+            format!("{} {}", pool.health.symbol(), pool.state),
+            look.health(pool.health),
+        ),
+        (of(pool.control_planes_ready, pool.control_planes), plain),
+        (of(pool.workers_ready, pool.workers), plain),
+    ];
+    let ResourceTotals {
+        used,
+        requested: req,
+        allocatable: max,
+        capacity: hw,
+    } = pool.cpus;
+    let last = if pool.api_unreachable {
+        look.dim()
+    } else {
+        plain
+    };
+    let figures = [(used, plain), (req, last), (max, last), (hw, plain)];
+    cells.extend(figures.map(|(figure, style)| (text::cpus(figure), style)));
+    cells.push((bar(&pool.cpus), look.dim()));
+    let trend = model.trends.get(&pool.name);
+    let trend = trend.filter(|_| !model.slow);
+    let trend = trend.map(Trend::cells).unwrap_or_default();
+    cells.push((trend, look.dim()));
+    let ResourceTotals {
+        used,
+        requested: req,
+        allocatable: max,
+        capacity: hw,
+    } = pool.memory;
+    // As the wall has it. That more is in use than pods asked for is ordinary: the system needs some, and many pods ask for none.
+    cells.push(filled(look, used, max, 85, 95));
+    cells.push(if pool.api_unreachable {
+        (text::gib(req), last)
+    } else {
+        filled(look, req, max, 90, 100)
+    });
+    cells.extend([(max, last), (hw, plain)].map(|(figure, style)| (text::gib(figure), style)));
+    cells.push((bar(&pool.memory), look.dim()));
+    cells
+}
+
+/// Memory of so much; with `!` from `high` per cent of that on, red from `full` on.
+fn filled(
+    look: Appearance,
+    part: Option<Total>,
+    whole: Option<Total>,
+    high: u64,
+    full: u64,
+) -> (String, Style) {
+    let said = text::gib(part);
+    let of = |(part, whole): (Total, Total)| (part.value * 100).checked_div(whole.value);
+    match part.zip(whole).and_then(of) {
+        Some(percent) if percent >= full => (format!("{said}!"), look.alarm()),
+        Some(percent) if percent >= high => (format!("{said}!"), look.warn()),
+        _ => (said, Style::new()),
+    }
+}
+
+/// Used, requested and max on the scale of the hardware.
+fn bar(four: &ResourceTotals) -> String {
+    const CELLS: u64 = 14;
+    let Some(hw) = four.capacity.filter(|hw| hw.value > 0) else {
+        return String::new();
+    };
+    let cells = |figure: Option<Total>| {
+        figure.map_or(0, |it| (it.value * CELLS).div_ceil(hw.value).min(CELLS))
+    };
+    let used = cells(four.used);
+    let req = cells(four.requested).saturating_sub(used);
+    let max = cells(four.allocatable).saturating_sub(used + req);
+    let part = |symbol: &str, n: u64| symbol.repeat(usize::try_from(n).unwrap_or(0));
+    format!("{}{}{}", part("█", used), part("▓", req), part("░", max))
+}
+
+/// What could be taken.
+fn spare(model: &Model) -> Cells {
+    let (count, hw) = model.status.spare;
+    let mut cells: Cells = vec![(String::new(), Style::new()); COLUMNS.len()];
+    cells[0] = ("spare".to_owned(), model.appearance.dim());
+    cells[2].0 = text::count(count, "server");
+    for at in [5, 6, 7, 8, 11, 12, 13, 14] {
+        "-".clone_into(&mut cells[at].0);
+    }
+    // Who could not be seen may be spare, too: nothing is no number then.
+    if count > 0 || model.status.unknown_count() == 0 {
+        cells[8].0 = hw.cores.to_string();
+        cells[14].0 = text::amount(hw.memory.0, 1 << 30);
+    }
+    cells
+}
+
+/// What could not be taken, and why.
+fn not_usable(model: &Model, width: u16) -> Option<Line<'static>> {
+    let (named, all) = &model.status.unusable;
+    named_servers(model, "not usable", named, *all, width)
+}
+
+/// Who is left alone because people work there, and until when: a pool's row says nothing of it, for the pool is well.
+fn maintenance(model: &Model, width: u16) -> Option<Line<'static>> {
+    let all = &model.status.in_maintenance;
+    let said = all.iter().take(MAX_NAMED).filter_map(|name| {
+        let row = model.status.server(name)?;
+        let until = row.maintenance.as_ref()?.note.until;
+        let until = text::moment(until, model.now, &model.zone);
+        let of = row.pool.as_ref().map(|pool| format!(" of {pool}"));
+        Some(format!("{name}{} until {until}", of.unwrap_or_default()))
+    });
+    let said: Vec<String> = said.collect();
+    named_servers(model, "maintenance", &said, all.len(), width)
+}
+
+fn named_servers(
+    model: &Model,
+    label: &str,
+    said: &[String],
+    all: usize,
+    width: u16,
+) -> Option<Line<'static>> {
+    let label = format!("{label:<13}");
+    let room = usize::from(width).saturating_sub(label.len());
+    (!said.is_empty()).then(|| {
+        Line::from(vec![
+            Span::styled(label, model.appearance.dim()),
+            Span::raw(text::listed(said, all, room)),
+        ])
+    })
+}

@@ -1,0 +1,277 @@
+//! Problem and run lists on the home screen.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::{backups, run_lines::RunLines, table::row, text};
+use crate::{
+    run::{Run, RunActivity},
+    status,
+    status::{Health, Problem},
+    store::snapshot::Snapshot,
+    tui::{
+        keymap::UiCommand,
+        list::window,
+        model::{HomeSection, Model},
+    },
+};
+
+/// Rows of each part of home.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RowBudget {
+    /// Pools.
+    pub pools: usize,
+    /// The line that explains the four numbers.
+    pub legend: bool,
+    /// Empty lines between the parts.
+    pub blanks: bool,
+    /// Problems.
+    pub problems: usize,
+    /// Open runs, and one that ended.
+    pub runs: usize,
+    /// The line of backups; one that is overdue is a problem, too.
+    pub backups: bool,
+}
+
+impl RowBudget {
+    /// Backups stand close below the runs; without any, an empty line is between them and the problems.
+    const fn is_apart(&self) -> bool {
+        self.blanks && self.runs == 0
+    }
+}
+
+/// Shares `height` rows. What gives way first: empty lines, the ended run, backups, the legend, problems down
+/// to two, runs down to two, and at last pools.
+pub fn share(model: &Model, height: u16) -> RowBudget {
+    let open = model.open_runs().len();
+    let mut room = RowBudget {
+        pools: model.status.pools.len(),
+        legend: true,
+        blanks: true,
+        problems: model.status.problems.len().min(9),
+        runs: open + usize::from(ended(model).is_some()),
+        backups: !model.status.pools.is_empty(),
+    };
+    let away = usize::from(!model.status.in_maintenance.is_empty());
+    // Two headings, spare, not usable, who is in maintenance, and one heading for each list.
+    let need = |room: &RowBudget| {
+        let part = |rows: usize| {
+            if rows > 0 {
+                rows + 1 + usize::from(room.blanks)
+            } else {
+                0
+            }
+        };
+        let backups = usize::from(room.backups) * (1 + usize::from(room.is_apart()));
+        4 + away
+            + room.pools
+            + usize::from(room.legend)
+            + part(room.problems)
+            + part(room.runs)
+            + backups
+    };
+    let height = usize::from(height);
+    if need(&room) > height {
+        room.blanks = false;
+    }
+    if need(&room) > height {
+        room.runs = open;
+    }
+    if need(&room) > height {
+        room.backups = false;
+    }
+    if need(&room) > height {
+        room.legend = false;
+    }
+    while need(&room) > height && room.problems > 2 {
+        room.problems -= 1;
+    }
+    while need(&room) > height && room.runs > 2 {
+        room.runs -= 1;
+    }
+    while need(&room) > height && room.pools > 1 {
+        room.pools -= 1;
+    }
+    // Only where there is no pool yet, on the smallest screen.
+    if need(&room) > height {
+        room.problems = room.problems.min(1);
+    }
+    if need(&room) > height {
+        room.runs = room.runs.min(1);
+    }
+    room
+}
+
+/// The run that ended last, while it is news: an hour.
+fn ended(model: &Model) -> Option<&Run> {
+    let runs = model.status.snapshot.runs.values();
+    let last = runs
+        .filter(|run| !run.is_open())
+        .max_by_key(|run| run.last_event_at)?;
+    let age = model.now.duration_since(last.last_event_at);
+    (age < jiff::SignedDuration::from_hours(1)).then_some(last)
+}
+
+/// Draws problems and runs from the top of `area` on.
+pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
+    let look = model.appearance;
+    let mut y = 0;
+    let mut put = |frame: &mut Frame, line: &Line<'_>, here: bool| {
+        row(
+            frame.buffer_mut(),
+            area,
+            y,
+            line,
+            here.then(|| look.cursor()),
+        );
+        y += 1;
+    };
+    let title = |word: &str, note: String, focus: bool| {
+        let style = if focus { look.focus() } else { look.bold() };
+        Line::from(vec![
+            Span::styled(word.to_owned(), style),
+            Span::styled(note, look.dim()),
+        ])
+    };
+    if room.problems > 0 {
+        if room.blanks {
+            put(frame, &Line::default(), false);
+        }
+        let focus = model.home.section == HomeSection::Problems;
+        let all = model.status.problems.len();
+        let keys = model.problem_keys();
+        let at = model.home.problems.row(&keys);
+        let first = window(at, room.problems, all);
+        let (wrong, known) = model.status.problem_counts();
+        let apart = match known {
+            0 => String::new(),
+            n => format!("   {n} acknowledged"),
+        };
+        let hidden = all - room.problems.min(all);
+        let more = if hidden > 0 {
+            format!(
+                "   {hidden} more, {} and down",
+                model.keys.word(UiCommand::Next)
+            )
+        } else {
+            String::new()
+        };
+        put(
+            frame,
+            &title(
+                &format!("PROBLEMS {wrong}"),
+                format!("{apart}{more}"),
+                focus,
+            ),
+            false,
+        );
+        let shown = model.status.problems.iter().zip(&keys).skip(first);
+        for (it, key) in shown.take(room.problems) {
+            let here = focus && model.home.problems.selected() == Some(key);
+            put(frame, &problem(model, it), here);
+        }
+    }
+    if room.runs > 0 {
+        if room.blanks {
+            put(frame, &Line::default(), false);
+        }
+        let focus = model.home.section == HomeSection::Runs;
+        let ids = model.open_runs();
+        let running = match ids.len() {
+            0 => "LAST RUN".to_owned(),
+            n => format!("RUNNING {n}"),
+        };
+        put(frame, &title(&running, String::new(), focus), false);
+        let rows = room.runs.min(ids.len());
+        let first = window(model.home.runs.row(&ids), rows, ids.len());
+        let shown = ids[first..first + rows].iter();
+        let shown: Vec<&Run> = shown.filter_map(|id| model.status.run(*id)).collect();
+        let last = ended(model).filter(|_| room.runs > ids.len());
+        let all = shown.iter().copied().chain(last);
+        let columns = RunLines::of(model, all, false, area.width);
+        for run in shown {
+            let here = focus && model.home.runs.selected() == Some(&run.id());
+            put(frame, &columns.line(model, run), here);
+        }
+        if let Some(run) = last {
+            put(frame, &columns.line(model, run), false);
+        }
+    }
+    if room.backups {
+        if room.is_apart() {
+            put(frame, &Line::default(), false);
+        }
+        put(frame, &backups::line(model, area.width), false);
+    }
+}
+
+/// A problem in one line.
+pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
+    let look = model.appearance;
+    if let Some(known) = &problem.acknowledged {
+        let until = text::moment(known.until, model.now, &model.zone);
+        let (symbol, id) = (problem.health.symbol(), &problem.id);
+        let said = format!(
+            "{symbol} {id}  acknowledged by {} until {until}: {}",
+            known.user(),
+            known.reason
+        );
+        return Line::styled(said, look.dim());
+    }
+    let (what, since, advice) = in_words(model, problem);
+    Line::from(vec![
+        Span::styled(problem.health.symbol(), look.health(problem.health)),
+        Span::raw(format!(" {:<8} {what}", problem.subject)),
+        Span::styled(since, look.dim()),
+        Span::raw(advice),
+    ])
+}
+
+/// What is wrong, since when, and what to do: it is wrong since then, not to be done since then.
+pub fn in_words<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, String) {
+    let since = problem
+        .since
+        .map(|at| text::moment(at, model.now, &model.zone));
+    let since = since.map_or_else(String::new, |at| format!(" since {at}"));
+    (&problem.message, since, problem.hint_suffix())
+}
+
+/// How a run is, as a symbol.
+pub fn light(run: &Run) -> (Health, &'static str) {
+    match &run.outcome {
+        None => {
+            let light = match run.activity() {
+                RunActivity::DrainBlocked(_) | RunActivity::Waiting(_) => Health::Degraded,
+                RunActivity::Paused(_) => Health::Maintenance,
+                RunActivity::RollingBack | RunActivity::Running => Health::Changing,
+            };
+            (light, light.symbol())
+        }
+        Some(outcome) => match status::outcome_health(outcome) {
+            Health::Ok => (Health::Ok, "✓"),
+            Health::Maintenance => (Health::Maintenance, "·"),
+            light => (light, light.symbol()),
+        },
+    }
+}
+
+/// What a run does now, in two or three words.
+pub fn now_doing(snapshot: &Snapshot, run: &Run) -> String {
+    if let Some(stop) = snapshot.stopped() {
+        return format!("stopped by {}", stop.by);
+    }
+    match run.activity() {
+        RunActivity::DrainBlocked(blockade) => blockade.describe(),
+        RunActivity::Paused(by) => format!("paused by {by}"),
+        RunActivity::Waiting(server) => format!("{server} waits"),
+        RunActivity::RollingBack | RunActivity::Running => {
+            let step = status::current_step(run).and_then(|id| run.plan().step(id));
+            step.map_or_else(String::new, |step| {
+                format!("{} {}", step.action.phase().label(), step.target)
+            })
+        }
+    }
+}

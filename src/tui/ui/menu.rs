@@ -1,0 +1,129 @@
+//! Action menu popup.
+
+use ratatui::{
+    Frame,
+    layout::{Constraint, Rect},
+    text::{Line, Span},
+    widgets::{Block, Clear, Widget},
+};
+
+use super::{table::row, text};
+use crate::{
+    model::ServerName,
+    tui::{
+        keymap::UiCommand,
+        list::window,
+        menu::{Menu, MenuItem},
+        model::Model,
+    },
+};
+
+/// What the dots behind an item mean.
+const OPENS: &str = "… opens a dialog; nothing changes before it is confirmed";
+
+/// Draws it.
+pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
+    let look = model.appearance;
+    let longest = menu
+        .items
+        .iter()
+        .map(|item| item.label.chars().count())
+        .max();
+    let inner = longest.unwrap_or(0).max(OPENS.chars().count());
+    let title = title(model, menu);
+    let inner = inner.max(title.width());
+    let width = u16::try_from(inner + 4)
+        .unwrap_or(area.width)
+        .min(area.width);
+    let named: Vec<&str> = menu.named.iter().map(ServerName::as_str).collect();
+    let named = text::names(
+        &named,
+        usize::from(width.saturating_sub(4)),
+        usize::from(area.height / 4),
+    );
+    // What has no room in its row stands whole below the list once the cursor is on it: its end may say what is lost.
+    let wrapped = |item: &MenuItem| text::wrap(&item.label, usize::from(width.saturating_sub(4)));
+    let whole = menu.items.iter().map(|item| wrapped(item).len());
+    let whole = whole.max().filter(|rows| *rows > 1).unwrap_or(0);
+    let height = u16::try_from(named.len() + menu.items.len() + whole + 4)
+        .unwrap_or(area.height)
+        .min(area.height);
+    let at = area.centered(Constraint::Length(width), Constraint::Length(height));
+    Clear.render(at, frame.buffer_mut());
+    // Two for the box, one empty, one for what is said below.
+    let taken = 4 + u16::try_from(named.len() + whole).unwrap_or(0);
+    let (rows, all) = (
+        usize::from(at.height.saturating_sub(taken)),
+        menu.items.len(),
+    );
+    let first = window(menu.cursor.unwrap_or(0), rows, all);
+    let mut block = Block::bordered().border_style(look.focus()).title(title);
+    if rows < all {
+        let last = (first + rows).min(all);
+        let shown = format!(" {}-{last} of {all} ", first + 1);
+        block = block.title_bottom(Line::styled(shown, look.dim()).right_aligned());
+    }
+    let inside = block.inner(at);
+    block.render(at, frame.buffer_mut());
+    let inside = Rect {
+        x: inside.x + 1,
+        width: inside.width.saturating_sub(2),
+        ..inside
+    };
+    for (y, names) in (0..).zip(&named) {
+        row(
+            frame.buffer_mut(),
+            inside,
+            y,
+            &Line::raw(names.clone()),
+            None,
+        );
+    }
+    let shown = menu.items.iter().enumerate().skip(first).take(rows);
+    let below = u16::try_from(named.len()).unwrap_or(0);
+    for (y, (n, item)) in (below..inside.height).zip(shown) {
+        let line = Line::raw(item.label.clone());
+        let here = menu.cursor == Some(n);
+        row(
+            frame.buffer_mut(),
+            inside,
+            y,
+            &line,
+            here.then(|| look.cursor()),
+        );
+    }
+    let whole = u16::try_from(whole).unwrap_or(0);
+    let chosen = menu.chosen().map(wrapped).filter(|it| it.len() > 1);
+    let last = inside.height.saturating_sub(1);
+    for (y, part) in (last.saturating_sub(whole)..last).zip(chosen.into_iter().flatten()) {
+        row(
+            frame.buffer_mut(),
+            inside,
+            y,
+            &Line::styled(part, look.bold()),
+            None,
+        );
+    }
+    let say = if menu.armed {
+        Line::from(vec![
+            Span::styled(model.keys.word(UiCommand::Agree), look.bold()),
+            Span::styled(" does it now   ", look.warn()),
+            Span::styled("Esc keeps things as they are", look.dim()),
+        ])
+    } else if model.read_only {
+        Line::styled("read only: nothing can be asked here", look.dim())
+    } else {
+        Line::styled(OPENS, look.dim())
+    };
+    row(frame.buffer_mut(), inside, last, &say, None);
+}
+
+/// What it is about and whose that is: ` s05 ─ web PROD `.
+fn title(model: &Model, menu: &Menu) -> Line<'static> {
+    let about = Span::styled(format!(" {} ", menu.title), model.appearance.bold());
+    let pool = menu.pool.as_ref();
+    let unsaid = pool.filter(|pool| menu.title.split(' ').all(|word| word != pool.as_str()));
+    let whose = unsaid.map(|pool| Span::raw(format!("─ {pool} ")));
+    let spans = [about].into_iter().chain(whose);
+    spans.chain(super::env(model, pool)).collect()
+}

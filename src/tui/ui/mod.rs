@@ -1,0 +1,180 @@
+//! Rendering of the dashboard, one module per screen.
+
+mod backups;
+mod chrome;
+mod confirm;
+mod enable;
+mod form;
+mod form_notes;
+mod form_rows;
+mod help;
+mod history;
+mod home;
+mod home_lists;
+mod menu;
+mod onboarding;
+mod palette;
+mod pool;
+mod pool_events;
+mod preview;
+mod problems;
+mod prompt;
+mod run;
+mod run_lines;
+mod runs;
+mod server;
+mod server_diagnosis;
+mod server_facts;
+mod server_groups;
+mod servers;
+mod setup_tasks;
+mod sizes;
+pub mod table;
+pub mod text;
+pub mod theme;
+mod zones;
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use self::run::log;
+pub use self::{
+    home_lists::{light, now_doing},
+    theme::{Appearance, StyleRole, Theme, to_ascii},
+};
+use super::model::{Model, Screen};
+use crate::model::PoolName;
+
+/// The smallest terminal that the deck is drawn on.
+pub const SMALLEST: (u16, u16) = (60, 16);
+
+/// Draws one frame. Answers how far the text on it can be scrolled, where there is one: only here it is known how its lines break.
+pub fn view(model: &Model, frame: &mut Frame) -> Option<usize> {
+    let area = frame.area();
+    let mut end = None;
+    if area.width < SMALLEST.0 || area.height < SMALLEST.1 {
+        too_small(area, frame);
+    } else {
+        let [top, body, bottom] = chrome::areas(model, area);
+        chrome::header(model, frame, top);
+        end = draw(model, model.screen(), frame, body);
+        chrome::footer(model, frame, bottom);
+    }
+    if model.appearance.ascii {
+        to_ascii(frame.buffer_mut());
+    }
+    end
+}
+
+fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option<usize> {
+    // The servers' list says it itself, with what is marked below it.
+    if matches!(model.let_through(), Some((0, _))) && !matches!(screen, Screen::Servers) {
+        let none = format!("Nothing holds `{}`; Esc shows all.", model.filter());
+        table::row(frame.buffer_mut(), area, 0, &Line::raw(none), None);
+        return None;
+    }
+    match screen {
+        Screen::Server(name, scroll) => {
+            return Some(server::draw(model, name, *scroll, frame, area));
+        }
+        Screen::Help(place, scroll) => {
+            return Some(help::draw(model, *place, *scroll, frame, area));
+        }
+        Screen::ToDo(scroll) => return Some(setup_tasks::draw(model, *scroll, frame, area)),
+        Screen::Lines(it) => return Some(enable::lines(model, it, frame, area)),
+        Screen::Preview(it) => return Some(preview::draw(model, it, frame, area)),
+        Screen::Pools => home::draw(model, frame, area),
+        Screen::Pool(name, members) => pool::draw(model, name, members, frame, area),
+        Screen::Servers => servers::draw(model, frame, area),
+        Screen::Runs => runs::draw(model, frame, area),
+        Screen::Run(id, steps) => run::draw(model, *id, steps, frame, area),
+        Screen::Problems => problems::draw(model, frame, area),
+        Screen::History => history::draw(model, frame, area),
+        Screen::Log(id, step, at) => log::draw(model, (*id, *step), *at, frame, area),
+        Screen::Offer => enable::draw(model, frame, area),
+        Screen::Form(it) => form::draw(model, it, frame, area),
+        Screen::Menu(it) => {
+            if let Some(below) = model.stack.iter().rev().nth(1) {
+                draw(model, below, frame, area);
+            }
+            menu::draw(model, it, frame, area);
+        }
+        Screen::Palette(it) => {
+            if let Some(below) = model.stack.iter().rev().nth(1) {
+                draw(model, below, frame, area);
+            }
+            palette::draw(model, it, frame, area);
+        }
+        Screen::Question(it) => {
+            if let Some(below) = model.stack.iter().rev().nth(1) {
+                draw(model, below, frame, area);
+            }
+            prompt::draw(model, it, frame, area);
+        }
+    }
+    None
+}
+
+/// A pool's word for where it stands, `PROD`, as every dialog's title ends.
+fn env(model: &Model, pool: Option<&PoolName>) -> Option<Span<'static>> {
+    let pool = model.status.snapshot.fleet.pools.get(pool?)?;
+    let env = pool.env.as_ref()?;
+    Some(Span::styled(format!("{env} "), model.appearance.warn()))
+}
+
+/// Says that this is too small.
+pub fn too_small(area: Rect, frame: &mut Frame) {
+    let (width, height) = SMALLEST;
+    let lines = [
+        format!("pooldeck needs {width}x{height};"),
+        format!("this is {}x{}.", area.width, area.height),
+    ];
+    for (y, line) in (0..area.height).zip(lines) {
+        let at = Rect {
+            y: area.y + y,
+            height: 1,
+            ..area
+        };
+        frame.render_widget(Line::from(line), at);
+    }
+}
+
+/// Draws lines from the top on, from the `scroll`-th, and says in the last row which of how many are shown. Where
+/// the row's own line has no room for that, it gives way. Answers how far they can be scrolled.
+fn lines(model: &Model, lines: &[Line<'_>], scroll: usize, frame: &mut Frame, area: Rect) -> usize {
+    let all = lines.len();
+    let mut height = usize::from(area.height);
+    let first = |height: usize| scroll.min(all.saturating_sub(height));
+    let last_row = lines.get(first(height) + height.saturating_sub(1));
+    let taken = last_row.map_or(0, Line::width);
+    let widest = format!(" {all}-{all} of {all} ").len();
+    let room = usize::from(area.width).saturating_sub(widest);
+    if all > height && taken > room {
+        height = height.saturating_sub(1);
+    }
+    let from = first(height);
+    let shown = lines.iter().skip(from).take(height);
+    for (y, line) in (0..area.height).zip(shown) {
+        let at = (area.x, area.y + y);
+        table::put(frame.buffer_mut(), at, line, area.width);
+    }
+    if all > height {
+        let shown = table::position(from, height, all);
+        note(model, &shown, area.height.saturating_sub(1), frame, area);
+    }
+    all.saturating_sub(height)
+}
+
+/// Draws a few words at the right end of row `y`: which rows of how many are shown.
+fn note(model: &Model, words: &str, y: u16, frame: &mut Frame, area: Rect) {
+    if words.is_empty() || y >= area.height {
+        return;
+    }
+    let note = Span::styled(format!(" {words} "), model.appearance.dim());
+    let width = u16::try_from(note.width()).unwrap_or(0).min(area.width);
+    let x = area.right() - width;
+    frame.buffer_mut().set_span(x, area.y + y, &note, width);
+}

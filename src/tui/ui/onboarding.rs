@@ -1,0 +1,108 @@
+//! Home screen of a fleet without servers or pools.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::text;
+use crate::{
+    model::Capacity,
+    status::ServerRow,
+    tui::{keymap::UiCommand, model::Model},
+};
+
+/// Where there is no server at all.
+pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
+    let look = model.appearance;
+    if model.is_summoning() {
+        let words = "A captain is being started: it reads the inventory and looks at every server.";
+        let words = text::wrap(words, area.width.into());
+        let said: Vec<Line> = words.into_iter().map(Line::raw).collect();
+        super::lines(model, &said, 0, frame, area);
+        return;
+    }
+    let mut said = vec![
+        Line::default(),
+        Line::styled("No servers yet.", look.bold()),
+        Line::default(),
+    ];
+    let width = usize::from(area.width);
+    let what = "An inventory is a YAML file, or a folder of them, that names your servers and how to reach them; \
+        Ansible reads the same. Only servers with `pooldeck_use: true` are ever used. \
+        Point at it with `pooldeck --inventory DIR`.";
+    said.extend(text::wrap(what, width).into_iter().map(Line::raw));
+    said.push(Line::default());
+    said.push(Line::from(vec![
+        Span::raw("Without hardware: "),
+        Span::styled("pooldeck demo", look.bold()),
+        Span::raw(" opens a living simulated room."),
+    ]));
+    for problem in &model.status.snapshot.inventory.problems {
+        said.push(Line::default());
+        said.extend(
+            problem
+                .lines()
+                .map(|line| Line::styled(line.to_owned(), look.warn())),
+        );
+    }
+    super::lines(model, &said, 0, frame, area);
+}
+
+/// Below this many rows no empty line stands above it.
+const TIGHT: u16 = 16;
+
+/// Where servers are offered and no pool is made: how many there are and what a first pool could be.
+pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let spares: Vec<&ServerRow> = model.status.spares().collect();
+    let mut said = vec![Line::default(); usize::from(area.height >= TIGHT)];
+    said.push(Line::styled("No pool yet.", look.bold()));
+    if let Some((control, workers)) = first_pool(&spares) {
+        let hw: Capacity = workers.iter().filter_map(|row| row.capacity).sum();
+        let names: Vec<&str> = workers.iter().map(|row| row.name.as_str()).collect();
+        let what = format!(
+            "A first one could be: {} as control plane, the smallest that is fit, and {} to work: \
+             {} and {} GiB for pods.",
+            control.name,
+            names.join(" "),
+            hw.cpus(),
+            text::amount(hw.memory.0, 1 << 30)
+        );
+        let wrapped = text::wrap(&what, usize::from(area.width));
+        said.extend(wrapped.into_iter().map(Line::raw));
+        said.push(Line::from(vec![
+            Span::styled(model.keys.word(UiCommand::Actions), look.bold()),
+            Span::raw(", then `new pool`. Nothing changes before you confirm."),
+        ]));
+    } else if model.status.enabled == 0 {
+        said.push(Line::from(vec![
+            Span::raw("None of your servers is offered, so nothing is touched. "),
+            Span::styled("O", look.bold()),
+            Span::raw(" asks which may be used."),
+        ]));
+    } else {
+        said.push(Line::raw(format!(
+            "{}; a pool wants two: one to control, one to work.",
+            text::spares(&model.status)
+        )));
+    }
+    said
+}
+
+/// The smallest fit server as control plane (two CPUs and 2 GiB are what kubeadm wants) and up to three workers.
+fn first_pool<'a>(spares: &[&'a ServerRow]) -> Option<(&'a ServerRow, Vec<&'a ServerRow>)> {
+    let size = |row: &ServerRow| {
+        row.capacity
+            .map(|it| (it.cores, it.memory.0))
+            .unwrap_or_default()
+    };
+    let control = spares
+        .iter()
+        .filter(|row| size(row).0 >= 2 && size(row).1 >= 2 << 30)
+        .min_by_key(|row| (size(row), row.name.clone()))?;
+    let others = spares.iter().filter(|row| row.name != control.name);
+    let workers: Vec<&ServerRow> = others.take(3).copied().collect();
+    (!workers.is_empty()).then_some((*control, workers))
+}

@@ -1,0 +1,240 @@
+//! Plan preview screen.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    style::Style,
+    text::{Line, Span},
+};
+
+use super::{confirm, sizes, table::row, text};
+use crate::{
+    plan::{MemberChange, Plan, PlanSummary},
+    tui::{model::Model, preview::Preview},
+};
+
+/// Where the values begin.
+const LABEL: usize = 10;
+/// Pods of a kind that are named at first; what is left out stands whole below the rest.
+const NAMED: usize = 3;
+
+/// Draws it.
+pub fn draw(model: &Model, preview: &Preview, frame: &mut Frame, area: Rect) -> usize {
+    let look = model.appearance;
+    let width = usize::from(area.width);
+    let (title, body, foot) = match &preview.plan {
+        None => (
+            Line::styled("Planning …", look.bold()),
+            Vec::new(),
+            Vec::new(),
+        ),
+        Some(Err(reason)) => (
+            Line::styled("This cannot be done", look.bold()),
+            reason
+                .lines()
+                .flat_map(|line| text::wrap(line, width))
+                .map(Line::raw)
+                .collect(),
+            Vec::new(),
+        ),
+        Some(Ok(plan)) if plan.is_empty() => (
+            Line::styled(nothing(plan), look.bold()),
+            why_nothing(plan, width),
+            Vec::new(),
+        ),
+        Some(Ok(plan)) => (
+            title(model, preview, plan),
+            body(model, preview, plan, width),
+            confirm::foot(model, preview, plan, width),
+        ),
+    };
+    row(frame.buffer_mut(), area, 0, &title, None);
+    let foot = last(&foot, usize::from(area.height / 2));
+    let below = u16::try_from(foot.len()).unwrap_or(0);
+    let middle = Rect {
+        y: area.y + 1,
+        height: area.height.saturating_sub(1 + below),
+        ..area
+    };
+    let end = super::lines(model, &body, preview.scroll, frame, middle);
+    for (y, line) in (area.height - below..).zip(foot) {
+        row(frame.buffer_mut(), area, y, line, None);
+    }
+    end
+}
+
+/// Its end, where it is confirmed, and no half paragraph before that: without room the command line goes first.
+fn last<'l>(foot: &'l [Line<'l>], room: usize) -> &'l [Line<'l>] {
+    let Some(cut) = foot.len().checked_sub(room).filter(|cut| *cut > 0) else {
+        return foot;
+    };
+    let paragraph = foot[cut..].iter().position(|line| line.width() == 0);
+    &foot[cut + paragraph.unwrap_or(0)..]
+}
+
+const fn nothing(plan: &Plan) -> &'static str {
+    match plan.summary.cannot_shrink {
+        Some(_) => "Nothing to do: no server can go",
+        None => "Nothing to do: it is as was asked",
+    }
+}
+
+fn why_nothing(plan: &Plan, width: usize) -> Vec<Line<'static>> {
+    let reason = plan.summary.cannot_shrink.iter();
+    reason
+        .flat_map(|reason| reason.lines())
+        .flat_map(|line| text::wrap(line, width))
+        .map(Line::raw)
+        .collect()
+}
+
+fn title(model: &Model, preview: &Preview, plan: &Plan) -> Line<'static> {
+    let look = model.appearance;
+    let mut spans = vec![Span::styled(
+        text::sentence(&plan.summary.title),
+        look.bold(),
+    )];
+    let name = plan.request.pool();
+    if let Some(pool) = name.and_then(|name| model.status.snapshot.fleet.pools.get(name)) {
+        if let Some(env) = &pool.env {
+            spans.push(Span::styled(format!("  {env}"), look.warn()));
+        }
+        if pool.protected {
+            spans.push(Span::styled("  protected", look.dim()));
+        }
+    }
+    let age = text::age(model.now.duration_since(preview.planned));
+    spans.push(Span::styled(
+        format!("     plan {}, {age} old", plan.id.short()),
+        look.dim(),
+    ));
+    Line::from(spans)
+}
+
+/// A label, and its text wrapped beside it.
+fn said(label: &str, tone: Style, text: &str, width: usize) -> Vec<Line<'static>> {
+    let room = width.saturating_sub(LABEL).max(20);
+    let wrapped = text.lines().flat_map(|line| text::wrap(line, room));
+    wrapped
+        .enumerate()
+        .map(|(n, line)| {
+            let label = if n == 0 { label } else { "" };
+            Line::from(vec![
+                Span::styled(format!("{label:<LABEL$}"), tone),
+                Span::raw(line),
+            ])
+        })
+        .collect()
+}
+
+fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
+    let (look, effects) = (model.appearance, &plan.summary);
+    let mut lines = Vec::new();
+    let mut say = |label: &str, style: Style, texts: &[String]| {
+        for (n, text) in texts.iter().enumerate() {
+            let label = if n == 0 { label } else { "" };
+            lines.extend(said(label, style, text, width));
+        }
+    };
+    say("CHANGED", look.warn(), &preview.differs);
+    say("LOST", look.alarm(), &effects.all_lost(NAMED));
+    say("BLOCKED", look.warn(), &effects.all_blocked(NAMED));
+    say("MOVES", look.dim(), effects.pods.moves().as_slice());
+    lines.extend(sizes::rows(plan, look));
+    let mut say = |label: &str, texts: Vec<String>| {
+        for (n, text) in texts.iter().enumerate() {
+            let label = if n == 0 { label } else { "" };
+            lines.extend(said(label, look.dim(), text, width));
+        }
+    };
+    say(
+        "QUORUM",
+        sizes::quorum(effects.quorum).into_iter().collect(),
+    );
+    say("IN", moved(&effects.incoming));
+    say("OUT", moved(&effects.outgoing));
+    say("UNKNOWN", effects.unknown.clone());
+    say(
+        "OFFER",
+        effects
+            .near_match
+            .iter()
+            .map(|it| it.text.clone())
+            .collect(),
+    );
+    say(
+        "TIME",
+        model.status.step_times.describe(plan).into_iter().collect(),
+    );
+    say("UNDO", undo_lines(effects));
+    say("NOTE", effects.notes.clone());
+    say("LEFT OUT", left_out(effects).into_iter().collect());
+    say("BY NAME", by_name(effects));
+    lines
+}
+
+/// Whole, what was said in short above.
+fn by_name(effects: &PlanSummary) -> Vec<String> {
+    let all = |most| [effects.pods.lost(most), effects.pods.blocked(most)].concat();
+    let (short, whole) = (all(NAMED), all(usize::MAX));
+    whole
+        .into_iter()
+        .filter(|line| !short.contains(line))
+        .collect()
+}
+
+/// Who could have come and cannot; nobody asks for them where nobody comes.
+fn left_out(effects: &PlanSummary) -> Option<String> {
+    const NAMED: usize = 3;
+    let all = &effects.excluded;
+    if all.is_empty() || effects.incoming.is_empty() {
+        return None;
+    }
+    let named = all.iter().take(NAMED);
+    let named: Vec<String> = named
+        .map(|it| format!("{} {}", it.server, it.reason))
+        .collect();
+    let more = match all.len().saturating_sub(NAMED) {
+        0 => String::new(),
+        n => format!(", and {n} more"),
+    };
+    Some(format!("{}{more}", named.join(", ")))
+}
+
+/// Servers that come or go for the same reason are said together.
+fn moved(moves: &[MemberChange]) -> Vec<String> {
+    let mut said: Vec<(String, Vec<&str>)> = Vec::new();
+    for it in moves {
+        let (hw, gib) = (it.capacity, text::amount(it.capacity.memory.0, 1 << 30));
+        let what = format!("{}, {}, {gib} GiB: {}", it.role, hw.cpus(), it.reason);
+        match said.iter_mut().find(|(same, _)| *same == what) {
+            Some((_, servers)) => servers.push(it.server.as_str()),
+            None => said.push((what, vec![it.server.as_str()])),
+        }
+    }
+    let line = |(what, servers): (String, Vec<&str>)| format!("{}  {what}", servers.join(" "));
+    said.into_iter().map(line).collect()
+}
+
+/// From where on a server is finished instead of undone; said once when it is the same for all.
+fn undo_lines(effects: &PlanSummary) -> Vec<String> {
+    let moves = effects.incoming.iter().chain(&effects.outgoing);
+    let mut found: Vec<(String, Vec<String>)> = Vec::new();
+    for it in moves {
+        match found.iter_mut().find(|(line, _)| *line == it.rollback) {
+            Some((_, servers)) => servers.push(it.server.to_string()),
+            None => found.push((it.rollback.clone(), vec![it.server.to_string()])),
+        }
+    }
+    match &found[..] {
+        [] => Vec::new(),
+        [(line, servers)] if servers.len() > 1 => vec![format!("each server is {line}")],
+        _ => found
+            .iter()
+            .map(|(line, servers)| {
+                let is = if servers.len() == 1 { "is" } else { "are" };
+                format!("{} {is} {line}", text::cut(&servers.join(" "), 40))
+            })
+            .collect(),
+    }
+}

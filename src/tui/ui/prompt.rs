@@ -1,0 +1,167 @@
+//! Prompt popup.
+
+use ratatui::{
+    Frame,
+    layout::{Constraint, Rect},
+    style::Style,
+    text::{Line, Span},
+    widgets::{Block, Clear, Widget},
+};
+
+use super::{confirm, text};
+use crate::tui::{
+    keymap::UiCommand,
+    model::Model,
+    prompt::{Prompt, PromptField},
+};
+
+/// A sentence is read best in lines of no more.
+const WIDEST: u16 = 76;
+
+/// Draws it.
+pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
+    let width = area.width.min(WIDEST);
+    let room = usize::from(width.saturating_sub(4));
+    let lines = content(model, question, room);
+    let height = u16::try_from(lines.len() + 2).unwrap_or(area.height);
+    let at = area.centered(
+        Constraint::Length(width),
+        Constraint::Length(height.min(area.height)),
+    );
+    Clear.render(at, frame.buffer_mut());
+    let mut block = Block::bordered().border_style(model.appearance.focus());
+    if let Some(pool) = question.pool(&model.status) {
+        let name = Span::styled(format!(" {pool} "), model.appearance.bold());
+        let env = super::env(model, Some(&pool));
+        block = block.title([name].into_iter().chain(env).collect::<Line<'_>>());
+    }
+    let inside = block.inner(at);
+    block.render(at, frame.buffer_mut());
+    let inside = Rect {
+        x: inside.x + 1,
+        width: inside.width.saturating_sub(2),
+        ..inside
+    };
+    // Where it does not fit, what is typed and how it ends count more than what it is about.
+    let hidden = lines.len().saturating_sub(usize::from(inside.height));
+    super::lines(model, &lines, hidden, frame, inside);
+}
+
+fn content(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let said = |text: &str, style: Style| {
+        let lines = text::wrap(text, width).into_iter();
+        lines.map(move |line| Line::styled(line, style))
+    };
+    let mut lines: Vec<Line<'static>> =
+        said(&text::sentence(&question.title), look.bold()).collect();
+    lines.extend(said(&question.consequence, Style::new()));
+    lines.push(Line::default());
+    let labels = question.fields.iter().map(|field| field.label.len());
+    let label = labels.max().unwrap_or(0) + 2;
+    for (at, field) in question.fields.iter().enumerate() {
+        lines.extend(words(model, field, at == question.focus, label, width));
+    }
+    lines.push(Line::default());
+    for reason in &question.refused {
+        lines.extend(said(reason, look.warn()));
+    }
+    lines.extend(end(model, question, width));
+    lines
+}
+
+/// A field, and below it what it takes while it is typed, or what is wrong once it was left.
+fn words(
+    model: &Model,
+    field: &PromptField,
+    here: bool,
+    label: usize,
+    width: usize,
+) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let room = width.saturating_sub(label + 4);
+    let cursor = if here { "▏" } else { "" };
+    let typed = tail(&format!("{}{cursor}", field.text), room);
+    let style = if here { look.focus() } else { Style::new() };
+    let mut lines = vec![Line::from(vec![
+        Span::styled(format!("{:<label$}", field.label), look.dim()),
+        Span::styled(format!("[ {typed:<room$} ]"), style),
+    ])];
+    let below = match field.trouble(model.now, &model.zone) {
+        Some(reason) if field.left && !here => Some((reason, look.warn())),
+        _ if here => Some((field.hint(model.now, &model.zone), look.dim())),
+        _ => None,
+    };
+    if let Some((text, style)) = below {
+        let indent = label + 2;
+        let wrapped = text::wrap(&text, width.saturating_sub(indent).max(1));
+        lines.extend(
+            wrapped
+                .into_iter()
+                .map(|line| Line::styled(format!("{:indent$}{line}", ""), style)),
+        );
+    }
+    lines
+}
+
+/// The end of what was typed, `…` in front of it when it has more than fits.
+fn tail(text: &str, width: usize) -> String {
+    let letters = text.chars().count();
+    if letters <= width {
+        return text.to_owned();
+    }
+    let kept = text.chars().skip(letters + 1 - width);
+    std::iter::once('…').chain(kept).collect()
+}
+
+/// How it ends, or why it cannot.
+fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let said = |text: &str, style: Style| -> Vec<Line<'static>> {
+        let lines = text::wrap(text, width).into_iter();
+        lines.map(|line| Line::styled(line, style)).collect()
+    };
+    if let (Some(waiting), true) = (&model.waiting, question.asked) {
+        return said(&confirm::asked(model, waiting), look.focus());
+    }
+    if model.read_only {
+        return said("read only: nothing can be asked here", look.dim());
+    }
+    let mut lines = Vec::new();
+    if model.status.no_captain_since(model.now).is_some() {
+        lines.extend(said(&confirm::nobody_takes_it(), look.warn()));
+    }
+    let at_end = question.field().is_none();
+    if question.is_first_of_two() {
+        let style = if at_end { look.cursor() } else { Style::new() };
+        lines.push(Line::from(vec![
+            Span::styled("[ Preview ]", style),
+            Span::raw("   "),
+            Span::styled("Enter", look.bold()),
+            Span::styled(" shows what it means", look.dim()),
+        ]));
+        return lines;
+    }
+    let (cancel, say) = if at_end {
+        (look.cursor(), " confirms")
+    } else {
+        (Style::new(), " confirms, after the last field")
+    };
+    let yes = [
+        Span::styled(model.keys.word(UiCommand::Confirm), look.bold()),
+        Span::styled(say, if at_end { Style::new() } else { look.dim() }),
+    ];
+    let spans: Vec<Span<'_>> = if question.is_written() {
+        let esc = [
+            Span::raw("   "),
+            Span::styled("Esc", look.bold()),
+            Span::raw(" cancels"),
+        ];
+        yes.into_iter().chain(esc).collect()
+    } else {
+        let cancel = [Span::styled("[ Cancel ]", cancel), Span::raw("   ")];
+        cancel.into_iter().chain(yes).collect()
+    };
+    lines.push(Line::from(spans));
+    lines
+}

@@ -1,0 +1,156 @@
+//! Explains why a run is not progressing.
+
+use jiff::Timestamp;
+use ratatui::text::Line;
+
+use super::{
+    summary::{below, set},
+    text,
+};
+use crate::{
+    plan::{Step, command::replace_program},
+    run::{BlockedDrain, Run, STALE_AFTER, StepState},
+    status,
+    status::Health,
+    tui::model::Model,
+};
+
+/// The lines; none while it goes on.
+pub fn lines(
+    model: &Model,
+    run: &Run,
+    selected: Option<&Step>,
+    width: usize,
+) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let by_hand = format!("without pooldeck: `pooldeck run by-hand {}`", run.id());
+    let by_hand = replace_program(&model.program, &by_hand);
+    let by_hand = || set(&by_hand, width, look.dim());
+    if !run.is_open() {
+        return if run.is_stuck() && !run.is_pruned() {
+            by_hand()
+        } else {
+            Vec::new()
+        };
+    }
+    let mut lines: Vec<Line<'static>> = Vec::new();
+    if let Some(text) = stopped(model, run) {
+        lines.extend(set(&text, width, look.warn()));
+        let ahead = run.remaining_steps().into_iter();
+        let ahead: Vec<String> = ahead.map(|(server, it)| format!("{server} {it}")).collect();
+        if !ahead.is_empty() {
+            let text = format!("ahead: {}", ahead.join("; "));
+            lines.extend(set(&text::cut(&text, width * 2), width, look.dim()));
+        }
+    }
+    // The one that is looked at in full, since it is the one that is answered; each other in a line.
+    let looked_at = selected.and_then(|step| run.blocked_drain(&step.target));
+    let full = looked_at.or_else(|| run.blocked_drains().next());
+    if let Some(it) = &full {
+        lines.extend(blockade(model, it, width));
+        let pool = run.plan().request.pool();
+        let cluster = pool.and_then(|pool| model.status.snapshot.observed.pools.get(pool));
+        let homeless = cluster.and_then(|cluster| it.unschedulable_replacement(cluster));
+        lines.extend(
+            homeless
+                .iter()
+                .flat_map(|text| below(text, width, look.warn())),
+        );
+    }
+    for it in run.blocked_drains().filter(|it| Some(it) != full.as_ref()) {
+        let since = text::elapsed(model.now.duration_since(it.since));
+        let text = format!("{} {} ({since})", Health::Degraded.symbol(), it.describe());
+        lines.extend(set(&text, width, look.warn()));
+    }
+    let blocked = |server| run.blocked_drain(server).is_some();
+    for (server, reason) in run.waiting.iter().filter(|(server, _)| !blocked(server)) {
+        let symbol = Health::Degraded.symbol();
+        let text = format!("{symbol} {server} waits: {reason}");
+        lines.extend(set(&text, width, look.warn()));
+    }
+    if run.is_stuck() || model.status.no_captain_since(model.now).is_some() {
+        lines.extend(by_hand());
+    }
+    lines
+}
+
+/// Since when, where and why it stands still, and what happens by itself.
+fn stopped(model: &Model, run: &Run) -> Option<String> {
+    let at = status::current_step(run).and_then(|id| run.plan().step(id));
+    let at = at.map_or_else(String::new, |step| {
+        format!(" in {} {}", step.target, step.action.name())
+    });
+    let since = |at: Timestamp| text::age(model.now.duration_since(at));
+    if let Some(stop) = model.status.snapshot.stopped() {
+        let (since, by) = (since(stop.at), &stop.by);
+        let text = format!(
+            "STOPPED for {since}{at}: {by} said stop to every run\nWhat works on a server still ends, and nothing new begins until `pooldeck stop --clear`."
+        );
+        return Some(replace_program(&model.program, &text));
+    }
+    if let Some((by, reason)) = &run.paused {
+        let since = since(run.paused_at.unwrap_or(run.last_event_at));
+        let works = |state: &StepState| matches!(state, StepState::Running | StepState::Undoing);
+        let mut at_work = run
+            .progress()
+            .filter(|(_, progress)| works(&progress.state));
+        let (stops, then) = match at_work.next() {
+            Some((step, _)) => {
+                let (server, name) = (&step.target, step.action.name());
+                let then = format!("{server} {name} still ends, and nothing new begins.");
+                ("STOPPING", then)
+            }
+            None => ("STOPPED", "Nothing goes on by itself.".to_owned()),
+        };
+        return Some(format!(
+            "{stops} for {since}{at}, by {by}: {reason}\n{then}   A  resume, cancel, roll back"
+        ));
+    }
+    let Some(gone) = model.status.no_captain_since(model.now) else {
+        let captain = model.status.snapshot.captain.as_ref()?;
+        let reason = captain.blocked_reason.as_ref()?;
+        return Some(format!(
+            "HELD BACK{at}: {reason}\nNothing new starts; it goes on by itself when that is over."
+        ));
+    };
+    let since_when = gone.unwrap_or(run.last_event_at);
+    let still = STALE_AFTER < model.now.duration_since(since_when);
+    let then = if still {
+        "Nothing goes on by itself: a captain that starts now waits for a new preview of the rest."
+    } else {
+        "The next captain goes on with it by itself."
+    };
+    let since = since(since_when);
+    Some(format!("NO CAPTAIN for {since}: stands still{at}\n{then}"))
+}
+
+fn blockade(model: &Model, it: &BlockedDrain<'_>, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let mut lines = Vec::new();
+    let Some(first) = it.pods.first() else {
+        return lines;
+    };
+    let since = text::elapsed(model.now.duration_since(it.since));
+    let more = match it.pods.len() - 1 {
+        0 => String::new(),
+        n => format!(" and {n} more"),
+    };
+    let server = it.server;
+    let what = format!(
+        "{server} drain waits {since} for {}{more}: {}",
+        first.pod,
+        first.describe()
+    );
+    lines.extend(set(&what, width, look.warn()));
+    let then = match it.until {
+        Some(until) => {
+            let until = text::moment(until, model.now, &model.zone);
+            format!("no answer by {until}: {}", it.timeout_effect())
+        }
+        None => "nothing more is tried until a person answers".to_owned(),
+    };
+    lines.extend(below(&then, width, ratatui::style::Style::new()));
+    let keys = format!("A  keep waiting, put {server} back, have another named, evict by force …");
+    lines.extend(below(&keys, width, look.dim()));
+    lines
+}

@@ -1,0 +1,101 @@
+//! Full-screen step log.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::{output, text};
+use crate::{
+    model::RunId,
+    plan::StepId,
+    store::{MAX_OUTPUT_LINES, record},
+    tui::{list::window, model::Model, ui::table::row},
+};
+
+/// Where a line's text begins, behind the time it was printed at.
+const TEXT: usize = 10;
+
+/// Draws it; `at`: the line under the cursor, none while it follows.
+pub fn draw(
+    model: &Model,
+    (id, step): (RunId, StepId),
+    at: Option<usize>,
+    frame: &mut Frame,
+    area: Rect,
+) {
+    let look = model.appearance;
+    let run = model.status.run(id);
+    let Some((run, step)) = run.and_then(|run| Some((run, run.plan().step(step)?))) else {
+        let gone = Line::raw(format!("There is no run {id}."));
+        row(frame.buffer_mut(), area, 0, &gone, None);
+        return;
+    };
+    let printed = output::printed(model, run, step);
+    let mut y = 0;
+    let mut put = |frame: &mut Frame, line: &Line<'_>, style| {
+        row(frame.buffer_mut(), area, y, line, style);
+        y += 1;
+    };
+    let how = match at {
+        None => "follows its end".to_owned(),
+        Some(at) => format!("line {} of {}, G follows", at + 1, printed.len()),
+    };
+    let name = format!("{} {}", step.target, step.action.name());
+    let head = format!("   {}   {how}", output::tries(model, run, step));
+    let head = vec![
+        Span::styled(name, look.bold()),
+        Span::styled(head, look.dim()),
+    ];
+    put(frame, &Line::from(head), None);
+    let is_cut = printed.len() >= MAX_OUTPUT_LINES;
+    if is_cut {
+        let text =
+            format!("only the newest {MAX_OUTPUT_LINES} lines are kept; older ones were dropped");
+        put(frame, &Line::styled(text, look.warn()), None);
+    }
+    if printed.is_empty() {
+        for line in output::lines(model, run, step, area.width) {
+            put(frame, &line, None);
+        }
+        return;
+    }
+    let cursor = at.unwrap_or(printed.len() - 1).min(printed.len() - 1);
+    let height = usize::from(area.height.saturating_sub(1 + u16::from(is_cut)));
+    let room = usize::from(area.width).saturating_sub(TEXT);
+    for (n, part, text) in around(printed, cursor, height, room) {
+        let time = match part {
+            0 => text::clock(printed[n].at, &model.zone),
+            _ => String::new(),
+        };
+        let line = Line::from(vec![
+            Span::styled(format!("{time:TEXT$}"), look.dim()),
+            Span::raw(text),
+        ]);
+        let here = at.is_some() && n == cursor;
+        put(frame, &line, here.then(|| look.cursor()));
+    }
+}
+
+/// A screen of rows with the line under the cursor among them: which line, which part of it, its text.
+fn around(
+    printed: &[record::OutputLine],
+    cursor: usize,
+    height: usize,
+    room: usize,
+) -> Vec<(usize, usize, String)> {
+    let rows = |n: usize| {
+        let parts = text::wrap(&printed[n].text, room).into_iter().enumerate();
+        parts.map(move |(part, text)| (n, part, text))
+    };
+    let first = window(cursor, height, printed.len());
+    let mut shown: Vec<_> = (first..=cursor).flat_map(rows).collect();
+    // Lines that need several rows push the first ones out; of one that is larger than the screen the beginning stays.
+    let own = shown.iter().position(|(n, ..)| *n == cursor).unwrap_or(0);
+    let out = shown.len().saturating_sub(height).min(own);
+    shown.drain(..out);
+    shown.extend((cursor + 1..printed.len()).take(height).flat_map(rows));
+    shown.truncate(height);
+    shown
+}

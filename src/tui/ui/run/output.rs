@@ -1,0 +1,159 @@
+//! State, attempts and output of the selected step.
+
+use jiff::Timestamp;
+use ratatui::text::{Line, Span};
+
+use super::{summary::set, text};
+use crate::{
+    plan::Step,
+    run::{BlockedPod, Run, StepState},
+    store::record,
+    tui::model::Model,
+};
+
+/// Its name, where it runs, which try it is and how long it takes; below it why it did not come off.
+pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let Some(progress) = run.progress_of(step.id) else {
+        return Vec::new();
+    };
+    let on = progress
+        .executor
+        .as_ref()
+        .map(|executor| format!(" on {executor}"))
+        .unwrap_or_default();
+    let left = format!("{} {}{on} ", step.target, step.action.name());
+    let right = format!(" {}", tries(model, run, step));
+    let used = left.chars().count() + right.chars().count();
+    let rule = "─".repeat(usize::from(width).saturating_sub(used));
+    let mut lines = vec![Line::from(vec![
+        Span::styled(left, look.bold()),
+        Span::styled(format!("{rule}{right}"), look.dim()),
+    ])];
+    let (reason, after) = match &progress.state {
+        StepState::Failed { reason } | StepState::UndoFailed { reason } => (reason.as_str(), None),
+        StepState::Retrying { reason, after } | StepState::UndoRetrying { reason, after } => {
+            (reason.as_str(), Some(*after))
+        }
+        _ => return lines,
+    };
+    // A person who is waited for is said above.
+    let held = run.waiting.contains_key(&step.target) || run.paused.is_some();
+    let tried = matches!(run.step_label(step, progress), "retrying" | "undo-retrying");
+    let again = after
+        .filter(|_| tried && !held)
+        .map_or_else(String::new, |at| {
+            format!("tried again from {} on: ", text::clock(at, &model.zone))
+        });
+    // What budgets keep is said above.
+    let reason = reason
+        .lines()
+        .filter(|line| BlockedPod::parse_all(line).is_empty());
+    let reason = reason.collect::<Vec<_>>().join(
+        "
+",
+    );
+    lines.extend(set(
+        &format!("{again}{reason}"),
+        usize::from(width),
+        look.warn(),
+    ));
+    lines
+}
+
+/// `attempt 3 of 1m40s`.
+pub fn tries(model: &Model, run: &Run, step: &Step) -> String {
+    let Some(progress) = run.progress_of(step.id).filter(|it| it.attempt > 0) else {
+        return "not begun".to_owned();
+    };
+    let word = match run.step_label(step, progress) {
+        word @ ("cancelled" | "given-up") => format!(", {}", word.replace('-', " ")),
+        _ => String::new(),
+    };
+    let until = if run.is_open() {
+        model.now
+    } else {
+        run.last_event_at
+    };
+    let until = progress.ended_at.unwrap_or(until);
+    let took = progress
+        .started_at
+        .map(|at| format!(", {}", text::elapsed(at.duration_until(until))))
+        .unwrap_or_default();
+    format!("attempt {}{took}{word}", progress.attempt)
+}
+
+/// What it printed, a row each, with a mark where each further try began; a sentence where there is nothing.
+pub fn lines(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let printed = printed(model, run, step);
+    let room = usize::from(width).saturating_sub(10);
+    if printed.is_empty() {
+        return set(&nothing(run, step), usize::from(width), look.dim());
+    }
+    let mut tries = run
+        .progress_of(step.id)
+        .map_or(&[][..], |it| &it.attempt_times)
+        .iter()
+        .enumerate()
+        .skip(1)
+        .peekable();
+    let mut lines = Vec::new();
+    for line in printed {
+        while let Some((n, at)) = tries.next_if(|(_, at)| **at <= line.at) {
+            lines.push(mark(model, n + 1, *at));
+        }
+        lines.push(Line::from(vec![
+            Span::styled(text::clock(line.at, &model.zone), look.dim()),
+            Span::raw(format!("  {}", text::cut(&line.text, room))),
+        ]));
+    }
+    lines
+}
+
+/// Where a further try began.
+fn mark(model: &Model, number: usize, at: Timestamp) -> Line<'static> {
+    let at = text::clock(at, &model.zone);
+    Line::styled(
+        format!("{at}  attempt {number} begins"),
+        model.appearance.dim(),
+    )
+}
+
+/// Its lines, when they are those that were read.
+pub fn printed<'a>(model: &'a Model, run: &Run, step: &Step) -> &'a [record::OutputLine] {
+    match &model.printed {
+        Some((of, at, lines)) if (*of, *at) == (run.id(), step.id) => lines,
+        _ => &[],
+    }
+}
+
+/// Why there are no lines.
+fn nothing(run: &Run, step: &Step) -> String {
+    let Some(progress) = run.progress_of(step.id) else {
+        return String::new();
+    };
+    match progress.state {
+        StepState::Pending if run.is_open() => {
+            let waits = |id: &&crate::plan::StepId| {
+                run.progress_of(**id)
+                    .is_some_and(|it| it.state != StepState::Verified)
+            };
+            let needs = step.needs.iter().filter(waits);
+            let names = needs.filter_map(|id| run.plan().step(*id));
+            let names: Vec<String> = names
+                .map(|it| format!("{} {}", it.target, it.action.name()))
+                .collect();
+            match names.as_slice() {
+                [] => "It begins when its server is free.".to_owned(),
+                names => format!("It comes after {}.", names.join(", ")),
+            }
+        }
+        StepState::Pending => "It never began.".to_owned(),
+        StepState::Verified if !progress.changes => {
+            "It was so already: nothing was done, and its check said nothing.".to_owned()
+        }
+        _ if progress.ended_at.is_some() => "It printed nothing.".to_owned(),
+        _ => "It has printed nothing yet.".to_owned(),
+    }
+}

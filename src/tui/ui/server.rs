@@ -1,0 +1,244 @@
+//! Server detail screen.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    style::Style,
+    text::{Line, Span},
+};
+
+use super::{server_diagnosis, server_facts::facts_of, servers, text};
+use crate::{
+    model::{Maintenance, Server, ServerName, ServerState, connect::ConnectStage},
+    status::{Health, ServerRow},
+    tui::model::Model,
+};
+
+/// Draws it.
+pub fn draw(
+    model: &Model,
+    name: &ServerName,
+    scroll: usize,
+    frame: &mut Frame,
+    area: Rect,
+) -> usize {
+    let said = content(model, name, area.width);
+    super::lines(model, &said, scroll, frame, area)
+}
+
+/// Cells that a label takes.
+const LABEL: usize = 12;
+
+/// A label and what is to be said about it.
+pub fn fact(model: &Model, label: &str, value: impl Into<String>) -> Line<'static> {
+    Line::from(vec![
+        Span::styled(format!("{label:<LABEL$}"), model.appearance.dim()),
+        Span::raw(value.into()),
+    ])
+}
+
+fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let Some(row) = model.status.server(name) else {
+        return vec![Line::raw(format!("{name} is no longer in the fleet."))];
+    };
+    let mut said = vec![Line::from(vec![
+        Span::styled(format!("{:<12}", name.as_str()), look.bold()),
+        Span::styled(servers::state(model, row), look.health(row.health)),
+    ])];
+    said.push(fact(model, "role", to_us(model, row)));
+    if let Some(Maintenance { note, .. }) = &row.maintenance {
+        let until = text::moment(note.until, model.now, &model.zone);
+        let over = if note.is_active(model.now) {
+            ""
+        } else {
+            ", over"
+        };
+        let text = format!("until {until}{over}, by {}: {}", note.by, note.reason);
+        said.push(fact(model, "maintenance", text));
+    }
+    if let Some(run) = row.active_run() {
+        said.push(fact(model, "run", format!("{run} works on it")));
+    }
+    said.extend(three_facts(model, row));
+    said.extend(server_diagnosis::wrong(model, row, width));
+    said.extend(server_diagnosis::history(model, row, width));
+    said.push(Line::default());
+    if let Some(server) = model.status.snapshot.fleet.servers.get(name) {
+        said.extend(written(model, server));
+    }
+    let seen = model.status.snapshot.observed.servers.get(name);
+    if let Some(facts) = seen.and_then(|seen| seen.facts.as_ref()) {
+        let beside = usize::from(width).saturating_sub(LABEL);
+        for (mut label, value) in facts_of(facts) {
+            for line in text::wrap(&value, beside) {
+                said.push(fact(model, std::mem::take(&mut label), line));
+            }
+        }
+    }
+    if let Some(usage) = seen.and_then(|seen| seen.usage) {
+        let up = jiff::SignedDuration::from_secs(i64::try_from(usage.uptime).unwrap_or(i64::MAX));
+        let [(load, _), (used, style), (age, _)] = servers::doing(model, row, Style::new());
+        let ago = if age.is_empty() {
+            age
+        } else {
+            format!("   {age} ago")
+        };
+        let up = text::age(up);
+        let mut doing = fact(
+            model,
+            "doing",
+            format!("load {load}, {used} GiB in use, up {up}{ago}"),
+        );
+        doing.spans[1].style = style;
+        said.push(doing);
+    }
+    said
+}
+
+fn to_us(model: &Model, row: &ServerRow) -> String {
+    let fleet = &model.status.snapshot.fleet;
+    let role = row
+        .role
+        .map(|role| format!(", as {}", role.as_str()))
+        .unwrap_or_default();
+    let debt = fleet
+        .pending_cleanups
+        .get(&row.name)
+        .filter(|_| row.pool.is_some());
+    let debt = debt
+        .map(|debt| format!("; owes clean to {}", debt.pool))
+        .unwrap_or_default();
+    // Until when, by whom and why stands below, in the person's own time.
+    let standing = match &row.state {
+        it @ ServerState::Maintenance(_) => it.label().to_owned(),
+        it => it.to_string(),
+    };
+    format!("{standing}{role}{debt}")
+}
+
+/// The network, SSH and the node: three facts that one word would mix. Each is known or `-`.
+fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let seen = model.status.snapshot.observed.servers.get(&row.name);
+    let trouble = seen.and_then(|seen| seen.error.as_ref());
+    let ago = |at| text::age(model.now.duration_since(at));
+    let line = |label: &str, health: Health, value: String| {
+        Line::from(vec![
+            Span::styled(format!("{label:<12}"), look.dim()),
+            Span::styled(health.symbol(), look.health(health)),
+            Span::raw(format!(" {value}")),
+        ])
+    };
+    let (network, ssh) = match (trouble, seen.and_then(|seen| seen.last_seen)) {
+        (None, None) => (
+            (Health::Unknown, "-".to_owned()),
+            (Health::Unknown, "not tried yet".to_owned()),
+        ),
+        (None, Some(at)) => (
+            (Health::Ok, "answers".to_owned()),
+            (Health::Ok, format!("ok{}", text::ago(at, model.now))),
+        ),
+        (Some(trouble), last) => {
+            let (reach, how) = trouble.stage();
+            let last = last.map_or("never seen".to_owned(), |at| {
+                format!("last seen {} ago", ago(at))
+            });
+            let since = ago(trouble.since);
+            let network = match reach {
+                ConnectStage::NoResponse => {
+                    (Health::Degraded, format!("no answer for {since}: {how}"))
+                }
+                ConnectStage::Host => (
+                    Health::Ok,
+                    "answers, nothing listens at that port".to_owned(),
+                ),
+                _ => (Health::Ok, "answers".to_owned()),
+            };
+            let ssh = match reach {
+                ConnectStage::NoResponse => (Health::Unknown, format!("-   {last}")),
+                _ => (Health::Degraded, format!("{how} for {since}   {last}")),
+            };
+            (network, ssh)
+        }
+    };
+    let mut said = vec![
+        line("network", network.0, network.1),
+        line("ssh", ssh.0, ssh.1),
+    ];
+    let (health, value) = node(model, row);
+    if row.pool.is_some() {
+        said.push(line("node", health, value));
+    }
+    said
+}
+
+/// What its cluster says of it, and since when that is known.
+fn node(model: &Model, row: &ServerRow) -> (Health, String) {
+    let observed = &model.status.snapshot.observed;
+    let cluster = row.pool.as_ref().and_then(|pool| observed.pools.get(pool));
+    let Some(cluster) = cluster.filter(|cluster| cluster.last_seen.is_some()) else {
+        return (
+            Health::Unknown,
+            "-   its cluster was never heard".to_owned(),
+        );
+    };
+    let Some(node) = cluster.nodes.get(row.name.as_str()) else {
+        return (
+            Health::Degraded,
+            "none of that name in its cluster".to_owned(),
+        );
+    };
+    let (health, ready) = match (&cluster.error, node.ready) {
+        (Some(_), true) => (Health::Unknown, "was Ready"),
+        (Some(_), false) => (Health::Unknown, "was not Ready"),
+        (None, true) if node.cordoned => (Health::Degraded, "Ready, cordoned"),
+        (None, true) => (Health::Ok, "Ready"),
+        (None, false) => (Health::Degraded, "not Ready"),
+    };
+    let since = match node.not_ready_since {
+        _ if node.ready => String::new(),
+        Some(at) => format!(" for {}", text::age(model.now.duration_since(at))),
+        None => " for -".to_owned(),
+    };
+    let amount = text::amount;
+    let asked = format!(
+        "req {} of {}, {} of {} GiB",
+        amount(node.requested_millicores, 1000),
+        text::count_formatted(&amount(node.allocatable_millicores, 1000), "CPU"),
+        amount(node.requested_memory.0, 1 << 30),
+        amount(node.allocatable_memory.0, 1 << 30),
+    );
+    let pods = text::count(node.pods as usize, "pod");
+    let heard = cluster.last_seen;
+    let heard = heard.map_or_else(String::new, |at| text::ago(at, model.now));
+    (
+        health,
+        format!("{ready}{since}   {pods}, {asked}{heard}   {}", node.version),
+    )
+}
+
+/// What the inventory says of it.
+fn written(model: &Model, server: &Server) -> Vec<Line<'static>> {
+    let access = &server.access;
+    let user = access
+        .user
+        .as_deref()
+        .map(|user| format!("{user}@"))
+        .unwrap_or_default();
+    let port = access
+        .port
+        .map(|port| format!(" port {port}"))
+        .unwrap_or_default();
+    let sudo = if access.sudo { ", sudo" } else { "" };
+    let mut said = vec![fact(
+        model,
+        "reached at",
+        format!("{user}{}{port}{sudo}", access.host),
+    )];
+    // What the demo makes up is written nowhere.
+    let place = Some(server.location.to_string()).filter(|place| !place.is_empty());
+    said.extend(place.map(|place| fact(model, "written in", place)));
+    said.extend(server.zone.clone().map(|zone| fact(model, "zone", zone)));
+    said
+}

@@ -1,0 +1,147 @@
+//! Errors, hints, eligibility checks and past runs on the server screen.
+
+use ratatui::text::{Line, Span};
+
+use super::{run_lines::RunLines, server::fact, text};
+use crate::{
+    model::eligibility::checks,
+    plan::command::replace_program,
+    run::Run,
+    status::{ServerRow, last_failure_on, runbook},
+    tui::model::Model,
+};
+
+/// More runs of one server are in the list of runs.
+const RUNS: usize = 5;
+
+/// Trouble, debt, the last step that failed, and which rules are against it.
+pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
+    let snapshot = &model.status.snapshot;
+    let seen = snapshot.observed.servers.get(&row.name);
+    let server = snapshot.fleet.servers.get(&row.name);
+    let mut said = Vec::new();
+    let trouble = seen.and_then(|seen| seen.error.as_ref());
+    if let Some(trouble) = trouble {
+        let since = text::moment(trouble.since, model.now, &model.zone);
+        head(
+            model,
+            &mut said,
+            "LAST ERROR",
+            format!("{} since {since}", trouble.kind.label()),
+        );
+        prose(&mut said, trouble.message(), width);
+        let steps = server.map(|server| runbook::for_connect_error(trouble.kind, server));
+        to_do(model, &mut said, &steps.unwrap_or_default(), width);
+    } else if snapshot.inventory.captain_host.as_ref() != Some(&row.name) {
+        to_do(
+            model,
+            &mut said,
+            &runbook::for_state(&row.state, &row.name),
+            width,
+        );
+    }
+    if let Some(debt) = snapshot.fleet.pending_cleanups.get(&row.name) {
+        let since = text::moment(debt.since, model.now, &model.zone);
+        head(
+            model,
+            &mut said,
+            "OWES",
+            format!(
+                "clean to {}, since {since}, left by run {}",
+                debt.pool, debt.run
+            ),
+        );
+        prose(&mut said, &debt.reason, width);
+    }
+    if let Some((run, step, reason)) = last_failure_on(&model.status, &row.name) {
+        head(
+            model,
+            &mut said,
+            "FAILED LAST",
+            format!("{} in run {run}", step.script()),
+        );
+        prose(&mut said, reason.lines().next().unwrap_or_default(), width);
+        to_do(model, &mut said, &runbook::for_step(step, &row.name), width);
+    }
+    said.extend(rules(model, row));
+    said
+}
+
+/// Which rules it passes for being taken; nothing for what is in a pool already.
+fn rules(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
+    let seen = model.status.snapshot.observed.servers.get(&row.name);
+    let Some(facts) = seen
+        .and_then(|seen| seen.facts.as_ref())
+        .filter(|_| row.pool.is_none())
+    else {
+        return Vec::new();
+    };
+    let (bad, good): (Vec<_>, Vec<_>) = checks(facts)
+        .into_iter()
+        .partition(|it| it.failure.is_some());
+    let good: Vec<&str> = good.iter().map(|check| check.name).collect();
+    let mut said = vec![
+        Line::default(),
+        fact(model, "CHECKS", format!("✓ {}", good.join(", "))),
+    ];
+    said.extend(bad.into_iter().map(|check| {
+        let reason = check.failure.unwrap_or_default();
+        Line::styled(
+            format!("            ▲ {}: {reason}", check.name),
+            model.appearance.warn(),
+        )
+    }));
+    said
+}
+
+/// Runs that touched it, the newest first, each with how it ended.
+pub fn history(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
+    let runs: Vec<&Run> = model.status.runs_on(&row.name).collect();
+    let mut said = vec![Line::default()];
+    let more = match runs.len().saturating_sub(RUNS) {
+        0 => String::new(),
+        n => format!("   and {n} older"),
+    };
+    let count = if runs.is_empty() {
+        "no run touched it".to_owned()
+    } else {
+        format!("{}{more}", text::count(runs.len(), "run"))
+    };
+    said.push(fact(model, "HISTORY", count));
+    let shown = runs.into_iter().take(RUNS);
+    let columns = RunLines::of(model, shown.clone(), true, width);
+    said.extend(shown.map(|run| columns.line(model, run)));
+    said
+}
+
+fn head(model: &Model, said: &mut Vec<Line<'static>>, label: &str, value: String) {
+    said.push(Line::default());
+    said.push(Line::from(vec![
+        Span::styled(format!("{label:<12}"), model.appearance.bold()),
+        Span::styled(value, model.appearance.warn()),
+    ]));
+}
+
+fn prose(said: &mut Vec<Line<'static>>, words: &str, width: u16) {
+    let lines = words
+        .lines()
+        .flat_map(|line| text::wrap(line, width.into()));
+    said.extend(lines.map(Line::raw));
+}
+
+/// The runbook's lines, one after the other, the way they are to be tried.
+fn to_do(model: &Model, said: &mut Vec<Line<'static>>, steps: &[String], width: u16) {
+    for (at, step) in steps.iter().enumerate() {
+        let label = if at == 0 { "WHAT TO DO" } else { "" };
+        let step = replace_program(&model.program, step);
+        let lines = text::wrap(&step, usize::from(width).saturating_sub(12));
+        for (line, words) in lines.into_iter().enumerate() {
+            let label = if line == 0 { label } else { "" };
+            let style = model.appearance.bold();
+            said.push(Line::from(vec![
+                Span::styled(format!("{label:<12}"), style),
+                Span::raw(words),
+            ]));
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Host key and sudo tasks that block onboarding.
+
+use ratatui::{
+    Frame,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::text;
+use crate::{model::ServerName, status::onboarding::SetupTasks, tui::model::Model};
+
+/// Draws it.
+pub fn draw(model: &Model, scroll: usize, frame: &mut Frame, area: Rect) -> usize {
+    let todo = SetupTasks::new(&model.status, &model.offer.rows);
+    let said = content(model, &todo, usize::from(area.width));
+    super::lines(model, &said, scroll, frame, area)
+}
+
+fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>> {
+    let look = model.appearance;
+    let mut said = Vec::new();
+    let plain = |text: &str| -> Vec<Line<'static>> {
+        text::wrap(text, width).into_iter().map(Line::raw).collect()
+    };
+    let head = |word: &str, n: usize, then: &str| {
+        Line::from(vec![
+            Span::styled(format!("{word} {n}"), look.bold()),
+            Span::raw(format!("   {then}")),
+        ])
+    };
+    let names = |names: &[ServerName]| {
+        let names: Vec<&str> = names.iter().map(ServerName::as_str).collect();
+        names.join(" ")
+    };
+    // A line that is to be typed, or copied, whole: no word of it may be mistaken for one of ours.
+    let command = |text: &str| -> Vec<Line<'static>> {
+        let lines = text::wrap(text, width.saturating_sub(2)).into_iter();
+        let line = |text| Line::styled(format!("  {text}"), look.bold());
+        lines.map(line).collect()
+    };
+    if let Some(trust) = todo.trust_command() {
+        said.push(head(
+            "HOST KEYS",
+            todo.untrusted_keys.len(),
+            "compare each at its machine:",
+        ));
+        said.extend(command("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"));
+        for (name, shown) in &todo.untrusted_keys {
+            let shown = shown.as_deref().unwrap_or("-   its key was not seen yet");
+            let line = format!("{:<8} {shown}", name.as_str());
+            // A fingerprint that is cut, or broken, cannot be compared.
+            let (above, below) = match line.split_once(" SHA256:") {
+                Some((above, print)) if width < line.chars().count() => {
+                    (above.to_owned(), Some(format!("  SHA256:{print}")))
+                }
+                _ => (line, None),
+            };
+            said.extend([Some(above), below].into_iter().flatten().map(Line::raw));
+        }
+        said.extend(plain(
+            "This shows them again, asks, and adds them to your known_hosts:",
+        ));
+        said.extend(command(&trust));
+        said.extend(plain(
+            "Or all at once, from a known_hosts file that you trust:",
+        ));
+        said.extend(command("pooldeck inventory hosts import-keys FILE"));
+        said.push(Line::default());
+    }
+    if !todo.changed_keys.is_empty() {
+        let then = "find out why: somebody may be in between";
+        said.push(head("CHANGED KEYS", todo.changed_keys.len(), then));
+        said.extend(plain(&names(&todo.changed_keys)));
+        said.push(Line::default());
+    }
+    for (line, servers) in &todo.sudoers {
+        let then = "on each, by `visudo -f /etc/sudoers.d/pooldeck`:";
+        said.push(head("SUDO", servers.len(), then));
+        said.extend(command(line));
+        said.extend(plain(&names(servers)));
+        said.push(Line::default());
+    }
+    if !todo.not_probed.is_empty() {
+        let then = "Enter on each says why";
+        said.push(head("NOT SEEN", todo.not_probed.len(), then));
+        said.extend(plain(&names(&todo.not_probed)));
+    }
+    if said.is_empty() {
+        said.push(Line::styled("Nothing is to be done by hand.", look.dim()));
+    }
+    said
+}

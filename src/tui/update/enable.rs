@@ -1,0 +1,197 @@
+//! Input handling for enabling servers.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    inventory::enable::EnableFile,
+    model::ServerName,
+    status::{OnboardingRow, Readiness},
+    tui::{
+        effect::{ConfirmedFragment, Effect},
+        enable::FragmentPreview,
+        keymap::{KeyContext, UiCommand},
+        model::{Model, Screen},
+        preview::DEAF,
+    },
+};
+
+/// Opens by itself in front of a fleet of which nothing is offered and nothing was made: it is the first question.
+pub fn greet(model: &mut Model) {
+    let status = &model.status;
+    let first = !status.servers.is_empty() && status.enabled == 0 && status.pools.is_empty();
+    if first && matches!(model.stack[..], [Screen::Pools]) {
+        open(model);
+    }
+}
+
+/// Opens the question.
+pub fn open(model: &mut Model) {
+    let status = std::sync::Arc::clone(&model.status);
+    let wanted = model.filter_of(KeyContext::Offer).to_owned();
+    model.offer.look(&status, model.now, &wanted);
+    let names = std::sync::Arc::clone(&model.offer.names);
+    model.offer.list.refocus(&names);
+    if !matches!(model.screen(), Screen::Offer) {
+        model.stack.push(Screen::Offer);
+    }
+}
+
+/// A new reading: rows follow, and what can no longer be ticked is not.
+pub fn arrived(model: &mut Model) {
+    if !model
+        .stack
+        .iter()
+        .any(|screen| matches!(screen, Screen::Offer))
+    {
+        return;
+    }
+    let status = std::sync::Arc::clone(&model.status);
+    let wanted = model.filter_of(KeyContext::Offer).to_owned();
+    let gone = model.offer.look(&status, model.now, &wanted);
+    let refused = |name: &ServerName| {
+        model
+            .offer
+            .row(name)
+            .is_none_or(|row| row.readiness != Readiness::Enabled)
+    };
+    let gone: Vec<&str> = gone
+        .iter()
+        .filter(|it| refused(it))
+        .map(ServerName::as_str)
+        .collect();
+    if !gone.is_empty() {
+        model.notice = Some(format!("no longer ticked, look why: {}", gone.join(" ")));
+    }
+}
+
+/// Ticks what is under the cursor, or everything that is shown and on which nothing was found; takes ticks away.
+pub fn tick(model: &mut Model, command: UiCommand) {
+    let offer = &mut model.offer;
+    match command {
+        UiCommand::MarkAll => offer.tick_shown(),
+        UiCommand::ClearMarks => offer.ticked.clear(),
+        _ => {
+            let row = offer
+                .list
+                .selected()
+                .and_then(|name| offer.row(name))
+                .cloned();
+            let Some(row) = row else { return };
+            if row.readiness != Readiness::Ready {
+                model.notice = Some(refusal(model, &row));
+                return;
+            }
+            if !offer.ticked.remove(&row.name) {
+                offer.ticked.insert(row.name);
+            }
+            let names = std::sync::Arc::clone(&offer.names);
+            offer.list.step(&names, 1);
+        }
+    }
+}
+
+/// Why a row cannot be ticked.
+fn refusal(model: &Model, row: &OnboardingRow) -> String {
+    let OnboardingRow {
+        name,
+        findings: found,
+        ..
+    } = row;
+    match row.readiness {
+        Readiness::Enabled => {
+            let place = model.status.snapshot.fleet.servers.get(name);
+            let place = place
+                .map(|server| server.location.to_string())
+                .unwrap_or_default();
+            format!("{name} is offered already; only its file takes that back: {place}")
+        }
+        Readiness::UntrustedHostKey => {
+            format!("{name}: compare its host key first; Enter says how")
+        }
+        Readiness::NeedsSudo => format!("{name}: root's rights are missing; Enter says how"),
+        Readiness::NotProbed => {
+            format!("{name} was not seen: nobody knows what runs on it; Enter says why")
+        }
+        _ => format!("{name} cannot be offered: {found}"),
+    }
+}
+
+/// `w`: has the lines made, to be read first.
+pub fn lines(model: &mut Model) -> Vec<Effect> {
+    let names = model.offer.ticked.clone();
+    if names.is_empty() {
+        model.notice = Some("nothing is ticked: Space ticks, * ticks all free ones".to_owned());
+        return Vec::new();
+    }
+    model.stack.push(Screen::Lines(Box::new(FragmentPreview {
+        names: names.clone(),
+        lines: None,
+        came: None,
+        asked: false,
+        written: false,
+        scroll: 0,
+    })));
+    vec![Effect::Compose(names)]
+}
+
+/// The lines came, also when another screen stands over theirs by now.
+pub fn composed(
+    model: &mut Model,
+    names: &BTreeSet<ServerName>,
+    lines: Result<Box<EnableFile>, String>,
+) {
+    let now = model.now;
+    if let Some(draft) = draft(model)
+        && draft.lines.is_none()
+        && draft.names == *names
+    {
+        draft.lines = Some(lines);
+        draft.came = Some(now);
+    }
+}
+
+/// `y`: only lines that are on the screen.
+pub fn agree(model: &mut Model) -> Vec<Effect> {
+    let (read_only, now) = (model.read_only, model.now);
+    let Some(Screen::Lines(draft)) = model.stack.last_mut() else {
+        return Vec::new();
+    };
+    let (Some(Ok(lines)), false) = (&draft.lines, draft.asked) else {
+        return Vec::new();
+    };
+    if draft
+        .came
+        .is_none_or(|came| now.duration_since(came) < DEAF)
+    {
+        return Vec::new();
+    }
+    let offered = ConfirmedFragment::new(read_only, draft.names.clone(), (**lines).clone());
+    draft.asked = offered.is_some();
+    if offered.is_none() {
+        model.notice = Some("read only: nothing is written; copy the lines".to_owned());
+    }
+    offered.map(Effect::Write).into_iter().collect()
+}
+
+/// They are written, or not.
+pub fn written(model: &mut Model, result: Result<Box<EnableFile>, String>) {
+    model.notice = Some(match &result {
+        Ok(lines) if lines.single_file.is_some() => {
+            format!("written to {}; move the lines now", lines.file.display())
+        }
+        Ok(lines) => format!("written to {}; it is read now", lines.file.display()),
+        Err(_) => "not written".to_owned(),
+    });
+    if let Some(draft) = draft(model) {
+        draft.written = result.is_ok();
+        draft.lines = Some(result);
+    }
+}
+
+fn draft(model: &mut Model) -> Option<&mut FragmentPreview> {
+    let mut screens = model.stack.iter_mut().rev();
+    screens.find_map(|screen| match screen {
+        Screen::Lines(draft) => Some(&mut **draft),
+        _ => None,
+    })
+}

@@ -1,0 +1,119 @@
+//! Copies to the clipboard and launches k9s.
+
+use std::path::PathBuf;
+
+use super::menu;
+use crate::{
+    model::PoolName,
+    plan::command::{replace_program, with_program},
+    status::{ProblemTarget, onboarding::SetupTasks},
+    tui::{
+        effect::Effect,
+        model::{Model, Screen},
+        ui::text::cut,
+    },
+};
+
+/// So much of what was copied is said again.
+const SAID: usize = 40;
+
+/// `c`: what is selected, as text. On a preview the command line that does the same.
+pub fn copy(model: &mut Model) -> Vec<Effect> {
+    let Some(text) = selected(model) else {
+        model.notice = Some("nothing is selected to copy".to_owned());
+        return Vec::new();
+    };
+    model.notice = Some(format!(
+        "sent to the terminal's clipboard (OSC 52): {}",
+        cut(text.lines().next().unwrap_or_default(), SAID)
+    ));
+    vec![Effect::Copy(text)]
+}
+
+/// Where it lies as a file, too, behind what was said of it.
+pub fn copied(model: &mut Model, kept: Result<PathBuf, String>) {
+    let file = match kept {
+        Ok(path) => format!("; as a file: {}", path.display()),
+        Err(reason) => format!("; no file: {reason}"),
+    };
+    model.notice.get_or_insert_default().push_str(&file);
+}
+
+fn selected(model: &Model) -> Option<String> {
+    match model.screen() {
+        Screen::Preview(preview) => {
+            let plan = preview.ready()?;
+            Some(with_program(&model.program, &plan.command_line()))
+        }
+        Screen::ToDo(_) => SetupTasks::new(&model.status, &model.offer.rows).clipboard_text(),
+        Screen::Problems => {
+            let problem = model.problem()?;
+            let advice = replace_program(&model.program, &problem.hint_suffix());
+            Some(format!("{}: {}{advice}", problem.subject, problem.message))
+        }
+        Screen::History => {
+            let key = model.history.selected()?;
+            let act = model.status.history.iter().find(|act| act.key == *key)?;
+            Some(format!("{} {} {}", act.at, act.by, act.description))
+        }
+        Screen::Pool(_, members) => members.selected().map(ToString::to_string),
+        // All that is marked, else the one under the cursor.
+        Screen::Servers => {
+            let names = super::chosen(model);
+            let names: Vec<&str> = names.iter().map(crate::model::ServerName::as_str).collect();
+            (!names.is_empty()).then(|| names.join("\n"))
+        }
+        _ => Some(match model.target()? {
+            ProblemTarget::Pool(name) => name.to_string(),
+            ProblemTarget::Server(name) => name.to_string(),
+            ProblemTarget::Run(id) => id.to_string(),
+            ProblemTarget::Fleet => return None,
+        }),
+    }
+}
+
+/// `o`: leaves the terminal to k9s, or to a shell with kubectl, on the pool that is meant. It hands out the
+/// administrator's key of a cluster, so a deck that only reads does not.
+pub fn visit(model: &mut Model) -> Vec<Effect> {
+    if model.read_only {
+        model.notice = Some("read only: k9s could change what it shows".to_owned());
+        return Vec::new();
+    }
+    if menu::hidden(model) {
+        return Vec::new();
+    }
+    if let Some(pool) = pool(model) {
+        return vec![Effect::LaunchTool(pool)];
+    }
+    model.notice = Some("no pool is meant here: select one, or a server of one".to_owned());
+    Vec::new()
+}
+
+/// The pool of what the cursor stands on, or of all that is marked.
+pub fn pool(model: &Model) -> Option<PoolName> {
+    if let (Screen::Servers, false) = (model.screen(), model.servers.marks.is_empty()) {
+        let marks = model.servers.marks.iter();
+        let mut pools = marks.map(|name| model.status.server(name)?.pool.clone());
+        let first = pools.next()??;
+        return pools.all(|it| it.as_ref() == Some(&first)).then_some(first);
+    }
+    let name = match model.target()? {
+        ProblemTarget::Pool(name) => name,
+        ProblemTarget::Server(name) => model.status.server(&name)?.pool.clone()?,
+        ProblemTarget::Run(id) => model.status.run(id)?.plan().request.pool()?.clone(),
+        ProblemTarget::Fleet => return None,
+    };
+    model.status.pool(&name).map(|row| row.name.clone())
+}
+
+/// `m`: the mouse to the deck, or back to the terminal.
+pub fn mouse(model: &mut Model) -> Vec<Effect> {
+    model.mouse = !model.mouse;
+    let now = if model.mouse {
+        "the wheel moves here; to mark and copy with the mouse, press m again"
+    } else {
+        "the mouse is the terminal's again"
+    };
+    model.notice = Some(now.to_owned());
+    vec![Effect::Mouse(model.mouse)]
+}

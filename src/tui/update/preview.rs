@@ -1,0 +1,194 @@
+//! Planning, revalidation and confirmation of a preview.
+
+use crossterm::event::{KeyCode, KeyEvent};
+use jiff::Timestamp;
+
+use super::submit;
+use crate::{
+    plan::{IfBlocked, Plan, Request, compare},
+    store::record::CommandKind,
+    tui::{
+        effect::Effect,
+        model::{Model, Screen},
+        preview::Preview,
+    },
+};
+
+/// Asks the planner; the answer comes with this ticket.
+pub fn think(model: &mut Model, request: Request) -> (u64, Vec<Effect>) {
+    model.ticket += 1;
+    let effect = Effect::Plan {
+        ticket: model.ticket,
+        request: Box::new(request),
+    };
+    (model.ticket, vec![effect])
+}
+
+/// Opens the preview of a request.
+pub fn open(model: &mut Model, request: Request) -> Vec<Effect> {
+    let (ticket, effects) = think(model, request.clone());
+    let mut preview = Preview::new(request, ticket, model.now);
+    // Where nothing can be confirmed there is no field.
+    preview.in_field = !model.read_only;
+    model.stack.push(Screen::Preview(Box::new(preview)));
+    effects
+}
+
+/// The planner's answer: this is what would be done.
+pub fn planned(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, String>) {
+    preview.differs = match (preview.ready(), &plan) {
+        (Some(read), Ok(new)) => compare::regressions(read, new),
+        _ => Vec::new(),
+    };
+    preview.stale.clear();
+    preview.typed.clear();
+    preview.plan = Some(plan);
+    (preview.planned, preview.changed) = (now, now);
+    // What is new stands at its top.
+    preview.scroll = 0;
+}
+
+/// The planner's answer to whether the plan that is read still holds.
+pub fn checked(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, String>) {
+    preview.check = None;
+    let Some(read) = preview.ready() else { return };
+    let worse = match plan {
+        Ok(plan) => compare::regressions(read, &plan),
+        Err(reason) => reason.lines().map(str::to_owned).collect(),
+    };
+    // What the captain refused stays refused until somebody plans again.
+    if preview.stale.is_empty() && !worse.is_empty() {
+        preview.stale = worse;
+        preview.changed = now;
+        preview.typed.clear();
+    }
+}
+
+/// The newest preview, also when another screen stands over it.
+fn newest(model: &mut Model) -> Option<&mut Preview> {
+    model
+        .stack
+        .iter_mut()
+        .rev()
+        .find_map(|screen| match screen {
+            Screen::Preview(preview) => Some(&mut **preview),
+            _ => None,
+        })
+}
+
+/// The world moved: does the plan that is read still hold?
+pub fn look_again(model: &mut Model) -> Vec<Effect> {
+    let due = |it: &&mut Preview| it.check.is_none() && it.ready().is_some();
+    let Some(request) = newest(model).filter(due).map(|it| it.request.clone()) else {
+        return Vec::new();
+    };
+    let (ticket, effects) = think(model, request);
+    if let Some(preview) = newest(model) {
+        preview.check = Some(ticket);
+    }
+    effects
+}
+
+/// Another screen stood over it: what is in sight now was not read yet.
+pub fn seen_again(model: &mut Model) {
+    let now = model.now;
+    if let Some(Screen::Preview(preview)) = model.stack.last_mut() {
+        preview.changed = now;
+    }
+}
+
+/// Plans again on what is known now.
+pub fn again(model: &mut Model) -> Vec<Effect> {
+    let Screen::Preview(preview) = model.screen() else {
+        return Vec::new();
+    };
+    let (ticket, effects) = think(model, preview.request.clone());
+    if let Some(Screen::Preview(preview)) = model.stack.last_mut() {
+        preview.ticket = ticket;
+        preview.check = None;
+    }
+    effects
+}
+
+/// `b`: another answer to a drain that is held up. It is part of the plan, so that is made anew and read first.
+pub fn another_answer(model: &mut Model) -> Vec<Effect> {
+    let now = model.now;
+    let Some(Screen::Preview(preview)) = model.stack.last_mut() else {
+        return Vec::new();
+    };
+    // The rest of a name whose field went away with the plan.
+    if preview.is_deaf(now) {
+        return Vec::new();
+    }
+    let may = preview.has_drains() && !preview.asked;
+    let Request::Resize(wish) = &mut preview.request else {
+        return Vec::new();
+    };
+    if !may {
+        model.notice = Some("no drain is ahead that could be held up".to_owned());
+        return Vec::new();
+    }
+    wish.if_blocked = match wish.if_blocked {
+        IfBlocked::Back => IfBlocked::Wait,
+        IfBlocked::Wait => IfBlocked::Another,
+        IfBlocked::Another => IfBlocked::Back,
+    };
+    preview.plan = None;
+    again(model)
+}
+
+/// `Y`: asks the captain to do exactly what was read.
+pub fn confirm(model: &mut Model) -> Vec<Effect> {
+    let Screen::Preview(preview) = model.screen() else {
+        return Vec::new();
+    };
+    let deaf = preview.is_deaf(model.now);
+    let Some((plan, typed)) = preview.confirmed(model.now) else {
+        if !deaf {
+            let wanted = preview.name_wanted().filter(|name| *name != preview.typed);
+            let way = if preview.is_in_field() {
+                ""
+            } else {
+                ", Tab goes to its field"
+            };
+            model.notice = Some(wanted.map_or_else(
+                || "not confirmed".to_owned(),
+                |name| format!("not confirmed: type {name} first{way}"),
+            ));
+        }
+        return Vec::new();
+    };
+    let about = plan.summary.title.clone();
+    let what = CommandKind::Confirm {
+        plan: Box::new(plan.clone()),
+        typed,
+    };
+    let effects = submit::ask(model, what, &about);
+    if let (Some(Screen::Preview(preview)), false) = (model.stack.last_mut(), effects.is_empty()) {
+        preview.asked = true;
+    }
+    effects
+}
+
+/// To the field for the name, or back to Cancel.
+pub fn next_field(preview: &mut Preview) {
+    if preview.name_wanted().is_some() {
+        preview.in_field = !preview.in_field;
+    }
+}
+
+/// A letter of the name.
+pub fn type_key(model: &mut Model, key: &KeyEvent) {
+    let now = model.now;
+    let Some(Screen::Preview(preview)) = model.stack.last_mut() else {
+        return;
+    };
+    if preview.is_deaf(now) {
+        return;
+    }
+    match key.code {
+        KeyCode::Char(c) => preview.typed.push(c),
+        KeyCode::Backspace => drop(preview.typed.pop()),
+        _ => (),
+    }
+}

@@ -1,0 +1,96 @@
+//! Applies a new fleet status while preserving selections.
+
+use std::sync::Arc;
+
+use super::servers;
+use crate::{
+    model::PoolName,
+    status::FleetStatus,
+    tui::model::{Model, Screen},
+};
+
+/// Takes a new reading in.
+pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
+    let first_pool = model.status.pools.is_empty();
+    let first_servers = model.status.servers.is_empty();
+    let first_run = model.status.runs.is_empty();
+    let first_problem = model.problem_keys().is_empty();
+    let first_act = model.act_keys().is_empty();
+    model.status = status;
+    trends(model);
+    let status = Arc::clone(&model.status);
+    let gone: Vec<String> = model
+        .servers
+        .marks
+        .iter()
+        .filter(|mark| status.server(mark).is_none())
+        .map(ToString::to_string)
+        .collect();
+    let marked =
+        (!gone.is_empty()).then(|| format!("no longer marked, because gone: {}", gone.join(" ")));
+    if marked.is_some() {
+        model
+            .servers
+            .marks
+            .retain(|mark| status.server(mark).is_some());
+        model.notice.clone_from(&marked);
+    }
+    servers::arrange(model, servers::ReorderCause::World);
+    let (pools, problems, open) = (model.pool_names(), model.problem_keys(), model.open_runs());
+    settle_members(model);
+    if first_servers && !status.servers.is_empty() {
+        super::enable::greet(model);
+    }
+    model.home.problems.settle(&problems);
+    model.home.runs.settle(&open);
+    model.runs.settle(&model.run_rows());
+    model.history.settle(&model.act_keys());
+    // Where nothing was, nothing can have been selected: Enter opens the one that is there.
+    if first_pool {
+        model.home.pools.refocus(&pools);
+    }
+    if first_run {
+        model.runs.refocus(&model.run_rows());
+    }
+    if first_problem {
+        model.home.problems.refocus(&problems);
+    }
+    if first_act {
+        model.history.refocus(&model.act_keys());
+    }
+    let lost_pool = model.home.pools.settle(&pools);
+    let lost_server = model.servers.list.settle(&model.servers.shown);
+    let lost = match model.screen() {
+        Screen::Pools => lost_pool,
+        Screen::Servers => lost_server,
+        _ => false,
+    };
+    if lost {
+        let selected = "what was selected is gone: move to select again";
+        let said = marked.map_or_else(String::new, |marked| format!("{marked}; "));
+        model.notice = Some(said + selected);
+    }
+}
+
+fn trends(model: &mut Model) {
+    let pools = &model.status.pools;
+    let there = |name: &PoolName| pools.iter().any(|row| row.name == *name);
+    model.trends.retain(|name, _| there(name));
+    for row in pools {
+        let trend = model.trends.entry(row.name.clone()).or_default();
+        trend.see(&row.cpus, model.now);
+    }
+}
+
+/// The cursors of pools that are looked at, however deep below.
+fn settle_members(model: &mut Model) {
+    for at in 0..model.stack.len() {
+        let Screen::Pool(pool, _) = &model.stack[at] else {
+            continue;
+        };
+        let rows = model.members(pool);
+        if let Screen::Pool(_, members) = &mut model.stack[at] {
+            members.settle(&rows);
+        }
+    }
+}

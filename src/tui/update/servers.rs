@@ -1,0 +1,240 @@
+//! Filtering, sorting and marking in the server list.
+
+use std::cmp::Reverse;
+
+use crate::{
+    model::{ServerName, ServerState},
+    status::ServerRow,
+    tui::{
+        keymap::UiCommand,
+        model::{GroupBy, Model, Screen, SortBy},
+    },
+};
+
+/// Typed as the filter it shows what is marked, however many that are.
+pub const MARKED: &str = "*";
+
+/// Why the list is arranged anew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReorderCause {
+    /// The world changed by itself.
+    World,
+    /// A person wants it so.
+    Person,
+}
+
+/// Does what a command means for the list.
+pub fn perform(model: &mut Model, command: UiCommand) {
+    let servers = &mut model.servers;
+    match command {
+        UiCommand::Mark => toggle(model),
+        UiCommand::MarkAll => servers.marks.extend(servers.shown.iter().cloned()),
+        UiCommand::ClearMarks => {
+            servers.marks.clear();
+            arrange(model, ReorderCause::World);
+            // Behind `*` nothing is shown any more, and so nothing may be selected.
+            model.servers.list.settle(&model.servers.shown);
+        }
+        UiCommand::MarkTo => mark_to(model),
+        UiCommand::ShowHidden => {
+            servers.filter.clear();
+            arrange(model, ReorderCause::Person);
+        }
+        UiCommand::ClearHidden => {
+            let shown: std::collections::BTreeSet<_> = servers.shown.iter().collect();
+            servers.marks.retain(|mark| shown.contains(mark));
+        }
+        UiCommand::Sort => {
+            servers.sort = match servers.sort {
+                SortBy::Name => SortBy::State,
+                SortBy::State => SortBy::Cpus,
+                SortBy::Cpus => SortBy::Memory,
+                SortBy::Memory => SortBy::Load,
+                SortBy::Load => SortBy::Name,
+            };
+            servers.reversed = false;
+            arrange(model, ReorderCause::Person);
+        }
+        UiCommand::Reverse => {
+            servers.reversed = !servers.reversed;
+            arrange(model, ReorderCause::Person);
+        }
+        UiCommand::Hold => {
+            servers.held = !servers.held;
+            arrange(model, ReorderCause::World);
+        }
+        UiCommand::Group => {
+            servers.group = match servers.group {
+                GroupBy::Pool => GroupBy::Zone,
+                GroupBy::Zone => GroupBy::None,
+                GroupBy::None => GroupBy::Pool,
+            };
+            arrange(model, ReorderCause::Person);
+        }
+        _ => (),
+    }
+}
+
+fn toggle(model: &mut Model) {
+    let servers = &mut model.servers;
+    let Some(name) = servers.list.selected().cloned() else {
+        return;
+    };
+    if !servers.marks.remove(&name) {
+        servers.last_mark = Some(name.clone());
+        servers.marks.insert(name);
+    }
+    servers.list.step(&servers.shown, 1);
+}
+
+/// Marks all from the last mark to the cursor, as they stand on the screen.
+fn mark_to(model: &mut Model) {
+    let servers = &mut model.servers;
+    let at = |name: &Option<ServerName>| {
+        let name = name.as_ref()?;
+        servers.shown.iter().position(|it| it == name)
+    };
+    let from = at(&servers
+        .last_mark
+        .clone()
+        .filter(|it| servers.marks.contains(it)));
+    let (Some(from), Some(to)) = (from, at(&servers.list.selected().cloned())) else {
+        let mark = model.keys.word(UiCommand::Mark);
+        model.notice = Some(format!("a range begins at a mark: {mark} makes one"));
+        return;
+    };
+    let range = &servers.shown[from.min(to)..=from.max(to)];
+    servers.marks.extend(range.iter().cloned());
+}
+
+/// Works out what is shown, in which order. While marks or a dialog exist the world may take rows away
+/// and add some at the end, but never moves one.
+pub fn arrange(model: &mut Model, reason: ReorderCause) {
+    let frozen = reason == ReorderCause::World && is_held(model);
+    let filter = model.servers.filter.to_lowercase();
+    let mut rows: Vec<&ServerRow> = model
+        .status
+        .servers
+        .iter()
+        .filter(|row| match &*filter {
+            "" => true,
+            MARKED => model.servers.marks.contains(&row.name),
+            filter => holds(row, filter),
+        })
+        .collect();
+    let (group, sort) = (model.servers.group, model.servers.sort);
+    rows.sort_by_cached_key(|row| (group_key(row, group), sort_key(row, sort)));
+    if model.servers.reversed {
+        // Groups stay where they are.
+        let groups = rows.chunk_by_mut(|a, b| group_key(a, group) == group_key(b, group));
+        groups.for_each(<[_]>::reverse);
+    }
+    let wanted: Vec<_> = rows.iter().map(|row| row.name.clone()).collect();
+    if frozen {
+        let new: std::collections::BTreeSet<_> = wanted.iter().cloned().collect();
+        let mut kept: Vec<_> = model.servers.shown.drain(..).collect();
+        kept.retain(|name| new.contains(name));
+        let old: std::collections::BTreeSet<_> = kept.iter().cloned().collect();
+        kept.extend(wanted.iter().filter(|name| !old.contains(*name)).cloned());
+        model.servers.resort_due = kept != wanted;
+        model.servers.shown = kept;
+    } else {
+        model.servers.resort_due = false;
+        model.servers.shown = wanted;
+    }
+    model.servers.heads = heads(model);
+    if reason == ReorderCause::Person {
+        model.servers.list.refocus(&model.servers.shown);
+    }
+}
+
+/// Where another group begins than that of the row above.
+fn heads(model: &Model) -> Vec<(usize, String)> {
+    let mut heads: Vec<(usize, String)> = Vec::new();
+    let mut last = None;
+    for (at, name) in model.servers.shown.iter().enumerate() {
+        let Some(row) = model.status.server(name) else {
+            continue;
+        };
+        let key = group_key(row, model.servers.group);
+        if last.as_ref() != Some(&key) {
+            let word = match (model.servers.group, key.0, key.1.as_str()) {
+                (GroupBy::None, ..) => return Vec::new(),
+                (GroupBy::Zone, _, "") => "no zone".to_owned(),
+                (GroupBy::Zone, _, zone) => format!("zone {zone}"),
+                (GroupBy::Pool, 0, pool) => format!("pool {pool}"),
+                (GroupBy::Pool, 1, _) => "in no pool".to_owned(),
+                (GroupBy::Pool, ..) => "not offered".to_owned(),
+            };
+            heads.push((at, word));
+            last = Some(key);
+        }
+    }
+    heads
+}
+
+/// Puts the rows in order that could not be moved while something else was looked at, or marked.
+pub fn catch_up(model: &mut Model) {
+    if model.servers.resort_due && !is_held(model) {
+        arrange(model, ReorderCause::World);
+    }
+}
+
+/// True while no row may move: somebody acts on them, looks at something else, or wants it so.
+fn is_held(model: &Model) -> bool {
+    let servers = &model.servers;
+    servers.held || !servers.marks.is_empty() || in_dialog(model)
+}
+
+fn in_dialog(model: &Model) -> bool {
+    !matches!(model.screen(), Screen::Pools | Screen::Servers)
+}
+
+fn holds(row: &ServerRow, filter: &str) -> bool {
+    let pool = row.pool.as_ref().map_or("", crate::model::PoolName::as_str);
+    let zone = row.zone.as_deref().unwrap_or_default();
+    let spare = if row.is_spare() { "spare" } else { "" };
+    [
+        row.name.as_str(),
+        pool,
+        zone,
+        spare,
+        &row.os,
+        &row.condition,
+    ]
+    .iter()
+    .any(|text| text.to_lowercase().contains(filter))
+}
+
+/// Pools by name, then what is spare, then what is not to be had.
+fn group_key(row: &ServerRow, group: GroupBy) -> (u8, String) {
+    match (group, &row.pool, &row.state) {
+        (GroupBy::None, ..) => (0, String::new()),
+        (GroupBy::Zone, ..) => (0, row.zone.clone().unwrap_or_default()),
+        (GroupBy::Pool, Some(pool), _) => (0, pool.to_string()),
+        (GroupBy::Pool, None, ServerState::Disabled) => (2, String::new()),
+        (GroupBy::Pool, None, _) => (1, String::new()),
+    }
+}
+
+/// Ascending in what comes first; equal rows go by role and name.
+fn sort_key(row: &ServerRow, sort: SortBy) -> (Reverse<u64>, Option<crate::model::Role>, String) {
+    let capacity = row.capacity.unwrap_or_default();
+    let first = match sort {
+        SortBy::Name => 0,
+        SortBy::State => row.health as u64,
+        SortBy::Cpus => capacity.cores.into(),
+        SortBy::Memory => capacity.memory.0,
+        SortBy::Load => load_key(row.load),
+    };
+    (Reverse(first), row.role, row.name.to_string())
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a load average is a small number that is not negative"
+)]
+fn load_key(load: Option<f64>) -> u64 {
+    load.map_or(0, |load| (load.max(0.0) * 100.0) as u64 + 1)
+}

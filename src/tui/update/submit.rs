@@ -1,0 +1,189 @@
+//! Submits commands and handles their results.
+
+use super::undo;
+use crate::{
+    store::record::{COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CommandKind, CommandResult},
+    tui::{
+        effect::{ConfirmedCommand, Effect},
+        keymap::UiCommand,
+        model::{Model, PendingCommand, Screen},
+    },
+};
+
+/// Asks. One question at a time, so that every answer is read.
+pub fn ask(model: &mut Model, what: CommandKind, about: &str) -> Vec<Effect> {
+    if model.waiting.is_some() {
+        model.notice = Some("still waiting for the captain's last answer".to_owned());
+        return Vec::new();
+    }
+    let Some(asked) = ConfirmedCommand::new(model.read_only, what.clone()) else {
+        model.notice = Some("read only: nothing can be asked here".to_owned());
+        return Vec::new();
+    };
+    model.waiting = Some(PendingCommand {
+        key: None,
+        left: false,
+        since: model.now,
+        from: model.place(),
+        about: about.to_owned(),
+        what,
+    });
+    vec![Effect::Submit(asked)]
+}
+
+/// It stands in the store, or does not.
+pub fn asked(model: &mut Model, result: Result<String, String>) -> Vec<Effect> {
+    match (result, &mut model.waiting) {
+        (Ok(key), Some(waiting)) => {
+            waiting.key = Some(key.clone());
+            if waiting.left {
+                return vec![Effect::Withdraw(key)];
+            }
+        }
+        (Ok(_), None) => (),
+        (Err(reason), _) => {
+            model.waiting = None;
+            refused(model, &reason);
+        }
+    }
+    Vec::new()
+}
+
+/// Whoever turns away from what no captain has taken means it no more.
+pub fn turn_away(model: &mut Model) -> Vec<Effect> {
+    let Some(waiting) = &mut model.waiting else {
+        return Vec::new();
+    };
+    waiting.left = true;
+    model.notice = Some("taking it back".to_owned());
+    waiting
+        .key
+        .clone()
+        .map(Effect::Withdraw)
+        .into_iter()
+        .collect()
+}
+
+/// It is taken back, or it still counts: what a captain has answered, and what the store did not let go.
+pub fn withdrawn(model: &mut Model, result: Result<bool, String>) {
+    let Some(waiting) = &model.waiting else {
+        return;
+    };
+    let about = &waiting.about;
+    let back = result == Ok(true);
+    model.notice = Some(match result {
+        Ok(true) => format!("{about}: taken back, nobody does it"),
+        Ok(false) => format!("{about}: not taken back, a captain has answered by now"),
+        Err(reason) => {
+            let rest = COMMAND_TTL - model.now.duration_since(waiting.since);
+            let (rest, reason) = (rest.as_secs().max(0), reason.replace('\n', "  "));
+            format!("not taken back, a captain that comes within {rest} s does it: {reason}")
+        }
+    });
+    if back {
+        model.waiting = None;
+    }
+}
+
+/// Looks whether the captain has answered.
+pub fn listen(model: &mut Model) -> Vec<Effect> {
+    let Some(waiting) = model.waiting.clone() else {
+        return Vec::new();
+    };
+    let answer = waiting
+        .key
+        .as_ref()
+        .and_then(|key| model.status.snapshot.commands.get(key))
+        .and_then(|ask| ask.result.clone());
+    match answer {
+        Some(CommandResult::Run(id)) if model.status.run(id).is_some() => {
+            model.waiting = None;
+            let confirmed = matches!(waiting.what, CommandKind::Confirm { .. });
+            undo::begin(model, waiting.what);
+            // What was asked elsewhere, from a menu, takes nobody out of what is being done meanwhile.
+            let here = match model.screen() {
+                Screen::Preview(preview) => preview.asked,
+                Screen::Question(question) => question.asked,
+                _ => model.place() == waiting.from,
+            };
+            if !here {
+                model.notice = Some(format!("{}: accepted", waiting.about));
+                return Vec::new();
+            }
+            leave_dialogs(model);
+            model.notice = Some(if confirmed {
+                model.servers.marks.clear();
+                let steer = model.keys.word(UiCommand::Actions);
+                format!("accepted: run {id} does it; {steer} pauses or cancels it")
+            } else {
+                format!("{}: accepted", waiting.about)
+            });
+            super::navigation::show_run(model, id)
+        }
+        // The run itself comes with the next reading.
+        Some(CommandResult::Run(_)) => Vec::new(),
+        Some(CommandResult::Done(text)) => {
+            model.waiting = None;
+            undo::begin(model, waiting.what);
+            let text = text.replace('\n', "  ");
+            // Whoever has just typed the words knows what the answer is about.
+            if matches!(model.screen(), Screen::Question(question) if question.asked) {
+                model.stack.pop();
+                model.notice = Some(text);
+            } else {
+                model.notice = Some(format!("{}: {text}", waiting.about));
+            }
+            Vec::new()
+        }
+        Some(CommandResult::Rejected(reason)) => {
+            model.waiting = None;
+            refused(model, &reason);
+            Vec::new()
+        }
+        None => {
+            if model.now.duration_since(waiting.since) > COMMAND_RESULT_TIMEOUT {
+                model.waiting = None;
+                let seconds = COMMAND_RESULT_TIMEOUT.as_secs();
+                refused(
+                    model,
+                    &format!("no captain answered within {seconds} s: it is void"),
+                );
+            }
+            Vec::new()
+        }
+    }
+}
+
+/// A preview and a question show the reason in their own place, also when another screen stands over them by now;
+/// everything else in the bottom line.
+fn refused(model: &mut Model, reason: &str) {
+    let now = model.now;
+    let lines = reason.lines().map(str::to_owned).collect();
+    for screen in &mut model.stack {
+        match screen {
+            Screen::Preview(preview) if preview.asked => {
+                preview.asked = false;
+                preview.stale = lines;
+                preview.changed = now;
+                return;
+            }
+            Screen::Question(question) if question.asked => {
+                question.asked = false;
+                question.refused = lines;
+                question.changed = now;
+                return;
+            }
+            _ => (),
+        }
+    }
+    model.notice = Some(reason.replace('\n', "  "));
+}
+
+fn leave_dialogs(model: &mut Model) {
+    model.stack.retain(|screen| {
+        !matches!(
+            screen,
+            Screen::Form(_) | Screen::Preview(_) | Screen::Menu(_) | Screen::Question(_)
+        )
+    });
+}

@@ -1,0 +1,45 @@
+//! Opens the confirmation for the inverse of the last command.
+
+use jiff::SignedDuration;
+
+use super::prompt;
+use crate::{
+    store::record::CommandKind,
+    tui::{
+        effect::Effect,
+        menu::{Menu, MenuAction},
+        model::{CompletedCommand, Model, Screen},
+    },
+};
+
+/// So long a key takes it back; afterwards it is an act like any other, and in the menu.
+const WITHIN: SignedDuration = SignedDuration::from_secs(10);
+
+/// What was done last, while it can be taken back.
+pub fn done(model: &Model) -> Option<&CompletedCommand> {
+    let done = model.done.as_ref()?;
+    (model.now.duration_since(done.at) < WITHIN).then_some(done)
+}
+
+/// The captain did it: it can be taken back, where something does that.
+pub fn begin(model: &mut Model, what: CommandKind) {
+    let (at, is_said) = (model.now, true);
+    let back = Menu::back(&model.status, &what);
+    model.done = back.map(|_| CompletedCommand { what, at, is_said });
+}
+
+/// `u`: opens its question.
+pub fn open(model: &mut Model) -> Vec<Effect> {
+    let menu = done(model).and_then(|it| Menu::back(&model.status, &it.what));
+    model.done = None;
+    let Some(mut menu) = menu else {
+        model.notice = Some("nothing was done just now that could be taken back".to_owned());
+        return Vec::new();
+    };
+    if let Some(MenuAction::Question(topic)) = menu.chosen().map(|item| item.does.clone()) {
+        return prompt::open(model, topic);
+    }
+    (menu.armed, menu.changed) = (true, model.now);
+    model.stack.push(Screen::Menu(Box::new(menu)));
+    Vec::new()
+}

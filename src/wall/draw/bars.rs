@@ -1,0 +1,153 @@
+//! Header (title, server counts, captain, clock) and footer (page number, feed error).
+
+use jiff::SignedDuration;
+use ratatui::{
+    buffer::Buffer,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::draw_line;
+use crate::{
+    status::Health,
+    tui::ui::text,
+    wall::{
+        model::{Freshness, WallModel},
+        schedule,
+    },
+};
+
+/// Ages below this are shown as a constant, to avoid a ticking digit.
+const FRESH: SignedDuration = SignedDuration::from_secs(20);
+const MAX_HOST_WIDTH: usize = 16;
+
+/// Pagination state for the footer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Page {
+    /// Zero-based.
+    pub index: usize,
+    pub count: usize,
+    /// Rotation is limited to pages that show an outage.
+    pub pinned: bool,
+    /// The body already shows the feed error.
+    pub shows_error: bool,
+}
+
+impl Page {
+    pub const SINGLE: Self = Self {
+        index: 0,
+        count: 1,
+        pinned: false,
+        shows_error: false,
+    };
+}
+
+pub fn header(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: Rect) {
+    let appearance = model.appearance;
+    let room = model.view.as_ref().and_then(|view| view.room.clone());
+    let mut left = vec![Span::styled(
+        room.unwrap_or_else(|| "pooldeck".to_owned()),
+        appearance.bold(),
+    )];
+    let clock = text::clock(model.now, &model.zone);
+    let mut right = captain(model, freshness);
+    right.push(Span::raw("  "));
+    right.push(Span::styled(clock, appearance.bold()));
+    let right = Line::from(right);
+    let right_width = u16::try_from(right.width()).unwrap_or(area.width);
+    let space = area.width.saturating_sub(right_width);
+    let used: usize = left.iter().map(Span::width).sum();
+    let room = usize::from(space).saturating_sub(used + 6);
+    let counts = counts(model).into_iter().find(|it| it.len() <= room);
+    left.extend(counts.map(|it| Span::styled(format!("   {it}"), appearance.dim())));
+    draw_line(
+        buffer,
+        Rect {
+            width: space.saturating_sub(1),
+            ..area
+        },
+        0,
+        &Line::from(left),
+    );
+    let corner = Rect {
+        x: area.x + space,
+        width: right_width.min(area.width),
+        ..area
+    };
+    draw_line(buffer, corner, 0, &right);
+}
+
+/// Returns the server count summary in several lengths, longest first.
+fn counts(model: &WallModel) -> Vec<String> {
+    let Some(it) = model.view.as_ref().map(|view| view.servers) else {
+        return Vec::new();
+    };
+    let unknown = match it.unseen {
+        0 => String::new(),
+        n => format!(", {n} not seen"),
+    };
+    let all = text::count(it.all, "server");
+    vec![
+        format!(
+            "{} of {all} offered, {} spare{unknown}",
+            it.offered, it.spare
+        ),
+        format!("{all}, {} spare{unknown}", it.spare),
+        format!("{} spare{unknown}", it.spare),
+    ]
+}
+
+/// Returns the captain indicator and the age of the oldest data.
+fn captain(model: &WallModel, freshness: Freshness) -> Vec<Span<'static>> {
+    let appearance = model.appearance;
+    let alert = match freshness {
+        Freshness::NoView(_) => "NO VIEW",
+        Freshness::StaleView(_) => "NO NEW VIEW",
+        Freshness::NoCaptain(_) => "NO CAPTAIN",
+        Freshness::StalePools(_) => "NOTHING SEEN",
+        Freshness::Current => "",
+    };
+    let captain = model.view.as_ref().and_then(|view| view.captain.as_ref());
+    let mut spans = match captain {
+        Some(captain) if alert.is_empty() => vec![
+            Span::styled("captain ", appearance.dim()),
+            Span::raw(text::cut(&captain.host, MAX_HOST_WIDTH)),
+            Span::raw(" "),
+            Span::styled(Health::Ok.symbol(), appearance.health(Health::Ok)),
+        ],
+        _ => vec![Span::styled(alert, appearance.alarm())],
+    };
+    if let Some(oldest) = model.oldest() {
+        let (age, style) = if oldest < FRESH {
+            (format!("< {}s", FRESH.as_secs()), appearance.dim())
+        } else {
+            (text::age(oldest), appearance.warn())
+        };
+        spans.push(Span::styled("  oldest ", appearance.dim()));
+        spans.push(Span::styled(age, style));
+    }
+    spans
+}
+
+pub fn footer(model: &WallModel, page: &Page, buffer: &mut Buffer, area: Rect) {
+    let appearance = model.appearance;
+    let mut label = format!("page {} of {}", page.index + 1, page.count);
+    if page.pinned {
+        label += ", held: something is down";
+    } else if page.count > 1 {
+        // A fixed time, unlike a countdown, needs no redraw.
+        let next = schedule::next_page(model.now, model.page_seconds);
+        label = format!("{label} until {}", text::clock(next, &model.zone));
+    }
+    let mut spans = vec![Span::styled(label, appearance.dim())];
+    if let Some(error) = model.error.as_ref().filter(|_| !page.shows_error) {
+        let used: usize = spans.iter().map(Span::width).sum();
+        let error = error.lines().next().unwrap_or_default();
+        let available = usize::from(area.width).saturating_sub(used + 3);
+        spans.push(Span::styled(
+            format!("   {}", text::cut(error, available)),
+            appearance.warn(),
+        ));
+    }
+    draw_line(buffer, area, 0, &Line::from(spans));
+}

@@ -1,0 +1,12 @@
+//! Tests of the inventory, planner, run state machine and store.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod drain_script;
+mod fuzz_corpus;
+mod inventory;
+mod plan;
+mod recovery_scripts;
+mod run;
+mod store;
+mod tidy;

@@ -1,0 +1,13 @@
+//! Planner tests.
+
+mod compare;
+mod create;
+pub mod fixtures;
+mod lint;
+mod maintain;
+mod pods;
+mod preview;
+mod properties;
+mod resize;
+mod scripts;
+mod size;

@@ -1,0 +1,92 @@
+//! Renders plans as text for snapshots.
+
+use std::fmt::Write;
+
+use pooldeck::plan::{Confirmation, MemberChange, Plan, PlanError};
+
+/// Renders the summary and steps, or the error.
+pub fn text(plan: &Result<Plan, PlanError>) -> String {
+    match plan {
+        Ok(plan) => preview(plan) + &steps(plan),
+        Err(error) => format!("refused: {error}\n"),
+    }
+}
+
+pub fn preview(plan: &Plan) -> String {
+    let summary = &plan.summary;
+    let mut out = format!("{}\n", summary.title);
+    let mut line = |label: &str, text: String| writeln!(out, "{label:<9} {text}").unwrap();
+    for lost in summary.all_lost(3) {
+        line("LOST", lost);
+    }
+    for blocked in summary.all_blocked(3) {
+        line("BLOCKED", blocked);
+    }
+    if let Some(moves) = summary.pods.moves() {
+        line("MOVES", moves);
+    }
+    let cells = [summary.pods.requested(), summary.pods.failover_headroom()];
+    for cells in cells.into_iter().flatten() {
+        line("req", cells.join(" "));
+    }
+    let size = |it: pooldeck::model::Capacity| format!("{} CPUs, {}", it.cores, it.memory);
+    line("before", size(summary.before));
+    line("after", size(summary.after));
+    line("asked", size(summary.desired));
+    let quorum = summary.quorum;
+    line(
+        "quorum",
+        format!("{:?} {:?} {:?}", quorum.before, quorum.lowest, quorum.after),
+    );
+    let moved = |it: &MemberChange| {
+        format!(
+            "{} {} ({}): {}; {}",
+            it.server,
+            it.role,
+            size(it.capacity),
+            it.reason,
+            it.rollback
+        )
+    };
+    for it in &summary.incoming {
+        line("IN", moved(it));
+    }
+    for it in &summary.outgoing {
+        line("OUT", moved(it));
+    }
+    for it in &summary.excluded {
+        line("not", format!("{}: {}", it.server, it.reason));
+    }
+    for it in &summary.unknown {
+        line("UNKNOWN", it.clone());
+    }
+    for it in &summary.notes {
+        line("note", it.clone());
+    }
+    if let Some(offer) = &summary.near_match {
+        line("offer", offer.text.clone());
+    }
+    match &summary.confirm {
+        Confirmation::Yes => line("confirm", "Y".to_owned()),
+        Confirmation::TypeName { name, reason } => {
+            line("confirm", format!("type `{name}`: {reason}"))
+        }
+    }
+    out
+}
+
+pub fn steps(plan: &Plan) -> String {
+    plan.steps.iter().fold(String::new(), |mut out, step| {
+        let needs: Vec<String> = step.needs.iter().map(|id| id.0.to_string()).collect();
+        writeln!(
+            out,
+            "{:>3} {:<12} {:<5} after {}",
+            step.id.0,
+            step.action.script(),
+            step.target.as_str(),
+            needs.join(" ")
+        )
+        .unwrap();
+        out
+    })
+}

@@ -1,0 +1,136 @@
+//! Structural checks on the source tree. Each rule is also run on a sample that violates it.
+
+mod rules;
+
+use pooldeck::{plan::Action, ssh::scripts};
+
+use self::rules::{
+    Files, embedded, forbidden_imports, ignored_tests, impure, missing_module_docs, read,
+    stale_patches,
+};
+
+#[test]
+fn modules_import_only_allowed_layers() {
+    let bad = sample(
+        "src/plan/deep/step.rs",
+        "use crate::{model::{Pool, ssh}, store};\nfn f() { crate::tui::draw() }",
+    );
+    assert_eq!(
+        forbidden_imports(&bad).len(),
+        2,
+        "{:?}",
+        forbidden_imports(&bad)
+    );
+    let via_super = sample("src/plan/mod.rs", "use super::captain::Engine;");
+    assert_eq!(
+        forbidden_imports(&via_super),
+        ["src/plan/mod.rs: `plan` must not import `captain`"]
+    );
+    let unlisted = sample("src/kitchen/mod.rs", "");
+    assert_eq!(
+        forbidden_imports(&unlisted),
+        ["src/kitchen/mod.rs: `kitchen` is not listed in LAYERS"]
+    );
+    let good = "use super::tui;\nuse crate::{model, plan::{self, tui}}; // crate::ssh\n#[cfg(test)]\nmod tests { use crate::sim::Rack; }";
+    assert!(forbidden_imports(&sample("src/store/deep/x.rs", good)).is_empty());
+
+    assert_none(&forbidden_imports(&read("src", &["rs"])));
+}
+
+#[test]
+fn no_test_is_ignored() {
+    let bad = concat!("#[test]\n#[ign", "ore = \"flaky\"]\nfn x() {}");
+    assert_eq!(
+        ignored_tests(&sample("tests/a.rs", bad)),
+        ["tests/a.rs:2: ignored test"]
+    );
+
+    assert_none(&ignored_tests(&rust_sources()));
+}
+
+#[test]
+fn pure_modules_do_no_io() {
+    let bad =
+        "use std::time::{Duration, Instant};\nuse jiff::Timestamp;\nfn f() { Timestamp::now(); }";
+    assert_eq!(impure(&sample("src/plan/a.rs", bad)).len(), 2);
+    assert!(impure(&sample("src/store/a.rs", bad)).is_empty());
+    let file = "use std::{collections::BTreeMap, fs};";
+    assert_eq!(impure(&sample("src/run/a.rs", file)).len(), 1);
+    assert!(impure(&sample("src/inventory/a.rs", file)).is_empty());
+
+    assert_none(&impure(&read("src", &["rs"])));
+}
+
+#[test]
+fn every_file_has_a_module_doc() {
+    let bad = sample("src/a.rs", "\n//! Late.");
+    assert_eq!(missing_module_docs(&bad), ["src/a.rs: missing module doc"]);
+
+    assert_none(&missing_module_docs(&rust_sources()));
+}
+
+#[test]
+fn every_script_is_embedded_and_every_action_has_one() {
+    let none_embedded = embedded(
+        &sample("assets/steps/new.sh", "x"),
+        |_| None,
+        &[Action::Join],
+    );
+    assert_eq!(
+        none_embedded,
+        [
+            "assets/steps/new.sh: is not embedded",
+            "assets/steps/join.sh: an action needs it"
+        ]
+    );
+    let stale = embedded(
+        &sample("assets/steps/join.sh", "x"),
+        |_| Some("y"),
+        &[Action::Join],
+    );
+    assert_eq!(stale, ["assets/steps/join.sh: is not embedded"]);
+
+    assert_none(&embedded(
+        &read("assets/steps", &["sh"]),
+        scripts::file,
+        &Action::ALL,
+    ));
+    let sources: String = read("src", &["rs"]).into_values().collect();
+    for path in read("assets", &["sh"])
+        .keys()
+        .filter(|path| !path.starts_with("assets/steps/"))
+    {
+        assert!(sources.contains(path), "{path}: is not embedded");
+    }
+}
+
+#[test]
+fn mutant_patches_still_apply() {
+    let patch = "diff --git a/src/a.rs b/src/a.rs\n--- a/src/a.rs\n+++ b/src/a.rs\n@@ -1,3 +1,3 @@ fn f()\n one\n-two\n+2\n three\n";
+    let patches = sample("tests/sim/planted/a.patch", patch);
+    assert!(stale_patches(&patches, &sample("src/a.rs", "zero\none\ntwo\nthree")).is_empty());
+    assert_eq!(
+        stale_patches(&patches, &sample("src/a.rs", "one\n2\nthree")),
+        ["tests/sim/planted/a.patch: no longer applies to src/a.rs"]
+    );
+
+    let patches = read("tests/sim/planted", &["patch"]);
+    assert!(!patches.is_empty());
+    assert_none(&stale_patches(&patches, &read("src", &["rs"])));
+}
+
+fn rust_sources() -> Files {
+    let folders = ["src", "tests", "benches"];
+    folders
+        .iter()
+        .flat_map(|folder| read(folder, &["rs"]))
+        .collect()
+}
+
+fn sample(path: &str, text: &str) -> Files {
+    Files::from([(path.to_owned(), text.to_owned())])
+}
+
+fn assert_none(violations: &[String]) {
+    assert!(violations.is_empty(), "\n{}", violations.join("\n"));
+}

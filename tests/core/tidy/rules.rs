@@ -1,0 +1,302 @@
+//! The tidy rules. They scan text instead of parsing Rust, so they catch only the usual spellings.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
+
+use pooldeck::plan::Action;
+
+/// File contents by path, relative to the repository root.
+pub type Files = BTreeMap<String, String>;
+
+/// Each top-level module and the modules it may import.
+const LAYERS: &[(&str, &str)] = &[
+    ("model", ""),
+    ("inventory", "model"),
+    ("steps", "model"),
+    ("plan", "model steps ops"),
+    ("ops", "model steps plan"),
+    ("run", "model steps plan"),
+    ("store", "model steps plan ops run"),
+    ("ssh", "model steps"),
+    ("k8s", "model ssh"),
+    ("recovery", "model inventory steps plan ops run store ssh"),
+    (
+        "captain",
+        "model inventory steps plan ops run store ssh k8s recovery",
+    ),
+    ("status", "model inventory steps plan ops run store"),
+    ("client", "model inventory steps plan ops run store status"),
+    (
+        "tui",
+        "model inventory steps plan ops run store status client",
+    ),
+    ("wall", "model steps plan run store status client tui"),
+    (
+        "cli",
+        "model inventory steps plan ops run store status client ssh recovery",
+    ),
+    (
+        "sim",
+        "model inventory steps plan ops run store ssh k8s captain",
+    ),
+];
+
+pub fn forbidden_imports(files: &Files) -> Vec<String> {
+    let test_files = test_modules(files);
+    let mut violations = BTreeSet::new();
+    for (path, text) in files.iter().filter(|(path, _)| !test_files.contains(*path)) {
+        let Some((module, _)) = path
+            .strip_prefix("src/")
+            .and_then(|path| path.split_once('/'))
+        else {
+            continue;
+        };
+        let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
+            violations.insert(format!("{path}: `{module}` is not listed in LAYERS"));
+            continue;
+        };
+        let depth = path.matches('/').count() - usize::from(path.ends_with("/mod.rs"));
+        let code = code(text);
+        let up = "super::".repeat(depth);
+        let imported = [first_names(&code, "crate::"), first_names(&code, &up)].concat();
+        for other in imported {
+            let is_module = LAYERS.iter().any(|(name, _)| *name == other);
+            if is_module && other != module && !allowed.split(' ').any(|name| name == other) {
+                violations.insert(format!("{path}: `{module}` must not import `{other}`"));
+            }
+        }
+    }
+    violations.into_iter().collect()
+}
+
+/// Returns the path segments after `prefix`: `a` and `c` in `crate::{a::{b}, c}`.
+fn first_names(code: &str, prefix: &str) -> Vec<String> {
+    let name = |text: &str| -> String {
+        text.trim_start()
+            .chars()
+            .take_while(|c| c.is_alphanumeric() || *c == '_')
+            .collect()
+    };
+    let mut names = Vec::new();
+    for (at, _) in code.match_indices(prefix) {
+        let rest = &code[at + prefix.len()..];
+        let Some(group) = rest.strip_prefix('{') else {
+            names.push(name(rest));
+            continue;
+        };
+        let mut depth = 0;
+        let mut start = 0;
+        for (at, c) in group.char_indices() {
+            match c {
+                '{' => depth += 1,
+                '}' if depth > 0 => depth -= 1,
+                ',' | '}' if depth == 0 => {
+                    names.push(name(&group[start..at]));
+                    start = at + 1;
+                    if c == '}' {
+                        break;
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+    names
+}
+
+pub fn ignored_tests(files: &Files) -> Vec<String> {
+    let mark = concat!("#[ign", "ore");
+    files
+        .iter()
+        .flat_map(|(path, text)| lines_with(path, text, mark, "ignored test"))
+        .collect()
+}
+
+pub fn impure(files: &Files) -> Vec<String> {
+    const SIDE_EFFECTS: [&str; 7] = [
+        "Instant",
+        "SystemTime",
+        "::now()",
+        "tokio",
+        "TcpStream",
+        "std::env",
+        "std::process",
+    ];
+    const DISK: [&str; 3] = ["std::fs", ", fs}", "fs::"];
+    let mut violations = Vec::new();
+    for (path, text) in files {
+        let pure = [
+            "src/model/",
+            "src/inventory/",
+            "src/steps/",
+            "src/ops/",
+            "src/plan/",
+            "src/run/",
+        ]
+        .iter()
+        .any(|module| path.starts_with(module));
+        let reads = path.starts_with("src/inventory");
+        let code = code(text);
+        let words = SIDE_EFFECTS
+            .iter()
+            .chain(if reads { [].iter() } else { DISK.iter() });
+        let found: Vec<_> = words.filter(|word| pure && code.contains(*word)).collect();
+        violations.extend(
+            found
+                .iter()
+                .map(|word| format!("{path}: `{word}` in a pure module")),
+        );
+    }
+    violations
+}
+
+pub fn missing_module_docs(files: &Files) -> Vec<String> {
+    let undocumented = files.iter().filter(|(_, text)| !text.starts_with("//! "));
+    undocumented
+        .map(|(path, _)| format!("{path}: missing module doc"))
+        .collect()
+}
+
+pub fn embedded(
+    files: &Files,
+    embedded: impl Fn(&str) -> Option<&'static str>,
+    actions: &[Action],
+) -> Vec<String> {
+    let name = |path: &str| {
+        Path::new(path)
+            .file_stem()
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .to_owned()
+    };
+    let missing = files
+        .iter()
+        .filter(|(path, text)| embedded(&name(path)) != Some(text.as_str()));
+    let needed = actions
+        .iter()
+        .map(|action| format!("assets/steps/{}.sh", action.script()));
+    missing
+        .map(|(path, _)| format!("{path}: is not embedded"))
+        .chain(
+            needed
+                .filter(|path| !files.contains_key(path))
+                .map(|path| format!("{path}: an action needs it")),
+        )
+        .collect()
+}
+
+/// Strips comments, string literals and the trailing test module. Line numbers are preserved.
+fn code(text: &str) -> String {
+    let end = text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len());
+    let mut code = String::new();
+    let mut rest = &text[..end];
+    while let Some(at) = rest.find(['/', '"', '\'']) {
+        let (before, found) = rest.split_at(at);
+        code.push_str(before);
+        let length = if found.starts_with("//") {
+            found.find('\n').unwrap_or(found.len())
+        } else if found.starts_with('"') {
+            string_literal_len(before, found)
+        } else if found.starts_with("'\"'") || found.starts_with("'\\'") {
+            3 + usize::from(found.starts_with("'\\''"))
+        } else {
+            code.push_str(&found[..1]);
+            1
+        };
+        code.extend(found[..length].matches('\n'));
+        rest = &found[length..];
+    }
+    code + rest
+}
+
+fn string_literal_len(before: &str, found: &str) -> usize {
+    let hashes = before.len() - before.trim_end_matches('#').len();
+    if before[..before.len() - hashes].ends_with('r') {
+        let end = format!("\"{}", "#".repeat(hashes));
+        return found[1..]
+            .find(&end)
+            .map_or(found.len(), |at| 1 + at + end.len());
+    }
+    let mut escaped = false;
+    let end = found[1..].find(|c| {
+        let ends = c == '"' && !escaped;
+        escaped = c == '\\' && !escaped;
+        ends
+    });
+    end.map_or(found.len(), |at| at + 2)
+}
+
+fn test_modules(files: &Files) -> BTreeSet<String> {
+    let mut test_files = BTreeSet::new();
+    for (path, text) in files {
+        let inside = path
+            .strip_suffix("/mod.rs")
+            .or_else(|| path.strip_suffix(".rs"))
+            .unwrap_or(path);
+        for (at, mark) in text.match_indices("#[cfg(test)]\nmod ") {
+            if let Some((name, _)) = text[at + mark.len()..].split_once(';') {
+                test_files.insert(format!("{inside}/{name}.rs"));
+            }
+        }
+    }
+    test_files
+}
+
+fn lines_with(path: &str, text: &str, needle: &str, message: &str) -> Vec<String> {
+    let found = text
+        .lines()
+        .enumerate()
+        .filter(|(_, line)| line.contains(needle));
+    found
+        .map(|(at, _)| format!("{path}:{}: {message}", at + 1))
+        .collect()
+}
+
+pub fn read(folder: &str, extensions: &[&str]) -> Files {
+    let mut files = Files::new();
+    let Ok(entries) = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)) else {
+        return files;
+    };
+    for entry in entries {
+        let entry = entry.unwrap();
+        let path = format!("{folder}/{}", entry.file_name().to_str().unwrap());
+        if entry.file_type().unwrap().is_dir() {
+            files.extend(read(&path, extensions));
+        } else if extensions
+            .iter()
+            .any(|extension| path.ends_with(&format!(".{extension}")))
+        {
+            files.insert(path, fs::read_to_string(entry.path()).unwrap());
+        }
+    }
+    files
+}
+
+/// Reports patches with a hunk whose original lines are no longer in the source file.
+pub fn stale_patches(patches: &Files, sources: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, patch) in patches {
+        let mut file = "";
+        for part in patch.split("\n@@ ").flat_map(|part| part.split("\ndiff ")) {
+            if let Some((_, name)) = part.split_once("\n+++ b/") {
+                file = name.trim();
+                continue;
+            }
+            // Skip the hunk header. An empty context line may have lost its leading space.
+            let lines = part.lines().skip(1).filter(|line| !line.starts_with('+'));
+            let original: Vec<&str> = lines.map(|line| line.get(1..).unwrap_or("")).collect();
+            let original = original.join("\n");
+            let applies = sources
+                .get(file)
+                .is_some_and(|text| text.contains(original.trim_end()));
+            if !applies {
+                violations.push(format!("{path}: no longer applies to {file}"));
+            }
+        }
+    }
+    violations
+}

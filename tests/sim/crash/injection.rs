@@ -1,0 +1,251 @@
+//! Kills a controller at a chosen point. It does nothing afterwards, but commands it already sent
+//! still execute.
+
+use std::{
+    future::{Future, pending, poll_fn},
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::Poll,
+};
+
+use pooldeck::{
+    captain::captain,
+    model::{Script, Server},
+    sim::Disconnect,
+    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
+    store::Store,
+};
+use secrecy::SecretString;
+use tokio::{sync::Notify, task::JoinHandle};
+
+use crate::{
+    invariants::Invariant,
+    support::{site::TestSite, transport::CheckedTransport},
+};
+
+/// Where to inject a failure, counted from the controller's start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CrashPoint {
+    /// At the nth commit. The flag tells whether that commit is persisted.
+    Commit(u64, bool),
+    /// At the nth remote command: before sending, in flight, or before reading the result.
+    Command(u64, Disconnect),
+    /// At the nth poll of the controller's future.
+    Poll(u64),
+    /// The nth remote command loses its connection. The controller survives.
+    Disconnect(u64, Disconnect),
+}
+
+/// How many crash points of each kind a controller passed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ActivityCounts {
+    pub commits: u64,
+    pub commands: u64,
+    pub polls: u64,
+    /// Number of injected failures that were reached.
+    pub injected: usize,
+}
+
+/// Counters shared by a controller's task and its transport.
+#[derive(Default)]
+pub struct Counters {
+    commands: AtomicU64,
+    polls: AtomicU64,
+    injected: AtomicU64,
+}
+
+/// Runs controllers in sequence, killing each at its crash point. The last one survives.
+pub struct CrashSequence {
+    pub counters: Arc<Counters>,
+    pub task: JoinHandle<()>,
+}
+
+impl CrashSequence {
+    pub fn start(site: &TestSite, crashes: &[CrashPoint]) -> Self {
+        let counters = Arc::<Counters>::default();
+        let (store, rack) = (Arc::clone(&site.store), site.rack.clone());
+        let (options, shared) = (site.options(), Arc::clone(&counters));
+        let mut crashes: Vec<CrashPoint> = crashes.iter().rev().copied().collect();
+        let task = tokio::spawn(async move {
+            loop {
+                let point = crashes.pop();
+                shared.commands.store(0, Ordering::SeqCst);
+                shared.polls.store(0, Ordering::SeqCst);
+                let crashing = Arc::new(CrashingTransport {
+                    transport: Arc::new(CheckedTransport::new(&rack, &store)),
+                    counters: Arc::clone(&shared),
+                    point,
+                    killed: Notify::new(),
+                });
+                let commits = store.commits.load(Ordering::SeqCst);
+                *store.crash_at.lock().unwrap() = match point {
+                    Some(CrashPoint::Commit(at, written)) => Some((commits + at, written)),
+                    _ => None,
+                };
+                if let Some(CrashPoint::Disconnect(at, cut)) = point {
+                    rack.disconnect(rack.commands() + at, cut);
+                    shared.injected.fetch_add(1, Ordering::SeqCst);
+                }
+                let dyn_store: Arc<dyn Store> = store.clone();
+                let api = Arc::new(rack.clone());
+                let controller = captain(dyn_store, Arc::clone(&crashing), api, options.clone());
+                let exit = Box::pin(crashing.run_until_killed(controller)).await;
+                shared.injected.fetch_add(1, Ordering::SeqCst);
+                let by_store = store.crashed.swap(false, Ordering::SeqCst);
+                store.require(
+                    Invariant::NoUnexpectedExit,
+                    by_store || exit.is_none(),
+                    || format!("the controller exited unexpectedly: {exit:?}"),
+                );
+            }
+        });
+        Self { counters, task }
+    }
+
+    /// Returns the current counts. `before` is the number of commits before the first controller
+    /// started.
+    pub fn lived(&self, site: &TestSite, before: u64) -> ActivityCounts {
+        let read = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
+        ActivityCounts {
+            commits: site.store.commits.load(Ordering::SeqCst) - before,
+            commands: read(&self.counters.commands),
+            polls: read(&self.counters.polls),
+            injected: usize::try_from(read(&self.counters.injected)).unwrap(),
+        }
+    }
+}
+
+/// A transport that kills its controller at the crash point.
+struct CrashingTransport {
+    transport: Arc<CheckedTransport>,
+    counters: Arc<Counters>,
+    point: Option<CrashPoint>,
+    killed: Notify,
+}
+
+impl CrashingTransport {
+    /// Polls the controller until it exits. Returns `None` if it was killed.
+    async fn run_until_killed<R>(&self, controller: impl Future<Output = R>) -> Option<R> {
+        let mut controller = pin!(controller);
+        let mut killed = pin!(self.killed.notified());
+        poll_fn(move |context| {
+            let poll = self.counters.polls.fetch_add(1, Ordering::SeqCst);
+            let reached = self.point == Some(CrashPoint::Poll(poll));
+            if reached || killed.as_mut().poll(context).is_ready() {
+                return Poll::Ready(None);
+            }
+            controller.as_mut().poll(context).map(Some)
+        })
+        .await
+    }
+
+    /// Counts a command and, if it is the crash point, returns when to crash.
+    fn next_command(&self) -> Option<Disconnect> {
+        let number = self.counters.commands.fetch_add(1, Ordering::SeqCst);
+        match self.point {
+            Some(CrashPoint::Command(at, cut)) if at == number => Some(cut),
+            _ => None,
+        }
+    }
+
+    async fn die<R>(&self) -> R {
+        self.killed.notify_one();
+        pending().await
+    }
+
+    /// Runs the command in its own task, so that it completes even if the controller is killed.
+    async fn send<R: Send + 'static>(
+        &self,
+        command: impl Future<Output = R> + Send + 'static,
+    ) -> R {
+        match self.next_command() {
+            None => tokio::spawn(command).await.unwrap(),
+            Some(Disconnect::Before) => self.die().await,
+            Some(Disconnect::During) => {
+                drop(tokio::spawn(command));
+                self.die().await
+            }
+            Some(Disconnect::After) => {
+                command.await;
+                self.die().await
+            }
+        }
+    }
+}
+
+impl Transport for CrashingTransport {
+    async fn check(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
+        let (transport, server, script) =
+            (Arc::clone(&self.transport), server.clone(), script.clone());
+        self.send(async move { transport.check(&server, &script).await })
+            .await
+    }
+    async fn fetch(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<SecretString, TransportError> {
+        let (transport, server, script) =
+            (Arc::clone(&self.transport), server.clone(), script.clone());
+        self.send(async move { transport.fetch(&server, &script).await })
+            .await
+    }
+    async fn start(
+        &self,
+        server: &Server,
+        unit: &UnitName,
+        script: &Script,
+    ) -> Result<(), TransportError> {
+        let (transport, server) = (Arc::clone(&self.transport), server.clone());
+        let (unit, script) = (unit.clone(), script.clone());
+        self.send(async move { transport.start(&server, &unit, &script).await })
+            .await
+    }
+    async fn follow(
+        &self,
+        server: &Server,
+        unit: &UnitName,
+        from: u64,
+        line: &mut (dyn FnMut(String) + Send),
+    ) -> Result<UnitState, TransportError> {
+        let cut = self.next_command();
+        let follows = self.transport.follow(server, unit, from, line);
+        match cut {
+            None => follows.await,
+            Some(Disconnect::Before) => self.die().await,
+            // Poll once, then crash without reading the result.
+            Some(Disconnect::During) => {
+                tokio::select! {
+                    biased;
+                    _ = follows => (),
+                    () = tokio::task::yield_now() => (),
+                }
+                self.die().await
+            }
+            Some(Disconnect::After) => {
+                drop(follows.await);
+                self.die().await
+            }
+        }
+    }
+    async fn remove_units(
+        &self,
+        server: &Server,
+        units: &[UnitName],
+    ) -> Result<(), TransportError> {
+        let (transport, server, units) =
+            (Arc::clone(&self.transport), server.clone(), units.to_vec());
+        self.send(async move { transport.remove_units(&server, &units).await })
+            .await
+    }
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
+        self.transport.probe(server).await
+    }
+}

@@ -1,0 +1,228 @@
+//! Crash enumeration: wherever the controller is killed, its successor must reach the same final
+//! state as a run without a crash.
+//!
+//! Crash points are every commit (persisted or not), every remote command (before, during, after)
+//! and every poll of the event loop. Each command's connection is also cut. `cargo test` samples
+//! these points; `POOLDECK_CRASH=all` tries all of them and more pairs of crashes.
+
+pub mod final_state;
+mod injection;
+pub mod runner;
+pub mod scenario;
+mod suspend;
+
+use std::time::Duration;
+
+use pooldeck::{
+    model::{Role, ScriptVerb},
+    plan::{Action, Request},
+    run::{Outcome, StepState},
+    sim::{Disconnect, ScriptFault, prng::Prng},
+};
+
+use self::{
+    injection::CrashPoint,
+    runner::{Baseline, CrashReport, Trial, record_baselines},
+    scenario::{INTERACTIVE, REQUESTS, Scenario},
+};
+use crate::support::site::{TestSite, create, describe_run, joining_server, resize, step_state};
+
+/// Returns a request that removes the first worker of a pool.
+pub fn remove_worker(site: &TestSite, name: &str) -> Request {
+    let pool = site.pool(name).unwrap();
+    let (server, _) = pool.with_role(Role::Worker).next().unwrap();
+    let Request::Resize(mut params) = resize(name, "0") else {
+        unreachable!()
+    };
+    (params.cores, params.remove) = (None, [server.clone()].into());
+    Request::Resize(params)
+}
+
+fn is_exhaustive() -> bool {
+    std::env::var("POOLDECK_CRASH").is_ok_and(|value| value == "all")
+}
+
+const CUTS: [Disconnect; 3] = [Disconnect::Before, Disconnect::During, Disconnect::After];
+
+/// Returns the crash points of a baseline: commits, commands, polls and disconnects.
+fn crash_points(baseline: &Baseline) -> [Vec<CrashPoint>; 4] {
+    let counts = baseline.counts;
+    let each = |at: u64| CUTS.map(|cut| (at, cut));
+    let commits = (0..counts.commits).flat_map(|at| [false, true].map(|it| (at, it)));
+    let commands = || (0..counts.commands).flat_map(each);
+    [
+        commits.map(|(at, it)| CrashPoint::Commit(at, it)).collect(),
+        commands()
+            .map(|(at, it)| CrashPoint::Command(at, it))
+            .collect(),
+        (0..counts.polls).map(CrashPoint::Poll).collect(),
+        commands()
+            .map(|(at, it)| CrashPoint::Disconnect(at, it))
+            .collect(),
+    ]
+}
+
+/// Returns the sampling step: 1 with `POOLDECK_CRASH=all`, else `otherwise`.
+pub fn stride(otherwise: usize) -> usize {
+    if is_exhaustive() { 1 } else { otherwise }
+}
+
+/// Picks evenly spaced points. The step is never a multiple of 3, so that before, during and after
+/// are all covered.
+fn sample(all: Vec<CrashPoint>, at_most: usize) -> Vec<CrashPoint> {
+    let stride = all.len().div_ceil(at_most.max(1)).max(1);
+    let stride = if stride > 1 && stride.is_multiple_of(3) {
+        stride + 1
+    } else {
+        stride
+    };
+    all.into_iter().step_by(stride).collect()
+}
+
+fn single_crashes(baseline: &Baseline, at_most: [usize; 4]) -> Vec<Trial<'_>> {
+    let chosen = crash_points(baseline).into_iter().zip(at_most);
+    let chosen = chosen.flat_map(|(all, at_most)| sample(all, at_most));
+    let trial = |point| Trial {
+        baseline,
+        crashes: vec![point],
+    };
+    chosen.map(trial).collect()
+}
+
+/// Returns trials in which a second crash hits the controller recovering from the first.
+fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>> {
+    let mut prng = Prng::new(seed);
+    let [commits, commands, polls, _] = crash_points(baseline);
+    let mut draw = |divisor: usize| {
+        let kinds = [&commits, &commands, &polls];
+        let kind = kinds[usize::try_from(prng.below(3)).unwrap()];
+        let among = (kind.len() / divisor).max(1) as u64;
+        kind[usize::try_from(prng.below(among)).unwrap()]
+    };
+    // Fencing and reattaching to running steps happen in the first third.
+    let trial = |_| Trial {
+        baseline,
+        crashes: vec![draw(1), draw(3)],
+    };
+    (0..count).map(trial).collect()
+}
+
+#[test]
+fn crash_at_any_point_reaches_baseline_state() {
+    let baselines = record_baselines(&[&REQUESTS[..], &INTERACTIVE[..]].concat());
+    let all = is_exhaustive();
+    let (request_limits, interactive_limits, pair_count) = if all {
+        ([usize::MAX; 4], [60, 60, 60, 60], 60)
+    } else {
+        ([5, 8, 4, 3], [2, 2, 2, 1], 3)
+    };
+    let mut trials = Vec::new();
+    for (number, baseline) in baselines.iter().enumerate() {
+        println!("{:?}: {:?}", baseline.scenario, baseline.counts);
+        let at_most = if REQUESTS.contains(&baseline.scenario) {
+            request_limits
+        } else {
+            interactive_limits
+        };
+        trials.extend(single_crashes(baseline, at_most));
+        trials.extend(double_crashes(baseline, pair_count, number as u64));
+    }
+    CrashReport::run(&trials, baselines.len()).assert_passed();
+}
+
+#[test]
+fn crash_during_large_create_reaches_baseline_state() {
+    let baselines = record_baselines(&[Scenario::Large]);
+    println!("{:?}", baselines[0].counts);
+    let limits = if is_exhaustive() {
+        [8, 8, 4, 4]
+    } else {
+        [1, 1, 1, 1]
+    };
+    let mut trials = single_crashes(&baselines[0], limits);
+    if !is_exhaustive() {
+        // One trial of this size takes seconds, so crash only once, in the middle.
+        let middle = CrashPoint::Command(baselines[0].counts.commands / 2, Disconnect::During);
+        trials.truncate(1);
+        trials[0].crashes = vec![middle];
+    }
+    trials.extend(double_crashes(&baselines[0], limits[2] / 2, 7));
+    CrashReport::run(&trials, baselines.len()).assert_passed();
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_step_survives_controller_crash() {
+    let site = TestSite::new(18, 3);
+    for server in site.snapshot().fleet.servers.keys() {
+        site.rack.inject_fault(
+            server,
+            "prepare",
+            ScriptVerb::Apply,
+            ScriptFault::Slow(600),
+            1,
+        );
+    }
+    let captain = site.captain();
+    let run = site.start(create("fast", 4, 4)).await;
+    site.wait_until("prepared", |snapshot| {
+        let mut steps = snapshot.runs.get(&run)?.progress();
+        steps
+            .any(|(step, at)| step.action == Action::Prepare && at.state == StepState::Running)
+            .then_some(())
+    })
+    .await;
+    captain.abort();
+    let next = site.captain();
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(
+        outcome,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(run))
+    );
+    for (step, _) in site.run(run).progress() {
+        let line = format!("{run} {} apply", step.id.0);
+        let done = site.rack.applied(&step.target);
+        let times = done.iter().filter(|it| **it == line).count();
+        assert!(
+            times <= 1 || step.action != Action::Prepare,
+            "{line} {times} times"
+        );
+    }
+    site.assert_consistent();
+    next.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn controller_downtime_does_not_count_toward_step_timeout() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let run = site.start(resize("batch", "+4")).await;
+    let server = joining_server(&site.run(run), Role::Worker);
+    // The network step times out after a minute. Its second attempt fails long after that and must
+    // still be retried.
+    site.rack.inject_fault(
+        &server,
+        "network",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(75),
+        2,
+    );
+    site.wait_until("tried once", |snapshot| {
+        let now = step_state(&snapshot.runs[&run], Action::Network, &server);
+        matches!(now, StepState::Retrying { .. }).then_some(())
+    })
+    .await;
+    captain.abort();
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    let next = site.captain();
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(
+        outcome,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(run))
+    );
+    site.assert_consistent();
+    next.abort();
+}

@@ -1,0 +1,324 @@
+//! The scenarios of the crash enumeration.
+
+use std::time::Duration;
+
+use pooldeck::{
+    model::{Bytes, Claim, PendingCleanup, Role, RunId, ServerName},
+    plan::{Action, Request, Return},
+    run::{AnswerRequest, Outcome, Reply, Run, StepState},
+    sim::{Clock, fleet, host::Prepared},
+    store::{
+        Commit, Store,
+        record::{CommandKind, ServerRecord, key},
+    },
+};
+use tokio::time::sleep;
+
+use super::remove_worker;
+use crate::{
+    scenarios::{control_planes::create_ha, maintenance::maintenance_request},
+    support::site::{TestSite, create, describe_run, destroy, joining_server, resize},
+};
+
+/// One request on a small fleet, from confirmation to outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scenario {
+    Create,
+    Grow,
+    Shrink,
+    Destroy,
+    Maintain,
+    Return,
+    /// The controller cleans a server pending cleanup automatically.
+    Clean,
+    /// Creates a pool with three control planes.
+    HaCreate,
+    HaGrow,
+    HaShrink,
+    HaDestroy,
+    /// Cancels that creation once etcd has two voters.
+    HaCancelled,
+    /// Cancels a create halfway.
+    Cancelled,
+    /// Rolls back a resize halfway.
+    RolledBack,
+    /// Pauses a create and resumes it 30 seconds later.
+    Paused,
+    /// Overrides the PDB that blocks a drain.
+    ForcedDrain,
+    /// Creates a pool of about 60 servers.
+    Large,
+}
+
+/// Scenarios without operator intervention.
+pub const REQUESTS: [Scenario; 11] = [
+    Scenario::Create,
+    Scenario::Grow,
+    Scenario::Shrink,
+    Scenario::Destroy,
+    Scenario::Maintain,
+    Scenario::Return,
+    Scenario::Clean,
+    Scenario::HaCreate,
+    Scenario::HaGrow,
+    Scenario::HaShrink,
+    Scenario::HaDestroy,
+];
+
+/// Scenarios in which an operator intervenes in the run.
+pub const INTERACTIVE: [Scenario; 5] = [
+    Scenario::Cancelled,
+    Scenario::HaCancelled,
+    Scenario::RolledBack,
+    Scenario::Paused,
+    Scenario::ForcedDrain,
+];
+
+/// Creates a fleet with `small` and `large` spares and, if `web` is set, a pool with one control
+/// plane and two workers.
+fn build_site(servers: usize, small: usize, large: usize, web: bool) -> TestSite {
+    let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
+    let mut generated = fleet::generate_demo(servers, 3, clock).unwrap();
+    let (control_planes, workers) = (generated.small.clone(), generated.large.clone());
+    let (small_members, large_members) = if web { (1, 2) } else { (0, 0) };
+    let is_used = |name: &ServerName| {
+        control_planes[..small_members + small].contains(name)
+            || workers[..large_members + large].contains(name)
+    };
+    generated.inventory.retain(|name, _| is_used(name));
+    generated
+        .sim
+        .with(|world| world.machines.retain(|name, _| is_used(name)));
+    generated.small.truncate(small_members);
+    generated.large.truncate(large_members);
+    let site = TestSite::from_fleet(generated);
+    // Remove half of the pods so that the rest fit on one worker.
+    site.rack.cluster("web", |cluster| {
+        cluster.pods.retain(|pod| pod.workload != "shop/frontend");
+    });
+    site
+}
+
+/// Marks the first spare as pending cleanup from a pool that no longer exists.
+fn add_pending_cleanup(site: &TestSite) -> ServerName {
+    let snapshot = site.snapshot();
+    let servers: Vec<ServerName> = site
+        .rack
+        .with(|world| world.machines.keys().cloned().collect());
+    let mut spare = servers.into_iter();
+    let server = spare.find(|name| snapshot.fleet.pool_of(name).is_none());
+    let server = server.unwrap();
+    let now = site.rack.clock.now();
+    let machine = site.rack.machine(&server, |machine| {
+        machine.disk.claim = Some(Claim {
+            fleet: snapshot.fleet.id.0.clone(),
+            pool: "old".to_owned(),
+            role: "worker".to_owned(),
+            server: server.to_string(),
+            run: "0".to_owned(),
+            ..Claim::default()
+        });
+        machine.disk.prepared = Some(Prepared {
+            version: "v1.33.13".to_owned(),
+            endpoint: String::new(),
+            role: "worker".to_owned(),
+        });
+        machine.hardware.machine.clone()
+    });
+    let cleanup = PendingCleanup {
+        pool: "old".parse().unwrap(),
+        machine: machine.clone().unwrap(),
+        run: RunId(0),
+        since: now,
+        reason: "it was lost".to_owned(),
+        cidr_index: None,
+    };
+    let record = ServerRecord {
+        machine,
+        pending_cleanup: Some(cleanup),
+        ..ServerRecord::default()
+    };
+    let mut commit = Commit::default();
+    let value = serde_json::to_string(&record).unwrap();
+    commit.writes.insert(key::server(&server), Some(value));
+    site.store.commit(&commit).unwrap();
+    server
+}
+
+impl Scenario {
+    /// Creates the initial state of the scenario.
+    pub async fn setup(self) -> TestSite {
+        let site = match self {
+            Self::Create | Self::Cancelled | Self::Paused => build_site(12, 1, 2, true),
+            Self::Grow | Self::RolledBack => build_site(12, 0, 2, true),
+            Self::Clean => build_site(12, 0, 1, true),
+            Self::HaCreate | Self::HaCancelled | Self::HaDestroy => build_site(12, 3, 1, false),
+            Self::HaGrow | Self::HaShrink => build_site(12, 3, 2, false),
+            Self::Large => build_site(120, 10, 90, false),
+            _ => build_site(12, 0, 0, true),
+        };
+        match self {
+            Self::Clean => drop(add_pending_cleanup(&site)),
+            Self::HaGrow | Self::HaShrink | Self::HaDestroy => {
+                let captain = site.captain();
+                // 33 cores need two workers.
+                let cores = if self == Self::HaShrink { 33 } else { 4 };
+                let run = start_with_retry(&site, &create_ha("fast", cores, 4)).await;
+                assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+                captain.abort();
+            }
+            Self::Return => {
+                let captain = site.captain();
+                let run = site.start(maintenance_request(&site).1).await;
+                assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+                captain.abort();
+            }
+            // PDBs would block the last drains, whose pods cannot be rescheduled.
+            Self::Destroy => drop(site.rack.cluster("web", |cluster| cluster.budgets.clear())),
+            Self::ForcedDrain => {
+                let each = (10, Bytes(1 << 20));
+                site.rack.deploy("web", "db/hold", 2, Some(2), each);
+                let Request::Resize(params) = remove_worker(&site, "web") else {
+                    unreachable!()
+                };
+                let leaving = params.remove.first().map(ToString::to_string);
+                site.rack.cluster("web", |cluster| {
+                    let protected = cluster
+                        .pods
+                        .iter_mut()
+                        .filter(|pod| pod.workload == "db/hold");
+                    protected.for_each(|pod| pod.node.clone_from(&leaving));
+                });
+            }
+            _ => (),
+        }
+        site
+    }
+
+    fn request(self, site: &TestSite) -> Request {
+        match self {
+            Self::Create | Self::Cancelled | Self::Paused => create("fast", 4, 4),
+            Self::Grow | Self::RolledBack => resize("web", "+4"),
+            Self::Shrink | Self::ForcedDrain => remove_worker(site, "web"),
+            Self::Destroy => destroy("web"),
+            Self::Maintain => maintenance_request(site).1,
+            Self::Return => {
+                let (server, _) = maintenance_request(site);
+                let pool = "web".parse().unwrap();
+                Request::Return(Return { pool, server })
+            }
+            Self::Large => create("fast", 1_400, 2_000),
+            Self::HaCreate | Self::HaCancelled => create_ha("fast", 4, 4),
+            Self::HaGrow => resize("fast", "+4"),
+            Self::HaShrink => remove_worker(site, "fast"),
+            Self::HaDestroy => destroy("fast"),
+            Self::Clean => unreachable!("the controller starts this run itself"),
+        }
+    }
+
+    /// Submits the request, waits for the run and asserts its outcome.
+    pub async fn run(self, site: &TestSite) -> RunId {
+        let run = if self == Self::Clean {
+            site.wait_until("cleanup finished", |snapshot| {
+                snapshot.runs.keys().next().copied()
+            })
+            .await
+        } else {
+            start_with_retry(site, &self.request(site)).await
+        };
+        self.intervene(site, run).await;
+        let outcome = site.wait_for_outcome(run).await;
+        let expected = match self {
+            Self::Cancelled | Self::HaCancelled => Outcome::Cancelled,
+            Self::RolledBack => Outcome::RolledBack,
+            _ => Outcome::Succeeded,
+        };
+        assert_eq!(outcome, expected, "{}", describe_run(&site.run(run)));
+        run
+    }
+
+    async fn intervene(self, site: &TestSite, run: RunId) {
+        match self {
+            Self::Cancelled => {
+                wait_until_halfway(site, run).await;
+                site.submit(CommandKind::Cancel(run)).await;
+            }
+            Self::HaCancelled => {
+                let second = site.run(run).plan().control_planes[1].clone();
+                site.wait_for_step(run, Action::AwaitReady, &second, &StepState::Verified)
+                    .await;
+                site.submit(CommandKind::Cancel(run)).await;
+            }
+            Self::RolledBack => {
+                wait_until_halfway(site, run).await;
+                site.submit(CommandKind::Rollback(run)).await;
+            }
+            Self::Paused => {
+                wait_until_halfway(site, run).await;
+                site.submit(CommandKind::Pause(run)).await;
+                sleep(Duration::from_secs(30)).await;
+                assert!(
+                    site.run(run).paused.is_some(),
+                    "the run resumed without an operator"
+                );
+                site.submit(CommandKind::Resume(run)).await;
+            }
+            Self::ForcedDrain => {
+                let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
+                site.wait_until("blocked", |snapshot| {
+                    snapshot.runs[&run].blocked_drain(&leaving).map(|_| ())
+                })
+                .await;
+                let answer = AnswerRequest {
+                    run,
+                    server: leaving,
+                    reply: Reply::Force("db/hold".to_owned()),
+                    typed: Some("web db/hold".to_owned()),
+                };
+                site.submit(CommandKind::Decide(answer)).await;
+            }
+            _ => (),
+        }
+    }
+
+    /// Returns whether the steps executed depend on the timing of the intervention.
+    pub const fn ends_early(self) -> bool {
+        matches!(self, Self::Cancelled | Self::RolledBack | Self::HaCancelled)
+    }
+}
+
+/// Starts a run, retrying rejections caused by stale observations.
+async fn start_with_retry(site: &TestSite, request: &Request) -> RunId {
+    let listed = |servers: usize| (servers > 0).then_some(());
+    site.wait_until("inventory loaded", |snapshot| {
+        listed(snapshot.fleet.servers.len())
+    })
+    .await;
+    for _ in 0..6 {
+        match site.try_start(request).await {
+            Ok(run) => return run,
+            Err(reason) => {
+                let retryable = ["changed since the preview", "it is tried again"];
+                assert!(retryable.iter().any(|it| reason.contains(it)), "{reason}");
+                sleep(Duration::from_secs(3)).await;
+            }
+        }
+    }
+    panic!("the request was rejected on every attempt");
+}
+
+/// Waits until a joining worker is prepared.
+async fn wait_until_halfway(site: &TestSite, run: RunId) {
+    let server = joining_server(&site.run(run), Role::Worker);
+    let prepared = |run: &Run| {
+        let mut steps = run.progress();
+        steps.any(|(step, at)| {
+            (step.action, &step.target) == (Action::Prepare, &server)
+                && at.state == StepState::Verified
+        })
+    };
+    site.wait_until("half-way", |snapshot| {
+        prepared(&snapshot.runs[&run]).then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,634 @@
+//! Safety properties, checked against the simulated servers after every commit and remote command.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck::{
+    model::{Epoch, PoolName, Role, RunId, Script, ServerName},
+    plan::{Action, Request, Step, StepId},
+    run::{Event, EventKind, Outcome, Run, StepProgress, StepState},
+    sim::{
+        Simulator,
+        cluster::{PodController, SimPod},
+        prng::CANARY,
+    },
+    store::{
+        record::{ServerRecord, key},
+        snapshot::Snapshot,
+    },
+};
+use secrecy::ExposeSecret;
+
+/// Longest delay between a check and the commit of its result. A suspended controller can still
+/// commit until its lease expires.
+const MAX_COMMIT_DELAY: SignedDuration = SignedDuration::from_secs(10);
+
+/// A property that must hold in every simulation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Invariant {
+    /// A server is in at most one pool.
+    OnePool,
+    /// Every server with our claim is a pool member, part of a run or pending cleanup.
+    NoOrphanedClaim,
+    /// Servers that are disabled or used by others are never modified.
+    Untouched,
+    /// A run adds only servers that are enabled when it is accepted.
+    OnlyEnabled,
+    /// Every change to a server is a step of a plan that names that server.
+    Planned,
+    /// A step's start is journaled before it executes.
+    JournaledFirst,
+    /// A step is recorded as verified only if the server really is in that state.
+    Verified,
+    /// At most one step changes a server at a time.
+    OneStep,
+    /// Control planes join and leave one at a time, unless the pool is being destroyed.
+    OneControlPlane,
+    /// No run costs a pool its etcd quorum, unless the pool is being destroyed.
+    Quorum,
+    /// A server leaves its pool only after its drain was verified.
+    Drained,
+    /// A `PodDisruptionBudget` is overridden only when an operator names it.
+    PdbRespected,
+    /// A drain deletes local data or unmanaged pods only if the preview listed them.
+    LossesConfirmed,
+    /// A claim is released only after the server is clean.
+    CleanBeforeRelease,
+    /// Once a newer controller works on a server, older ones start nothing there.
+    Fenced,
+    /// Run events are never rewritten. Pruning a finished run keeps its summary events.
+    AppendOnly,
+    /// A failed or stuck run has a reason.
+    FailureHasReason,
+    /// No secret appears in the store, in observations or in a script's variables.
+    NoSecret,
+    /// A controller exits only when it is killed or fenced.
+    NoUnexpectedExit,
+    /// Every command gets a result.
+    CommandsComplete,
+    /// Every run finishes once faults stop.
+    RunsFinish,
+    /// At the end, servers and clusters match the store.
+    Converges,
+}
+
+/// Checks the invariants and counts how often each was evaluated.
+#[derive(Default)]
+pub struct InvariantChecker {
+    pub evaluations: Mutex<BTreeMap<Invariant, u64>>,
+    tracked: Mutex<TrackedState>,
+}
+
+#[derive(Default)]
+struct TrackedState {
+    /// Latest check per (run, step): its host, its script and, if it was really satisfied, when.
+    checks: BTreeMap<(String, String), (ServerName, Script, Option<Timestamp>)>,
+    /// Highest epoch that started a step on each server, and when it first did.
+    epochs: BTreeMap<ServerName, (Epoch, Timestamp)>,
+    claimed: BTreeSet<ServerName>,
+}
+
+impl InvariantChecker {
+    /// Counts an evaluation of `invariant` and records a violation unless it holds.
+    pub fn require(
+        &self,
+        invariant: Invariant,
+        violations: &Mutex<Vec<String>>,
+        holds: bool,
+        describe: impl FnOnce() -> String,
+    ) {
+        *self
+            .evaluations
+            .lock()
+            .unwrap()
+            .entry(invariant)
+            .or_default() += 1;
+        if !holds {
+            violations
+                .lock()
+                .unwrap()
+                .push(format!("{invariant:?}: {}", describe()));
+        }
+    }
+
+    /// Records the true result of a check, ignoring injected faults.
+    pub fn record_check(&self, server: &ServerName, check: &Script, rack: &Simulator) {
+        let text = |key: &str| check.env.get(key).cloned().unwrap_or_default();
+        let holds = rack.is_satisfied(server, check).then(|| rack.clock.now());
+        let key = (text("POOLDECK_RUN"), text("POOLDECK_STEP"));
+        let value = (server.clone(), check.clone(), holds);
+        self.tracked.lock().unwrap().checks.insert(key, value);
+    }
+
+    /// Checks a script for leaked secrets before it is sent.
+    pub fn check_script(&self, script: &Script, violations: &Mutex<Vec<String>>) {
+        // This script's stdin is written to the server's disk, so it must not contain secrets
+        // either.
+        let persisted = script
+            .secret
+            .iter()
+            .filter(|_| script.name == "keep-by-hand");
+        let persisted = persisted.map(ExposeSecret::expose_secret);
+        let mut texts = script.env.values().map(String::as_str).chain(persisted);
+        let leaks = texts.any(|text| text.contains(CANARY));
+        self.require(Invariant::NoSecret, violations, !leaks, || {
+            format!("script {} contains a secret", script.name)
+        });
+    }
+
+    /// Checks the invariants that depend only on the current state.
+    pub fn check_state(&self, view: &CheckContext<'_>) {
+        self.check_membership(view);
+        self.check_executions(view);
+        self.check_evictions(view);
+        self.check_quorum(view);
+        let require = |invariant, holds, describe: &dyn Fn() -> String| {
+            self.require(invariant, view.violations, holds, describe)
+        };
+        let mut busy: BTreeSet<&ServerName> = BTreeSet::new();
+        for run in view.snapshot.runs.values().filter(|run| run.is_open()) {
+            let mut control_planes = 0;
+            for (step, progress) in run.progress() {
+                if matches!(progress.state, StepState::Running | StepState::Undoing) {
+                    require(Invariant::OneStep, busy.insert(&step.target), &|| {
+                        format!("two steps change {} at once", step.target)
+                    });
+                    control_planes += usize::from(
+                        changes_membership(step) && is_control_plane(view, run, &step.target),
+                    );
+                }
+            }
+            let is_destroy = matches!(run.plan().request, Request::Destroy(_));
+            require(
+                Invariant::OneControlPlane,
+                control_planes < 2 || is_destroy,
+                &|| {
+                    format!(
+                        "{control_planes} control planes of run {} at once",
+                        run.id()
+                    )
+                },
+            );
+        }
+    }
+
+    fn check_quorum(&self, view: &CheckContext<'_>) {
+        for (pool, stopped) in quorum_losses(view) {
+            self.require(
+                Invariant::Quorum,
+                view.violations,
+                stopped.is_empty(),
+                || format!("{pool} lost quorum: {stopped:?} were stopped"),
+            );
+        }
+    }
+
+    fn check_membership(&self, view: &CheckContext<'_>) {
+        let require = |invariant, holds, describe: &dyn Fn() -> String| {
+            self.require(invariant, view.violations, holds, describe)
+        };
+        let mut membership: BTreeMap<&ServerName, &PoolName> = BTreeMap::new();
+        for pool in view.snapshot.fleet.pools.values() {
+            for member in pool.members.keys() {
+                let other = membership.insert(member, &pool.name);
+                require(Invariant::OnePool, other.is_none(), &|| {
+                    format!("{member} is in two pools")
+                });
+            }
+        }
+        let mut tracked = self.tracked.lock().unwrap();
+        view.rack.with(|world| {
+            let no_record = ServerRecord::default();
+            let machines = || world.machines.iter();
+            let claims =
+                || machines().filter_map(|(name, it)| Some((name, it.disk.claim.as_ref()?)));
+            for (server, claim) in claims() {
+                let record = view.snapshot.records.get(server).unwrap_or(&no_record);
+                let known = membership
+                    .get(server)
+                    .is_some_and(|pool| pool.as_str() == claim.pool);
+                let is_unresolved = || view.unresolved.lock().unwrap().contains(server);
+                let tracked = known
+                    || record.busy.is_some()
+                    || record.pending_cleanup.is_some()
+                    || is_unresolved();
+                require(
+                    Invariant::NoOrphanedClaim,
+                    claim.fleet != view.fleet || tracked,
+                    &|| {
+                        format!(
+                            "{server} is claimed for {} but the store does not track it",
+                            claim.pool
+                        )
+                    },
+                );
+            }
+            for server in &tracked.claimed {
+                let machine = &world.machines[server];
+                let traces = machine.disk.claim.is_none().then(|| machine.traces());
+                let traces = traces.unwrap_or_default();
+                require(Invariant::CleanBeforeRelease, traces.is_empty(), &|| {
+                    format!("{server} was released with {traces:?}")
+                });
+            }
+            if !claims().map(|(server, _)| server).eq(&tracked.claimed) {
+                tracked.claimed = claims().map(|(server, _)| server.clone()).collect();
+            }
+            for server in view.off_limits {
+                let disk = &world.machines[server].disk;
+                let clean = disk.applied.is_empty() && disk.claim.is_none();
+                require(Invariant::Untouched, clean, &|| {
+                    format!("{server} was touched")
+                });
+            }
+        });
+    }
+
+    /// Checks the lossy evictions since the last call.
+    fn check_evictions(&self, view: &CheckContext<'_>) {
+        for (run, workload) in view.rack.take_data_losses() {
+            let run = view.snapshot.runs.get(&RunId(run.parse().unwrap()));
+            let confirmed = run.is_some_and(|run| {
+                let mut confirmed = run.plan().summary.pods.losing();
+                let is_destroy = matches!(run.plan().request, Request::Destroy(_));
+                is_destroy || confirmed.any(|it| it.pod.workload_key() == workload)
+            });
+            self.require(
+                Invariant::LossesConfirmed,
+                view.violations,
+                confirmed,
+                || format!("{workload} lost data or a pod that the preview did not list"),
+            );
+        }
+    }
+
+    /// Checks the scripts started since the last call.
+    fn check_executions(&self, view: &CheckContext<'_>) {
+        for execution in view.rack.take_started() {
+            let require = |invariant, holds, describe: &str| {
+                self.require(invariant, view.violations, holds, || {
+                    format!("{describe}: {execution:?}")
+                });
+            };
+            if execution.script != "keep-copy" {
+                let latest = self
+                    .tracked
+                    .lock()
+                    .unwrap()
+                    .epochs
+                    .get(&execution.server)
+                    .copied();
+                let older = latest.is_some_and(|(epoch, since)| {
+                    execution.epoch < epoch.0 && since < execution.at
+                });
+                require(
+                    Invariant::Fenced,
+                    !older,
+                    "a script from an older epoch started",
+                );
+            }
+            let run = execution
+                .run
+                .parse()
+                .ok()
+                .and_then(|id| view.snapshot.runs.get(&RunId(id)));
+            let number = execution.step.parse().ok();
+            let is_housekeeping =
+                ["fence", "keep-by-hand", "keep-copy"].contains(&execution.script);
+            require(
+                Invariant::Planned,
+                number.is_some() || is_housekeeping,
+                "the script is not part of a step",
+            );
+            let Some((run, number)) = run.zip(number) else {
+                continue;
+            };
+            let server = &execution.server;
+            let named = run.plan().targets().contains(&server)
+                || run.plan().control_planes.contains(server);
+            require(
+                Invariant::Planned,
+                named,
+                "the plan does not name that server",
+            );
+            let (Some(step), Some(progress)) = (
+                run.plan().step(StepId(number)),
+                run.progress_of(StepId(number)),
+            ) else {
+                require(Invariant::Planned, false, "the plan has no such step");
+                continue;
+            };
+            let journaled = match execution.verb.as_str() {
+                "undo" => progress.undo_started_at.is_some(),
+                _ => progress.started_at.is_some(),
+            };
+            require(
+                Invariant::JournaledFirst,
+                journaled,
+                "the step started before it was journaled",
+            );
+            if step.action == Action::Drain {
+                let overridden = run.overridden_budgets();
+                let allowed = overridden.get(&step.target);
+                let mut budgets = execution.overrides.split_whitespace();
+                let approved = budgets.all(|name| allowed.is_some_and(|all| all.contains(name)));
+                require(
+                    Invariant::PdbRespected,
+                    approved,
+                    "no operator approved overriding this PDB",
+                );
+            }
+            let leaves = changes_membership(step)
+                && step.action != Action::Init
+                && step.action != Action::Join;
+            if execution.verb.as_str() == "apply" && leaves {
+                require(
+                    Invariant::Drained,
+                    is_drained(view, run, step),
+                    "its drain is not done",
+                );
+                require(
+                    Invariant::Quorum,
+                    may_leave(view, run, step),
+                    "the pool still needs this control plane",
+                );
+            }
+        }
+    }
+
+    /// Checks a commit before it is applied to the snapshot in `view`.
+    pub fn check_commit(&self, view: &CheckContext<'_>, writes: &BTreeMap<String, Option<String>>) {
+        let require = |invariant, holds, describe: &dyn Fn() -> String| {
+            self.require(invariant, view.violations, holds, describe)
+        };
+        for (name, value) in writes {
+            let text = value.as_deref().unwrap_or_default();
+            require(Invariant::NoSecret, !text.contains(CANARY), &|| {
+                format!("`{name}` contains a secret")
+            });
+            let Some((run, event)) = name
+                .strip_prefix(key::RUNS)
+                .map(|rest| rest.split_once("/event/").unzip())
+            else {
+                continue;
+            };
+            let id = run
+                .unwrap_or(&name[key::RUNS.len()..])
+                .parse()
+                .map(RunId)
+                .unwrap();
+            let (run, Some(number)) = (view.snapshot.runs.get(&id), event) else {
+                continue;
+            };
+            if run.is_some_and(|run| !run.is_open()) {
+                let is_summary =
+                    serde_json::from_str::<Event>(text).is_ok_and(|it| it.survives_pruning());
+                require(
+                    Invariant::AppendOnly,
+                    value.is_none() || is_summary,
+                    &|| format!("`{name}` is written after the end"),
+                );
+                continue;
+            }
+            let next = run.is_some_and(|run| format!("{:06}", run.events) == number);
+            require(
+                Invariant::AppendOnly,
+                next || !view.snapshot.revisions.contains_key(name),
+                &|| format!("`{name}` is written again"),
+            );
+            if let (Some(run), Ok(event)) = (run, serde_json::from_str::<Event>(text)) {
+                self.check_event(view, run, &event);
+            }
+        }
+    }
+
+    /// Compares a new run event with the real state of the servers.
+    fn check_event(&self, view: &CheckContext<'_>, run: &Run, event: &Event) {
+        let require = |invariant, holds, describe: &dyn Fn() -> String| {
+            self.require(invariant, view.violations, holds, describe)
+        };
+        let now = view.rack.clock.now();
+        match &event.kind {
+            EventKind::Started { step, executor, .. }
+            | EventKind::UndoStarted { step, executor, .. } => {
+                let subject = run.plan().step(*step).map(|step| step.target.clone());
+                let host = executor.clone().or(subject).unwrap();
+                let mut tracked = self.tracked.lock().unwrap();
+                let latest = tracked.epochs.entry(host).or_insert((event.epoch, now));
+                if latest.0 < event.epoch {
+                    *latest = (event.epoch, now);
+                }
+            }
+            EventKind::Verified { step } => {
+                let tracked = self.tracked.lock().unwrap();
+                let check = tracked
+                    .checks
+                    .get(&(run.id().to_string(), step.0.to_string()));
+                // The state may have changed between the check and the commit.
+                let is_recent = |at: &Timestamp| now.duration_since(*at) <= MAX_COMMIT_DELAY;
+                let holds = check.is_some_and(|(server, check, at)| {
+                    at.as_ref().is_some_and(is_recent) || view.rack.is_satisfied(server, check)
+                });
+                let name = run
+                    .plan()
+                    .step(*step)
+                    .map(|step| (step.action.name(), &step.target));
+                // Tests with a custom transport record no checks.
+                if !tracked.checks.is_empty() {
+                    require(Invariant::Verified, holds, &|| {
+                        let (run, at) = (run.id(), check.map(|it| it.2));
+                        format!(
+                            "{name:?} of run {run} is unsatisfied at {now}, last satisfied {at:?}"
+                        )
+                    });
+                }
+            }
+            EventKind::Undone { step } => {
+                let tracked = self.tracked.lock().unwrap();
+                let check = tracked
+                    .checks
+                    .get(&(run.id().to_string(), step.0.to_string()));
+                let step = run.plan().step(*step).unwrap();
+                // The step was unsatisfied at its last check, or is unsatisfied now.
+                let undone = check.is_none_or(|(server, check, satisfied_at)| {
+                    // A server that another fleet has claimed is not ours to undo.
+                    let is_foreign = view
+                        .rack
+                        .claim(server)
+                        .is_some_and(|it| it.fleet != view.fleet);
+                    satisfied_at.is_none() || is_foreign || !view.rack.is_satisfied(server, check)
+                });
+                require(Invariant::Verified, undone, &|| {
+                    let (name, server) = (step.action.name(), &step.target);
+                    format!("{name} on {server} is recorded as undone but still applied")
+                });
+            }
+            EventKind::Ended {
+                outcome: Outcome::Failed(reason) | Outcome::Stuck(reason),
+            } => {
+                require(
+                    Invariant::FailureHasReason,
+                    !reason.trim().is_empty(),
+                    &|| format!("run {} failed without a reason", run.id()),
+                );
+            }
+            _ => (),
+        }
+    }
+
+    pub fn check_new_run(&self, view: &CheckContext<'_>, run: &Run) {
+        for new in &run.plan().summary.incoming {
+            let holds =
+                view.snapshot.is_enabled(&new.server) && !view.off_limits.contains(&new.server);
+            self.require(Invariant::OnlyEnabled, view.violations, holds, || {
+                format!("{} is not enabled", new.server)
+            });
+        }
+    }
+}
+
+/// The state that invariants are checked against.
+pub struct CheckContext<'a> {
+    pub rack: &'a Simulator,
+    pub fleet: &'a str,
+    pub off_limits: &'a BTreeSet<ServerName>,
+    /// Claimed servers that recovery left for the operator. They have no store record.
+    pub unresolved: &'a Mutex<BTreeSet<ServerName>>,
+    pub snapshot: &'a Snapshot,
+    pub violations: &'a Mutex<Vec<String>>,
+}
+
+pub const fn changes_membership(step: &Step) -> bool {
+    matches!(
+        step.action,
+        Action::Init
+            | Action::Join
+            | Action::StopKubelet
+            | Action::RemoveNode
+            | Action::Reset
+            | Action::Clean
+    )
+}
+
+pub fn is_control_plane(view: &CheckContext<'_>, run: &Run, server: &ServerName) -> bool {
+    let current = view
+        .snapshot
+        .fleet
+        .pool_of(server)
+        .and_then(|pool| pool.members.get(server));
+    let planned = run
+        .plan()
+        .pool
+        .as_ref()
+        .and_then(|pool| pool.members.get(server));
+    current
+        .or(planned)
+        .is_some_and(|member| member.role == Role::ControlPlane)
+}
+
+/// Returns whether the target's drain is verified and, before its kubelet stops, whether the node
+/// is really empty.
+pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
+    let mut drains = run
+        .progress()
+        .filter(|(it, _)| it.target == step.target && it.action == Action::Drain)
+        .peekable();
+    if drains.peek().is_none() {
+        // Lost servers and pools destroyed without a drain have no drain step.
+        let resizes = matches!(run.plan().request, Request::Resize(_));
+        return !resizes || run.is_force_removed(&step.target);
+    }
+    let verified = drains.all(|(_, progress)| progress.state == StepState::Verified);
+    let pool = run.plan().request.pool().map_or("", PoolName::as_str);
+    let empty = view.rack.cluster(pool, |cluster| {
+        let here = |pod: &SimPod| {
+            pod.node.as_deref() == Some(step.target.as_str()) && pod.owner != PodController::SimNode
+        };
+        !cluster
+            .pods
+            .iter()
+            .any(|pod| here(pod) && pod.terminates_at.is_none())
+    });
+    verified && (step.action != Action::StopKubelet || empty != Some(false))
+}
+
+/// A control plane may leave only when its pool is destroyed, and only after the workers.
+pub fn may_leave(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
+    if !is_control_plane(view, run, &step.target) {
+        return true;
+    }
+    match &run.plan().request {
+        Request::Destroy(params) if params.without_drain => true,
+        Request::Destroy(params) => {
+            let nodes = view.rack.nodes(params.pool.as_str()).unwrap_or_default();
+            let may_remain = |node: &str| {
+                let node: ServerName = node.parse().unwrap();
+                is_control_plane(view, run, &node) || run.skipped.contains_key(&node)
+            };
+            nodes.iter().all(|node| may_remain(node))
+        }
+        Request::Clean(_) => true,
+        _ => false,
+    }
+}
+
+/// Returns each live pool with the etcd voters that were stopped, or with none if it still has
+/// quorum.
+pub fn quorum_losses(view: &CheckContext<'_>) -> Vec<(String, Vec<ServerName>)> {
+    let is_destroying = |pool: &str| {
+        let mut runs = view.snapshot.runs.values().filter(|run| run.is_open());
+        runs.any(|run| {
+            matches!(&run.plan().request, Request::Destroy(params) if params.pool.as_str() == pool)
+        })
+    };
+    // A pool being created is unrelated to an earlier cluster of the same name.
+    let is_creating = |pool: &str| {
+        let mut runs = view.snapshot.runs.values().filter(|run| run.is_open());
+        runs.any(|run| {
+            let creates_pool =
+                matches!(&run.plan().request, Request::Create(params) if params.pool.as_str() == pool);
+            let mut steps = run.progress();
+            let is_initialized = |(step, it): (&Step, &StepProgress)| {
+                step.action == Action::Init && it.state == StepState::Verified
+            };
+            creates_pool && !steps.any(is_initialized)
+        })
+    };
+    view.rack.with(|world| {
+        let clusters = world.clusters.iter();
+        let newest = |id: &u64, pool: &str| {
+            let mut later = world.clusters.range(id + 1..);
+            !later.any(|(_, it)| it.pool == pool)
+        };
+        let live = clusters.filter(|(id, it)| {
+            let known = view.snapshot.fleet.pools.contains_key(it.pool.as_str());
+            known && newest(id, &it.pool) && !is_destroying(&it.pool) && !is_creating(&it.pool)
+        });
+        live.map(|(id, cluster)| {
+            let stopped = |name: &&ServerName| {
+                let machine = world.machines.get(*name);
+                machine.is_none_or(|it| {
+                    let own = it.disk.kubernetes.as_ref();
+                    !it.disk.kubelet || own.is_none_or(|own| own.cluster != *id)
+                })
+            };
+            let voters = cluster.etcd.iter().filter(|(_, votes)| **votes);
+            let voters: Vec<&ServerName> = voters.map(|(name, _)| name).collect();
+            let lost: Vec<ServerName> = voters.iter().copied().filter(stopped).cloned().collect();
+            // A cluster whose only nodes are stopped voters is already destroyed.
+            let others = cluster
+                .nodes
+                .keys()
+                .any(|node| !lost.iter().any(|it| it.as_str() == node));
+            let has_quorum = lost.len() * 2 < voters.len() || !others;
+            (
+                cluster.pool.clone(),
+                if has_quorum { Vec::new() } else { lost },
+            )
+        })
+        .collect()
+    })
+}

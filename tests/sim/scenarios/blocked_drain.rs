@@ -1,0 +1,597 @@
+//! Drains blocked by a `PodDisruptionBudget`, and operator answers to waiting runs.
+
+use std::time::Duration;
+
+use pooldeck::{
+    model::{Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName},
+    plan::{Action, IfBlocked, Request},
+    run::{AnswerRequest, Outcome, Reply, Run, StepState},
+    sim::{
+        cluster::{PodController, SimCluster, SimPod},
+        fault::ScriptFault,
+    },
+    store::record::{CommandKind, CommandResult},
+};
+
+use crate::{
+    crash::remove_worker,
+    seeds::faults::{clear_stop, set_stop},
+    support::site::{TestSite, describe_run, joining_server, resize},
+};
+
+#[tokio::test(start_paused = true)]
+async fn blocked_drain_reverts_removal_without_forcing() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    site.rack
+        .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
+    let run = site.start(remove_worker(&site, "web")).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert!(
+        matches!(outcome, Outcome::SucceededWithout(_)),
+        "{outcome:?}: {}",
+        describe_run(&site.run(run))
+    );
+    site.assert_consistent();
+    let (cordoned, protected) = site
+        .rack
+        .cluster("web", |cluster| {
+            let cordoned = cluster
+                .nodes
+                .values()
+                .filter(|node| node.cordoned.is_some())
+                .count();
+            (
+                cordoned,
+                cluster
+                    .pods
+                    .iter()
+                    .filter(|pod| pod.workload == "db/hold")
+                    .count(),
+            )
+        })
+        .unwrap();
+    assert_eq!((cordoned, protected), (0, 12));
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_evicts_only_unmanaged_pods_listed_in_preview() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    for late in [true, false] {
+        let Request::Resize(params) = remove_worker(&site, "web") else {
+            unreachable!()
+        };
+        let server = params.remove.first().unwrap().to_string();
+        let add_unmanaged_pod = |name: &str| {
+            let put = |cluster: &mut SimCluster| {
+                cluster.add_pod(name, PodController::None, 0, Bytes(0)).node = Some(server.clone());
+            };
+            site.rack.cluster("web", put).unwrap();
+        };
+        add_unmanaged_pod("debug/read");
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        // This pod appears after the preview, so its loss was not confirmed.
+        let add_late_pod = async {
+            let is_schedulable =
+                |cluster: &mut SimCluster| cluster.nodes[&server].cordoned.is_none();
+            while late && site.rack.cluster("web", is_schedulable).unwrap() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            if late {
+                add_unmanaged_pod("debug/late");
+            }
+        };
+        let (run, ()) = tokio::join!(site.start(Request::Resize(params)), add_late_pod);
+        let outcome = site.wait_for_outcome(run).await;
+        let stays = matches!(outcome, Outcome::SucceededWithout(_));
+        assert_eq!(stays, late, "{outcome:?}: {}", describe_run(&site.run(run)));
+        let left = |cluster: &mut SimCluster| {
+            let of = |set| {
+                cluster
+                    .pods
+                    .iter()
+                    .filter(|pod| pod.workload == set)
+                    .count()
+            };
+            // The first run evicts nothing. The second preview lists both pods, so both are
+            // evicted.
+            [of("debug/read"), of("debug/late")]
+        };
+        let wanted = if late { [1, 1] } else { [0, 0] };
+        assert_eq!(site.rack.cluster("web", left).unwrap(), wanted);
+        site.assert_consistent();
+    }
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn cordon_undo_is_verified() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let control_plane = site.pool("web").unwrap();
+    let control_plane = control_plane
+        .with_role(Role::ControlPlane)
+        .next()
+        .unwrap()
+        .0
+        .clone();
+    site.rack.inject_fault(
+        &control_plane,
+        "cordon",
+        ScriptVerb::Undo,
+        ScriptFault::FalseSuccess,
+        1,
+    );
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Back).await;
+    let outcome = site.wait_for_outcome(run).await;
+    let cordoned = |cluster: &mut SimCluster| cluster.nodes[server.as_str()].cordoned.is_some();
+    let cordoned = site.rack.cluster("web", cordoned).unwrap();
+    let reported = matches!(&outcome, Outcome::Stuck(reason) if reason.contains("cordon"));
+    assert_eq!(
+        cordoned,
+        reported,
+        "{outcome:?}: {}",
+        describe_run(&site.run(run))
+    );
+    captain.abort();
+}
+
+/// Starts removing a worker whose pods a PDB protects.
+pub async fn start_blocked_drain(site: &TestSite, policy: IfBlocked) -> (RunId, ServerName) {
+    site.rack
+        .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
+    let Request::Resize(mut params) = remove_worker(site, "web") else {
+        unreachable!()
+    };
+    params.if_blocked = policy;
+    let server = params.remove.first().unwrap().clone();
+    (site.start(Request::Resize(params)).await, server)
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_drain_waits_for_operator_to_resume() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Wait).await;
+    let reason = site.wait_until_awaiting_operator(run, &server).await;
+    assert!(reason.contains("`pooldeck run resume"), "{reason}");
+    // A successful probe must not resume the drain.
+    tokio::time::sleep(Duration::from_mins(30)).await;
+    assert!(site.run(run).waiting.contains_key(&server));
+    site.rack
+        .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
+    site.submit(CommandKind::Resume(run)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(
+        outcome,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(run))
+    );
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_reverts_drain_awaiting_operator() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Wait).await;
+    site.wait_until_awaiting_operator(run, &server).await;
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+    assert!(site.pool("web").unwrap().members.contains_key(&server));
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_reverts_blocked_drain_promptly() {
+    // The blocking PDB is reported some time after the drain starts; cancel before and after that.
+    for known in [true, false] {
+        cancel_during_drain(known).await;
+    }
+}
+
+async fn cancel_during_drain(known: bool) {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Back).await;
+    let drains = |run: &Run| {
+        let mut steps = run.progress();
+        steps.any(|(step, it)| step.action == Action::Drain && it.state == StepState::Running)
+    };
+    while !drains(&site.run(run)) || known && site.run(run).blocked_drain(&server).is_none() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    site.submit(CommandKind::Cancel(run)).await;
+    let cancelled_at = site.rack.clock.now();
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+    // The current attempt ends 20 seconds after its last progress.
+    let elapsed = site.rack.clock.now().duration_since(cancelled_at);
+    assert!(
+        elapsed.as_secs() < 40,
+        "{elapsed}: {}",
+        describe_run(&site.run(run))
+    );
+    assert!(site.pool("web").unwrap().members.contains_key(&server));
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_drain_proposes_another_server() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Another).await;
+    // Leave protected pods only on this server.
+    site.rack.cluster("web", |cluster| {
+        let here = |pod: &SimPod| pod.node.as_deref() == Some(server.as_str());
+        cluster
+            .pods
+            .retain(|pod| pod.workload != "db/hold" || here(pod));
+        let left = cluster.pods.iter().filter(|pod| pod.workload == "db/hold");
+        cluster.budgets.insert("db/hold".to_owned(), left.count());
+    });
+    let outcome = site.wait_for_outcome(run).await;
+    assert!(
+        matches!(outcome, Outcome::SucceededWithout(_)),
+        "{outcome:?}"
+    );
+    let message = site.run(run).proposed.unwrap();
+    let other = site.pool("web").unwrap();
+    let other = other
+        .members
+        .keys()
+        .find(|name| message.starts_with(&format!("{name} would do instead of {server}")));
+    let command = format!(
+        "hint: `pooldeck pool resize web --remove {} --if-blocked another`",
+        other.unwrap_or_else(|| panic!("{message}"))
+    );
+    assert!(message.ends_with(&command), "{message}");
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_alternative_is_proposed_when_all_are_blocked() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Another).await;
+    site.wait_for_outcome(run).await;
+    let message = site.run(run).proposed.unwrap();
+    let reason = format!("no other server would do instead of {server}: db/hold-");
+    assert!(message.starts_with(&reason), "{message}");
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn emergency_stop_does_not_count_toward_drain_timeout() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Back).await;
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    set_stop(&site);
+    tokio::time::sleep(Duration::from_mins(20)).await;
+    clear_stop(&site);
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    assert!(site.run(run).is_open(), "{}", describe_run(&site.run(run)));
+    site.rack
+        .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    assert!(!site.pool("web").unwrap().members.contains_key(&server));
+    captain.abort();
+}
+
+/// Starts removing a worker of `web` and waits until the PDBs of `sets` block its drain.
+async fn drain_until_blocked(site: &TestSite, sets: &[&str]) -> (RunId, ServerName) {
+    for set in sets {
+        site.rack
+            .deploy("web", set, 12, Some(12), (10, Bytes(1 << 20)));
+    }
+    let request = remove_worker(site, "web");
+    let Request::Resize(params) = &request else {
+        unreachable!()
+    };
+    let server = params.remove.first().unwrap().clone();
+    let run = site.start(request).await;
+    site.wait_until("blocked", |snapshot| {
+        snapshot.runs[&run].blocked_drain(&server).map(|_| ())
+    })
+    .await;
+    (run, server)
+}
+
+fn answer_command(
+    run: RunId,
+    server: &ServerName,
+    reply: Reply,
+    typed: Option<&str>,
+) -> CommandKind {
+    CommandKind::Decide(AnswerRequest {
+        run,
+        server: server.clone(),
+        reply,
+        typed: typed.map(str::to_owned),
+    })
+}
+
+fn force(run: RunId, server: &ServerName, typed: Option<&str>) -> CommandKind {
+    answer_command(run, server, Reply::Force("db/hold".to_owned()), typed)
+}
+
+async fn expect_rejection(site: &TestSite, command: CommandKind) -> String {
+    match site.submit(command).await {
+        CommandResult::Rejected(reason) => reason,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn pods_on(site: &TestSite, server: &ServerName, set: &str) -> usize {
+    let on = |pod: &&pooldeck::sim::cluster::SimPod| {
+        pod.workload == set && pod.node.as_deref() == Some(server.as_str())
+    };
+    site.rack
+        .cluster("web", |cluster| cluster.pods.iter().filter(on).count())
+        .unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_drain_reports_pod_pdb_and_deadline() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let run = site.run(run);
+    let blocked = run.blocked_drain(&server).unwrap();
+    assert_eq!(blocked.on_timeout, IfBlocked::Back);
+    let pod = &blocked.pods[0];
+    assert!(pod.pod.starts_with("db/hold-"), "{pod:?}");
+    assert_eq!(
+        (pod.budget.as_str(), pod.owner.as_str()),
+        ("db/hold", "Deployment hold")
+    );
+    assert_eq!((pod.ready, pod.all), (12, 12));
+    let began = run.progress_of(blocked.step).unwrap().started_at.unwrap();
+    let timeout = blocked.until.unwrap().duration_since(began);
+    assert_eq!(timeout.as_secs(), 900);
+    assert!(began < blocked.since && blocked.since < blocked.until.unwrap());
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_answer_restarts_timeout_then_awaits_operator() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let first = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.submit(answer_command(run, &server, Reply::Wait, None))
+        .await;
+    captain.abort();
+    let captain = site.captain();
+    let later = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
+    assert!(later.duration_since(first).as_mins() >= 9, "{later}");
+    site.wait_until_awaiting_operator(run, &server).await;
+    let now = site.rack.clock.now();
+    assert!(first < now && site.run(run).is_open());
+    // A second answer retries the drain, which succeeds once the PDB is gone.
+    site.submit(answer_command(run, &server, Reply::Wait, None))
+        .await;
+    site.rack
+        .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn revert_answer_uncordons_and_keeps_server() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    site.submit(answer_command(run, &server, Reply::Back, None))
+        .await;
+    captain.abort();
+    let captain = site.captain();
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
+    assert!(site.run(run).reverted[&server].contains("ops1@jump1"));
+    assert!(site.pool("web").unwrap().members.contains_key(&server));
+    let cordoned = site.rack.cluster("web", |cluster| {
+        cluster.nodes[server.as_str()].cordoned.is_some()
+    });
+    assert_eq!(cordoned, Some(false));
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_answer_proposes_alternative_server() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    site.submit(answer_command(run, &server, Reply::Another, None))
+        .await;
+    captain.abort();
+    let captain = site.captain();
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
+    let proposed = site.run(run).proposed.unwrap();
+    assert!(
+        proposed.contains(&format!("would do instead of {server}")),
+        "{proposed}"
+    );
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_requires_typed_pdb_name_and_survives_restart() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let protected = site.pool("web").unwrap().protected;
+    let wanted = if protected { "web db/hold" } else { "db/hold" };
+    for typed in [None, Some("db"), Some("db/hold ")] {
+        let reason = expect_rejection(&site, force(run, &server, typed)).await;
+        assert!(
+            reason.contains(&format!("`{wanted}` has to be typed")),
+            "{reason}"
+        );
+    }
+    assert!(pods_on(&site, &server, "db/hold") > 0);
+    site.submit(force(run, &server, Some(wanted))).await;
+    // The current attempt started before the override, so nothing is evicted yet.
+    assert!(pods_on(&site, &server, "db/hold") > 0);
+    captain.abort();
+    let captain = site.captain();
+    assert_eq!(
+        site.wait_for_outcome(run).await,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(run))
+    );
+    let answers = site.run(run).answers;
+    assert_eq!(answers.len(), 1);
+    assert_eq!(answers[0].by, "ops1@jump1");
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_overrides_only_the_named_pdb() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold", "db/firm"]).await;
+    let reason = answer_command(
+        run,
+        &server,
+        Reply::Force("db/none".to_owned()),
+        Some("db/none"),
+    );
+    let reason = expect_rejection(&site, reason).await;
+    assert!(reason.contains("keeps no pod on"), "{reason}");
+    let protected = site.pool("web").unwrap().protected;
+    let wanted = if protected { "web db/hold" } else { "db/hold" };
+    let firm = pods_on(&site, &server, "db/firm");
+    site.submit(force(run, &server, Some(wanted))).await;
+    site.wait_until("blocked only by the other PDB", |snapshot| {
+        let blocked = snapshot.runs[&run].blocked_drain(&server)?;
+        let only = blocked.describe() == format!("{server} drain waits for db/firm");
+        (only && pods_on(&site, &server, "db/hold") == 0).then_some(())
+    })
+    .await;
+    assert_eq!(pods_on(&site, &server, "db/firm"), firm);
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn answer_just_before_deadline_takes_effect() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let until = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
+    let left = until.duration_since(site.rack.clock.now());
+    let left = Duration::try_from(left).unwrap();
+    tokio::time::sleep(left.saturating_sub(Duration::from_secs(3))).await;
+    let wanted = if site.pool("web").unwrap().protected {
+        "web db/hold"
+    } else {
+        "db/hold"
+    };
+    site.submit(force(run, &server, Some(wanted))).await;
+    assert_eq!(
+        site.wait_for_outcome(run).await,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(run))
+    );
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn inapplicable_answers_are_rejected() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
+    let remaining = site.pool("web").unwrap();
+    let remaining = remaining.members.keys().find(|it| **it != server).unwrap();
+    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Wait, None)).await;
+    assert!(
+        reason.contains(&format!("no drain of {remaining} waits")),
+        "{reason}"
+    );
+    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Back, None)).await;
+    assert!(reason.contains("does not leave with run"), "{reason}");
+    let reason = expect_rejection(&site, answer_command(run, &server, Reply::Without, None)).await;
+    assert!(reason.contains("is not on its way into a pool"), "{reason}");
+    site.submit(CommandKind::Cancel(run)).await;
+    let reason = expect_rejection(&site, force(run, &server, Some("db/hold"))).await;
+    assert!(
+        reason.contains("goes back already") || reason.contains("has ended"),
+        "{reason}"
+    );
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn skip_answer_drops_joining_server_without_sudo() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let run = site.start(resize("batch", "+12")).await;
+    let server = joining_server(&site.run(run), Role::Worker);
+    site.rack
+        .set_connect_error(&server, Some(ConnectErrorKind::SudoRefused));
+    site.wait_until("server waiting", |snapshot| {
+        let run = &snapshot.runs[&run];
+        run.waiting.contains_key(&server).then_some(())
+    })
+    .await;
+    tokio::time::sleep(Duration::from_mins(20)).await;
+    assert!(
+        site.run(run).is_open(),
+        "the run must wait while sudo is denied"
+    );
+    site.submit(answer_command(run, &server, Reply::Without, None))
+        .await;
+    captain.abort();
+    let captain = site.captain();
+    let outcome = site.wait_for_outcome(run).await;
+    assert!(!site.pool("batch").unwrap().members.contains_key(&server));
+    assert!(
+        matches!(&outcome, Outcome::SucceededWithout(all) if *all == [server.clone()]),
+        "{outcome:?}"
+    );
+    assert!(site.run(run).skipped.contains_key(&server));
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn skip_answer_drops_powered_off_joining_server() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let run = site.start(resize("batch", "+12")).await;
+    let server = joining_server(&site.run(run), Role::Worker);
+    site.wait_for_step(run, Action::Claim, &server, &StepState::Verified)
+        .await;
+    site.rack.power_off(&server);
+    site.submit(answer_command(run, &server, Reply::Without, None))
+        .await;
+    assert!(site.run(run).skipped.contains_key(&server));
+    // The undo is retried until the step's timeout.
+    tokio::time::sleep(Duration::from_mins(20)).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
+    let snapshot = site.snapshot();
+    assert!(
+        snapshot.records[&server].pending_cleanup.is_some(),
+        "the server must be pending cleanup"
+    );
+    assert!(!snapshot.fleet.pools["batch"].members.contains_key(&server));
+    captain.abort();
+}

@@ -1,0 +1,198 @@
+//! Operator commands: validation, confirmation and the audit log.
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{Role, RunId},
+    plan::{Confirmation, Request},
+    sim::ApiFault,
+    store::{
+        metadata::{MetadataUpdate, ProblemId, Severity},
+        record::{CommandKind, CommandResult},
+    },
+    tui::FleetStatus,
+};
+use tokio::time::sleep;
+
+use crate::{
+    crash::remove_worker,
+    support::site::{TestSite, create},
+};
+
+fn assert_rejected(answer: &CommandResult, reason: &str) {
+    assert!(
+        matches!(answer, CommandResult::Rejected(text) if text.contains(reason)),
+        "{answer:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn unprotect_requires_typed_pool_name() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let protect = |pool: &str, on: bool, typed: Option<&str>| {
+        site.submit(CommandKind::Protect {
+            pool: pool.parse().unwrap(),
+            on,
+            typed: typed.map(str::to_owned),
+        })
+    };
+    let is_protected = || site.pool("web").unwrap().protected;
+    assert!(is_protected());
+    assert_rejected(&protect("web", false, None).await, "has to be typed");
+    assert_rejected(&protect("web", false, Some("lab")).await, "has to be typed");
+    assert!(is_protected(), "a wrong name removed the protection");
+    let done = protect("web", false, Some("web")).await;
+    assert!(matches!(done, CommandResult::Done(_)), "{done:?}");
+    assert!(!is_protected());
+    assert!(matches!(
+        protect("web", true, None).await,
+        CommandResult::Done(_)
+    ));
+    assert!(is_protected());
+    assert_rejected(&protect("nowhere", true, None).await, "there is no pool");
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledgement_records_author_and_expires() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let problem: ProblemId = "web/pods-wait".parse().unwrap();
+    let acknowledge = |minutes: i64, reason: &str| {
+        site.submit(CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
+            problem: problem.clone(),
+            severity: Severity::Warning,
+            until: site.rack.clock.now() + SignedDuration::from_mins(minutes),
+            reason: reason.to_owned(),
+        }))
+    };
+    assert_rejected(&acknowledge(10, " ").await, "a reason is missing");
+    assert_rejected(&acknowledge(-1, "known").await, "has gone");
+    assert_rejected(&acknowledge(100 * 24 * 60, "known").await, "too far");
+    let unacknowledge =
+        || CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(problem.clone()));
+    assert_rejected(&site.submit(unacknowledge()).await, "is not acknowledged");
+    assert!(matches!(
+        acknowledge(10, "known").await,
+        CommandResult::Done(_)
+    ));
+    let note = site.snapshot().acknowledged[&problem].note.clone();
+    assert_eq!(
+        (note.by.as_str(), note.reason.as_str()),
+        ("ops1@jump1", "known")
+    );
+    assert!(matches!(
+        site.submit(unacknowledge()).await,
+        CommandResult::Done(_)
+    ));
+    assert!(site.snapshot().acknowledged.is_empty());
+    assert!(matches!(
+        acknowledge(10, "again").await,
+        CommandResult::Done(_)
+    ));
+    let expiry = site.snapshot().acknowledged[&problem].note.until;
+    site.wait_until("expired", |snapshot| {
+        snapshot.acknowledged.is_empty().then_some(())
+    })
+    .await;
+    assert!(expiry <= site.rack.clock.now(), "forgotten too early");
+    captain.abort();
+}
+
+fn audit_log(site: &TestSite) -> Vec<String> {
+    let mut snapshot = site.snapshot();
+    // Commands are pruned after an hour; the audit log must not depend on them.
+    snapshot.commands.clear();
+    let world = FleetStatus::new(snapshot, site.rack.clock.now());
+    let entries = world.history.iter().rev();
+    entries
+        .map(|entry| format!("{} {}", entry.by, entry.description))
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn audit_log_outlives_commands() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let member = site.pool("web").unwrap().members.into_keys().next();
+    let member = member.unwrap();
+    let until = site.rack.clock.now() + SignedDuration::from_hours(2);
+    let reason = "fans".to_owned();
+    let spare = site.wait_until("a spare one", |snapshot| {
+        let world = FleetStatus::new(snapshot.clone(), site.rack.clock.now());
+        world.spares().next().map(|row| row.name.clone())
+    });
+    let spare = spare.await;
+    let pool = "lab".parse().unwrap();
+    let (on, typed) = (true, None);
+    let commands = [
+        CommandKind::Protect { pool, on, typed },
+        CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
+            server: spare.clone(),
+            until,
+            reason,
+        }),
+        CommandKind::Check(vec![spare.clone()]),
+        CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(spare.clone())),
+        CommandKind::Forget(member.clone()),
+        CommandKind::Pause(RunId(99)),
+    ];
+    for command in commands {
+        site.submit(command).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let run = site.start(create("fast", 4, 4)).await;
+    site.wait_for_outcome(run).await;
+    let lines = audit_log(&site);
+    let prefixes = [
+        "ops1@jump1 done: protect lab".to_owned(),
+        format!("ops1@jump1 done: put {spare} into maintenance until 5 Jan "),
+        format!("ops1@jump1 done: end the maintenance of {spare}"),
+        format!("ops1@jump1 refused: forget the machine behind {member} (`{member}` is in pool"),
+        "ops1@jump1 refused: pause run 99 (".to_owned(),
+        "ops1@jump1 confirmed: ".to_owned(),
+        "captain succeeded: ".to_owned(),
+    ];
+    assert_eq!(lines.len(), prefixes.len(), "{lines:#?}");
+    for (line, prefix) in lines.iter().zip(&prefixes) {
+        assert!(line.starts_with(prefix), "{prefix}: {line}");
+    }
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    sleep(Duration::from_secs(40)).await;
+    let request = remove_worker(&site, "web");
+    let plan = site.plan(&request).await.unwrap();
+    captain.abort();
+    let Request::Resize(params) = &request else {
+        unreachable!()
+    };
+    let pool = site.pool("web").unwrap();
+    let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
+    for other in workers.filter(|name| !params.remove.contains(*name)) {
+        // SSH keeps working, so only the API server reveals the failure.
+        site.rack
+            .machine(other, |machine| machine.boot.kubelet = false);
+    }
+    sleep(Duration::from_mins(2)).await;
+    // Make the API server respond later than the probes.
+    site.rack.set_api_fault("web", Some(ApiFault::Slow));
+    let typed = match &plan.summary.confirm {
+        Confirmation::Yes => None,
+        Confirmation::TypeName { name, .. } => Some(name.clone()),
+    };
+    let next = site.captain();
+    let plan = Box::new(plan);
+    let answer = site.submit(CommandKind::Confirm { plan, typed }).await;
+    let CommandResult::Rejected(reason) = answer else {
+        panic!("{answer:?}");
+    };
+    assert!(reason.contains("changed since the preview"), "{reason}");
+    next.abort();
+}

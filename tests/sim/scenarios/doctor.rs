@@ -1,0 +1,398 @@
+//! `pooldeck doctor` reports nothing on a healthy fleet and identifies each injected fault.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{Claim, MachineId, NodeStatus, PendingCleanup, RunId, ServerName},
+    run::Outcome,
+    ssh::UnitName,
+    status::doctor::{Finding, LocalChecks, findings},
+    store::{
+        Lease, Store,
+        disk::StoreFile,
+        heartbeat::StateBackupStatus,
+        metadata::{ProblemId, Severity},
+        record::{CommandResult, EmergencyStop},
+        snapshot::Snapshot,
+    },
+    tui::FleetStatus,
+};
+
+use super::maintenance::{maintain, maintenance_request};
+use crate::support::site::{TestSite, create, describe_run, destroy, resize};
+
+fn run_doctor(site: &TestSite, snapshot: Snapshot, inspection: &LocalChecks) -> Vec<Finding> {
+    let now = site.rack.clock.now();
+    findings(&FleetStatus::new(snapshot, now), inspection, now)
+}
+
+fn inspect_store(site: &TestSite) -> LocalChecks {
+    LocalChecks {
+        backups: StateBackupStatus::read(site.store.as_ref()).unwrap(),
+        integrity_errors: site.store.check_integrity().unwrap(),
+        ..LocalChecks::default()
+    }
+}
+
+/// Waits for fresh probes and returns the findings.
+async fn fresh_findings(site: &TestSite) -> Vec<Finding> {
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    run_doctor(site, site.snapshot(), &inspect_store(site))
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_findings_before_during_or_after_successful_runs() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    assert_eq!(fresh_findings(&site).await, [], "before");
+    let mut unseen = site.snapshot();
+    unseen.observed.servers.clear();
+    let found = run_doctor(&site, unseen, &inspect_store(&site));
+    assert!(
+        found.iter().any(|it| it.message.contains("ever seen")),
+        "{found:?}"
+    );
+    let requests = [
+        create("fast", 16, 32),
+        resize("fast", "+16"),
+        resize("fast", "-16"),
+        destroy("fast"),
+        maintenance_request(&site).1,
+    ];
+    for request in requests {
+        let name = format!("{request:?}");
+        let run = site.start(request).await;
+        let outcome = loop {
+            let snapshot = site.snapshot();
+            let outcome = snapshot.runs[&run].outcome.clone();
+            let found = run_doctor(&site, snapshot, &inspect_store(&site));
+            assert_eq!(found, [], "during {name}");
+            if let Some(outcome) = outcome {
+                break outcome;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        assert_eq!(
+            outcome,
+            Outcome::Succeeded,
+            "{}",
+            describe_run(&site.run(run))
+        );
+        assert_eq!(fresh_findings(&site).await, [], "after {name}");
+    }
+    let spare = clean_spare(&site.snapshot());
+    assert!(matches!(
+        maintain(&site, &spare, 60).await,
+        CommandResult::Done(_)
+    ));
+    assert_eq!(fresh_findings(&site).await, [], "in maintenance");
+    captain.abort();
+}
+
+/// Returns an enabled, clean server that is in no pool.
+fn clean_spare(snapshot: &Snapshot) -> ServerName {
+    let clean = |name: &&ServerName| {
+        let observed = &snapshot.observed.servers[*name];
+        let facts = observed.facts.as_ref().filter(|_| observed.error.is_none());
+        let empty = facts.is_some_and(|it| {
+            it.listeners.is_empty() && it.kubernetes.is_empty() && it.clock_ahead < 1.0
+        });
+        empty && snapshot.is_enabled(name) && snapshot.fleet.pool_of(name).is_none()
+    };
+    snapshot.fleet.servers.keys().find(clean).unwrap().clone()
+}
+
+fn first_member(snapshot: &Snapshot) -> ServerName {
+    let pool = snapshot.fleet.pools.values().next().unwrap();
+    pool.members.keys().next().unwrap().clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_stray_unit_and_unexpected_claim() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    assert_eq!(fresh_findings(&site).await, []);
+    let snapshot = site.snapshot();
+    let (fleet, spare) = (snapshot.fleet.id.0.clone(), clean_spare(&snapshot));
+    let unit = pooldeck::ssh::unit_name(&snapshot.fleet.id, 812, 3, 1, "apply");
+    let inject = |server: &ServerName, unit: UnitName| {
+        let at = site.rack.clock.now();
+        let boot = |machine: &mut pooldeck::sim::host::SimHost| {
+            let left = pooldeck::sim::host::SimUnit::new(1, true, at);
+            machine.boot.units.insert(unit, left);
+        };
+        site.rack.machine(server, boot).unwrap();
+    };
+    inject(&spare, unit.clone());
+    let unit_found = fresh_findings(&site).await;
+    assert_eq!(unit_found.len(), 1, "{unit_found:?}");
+    assert!(unit_found[0].message.contains(&unit.0) && unit_found[0].subject == spare.as_str());
+    assert!(
+        unit_found[0]
+            .message
+            .contains("run 812, which this store does not know"),
+        "{unit_found:?}"
+    );
+    site.rack
+        .machine(&spare, |machine| machine.boot.units.clear());
+
+    let mut servers = snapshot.fleet.servers.values();
+    let disabled = servers.find(|server| !server.enabled).unwrap().name.clone();
+    let claim = Claim {
+        fleet,
+        pool: "web".to_owned(),
+        run: "3".to_owned(),
+        ..Claim::default()
+    };
+    site.rack.machine(&disabled, |machine| {
+        machine.disk.claim = Some(claim.clone());
+    });
+    let found = fresh_findings(&site).await;
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert_eq!(
+        (found[0].subject.as_str(), found[0].severity),
+        (disabled.as_str(), Severity::Critical)
+    );
+    assert!(
+        found[0].message.contains("our claim of pool web"),
+        "{found:?}"
+    );
+    captain.abort();
+}
+
+type InjectFault = fn(&mut Snapshot, &mut LocalChecks);
+
+/// Each fault with a fragment of the finding it must produce.
+const FAULTS: [(&str, InjectFault); 21] = [
+    ("no server has a copy of the store", |it, inspection| {
+        inspection.backups = None;
+        it.runs
+            .values_mut()
+            .for_each(|run| run.last_event_at -= SignedDuration::from_mins(20));
+    }),
+    ("integrity check fails: row 3", |_, it| {
+        it.integrity_errors.push("row 3".to_owned());
+    }),
+    ("everybody may read or write `/x`", |_, it| {
+        it.files.push(file("/x", 1, 0o644));
+    }),
+    ("log `/x-wal` has 70 MB", |_, it| {
+        it.files.push(file("/x-wal", 70_000_000, 0o600));
+    }),
+    ("900 MB are free", |_, it| it.free_bytes = Some(900_000_000)),
+    ("cannot be read: hosts.yaml:3:1", |_, it| {
+        it.inventory_errors
+            .push("hosts.yaml:3:1: a tab\nhint: no".to_owned());
+    }),
+    ("nobody holds the lease", |it, _| {
+        lease(it).age = Duration::from_secs(11);
+    }),
+    ("has not said a word", |it, _| it.captain = None),
+    ("has been silent for 360", |it, _| {
+        shift_heartbeat(it, -3600)
+    }),
+    ("s ahead of this clock", |it, _| shift_heartbeat(it, 3600)),
+    ("said stop", |it, _| {
+        let (by, at) = ("ops1".to_owned(), it.captain.as_ref().unwrap().at);
+        it.stop = Some(EmergencyStop { by, at, all: false });
+    }),
+    ("not looked at for five minutes", |it, _| {
+        let (name, at) = (first_member(it), it.captain.as_ref().unwrap().at);
+        it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
+        it.observed.servers.get_mut(&name).unwrap().last_attempt = None;
+    }),
+    ("its API was not asked", |it, _| {
+        let at = it.captain.as_ref().unwrap().at;
+        it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
+        let pool = it.observed.pools.values_mut().next().unwrap();
+        (pool.last_seen, pool.last_attempt) = (None, None);
+    }),
+    ("carries no claim", |it, _| {
+        edit_facts(it, first_member, |it| it.claim = None);
+    }),
+    ("its claim says other", |it, _| {
+        edit_facts(it, first_member, |it| {
+            it.claim.as_mut().unwrap().pool = String::from("other");
+        });
+    }),
+    ("claimed by fleet feed", |it, _| {
+        edit_facts(it, first_member, |it| {
+            it.claim.as_mut().unwrap().fleet = String::from("feedfeed");
+        });
+    }),
+    ("is of epoch 99", |it, _| {
+        edit_facts(it, first_member, |it| it.claim.as_mut().unwrap().epoch = 99);
+    }),
+    ("has a node `stranger`", |it, _| {
+        let pool = it.observed.pools.values_mut().next().unwrap();
+        let node = NodeStatus {
+            ready: true,
+            ..NodeStatus::default()
+        };
+        pool.nodes.insert("stranger".to_owned(), node);
+    }),
+    ("no node", |it, _| {
+        let name = first_member(it);
+        let pool = it.fleet.pool_of(&name).unwrap().name.clone();
+        it.observed
+            .pools
+            .get_mut(&pool)
+            .unwrap()
+            .nodes
+            .remove(name.as_str());
+    }),
+    ("traces of a pool are on it: hosts", |it, _| {
+        edit_facts(it, clean_spare, |it| it.marks.push("hosts".to_owned()));
+    }),
+    ("its clock is 7 s behind", |it, _| {
+        edit_facts(it, first_member, |it| it.clock_ahead = -7.2);
+    }),
+];
+
+fn file(path: &str, bytes: u64, mode: u32) -> StoreFile {
+    StoreFile {
+        path: path.into(),
+        bytes,
+        mode,
+    }
+}
+
+fn lease(snapshot: &mut Snapshot) -> &mut Lease {
+    snapshot.lease.as_mut().unwrap()
+}
+
+fn shift_heartbeat(snapshot: &mut Snapshot, seconds: i64) {
+    let captain = snapshot.captain.as_mut().unwrap();
+    captain.at += SignedDuration::from_secs(seconds);
+}
+
+fn edit_facts(
+    snapshot: &mut Snapshot,
+    of: fn(&Snapshot) -> ServerName,
+    change: fn(&mut pooldeck::model::Facts),
+) {
+    let observed = snapshot.observed.servers.get_mut(&of(snapshot)).unwrap();
+    change(observed.facts.as_mut().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_fault_yields_one_finding_with_a_hint() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let run = site.start(resize("batch", "+4")).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    assert_eq!(fresh_findings(&site).await, []);
+    let (healthy, healthy_inspection) = (site.snapshot(), inspect_store(&site));
+    for (text, inject) in FAULTS {
+        let (mut snapshot, mut inspection) = (healthy.clone(), healthy_inspection.clone());
+        inject(&mut snapshot, &mut inspection);
+        let found = run_doctor(&site, snapshot, &inspection);
+        assert_eq!(found.len(), 1, "{text}: {found:?}");
+        assert!(found[0].message.contains(text), "{text}: {found:?}");
+        assert!(
+            found[0].hint.len() > 10 && found[0].hint.matches('`').count().is_multiple_of(2),
+            "{found:?}"
+        );
+    }
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    assert_eq!(fresh_findings(&site).await, []);
+    let mut snapshot = site.snapshot();
+    let (own, other) = (first_member(&snapshot), clean_spare(&snapshot));
+    snapshot.fleet.duplicates.insert(other, own.clone());
+    let found = run_doctor(&site, snapshot, &inspect_store(&site));
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(
+        found[0]
+            .message
+            .contains(&format!("the same machine as {own}")),
+        "{found:?}"
+    );
+
+    let mut snapshot = site.snapshot();
+    let cleanup = PendingCleanup {
+        pool: "web".parse().unwrap(),
+        machine: MachineId("m".to_owned()),
+        run: RunId(1),
+        since: site.rack.clock.now(),
+        reason: "it was gone".to_owned(),
+        cidr_index: None,
+    };
+    let mut servers = snapshot.fleet.servers.values();
+    let disabled = servers.find(|it| !it.enabled).unwrap().name.clone();
+    snapshot.fleet.pending_cleanups.insert(disabled, cleanup);
+    let found = run_doctor(&site, snapshot, &inspect_store(&site));
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].message.contains("owes clean to web"), "{found:?}");
+    assert!(found[0].hint.contains("offer it again"), "{found:?}");
+
+    let mut snapshot = site.snapshot();
+    for observed in snapshot.observed.servers.values_mut() {
+        observed
+            .facts
+            .iter_mut()
+            .for_each(|facts| facts.clock_ahead = 20.0);
+    }
+    let found = run_doctor(&site, snapshot, &inspect_store(&site));
+    let subjects: BTreeSet<&str> = found.iter().map(|it| it.subject.as_str()).collect();
+    assert_eq!(subjects, BTreeSet::from(["captain"]), "{found:?}");
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_and_paused_runs_suggest_resume() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let run = site.start(create("fast", 16, 32)).await;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    captain.abort();
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    let found = run_doctor(&site, site.snapshot(), &inspect_store(&site));
+    let mentions = |text: &str| {
+        found
+            .iter()
+            .any(|it| it.message.contains(text) || it.hint.contains(text))
+    };
+    assert!(
+        mentions("nobody holds the lease") && mentions("nothing has happened in it"),
+        "{found:?}"
+    );
+    assert!(mentions(&format!("pooldeck run resume {run}")), "{found:?}");
+
+    // After more than ten minutes, a new controller pauses the run instead of resuming it.
+    tokio::time::sleep(Duration::from_mins(15)).await;
+    let captain = site.captain();
+    let found = fresh_findings(&site).await;
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].message.contains("stood still"), "{found:?}");
+    assert!(
+        found[0]
+            .hint
+            .contains(&format!("pooldeck run resume {run}")),
+        "{found:?}"
+    );
+    let mut known = site.snapshot();
+    let id = ProblemId::new(&format!("run {run}"), "paused");
+    let note = pooldeck::model::Note::new(
+        "ops1",
+        site.rack.clock.now(),
+        site.rack.clock.now() + SignedDuration::from_hours(1),
+        "known",
+    )
+    .unwrap();
+    known.acknowledged.insert(
+        id,
+        pooldeck::store::metadata::Acknowledged {
+            severity: Severity::Critical,
+            note,
+        },
+    );
+    assert_eq!(run_doctor(&site, known, &inspect_store(&site)), []);
+    captain.abort();
+}

@@ -1,0 +1,249 @@
+//! The manual procedure stored on each server of an open run.
+
+use std::time::Duration;
+
+use pooldeck::{
+    model::{Role, RunId, ScriptVerb, ServerName},
+    plan::Action,
+    run::{Outcome, StepState},
+    sim::{ScriptFault, host::SimDisk},
+    store::record::CommandKind,
+};
+
+use crate::{
+    crash::remove_worker,
+    support::site::{TestSite, create, describe_run, destroy, joining_server, resize},
+};
+
+fn stored_procedures(site: &TestSite) -> Vec<(ServerName, String)> {
+    let servers = site.snapshot().fleet.servers.into_keys();
+    let text = |server: ServerName| {
+        let text = site
+            .rack
+            .machine(&server, |it| it.disk.manual.text().map(str::to_owned));
+        Some((server, text.flatten()?))
+    };
+    servers.filter_map(text).collect()
+}
+
+/// Asserts that exactly the run's servers have its procedure and that it contains no join token.
+fn assert_procedures(site: &TestSite, run: RunId) {
+    let held = site.run(run).held_servers();
+    let texts = stored_procedures(site);
+    let on: Vec<&ServerName> = texts.iter().map(|(server, _)| server).collect();
+    assert_eq!(
+        on,
+        held.iter().collect::<Vec<_>>(),
+        "{}",
+        describe_run(&site.run(run))
+    );
+    for (server, text) in &texts {
+        assert!(text.starts_with("exit 1 #"), "{text}");
+        assert!(text.contains(&format!("# run {run}: ")), "{text}");
+        if let Some((_, own)) = text.split_once("where this lies") {
+            let first = own.split("\n# part ").nth(1).unwrap_or_default();
+            assert!(first.contains(&format!(": {server}")), "{first}");
+        }
+        let words =
+            text.split(|c: char| !(c.is_ascii_lowercase() || c.is_ascii_digit() || c == '.'));
+        let is_token = |word: &&str| {
+            word.len() == 23 && word.find('.') == Some(6) && word.rfind('.') == Some(6)
+        };
+        assert_eq!(
+            words.filter(is_token).collect::<Vec<_>>(),
+            Vec::<&str>::new()
+        );
+    }
+}
+
+async fn wait_for_upload() {
+    tokio::time::sleep(Duration::from_secs(70)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn procedure_is_stored_during_run_and_removed_afterwards() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let run = site.start(create("fresh", 8, 16)).await;
+    let control_plane = joining_server(&site.run(run), Role::ControlPlane);
+    for action in ["prepare", "init", "await-ready"] {
+        site.rack.inject_fault(
+            &control_plane,
+            action,
+            ScriptVerb::Apply,
+            ScriptFault::Slow(100),
+            1,
+        );
+    }
+    for action in [Action::Prepare, Action::Init, Action::AwaitReady] {
+        site.wait_for_step(run, action, &control_plane, &StepState::Running)
+            .await;
+        wait_for_upload().await;
+        assert_procedures(&site, run);
+    }
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    wait_for_upload().await;
+    assert_eq!(stored_procedures(&site), []);
+    for request in [remove_worker(&site, "web"), destroy("fresh")] {
+        let run = site.start(request).await;
+        let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
+        site.rack.inject_fault(
+            &leaving,
+            "reset",
+            ScriptVerb::Apply,
+            ScriptFault::Slow(100),
+            1,
+        );
+        site.wait_for_step(run, Action::Reset, &leaving, &StepState::Running)
+            .await;
+        wait_for_upload().await;
+        assert_procedures(&site, run);
+        assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+        wait_for_upload().await;
+        assert_eq!(stored_procedures(&site), []);
+    }
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_run_has_current_procedure_that_survives_crash() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let run = site.start(resize("batch", "+4")).await;
+    let joining = joining_server(&site.run(run), Role::Worker);
+    site.wait_for_step(run, Action::Claim, &joining, &StepState::Verified)
+        .await;
+    site.submit(CommandKind::Pause(run)).await;
+    wait_for_upload().await;
+    assert_procedures(&site, run);
+    let stamp = site.run(run).by_hand_stamp();
+    let before = stored_procedures(&site);
+    assert!(!before.is_empty());
+    for (server, text) in &before {
+        assert!(text.contains(&format!("({stamp})")), "{server}: {text}");
+    }
+    captain.abort();
+    wait_for_upload().await;
+    assert_eq!(stored_procedures(&site), before);
+    let captain = site.captain();
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+    wait_for_upload().await;
+    assert_eq!(stored_procedures(&site), []);
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_pending_cleanup_keeps_cleanup_procedure() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let run = site.start(remove_worker(&site, "web")).await;
+    let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
+    site.rack.inject_fault(
+        &leaving,
+        "clean",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(1),
+        99,
+    );
+    site.wait_for_outcome(run).await;
+    for _ in 0..8 {
+        wait_for_upload().await;
+    }
+    assert!(
+        site.snapshot()
+            .fleet
+            .pending_cleanups
+            .contains_key(&leaving)
+    );
+    let all = stored_procedures(&site);
+    let [(server, text)] = all.as_slice() else {
+        panic!("{all:?}");
+    };
+    assert_eq!(*server, leaving);
+    assert!(text.contains("# what is owed"), "{text}");
+    captain.abort();
+}
+
+/// Simulates a manual teardown: deletes the nodes and everything on the servers except the claims.
+fn wipe_manually(site: &TestSite, members: &[ServerName]) {
+    site.rack.with(|world| {
+        for server in members {
+            for cluster in world.clusters.values_mut() {
+                cluster.nodes.remove(server.as_str());
+            }
+            let machine = world.machines.get_mut(server).unwrap();
+            let kept = std::mem::take(&mut machine.disk);
+            machine.boot.kubelet = false;
+            machine.disk = SimDisk {
+                free: kept.free,
+                claim: kept.claim,
+                applied: kept.applied,
+                epoch: kept.epoch,
+                packages: kept.packages,
+                ..SimDisk::default()
+            };
+        }
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn manually_finished_destroy_completes_without_api() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let members: Vec<ServerName> = site.pool("web").unwrap().members.into_keys().collect();
+    let run = site.start(destroy("web")).await;
+    let first = site.run(run).plan().steps[0].target.clone();
+    site.wait_for_step(run, Action::Cordon, &first, &StepState::Verified)
+        .await;
+    captain.abort();
+    wipe_manually(&site, &members);
+    let captain = site.captain();
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(
+        outcome,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(run))
+    );
+    assert_eq!(site.pool("web"), None);
+    assert!(members.iter().all(|it| site.rack.claim(it).is_none()));
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn manually_rolled_back_create_completes_without_api() {
+    let site = TestSite::new(18, 3);
+    let captain = site.captain();
+    let run = site.start(create("fresh", 8, 16)).await;
+    let [control_plane, worker] =
+        [Role::ControlPlane, Role::Worker].map(|it| joining_server(&site.run(run), it));
+    site.rack.inject_fault(
+        &control_plane,
+        "await-ready",
+        ScriptVerb::Apply,
+        ScriptFault::Slow(100),
+        2,
+    );
+    site.wait_for_step(run, Action::AwaitReady, &worker, &StepState::Running)
+        .await;
+    site.submit(CommandKind::Cancel(run)).await;
+    captain.abort();
+    let members: Vec<ServerName> = site.pool("fresh").unwrap().members.into_keys().collect();
+    wipe_manually(&site, &members);
+    let captain = site.captain();
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(
+        outcome,
+        Outcome::Cancelled,
+        "{}",
+        describe_run(&site.run(run))
+    );
+    assert_eq!(site.pool("fresh"), None);
+    assert!(members.iter().all(|it| site.rack.claim(it).is_none()));
+    site.assert_consistent();
+    captain.abort();
+}

@@ -1,0 +1,558 @@
+//! Rebuilding the store from servers and clusters after losing it at any commit.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+    time::Duration,
+};
+
+use pooldeck::{
+    captain::InventoryProvider,
+    model::{Epoch, PoolName, Role, ScriptVerb, ServerName, ServerState, server_state},
+    plan::{Clean, Destroy, Request},
+    recovery::{Evidence, Recovery, collect::collect_evidence, existing_state, rebuild, write},
+    run::{Outcome, Run},
+    sim::ScriptFault,
+    store::{
+        Store,
+        record::{CommandKind, CommandResult},
+    },
+};
+
+use crate::{
+    crash::{remove_worker, stride},
+    support::{
+        report::append_report,
+        site::{TestSite, create, describe_run, destroy, resize},
+    },
+};
+
+pub fn recovery_site(backups: bool) -> TestSite {
+    let site = TestSite::new(18, 3);
+    site.store.full_backups.store(backups, Ordering::SeqCst);
+    add_foreign_step_logs(&site);
+    site
+}
+
+/// Adds step logs of another fleet with the same run numbers, which recovery must ignore.
+fn add_foreign_step_logs(site: &TestSite) {
+    site.rack.with(|world| {
+        let machines = world.machines.iter_mut();
+        for (_, machine) in machines.filter(|(name, _)| !site.store.off_limits.contains(*name)) {
+            let steps = (1..=4).flat_map(|run| (0..=40).map(move |step| (run, step)));
+            let lines = steps.map(|(run, step)| format!("{run} {step} apply 0123456789abcdef"));
+            machine.disk.applied.extend(lines);
+        }
+    });
+}
+
+pub fn inventory_of(site: &TestSite) -> BTreeMap<ServerName, pooldeck::model::Server> {
+    match site.options().source {
+        InventoryProvider::Fixed(listed) => listed,
+        InventoryProvider::Path(_) | InventoryProvider::Dynamic(_) => unreachable!(),
+    }
+}
+
+/// What the operator does with a recovered open run.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Resolution {
+    Resume,
+    Cancel,
+}
+
+fn step_logs(site: &TestSite) -> BTreeMap<ServerName, Vec<String>> {
+    let servers = inventory_of(site).into_keys();
+    servers
+        .map(|name| {
+            let lines = site.rack.applied(&name);
+            (name, lines)
+        })
+        .collect()
+}
+
+/// Collects evidence twice and asserts that this is read-only and repeatable.
+pub async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
+    let before = (step_logs(site), site.rack.claims());
+    // Units started by the lost controller may finish during collection.
+    let is_quiet = site.rack.with(|world| {
+        let mut units = world
+            .machines
+            .values()
+            .flat_map(|it| it.boot.units.values());
+        units.all(|unit| unit.result.is_some())
+    });
+    let clock = site.rack.clock;
+    let servers = inventory_of(site);
+    let at = clock.now();
+    let evidence = collect_evidence(&site.rack, &servers, None, || at)
+        .await
+        .unwrap();
+    let rebuilt = rebuild(&evidence);
+    let again = rebuild(
+        &collect_evidence(&site.rack, &servers, None, || at)
+            .await
+            .unwrap(),
+    );
+    if is_quiet && rebuilt.busy.is_empty() {
+        assert_eq!(
+            (step_logs(site), site.rack.claims()),
+            before,
+            "collection must be read-only"
+        );
+        assert_eq!(format!("{:?}", again.pools), format!("{:?}", rebuilt.pools));
+        assert_eq!(again.cleanups, rebuilt.cleanups);
+        assert_eq!(again.conflicts, rebuilt.conflicts);
+    }
+    (evidence, rebuilt)
+}
+
+/// Rebuilds the store into the site's empty one.
+pub async fn recover_store(site: &TestSite) -> Recovery {
+    assert_eq!(existing_state(&site.snapshot()), None);
+    let (evidence, rebuilt) = loop {
+        let (evidence, rebuilt) = collect_and_rebuild(site).await;
+        if rebuilt.busy.is_empty() {
+            break (evidence, rebuilt);
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    };
+    let unresolved = rebuilt
+        .conflicts
+        .iter()
+        .filter_map(|it| it.subject.parse().ok());
+    *site.store.unresolved.lock().unwrap() = unresolved.collect();
+    let revision = site.store.revision().unwrap();
+    write(
+        site.store.as_ref(),
+        revision,
+        &evidence,
+        &rebuilt,
+        "ops1@jump2",
+    )
+    .unwrap();
+    assert!(
+        write(
+            site.store.as_ref(),
+            revision,
+            &evidence,
+            &rebuilt,
+            "ops1@jump2"
+        )
+        .is_err()
+    );
+    rebuilt
+}
+
+/// Finishes recovered runs and cleans every server that needs it.
+pub async fn finish_recovery(site: &TestSite, resolution: Resolution, context: &str) {
+    let open: Vec<_> = site
+        .snapshot()
+        .runs
+        .into_values()
+        .filter(Run::is_open)
+        .collect();
+    for run in &open {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(
+            site.run(run.id()).paused.is_some(),
+            "{context}: the run must be paused"
+        );
+        let answer = match resolution {
+            Resolution::Resume => site.submit(CommandKind::Resume(run.id())).await,
+            Resolution::Cancel => CommandResult::Rejected("a person wants it ended".to_owned()),
+        };
+        if !matches!(answer, CommandResult::Run(_)) {
+            let cancelled = site.submit(CommandKind::Cancel(run.id())).await;
+            assert!(
+                matches!(cancelled, CommandResult::Run(_)),
+                "{context}: {answer:?} {cancelled:?}"
+            );
+        }
+        site.wait_for_outcome(run.id()).await;
+    }
+    let cleaned = site.wait_until("cleanup finished", |snapshot| {
+        let fleet = &snapshot.fleet;
+        (fleet.pending_cleanups.is_empty() && fleet.busy.is_empty()).then_some(())
+    });
+    cleaned.await;
+    let left: Vec<ServerName> = {
+        let (snapshot, now) = (site.snapshot(), site.rack.clock.now());
+        let names = snapshot.fleet.servers.keys();
+        let left = names.filter(|name| {
+            let observed = snapshot.observed.servers.get(*name);
+            matches!(
+                server_state(&snapshot.fleet, observed, name, now),
+                ServerState::NeedsCleanup(_)
+            )
+        });
+        left.cloned().collect()
+    };
+    for server in left {
+        run_to_success(site, Request::Clean(Clean { server }), context).await;
+    }
+    site.store.unresolved.lock().unwrap().clear();
+}
+
+async fn run_to_success(site: &TestSite, request: Request, context: &str) {
+    let run = site.start(request).await;
+    let outcome = site.wait_for_outcome(run).await;
+    let details = describe_run(&site.run(run));
+    assert_eq!(outcome, Outcome::Succeeded, "{context}: {details}");
+}
+
+pub fn requests() -> [(&'static str, Request); 4] {
+    [
+        ("fast", create("fast", 4, 4)),
+        ("batch", resize("batch", "+4")),
+        ("web", remove_worker(&recovery_site(false), "web")),
+        ("lab", destroy("lab")),
+    ]
+}
+
+/// Runs the request until commit `at`. Returns false if the run finished first.
+pub async fn crash_at_commit(site: &TestSite, request: &Request, at: u64) -> bool {
+    *site.store.crash_at.lock().unwrap() = Some((at, true));
+    let captain = site.captain();
+    let dead = async {
+        while !site.store.crashed.load(Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let completes = async {
+        let run = site.start(request.clone()).await;
+        site.wait_for_outcome(run).await
+    };
+    let died = tokio::select! {
+        () = dead => true,
+        _ = completes => false,
+    };
+    captain.abort();
+    died
+}
+
+async fn recover_at_each_commit(backups: bool) {
+    let (mut tried, mut failed) = (0, Vec::new());
+    for (name, request) in requests() {
+        for at in (0..).step_by(stride(13)) {
+            let context = format!("{name}: lost at commit {at}, copies: {backups}");
+            let trial = lose_and_recover(name, request.clone(), at, backups, context.clone());
+            // A separate task catches the panic, so that every failing commit is reported.
+            match tokio::spawn(trial).await {
+                Ok(false) => break,
+                Ok(true) => (),
+                Err(reason) => failed.push(format!("{context}: {reason}")),
+            }
+            tried += 1;
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    assert!(8 < tried, "{tried} losses, copies: {backups}");
+    append_report(&serde_json::json!({ "proof": "stores", "tried": tried }));
+}
+
+/// Loses and recovers the store once. Returns false if the run finished first.
+async fn lose_and_recover(
+    name: &'static str,
+    request: Request,
+    at: u64,
+    backups: bool,
+    context: String,
+) -> bool {
+    let mut site = recovery_site(backups);
+    let before = site.snapshot().fleet.pools;
+    if !crash_at_commit(&site, &request, at).await {
+        return false;
+    }
+    site.lose_store();
+    let rebuilt = recover_store(&site).await;
+    let off = site.rack.powered_off();
+    assert!(
+        rebuilt.unreachable.keys().all(|name| off.contains(name)),
+        "{context}: {:?}",
+        rebuilt.unreachable
+    );
+    assert!(rebuilt.epoch > rebuilt.highest_epoch);
+    let captain = site.captain();
+    finish_recovery(&site, Resolution::Resume, &context).await;
+    // The backup predates the destroy, so the operator has to repeat it.
+    if rebuilt.conflicts.iter().any(|it| it.subject == name) {
+        let pool = name.parse().unwrap();
+        let without_drain = true;
+        let end = Request::Destroy(Destroy {
+            pool,
+            without_drain,
+        });
+        run_to_success(&site, end, &context).await;
+    }
+    site.assert_consistent();
+    for (pool, original) in before.iter().filter(|(pool, _)| pool.as_str() != name) {
+        let current = site.pool(pool.as_str()).unwrap();
+        assert_eq!(current.members, original.members, "{context}: {pool}");
+        assert_eq!(
+            (current.pod_cidr, current.service_cidr),
+            (original.pod_cidr, original.service_cidr)
+        );
+    }
+    resubmit(&site, name, &request, &context).await;
+    captain.abort();
+    true
+}
+
+/// Submits the interrupted request again and asserts that it succeeds.
+pub async fn resubmit(site: &TestSite, name: &str, request: &Request, context: &str) {
+    let exists = site.pool(name).is_some();
+    let again = match request {
+        Request::Create(_) if exists => destroy(name),
+        Request::Create(_) | Request::Resize(_) => request.clone(),
+        _ if exists => request.clone(),
+        _ => return,
+    };
+    let plan = site.plan(&again).await;
+    if plan.is_ok_and(|plan| !plan.is_empty()) {
+        run_to_success(site, again, context).await;
+    }
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_is_recovered_at_any_commit_without_backup() {
+    recover_at_each_commit(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_is_recovered_at_any_commit_with_backup() {
+    recover_at_each_commit(true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn collection_is_read_only_and_nonempty_store_is_detected() {
+    let site = recovery_site(true);
+    let captain = site.captain();
+    tokio::time::sleep(Duration::from_secs(40)).await;
+    captain.abort();
+    let before = (step_logs(&site), site.rack.claims());
+    let (_, rebuilt) = collect_and_rebuild(&site).await;
+    assert_eq!((step_logs(&site), site.rack.claims()), before);
+    assert!(existing_state(&site.snapshot()).is_some());
+    let pools: BTreeSet<&PoolName> = rebuilt.pools.keys().collect();
+    let fleet = site.snapshot().fleet;
+    assert_eq!(pools, fleet.pools.keys().collect());
+    for (name, recovered) in &rebuilt.pools {
+        let original = &fleet.pools[name];
+        assert_eq!(recovered.pool.members, original.members, "{name}");
+        let settings =
+            |pool: &pooldeck::model::Pool| (pool.desired, pool.env.clone(), pool.protected);
+        assert_eq!(settings(&recovered.pool), settings(original), "{name}");
+    }
+    assert!(
+        rebuilt.cleanups.is_empty() && rebuilt.conflicts.is_empty(),
+        "{:?}",
+        rebuilt.conflicts
+    );
+}
+
+/// Delays one step by seven minutes, so that a backup is taken mid-run.
+fn slow_down(site: &TestSite, name: &str, request: &Request) {
+    let (script, servers): (_, Vec<ServerName>) = match request {
+        Request::Create(_) | Request::Resize(_) if !is_leaving(request) => (
+            "prepare",
+            site.snapshot().fleet.servers.into_keys().collect(),
+        ),
+        _ => {
+            let pool = site.pool(name).unwrap();
+            let control_planes = pool.with_role(Role::ControlPlane);
+            (
+                "drain",
+                control_planes
+                    .map(|(control_plane, _)| control_plane.clone())
+                    .collect(),
+            )
+        }
+    };
+    for server in servers {
+        site.rack.inject_fault(
+            &server,
+            script,
+            ScriptVerb::Apply,
+            ScriptFault::Slow(420),
+            1,
+        );
+    }
+}
+
+fn is_leaving(request: &Request) -> bool {
+    matches!(request, Request::Resize(params) if !params.remove.is_empty())
+}
+
+/// Counts the cases reached, so that the test cannot pass vacuously.
+#[derive(Debug, Default)]
+struct Coverage {
+    losses: usize,
+    held: usize,
+    behind: usize,
+    over: usize,
+}
+
+async fn lose_store_mid_run(
+    name: &'static str,
+    request: Request,
+    at: u64,
+    resolution: Resolution,
+) -> Option<Coverage> {
+    let context = format!("{name}: lost at commit {at}, {resolution:?}");
+    let mut site = recovery_site(true);
+    slow_down(&site, name, &request);
+    if !crash_at_commit(&site, &request, at).await {
+        return None;
+    }
+    site.lose_store();
+    let rebuilt = recover_store(&site).await;
+    let held = rebuilt.runs.values().filter(|it| it.over.is_none());
+    let coverage = Coverage {
+        losses: 1,
+        held: held.clone().count(),
+        behind: held.map(|it| it.behind).sum(),
+        over: rebuilt.runs.values().filter(|it| it.over.is_some()).count(),
+    };
+    let captain = site.captain();
+    finish_recovery(&site, resolution, &context).await;
+    site.assert_consistent();
+    resubmit(&site, name, &request, &context).await;
+    captain.abort();
+    Some(coverage)
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_is_recovered_from_mid_run_backup() {
+    let (mut all, mut failed) = (Coverage::default(), Vec::new());
+    for (name, request) in requests() {
+        // Earlier commits precede the mid-run backup and are covered by the other tests.
+        for at in (10..).step_by(stride(11)) {
+            let resolution = if at % 2 == 0 {
+                Resolution::Resume
+            } else {
+                Resolution::Cancel
+            };
+            let trial = lose_store_mid_run(name, request.clone(), at, resolution);
+            match tokio::spawn(trial).await {
+                Ok(None) => break,
+                Ok(Some(coverage)) => {
+                    all.losses += coverage.losses;
+                    all.held += coverage.held;
+                    all.behind += coverage.behind;
+                    all.over += coverage.over;
+                }
+                Err(reason) => {
+                    failed.push(format!("{name}, commit {at}, {resolution:?}: {reason}"))
+                }
+            }
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    assert!(0 < all.losses && 0 < all.held && 0 < all.behind, "{all:?}");
+    append_report(&serde_json::json!({ "proof": "stores", "tried": all.losses }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn superseded_run_in_backup_is_closed() {
+    for offline in [false, true] {
+        recover_superseded_run(offline).await;
+    }
+}
+
+/// The evidence comes from the server itself or, if it is `offline`, from its new pool's API
+/// server.
+async fn recover_superseded_run(offline: bool) {
+    let mut site = recovery_site(true);
+    let request = remove_worker(&site, "web");
+    slow_down(&site, "web", &request);
+    let captain = site.captain();
+    let run = site.start(request).await;
+    tokio::time::sleep(Duration::from_mins(6)).await;
+    assert!(site.run(run).is_open());
+    site.store
+        .full_backups
+        .store(false, std::sync::atomic::Ordering::SeqCst);
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    let moved = site.run(run).plan().summary.outgoing[0].server.clone();
+    let Request::Resize(mut params) = resize("batch", "+1") else {
+        unreachable!()
+    };
+    (params.cores, params.add) = (None, [moved.clone()].into());
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let again = site.start(Request::Resize(params)).await;
+    assert_eq!(
+        site.wait_for_outcome(again).await,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(again))
+    );
+    captain.abort();
+    site.lose_store();
+    if offline {
+        site.rack.power_off(&moved);
+    }
+    let rebuilt = recover_store(&site).await;
+    assert!(rebuilt.runs[&run].over.is_some());
+    let pools = rebuilt
+        .pools
+        .values()
+        .map(|it| &it.pool)
+        .filter(|pool| pool.members.contains_key(&moved));
+    let pools: Vec<&str> = pools.map(|pool| pool.name.as_str()).collect();
+    assert_eq!(pools, ["batch"]);
+    site.rack.power_on(&moved);
+    let captain = site.captain();
+    finish_recovery(&site, Resolution::Resume, "over").await;
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn controller_of_lost_store_is_fenced() {
+    let mut site = recovery_site(false);
+    let old = site.captain();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let request = resize("batch", "+4");
+    let plan = site.plan(&request).await.unwrap();
+    let old_store = site.store.clone();
+    site.lose_store();
+    let rebuilt = recover_store(&site).await;
+    assert!(!rebuilt.pools.is_empty());
+    let new = site.captain();
+    let all = site.wait_until("all servers fenced", |snapshot| {
+        let recovered = snapshot.recovered.as_ref()?;
+        recovered.unfenced.is_empty().then_some(())
+    });
+    all.await;
+    for (server, claim) in site.rack.claims() {
+        assert!(rebuilt.epoch < Epoch(claim.epoch), "{server}: {claim:?}");
+    }
+    // The old controller is still running and receives a request.
+    let other = TestSite::with_store(&site, old_store);
+    let run = other
+        .submit(CommandKind::Confirm {
+            plan: Box::new(plan),
+            typed: None,
+        })
+        .await;
+    tokio::time::sleep(Duration::from_mins(20)).await;
+    let CommandResult::Run(run) = run else {
+        panic!("the old controller rejected the request: {run:?}")
+    };
+    let run = other.run(run);
+    assert!(
+        run.is_open(),
+        "the run must await an operator: {}",
+        describe_run(&run)
+    );
+    let (_, again) = collect_and_rebuild(&site).await;
+    for (name, rebuilt_pool) in &again.pools {
+        assert_eq!(
+            rebuilt_pool.pool.members, rebuilt.pools[name].pool.members,
+            "{name}"
+        );
+    }
+    old.abort();
+    new.abort();
+}

@@ -1,0 +1,194 @@
+//! Tests of the simulator itself: its servers must behave like real ones.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use pooldeck::{
+    model::{Bytes, Capacity, ConnectErrorKind, MachineId, Script, ScriptVerb, Server, ServerName},
+    sim::{
+        Clock, Disconnect, ScriptFault, Simulator,
+        host::{SimHardware, SimHost},
+    },
+    ssh::{Transport, UnitName, UnitState},
+};
+
+fn name(text: &str) -> ServerName {
+    text.parse().unwrap()
+}
+
+fn server(text: &str) -> Server {
+    serde_json::from_value(serde_json::json!({
+        "name": text, "access": {"host": text, "port": null, "user": null, "key_file": null, "sudo": false},
+        "offered": true, "zone": null, "labels": {}, "expect": {"cores": null, "memory": null},
+        "node_address": null, "sources": {}, "place": {"file": "", "line": 0, "column": 0},
+    }))
+    .unwrap()
+}
+
+fn rack_with(names: &[&str]) -> Simulator {
+    let start: Timestamp = "2026-01-05T09:00:00Z".parse().unwrap();
+    let rack = Simulator::new(Clock::starting(start, 1), 7);
+    for (n, text) in names.iter().enumerate() {
+        let number = u8::try_from(n + 1).unwrap();
+        let hardware = SimHardware {
+            name: name(text),
+            capacity: Capacity::new(4, Bytes::gib(8)),
+            sockets: 1,
+            disk: Bytes::gib(100),
+            address: [10, 20, 1, number].into(),
+            machine: MachineId(format!("{number:032x}")),
+            host_key: "SHA256:x".to_owned(),
+            seed: n as u64,
+        };
+        let boot = rack.with(|world| pooldeck::model::BootId(world.prng.uuid()));
+        rack.add(SimHost::new(hardware, boot, start));
+    }
+    rack
+}
+
+fn claim(epoch: u64, fleet: &str) -> Script {
+    Script::new("claim", ScriptVerb::Apply)
+        .with("POOLDECK_FLEET", &fleet)
+        .with("POOLDECK_EPOCH", &epoch)
+        .with("POOLDECK_HOLDER", &"ops1 on jump1")
+        .with("POOLDECK_AT", &"2026-01-05T12:40:00Z")
+        .with("POOLDECK_POOL", &"web")
+        .with("POOLDECK_ROLE", &"worker")
+        .with("POOLDECK_SERVER", &"s01")
+        .with("POOLDECK_RUN", &1)
+        .with("POOLDECK_STEP", &0)
+        .with("POOLDECK_ON", &"subject")
+}
+
+fn unit(text: &str) -> UnitName {
+    UnitName(text.to_owned())
+}
+
+async fn wait_for_unit(rack: &Simulator, server: &Server, unit: &UnitName) -> (i32, Vec<String>) {
+    let mut lines = Vec::new();
+    let state = rack
+        .follow(server, unit, 0, &mut |line| lines.push(line))
+        .await
+        .unwrap();
+    let UnitState::Finished { code, .. } = state else {
+        panic!("{state:?}")
+    };
+    (code, lines)
+}
+
+#[tokio::test(start_paused = true)]
+async fn unit_survives_disconnect_and_starts_once() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.disconnect(0, Disconnect::During);
+    let lost = rack
+        .start(&s01, &unit_name, &claim(1, "aaaa"))
+        .await
+        .unwrap_err();
+    assert_eq!(lost.kind, ConnectErrorKind::Disconnected);
+    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+        .await
+        .unwrap();
+    let (code, lines) = wait_for_unit(&rack, &s01, &unit_name).await;
+    assert_eq!((code, lines), (0, vec!["claimed for pool web".to_owned()]));
+    assert_eq!(rack.applied(&s01.name), ["1 0 apply"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn disconnect_before_command_leaves_no_unit() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.disconnect(0, Disconnect::Before);
+    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+        .await
+        .unwrap_err();
+    let state = rack.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
+    assert_eq!(state, UnitState::Absent);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reboot_clears_units_and_keeps_disk() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+        .await
+        .unwrap();
+    wait_for_unit(&rack, &s01, &unit_name).await;
+    rack.reboot(&s01.name);
+    let off = rack
+        .follow(&s01, &unit_name, 0, &mut |_| ())
+        .await
+        .unwrap_err();
+    assert_eq!(off.kind, ConnectErrorKind::Unreachable);
+    tokio::time::sleep(Duration::from_secs(9)).await;
+    let state = rack.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
+    assert_eq!(state, UnitState::Absent);
+    assert_eq!(
+        rack.claim(&s01.name).map(|claim| claim.pool),
+        Some("web".to_owned())
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn foreign_fleet_and_stale_epoch_are_rejected() {
+    let (rack, s01) = (rack_with(&["s01"]), server("s01"));
+    let scripts = [claim(5, "aaaa"), claim(4, "aaaa"), claim(9, "bbbb")];
+    let mut results = Vec::new();
+    for (n, script) in scripts.iter().enumerate() {
+        let unit = unit(&n.to_string());
+        rack.start(&s01, &unit, script).await.unwrap();
+        results.push(wait_for_unit(&rack, &s01, &unit).await);
+    }
+    assert_eq!(results[0].0, 0);
+    assert_eq!(results[1].0, 79);
+    assert!(
+        results[1].1[0].contains("newer captain (epoch 5)"),
+        "{results:?}"
+    );
+    assert_eq!(results[2].0, 78);
+    assert!(
+        results[2].1[0].contains("claimed by fleet aaaa, ops1 on jump1, 12:40"),
+        "{results:?}"
+    );
+    assert_eq!(
+        rack.applied(&s01.name).len(),
+        1,
+        "refused work is not counted"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn check_detects_false_success() {
+    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
+    rack.inject_fault(
+        &s01.name,
+        "claim",
+        ScriptVerb::Apply,
+        ScriptFault::FalseSuccess,
+        1,
+    );
+    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+        .await
+        .unwrap();
+    assert_eq!(wait_for_unit(&rack, &s01, &unit_name).await.0, 0);
+    let mut check = claim(1, "aaaa");
+    check.verb = ScriptVerb::Check;
+    assert_eq!(rack.check(&s01, &check).await.unwrap().code, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn powered_off_server_is_unreachable_until_booted() {
+    let (rack, s01) = (rack_with(&["s01"]), server("s01"));
+    let boot = |text: &str| {
+        text.lines()
+            .find(|line| line.starts_with("boot_id="))
+            .map(str::to_owned)
+    };
+    let before = boot(&rack.probe(&s01).await.unwrap().text);
+    rack.power_off(&s01.name);
+    assert_eq!(
+        rack.probe(&s01).await.unwrap_err().kind,
+        ConnectErrorKind::Unreachable
+    );
+    rack.power_on(&s01.name);
+    tokio::time::sleep(Duration::from_secs(9)).await;
+    let after = boot(&rack.probe(&s01).await.unwrap().text);
+    assert!(before.is_some() && before != after, "{before:?} {after:?}");
+}

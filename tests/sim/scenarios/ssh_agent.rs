@@ -1,0 +1,133 @@
+//! Runs that depend on a forwarded SSH agent.
+
+use std::{sync::Arc, time::Duration};
+
+use pooldeck::{
+    captain::{ControllerOptions, ExitReason, captain},
+    model::{ConnectErrorKind, RunId, ServerName},
+    plan::{Plan, plan},
+    run::{Outcome, Run},
+    status::runbook,
+    store::{Store, StoreError, snapshot::Snapshot},
+    tui::FleetStatus,
+};
+use tokio::{task::JoinHandle, time::sleep};
+
+use crate::support::site::{TestSite, create, describe_run};
+
+fn spawn_controller(
+    site: &TestSite,
+    forwarded_agent: bool,
+) -> JoinHandle<Result<ExitReason, StoreError>> {
+    let store: Arc<dyn Store> = site.store.clone();
+    let rack = Arc::new(site.rack.clone());
+    let options = ControllerOptions {
+        forwarded_agent,
+        ..site.options()
+    };
+    tokio::spawn(captain(store, Arc::clone(&rack), rack, options))
+}
+
+/// Plans with the controller's published host details, as the CLI and dashboard do.
+async fn preview(site: &TestSite) -> Plan {
+    let request = create("fast", 4, 4);
+    site.plan(&request).await.unwrap();
+    let host = site.wait_until("first heartbeat", |snapshot| {
+        Some(snapshot.captain.as_ref()?.site())
+    });
+    let (host, it) = (host.await, site.snapshot());
+    let now = site.rack.clock.now();
+    plan(&it.fleet, &it.observed, &request, now, &host).unwrap()
+}
+
+fn set_connect_error(site: &TestSite, error: Option<ConnectErrorKind>) {
+    let servers = site.snapshot().fleet.servers.into_keys();
+    servers.for_each(|server| site.rack.set_connect_error(&server, error));
+}
+
+fn waiting_for_key(run: &Run) -> Vec<ServerName> {
+    let parked = run.waiting.iter();
+    let wait = parked.filter(|(_, reason)| reason.starts_with("needs a key"));
+    wait.map(|(server, _)| server.clone()).collect()
+}
+
+fn has_progress(snapshot: &Snapshot, run: RunId) -> Option<()> {
+    (snapshot.runs[&run].step_counts().0 > 0).then_some(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn preview_warns_about_forwarded_agent() {
+    let has_warning = |plan: &Plan| {
+        let mut notes = plan.summary.notes.iter();
+        notes.any(|it| it.starts_with("this run parks when you log out"))
+    };
+    let mut ids = Vec::new();
+    for forwarded in [true, false] {
+        let site = TestSite::new(18, 3);
+        drop(spawn_controller(&site, forwarded));
+        let plan = preview(&site).await;
+        assert_eq!(has_warning(&plan), forwarded, "{:?}", plan.summary.notes);
+        ids.push(plan.id);
+    }
+    assert_eq!(ids[0], ids[1], "the warning must not affect the plan ID");
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_waits_for_missing_key_and_resumes_automatically() {
+    let site = TestSite::new(18, 3);
+    let captain = spawn_controller(&site, true);
+    let run = site.start(create("fast", 4, 4)).await;
+    site.wait_until("started", |snapshot| has_progress(snapshot, run))
+        .await;
+    set_connect_error(&site, Some(ConnectErrorKind::CredentialsLost));
+    let servers = site.wait_until("server waiting", |snapshot| {
+        let waiting = waiting_for_key(&snapshot.runs[&run]);
+        (!waiting.is_empty()).then_some(waiting)
+    });
+    let servers = servers.await;
+    // Longer than any step timeout and the unreachable timeout.
+    sleep(Duration::from_mins(45)).await;
+    let it = site.run(run);
+    assert!(
+        it.is_open() && it.failure.is_none(),
+        "{}",
+        describe_run(&it)
+    );
+    assert!(
+        it.awaiting_operator.is_empty(),
+        "the run must not need an operator: {}",
+        describe_run(&it)
+    );
+    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    for server in &servers {
+        let mut problems = world.problems.iter();
+        let mentions_key = |text: &str| text.contains(&format!("{server} waits: needs a key"));
+        assert!(
+            problems.any(|it| mentions_key(&it.message)),
+            "{:?}",
+            world.problems
+        );
+        let advice = runbook::for_server(&world, server);
+        assert!(
+            advice[0].contains("log in with your agent again"),
+            "{advice:?}"
+        );
+        let row = world.server(server).unwrap();
+        assert!(!row.condition.contains("unreachable"), "{}", row.condition);
+    }
+    set_connect_error(&site, None);
+    sleep(Duration::from_mins(1)).await;
+    assert!(!captain.is_finished(), "{:?}", captain.await);
+    let outcome = site.wait_for_outcome(run).await;
+    let it = site.run(run);
+    assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&it));
+    for (step, _) in it.progress() {
+        let line = format!("{run} {} apply", step.id.0);
+        let applied = site.rack.applied(&step.target);
+        assert!(
+            applied.iter().filter(|it| **it == line).count() <= 1,
+            "{line}"
+        );
+    }
+    site.assert_consistent();
+}

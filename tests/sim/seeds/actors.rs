@@ -1,0 +1,438 @@
+//! Simulated operators and cluster users.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use pooldeck::{
+    model::{Bytes, Capacity, PoolName, Role, RunId, ServerName, SizeChange},
+    plan::{
+        Action, Clean, Confirmation, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize,
+        Return, Site as Place, plan,
+    },
+    run::{AnswerRequest, Reply, Run},
+    sim::{cluster::PodController, prng::Prng},
+    store::{
+        metadata::MetadataUpdate,
+        record::{CommandKind, CommandResult},
+        snapshot::Snapshot,
+    },
+};
+use tokio::time::sleep;
+
+use super::{faults::random_index, simulation::Simulation};
+
+const SUBMIT_ATTEMPTS: u32 = 3;
+
+/// Submits `count` random requests in sequence.
+pub async fn submit_requests(sim: &Simulation, mut prng: Prng, count: u64) {
+    for _ in 0..count {
+        sleep(Duration::from_millis(prng.between(100, 3_000))).await;
+        let choice = sim.site.store.with(|it| random_action(sim, it, &mut prng));
+        let Some((label, command)) = choice else {
+            continue;
+        };
+        sim.record_request(label);
+        let request = match command {
+            RandomAction::Command(command) => {
+                sim.submit(*command).await;
+                continue;
+            }
+            RandomAction::Run(request) => *request,
+        };
+        for _ in 0..SUBMIT_ATTEMPTS {
+            if let Some(run) = confirm(sim, &request).await {
+                sim.wait(Duration::from_secs(prng.between(5, 90)), |it| {
+                    it.runs.get(&run).is_none_or(|run| !run.is_open())
+                })
+                .await;
+                break;
+            }
+            sleep(Duration::from_secs(5)).await;
+        }
+    }
+}
+
+/// Plans and confirms a request. Returns `None` if either is rejected.
+pub async fn confirm(sim: &Simulation, request: &Request) -> Option<RunId> {
+    let snapshot = sim.site.snapshot();
+    let now = sim.site.rack.clock.now();
+    let plan: Plan = plan(
+        &snapshot.fleet,
+        &snapshot.observed,
+        request,
+        now,
+        &Place::default(),
+    )
+    .map_err(|reason| sim.trace(|| format!("no plan: {reason}")))
+    .ok()?;
+    let typed = match &plan.summary.confirm {
+        Confirmation::Yes => None,
+        Confirmation::TypeName { name, .. } => Some(name.clone()),
+    };
+    let plan = Box::new(plan);
+    match sim.submit(CommandKind::Confirm { plan, typed }).await? {
+        CommandResult::Run(run) => Some(run),
+        other => {
+            sim.trace(|| format!("no run: {other:?}"));
+            None
+        }
+    }
+}
+
+enum RandomAction {
+    Run(Box<Request>),
+    Command(Box<CommandKind>),
+}
+
+fn random_action(
+    sim: &Simulation,
+    it: &Snapshot,
+    prng: &mut Prng,
+) -> Option<(&'static str, RandomAction)> {
+    let pools: Vec<&PoolName> = it.fleet.pools.keys().collect();
+    let pool = pools
+        .get(random_index(prng, pools.len()))
+        .map(|name| (*name).clone());
+    let workers = |pool: &PoolName| -> Vec<ServerName> {
+        let pool = &it.fleet.pools[pool];
+        pool.with_role(Role::Worker)
+            .map(|(name, _)| name.clone())
+            .collect()
+    };
+    let spare: Vec<&ServerName> = it
+        .fleet
+        .servers
+        .keys()
+        .filter(|name| it.fleet.pool_of(name).is_none())
+        .collect();
+    let spare = spare
+        .get(random_index(prng, spare.len()))
+        .map(|name| (*name).clone());
+    let until = sim.site.rack.clock.now() + Duration::from_hours(2);
+    let reason = "a new fan".to_owned();
+    let run = |request| RandomAction::Run(Box::new(request));
+    Some(match prng.below(22) {
+        0..=3 => ("create", run(random_create(prng))),
+        4..=6 => (
+            "resize up",
+            run(resize(pool?, |it| it.cores = Some(SizeChange::More(4)))),
+        ),
+        7 | 8 => (
+            "resize down",
+            run(resize(pool?, |it| it.cores = Some(SizeChange::Less(8)))),
+        ),
+        9 => (
+            "resize by memory",
+            run(resize(pool?, |it| {
+                it.memory = Some(SizeChange::More(Bytes::gib(16)));
+            })),
+        ),
+        10 => ("add by name", run(resize(pool?, |it| it.add.extend(spare)))),
+        11 | 12 => {
+            let pool = pool?;
+            let all = workers(&pool);
+            let removed = all.get(random_index(prng, all.len()))?.clone();
+            let blocked =
+                [IfBlocked::Back, IfBlocked::Wait, IfBlocked::Another][random_index(prng, 3)];
+            let request = resize(pool, |it| {
+                it.remove.insert(removed);
+                it.if_blocked = blocked;
+                it.add.extend(spare.filter(|_| prng.chance(40)));
+            });
+            ("remove by name", run(request))
+        }
+        13 | 14 => (
+            "destroy",
+            run(Request::Destroy(Destroy {
+                pool: pool?,
+                without_drain: false,
+            })),
+        ),
+        15 => (
+            "destroy without drain",
+            run(Request::Destroy(Destroy {
+                pool: pool?,
+                without_drain: true,
+            })),
+        ),
+        16 => {
+            let server = it.fleet.pending_cleanups.keys().next().cloned().or(spare)?;
+            ("clean", run(Request::Clean(Clean { server })))
+        }
+        17 | 18 => {
+            let pool = pool?;
+            let all = workers(&pool);
+            let server = all.get(random_index(prng, all.len()))?.clone();
+            if it.fleet.maintenance_windows.contains_key(&server) {
+                ("return", run(Request::Return(Return { pool, server })))
+            } else {
+                (
+                    "maintain",
+                    run(Request::Maintain(Maintain {
+                        pool,
+                        server,
+                        until,
+                        reason,
+                    })),
+                )
+            }
+        }
+        _ => return random_command(sim, it, prng, pool, spare),
+    })
+}
+
+/// Picks a command that needs no run.
+fn random_command(
+    sim: &Simulation,
+    it: &Snapshot,
+    prng: &mut Prng,
+    pool: Option<PoolName>,
+    spare: Option<ServerName>,
+) -> Option<(&'static str, RandomAction)> {
+    let until = sim.site.rack.clock.now() + Duration::from_hours(2);
+    let reason = "a new disk".to_owned();
+    Some(match prng.below(3) {
+        0 => {
+            let on = prng.chance(50);
+            let typed = Some(pool.as_ref()?.to_string());
+            (
+                "protect",
+                RandomAction::Command(Box::new(CommandKind::Protect {
+                    pool: pool?,
+                    on,
+                    typed,
+                })),
+            )
+        }
+        1 => (
+            "check",
+            RandomAction::Command(Box::new(CommandKind::Check(Vec::new()))),
+        ),
+        _ => {
+            let server = spare?;
+            let update = if it.fleet.maintenance_windows.contains_key(&server) {
+                MetadataUpdate::EndMaintenance(server)
+            } else {
+                MetadataUpdate::Maintain {
+                    server,
+                    until,
+                    reason,
+                }
+            };
+            (
+                "spare maintenance",
+                RandomAction::Command(Box::new(CommandKind::UpdateMetadata(update))),
+            )
+        }
+    })
+}
+
+fn random_create(prng: &mut Prng) -> Request {
+    Request::Create(Create {
+        pool: ["fast", "tmp"][random_index(prng, 2)].parse().unwrap(),
+        desired: Capacity::new(u32::try_from(prng.between(1, 40)).unwrap(), Bytes::gib(4)),
+        control_planes: if prng.chance(25) { 3 } else { 1 },
+        version: None,
+        servers: BTreeSet::new(),
+        pod_cidr: None,
+        service_cidr: None,
+        sources: None,
+        accept_less: false,
+    })
+}
+
+fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
+    let mut params = Resize {
+        pool,
+        cores: None,
+        memory: None,
+        add: BTreeSet::new(),
+        remove: BTreeSet::new(),
+        shrink: true,
+        accept_less: false,
+        if_blocked: IfBlocked::default(),
+    };
+    change(&mut params);
+    Request::Resize(params)
+}
+
+/// Randomly pauses, resumes, cancels, rolls back or answers open runs.
+pub async fn interrupt_runs(sim: &Simulation, mut prng: Prng) {
+    for _ in 0..prng.below(4) {
+        sleep(Duration::from_millis(prng.between(500, 12_000))).await;
+        let open = |run: &&Run| run.is_open();
+        let runs: Vec<Run> = sim
+            .site
+            .store
+            .with(|it| it.runs.values().filter(open).cloned().collect());
+        let Some(run) = runs.get(random_index(&mut prng, runs.len())) else {
+            continue;
+        };
+        let id = run.id();
+        let (label, command) = match prng.below(8) {
+            0 | 1 => ("cancel", CommandKind::Cancel(id)),
+            2 => ("rollback", CommandKind::Rollback(id)),
+            3 => ("pause", CommandKind::Pause(id)),
+            4 => ("resume", CommandKind::Resume(id)),
+            _ => {
+                let subjects: Vec<_> = run.plan().targets().into_iter().collect();
+                let server = subjects[random_index(&mut prng, subjects.len())].clone();
+                ("answer", random_answer(run, &server, &mut prng))
+            }
+        };
+        sim.record_request(label);
+        sim.submit(command).await;
+    }
+}
+
+fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> CommandKind {
+    let budget = ["shop/api", "db/pg"][random_index(prng, 2)].to_owned();
+    let replies = [
+        Reply::Wait,
+        Reply::Back,
+        Reply::Another,
+        Reply::Without,
+        Reply::Force(budget),
+    ];
+    let reply = replies[random_index(prng, replies.len())].clone();
+    let typed = reply.required_confirmation(run, prng.chance(50));
+    CommandKind::Decide(AnswerRequest {
+        run: run.id(),
+        server: server.clone(),
+        reply,
+        typed,
+    })
+}
+
+/// A run is cancelled after this many resumes or answers, so that it terminates.
+const MAX_INTERVENTIONS: usize = 12;
+
+/// Resumes waiting runs and answers blocked drains forever. Cancels runs that make no progress.
+pub async fn unblock_runs(sim: &Simulation, mut prng: Prng) {
+    let mut refused = 0;
+    let mut resumed: BTreeMap<RunId, usize> = BTreeMap::new();
+    loop {
+        sleep(Duration::from_secs(prng.between(6, 15))).await;
+        let waits = |run: &&Run| {
+            run.is_open()
+                && (run.paused.is_some()
+                    || !run.awaiting_operator.is_empty()
+                    || !run.waiting.is_empty())
+        };
+        let open = |run: &&Run| run.is_open();
+        let (waiting, blocked): (Vec<RunId>, Vec<(Run, ServerName)>) = sim.site.store.with(|it| {
+            let waiting = it.runs.values().filter(waits).map(Run::id).collect();
+            let blocked = it.runs.values().filter(open).flat_map(|run| {
+                let drains = run
+                    .plan()
+                    .steps
+                    .iter()
+                    .filter(|step| step.action == Action::Drain);
+                let stalled = drains.filter(|step| run.blocked.contains_key(&step.id));
+                stalled
+                    .map(|step| (run.clone(), step.target.clone()))
+                    .collect::<Vec<_>>()
+            });
+            (waiting, blocked.collect())
+        });
+        for id in waiting {
+            let times = resumed.entry(id).or_default();
+            *times += 1;
+            let command = if refused > 4 || *times > MAX_INTERVENTIONS {
+                CommandKind::Cancel(id)
+            } else {
+                CommandKind::Resume(id)
+            };
+            match sim.submit(command).await {
+                Some(CommandResult::Rejected(_)) => refused += 1,
+                _ => refused = 0,
+            }
+        }
+        for (run, server) in blocked {
+            if run.answers.len() > MAX_INTERVENTIONS {
+                sim.submit(CommandKind::Cancel(run.id())).await;
+            } else if prng.chance(60) {
+                sim.submit(random_answer(&run, &server, &mut prng)).await;
+            }
+        }
+    }
+}
+
+/// Creates pods at random times, so that they are missing from previews. Most are unmanaged or have
+/// local data.
+pub async fn create_pods(sim: &Simulation, mut prng: Prng) {
+    for number in 0..prng.below(3) {
+        sleep(Duration::from_millis(prng.between(100, 15_000))).await;
+        let pools: Vec<PoolName> = sim
+            .site
+            .store
+            .with(|it| it.fleet.pools.keys().cloned().collect());
+        let Some(pool) = pools.get(random_index(&mut prng, pools.len())) else {
+            continue;
+        };
+        let (bare, local) = (prng.chance(50), prng.chance(50));
+        let owner = if bare {
+            PodController::None
+        } else {
+            PodController::Deployment
+        };
+        sim.site.rack.cluster(pool.as_str(), |cluster| {
+            let set = format!("ci/job{number}");
+            cluster.add_pod(&set, owner, 50, Bytes(32 << 20)).local = local;
+        });
+        sim.trace(|| format!("new pod in {pool}, unmanaged: {bare}, local data: {local}"));
+    }
+}
+
+/// Does what the controller leaves to an operator: destroys pools that lost every control plane and
+/// cleans reachable servers pending cleanup.
+pub async fn finish_cleanup(sim: &Simulation) {
+    for pool in sim
+        .site
+        .store
+        .with(|it| pools_without_control_plane(sim, it))
+    {
+        let without_drain = true;
+        confirm(
+            sim,
+            &Request::Destroy(Destroy {
+                pool,
+                without_drain,
+            }),
+        )
+        .await;
+        sim.wait_until_idle().await;
+    }
+    let pending =
+        |it: &Snapshot| -> Vec<ServerName> { it.fleet.pending_cleanups.keys().cloned().collect() };
+    for server in sim.site.store.with(pending) {
+        if sim.lost.lock().unwrap().contains(&server) || sim.initial[&server].0 {
+            continue;
+        }
+        // A server in maintenance cannot be cleaned.
+        if sim
+            .site
+            .store
+            .with(|it| it.fleet.maintenance_windows.contains_key(&server))
+        {
+            let update = MetadataUpdate::EndMaintenance(server.clone());
+            sim.submit(CommandKind::UpdateMetadata(update)).await;
+        }
+        // Request a probe: after a login failure the server is probed only every three minutes.
+        sim.submit(CommandKind::Check(vec![server.clone()])).await;
+        confirm(sim, &Request::Clean(Clean { server })).await;
+        sim.wait_until_idle().await;
+    }
+}
+
+fn pools_without_control_plane(sim: &Simulation, it: &Snapshot) -> Vec<PoolName> {
+    let lost = sim.lost.lock().unwrap();
+    let pools = it.fleet.pools.values();
+    let gone = pools.filter(|pool| {
+        let mut control_planes = pool.with_role(Role::ControlPlane);
+        control_planes.all(|(name, _)| lost.contains(name))
+    });
+    gone.map(|pool| pool.name.clone()).collect()
+}

@@ -1,0 +1,271 @@
+//! Supervised controllers that a simulation can kill, suspend and resume.
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Poll, Waker},
+};
+
+use futures::FutureExt;
+use pooldeck::{
+    captain::{ControllerOptions, ExitReason, captain},
+    model::{Epoch, FleetId},
+    sim::Simulator,
+    store::{Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned},
+};
+use tokio::{sync::watch, task::JoinSet};
+
+use crate::{
+    invariants::Invariant,
+    support::{store::CheckedStore, transport::CheckedTransport},
+};
+
+/// Fault controls for one controller.
+#[derive(Default)]
+pub struct ControllerHandle {
+    suspended: watch::Sender<bool>,
+    was_suspended: AtomicBool,
+    dead: AtomicBool,
+    /// Remaining polls until it is killed.
+    polls: Mutex<Option<u64>>,
+    /// Remaining commits until it is killed, and whether the last one is persisted.
+    commits: Mutex<Option<(u64, bool)>>,
+    /// Remaining commits until it is suspended.
+    suspend_after: Mutex<Option<u64>>,
+    waker: Mutex<Option<Waker>>,
+}
+
+impl ControllerHandle {
+    pub fn kill_after(&self, polls: u64) {
+        *self.polls.lock().unwrap() = Some(polls);
+        self.wake();
+    }
+
+    pub fn kill_at_commit(&self, commits: u64, written: bool) {
+        *self.commits.lock().unwrap() = Some((commits, written));
+    }
+
+    pub fn suspend_at_commit(&self, commits: u64) {
+        *self.suspend_after.lock().unwrap() = Some(commits);
+    }
+
+    fn on_commit(&self) {
+        let mut suspend_after = self.suspend_after.lock().unwrap();
+        if *suspend_after == Some(0) {
+            self.suspend();
+        }
+        *suspend_after = suspend_after.and_then(|left| left.checked_sub(1));
+    }
+
+    /// Suspends the controller, like closing a laptop.
+    pub fn suspend(&self) {
+        self.was_suspended.store(true, Ordering::SeqCst);
+        self.suspended.send_replace(true);
+    }
+
+    pub fn resume(&self) {
+        *self.suspend_after.lock().unwrap() = None;
+        self.suspended.send_replace(false);
+        self.wake();
+    }
+
+    fn wake(&self) {
+        if let Some(waker) = self.waker.lock().unwrap().take() {
+            waker.wake();
+        }
+    }
+
+    pub fn is_suspended(&self) -> bool {
+        *self.suspended.borrow()
+    }
+
+    /// Counts a poll and returns whether the controller is killed now.
+    fn on_poll(&self) -> bool {
+        let mut polls = self.polls.lock().unwrap();
+        let killed = *polls == Some(0);
+        *polls = polls.map(|left| left.saturating_sub(1));
+        if killed {
+            self.dead.store(true, Ordering::SeqCst);
+        }
+        killed
+    }
+}
+
+/// Runs controllers that share one store.
+pub struct Supervisor {
+    pub store: Arc<CheckedStore>,
+    pub rack: Simulator,
+    pub options: ControllerOptions,
+    pub running: Arc<Mutex<Vec<Arc<ControllerHandle>>>>,
+    tasks: JoinSet<()>,
+}
+
+impl Supervisor {
+    pub fn new(store: Arc<CheckedStore>, rack: Simulator, options: ControllerOptions) -> Self {
+        let (running, tasks) = (Arc::default(), JoinSet::new());
+        Self {
+            store,
+            rack,
+            options,
+            running,
+            tasks,
+        }
+    }
+
+    /// Adds a controller that is restarted whenever it exits.
+    pub fn spawn(&mut self) {
+        let (store, rack) = (Arc::clone(&self.store), self.rack.clone());
+        let (options, running) = (self.options.clone(), Arc::clone(&self.running));
+        self.tasks.spawn(async move {
+            loop {
+                let handle = Arc::new(ControllerHandle::default());
+                running.lock().unwrap().push(Arc::clone(&handle));
+                let future = AssertUnwindSafe(run_controller(&store, &rack, &options, &handle));
+                let Ok(exit) = future.catch_unwind().await else {
+                    store.require(Invariant::NoUnexpectedExit, false, || {
+                        "the controller panicked".to_owned()
+                    });
+                    return;
+                };
+                running
+                    .lock()
+                    .unwrap()
+                    .retain(|it| !Arc::ptr_eq(it, &handle));
+                let may_be_fenced = handle.was_suspended.load(Ordering::SeqCst)
+                    || store.was_full.load(Ordering::SeqCst);
+                let allowed = match &exit {
+                    None => true,
+                    Some(Ok(ExitReason::Fenced(_))) => may_be_fenced,
+                    Some(_) => handle.dead.load(Ordering::SeqCst),
+                };
+                store.require(Invariant::NoUnexpectedExit, allowed, || {
+                    format!("the controller exited unexpectedly: {exit:?}")
+                });
+            }
+        });
+    }
+}
+
+/// Runs a controller until it exits. Returns `None` if it was killed.
+async fn run_controller(
+    store: &Arc<CheckedStore>,
+    rack: &Simulator,
+    options: &ControllerOptions,
+    handle: &Arc<ControllerHandle>,
+) -> Option<Result<ExitReason, StoreError>> {
+    let transport = CheckedTransport {
+        rack: rack.clone(),
+        store: Arc::clone(store),
+        suspended: handle.suspended.subscribe(),
+    };
+    let killable: Arc<dyn Store> = Arc::new(KillableStore {
+        store: Arc::clone(store),
+        handle: Arc::clone(handle),
+    });
+    let mut controller = Some(Box::pin(captain(
+        killable,
+        Arc::new(transport),
+        Arc::new(rack.clone()),
+        options.clone(),
+    )));
+    poll_fn(move |context| {
+        *handle.waker.lock().unwrap() = Some(context.waker().clone());
+        if handle.is_suspended() {
+            return Poll::Pending;
+        }
+        let Some(running) = controller.as_mut().filter(|_| !handle.on_poll()) else {
+            // Dropping the future aborts all of its tasks.
+            controller = None;
+            rack.with(|world| world.record_fault("kill anywhere".to_owned()));
+            return Poll::Ready(None);
+        };
+        running.as_mut().poll(context).map(Some)
+    })
+    .await
+}
+
+/// One controller's view of the store. Rejects commits after that controller is killed.
+struct KillableStore {
+    store: Arc<CheckedStore>,
+    handle: Arc<ControllerHandle>,
+}
+
+impl Store for KillableStore {
+    fn fleet(&self) -> FleetId {
+        self.store.fleet()
+    }
+    fn location(&self) -> String {
+        self.store.location()
+    }
+    fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
+        self.store.get(key)
+    }
+    fn list(&self, prefix: &str) -> Result<BTreeMap<String, Versioned>, StoreError> {
+        self.store.list(prefix)
+    }
+    fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
+        let killed = || Err(StoreError::Backend("killed".to_owned()));
+        if self.handle.dead.load(Ordering::SeqCst) {
+            return killed();
+        }
+        let mut left = self.handle.commits.lock().unwrap();
+        if let Some((0, written)) = *left {
+            self.handle.dead.store(true, Ordering::SeqCst);
+            let rack = &self.store.rack;
+            rack.with(|world| world.record_fault("kill at a commit".to_owned()));
+            if written {
+                self.store.commit(commit)?;
+            }
+            return killed();
+        }
+        *left = left.map(|(left, written)| (left - 1, written));
+        drop(left);
+        self.store.commit(commit)?;
+        if commit.epoch.is_some() {
+            self.handle.on_commit();
+        }
+        Ok(())
+    }
+    fn version(&self) -> Result<u64, StoreError> {
+        self.store.version()
+    }
+    fn revision(&self) -> Result<Revision, StoreError> {
+        self.store.revision()
+    }
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+        self.store.write_cache(values)
+    }
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
+        self.store.read_cache(prefix)
+    }
+    fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
+        self.store.campaign(holder)
+    }
+    fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
+        self.store.renew(epoch)
+    }
+    fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
+        // A killed controller cannot release its lease.
+        if self.handle.dead.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        self.store.resign(epoch)
+    }
+    fn lease(&self) -> Result<Option<Lease>, StoreError> {
+        self.store.lease()
+    }
+    fn restore(&self, read: Revision, lost: &RestoredState) -> Result<(), StoreError> {
+        self.store.restore(read, lost)
+    }
+    fn free_bytes(&self) -> Option<u64> {
+        self.store.free_bytes()
+    }
+    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.store.export()
+    }
+}

@@ -1,0 +1,163 @@
+//! Final check of a simulation: servers and clusters must match the store.
+
+use std::collections::BTreeSet;
+
+use pooldeck::{
+    model::{Member, Pool, ServerName},
+    run::{Outcome, Run},
+    store::snapshot::Snapshot,
+};
+
+use super::simulation::Simulation;
+
+/// Returns every mismatch. Skips the pools and servers of stuck runs, which need an operator.
+pub fn find_mismatches(sim: &Simulation) -> Vec<String> {
+    let snapshot = sim.site.store.with(Clone::clone);
+    let stuck = |run: &&Run| matches!(run.outcome, Some(Outcome::Stuck(_)));
+    let stuck: Vec<&Run> = snapshot.runs.values().filter(stuck).collect();
+    let mut mismatches = Vec::new();
+    let is_stuck = |pool: &Pool| {
+        let mut pools = stuck.iter().filter_map(|run| run.plan().pool.as_ref());
+        pools.any(|it| it.name == pool.name)
+    };
+    for pool in snapshot.fleet.pools.values().filter(|pool| !is_stuck(pool)) {
+        check_pool(sim, &snapshot, pool, &mut mismatches);
+    }
+    let excluded: BTreeSet<&ServerName> =
+        stuck.iter().flat_map(|run| run.plan().targets()).collect();
+    check_servers(sim, &snapshot, &excluded, &mut mismatches);
+    mismatches
+}
+
+fn check_pool(sim: &Simulation, snapshot: &Snapshot, pool: &Pool, mismatches: &mut Vec<String>) {
+    let (rack, lost) = (&sim.site.rack, sim.lost.lock().unwrap());
+    let claims = rack.claims();
+    for member in pool.members.keys() {
+        let claim = claims.get(member).map(|claim| claim.pool.as_str());
+        if claim != Some(pool.name.as_str()) {
+            mismatches.push(format!(
+                "member {member} of {} is claimed for {claim:?}",
+                pool.name
+            ));
+        }
+    }
+    check_routes(sim, pool, &lost, mismatches);
+    let control_planes = pool
+        .members
+        .iter()
+        .filter(|(_, it)| it.role == pooldeck::model::Role::ControlPlane);
+    if control_planes
+        .into_iter()
+        .any(|(name, _)| lost.contains(name))
+    {
+        return;
+    }
+    let members: BTreeSet<String> = pool.members.keys().map(ToString::to_string).collect();
+    let mut nodes = rack.nodes(pool.name.as_str());
+    // An unreachable server pending cleanup may still have a Node object.
+    let needs_cleanup = |name: &String| {
+        snapshot
+            .fleet
+            .pending_cleanups
+            .keys()
+            .any(|it| lost.contains(it) && it.as_str() == name)
+    };
+    if let Some(nodes) = &mut nodes {
+        nodes.retain(|name| members.contains(name) || !needs_cleanup(name));
+    }
+    if nodes.as_ref() != Some(&members) {
+        mismatches.push(format!(
+            "nodes of {} are {nodes:?}, its members {members:?}",
+            pool.name
+        ));
+    }
+    let bad: Option<Vec<String>> = rack.cluster(pool.name.as_str(), |cluster| {
+        let nodes = cluster
+            .nodes
+            .iter()
+            .filter(|(name, _)| !lost.contains(name.as_str()));
+        let in_maintenance = |name: &str| snapshot.fleet.maintenance_windows.contains_key(name);
+        let bad = nodes
+            .filter(|(name, node)| !node.ready || node.cordoned.is_some() && !in_maintenance(name));
+        bad.map(|(name, node)| {
+            format!(
+                "node {name} is ready: {}, cordoned: {:?}",
+                node.ready, node.cordoned
+            )
+        })
+        .collect()
+    });
+    mismatches.extend(bad.into_iter().flatten());
+    let mut runs = snapshot
+        .runs
+        .values()
+        .filter(|run| run.plan().request.pool() == Some(&pool.name));
+    let reached = runs.all(|run| run.outcome == Some(Outcome::Succeeded));
+    let (actual, desired) = (pool.capacity(), pool.desired);
+    if reached && (actual.cores < desired.cores || actual.memory < desired.memory) {
+        mismatches.push(format!(
+            "{}: desired {desired:?}, actual {actual:?}",
+            pool.name
+        ));
+    }
+}
+
+/// Checks that every member has a route to every other. The step's own check only compares against
+/// the routes that the controller sent.
+fn check_routes(
+    sim: &Simulation,
+    pool: &Pool,
+    lost: &BTreeSet<ServerName>,
+    mismatches: &mut Vec<String>,
+) {
+    let is_synced =
+        |(name, it): &(&ServerName, &Member)| it.stale_routes.is_none() && !lost.contains(*name);
+    for (name, _) in pool.members.iter().filter(is_synced) {
+        let network = sim.site.rack.machine(name, |it| it.disk.network.clone());
+        let routes = network.flatten().map(|it| it.routes).unwrap_or_default();
+        for (other, it) in pool.members.iter().filter(|(other, _)| *other != name) {
+            let wanted = format!("{}={}", pool.node_cidr(it.cidr_index).unwrap(), it.address);
+            if !routes.contains(&wanted) {
+                mismatches.push(format!("{name} of {} has no route to {other}", pool.name));
+            }
+        }
+    }
+}
+
+fn check_servers(
+    sim: &Simulation,
+    snapshot: &Snapshot,
+    excluded: &BTreeSet<&ServerName>,
+    mismatches: &mut Vec<String>,
+) {
+    let rack = &sim.site.rack;
+    let claims = rack.claims();
+    let servers = snapshot.fleet.servers.iter();
+    for (name, server) in servers.filter(|(name, _)| !excluded.contains(name)) {
+        let record = snapshot.records.get(name).cloned().unwrap_or_default();
+        if record.busy.is_some() {
+            mismatches.push(format!("{name} is busy with a run that has ended"));
+        }
+        let member = snapshot.fleet.pool_of(name).is_some();
+        if member && record.pending_cleanup.is_some() {
+            mismatches.push(format!("{name} is both a member and pending cleanup"));
+        }
+        let reachable = !sim.lost.lock().unwrap().contains(name) && !sim.initial[name].0;
+        if record.pending_cleanup.is_some() && reachable {
+            mismatches.push(format!(
+                "{name} is reachable but still pending cleanup: {:?}",
+                record.pending_cleanup
+            ));
+        }
+        let free = !member && record.pending_cleanup.is_none();
+        if free && server.enabled && !sim.site.store.off_limits.contains(name) {
+            let traces = rack.traces(name);
+            if !traces.is_empty() || claims.contains_key(name) {
+                mismatches.push(format!(
+                    "{name} is spare but has traces: {traces:?}, claim: {:?}",
+                    claims.get(name)
+                ));
+            }
+        }
+    }
+}

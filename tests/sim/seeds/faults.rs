@@ -1,0 +1,446 @@
+//! Random fault injection.
+
+use std::{collections::BTreeMap, future::ready, time::Duration};
+
+use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
+use pooldeck::{
+    model::{Bytes, ConnectErrorKind, ScriptVerb, Server, ServerName},
+    sim::{ApiFault, Disconnect, LinkFault, ScriptFault, prng::Prng},
+    store::{
+        Commit, Store, StoreError,
+        record::{EmergencyStop, key},
+        snapshot::Snapshot,
+    },
+};
+use tokio::time::sleep;
+
+use super::simulation::Simulation;
+use crate::support::site::TestSite;
+
+/// Minimum and maximum duration of a transient fault.
+const FAULT_SECONDS: (u64, u64) = (1, 25);
+
+/// Injects a random number of faults, which may overlap, and waits until the transient ones end.
+pub async fn inject_faults(sim: &Simulation, mut prng: Prng) {
+    let (min, max) = if sim.large { (4, 30) } else { (0, 9) };
+    let mut active = FuturesUnordered::new();
+    for _ in 0..prng.between(min, max) {
+        let pause = sleep(Duration::from_millis(prng.between(50, 10_000)));
+        tokio::pin!(pause);
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut pause => break,
+                Some(()) = active.next() => (),
+            }
+        }
+        active.push(inject_fault(sim, &mut prng));
+    }
+    while active.next().await.is_some() {}
+}
+
+/// Completes when the fault has been reverted.
+type ActiveFault<'a> = LocalBoxFuture<'a, ()>;
+
+fn revert_after<'a>(
+    sim: &'a Simulation,
+    duration: Duration,
+    revert: impl FnOnce(&Simulation) + 'a,
+) -> ActiveFault<'a> {
+    Box::pin(async move {
+        sleep(duration).await;
+        revert(sim);
+    })
+}
+
+fn inject_fault<'a>(sim: &'a Simulation, prng: &mut Prng) -> ActiveFault<'a> {
+    let server = pick_server(sim, prng);
+    let rack = &sim.site.rack;
+    let duration = Duration::from_secs(prng.between(FAULT_SECONDS.0, FAULT_SECONDS.1));
+    match prng.below(36) {
+        0..=2 => kill_controller(sim, prng),
+        3 => {
+            return Box::pin(suspend_controller(
+                sim,
+                prng.between(0, 4),
+                prng.between(8, 45),
+            ));
+        }
+        4..=6 => {
+            let cut =
+                [Disconnect::Before, Disconnect::During, Disconnect::After][random_index(prng, 3)];
+            rack.disconnect(rack.commands() + prng.below(3), cut);
+            sim.trace(|| format!("scheduled: cut {}", cut.label()));
+        }
+        7..=9 => {
+            rack.reboot(&server);
+            sim.record_fault("reboot");
+        }
+        10 | 11 => {
+            rack.power_off(&server);
+            sim.record_fault("power lost");
+            return revert_after(sim, duration, move |sim| {
+                // Servers that started powered off or are permanently lost stay off.
+                if !sim.lost.lock().unwrap().contains(&server) && !sim.initial[&server].0 {
+                    sim.site.rack.power_on(&server);
+                }
+            });
+        }
+        12 if sim.lost.lock().unwrap().is_empty() && prng.chance(50) => {
+            rack.power_off(&server);
+            sim.lost.lock().unwrap().insert(server);
+            sim.record_fault("power lost permanently");
+        }
+        13 | 14 => {
+            let kinds = [
+                ("needs a key", ConnectErrorKind::CredentialsLost),
+                ("host key changed", ConnectErrorKind::HostKeyChanged),
+                ("sudo refused", ConnectErrorKind::SudoRefused),
+                ("unreadable", ConnectErrorKind::InvalidResponse),
+                ("machine ID changed", ConnectErrorKind::MachineIdMismatch),
+                ("sshd refuses", ConnectErrorKind::Refused),
+            ];
+            let (label, kind) = kinds[random_index(prng, kinds.len())];
+            rack.set_connect_error(&server, Some(kind));
+            sim.record_fault(label);
+            return revert_after(sim, duration, move |it| {
+                it.site.rack.set_connect_error(&server, None)
+            });
+        }
+        15 | 16 => {
+            rack.set_free_disk(&server, Bytes(0));
+            sim.record_fault("disk full");
+            return revert_after(sim, duration, move |sim| sim.restore_disk(&server));
+        }
+        17 => {
+            rack.set_clock_skew(&server, 300.0);
+            sim.record_fault("clock skew");
+            return revert_after(sim, duration, move |it| {
+                it.site.rack.set_clock_skew(&server, 0.0);
+            });
+        }
+        18 | 19 => return inject_api_fault(sim, prng, duration),
+        20 => rack.with(|world| {
+            let clusters = world.clusters.values_mut();
+            clusters.for_each(|it| it.stale_tokens += 1);
+        }),
+        21 => return inject_inventory_fault(sim, &server, prng, duration),
+        22 => {
+            set_stop(&sim.site);
+            sim.record_fault("emergency stop");
+            return revert_after(sim, duration, |sim| clear_stop(&sim.site));
+        }
+        23 | 24 => {
+            let kinds = [
+                ("sshd hangs", LinkFault::Hangs),
+                ("sshd has few sessions", LinkFault::Sessions(1)),
+                ("slow link", LinkFault::Slow(prng.between(300, 4_000))),
+                ("probes lost", LinkFault::LosesProbes),
+            ];
+            let (label, kind) = kinds[random_index(prng, kinds.len())];
+            rack.set_link_fault(&server, Some(kind));
+            sim.record_fault(label);
+            return revert_after(sim, duration, move |it| {
+                it.site.rack.set_link_fault(&server, None)
+            });
+        }
+        25 => {
+            // No space, too little to commit, or too little to start a step.
+            let free = [0, 10, 100][random_index(prng, 3)] * 1_000_000;
+            *sim.site.store.free.lock().unwrap() = Some(free);
+            sim.record_fault("store full");
+            return revert_after(sim, duration, |sim| {
+                *sim.site.store.free.lock().unwrap() = None;
+            });
+        }
+        _ => inject_script_fault(sim, &server, prng),
+    }
+    Box::pin(ready(()))
+}
+
+fn inject_api_fault<'a>(
+    sim: &'a Simulation,
+    prng: &mut Prng,
+    duration: Duration,
+) -> ActiveFault<'a> {
+    let names =
+        |it: &Snapshot| -> Vec<String> { it.fleet.pools.keys().map(ToString::to_string).collect() };
+    let pools = sim.site.store.with(names);
+    let kinds = [
+        ("API unresponsive", ApiFault::Unavailable),
+        ("API stale", ApiFault::StaleWatch),
+        ("API slow", ApiFault::Slow),
+    ];
+    let (label, kind) = kinds[random_index(prng, kinds.len())];
+    let Some(pool) = pools.get(random_index(prng, pools.len())).cloned() else {
+        return Box::pin(ready(()));
+    };
+    sim.site.rack.set_api_fault(&pool, Some(kind));
+    sim.record_fault(label);
+    revert_after(sim, duration, move |it| {
+        it.site.rack.set_api_fault(&pool, None)
+    })
+}
+
+/// Picks a server, preferring those in an open run.
+fn pick_server(sim: &Simulation, prng: &mut Prng) -> ServerName {
+    let (busy, all): (Vec<ServerName>, Vec<ServerName>) = sim.site.store.with(|it| {
+        (
+            it.fleet.busy.keys().cloned().collect(),
+            sim.site.fleet.inventory.keys().cloned().collect(),
+        )
+    });
+    let from = if !busy.is_empty() && prng.chance(80) {
+        busy
+    } else {
+        all
+    };
+    from[random_index(prng, from.len())].clone()
+}
+
+fn kill_controller(sim: &Simulation, prng: &mut Prng) {
+    let supervisor = sim.supervisor.lock().unwrap();
+    let running = supervisor.running.lock().unwrap();
+    let Some(handle) = running.get(random_index(prng, running.len())) else {
+        return;
+    };
+    if prng.chance(50) {
+        handle.kill_at_commit(prng.below(4), prng.chance(50));
+        sim.trace(|| "scheduled: kill at a commit".to_owned());
+    } else {
+        handle.kill_after(prng.below(60));
+        sim.trace(|| "scheduled: kill at a poll".to_owned());
+    }
+}
+
+/// Suspends a controller, lets another take over, then resumes the first.
+async fn suspend_controller(sim: &Simulation, commits: u64, seconds: u64) {
+    let handle = {
+        let mut supervisor = sim.supervisor.lock().unwrap();
+        let handle = supervisor.running.lock().unwrap().first().cloned();
+        if supervisor.running.lock().unwrap().len() < 2 {
+            supervisor.spawn();
+        }
+        handle
+    };
+    let Some(handle) = handle else { return };
+    // Suspending between a commit and its remote command makes that command arrive late.
+    handle.suspend_at_commit(commits);
+    for _ in 0..30 {
+        if handle.is_suspended() {
+            break;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    handle.suspend();
+    sim.record_fault("suspend");
+    sleep(Duration::from_secs(seconds)).await;
+    handle.resume();
+}
+
+fn inject_inventory_fault<'a>(
+    sim: &'a Simulation,
+    server: &ServerName,
+    prng: &mut Prng,
+    duration: Duration,
+) -> ActiveFault<'a> {
+    let label = match prng.below(4) {
+        0 => {
+            let problem = "hosts.yaml:3:1: unknown key".to_owned();
+            drop(sim.inventory.send_replace(Err(vec![problem])));
+            "inventory broken"
+        }
+        1 => {
+            sim.edit_inventory(|list| drop(list.remove(server)));
+            "server taken out of the inventory"
+        }
+        2 => {
+            sim.edit_inventory(|list| {
+                edit_server(list, server, |it| {
+                    "198.18.255.1".clone_into(&mut it.access.host);
+                });
+            });
+            "address changed"
+        }
+        _ => {
+            sim.edit_inventory(|list| edit_server(list, server, |it| it.enabled = false));
+            "server disabled"
+        }
+    };
+    sim.record_fault(label);
+    revert_after(sim, duration, |sim| sim.edit_inventory(|_| ()))
+}
+
+fn edit_server(
+    list: &mut BTreeMap<ServerName, Server>,
+    server: &ServerName,
+    change: impl FnOnce(&mut Server),
+) {
+    if let Some(server) = list.get_mut(server) {
+        change(server);
+    }
+}
+
+/// Sets the emergency stop, which also halts running steps.
+pub fn set_stop(site: &TestSite) {
+    let stop = EmergencyStop {
+        by: "ops2@jump1".to_owned(),
+        at: site.rack.clock.now(),
+        all: true,
+    };
+    write_stop(site, Some(serde_json::to_string(&stop).unwrap()));
+}
+
+pub fn clear_stop(site: &TestSite) {
+    write_stop(site, None);
+}
+
+fn write_stop(site: &TestSite, value: Option<String>) {
+    let mut commit = Commit::default();
+    commit.writes.insert(key::STOP.to_owned(), value);
+    match site.store.commit(&commit) {
+        // An operator would see the error and retry later.
+        Ok(()) | Err(StoreError::Full { .. }) => (),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// Returns a random index below `len`, or 0 if `len` is 0.
+pub fn random_index(prng: &mut Prng, len: usize) -> usize {
+    usize::try_from(prng.below(len as u64)).unwrap()
+}
+
+/// Reverts every fault except permanent power loss.
+pub fn clear_faults(sim: &Simulation) {
+    let rack = &sim.site.rack;
+    *sim.site.store.free.lock().unwrap() = None;
+    let lost = sim.lost.lock().unwrap().clone();
+    for server in sim.site.fleet.inventory.keys() {
+        let (off, ahead) = sim.initial[server];
+        rack.machine(server, |machine| {
+            machine.faults = pooldeck::sim::fault::HostFaults::default();
+            machine.clock_ahead = ahead;
+        });
+        sim.restore_disk(server);
+        let on = rack.machine(server, |machine| machine.power).unwrap();
+        if !on && !off && !lost.contains(server) {
+            rack.power_on(server);
+        }
+        if on && off {
+            rack.power_off(server);
+        }
+    }
+    rack.with(|world| {
+        world.api_faults.clear();
+        world.disconnects.clear();
+        world
+            .clusters
+            .values_mut()
+            .for_each(|it| it.stale_tokens = 0);
+    });
+    sim.edit_inventory(|_| ());
+    clear_stop(&sim.site);
+    let supervisor = sim.supervisor.lock().unwrap();
+    let running = supervisor.running.lock().unwrap();
+    running.iter().for_each(|handle| handle.resume());
+}
+
+/// Scripts that can be faulted, and whether each has an undo.
+const SCRIPTS: [(&str, bool); 19] = [
+    ("claim", true),
+    ("preflight", false),
+    ("prepare", true),
+    ("network", true),
+    ("init", true),
+    ("join", true),
+    ("await-ready", true),
+    ("cordon", true),
+    ("drain", false),
+    ("uncordon", false),
+    ("stop-kubelet", false),
+    ("remove-node", false),
+    ("reset", false),
+    ("clean", false),
+    ("prove-clean", false),
+    ("release", false),
+    ("verify-pool", false),
+    ("fence", false),
+    ("keep-copy", false),
+];
+
+/// Makes the next one or two executions of a random script misbehave.
+pub fn inject_script_fault(sim: &Simulation, server: &ServerName, prng: &mut Prng) {
+    let (script, has_undo) = SCRIPTS[random_index(prng, SCRIPTS.len())];
+    let rack = &sim.site.rack;
+    let times = u32::try_from(prng.between(1, 2)).unwrap();
+    // Scripts that use kubectl must be faulted on a control plane, where they run.
+    let control_planes = sim.site.store.with(|it| {
+        let pools = it.fleet.pools.values();
+        pools
+            .flat_map(|pool| pool.with_role(pooldeck::model::Role::ControlPlane))
+            .map(|(name, _)| name.clone())
+            .collect::<Vec<_>>()
+    });
+    let on_control_plane = [
+        "await-ready",
+        "cordon",
+        "drain",
+        "uncordon",
+        "remove-node",
+        "verify-pool",
+    ]
+    .contains(&script);
+    let server = if on_control_plane && !control_planes.is_empty() {
+        &control_planes[random_index(prng, control_planes.len())]
+    } else {
+        server
+    };
+    match prng.below(10) {
+        0 => {
+            let script = ["token", "kubeconfig"][random_index(prng, 2)];
+            for control_plane in &control_planes {
+                rack.inject_fault(
+                    control_plane,
+                    script,
+                    ScriptVerb::Fetch,
+                    ScriptFault::Fails(3),
+                    times,
+                );
+            }
+            sim.trace(|| format!("scheduled: {script} fetch fault"));
+        }
+        1 => {
+            let fault = if times > 1 {
+                ScriptFault::Hangs
+            } else {
+                ScriptFault::Fails(3)
+            };
+            rack.inject_fault(server, script, ScriptVerb::Check, fault, times);
+            sim.trace(|| format!("scheduled: {script} check fault"));
+        }
+        _ => {
+            let faults = [
+                ScriptFault::Fails(1),
+                ScriptFault::Fails(75),
+                ScriptFault::FalseFailure(1),
+                ScriptFault::FalseSuccess,
+                ScriptFault::FalseSuccess,
+                ScriptFault::Reboots(prng.between(0, 4_000)),
+                ScriptFault::Slow(prng.between(5, 40)),
+                if prng.chance(20) {
+                    ScriptFault::Hangs
+                } else {
+                    ScriptFault::Fails(75)
+                },
+            ];
+            let fault = faults[random_index(prng, faults.len())];
+            let verb = if has_undo && prng.chance(20) {
+                ScriptVerb::Undo
+            } else {
+                ScriptVerb::Apply
+            };
+            rack.inject_fault(server, script, verb, fault, times);
+            sim.trace(|| format!("scheduled: {script} fault"));
+        }
+    }
+}

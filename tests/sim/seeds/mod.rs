@@ -1,0 +1,139 @@
+//! Seeded simulations: random fleets, requests and faults.
+//!
+//! `POOLDECK_SEEDS=N` runs N seeds. `POOLDECK_SEED=N` replays one seed and prints its trace.
+
+#![expect(
+    clippy::print_stdout,
+    reason = "the seed and trace are needed to reproduce a failure"
+)]
+
+mod actors;
+mod controllers;
+mod convergence;
+pub mod faults;
+mod simulation;
+mod stats;
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Mutex,
+    thread,
+};
+
+use self::{
+    simulation::{SimulationResult, simulate},
+    stats::SimulationStats,
+};
+
+const THREADS: usize = 2;
+/// Small enough to keep `cargo test` fast.
+const DEFAULT_SEEDS: u64 = 60;
+/// Stop after this many failing seeds; more rarely add information.
+const MAX_FAILURES: usize = 5;
+
+/// Seeds that found a bug in the past.
+fn regression_seeds() -> Vec<u64> {
+    let lines = include_str!("../seeds.txt").lines();
+    let seeds = lines.filter(|line| !line.starts_with('#'));
+    seeds
+        .map(|line| line.split(' ').next().unwrap().parse().unwrap())
+        .collect()
+}
+
+pub fn print_trace(text: &str) {
+    println!("{text}");
+}
+
+fn run_seed(seed: u64, verbose: bool) -> SimulationResult {
+    // No I/O driver: polling it took a ninth of the run time.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap();
+    runtime.block_on(simulate(seed, verbose))
+}
+
+fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Runs one seed and returns a failure report if it violates an invariant.
+fn check_seed(seed: u64, verbose: bool, totals: &Mutex<SimulationStats>) -> Option<String> {
+    let result = catch_unwind(AssertUnwindSafe(|| run_seed(seed, verbose)));
+    let violations = match result {
+        Ok(result) => {
+            totals.lock().unwrap().add(result.stats);
+            result.violations
+        }
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().cloned();
+            vec![text.unwrap_or_else(|| "a panic".to_owned())]
+        }
+    };
+    (!violations.is_empty()).then(|| {
+        let text = violations.iter().take(3).cloned().collect::<Vec<_>>().join("\n  ");
+        format!("seed {seed}: {text}\n  replay: POOLDECK_SEED={seed} cargo test --test sim random_faults -- --nocapture")
+    })
+}
+
+#[test]
+fn invariants_hold_under_random_faults() {
+    let (regressions, first, count) = match env_number("POOLDECK_SEED") {
+        Some(seed) => (Vec::new(), seed, env_number("POOLDECK_SEEDS").unwrap_or(1)),
+        None => (
+            regression_seeds(),
+            0,
+            env_number("POOLDECK_SEEDS").unwrap_or(DEFAULT_SEEDS),
+        ),
+    };
+    let verbose = env_number("POOLDECK_SEED").is_some() && count == 1;
+    let seeds = Mutex::new(regressions.into_iter().chain(first..first + count));
+    let totals = Mutex::new(SimulationStats::default());
+    let violations = Mutex::new(Vec::new());
+    thread::scope(|scope| {
+        for _ in 0..THREADS.min(usize::try_from(count).unwrap()) {
+            scope.spawn(|| {
+                loop {
+                    let next = seeds.lock().unwrap().next();
+                    let enough = violations.lock().unwrap().len() >= MAX_FAILURES;
+                    let Some(seed) = next.filter(|_| !enough) else {
+                        return;
+                    };
+                    // Simulate before taking the lock, so that the threads run in parallel.
+                    let result = check_seed(seed, verbose, &totals);
+                    violations.lock().unwrap().extend(result);
+                }
+            });
+        }
+    });
+    let (totals, violations) = (
+        totals.into_inner().unwrap(),
+        violations.into_inner().unwrap(),
+    );
+    println!("{}", totals.summary(violations.len()));
+    totals.write_report(violations.len());
+    assert!(
+        violations.is_empty(),
+        "{} of {} seeds failed:\n{}",
+        violations.len(),
+        totals.seeds,
+        violations.join("\n")
+    );
+}
+
+#[test]
+fn same_seed_produces_identical_commits() {
+    for seed in (0..11).chain([99]) {
+        let (left, right) = (run_seed(seed, false).log, run_seed(seed, false).log);
+        let first = left
+            .iter()
+            .zip(&right)
+            .position(|(left, right)| left != right);
+        assert_eq!(
+            (first.map(|at| (&left[at], &right[at])), left.len()),
+            (None, right.len()),
+            "seed {seed}, commit {first:?}"
+        );
+    }
+}

@@ -1,0 +1,7 @@
+//! The simulation harness.
+
+pub mod report;
+mod requests;
+pub mod site;
+pub mod store;
+pub mod transport;

@@ -1,0 +1,44 @@
+//! Constructors for common requests.
+
+use std::collections::BTreeSet;
+
+use pooldeck::{
+    model::{Bytes, Capacity, SizeChange},
+    plan::{Create, Destroy, IfBlocked, Request, Resize},
+};
+
+pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
+    Request::Create(Create {
+        pool: pool.parse().unwrap(),
+        desired: Capacity::new(cores, Bytes::gib(gib)),
+        control_planes: 1,
+        version: None,
+        servers: BTreeSet::new(),
+        pod_cidr: None,
+        service_cidr: None,
+        sources: None,
+        accept_less: false,
+    })
+}
+
+/// Resizes a pool by a number of cores, such as `+16` or `-8`.
+pub fn resize(pool: &str, cores: &str) -> Request {
+    let cores: SizeChange<u32> = cores.parse().unwrap();
+    Request::Resize(Resize {
+        pool: pool.parse().unwrap(),
+        cores: Some(cores),
+        memory: None,
+        add: BTreeSet::new(),
+        remove: BTreeSet::new(),
+        shrink: true,
+        accept_less: false,
+        if_blocked: IfBlocked::default(),
+    })
+}
+
+pub fn destroy(pool: &str) -> Request {
+    Request::Destroy(Destroy {
+        pool: pool.parse().unwrap(),
+        without_drain: false,
+    })
+}

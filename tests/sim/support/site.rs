@@ -1,0 +1,411 @@
+//! Test fixture: a simulated fleet, its store and helpers to drive controllers.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use pooldeck::{
+    captain::{ControllerOptions, ExitReason, InventoryProvider, Retention, captain},
+    model::{BootId, FleetId, Pool, PoolName, Role, RunId, ServerName},
+    plan::{Action, Confirmation, Plan, PlanError, Request, Site as Place, plan},
+    run::{Outcome, Run, StepState},
+    sim::{Clock, Simulator, fleet, populate},
+    ssh::Transport,
+    store::{
+        Commit, Store, StoreError,
+        host::BootTime,
+        memory::MemoryStore,
+        record::{Command, CommandKind, CommandResult, key},
+        snapshot::Snapshot,
+    },
+};
+use tokio::task::JoinHandle;
+
+pub use super::requests::{create, destroy, resize};
+use super::{store::CheckedStore, transport::CheckedTransport};
+use crate::invariants::Invariant;
+
+/// A simulated fleet and a store that checks the invariants on every commit.
+pub struct TestSite {
+    pub rack: Simulator,
+    pub store: Arc<CheckedStore>,
+    /// How long a run waits for an unreachable server. Shorter than in production to keep
+    /// simulations short.
+    pub unreachable_timeout: Duration,
+    /// Retention limits for finished runs.
+    pub retention: Retention,
+    /// The generated fleet, including the inventory given to controllers.
+    pub fleet: fleet::SimFleet,
+    /// Set to make the default gateway of the controller's host unreachable.
+    pub gateway_off: Arc<AtomicBool>,
+}
+
+impl TestSite {
+    /// Creates a fleet with three pools, some unusable servers and some spares.
+    pub fn new(servers: usize, seed: u64) -> Self {
+        let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
+        Self::from_fleet(fleet::generate_demo(servers, seed, clock).unwrap())
+    }
+
+    /// Uses `fleet` and creates as many of the default pools as fit.
+    pub fn from_fleet(fleet: fleet::SimFleet) -> Self {
+        Self::populated(fleet, |fleet, store| {
+            populate::populate(fleet, store).unwrap()
+        })
+    }
+
+    /// Uses `fleet` and lets `populate` create its pools.
+    pub fn populated<R>(
+        mut fleet: fleet::SimFleet,
+        populate: impl FnOnce(&mut fleet::SimFleet, &MemoryStore) -> R,
+    ) -> Self {
+        let clock = fleet.sim.clock;
+        let inner = empty_store("91c2aabbccddeeff", clock);
+        populate(&mut fleet, &inner);
+        let is_foreign = |name: &ServerName| {
+            let workloads = fleet
+                .sim
+                .machine(name, |machine| machine.foreign.clone())
+                .unwrap();
+            !workloads.listeners.is_empty() || workloads.cluster.is_some()
+        };
+        let off_limits = fleet
+            .inventory
+            .values()
+            .filter(|server| !server.enabled || is_foreign(&server.name));
+        let off_limits = off_limits.map(|server| server.name.clone()).collect();
+        let store = CheckedStore::new(inner, fleet.sim.clone(), off_limits);
+        Self {
+            rack: fleet.sim.clone(),
+            store: Arc::new(store),
+            unreachable_timeout: Duration::from_mins(3),
+            retention: Retention::default(),
+            fleet,
+            gateway_off: Arc::default(),
+        }
+    }
+
+    /// Replaces the store with an empty one that has a different fleet ID.
+    pub fn lose_store(&mut self) {
+        let inner = empty_store("0f0f0f0f0f0f0f0f", self.rack.clock);
+        let off_limits = self.store.off_limits.clone();
+        self.store = Arc::new(CheckedStore::new(inner, self.rack.clone(), off_limits));
+    }
+
+    /// Returns a site that manages the same servers through another store.
+    pub fn with_store(other: &Self, store: Arc<CheckedStore>) -> Self {
+        Self {
+            rack: other.rack.clone(),
+            store,
+            unreachable_timeout: other.unreachable_timeout,
+            retention: other.retention,
+            fleet: other.fleet.clone(),
+            gateway_off: Arc::default(),
+        }
+    }
+
+    /// Spawns a controller whose remote commands are checked against the invariants.
+    pub fn captain(&self) -> JoinHandle<Result<ExitReason, StoreError>> {
+        self.captain_with_transport(Arc::new(CheckedTransport::new(&self.rack, &self.store)))
+    }
+
+    pub fn captain_with_transport<T: Transport>(
+        &self,
+        transport: Arc<T>,
+    ) -> JoinHandle<Result<ExitReason, StoreError>> {
+        let store: Arc<dyn Store> = self.store.clone();
+        tokio::spawn(captain(
+            store,
+            transport,
+            Arc::new(self.rack.clone()),
+            self.options(),
+        ))
+    }
+
+    /// Spawns a controller and restarts it whenever the store injects a crash.
+    pub fn restarting_captain(&self) -> JoinHandle<()> {
+        let store = Arc::clone(&self.store);
+        let transport = Arc::new(CheckedTransport::new(&self.rack, &self.store));
+        let (rack, options) = (Arc::new(self.rack.clone()), self.options());
+        tokio::spawn(async move {
+            loop {
+                let shared: Arc<dyn Store> = store.clone();
+                let exit = captain(
+                    shared,
+                    Arc::clone(&transport),
+                    Arc::clone(&rack),
+                    options.clone(),
+                )
+                .await;
+                let killed = store.crashed.swap(false, Ordering::SeqCst);
+                store.require(Invariant::NoUnexpectedExit, killed, || {
+                    format!("a captain ended by itself: {exit:?}")
+                });
+                *store.crash_at.lock().unwrap() = None;
+            }
+        })
+    }
+
+    pub fn options(&self) -> ControllerOptions {
+        let (clock, off) = (self.rack.clock, Arc::clone(&self.gateway_off));
+        ControllerOptions {
+            source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
+            holder: "ops1 on jump1".to_owned(),
+            host: "jump1".to_owned(),
+            networks: Vec::new(),
+            machine: None,
+            until_idle: false,
+            handle_signals: false,
+            forwarded_agent: false,
+            tick_interval: Duration::from_millis(100),
+            probe_interval: Duration::from_secs(2),
+            idle_after: Duration::from_mins(1),
+            unreachable_timeout: self.unreachable_timeout,
+            retention: self.retention,
+            clock: Arc::new(move || clock.now()),
+            gateway: Arc::new(move || {
+                let address = "10.7.0.1".parse().ok()?;
+                Some((address, !off.load(Ordering::SeqCst)))
+            }),
+        }
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        self.store.snapshot()
+    }
+
+    pub fn pool(&self, name: &str) -> Option<Pool> {
+        self.snapshot().fleet.pools.remove(name)
+    }
+
+    pub fn run(&self, id: RunId) -> Run {
+        self.snapshot().runs.remove(&id).unwrap()
+    }
+
+    /// Polls until `condition` returns a value. Panics on an invariant violation or after 30
+    /// simulated minutes.
+    pub async fn wait_until<R>(
+        &self,
+        description: &str,
+        mut condition: impl FnMut(&Snapshot) -> Option<R>,
+    ) -> R {
+        for _ in 0..900 {
+            assert_eq!(*self.store.violations.lock().unwrap(), Vec::<String>::new());
+            if let Some(found) = condition(&self.snapshot()) {
+                return found;
+            }
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+        let snapshot = self.snapshot();
+        let runs: Vec<String> = snapshot.runs.values().map(describe_run).collect();
+        panic!(
+            "timed out waiting for \"{description}\": {} {:?}",
+            runs.join("\n"),
+            snapshot
+                .commands
+                .values()
+                .map(|ask| &ask.result)
+                .collect::<Vec<_>>()
+        );
+    }
+
+    /// Plans a request once every server and pool has been observed.
+    pub async fn plan(&self, request: &Request) -> Result<Plan, PlanError> {
+        // Destroying a pool without a drain does not need its API server.
+        let needs_api = !matches!(request, Request::Destroy(end) if end.without_drain);
+        let ready = self.wait_until("all servers and pools observed", |snapshot| {
+            let pools = snapshot.fleet.pools.keys();
+            let is_observed = |pool: &&PoolName| {
+                let observed = snapshot.observed.pools.get(*pool);
+                observed.is_some_and(|it| !needs_api || it.error.is_none())
+            };
+            let all = snapshot.observed.servers.len() == snapshot.fleet.servers.len();
+            (pools.clone().all(|pool| is_observed(&pool)) && all).then(|| snapshot.clone())
+        });
+        let it = ready.await;
+        let now = self.rack.clock.now();
+        plan(&it.fleet, &it.observed, request, now, &Place::default())
+    }
+
+    /// Plans and confirms a request. Returns the run or the rejection message.
+    pub async fn try_start(&self, request: &Request) -> Result<RunId, String> {
+        let plan = self
+            .plan(request)
+            .await
+            .map_err(|error| error.to_string())?;
+        let typed = match &plan.summary.confirm {
+            Confirmation::Yes => None,
+            Confirmation::TypeName { name, .. } => Some(name.clone()),
+        };
+        match self
+            .submit(CommandKind::Confirm {
+                plan: Box::new(plan),
+                typed,
+            })
+            .await
+        {
+            CommandResult::Run(run) => Ok(run),
+            other => Err(format!("{other:?}")),
+        }
+    }
+
+    /// Plans and confirms a request, planning again if the preview became stale.
+    pub async fn start(&self, request: Request) -> RunId {
+        for _ in 0..6 {
+            match self.try_start(&request).await {
+                Ok(run) => return run,
+                Err(reason) if reason.contains("changed since the preview") => {
+                    tokio::time::sleep(Duration::from_secs(3)).await;
+                }
+                Err(reason) => panic!("{reason}"),
+            }
+        }
+        panic!("the preview was stale on every attempt");
+    }
+
+    /// Queues a command and waits for its result.
+    pub async fn submit(&self, kind: CommandKind) -> CommandResult {
+        let name = key::command(&format!("test-{}", self.snapshot().commands.len()));
+        let command = Command {
+            by: "ops1@jump1".to_owned(),
+            at: self.rack.clock.now(),
+            kind,
+            result: None,
+        };
+        let mut commit = Commit::default();
+        commit
+            .writes
+            .insert(name.clone(), Some(serde_json::to_string(&command).unwrap()));
+        self.store.commit(&commit).unwrap();
+        self.wait_until("command result", |snapshot| {
+            snapshot.commands.get(&name)?.result.clone()
+        })
+        .await
+    }
+
+    pub async fn wait_for_outcome(&self, run: RunId) -> Outcome {
+        self.wait_until("ended", |snapshot| snapshot.runs.get(&run)?.outcome.clone())
+            .await
+    }
+
+    pub async fn wait_for_cleanup(&self, server: &ServerName) {
+        self.wait_until("cleanup finished", |snapshot| {
+            let (debts, busy) = (&snapshot.fleet.pending_cleanups, &snapshot.fleet.busy);
+            (!debts.contains_key(server) && !busy.contains_key(server)).then_some(())
+        })
+        .await;
+    }
+
+    pub async fn wait_for_step(
+        &self,
+        run: RunId,
+        action: Action,
+        server: &ServerName,
+        wanted: &StepState,
+    ) {
+        self.wait_until("step state reached", |snapshot| {
+            (step_state(&snapshot.runs[&run], action, server) == *wanted).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until `server` needs operator action and returns the reason.
+    pub async fn wait_until_awaiting_operator(&self, run: RunId, server: &ServerName) -> String {
+        self.wait_until("server awaiting operator", |snapshot| {
+            let run = &snapshot.runs[&run];
+            let awaiting = run.awaiting_operator.contains(server);
+            awaiting.then(|| run.waiting[server].clone())
+        })
+        .await
+    }
+
+    /// Asserts that no run is open, that claims, nodes and pool membership agree, and that spare
+    /// servers are clean.
+    pub fn assert_consistent(&self) {
+        assert_eq!(*self.store.violations.lock().unwrap(), Vec::<String>::new());
+        let snapshot = self.snapshot();
+        let open = snapshot.runs.values().any(Run::is_open);
+        assert!(!open, "a run is open");
+        let claims = self.rack.claims();
+        for pool in snapshot.fleet.pools.values() {
+            let members: BTreeSet<String> = pool.members.keys().map(ToString::to_string).collect();
+            assert_eq!(
+                self.rack.nodes(pool.name.as_str()),
+                Some(members),
+                "nodes of {}",
+                pool.name
+            );
+            for member in pool.members.keys() {
+                assert_eq!(
+                    claims.get(member).map(|claim| claim.pool.as_str()),
+                    Some(pool.name.as_str()),
+                    "{member}"
+                );
+            }
+        }
+        for (name, server) in &snapshot.fleet.servers {
+            let record = snapshot.records.get(name).cloned().unwrap_or_default();
+            assert_eq!(
+                record.busy, None,
+                "{name} is busy with a run that has ended"
+            );
+            let free = snapshot.fleet.pool_of(name).is_none() && record.pending_cleanup.is_none();
+            if free && server.enabled && !self.store.off_limits.contains(name) {
+                assert_eq!(
+                    self.rack.traces(name),
+                    Vec::<String>::new(),
+                    "{name} is free and not clean"
+                );
+                assert_eq!(claims.get(name), None, "{name} is free and claimed");
+            }
+        }
+    }
+}
+
+fn empty_store(fleet: &str, clock: Clock) -> MemoryStore {
+    let moment = move || BootTime {
+        boot: BootId("virtual".to_owned()),
+        uptime: Duration::from_millis(clock.now().as_millisecond().unsigned_abs()),
+    };
+    MemoryStore::with(FleetId(fleet.to_owned()), Arc::new(moment))
+}
+
+pub fn step_state(run: &Run, action: Action, server: &ServerName) -> StepState {
+    let mut steps = run.progress();
+    let found = steps.find(|(step, _)| step.action == action && step.target == *server);
+    found.unwrap().1.state.clone()
+}
+
+/// Returns the first server that the run adds with `role`.
+pub fn joining_server(run: &Run, role: Role) -> ServerName {
+    let mut moves = run.plan().summary.incoming.iter();
+    moves.find(|it| it.role == role).unwrap().server.clone()
+}
+
+/// Formats a run and its steps for assertion messages.
+pub fn describe_run(run: &Run) -> String {
+    let steps = run.progress().map(|(step, progress)| {
+        format!(
+            "  {} {} {} {:?} attempt {}",
+            step.id.0,
+            step.target,
+            step.action.script(),
+            progress.state,
+            progress.attempt
+        )
+    });
+    let steps: Vec<String> = steps.collect();
+    format!(
+        "{}: {:?} parked {:?} unwinding {:?}\n{}",
+        run.plan().summary.title,
+        run.outcome,
+        run.waiting,
+        run.rollback,
+        steps.join("\n")
+    )
+}

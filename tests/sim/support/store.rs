@@ -1,0 +1,268 @@
+//! Store wrapper that checks invariants and injects failures.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use pooldeck::{
+    model::{Epoch, FleetId, Observed, RunId, ServerName},
+    sim::{Simulator, prng::CANARY},
+    store::{
+        Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
+        memory::MemoryStore, record::seen_key, snapshot::Snapshot, sqlite::SqliteStore,
+    },
+};
+
+use crate::invariants::{CheckContext, Invariant, InvariantChecker};
+
+/// An in-memory store that checks the invariants after each commit and can crash the committing
+/// controller.
+pub struct CheckedStore {
+    pub inner: MemoryStore,
+    pub rack: Simulator,
+    /// Servers that must never be claimed.
+    pub off_limits: BTreeSet<ServerName>,
+    /// Number of commits made by controllers.
+    pub commits: AtomicU64,
+    /// The writes of each commit, in order.
+    pub log: Mutex<Vec<BTreeMap<String, Option<String>>>>,
+    /// Number of `list` calls.
+    pub lists: AtomicU64,
+    /// Enables placeholder backups that contain only the revision number.
+    pub stub_backups: AtomicBool,
+    /// Enables real SQLite backups.
+    pub full_backups: AtomicBool,
+    /// Claimed servers that recovery left for the operator. They have no store record.
+    pub unresolved: Mutex<BTreeSet<ServerName>>,
+    /// Index of the commit that crashes the controller, and whether that commit is persisted.
+    pub crash_at: Mutex<Option<(u64, bool)>>,
+    /// Set after the crash. Later commits from a controller fail.
+    pub crashed: AtomicBool,
+    /// Free disk space in bytes; `None` is unlimited.
+    pub free: Mutex<Option<u64>>,
+    /// Simulates another process holding the database lock.
+    pub busy: AtomicBool,
+    /// A write failed for lack of space, so a controller may have lost its lease.
+    pub was_full: AtomicBool,
+    /// Collected instead of panicking, because a panic in a controller task would go unnoticed.
+    pub violations: Mutex<Vec<String>>,
+    pub invariants: InvariantChecker,
+    /// Snapshot of the journal, updated on each commit.
+    cached: Mutex<Option<Snapshot>>,
+}
+
+impl CheckedStore {
+    pub fn new(inner: MemoryStore, rack: Simulator, off_limits: BTreeSet<ServerName>) -> Self {
+        Self {
+            inner,
+            rack,
+            off_limits,
+            commits: AtomicU64::new(0),
+            log: Mutex::default(),
+            lists: AtomicU64::new(0),
+            stub_backups: AtomicBool::new(false),
+            full_backups: AtomicBool::new(false),
+            unresolved: Mutex::default(),
+            crash_at: Mutex::new(None),
+            crashed: AtomicBool::new(false),
+            free: Mutex::new(None),
+            busy: AtomicBool::new(false),
+            was_full: AtomicBool::new(false),
+            violations: Mutex::new(Vec::new()),
+            invariants: InvariantChecker::default(),
+            cached: Mutex::new(None),
+        }
+    }
+
+    /// Records a violation of `invariant` unless it holds.
+    pub fn require(&self, invariant: Invariant, holds: bool, describe: impl FnOnce() -> String) {
+        self.invariants
+            .require(invariant, &self.violations, holds, describe);
+    }
+
+    /// Calls `read` with the cached snapshot, which has no current observations.
+    pub fn with<R>(&self, read: impl FnOnce(&Snapshot) -> R) -> R {
+        let mut cached = self.cached.lock().unwrap();
+        read(cached.get_or_insert_with(|| Snapshot::read(&self.inner).unwrap()))
+    }
+
+    /// Returns a snapshot including the lease and current observations.
+    pub fn snapshot(&self) -> Snapshot {
+        let mut snapshot = self.with(Clone::clone);
+        snapshot.lease = self.inner.lease().unwrap();
+        snapshot.observed = Observed::default();
+        for place in [seen_key::SERVERS, seen_key::POOLS, seen_key::CAPTAIN] {
+            for (name, text) in self.inner.read_cache(place).unwrap() {
+                snapshot.apply_cache_entry(&name, Some(&text)).unwrap();
+            }
+        }
+        snapshot
+    }
+
+    /// Returns the contents as a SQLite backup.
+    fn to_sqlite(&self) -> Vec<u8> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = SqliteStore::open(&dir.path().join("copy.db")).unwrap();
+        let entries = self.inner.list("").unwrap();
+        let contents = RestoredState {
+            fleet: self.inner.fleet(),
+            epoch: self.inner.lease().unwrap().map_or(Epoch(0), |it| it.epoch),
+            revision: 0,
+            records: entries
+                .into_iter()
+                .map(|(key, it)| (key, it.value))
+                .collect(),
+        };
+        file.restore(file.revision().unwrap(), &contents).unwrap();
+        file.export().unwrap().unwrap()
+    }
+
+    /// Fails if the store is busy or fewer than `min_free` bytes are free.
+    fn ensure_writable(&self, min_free: u64) -> Result<(), StoreError> {
+        if self.busy.load(Ordering::SeqCst) {
+            return Err(StoreError::Busy);
+        }
+        match *self.free.lock().unwrap() {
+            Some(free) if free < min_free => {
+                self.was_full.store(true, Ordering::SeqCst);
+                Err(StoreError::Full {
+                    location: self.location(),
+                    free_mb: free / 1_000_000,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn write(&self, commit: &Commit) -> Result<(), StoreError> {
+        // Fill the cache before the write, or the commit would be applied to it twice.
+        self.with(|_| ());
+        self.ensure_writable(FREE_TO_COMMIT)?;
+        self.inner.commit(commit)?;
+        self.log.lock().unwrap().push(commit.writes.clone());
+        let mut cached = self.cached.lock().unwrap();
+        let snapshot = cached.as_mut().unwrap();
+        self.invariants
+            .check_commit(&self.view(snapshot), &commit.writes);
+        let runs: BTreeSet<RunId> = snapshot.runs.keys().copied().collect();
+        snapshot.apply_commit(&commit.writes).unwrap();
+        let view = self.view(snapshot);
+        for run in snapshot
+            .runs
+            .values()
+            .filter(|run| !runs.contains(&run.id()))
+        {
+            self.invariants.check_new_run(&view, run);
+        }
+        self.invariants.check_state(&view);
+        Ok(())
+    }
+
+    pub fn check_invariants(&self) {
+        self.with(|snapshot| self.invariants.check_state(&self.view(snapshot)));
+    }
+
+    fn view<'a>(&'a self, snapshot: &'a Snapshot) -> CheckContext<'a> {
+        CheckContext {
+            rack: &self.rack,
+            fleet: &snapshot.fleet.id.0,
+            off_limits: &self.off_limits,
+            unresolved: &self.unresolved,
+            snapshot,
+            violations: &self.violations,
+        }
+    }
+}
+
+impl Store for CheckedStore {
+    fn fleet(&self) -> FleetId {
+        self.inner.fleet()
+    }
+    fn location(&self) -> String {
+        self.inner.location()
+    }
+    fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
+        self.inner.get(key)
+    }
+    fn list(&self, prefix: &str) -> Result<BTreeMap<String, Versioned>, StoreError> {
+        self.lists.fetch_add(1, Ordering::SeqCst);
+        self.inner.list(prefix)
+    }
+    fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
+        if commit.epoch.is_none() {
+            return self.write(commit);
+        }
+        let killed = || Err(StoreError::Backend("killed".to_owned()));
+        if self.crashed.load(Ordering::SeqCst) {
+            return killed();
+        }
+        let number = self.commits.fetch_add(1, Ordering::SeqCst);
+        let crash_at = *self.crash_at.lock().unwrap();
+        if let Some((_, written)) = crash_at.filter(|(at, _)| *at == number) {
+            self.crashed.store(true, Ordering::SeqCst);
+            if written {
+                self.write(commit)?;
+            }
+            return killed();
+        }
+        self.write(commit)
+    }
+    fn version(&self) -> Result<u64, StoreError> {
+        self.inner.version()
+    }
+    fn revision(&self) -> Result<Revision, StoreError> {
+        self.inner.revision()
+    }
+    fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
+        self.ensure_writable(1)?;
+        for (key, value) in values {
+            let leaks = value.as_ref().is_some_and(|value| value.contains(CANARY));
+            self.require(Invariant::NoSecret, !leaks, || {
+                format!("`{key}` contains a secret")
+            });
+        }
+        self.inner.write_cache(values)
+    }
+    fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
+        self.inner.read_cache(prefix)
+    }
+    fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
+        self.ensure_writable(1)?;
+        self.inner.campaign(holder)
+    }
+    fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
+        self.ensure_writable(1)?;
+        self.inner.renew(epoch)
+    }
+    fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
+        // A crashed controller cannot release its lease.
+        if self.crashed.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        self.inner.resign(epoch)
+    }
+    fn lease(&self) -> Result<Option<Lease>, StoreError> {
+        self.inner.lease()
+    }
+    fn restore(&self, read: Revision, contents: &RestoredState) -> Result<(), StoreError> {
+        self.inner.restore(read, contents)?;
+        // The contents were replaced, so the cache is invalid.
+        *self.cached.lock().unwrap() = None;
+        self.check_invariants();
+        Ok(())
+    }
+    fn free_bytes(&self) -> Option<u64> {
+        *self.free.lock().unwrap()
+    }
+    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        if self.full_backups.load(Ordering::SeqCst) {
+            return Ok(Some(self.to_sqlite()));
+        }
+        let stub_backups = self.stub_backups.load(Ordering::SeqCst);
+        Ok(stub_backups.then(|| self.inner.revision().unwrap_or_default().to_string().into()))
+    }
+}

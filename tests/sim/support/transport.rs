@@ -1,0 +1,112 @@
+//! Transport wrapper that checks invariants around every remote command.
+
+use std::sync::Arc;
+
+use pooldeck::{
+    model::{Script, Server},
+    sim::Simulator,
+    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
+};
+use secrecy::SecretString;
+use tokio::sync::watch;
+
+use super::store::CheckedStore;
+
+/// One controller's connection to the simulated servers. Blocks while that controller is suspended.
+pub struct CheckedTransport {
+    pub rack: Simulator,
+    pub store: Arc<CheckedStore>,
+    pub suspended: watch::Receiver<bool>,
+}
+
+impl CheckedTransport {
+    /// Creates a transport that is never suspended.
+    pub fn new(rack: &Simulator, store: &Arc<CheckedStore>) -> Self {
+        Self {
+            rack: rack.clone(),
+            store: Arc::clone(store),
+            suspended: watch::channel(false).1,
+        }
+    }
+
+    /// A suspended process neither sends nor receives.
+    async fn wait_until_resumed(&self) {
+        let mut suspended = self.suspended.clone();
+        // A dropped sender means that nothing can suspend the controller any more.
+        drop(suspended.wait_for(|suspended| !*suspended).await);
+    }
+
+    async fn before_send(&self, script: &Script) {
+        self.wait_until_resumed().await;
+        self.store
+            .invariants
+            .check_script(script, &self.store.violations);
+    }
+}
+
+impl Transport for CheckedTransport {
+    async fn check(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.before_send(script).await;
+        let output = self.rack.check(server, script).await;
+        self.store
+            .invariants
+            .record_check(&server.name, script, &self.rack);
+        self.wait_until_resumed().await;
+        output
+    }
+    async fn fetch(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<SecretString, TransportError> {
+        self.before_send(script).await;
+        let secret = self.rack.fetch(server, script).await;
+        self.wait_until_resumed().await;
+        secret
+    }
+    async fn start(
+        &self,
+        server: &Server,
+        unit: &UnitName,
+        script: &Script,
+    ) -> Result<(), TransportError> {
+        self.before_send(script).await;
+        let started = self.rack.start(server, unit, script).await;
+        self.store.check_invariants();
+        self.wait_until_resumed().await;
+        started
+    }
+    async fn follow(
+        &self,
+        server: &Server,
+        unit: &UnitName,
+        from: u64,
+        line: &mut (dyn FnMut(String) + Send),
+    ) -> Result<UnitState, TransportError> {
+        self.wait_until_resumed().await;
+        let state = self.rack.follow(server, unit, from, line).await;
+        self.store.check_invariants();
+        self.wait_until_resumed().await;
+        state
+    }
+    async fn remove_units(
+        &self,
+        server: &Server,
+        units: &[UnitName],
+    ) -> Result<(), TransportError> {
+        self.wait_until_resumed().await;
+        let forgotten = self.rack.remove_units(server, units).await;
+        self.wait_until_resumed().await;
+        forgotten
+    }
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
+        self.wait_until_resumed().await;
+        let text = self.rack.probe(server).await;
+        self.wait_until_resumed().await;
+        text
+    }
+}

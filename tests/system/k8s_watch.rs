@@ -1,0 +1,53 @@
+//! Tests the Kubernetes watch over a tunnel through a real sshd. The lab covers real clusters.
+
+use std::{sync::Arc, time::Duration};
+
+use pooldeck::{
+    k8s::{ClusterApi, watch::KubeApi},
+    model::{Capacity, Pool, Repos},
+    ssh::Transport,
+};
+use secrecy::SecretString;
+
+use crate::ssh::sshd::TestSshd;
+
+#[tokio::test]
+async fn watch_reports_closed_ssh_connection() {
+    let bench = TestSshd::start();
+    let (ssh, server) = (
+        Arc::new(bench.transport(|name| (name == "probe").then_some("true"))),
+        bench.server(),
+    );
+    let kubeconfig = "apiVersion: v1\nkind: Config\nclusters: [{name: c, cluster: {server: 'https://x:1'}}]\n\
+                   users: [{name: u, user: {exec: {command: touch, args: [/nowhere/x]}}}]\n\
+                   contexts: [{name: x, context: {cluster: c, user: u}}]\ncurrent-context: x\n";
+    // Connect first, so that the tunnel opens immediately.
+    ssh.probe(&server).await.unwrap();
+    let api = KubeApi::new(Arc::clone(&ssh));
+    let pool = Pool {
+        retired_cidr_indexes: std::collections::BTreeSet::new(),
+        name: "web".parse().unwrap(),
+        desired: Capacity::default(),
+        version: "v1.33.13".to_owned(),
+        pod_cidr: "10.1.0.0/16".parse().unwrap(),
+        service_cidr: "10.96.0.0/16".parse().unwrap(),
+        repos: Repos::default(),
+        env: None,
+        protected: true,
+        generation: 1,
+        members: std::collections::BTreeMap::new(),
+    };
+    let mut snapshots = 0;
+    let mut count = |_| snapshots += 1;
+    let watch = api.watch(&pool, &server, SecretString::from(kubeconfig), &mut count);
+    let disconnect = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        bench.kill_connections();
+    };
+    let (reason, ()) = tokio::join!(watch, disconnect);
+    assert!(
+        reason.contains("the connection to its server ended"),
+        "{reason}"
+    );
+    assert_eq!(snapshots, 0);
+}

@@ -1,0 +1,12 @@
+//! Tests that need OpenSSH, tmux or root. Run with `cargo test --features system --test system`.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod k8s_watch;
+#[path = "../support/pty.rs"]
+#[expect(dead_code, reason = "shared with the UI tests")]
+mod pty;
+mod ssh;
+mod store_disk_full;
+mod stress;
+mod tmux;

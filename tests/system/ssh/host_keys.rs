@@ -1,0 +1,63 @@
+//! Scanning and trusting host keys.
+
+use std::fs;
+
+use pooldeck::{
+    model::ScriptVerb,
+    ssh::{Transport, host_keys},
+};
+
+use super::{script, scripts, sshd::TestSshd};
+
+#[tokio::test]
+async fn trusting_a_scanned_key_allows_connections() {
+    let sshd = TestSshd::start();
+    let (ssh, server) = (sshd.transport(scripts), sshd.server());
+    fs::write(sshd.path("known_hosts"), "").unwrap();
+    let config = sshd.path("ssh_config");
+    let key = host_keys::scan(&server, Some(&config)).unwrap();
+    assert!(
+        key.fingerprint.starts_with("SHA256:") && key.kind == "ED25519",
+        "{key:?}"
+    );
+    assert_eq!(key.file, sshd.path("known_hosts"));
+    assert_eq!(
+        fs::read_to_string(&key.file).unwrap(),
+        "",
+        "scanning must not modify known_hosts"
+    );
+    assert_eq!(key.trust().unwrap().added, 1);
+    ssh.check(&server, &script("who", ScriptVerb::Check))
+        .await
+        .unwrap();
+    let probe = ssh.probe(&server).await.unwrap();
+    assert_eq!(
+        probe.host_key,
+        Some(key.fingerprint),
+        "the live connection has that key"
+    );
+}
+
+#[tokio::test]
+async fn conflicting_key_is_rejected_with_hashed_names() {
+    let sshd = TestSshd::start();
+    let (_ssh, server) = (sshd.transport(scripts), sshd.server());
+    fs::write(sshd.path("known_hosts"), "").unwrap();
+    let config = sshd.path("ssh_config");
+    let hashed = fs::read_to_string(&config).unwrap() + "\nHashKnownHosts yes\n";
+    fs::write(&config, hashed).unwrap();
+    let key = host_keys::scan(&server, Some(&config)).unwrap();
+    assert_eq!(key.trust().unwrap().added, 1);
+    assert_eq!(key.trust().unwrap().known, 1);
+    let text = fs::read_to_string(&key.file).unwrap();
+    assert!(text.starts_with("|1|"), "{text}");
+    let other = host_keys::HostKey {
+        line: key
+            .line
+            .replacen("AAAAC3NzaC1lZDI1NTE5AAAAI", "AAAAC3NzaC1lZDI1NTE5AAAAJ", 1),
+        ..key
+    };
+    let result = other.trust().unwrap();
+    assert_eq!((result.added, result.conflicts.len()), (0, 1));
+    assert_eq!(fs::read_to_string(&other.file).unwrap(), text);
+}

@@ -1,0 +1,102 @@
+//! Reporting and resolving a drain that a PodDisruptionBudget blocks.
+
+use pooldeck::model::Bytes;
+
+use super::support::CliFleet;
+
+fn fleet_with_pdb() -> CliFleet {
+    with_pdb(CliFleet::new(&super::SIZES).probed())
+}
+
+/// Creates pool `web` on s02 and s03 with pods whose PDB allows no disruption.
+pub fn with_pdb(fleet: CliFleet) -> CliFleet {
+    let created =
+        fleet.run("pool create web --cores 16 --memory 64GiB --server s02 s03 --yes --wait");
+    assert_eq!(created.code, 0, "{created:?}");
+    fleet.await_healthy("web");
+    let requests = (10, Bytes(1 << 20));
+    fleet.rack.deploy("web", "db/pg", 4, Some(4), requests);
+    // The captain would reject a plan that was made before it observed the pods.
+    until("the pods are observed", || {
+        let preview = fleet.json("pool resize web --remove s02 --plan-only");
+        let blocked = preview["blocked"].to_string();
+        blocked.contains("db/pg").then_some(())
+    });
+    fleet
+}
+
+fn until<T>(what: &str, poll: impl Fn() -> Option<T>) -> T {
+    for _ in 0..300 {
+        if let Some(found) = poll() {
+            return found;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    panic!("never: {what}");
+}
+
+/// Starts removing s02 and returns the run once its drain is blocked.
+pub fn start_blocked_drain(fleet: &CliFleet) -> serde_json::Value {
+    let run = fleet.json("pool resize web --remove s02 --confirm web --no-wait");
+    let id = run["run"]["id"].as_u64().unwrap_or_else(|| panic!("{run}"));
+    until("the drain is blocked", || {
+        let shown = fleet.json(&format!("run show {id}"));
+        (shown["blocked"] != serde_json::json!([])).then_some(shown)
+    })
+}
+
+#[test]
+fn resolving_a_blocked_drain_requires_confirmation() {
+    let fleet = fleet_with_pdb();
+    let run = start_blocked_drain(&fleet);
+    let id = run["id"].as_u64().unwrap();
+    assert_eq!(run["state"], "waiting");
+    let blocked = &run["blocked"][0];
+    assert_eq!(blocked["server"], "s02");
+    assert_eq!(blocked["then"], "back");
+    assert_eq!(blocked["pods"][0]["budget"], "db/pg");
+    super::json::assert_matches_schema(&run, "run show");
+
+    let shown = fleet.run(&format!("run show {id}"));
+    for part in [
+        "s02 drain waits for db/pg since",
+        "PDB db/pg allows no disruption (4 of 4 ready)",
+        "s02 is uncordoned and stays in its pool",
+        // The printed command must refer to the same store.
+        "hint: `pooldeck --store sqlite:",
+        &format!(" run answer {id} s02 put-back`, or keep-waiting, another, evict --budget db/pg"),
+    ] {
+        assert!(shown.stdout.contains(part), "{part}: {}", shown.stdout);
+    }
+
+    for (line, code, expected) in [
+        ("evict", 2, "--budget"),
+        ("put-back --budget db/pg", 2, "belongs to `evict`"),
+        ("keep-waiting", 1, "add `--yes`"),
+        ("keep-waiting --read-only", 1, "--read-only"),
+        ("evict --budget db/pg --yes", 1, "--confirm \"web db/pg\""),
+        ("evict --budget db/pg --confirm db/pg", 1, "is not the name"),
+    ] {
+        let output = fleet.run(&format!("run answer {id} s02 {line}"));
+        assert_eq!(output.code, code, "{line}: {output:?}");
+        assert!(output.stderr.contains(expected), "{line}: {output:?}");
+    }
+
+    let waits = fleet.run(&format!("run answer {id} s02 keep-waiting --yes"));
+    assert_eq!(waits.code, 0, "{waits:?}");
+    let reverted = fleet.run(&format!("run answer {id} s02 put-back --yes"));
+    assert_eq!(reverted.code, 0, "{reverted:?}");
+    let end = fleet.run(&format!("run show {id} --wait"));
+    assert!(end.stdout.contains("s02 stays in its pool"), "{end:?}");
+    let run = fleet.json(&format!("run show {id}"));
+    super::json::assert_matches_schema(&run, "run show");
+    let output: Vec<&str> = run["answers"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|it| it["answer"].as_str())
+        .collect();
+    assert_eq!(output, ["keep waiting", "put it back"]);
+    let logs = fleet.run(&format!("run logs {id}")).stdout;
+    assert!(logs.contains("said: put it back"), "{logs}");
+}

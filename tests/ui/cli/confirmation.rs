@@ -1,0 +1,141 @@
+//! The confirmation that each command requires.
+
+use std::collections::BTreeSet;
+
+use clap::CommandFactory;
+use pooldeck::cli::Cli;
+
+use super::{blocked_drain, support::CliFleet};
+
+/// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
+/// blocked.
+const COMMANDS: [(&str, Requires); 35] = [
+    ("server list", Requires::Nothing),
+    ("server show s02", Requires::Nothing),
+    ("server check s02", Requires::Nothing),
+    ("server clean s04", Requires::TestedElsewhere),
+    (
+        "server maintain s04 --until 2h --reason disk",
+        Requires::Nothing,
+    ),
+    (
+        "server maintain s02 --until 2h --reason disk",
+        Requires::Name,
+    ),
+    ("server return s04", Requires::Nothing),
+    ("server trust s02", Requires::TestedElsewhere),
+    ("server forget s04", Requires::Yes),
+    ("pool list", Requires::Nothing),
+    ("pool show web", Requires::Nothing),
+    ("pool kubeconfig web", Requires::TestedElsewhere),
+    ("pool backup web --to /tmp", Requires::TestedElsewhere),
+    ("pool set web --env TEST", Requires::Nothing),
+    ("pool set web --unprotected", Requires::Name),
+    (
+        "pool create web --cores 16 --memory 64GiB --server s02 s03",
+        Requires::Yes,
+    ),
+    ("pool resize web --add s04", Requires::Yes),
+    ("pool destroy web", Requires::Name),
+    ("run list", Requires::Nothing),
+    ("run history", Requires::Nothing),
+    ("run show 1", Requires::Nothing),
+    ("run logs 1", Requires::Nothing),
+    ("run by-hand 1", Requires::Nothing),
+    ("doctor", Requires::Nothing),
+    ("recover --from-servers", Requires::TestedElsewhere),
+    ("run pause RUN", Requires::Nothing),
+    ("run resume RUN", Requires::Yes),
+    ("run answer RUN s02 put-back", Requires::Yes),
+    ("run cancel RUN", Requires::Yes),
+    ("run rollback RUN", Requires::Yes),
+    ("stop", Requires::Nothing),
+    ("problem list", Requires::Nothing),
+    ("problem ack", Requires::TestedElsewhere),
+    ("problem unack s04/no-ssh", Requires::Nothing),
+    ("stop --clear", Requires::Nothing),
+];
+
+/// Commands that do not change the fleet.
+const OTHERS: [&str; 6] = [
+    "inventory check",
+    "inventory offer",
+    "inventory hosts import-keys",
+    "inventory export",
+    "wall",
+    "demo",
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Requires {
+    Nothing,
+    /// `--yes`.
+    Yes,
+    /// `--confirm`.
+    Name,
+    /// Needs real servers or special setup, and has its own test.
+    TestedElsewhere,
+}
+
+fn leaves(command: &clap::Command, prefix: &str, all: &mut BTreeSet<String>) {
+    for subcommand in command.get_subcommands() {
+        let path = format!("{prefix} {}", subcommand.get_name());
+        if subcommand.has_subcommands() {
+            leaves(subcommand, &path, all);
+        } else {
+            all.insert(path.trim().to_owned());
+        }
+    }
+}
+
+#[test]
+fn table_covers_every_command() {
+    let mut all = BTreeSet::new();
+    leaves(&Cli::command(), "", &mut all);
+    all.remove("captain");
+    let is_covered = |subcommand: &&String| {
+        let begins =
+            |line: &str| line == **subcommand || line.starts_with(&format!("{subcommand} "));
+        COMMANDS.iter().any(|(line, _)| begins(line)) || OTHERS.iter().any(|line| begins(line))
+    };
+    let missing: Vec<&String> = all
+        .iter()
+        .filter(|subcommand| !is_covered(subcommand))
+        .collect();
+    assert_eq!(missing, Vec::<&String>::new());
+}
+
+#[test]
+fn commands_that_change_servers_require_confirmation() {
+    let fleet = CliFleet::new(&super::SIZES).probed();
+    let check = |fleet: &CliFleet, line: &str, requires: Requires| {
+        let output = fleet.run(line);
+        let needs_yes =
+            output.stderr.contains("--yes") && output.stderr.contains("nothing was changed");
+        let needs_name = output.stderr.contains("add `--confirm");
+        let matches = match requires {
+            Requires::Nothing => !needs_yes && !needs_name,
+            Requires::Yes => needs_yes && !needs_name && output.code == 1,
+            Requires::Name => needs_name && output.code == 1,
+            Requires::TestedElsewhere => return,
+        };
+        assert!(matches, "{line}: {requires:?}: {output:?}");
+    };
+    let (create, on_runs) = (
+        |line: &str| line.starts_with("pool create"),
+        |line: &str| line.contains(" RUN"),
+    );
+    for (line, requires) in COMMANDS.into_iter().filter(|(line, _)| create(line)) {
+        check(&fleet, line, requires);
+    }
+    let fleet = blocked_drain::with_pdb(fleet);
+    let others = COMMANDS.into_iter().filter(|(line, _)| !create(line));
+    let (last, first): (Vec<_>, Vec<_>) = others.partition(|(line, _)| on_runs(line));
+    for (line, requires) in first {
+        check(&fleet, line, requires);
+    }
+    let run = blocked_drain::start_blocked_drain(&fleet)["id"].to_string();
+    for (line, requires) in last {
+        check(&fleet, &line.replace("RUN", &run), requires);
+    }
+}

@@ -1,0 +1,68 @@
+//! The headless demo, used from other processes like a real fleet.
+
+use std::{
+    io::{BufRead, BufReader},
+    process::{Child, Command, Stdio},
+};
+
+use super::support::run;
+
+/// Kills the demo process on drop.
+struct DemoProcess(Child);
+
+impl Drop for DemoProcess {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+#[test]
+fn headless_demo_serves_other_processes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = format!("sqlite:{}", dir.path().join("demo.db").display());
+    let child = Command::new(env!("CARGO_BIN_EXE_pooldeck"))
+        .args([
+            "demo",
+            "--headless",
+            "--servers",
+            "16",
+            "--seed",
+            "3",
+            "--store",
+            &store,
+        ])
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut demo = DemoProcess(child);
+    let mut first_line = String::new();
+    // Keep the pipe open for the demo's later output.
+    let mut stderr = BufReader::new(demo.0.stderr.take().unwrap());
+    stderr.read_line(&mut first_line).unwrap();
+    assert!(first_line.contains(&store), "{first_line}");
+
+    let pooldeck = |line: &str| run(line, &[("--store", &store)], dir.path());
+    let servers = (0..100).map(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        pooldeck("server list")
+    });
+    let list = servers
+        .into_iter()
+        .find(|list| list.stdout.contains("spare"))
+        .unwrap();
+    assert_eq!(list.stdout.lines().count(), 17, "{}", list.stdout);
+    let pools = pooldeck("pool list");
+    assert!(pools.stdout.contains("web"), "{}", pools.stdout);
+    let preview = pooldeck("pool destroy web --plan-only");
+    assert!(preview.stdout.contains("OUT       "), "{preview:?}");
+    let refused = pooldeck("pool destroy web --yes");
+    assert_eq!(refused.code, 1, "{refused:?}");
+    let read_only = pooldeck("pool list --read-only");
+    assert_eq!(read_only.code, 0, "{read_only:?}");
+
+    let pid = demo.0.id().to_string();
+    let killed = Command::new("kill").args(["-TERM", &pid]).status().unwrap();
+    assert!(killed.success());
+    assert_eq!(demo.0.wait().unwrap().code(), Some(0));
+}

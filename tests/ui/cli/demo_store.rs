@@ -1,0 +1,119 @@
+//! The demo's store: contents, reuse and cleanup.
+
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use pooldeck::{
+    sim::demo::{Demo, DemoOptions, demo},
+    store::{Store, StoreError, location::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore},
+};
+
+fn small() -> DemoOptions {
+    DemoOptions {
+        servers: 24,
+        seed: 7,
+    }
+}
+
+/// Waits until every server and pool has been observed, reading through a second connection.
+fn observed_snapshot(demo: &Demo) -> Snapshot {
+    let file = Path::new(demo.location.strip_prefix("sqlite:").unwrap());
+    let other: Arc<dyn Store> = StoreLocation::Explicit(file.to_owned()).open().unwrap();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        let snapshot = Snapshot::read(other.as_ref()).unwrap();
+        let reachable = snapshot
+            .observed
+            .pools
+            .values()
+            .filter(|pool| pool.error.is_none());
+        let all = snapshot.observed.servers.len() == snapshot.fleet.servers.len();
+        if all && !snapshot.fleet.servers.is_empty() && reachable.count() == 3 {
+            return snapshot;
+        }
+        assert!(Instant::now() < deadline, "{:?}", snapshot.observed.pools);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn demo_populates_and_removes_its_temporary_store() {
+    let demo = demo(small(), None).unwrap();
+    let snapshot = observed_snapshot(&demo);
+    assert_eq!(snapshot.fleet.servers.len(), 24);
+    let pools: Vec<&str> = snapshot
+        .fleet
+        .pools
+        .keys()
+        .map(pooldeck::model::PoolName::as_str)
+        .collect();
+    assert_eq!(pools, ["batch", "lab", "web"]);
+    for pool in snapshot.fleet.pools.values() {
+        let nodes = &snapshot.observed.pools[&pool.name].nodes;
+        assert_eq!(nodes.len(), pool.members.len(), "{}", pool.name);
+        assert!(
+            nodes
+                .values()
+                .all(|node| node.ready && node.requested_millicores > 0),
+            "{nodes:?}"
+        );
+    }
+    let states = snapshot.fleet.servers.keys().map(|name| {
+        let now = jiff::Timestamp::now();
+        pooldeck::model::server_state(
+            &snapshot.fleet,
+            snapshot.observed.servers.get(name),
+            name,
+            now,
+        )
+        .label()
+    });
+    let states: std::collections::BTreeSet<&str> = states.collect();
+    for state in [
+        "ok",
+        "spare",
+        "in use",
+        "not ours",
+        "unknown",
+        "not offered",
+    ] {
+        assert!(states.contains(state), "{state} is missing: {states:?}");
+    }
+    let file = Path::new(demo.location.strip_prefix("sqlite:").unwrap()).to_owned();
+    drop(demo);
+    assert!(!file.exists(), "{} is left", file.display());
+}
+
+#[test]
+fn demo_reuses_its_store_and_rejects_a_real_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("sqlite:{}", dir.path().join("demo.db").display());
+    let first = demo(small(), Some(&url)).unwrap();
+    let before = observed_snapshot(&first).fleet;
+    drop(first);
+    let other = DemoOptions {
+        servers: 100,
+        seed: 9,
+    };
+    let again = demo(other, Some(&url)).unwrap();
+    let after = observed_snapshot(&again).fleet;
+    assert_eq!(after.pools, before.pools);
+    assert_eq!(after.machines, before.machines);
+    drop(again);
+
+    let real = dir.path().join("real.db");
+    let store = SqliteStore::open(&real).unwrap();
+    let mut commit = pooldeck::store::Commit::default();
+    commit
+        .writes
+        .insert("inventory".to_owned(), Some("{}".to_owned()));
+    store.commit(&commit).unwrap();
+    let refused = demo(small(), Some(&format!("sqlite:{}", real.display())));
+    let Err(StoreError::InvalidLocation(reason)) = refused else {
+        panic!("the demo accepted a real store");
+    };
+    assert!(reason.contains("is not a demo's store"), "{reason}");
+}

@@ -1,0 +1,205 @@
+//! Runs the `pooldeck` binary against a simulated fleet whose captain runs in the test process.
+
+use std::{
+    collections::BTreeMap,
+    io::{BufRead, BufReader},
+    path::Path,
+    process,
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+
+use assert_cmd::Command;
+use jiff::Timestamp;
+use pooldeck::{
+    captain::{ControllerOptions, InventoryProvider, Retention, captain},
+    model::{BootId, Bytes, Capacity, MachineId, Server, ServerName},
+    sim::{
+        Clock, Simulator,
+        host::{SimHardware, SimHost},
+    },
+    store::{Store, snapshot::Snapshot, sqlite::SqliteStore},
+};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+/// A simulated fleet. Dropping it stops the captain.
+pub struct CliFleet {
+    pub dir: TempDir,
+    runtime: Option<Runtime>,
+    pub rack: Simulator,
+}
+
+/// Exit code and output of a command.
+#[derive(Debug)]
+pub struct CliOutput {
+    pub code: i32,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl CliFleet {
+    /// Creates servers s01, s02, ... with the given cores and GiB. All but the last are enabled.
+    pub fn new(sizes: &[(u32, u64)]) -> Self {
+        Self::with_retention(sizes, Retention::default())
+    }
+
+    pub fn with_retention(sizes: &[(u32, u64)], retention: Retention) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = Runtime::new().unwrap();
+        let now = Timestamp::now();
+        // Simulated steps run at 100 times real speed.
+        let rack = runtime.block_on(async { Simulator::new(Clock::starting(now, 100), 7) });
+        let mut servers = BTreeMap::new();
+        for (n, (cores, memory)) in (1_u8..).zip(sizes) {
+            let name: ServerName = format!("s{n:02}").parse().unwrap();
+            let boot = rack.with(|world| BootId(world.prng.uuid()));
+            let hardware = SimHardware {
+                name: name.clone(),
+                capacity: Capacity::new(*cores, Bytes::gib(*memory)),
+                sockets: 1,
+                disk: Bytes::gib(100),
+                address: [10, 20, 1, n].into(),
+                machine: MachineId(format!("{n:032x}")),
+                host_key: "SHA256:x".to_owned(),
+                seed: n.into(),
+            };
+            rack.add(SimHost::new(hardware, boot, now));
+            servers.insert(name.clone(), server(&name, usize::from(n) < sizes.len()));
+        }
+        let store: Arc<dyn Store> =
+            Arc::new(SqliteStore::open(&dir.path().join("store.db")).unwrap());
+        let options = ControllerOptions {
+            probe_interval: Duration::from_millis(100),
+            ..ControllerOptions::for_this_host(InventoryProvider::Fixed(servers), false)
+        };
+        let options = ControllerOptions {
+            machine: None,
+            retention,
+            ..options
+        };
+        let world = Arc::new(rack.clone());
+        runtime.spawn(captain(store, Arc::clone(&world), world, options));
+        Self {
+            dir,
+            runtime: Some(runtime),
+            rack,
+        }
+    }
+
+    /// Runs a command line, split at whitespace, without a terminal.
+    pub fn run(&self, line: &str) -> CliOutput {
+        let store = format!("sqlite:{}", self.dir.path().join("store.db").display());
+        run(line, &[("--store", &store)], self.dir.path())
+    }
+
+    /// Runs a command with `-o json` and parses its output.
+    pub fn json(&self, line: &str) -> serde_json::Value {
+        let output = self.run(&format!("{line} -o json"));
+        serde_json::from_str(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
+    }
+
+    /// Stops the captain without releasing its lease.
+    pub fn kill_captain(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_timeout(Duration::from_secs(5));
+        }
+    }
+
+    /// Runs a command until its stderr contains `wanted`, then kills it and returns the stderr.
+    pub fn run_until(&self, line: &str, wanted: &str) -> String {
+        let store = format!("sqlite:{}", self.dir.path().join("store.db").display());
+        let mut child = process::Command::new(env!("CARGO_BIN_EXE_pooldeck"))
+            .args(line.split_whitespace())
+            .args(["--store", &store])
+            .env_remove("POOLDECK_INVENTORY")
+            .current_dir(self.dir.path())
+            .env("HOME", self.dir.path())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut output = String::new();
+        let mut stderr = BufReader::new(child.stderr.take().unwrap());
+        while !output.contains(wanted) && stderr.read_line(&mut output).unwrap() > 0 {}
+        child.kill().unwrap();
+        child.wait().unwrap();
+        output
+    }
+
+    /// Counts the queued commands that have no result.
+    pub fn pending_commands(&self) -> usize {
+        let store = SqliteStore::open_read_only(&self.dir.path().join("store.db")).unwrap();
+        let snapshot = Snapshot::read(&store).unwrap();
+        let open = |command: &&pooldeck::store::record::Command| command.result.is_none();
+        snapshot.commands.values().filter(open).count()
+    }
+
+    /// Waits until every server has been probed.
+    pub fn probed(self) -> Self {
+        for _ in 0..100 {
+            let list = self.json("server list");
+            let servers = list["servers"].as_array().unwrap();
+            if !servers.is_empty() && servers.iter().all(|server| !server["seen"].is_null()) {
+                return self;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        panic!("not seen: {:?}", self.run("server list"));
+    }
+}
+
+impl CliFleet {
+    /// Waits until the pool is healthy and returns its `pool show` document.
+    pub fn await_healthy(&self, pool: &str) -> serde_json::Value {
+        for _ in 0..100 {
+            let shown = self.json(&format!("pool show {pool}"));
+            if shown["state"] == "ok" {
+                return shown;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        panic!("not well: {:?}", self.run(&format!("pool show {pool}")));
+    }
+}
+
+impl Drop for CliFleet {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Runs the binary with `cwd` as its working and home directory.
+pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
+    let mut command = Command::cargo_bin("pooldeck").unwrap();
+    command.args(line.split_whitespace());
+    for (flag, value) in flags {
+        command.args([flag, value]);
+    }
+    let output = command
+        .current_dir(cwd)
+        .env("HOME", cwd)
+        .env_remove("POOLDECK_INVENTORY")
+        .env_remove("XDG_CONFIG_HOME")
+        .env_remove("XDG_STATE_HOME")
+        .timeout(Duration::from_mins(1))
+        .output()
+        .unwrap();
+    CliOutput {
+        code: output.status.code().unwrap_or(-1),
+        stdout: String::from_utf8(output.stdout).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
+    }
+}
+
+fn server(name: &ServerName, enabled: bool) -> Server {
+    serde_json::from_value(serde_json::json!({
+        "name": name, "access": {"host": name, "port": null, "user": null, "key_file": null, "sudo": false},
+        "offered": enabled, "zone": null, "labels": {}, "expect": {"cores": null, "memory": null},
+        "node_address": null, "sources": {}, "place": {"file": "", "line": 0, "column": 0},
+    }))
+    .unwrap()
+}

@@ -1,0 +1,7 @@
+//! Tests of the CLI, dashboard and wall display.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod cli;
+pub mod tui;
+mod wall;

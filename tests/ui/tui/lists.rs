@@ -1,0 +1,276 @@
+//! Filtering, sorting and marking lists.
+
+use std::collections::BTreeSet;
+
+use pooldeck::{
+    model::ServerName,
+    status::ServerRow,
+    store::record::OutputLine,
+    tui::{Theme, keymap::KeyContext, model::Screen},
+};
+
+use super::{driver::Driver, fixture};
+
+#[test]
+fn on_every_list_a_filter_shows_what_holds_its_text_and_how_many_of_how_many() {
+    for (list, text, all) in [
+        ("2", "batch", "s09"),
+        ("3", "batch", "\nrun"),
+        ("4", "s17", "batch"),
+        ("5", "confirmed", "succeeded"),
+        ("?", "pool", "one down"),
+    ] {
+        let mut driver = Driver::new();
+        driver.press(list);
+        driver.press("/");
+        driver.type_text(text);
+        assert_eq!(driver.model.place(), KeyContext::Text);
+        driver.press("Enter");
+        let part = driver.text_at(132, 60);
+        let said = format!("(filter: {text})");
+        assert!(part.contains(&said), "{list}: {part}");
+        let (shown, of) = driver.model.let_through().unwrap();
+        assert!(
+            0 < shown && shown < of,
+            "{list} {all}: {shown} of {of}\n{part}"
+        );
+        driver.press("Esc");
+        let rows = |text: &str| text.lines().filter(|line| !line.trim().is_empty()).count();
+        assert!(rows(&driver.text_at(132, 60)) > rows(&part), "{list}");
+        assert_eq!(driver.model.let_through(), None);
+        driver.press("/");
+        driver.type_text("nowhere");
+        driver.press("Enter");
+        assert!(driver.text().contains("olds "), "{list}: {}", driver.text());
+    }
+}
+
+#[test]
+fn what_is_opened_from_a_filtered_list_is_what_the_cursor_stands_on() {
+    let mut driver = Driver::new();
+    driver.press("4 / s 1 7 Enter Enter");
+    let there = matches!(driver.model.screen(), Screen::Server(name, _) if name.as_str() == "s17");
+    assert!(there, "{}", driver.text());
+    driver.press("Esc");
+    assert_eq!(driver.model.filter(), "s17");
+    driver.press("1");
+    assert_eq!(
+        driver.model.problem_keys().len(),
+        driver.model.status.problems.len()
+    );
+}
+
+#[test]
+fn in_a_log_the_text_is_gone_to_and_nothing_is_hidden() {
+    let mut driver = Driver::new();
+    driver.press("3 Enter l n");
+    assert!(driver.text().contains("takes what to look for"));
+    let at = |driver: &Driver| match driver.model.screen() {
+        Screen::Log(_, _, at) => *at,
+        _ => panic!("{}", driver.text()),
+    };
+    let lines = fixture::lines();
+    let word = lines[0].text.split(' ').next().unwrap().to_lowercase();
+    let holding = |n: usize| lines[n].text.to_lowercase().contains(&word);
+    driver.press("/");
+    driver.type_text(&word);
+    driver.press("Enter");
+    let first = at(&driver).unwrap();
+    assert!(holding(first));
+    driver.press("n N");
+    assert_eq!(at(&driver), Some(first));
+    driver.press("/ q q Enter");
+    assert!(driver.text().contains("no line holds"), "{}", driver.text());
+}
+
+#[test]
+fn a_log_shows_every_line_whole_and_the_one_under_the_cursor_always() {
+    let mut driver = Driver::new();
+    driver.press("3 Enter l");
+    let printed = driver.model.printed.as_mut().unwrap();
+    let last = printed.2.last().unwrap().clone();
+    let long = |n: usize| OutputLine {
+        text: format!("first{n} {}last{n}", "and so on ".repeat(n)),
+        ..last.clone()
+    };
+    printed.2 = (0..60).map(long).collect();
+    // It follows the end.
+    assert!(driver.text().contains("last59"), "{}", driver.text());
+    driver.press("g");
+    for n in 0..60 {
+        let text = driver.text();
+        let whole = [format!("first{n} "), format!("last{n}")];
+        assert!(whole.iter().all(|it| text.contains(it)), "{n}: {text}");
+        driver.press("j");
+    }
+}
+
+#[test]
+fn every_letter_is_text_behind_the_slash() {
+    let mut driver = Driver::new();
+    driver.press("2 / Y y q R");
+    assert_eq!(driver.model.filter(), "YyqR");
+}
+
+fn shown(driver: &Driver) -> Vec<ServerName> {
+    driver.model.servers.shown.clone()
+}
+
+#[test]
+fn each_order_puts_the_most_first() {
+    let mut driver = Driver::new();
+    driver.press("2 v v");
+    let mut values = |of: fn(&ServerRow) -> f64| {
+        driver.press("s");
+        let rows = shown(&driver).into_iter();
+        let rows = rows.map(|name| of(driver.model.status.server(&name).unwrap()));
+        rows.collect::<Vec<f64>>()
+    };
+    for (what, of) in [
+        (
+            "state",
+            (|row| f64::from(row.health as u8)) as fn(&ServerRow) -> f64,
+        ),
+        ("cpus", |row| row.capacity.unwrap_or_default().cores.into()),
+        ("memory", |row| {
+            let memory = row.capacity.unwrap_or_default().memory;
+            f64::from(u32::try_from(memory.0 >> 20).unwrap())
+        }),
+        ("load", |row| row.load.unwrap_or(-1.0)),
+    ] {
+        let values = values(of);
+        assert!(values.is_sorted_by(|a, b| a >= b), "{what}: {values:?}");
+        assert!(values.first() > values.last(), "{what}: {values:?}");
+    }
+}
+
+#[test]
+fn sorted_the_other_way_round_each_group_stays_where_it_is() {
+    let mut driver = Driver::new();
+    driver.press("2 v v");
+    let before = shown(&driver);
+    driver.press("S");
+    let mut after = shown(&driver);
+    assert!(
+        driver.text().contains("by name, reversed"),
+        "{}",
+        driver.text()
+    );
+    after.reverse();
+    assert_eq!(after, before);
+    driver.press("v");
+    assert_eq!(driver.model.servers.heads[0].1, "pool batch");
+    driver.press("s");
+    assert!(
+        !driver.text().contains("reversed"),
+        "another column begins as ever"
+    );
+}
+
+#[test]
+fn a_range_is_marked_from_the_last_mark_to_the_cursor_as_it_stands_on_the_screen() {
+    let mut driver = Driver::new();
+    driver.press("2 V");
+    assert!(driver.text().contains("a range begins at a mark"));
+    driver.press("j Space j j j V");
+    let range: BTreeSet<ServerName> = shown(&driver)[1..=5].iter().cloned().collect();
+    assert_eq!(driver.model.servers.marks, range);
+}
+
+#[test]
+fn rows_that_are_held_stay_until_they_are_let_go() {
+    let mut driver = Driver::new();
+    driver.press("2 f");
+    let before = shown(&driver);
+    let gone = BTreeSet::from(["s03".to_owned()]);
+    driver.see(fixture::without(&gone));
+    driver.see(fixture::world());
+    assert_eq!(
+        shown(&driver).last(),
+        Some(&fixture::name("s03")),
+        "a row moved"
+    );
+    assert!(
+        driver.text().contains("f lets them go"),
+        "{}",
+        driver.text()
+    );
+    driver.press("f");
+    assert_eq!(shown(&driver), before);
+}
+
+#[test]
+fn the_next_set_of_colours_is_a_key_away_and_says_its_name() {
+    let mut driver = Driver::new();
+    driver.press("t");
+    assert_eq!(driver.model.appearance.theme, Theme::LIGHT);
+    assert!(driver.text().contains("--theme light"), "{}", driver.text());
+    driver.press("t t t t");
+    assert_eq!(driver.model.appearance.theme, Theme::PALETTE);
+}
+
+#[test]
+fn marks_that_vanish_leave_the_set_and_are_named() {
+    let mut driver = Driver::new();
+    driver.press("2 / s 2 Enter * Esc");
+    let before = driver.model.servers.marks.len();
+    driver.see(fixture::without(&BTreeSet::from([
+        "s21".to_owned(),
+        "s22".to_owned(),
+    ])));
+    assert_eq!(driver.model.servers.marks.len(), before - 2);
+    let text = driver.text();
+    assert!(
+        text.contains("no longer marked, because gone: s21 s22"),
+        "{text}"
+    );
+}
+
+#[test]
+fn every_mark_can_be_reached_however_many_there_are() {
+    let mut driver = Driver::new();
+    driver.press("2 *");
+    let text = driver.text();
+    assert!(
+        text.contains("marked 60: ") && text.contains(" more") && text.contains("in all"),
+        "{text}"
+    );
+    driver.press("C / s 0 Enter * Esc / * Enter");
+    assert_eq!(shown(&driver).len(), 9, "{}", driver.text());
+    let marks: BTreeSet<ServerName> = shown(&driver).into_iter().collect();
+    assert_eq!(marks, driver.model.servers.marks);
+}
+
+#[test]
+fn a_menu_names_every_server_that_it_is_about_and_whose_they_are() {
+    let mut driver = Driver::new();
+    driver.press("2 / s 0 Enter * A");
+    let text = driver.text();
+    assert!(text.contains("these 9 servers"), "{text}");
+    for n in 1..=9 {
+        assert!(text.contains(&format!("s0{n}")), "{text}");
+    }
+    let mut driver = Driver::new();
+    driver.press("2 / s 0 5 Enter A");
+    let text = driver.text();
+    assert!(text.contains(" s05 ─ web PROD "), "{text}");
+    driver.press("j j Enter");
+    assert!(driver.text().contains("┌ web PROD "), "{}", driver.text());
+    let mut driver = Driver::new();
+    driver.press("j j A");
+    assert!(
+        driver.text().contains(" pool web PROD "),
+        "{}",
+        driver.text()
+    );
+}
+
+#[test]
+fn letters_behind_a_slash_are_text_also_where_no_list_is_filtered() {
+    let mut driver = Driver::new();
+    driver.press("/");
+    assert_eq!(driver.model.place(), KeyContext::Palette);
+    driver.press("b a t c h Enter");
+    assert_eq!(driver.model.place(), KeyContext::Pool, "{}", driver.text());
+    assert!(driver.text().contains("batch"), "{}", driver.text());
+}

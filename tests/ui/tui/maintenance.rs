@@ -1,0 +1,286 @@
+//! Starting, displaying and ending server maintenance.
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{Maintenance, Note, RunId, ServerName},
+    plan::Request,
+    status::Health,
+    store::{metadata::MetadataUpdate, record::CommandKind, snapshot::Snapshot},
+    tui::{FleetStatus, Model, keymap::KeyContext},
+};
+
+use super::{driver::Driver, fixture, prompt::choose};
+
+fn until(minutes: i64) -> Maintenance {
+    Maintenance {
+        note: Note {
+            by: "ops1@jump1".to_owned(),
+            at: fixture::ago(60),
+            until: fixture::now() + SignedDuration::from_mins(minutes),
+            reason: "a new disk".to_owned(),
+        },
+        run: None,
+    }
+}
+
+fn spare() -> ServerName {
+    fixture::name("s23")
+}
+
+/// The room in which people work on s23.
+fn room(minutes: i64) -> Snapshot {
+    let mut snapshot = fixture::world().snapshot;
+    snapshot
+        .fleet
+        .maintenance_windows
+        .insert(spare(), until(minutes));
+    snapshot
+}
+
+/// Its deck.
+pub fn maintained() -> Model {
+    fixture::model_of(
+        FleetStatus::new(room(349), fixture::now()),
+        fixture::PALETTE,
+    )
+}
+
+const TO_SPARE: &str = "2 / s 2 3 Enter";
+
+#[test]
+fn a_spare_server_is_put_aside_with_a_time_and_a_reason() {
+    let mut driver = Driver::new();
+    choose(&mut driver, TO_SPARE, "put s23 into maintenance …");
+    driver.wait(1000);
+    driver.type_text("2h");
+    driver.press("Tab d i s k Tab Y");
+    let said = driver.asked[0].what().clone();
+    let CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
+        server,
+        until,
+        reason,
+    }) = said
+    else {
+        panic!("{said:?}");
+    };
+    let hours = until.duration_since(driver.model.now);
+    assert_eq!((server, reason.as_str()), (spare(), "disk"));
+    assert_eq!(hours, SignedDuration::from_hours(2));
+}
+
+#[test]
+fn what_is_put_aside_counts_as_neither_spare_nor_wrong_and_cannot_be_taken() {
+    let before = fixture::world();
+    let world = FleetStatus::new(room(60), fixture::now());
+    assert_eq!(world.spare.0, before.spare.0 - 1);
+    assert_eq!(world.problems, before.problems);
+    let mut driver = Driver::on(maintained());
+    driver.press(TO_SPARE);
+    driver.press("R");
+    assert_eq!(driver.model.place(), KeyContext::Servers);
+    let text = driver.text_at(132, 43);
+    assert!(
+        text.contains("s23 cannot be taken: maintenance until"),
+        "{text}"
+    );
+    assert!(text.contains("■ maintenance until 18:30"), "{text}");
+}
+
+#[test]
+fn its_end_wants_a_y_and_its_time_can_be_prolonged() {
+    let mut driver = Driver::on(maintained());
+    choose(
+        &mut driver,
+        TO_SPARE,
+        "end maintenance of s23: it may be taken again",
+    );
+    assert!(driver.asked.is_empty());
+    driver.press("y");
+    let end = CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(spare()));
+    assert_eq!(driver.asked[0].what(), &end);
+    let mut driver = Driver::on(maintained());
+    choose(&mut driver, TO_SPARE, "prolong maintenance of s23 …");
+    assert_eq!(driver.model.place(), KeyContext::Field);
+}
+
+/// A worker of web.
+fn worker() -> ServerName {
+    let world = fixture::world();
+    let pool = &world.snapshot.fleet.pools["web"];
+    let mut workers = pool.with_role(pooldeck::model::Role::Worker);
+    workers.next().unwrap().0.clone()
+}
+
+fn to(server: &ServerName) -> String {
+    let letters: Vec<String> = server.as_str().chars().map(String::from).collect();
+    format!("2 / {} Enter", letters.join(" "))
+}
+
+/// The room in which run 11 has emptied a worker of web.
+fn aside(minutes: i64) -> FleetStatus {
+    let mut snapshot = fixture::world().snapshot;
+    let record = Maintenance {
+        run: Some(RunId(11)),
+        ..until(minutes)
+    };
+    snapshot.fleet.maintenance_windows.insert(worker(), record);
+    let nodes = &mut snapshot.observed.pools.get_mut("web").unwrap().nodes;
+    nodes.get_mut(worker().as_str()).unwrap().cordoned = true;
+    FleetStatus::new(snapshot, fixture::now())
+}
+
+/// The preview of a worker's maintenance.
+pub const TO_PREVIEW: &str = "2 / s 0 5 Enter A j j Enter 2 h Tab d i s k Tab Enter";
+
+#[test]
+fn a_worker_is_emptied_only_after_its_preview_and_enter_never_confirms() {
+    let mut driver = Driver::new();
+    let server = worker();
+    choose(
+        &mut driver,
+        &to(&server),
+        &format!("put {server} into maintenance …"),
+    );
+    driver.press("2 h Tab d i s k Tab");
+    assert!(driver.text().contains("Preview"), "{}", driver.text());
+    driver.press("Enter");
+    assert_eq!(driver.model.place(), KeyContext::Text, "{}", driver.text());
+    assert!(driver.asked.is_empty());
+    // The pool is protected: its name is typed.
+    driver.press("Y");
+    assert!(driver.asked.is_empty(), "a key press emptied a server");
+    driver.press("w e b Y");
+    let CommandKind::Confirm { plan, typed } = driver.asked[0].what() else {
+        panic!("{:?}", driver.asked);
+    };
+    assert_eq!(plan.request.maintenance_target(), Some(&server));
+    assert_eq!(typed.as_deref(), Some("web"));
+    let Request::Maintain(wish) = &plan.request else {
+        panic!("{:?}", plan.request);
+    };
+    assert_eq!(wish.reason, "disk");
+}
+
+#[test]
+fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview() {
+    let world = aside(60);
+    let row = world.server(&worker()).unwrap();
+    assert_eq!(
+        (row.health, row.condition.as_str()),
+        (Health::Maintenance, "maintenance")
+    );
+    assert_eq!(world.pool(&"web".parse().unwrap()).unwrap().state, "ok");
+    let before = fixture::world();
+    assert_eq!(world.problems, before.problems);
+    let max = |world: &FleetStatus| {
+        let row = world.pool(&"web".parse().unwrap()).unwrap();
+        row.cpus.allocatable.unwrap().value
+    };
+    assert!(max(&world) < max(&before), "max counts what takes no pods");
+    let used = |world: &FleetStatus| {
+        let row = world.pool(&"web".parse().unwrap()).unwrap();
+        row.cpus.used.unwrap().value
+    };
+    assert!(
+        used(&world) < used(&before),
+        "used counts what max does not"
+    );
+
+    let mut driver = Driver::on(fixture::model_of(world, fixture::PALETTE));
+    let label = format!("return {} to web …", worker());
+    choose(&mut driver, &to(&worker()), &label);
+    assert_eq!(
+        driver.model.place(),
+        KeyContext::Preview,
+        "{}",
+        driver.text()
+    );
+    driver.press("Y");
+    let CommandKind::Confirm { plan, typed: None } = driver.asked[0].what() else {
+        panic!("{} {:?}", driver.text(), driver.asked);
+    };
+    assert!(matches!(plan.request, Request::Return(_)));
+}
+
+#[test]
+fn a_maintenance_that_is_over_is_a_problem_that_names_the_command() {
+    let world = aside(-1);
+    let id = format!("{}/maintenance-over", worker()).parse().unwrap();
+    let problem = world.problem(&id).unwrap();
+    let command = format!("`pooldeck server return {}`", worker());
+    assert!(problem.hint.contains(&command), "{}", problem.hint);
+    assert_eq!(problem.since, Some(until(-1).note.until));
+}
+
+#[test]
+fn a_server_that_was_just_given_back_is_not_called_cordoned_on_old_news() {
+    let state = |left: Option<i64>| {
+        let mut snapshot = aside(60).snapshot;
+        snapshot.fleet.maintenance_windows.clear();
+        let left = left.map(|seconds| (worker(), fixture::ago(seconds)));
+        snapshot.fleet.released_at.extend(left);
+        let world = FleetStatus::new(snapshot, fixture::now());
+        world.server(&worker()).unwrap().condition.clone()
+    };
+    assert_eq!(state(None), "cordoned");
+    assert_eq!(state(Some(300)), "cordoned");
+    assert_eq!(state(Some(0)), "changing");
+}
+
+#[test]
+fn who_is_in_maintenance_says_so_in_the_dialog_for_another_size() {
+    let mut driver = Driver::on(fixture::model_of(aside(60), fixture::PALETTE));
+    driver.press("j j R");
+    let text = driver.text_at(132, 43);
+    let line = text.lines().find(|line| line.contains(worker().as_str()));
+    assert!(line.unwrap().contains("maintenance"), "{text}");
+}
+
+#[test]
+fn the_palette_finds_the_maintenance_of_every_server_from_wherever_it_is_opened() {
+    let mut driver = Driver::new();
+    driver.press(":");
+    driver.type_text("maint s23");
+    driver.press("Enter");
+    assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
+    assert!(driver.text().contains("s23"), "{}", driver.text());
+    let mut driver = Driver::on(maintained());
+    driver.press(":");
+    driver.type_text("end maint s23");
+    driver.press("Enter y");
+    assert!(driver.asked.is_empty(), "a palette's Enter armed the item");
+}
+
+#[test]
+fn a_control_plane_is_not_offered_maintenance() {
+    let mut driver = Driver::new();
+    driver.press("2 / s 0 1 Enter A");
+    assert!(!driver.text().contains("maintenance"), "{}", driver.text());
+}
+
+#[test]
+fn a_deck_that_only_reads_shows_the_preview_and_asks_for_nothing() {
+    let mut model = fixture::model();
+    model.read_only = true;
+    let mut driver = Driver::on(model);
+    driver.press(TO_PREVIEW);
+    assert_eq!(
+        driver.model.place(),
+        KeyContext::Preview,
+        "{}",
+        driver.text()
+    );
+    driver.press("Tab w e b Y Esc Y");
+    assert!(driver.asked.is_empty());
+}
+
+#[test]
+fn the_preview_of_a_maintenance_says_what_is_less_and_how_it_is_undone() {
+    for (width, height) in [(60, 16), (80, 24), (132, 43), (200, 60)] {
+        let mut driver = Driver::new();
+        driver.say(pooldeck::tui::Msg::Rows(height));
+        driver.press(TO_PREVIEW);
+        let name = format!("maintenance_preview_{width}x{height}");
+        insta::assert_snapshot!(name, driver.text_at(width, height));
+    }
+}

@@ -1,0 +1,243 @@
+//! Editing and confirming prompts.
+
+use pooldeck::{
+    store::{
+        record::{Command, CommandKind, CommandResult, key},
+        snapshot::Snapshot,
+    },
+    tui::{FleetStatus, Msg, keymap::KeyContext, model::Screen},
+};
+use proptest::prelude::*;
+
+use super::{driver::Driver, fixture};
+
+/// To the question that takes the protection of web away.
+fn unprotecting() -> Driver {
+    let mut driver = Driver::new();
+    choose(&mut driver, "j j", "take the protection of web away …");
+    driver
+}
+
+/// Opens the menu after these keys and chooses an item by its words.
+pub fn choose(driver: &mut Driver, way: &str, label: &str) {
+    driver.press(way);
+    driver.press("A");
+    let Screen::Menu(menu) = driver.model.screen() else {
+        panic!("{}", driver.text());
+    };
+    let at = menu.items.iter().position(|item| item.label == label);
+    let at = at.unwrap_or_else(|| panic!("`{label}` is not offered: {}", driver.text()));
+    driver.press(&"j ".repeat(at));
+    driver.press("Enter");
+}
+
+#[test]
+fn words_are_typed_and_confirmed_by_y_on_the_last_line_only() {
+    let mut driver = unprotecting();
+    assert_eq!(driver.model.place(), KeyContext::Field);
+    driver.press("w e b");
+    assert!(driver.asked.is_empty());
+    driver.press("Enter");
+    assert_eq!(driver.model.place(), KeyContext::Question);
+    driver.press("Y");
+    assert_eq!(
+        driver.asked[0].what(),
+        &CommandKind::Protect {
+            pool: "web".parse().unwrap(),
+            on: false,
+            typed: Some("web".to_owned())
+        }
+    );
+    assert!(driver.text().contains("asked the captain"));
+}
+
+#[test]
+fn a_yes_that_comes_too_soon_to_have_been_meant_confirms_nothing_and_says_so() {
+    let mut driver = unprotecting();
+    driver.press("w e b Enter");
+    driver.say(Msg::Key(fixture::key_of("Y")));
+    assert!(driver.asked.is_empty());
+    assert!(driver.text().contains("Y again"), "{}", driver.text());
+    driver.press("Y");
+    assert_eq!(driver.asked.len(), 1, "{}", driver.text());
+}
+
+#[test]
+fn backspace_on_the_last_line_goes_back_to_what_was_written() {
+    let mut driver = unprotecting();
+    driver.press("w e x Enter Backspace");
+    assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
+    driver.press("Backspace b Enter Y");
+    assert_eq!(driver.asked.len(), 1, "{}", driver.text());
+}
+
+#[test]
+fn enter_on_the_last_line_never_confirms_and_drops_nothing_that_was_written() {
+    let mut driver = unprotecting();
+    driver.press("w e b Enter Enter Enter");
+    assert!(driver.asked.is_empty());
+    assert_eq!(driver.model.place(), KeyContext::Question);
+    assert!(driver.text().contains("Y confirms"), "{}", driver.text());
+    driver.press("Esc");
+    assert_eq!(driver.model.place(), KeyContext::Pools);
+    let mut empty = unprotecting();
+    empty.press("Enter Enter");
+    assert!(empty.asked.is_empty());
+    assert_eq!(empty.model.place(), KeyContext::Pools);
+}
+
+#[test]
+fn a_field_takes_every_letter_also_those_that_are_keys_elsewhere() {
+    let mut driver = unprotecting();
+    driver.press("Y y q j k ? R A /");
+    let Screen::Question(question) = driver.model.screen() else {
+        panic!("{}", driver.text());
+    };
+    assert_eq!(question.fields[0].text, "Yyqjk?RA/");
+    assert!(driver.asked.is_empty());
+}
+
+#[test]
+fn a_wrong_word_is_said_beside_its_field_and_y_leads_back_to_it() {
+    let mut driver = unprotecting();
+    driver.press("w e Tab");
+    assert!(
+        driver.text().contains("this is not the name"),
+        "{}",
+        driver.text()
+    );
+    driver.press("Y");
+    assert!(driver.asked.is_empty(), "a wrong name confirmed");
+    assert_eq!(driver.model.place(), KeyContext::Field);
+    driver.press("b Tab Y");
+    assert_eq!(driver.asked.len(), 1);
+}
+
+#[test]
+fn what_comes_within_400_ms_of_a_new_picture_is_a_word_whole_but_no_answer() {
+    let mut driver = unprotecting();
+    // Of `12h`, typed in a hurry, no `2h` must be left.
+    driver.say(Msg::Key(fixture::key_of("w")));
+    driver.press("e b");
+    driver.wait(1000);
+    driver.say(Msg::Key(fixture::key_of("Tab")));
+    driver.wait(399);
+    driver.say(Msg::Key(fixture::key_of("Y")));
+    assert!(
+        driver.asked.is_empty(),
+        "what was typed in a hurry confirmed"
+    );
+    driver.wait(1);
+    driver.say(Msg::Key(fixture::key_of("Y")));
+    assert_eq!(driver.asked.len(), 1, "{}", driver.text());
+}
+
+#[test]
+fn a_name_that_is_wanted_cannot_be_pasted() {
+    let mut driver = unprotecting();
+    driver.wait(1000);
+    driver.say(Msg::Paste("web".to_owned()));
+    assert!(
+        driver.text().contains("a paste is ignored"),
+        "{}",
+        driver.text()
+    );
+    driver.press("Tab Y");
+    assert!(driver.asked.is_empty());
+}
+
+#[test]
+fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
+    let answered = |answer: CommandResult| {
+        let mut driver = unprotecting();
+        driver.press("w e b Tab Y");
+        driver.say(Msg::Submitted(Ok(key::command("1"))));
+        driver.see(fixture::world());
+        driver.model.now = fixture::now();
+        driver.say(Msg::Key(fixture::key_of("Esc")));
+        assert_eq!(driver.model.place(), KeyContext::Question, "asked is asked");
+        let store = fixture::store();
+        let ask = Command {
+            by: "me".to_owned(),
+            at: fixture::now(),
+            kind: driver.asked[0].what().clone(),
+            result: Some(answer),
+        };
+        fixture::write(&store, [(key::command("1"), ask)]);
+        driver.see(FleetStatus::new(
+            Snapshot::read(&store).unwrap(),
+            fixture::now(),
+        ));
+        driver
+    };
+    let refused = answered(CommandResult::Rejected(
+        "somebody was faster\nhint: look".to_owned(),
+    ));
+    assert_eq!(refused.model.place(), KeyContext::Question);
+    assert!(
+        refused.text().contains("somebody was faster"),
+        "{}",
+        refused.text()
+    );
+    let done = answered(CommandResult::Done(
+        "web is not protected from now on".to_owned(),
+    ));
+    assert_eq!(done.model.place(), KeyContext::Pools);
+    assert!(
+        done.text().contains("not protected from now on"),
+        "{}",
+        done.text()
+    );
+}
+
+#[test]
+fn a_pool_without_protection_is_protected_by_one_y() {
+    let mut driver = Driver::new();
+    let label = "protect batch: who takes servers away types its name";
+    let unprotected = |world: FleetStatus| {
+        let mut snapshot = world.snapshot;
+        snapshot.fleet.pools.get_mut("batch").unwrap().protected = false;
+        FleetStatus::new(snapshot, fixture::now())
+    };
+    driver.see(unprotected(fixture::world()));
+    let at = driver
+        .model
+        .pool_names()
+        .iter()
+        .position(|it| it.as_str() == "batch");
+    choose(&mut driver, &"j ".repeat(at.unwrap()), label);
+    driver.press("y");
+    let on = CommandKind::Protect {
+        pool: "batch".parse().unwrap(),
+        on: true,
+        typed: None,
+    };
+    assert_eq!(driver.asked[0].what(), &on);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(60))]
+
+    #[test]
+    fn no_row_of_keys_asks_before_every_field_is_as_it_should_be(
+        keys in prop::collection::vec(
+            prop::sample::select(vec!["w", "e", "b", "Y", "y", "Enter", "Tab", "Up", "Down", "Backspace", "Space"]),
+            1..25,
+        ),
+    ) {
+        let mut driver = unprotecting();
+        for key in keys {
+            let complete = match driver.model.screen() {
+                Screen::Question(question) => {
+                    question.field().is_none() && question.fields[0].text == "web"
+                }
+                _ => return Ok(()),
+            };
+            driver.press(key);
+            prop_assert!(driver.asked.is_empty() || (complete && key == "Y"), "{} asked", key);
+            if !driver.asked.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Stalled terminals, oversized input, panics and lost sessions.
+
+use std::{
+    fs,
+    path::Path,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
+
+use pooldeck::{
+    store::{snapshot::Snapshot, sqlite::SqliteStore},
+    tui::FleetStatus,
+};
+use portable_pty::CommandBuilder;
+
+use super::{demo::Demo, driver::Driver, pty, pty::Pty};
+
+#[test]
+fn a_reader_that_stalls_and_comes_back_finds_the_newest_picture_and_what_it_missed() {
+    let mut pty = Pty::mute(pty::deck("room"));
+    thread::sleep(Duration::from_millis(700));
+    // Each is a whole screen, and the kernel holds ten at most: the rest is left out, not queued.
+    for _ in 0..40 {
+        pty.press("2");
+        thread::sleep(Duration::from_millis(60));
+        pty.press("1");
+        thread::sleep(Duration::from_millis(60));
+    }
+    pty.press("2");
+    pty.read();
+    pty.until("ZONE");
+    thread::sleep(Duration::from_millis(1500));
+    let bytes = pty.bytes().len();
+    assert!(bytes < 40_000, "{bytes} bytes were queued");
+    pty.draws_the_same_anew(Duration::from_millis(400));
+    pty.press("?G");
+    pty.until("frames were dropped");
+}
+
+#[test]
+fn on_a_slow_link_no_clock_costs_a_byte_and_a_key_is_still_answered() {
+    let mut pty = Pty::start(pty::deck("slow"));
+    pty.until("slow link");
+    thread::sleep(Duration::from_millis(1500));
+    let before = pty.bytes().len();
+    thread::sleep(Duration::from_millis(2500));
+    assert_eq!(pty.bytes().len(), before);
+    pty.press("2");
+    pty.until("ZONE");
+}
+
+#[test]
+fn a_bomb_of_pasted_text_is_ignored_whole() {
+    let mut pty = Pty::start(pty::deck("room"));
+    pty.until("PROBLEMS");
+    let bomb = "RAyY\r\x03q\x1b[A".repeat(20_000);
+    pty.press(&format!("\x1b[200~{bomb}\x1b[201~"));
+    pty.until("a paste is ignored");
+    pty.press("2");
+    pty.until("ZONE");
+}
+
+#[test]
+fn a_fault_in_the_work_is_the_works_answer_and_the_next_work_is_done() {
+    let mut pty = Pty::start(pty::deck("unwritable"));
+    pty.until("PROBLEMS");
+    for _ in 0..2 {
+        pty.press("1jjR112");
+        pty.until("the closest fit");
+        pty.press("\r");
+        pty.until("Y confirms");
+        // The room's clock stands still, and so do the 400 ms in which nothing can be confirmed.
+        pty.press("qq");
+        thread::sleep(Duration::from_millis(200));
+    }
+    pty.press("3\rA\r");
+    pty.until("y does it now");
+    thread::sleep(Duration::from_millis(600));
+    pty.press("y");
+    pty.until("a fault in pooldeck ended this");
+    pty.press("1jjR112");
+    pty.until("the closest fit");
+    assert!(!pty.screen().contents().contains("panicked"));
+}
+
+/// The numbers of a row of `pool list` or of home, but for what is used just now.
+fn numbers(text: &str, name: &str) -> Vec<String> {
+    let Some(line) = text.lines().find(|line| line.starts_with(name)) else {
+        return Vec::new();
+    };
+    let line = line.split(", ").next().unwrap().to_owned()
+        + line
+            .rsplit("unknown")
+            .next()
+            .filter(|it| *it != line)
+            .unwrap_or("");
+    let mut cells: Vec<&str> = line.split_whitespace().collect();
+    cells.retain(|cell| cell.contains(|c: char| c.is_ascii_digit()));
+    if cells.len() == 10 {
+        cells.remove(6);
+        cells.remove(2);
+    }
+    let plain = |cell: &str| cell.trim_matches(['≥', '!', '?']).to_owned();
+    cells.into_iter().map(plain).collect()
+}
+
+#[test]
+fn a_login_that_ends_in_the_middle_of_a_run_ends_nothing_and_the_next_one_shows_it() {
+    let demo = Demo::start();
+    let mut first = Pty::start(demo.deck());
+    first.until("web");
+    let begin = Instant::now();
+    // The two ways to see have the same numbers, once everything was looked at.
+    loop {
+        let (listed, shown) = (demo.says("pool list"), first.screen().contents());
+        let same = ["web", "batch", "lab", "spare"].into_iter().all(|name| {
+            let (listed, shown) = (numbers(&listed, name), numbers(&shown, name));
+            listed == shown && listed.len() > 2
+        });
+        if same {
+            break;
+        }
+        assert!(
+            begin.elapsed() < Duration::from_secs(30),
+            "{listed}\n{shown}"
+        );
+        thread::sleep(Duration::from_millis(200));
+    }
+
+    // What is to open k9s says why it cannot, and the deck is back: the program around the deck holds its own output.
+    first.press("o");
+    first.until("a demo's store");
+    let asked = demo.says("pool resize web --cores +48 --yes --no-wait");
+    first.press("3");
+    first.until("grow web");
+    first.press("\r");
+    first.until("proved");
+    first.signal("HUP");
+    let (_, took) = first.ended();
+    assert!(took < Duration::from_millis(800), "{took:?}");
+    let meanwhile = demo.says("run list");
+    assert!(!meanwhile.contains("succeeded"), "{meanwhile}");
+    let done = demo.wait("succeeded", "run list");
+    assert!(done.contains("grow web"), "{asked}\n{done}");
+    let mut second = Pty::start(demo.deck());
+    second.until("web");
+    second.press("3");
+    second.until("succeeded");
+}
+
+/// The deck as it is opened first of all: with an inventory, and no captain. Every server is behind a door that is closed.
+fn first_login(folder: &Path) -> Pty {
+    let hosts = "all:\n  vars: { ansible_port: 1, pooldeck_use: true }\n  hosts:\n    \
+        s1: { ansible_host: 127.0.0.1 }\n    s2: { ansible_host: 127.0.0.2 }\n";
+    fs::write(folder.join("hosts.yaml"), hosts).unwrap();
+    let mut command = CommandBuilder::new(env!("CARGO_BIN_EXE_pooldeck"));
+    command.args(["--store", &format!("sqlite:{}/room.db", folder.display())]);
+    command.args(["--inventory", &format!("{}/hosts.yaml", folder.display())]);
+    command.env("LANG", "C.UTF-8");
+    command.env("HOME", folder);
+    command.env("XDG_CONFIG_HOME", folder);
+    Pty::start(command)
+}
+
+#[test]
+fn the_first_picture_waits_for_no_captain_and_says_that_one_is_started() {
+    let folder = tempfile::tempdir().unwrap();
+    let deck = first_login(folder.path());
+    deck.until("starting a captain");
+    deck.until("ssh refused");
+    let text = deck.screen().contents();
+    assert!(
+        !text.contains("NO CAPTAIN") && !text.contains("starting"),
+        "{text}"
+    );
+    let store = SqliteStore::open_read_only(&folder.path().join("room.db")).unwrap();
+    let captain = Snapshot::read(&store).unwrap().captain.unwrap();
+    let told = Command::new("kill").arg(captain.pid.to_string()).status();
+    assert!(told.unwrap().success());
+}
+
+#[test]
+fn a_captain_that_was_started_and_then_fell_silent_is_none_and_not_one_that_still_starts() {
+    let mut driver = Driver::new();
+    let spoke = driver.model.status.snapshot.clone();
+    let mut silent = spoke.clone();
+    silent.captain = None;
+    driver.model.autostarted = Some(driver.model.now);
+    driver.see(FleetStatus::new(silent, driver.model.now));
+    assert!(driver.text().contains("starting a captain"));
+    driver.see(FleetStatus::new(spoke, driver.model.now));
+    driver.wait(11_000);
+    assert!(
+        driver.text().contains("NO CAPTAIN since"),
+        "{}",
+        driver.text()
+    );
+}
+
+#[test]
+fn a_captain_that_cannot_be_started_is_said_in_the_deck_which_shows_what_there_is() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("captain.log")).unwrap();
+    let deck = first_login(folder.path());
+    deck.until("no captain can be started");
+    deck.until("NO CAPTAIN yet");
+}

@@ -1,0 +1,40 @@
+//! Responsiveness at 64 kbit/s with 300 ms latency.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use super::{demo::Demo, pty::Pty};
+
+/// 64 kbit/s.
+const BYTES: usize = 8000;
+const LATE: Duration = Duration::from_millis(300);
+
+#[test]
+fn on_a_narrow_line_keys_are_answered_no_backlog_grows_and_the_deck_says_that_it_is_slow() {
+    let demo = Demo::start();
+    let mut deck = Pty::mute(demo.deck());
+    deck.read_slowly(BYTES, LATE);
+    deck.until("spare         7 servers");
+    let answer = |deck: &mut Pty, key: &str, text: &str| {
+        let pressed = Instant::now();
+        deck.press(key);
+        deck.until(text);
+        pressed.elapsed()
+    };
+    // A whole screen of 2.5 kB is 0.3 s on its way, and it comes 0.3 s later.
+    let took = answer(&mut deck, "2", "ZONE");
+    assert!(took < Duration::from_millis(1500), "{took:?}");
+
+    // A finger that leafs faster than the line carries.
+    for key in ["1", "2"].into_iter().cycle().take(80) {
+        deck.press(key);
+        thread::sleep(Duration::from_millis(60));
+    }
+    let took = answer(&mut deck, "3", "Runs");
+    assert!(took < Duration::from_secs(3), "{took:?} behind");
+    deck.until("slow link");
+    thread::sleep(Duration::from_secs(2));
+    deck.draws_the_same_anew(Duration::from_secs(2));
+}

@@ -1,0 +1,131 @@
+//! A simulated month leaks no memory, threads or file descriptors.
+
+use std::{
+    alloc::{GlobalAlloc, Layout, System},
+    process::Command,
+    sync::atomic::{AtomicUsize, Ordering},
+    thread,
+    time::Duration,
+};
+
+use pooldeck::{
+    store::{record::seen_key, snapshot::SnapshotReader},
+    tui::{FleetStatus, view},
+};
+use ratatui::{Terminal, backend::TestBackend};
+
+use super::{demo::Demo, driver::Driver, fixture, pty::Pty};
+
+/// The bytes that are allocated now. What the kernel says of a process comes in pages and hides small leaks.
+static HELD: AtomicUsize = AtomicUsize::new(0);
+
+struct Counting;
+
+#[global_allocator]
+static COUNTING: Counting = Counting;
+
+#[expect(
+    unsafe_code,
+    reason = "an allocator is an unsafe trait; this one only counts"
+)]
+// SAFETY: everything is done by the system's allocator, with the same layouts.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        HELD.fetch_add(layout.size(), Ordering::Relaxed);
+        // SAFETY: the caller keeps the same promises.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+        HELD.fetch_sub(layout.size(), Ordering::Relaxed);
+        // SAFETY: the caller keeps the same promises.
+        unsafe { System.dealloc(at, layout) }
+    }
+}
+
+/// One for each hour of a day: every kind of screen, a filter, a mark, a plan.
+const KEYS: &str = "2 Space C / s Esc Enter Esc 3 Enter l Esc Esc 4 5 ? Esc : Esc 1 R Esc A Esc";
+
+/// A deck reads the store once a second. Each hour stands for one such reading here.
+const DAY: usize = 24;
+
+/// Of those days in which growth counts.
+const READINGS: usize = 28 * DAY;
+
+#[test]
+fn a_month_at_the_deck_leaves_nothing_behind_in_memory() {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["tui::soak::month", "--exact", "--nocapture"]);
+    let out = command.env("DECK_SOAK", "1").output().unwrap();
+    let text = String::from_utf8_lossy(&out.stdout).into_owned();
+    let grown = text.split("grown by ").nth(1);
+    let grown = grown.and_then(|it| it.split_whitespace().next()?.parse::<usize>().ok());
+    // 1 MiB a day is 12 bytes with each of 86,400 readings.
+    assert!(grown.is_some_and(|it| it < 12 * READINGS), "{text}");
+}
+
+/// The month itself, in a process of its own where nothing else is allocated.
+#[test]
+fn month() {
+    if std::env::var_os("DECK_SOAK").is_none() {
+        return;
+    }
+    assert_eq!(KEYS.split(' ').count(), DAY);
+    let store = fixture::store();
+    let mut reading = SnapshotReader::new(&store).unwrap();
+    let mut driver = Driver::new();
+    let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
+    let mut days = |count: usize| {
+        for (hour, key) in (0..).zip(KEYS.split(' ').cycle()).take(count * DAY) {
+            driver.wait(3_600_000);
+            let now = driver.model.now;
+            let mut captain = fixture::captain();
+            captain.at = now;
+            fixture::see(&store, [(seen_key::CAPTAIN.to_owned(), captain)]);
+            let server = fixture::name("s04");
+            let mut seen = reading.snapshot().observed.servers[&server].clone();
+            (seen.last_attempt, seen.last_seen) = (Some(now), Some(now));
+            seen.usage.as_mut().unwrap().load = f64::from(hour % 7);
+            fixture::see(&store, [(seen_key::server(&server), seen)]);
+            reading.refresh(&store).unwrap();
+            driver.see(FleetStatus::new(reading.snapshot().clone(), now));
+            driver.press(key);
+            driver.effects = Vec::new();
+            terminal
+                .draw(|frame| {
+                    view(&driver.model, frame);
+                })
+                .unwrap();
+        }
+        HELD.load(Ordering::Relaxed)
+    };
+    // What is kept of the past has its full length after two days.
+    let before = days(2);
+    let after = days(READINGS / DAY);
+    println!("grown by {} bytes", after.saturating_sub(before));
+}
+
+#[test]
+fn whoever_opens_everything_again_and_again_leaves_no_thread_and_no_file_open() {
+    let demo = Demo::start();
+    let mut deck = Pty::start(demo.deck());
+    deck.until("spare         7 servers");
+    // Not batch, the first: its simulated operator may be at work there.
+    deck.press("j");
+    let mut round = || {
+        for keys in ["2", "3", "?", "q", "4", "1", "R", "80", "\r"] {
+            deck.press(keys);
+            thread::sleep(Duration::from_millis(20));
+        }
+        deck.until("Preview");
+        deck.press("qq1o");
+        deck.until("a demo's store");
+        deck.press("1");
+        deck.holds()
+    };
+    let before = round();
+    for _ in 0..9 {
+        round();
+    }
+    assert_eq!(round(), before, "threads and files");
+}

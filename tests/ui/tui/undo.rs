@@ -1,0 +1,147 @@
+//! Undoing the last command, which always needs confirmation.
+
+use pooldeck::{
+    model::{Epoch, RunId},
+    run::{Event, EventKind},
+    store::{
+        record::{Command, CommandKind, CommandResult, key},
+        snapshot::Snapshot,
+    },
+    tui::{
+        FleetStatus,
+        keymap::{KeyContext, TABLE, UiCommand},
+    },
+};
+
+use super::{driver::Driver, fixture, maintenance::maintained, prompt::choose};
+
+/// The key as the command table has it.
+fn key_back() -> String {
+    let entry = TABLE.iter().find(|it| it.command == UiCommand::TakeBack);
+    entry.unwrap().keys[0].to_string()
+}
+
+/// The captain does what it was asked last, and answers.
+fn done(driver: &mut Driver, answer: CommandResult, does: impl FnOnce(&mut Snapshot)) {
+    driver.say(pooldeck::tui::Msg::Submitted(Ok(key::command("1"))));
+    let mut snapshot = driver.model.status.snapshot.clone();
+    does(&mut snapshot);
+    let ask = Command {
+        by: "me".to_owned(),
+        at: fixture::now(),
+        kind: driver.asked.last().unwrap().what().clone(),
+        result: Some(answer),
+    };
+    snapshot.commands.insert(key::command("1"), ask);
+    driver.see(FleetStatus::new(snapshot, fixture::now()));
+}
+
+/// Run 12 was paused a moment ago.
+fn paused() -> Driver {
+    let mut driver = Driver::new();
+    choose(&mut driver, "", "pause run 12: start nothing new");
+    driver.press("y");
+    done(&mut driver, CommandResult::Run(RunId(12)), |snapshot| {
+        let run = snapshot.runs.get_mut(&RunId(12)).unwrap();
+        let fact = EventKind::Paused {
+            by: "me".to_owned(),
+            reason: String::new(),
+        };
+        let (at, epoch) = (fixture::now(), Epoch(4));
+        run.apply(&Event {
+            at,
+            epoch,
+            kind: fact,
+        })
+        .unwrap();
+    });
+    driver
+}
+
+#[test]
+fn a_key_opens_the_reverse_of_what_was_just_done_and_does_not_do_it() {
+    let mut driver = paused();
+    let said = format!("{} takes it back", key_back());
+    assert!(driver.text().contains(&said), "{}", driver.text());
+    // The `y` that was on its way is no answer to it.
+    driver.say(pooldeck::tui::Msg::Key(fixture::key_of(&key_back())));
+    driver.say(pooldeck::tui::Msg::Key(fixture::key_of("y")));
+    assert_eq!(driver.asked.len(), 1, "{}", driver.text());
+    let text = driver.text();
+    assert!(
+        text.contains("resume run 12") && text.contains("does it now"),
+        "{text}"
+    );
+    driver.press("y");
+    assert_eq!(driver.asked[1].what(), &CommandKind::Resume(RunId(12)));
+}
+
+#[test]
+fn a_maintenance_that_was_prolonged_is_not_ended_in_passing() {
+    let mut driver = Driver::on(maintained());
+    choose(
+        &mut driver,
+        "2 / s 2 3 Enter",
+        "prolong maintenance of s23 …",
+    );
+    driver.wait(1000);
+    driver.type_text("9h");
+    driver.press("Tab d i s k Tab Y");
+    done(
+        &mut driver,
+        CommandResult::Done("it is so".to_owned()),
+        |_| (),
+    );
+    let text = driver.text();
+    assert!(
+        text.contains("it is so") && !text.contains("takes it back"),
+        "{text}"
+    );
+    driver.press(&key_back());
+    assert_eq!(
+        driver.model.place(),
+        KeyContext::Servers,
+        "{}",
+        driver.text()
+    );
+}
+
+#[test]
+fn esc_keeps_what_was_done_and_after_ten_seconds_the_key_takes_nothing_back() {
+    let mut driver = paused();
+    let before = driver.model.place();
+    driver.press(&key_back());
+    driver.press("Esc");
+    assert_eq!(driver.model.place(), before);
+    let mut driver = paused();
+    driver.wait(10_000);
+    assert!(
+        !driver.text().contains("takes it back"),
+        "{}",
+        driver.text()
+    );
+    driver.press(&key_back());
+    assert_eq!(driver.model.place(), before);
+    assert!(driver.text().contains("nothing was done just now"));
+}
+
+#[test]
+fn what_wants_words_to_be_taken_back_asks_for_them() {
+    let mut driver = Driver::new();
+    let mut snapshot = fixture::world().snapshot;
+    let web = |snapshot: &mut Snapshot, on| {
+        let pool = snapshot.fleet.pools.get_mut("web").unwrap();
+        pool.protected = on;
+    };
+    web(&mut snapshot, false);
+    driver.see(FleetStatus::new(snapshot, fixture::now()));
+    let label = "protect web: who takes servers away types its name";
+    choose(&mut driver, "j j", label);
+    driver.press("y");
+    let answer = CommandResult::Done("web is protected from now on".to_owned());
+    done(&mut driver, answer, |snapshot| web(snapshot, true));
+    driver.press(&key_back());
+    assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
+    assert!(driver.text().contains("Take the protection of web away"));
+    assert_eq!(driver.asked.len(), 1);
+}

@@ -1,0 +1,114 @@
+//! The wall's large digits match the dashboard.
+
+use pooldeck::wall::draw::font;
+use ratatui::{buffer::Buffer, layout::Rect, style::Style};
+
+use super::{shows, text, view};
+use crate::tui::numbers::{POOLS, after, line, screen, table, words};
+
+/// Large letters between two columns of five lines, each as its blocks stand.
+fn letters(lines: &[Vec<char>], from: usize, to: usize) -> Vec<Vec<bool>> {
+    let block = |x: usize, y: usize| lines[y].get(x) == Some(&'█');
+    let drawn = |x: &usize| (0..5).any(|y| block(*x, y));
+    let Some(last) = (from..to).rev().find(drawn) else {
+        return Vec::new();
+    };
+    let mut found = Vec::new();
+    let mut end = last + 1;
+    while from + 3 <= end && (end - 3..end).any(|x| drawn(&x)) {
+        let cells = (0..5).flat_map(|y| (end - 3..end).map(move |x| (x, y)));
+        found.push(cells.map(|(x, y)| block(x, y)).collect());
+        end = end.saturating_sub(4);
+    }
+    found.reverse();
+    found
+}
+
+/// The number that these letters say.
+fn read(lines: &[Vec<char>], from: usize, to: usize) -> u64 {
+    let area = Rect::new(0, 0, 39, 5);
+    let mut buffer = Buffer::empty(area);
+    font::write(&mut buffer, area, "0123456789", 1, Style::new());
+    let symbols: Vec<char> = buffer
+        .content
+        .iter()
+        .map(|cell| cell.symbol().chars().next().unwrap())
+        .collect();
+    let known: Vec<Vec<char>> = symbols.chunks(39).map(<[char]>::to_vec).collect();
+    let known = letters(&known, 0, 39);
+    let digits = letters(lines, from, to).into_iter().map(|letter| {
+        let digit = known.iter().position(|it| *it == letter);
+        u64::try_from(digit.unwrap_or_else(|| panic!("no digit: {letter:?}"))).unwrap()
+    });
+    digits.reduce(|number, digit| 10 * number + digit).unwrap()
+}
+
+#[test]
+fn a_pools_large_numbers_are_the_parts_that_the_deck_shows() {
+    let home = table(&screen(""), "POOL");
+    let wall = text(&shows(view()), 80, 24);
+    let lines: Vec<Vec<char>> = wall.lines().map(|line| line.chars().collect()).collect();
+    let heads = wall
+        .lines()
+        .position(|line| line.starts_with("CPU %"))
+        .unwrap();
+    let mut starts: Vec<usize> = wall
+        .lines()
+        .nth(heads)
+        .unwrap()
+        .match_indices(['C', 'm'])
+        .map(|(x, _)| x)
+        .collect();
+    starts.retain(|x| *x == 0 || lines[heads][x - 1] == ' ');
+    starts.push(80);
+    let names = words(wall.lines().nth(heads - 2).unwrap());
+    let names = names.into_iter().filter(|name| home.contains_key(*name));
+    let parts = starts
+        .windows(2)
+        .map(|span| read(&lines[heads + 1..], span[0], span[1]));
+    let parts: Vec<u64> = parts.collect();
+    let mut compared = 0;
+    for (name, shown) in names.zip(parts.chunks(2)) {
+        for (percent, suffix) in shown.iter().zip(["", "2"]) {
+            let number = |head: &str| {
+                home[name][&format!("{head}{suffix}")]
+                    .parse::<f64>()
+                    .unwrap()
+            };
+            let (used, max) = (number("used"), number("max"));
+            // Both are rounded: the number by a half, or a twentieth below ten, the part by one.
+            let off = 100.0 * 0.5 / max + 1.0;
+            let part = 100.0 * used / max;
+            assert!(
+                (f64::from(u32::try_from(*percent).unwrap()) - part).abs() <= off,
+                "{name}: {percent} % of {used} in {max}\n{wall}"
+            );
+            compared += 1;
+        }
+    }
+    assert_eq!(compared, 2 * POOLS.len(), "{wall}");
+}
+
+#[test]
+fn the_walls_counts_and_its_run_are_those_of_the_deck() {
+    let (home, wall) = (screen(""), text(&shows(view()), 132, 43));
+    let wall: Vec<String> = wall.lines().map(str::to_owned).collect();
+    let offered = words(&home[0])[3..6].join(" ");
+    let spare = format!("{} spare", after(line(&home, "spare"), "spare"));
+    assert!(
+        wall[0].contains(&offered) && wall[0].contains(&spare),
+        "{}",
+        wall[0]
+    );
+    let problems = wall
+        .iter()
+        .filter(|line| line.starts_with(['▲', '#']) && !line.contains(['●', '◐']));
+    assert_eq!(
+        problems.count().to_string(),
+        after(line(&home, "PROBLEMS"), "PROBLEMS")
+    );
+    let run = |lines: &[String]| {
+        line(lines, "◐ grow batch").split_once(" of ").unwrap().1[..2].to_owned()
+    };
+    assert_eq!(run(&wall), run(&home));
+}
