@@ -1,82 +1,81 @@
 # shellcheck shell=sh
-# Gives a new node its pod range and labels, waits until it is Ready, and proves that it is the machine that was meant.
-# It must never believe a name alone: machine id, address and version have to be equal. Of one more control plane etcd's members are asked:
-# each of POOLDECK_ETCD answers, and each knows all of them as voters.
-# Facts: kubectl wait watches, so nothing is polled; --for=create exists since 1.31; the pool does not allocate ranges itself.
+# Sets a new node's pod CIDR and labels, waits until it is Ready, and verifies its machine ID, address and version. For
+# an additional control plane, every etcd member in POOLDECK_ETCD must also list all of them as voters.
+# Facts: `kubectl wait --for=create` exists since 1.31; the controller manager does not allocate node CIDRs here.
 check() {
-    [ "${POOLDECK_UNDONE:-0}" != 1 ] || ! pool_has_ended || { not_so 'its pool has ended'; return; }
-    found=$(view 2>&1) || cannot_tell "$found"
-    [ -n "$found" ] || { not_so "no node \`$POOLDECK_NODE\` yet"; return; }
-    # Taken back means that this machine has no Node, not that its Node is not Ready.
+    [ "${POOLDECK_UNDONE:-0}" != 1 ] || ! pool_has_ended || { not_so 'the cluster no longer exists'; return; }
+    found=$(node_summary 2>&1) || cannot_tell "$found"
+    [ -n "$found" ] || { not_so "node \`$POOLDECK_NODE\` has not registered"; return; }
+    # The undo is complete when this machine has no Node object, whatever its readiness.
     if [ "${POOLDECK_UNDONE:-0}" = 1 ]; then
-        [ "${found%% *}" = "$POOLDECK_MACHINE_ID" ] || not_so "node \`$POOLDECK_NODE\` is another machine"
+        [ "${found%% *}" = "$POOLDECK_MACHINE_ID" ] || not_so "node \`$POOLDECK_NODE\` has a different machine ID"
         return
     fi
-    wanted="$POOLDECK_MACHINE_ID $POOLDECK_NODE_IP $POOLDECK_VERSION $POOLDECK_NODE_CIDR $(wanted_labels)True"
-    [ "$found" = "$wanted" ] || { not_so "node \`$POOLDECK_NODE\` is \`$found\`, wanted is \`$wanted\`"; return; }
-    all_vote
+    expected="$POOLDECK_MACHINE_ID $POOLDECK_NODE_IP $POOLDECK_VERSION $POOLDECK_NODE_CIDR $(expected_labels)True"
+    [ "$found" = "$expected" ] || { not_so "node \`$POOLDECK_NODE\` is \`$found\`, expected \`$expected\`"; return; }
+    all_members_vote
 }
 
-# all_vote is 3, cannot tell, where a member does not answer.
-all_vote() {
+# Returns 3 (unknown) if a member does not respond.
+all_members_vote() {
     voters=$(for address in ${POOLDECK_ETCD:-}; do say "$address voter"; done | sort)
     for address in ${POOLDECK_ETCD:-}; do
         members=$(etcd_members "$address") || { say "etcd on $address: $members"; return 3; }
         members=$(printf '%s\n' "$members" | cut -d ' ' -f 1,2 | sort)
-        [ "$members" = "$voters" ] || { not_so "etcd on $address knows \`$members\`, wanted is \`$voters\`"; return; }
+        [ "$members" = "$voters" ] || { not_so "etcd on $address lists \`$members\`, expected \`$voters\`"; return; }
     done
 }
 
-# labels prints k=v words: the wanted labels and the zone.
+# Prints the desired labels, including the zone, as KEY=VALUE words.
 labels() {
     printf '%s' "${POOLDECK_LABELS:-}" | tr ',' ' '
     [ -z "${POOLDECK_ZONE:-}" ] || printf ' topology.kubernetes.io/zone=%s' "$POOLDECK_ZONE"
 }
-wanted_labels() { for label in $(labels); do printf '%s ' "$label"; done; }
-# view prints machine, address, version, range, the wanted labels as they are, and whether it is Ready; nothing when there is no node.
-view() {
-    shown=
-    for label in $(labels); do shown="$shown${label%%=*}={{with .metadata.labels}}{{with index . \"${label%%=*}\"}}{{.}}{{end}}{{end}} "; done
+expected_labels() { for label in $(labels); do printf '%s ' "$label"; done; }
+# Prints machine ID, address, version, pod CIDR, current label values and readiness; nothing if the node is missing.
+node_summary() {
+    label_template=
+    for label in $(labels); do label_template="$label_template${label%%=*}={{with .metadata.labels}}{{with index . \"${label%%=*}\"}}{{.}}{{end}}{{end}} "; done
     k get node "$POOLDECK_NODE" --ignore-not-found -o go-template="{{.status.nodeInfo.machineID}} \
 {{range .status.addresses}}{{if eq .type \"InternalIP\"}}{{.address}}{{end}}{{end}} {{.status.nodeInfo.kubeletVersion}} \
-{{with .spec.podCIDR}}{{.}}{{else}}-{{end}} $shown{{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}"
+{{with .spec.podCIDR}}{{.}}{{else}}-{{end}} $label_template{{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}"
 }
 
 apply() {
     limit=${POOLDECK_DEADLINE:-120}
-    found=$(view) || later 'the API server does not answer' 'it is tried again'
+    found=$(node_summary) || later 'the API server is unreachable' 'the step is retried automatically'
     if [ -z "$found" ]; then
         say "waiting for node $POOLDECK_NODE"
-        wait_for create || later "node \`$POOLDECK_NODE\` has not registered within $limit s" 'look at `journalctl -u kubelet` on that server'
-        found=$(view) || later 'the API server does not answer' 'it is tried again'
+        wait_for create || later "node \`$POOLDECK_NODE\` has not registered within $limit s" 'check `journalctl -u kubelet` on that server'
+        found=$(node_summary) || later 'the API server is unreachable' 'the step is retried automatically'
     fi
     machine=${found%% *}
-    [ "$machine" = "$POOLDECK_MACHINE_ID" ] || fail "node \`$POOLDECK_NODE\` is another machine ($machine)" 'two servers with one name, or a clone with one machine-id: mend that first'
+    [ "$machine" = "$POOLDECK_MACHINE_ID" ] || fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'check for two servers with the same name or a cloned /etc/machine-id'
     range=$(printf '%s' "$found" | cut -d ' ' -f 4)
     [ "$range" = - ] || [ "$range" = "$POOLDECK_NODE_CIDR" ] ||
-        fail "node \`$POOLDECK_NODE\` has the pod range $range, not $POOLDECK_NODE_CIDR" 'remove that node and join it anew: a range cannot be changed'
-    k patch node "$POOLDECK_NODE" --type=merge -p "{\"spec\":{\"podCIDR\":\"$POOLDECK_NODE_CIDR\",\"podCIDRs\":[\"$POOLDECK_NODE_CIDR\"]},\"metadata\":{\"labels\":{$(labels_json)}}}" >/dev/null || later 'the API server did not take the range and the labels' 'it is tried again'
-    # A node that has registered needs its token no more; it goes while the node becomes Ready.
+        fail "node \`$POOLDECK_NODE\` has pod CIDR $range, not $POOLDECK_NODE_CIDR" 'delete the node and join it again: the pod CIDR is immutable'
+    k patch node "$POOLDECK_NODE" --type=merge -p "{\"spec\":{\"podCIDR\":\"$POOLDECK_NODE_CIDR\",\"podCIDRs\":[\"$POOLDECK_NODE_CIDR\"]},\"metadata\":{\"labels\":{$(labels_json)}}}" >/dev/null || later 'failed to set the pod CIDR and labels' 'the step is retried automatically'
+    # A registered node no longer needs its bootstrap token. Delete it while waiting for Ready.
     [ "$POOLDECK_ROLE" = control-plane ] || { k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null & token=$!; }
-    [ -z "${POOLDECK_ETCD:-}" ] || keys_away
+    [ -z "${POOLDECK_ETCD:-}" ] || delete_join_secrets
     case $found in
         *' True') ;;
         *)
             say "waiting until node $POOLDECK_NODE is Ready"
-            wait_for condition=Ready || later "node \`$POOLDECK_NODE\` is not Ready within $limit s: $(why)" 'look at `journalctl -u kubelet` on that server'
+            wait_for condition=Ready || later "node \`$POOLDECK_NODE\` is not Ready within $limit s: $(ready_message)" 'check `journalctl -u kubelet` on that server'
             ;;
     esac
     say "node $POOLDECK_NODE is Ready"
-    wait_until "$limit" all_vote || later "etcd has not all its voters within $limit s: $(all_vote)" 'look at `crictl logs` of etcd on that server'
-    [ -z "${token:-}" ] || wait "$token" || later 'the join token could not be removed' 'it is tried again'
+    wait_until "$limit" all_members_vote || later "not all etcd members became voters within $limit s: $(all_members_vote)" 'check `crictl logs` of etcd on that server'
+    [ -z "${token:-}" ] || wait "$token" || later 'failed to delete the bootstrap token' 'the step is retried automatically'
 }
-# keys_away removes what one more control plane needed to join: its token, the cluster's keys, and the token by which they would expire.
-keys_away() {
+# Deletes a control-plane join's bootstrap token, the uploaded certificates and the token that would expire them.
+delete_join_secrets() {
     # shellcheck disable=SC2086 # none, or one word
     expiry=$(k -n kube-system get secret kubeadm-certs --ignore-not-found -o 'jsonpath={.metadata.ownerReferences[0].name}') &&
         k -n kube-system delete secret kubeadm-certs $expiry --ignore-not-found >/dev/null &&
         k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null ||
-        later 'the join token and the keys could not be removed' 'it is tried again'
+        later 'failed to delete the bootstrap token and uploaded certificates' 'the step is retried automatically'
 }
 labels_json() {
     comma=
@@ -86,12 +85,12 @@ labels_json() {
     done
 }
 wait_for() { kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$1" "node/$POOLDECK_NODE" --timeout="${limit}s" >/dev/null 2>&1; }
-why() { k get node "$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].message}' 2>&1; }
+ready_message() { k get node "$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].message}' 2>&1; }
 
 undo() {
-    ! pool_has_ended || { say 'its pool has ended, and its node with it'; return 0; }
+    ! pool_has_ended || { say 'the cluster no longer exists'; return 0; }
     machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') ||
-        later 'the API server does not answer' 'the node is deleted when it does'
-    [ "$machine" = "$POOLDECK_MACHINE_ID" ] || { say "no node \`$POOLDECK_NODE\` of this machine"; return 0; }
-    k delete node "$POOLDECK_NODE" --ignore-not-found || later 'the API server did not delete it' 'it is tried again'
+        later 'the API server is unreachable' 'the step is retried automatically'
+    [ "$machine" = "$POOLDECK_MACHINE_ID" ] || { say "this machine has no Node object"; return 0; }
+    k delete node "$POOLDECK_NODE" --ignore-not-found || later 'failed to delete the node' 'the step is retried automatically'
 }

@@ -1,22 +1,23 @@
 # shellcheck shell=sh
-# Removes what a pool left on this server and puts back what prepare changed; packages stay. Forward only, idempotent, works after half-work.
-# It must never flush a firewall, remove etcd data that we did not make, or act on another cluster's node. The work is in leave.sh.
+# Removes a pool's files from this server and restores the settings that prepare changed. Packages stay installed.
+# Irreversible, idempotent and safe to rerun after an interruption. The functions are in leave.sh.
+# Never flushes a firewall, removes etcd data that pooldeck did not create, or acts on another cluster's node.
 apply() {
     unjoin
     unnetwork
     unprepare
     rm -f "$STATE/made"
-    # From here on nobody writes a text for a person: what is on its way finds this and goes.
+    # Background uploads still in flight see this marker and discard their file.
     : >"$STATE/cleaned"
     rm -f "$STATE/by-hand"
     say 'cleaned'
 }
 
-# What a clean server has not is in prove-clean; here the claim's own work is looked for.
+# Unlike the final verification, this also checks pooldeck's own change records.
 check() {
-    [ ! -e "$STATE/made" ] || { not_so 'our notes are still here'; return; }
-    [ ! -e "$STATE/kept" ] || { not_so 'kept settings are not put back yet'; return; }
-    # A containerd that stands still is started by apply.
+    [ ! -e "$STATE/made" ] || { not_so 'the record of changes still exists'; return; }
+    [ ! -e "$STATE/kept" ] || { not_so 'the original settings are not restored'; return; }
+    # A stopped containerd is not an unknown result: apply starts it.
     traces=$(traces) || ! systemctl -q is-active containerd || cannot_tell "$traces"
     [ -z "$traces" ] || not_so "$traces"
 }

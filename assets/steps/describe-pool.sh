@@ -1,7 +1,6 @@
 # shellcheck shell=sh
-# What a pool's own API says of it: how it was made, and its nodes. For the day on which the store is lost.
-# It must never change anything, nor ask any API but the one of this server. Facts: kubeadm keeps its configuration as YAML in a
-# ConfigMap; the uid of kube-system is the cluster's for as long as it lives.
+# Prints the cluster's configuration and nodes from the local API server, for store recovery. Read-only.
+# Facts: kubeadm keeps its configuration as YAML in a ConfigMap; the UID of kube-system identifies the cluster.
 fetch() {
     [ -r /etc/kubernetes/admin.conf ] || { say 'no admin.conf on this server' >&2; return 1; }
     uid=$(k get namespace kube-system -o 'jsonpath={.metadata.uid}') || return
@@ -11,7 +10,7 @@ fetch() {
     printf '%s\n' "$config" | sed -n 's/^ *\(controlPlaneEndpoint\|kubernetesVersion\|podSubnet\|serviceSubnet\): *"\{0,1\}\([^"]*\)"\{0,1\}$/config \1 \2/p'
     printf '%s\n' "$nodes"
 }
-# nodes prints `node NAME MACHINE RANGE ADDRESS ROLE CPUS MEMORY` for each node; `-` is what it does not have.
+# Prints `node NAME MACHINE_ID POD_CIDR ADDRESS ROLE CPUS MEMORY` per node, with `-` for a missing value.
 nodes() {
     k get nodes -o go-template='{{range .items}}node {{.metadata.name}} {{with .status.nodeInfo.machineID}}{{.}}{{else}}-{{end}} {{with .spec.podCIDR}}{{.}}{{else}}-{{end}} {{$address := "-"}}{{range .status.addresses}}{{if eq .type "InternalIP"}}{{$address = .address}}{{end}}{{end}}{{$address}} {{$role := "worker"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$role = "control-plane"}}{{end}}{{end}}{{$role}} {{.status.capacity.cpu}} {{.status.capacity.memory}}
 {{end}}'

@@ -1,51 +1,51 @@
 # shellcheck shell=sh
-# Makes this server the first control plane of its pool (kubeadm init).
-# It must never run over a control plane that was finished once: one that does not answer is `cannot tell`, never `start anew`.
-# Facts: POOLDECK_KUBEADM is JSON documents that name /run/pooldeck/init/patches; kubeadm starts kubelet itself after writing its
-# configuration, so kubelet is enabled but not started here; init makes a default bootstrap token, which nobody needs.
+# Runs `kubeadm init` on the pool's first control plane.
+# Never reinitializes a finished control plane: if it does not respond, the check result is unknown.
+# Facts: POOLDECK_KUBEADM holds JSON documents that refer to /run/pooldeck/init/patches; kubeadm starts kubelet itself,
+# so it is only enabled here; `kubeadm init` creates a default bootstrap token, which is deleted unused.
 work=/run/pooldeck/init
 manifests='etcd kube-apiserver kube-controller-manager kube-scheduler'
 
 check() {
-    noted initialised || [ -e /etc/kubernetes/admin.conf ] || { not_so 'no control plane here yet'; return; }
-    if noted initialised; then wrong=cannot_tell; else wrong=not_so; fi
+    noted initialised || [ -e /etc/kubernetes/admin.conf ] || { not_so 'the control plane is not initialized'; return; }
+    if noted initialised; then report=cannot_tell; else report=not_so; fi
     for name in $manifests; do
-        [ -e "/etc/kubernetes/manifests/$name.yaml" ] || { $wrong "the manifest of $name is missing"; return; }
+        [ -e "/etc/kubernetes/manifests/$name.yaml" ] || { $report "the manifest of $name is missing"; return; }
     done
-    answer=$(k get --raw=/readyz 2>&1) || { $wrong "the API does not answer: $answer"; return; }
-    k get node "$POOLDECK_SERVER" -o name >/dev/null 2>&1 || $wrong "there is no node \`$POOLDECK_SERVER\`"
+    response=$(k get --raw=/readyz 2>&1) || { $report "the API server is unreachable: $response"; return; }
+    k get node "$POOLDECK_SERVER" -o name >/dev/null 2>&1 || $report "node \`$POOLDECK_SERVER\` not found"
 }
 
 apply() {
     if noted initialised && check; then return 0; fi
-    ! noted initialised || fail 'this control plane was made before and does not answer' 'look at `journalctl -u kubelet` on this server; it is not made anew over its data'
-    half_work_away
+    ! noted initialised || fail 'this control plane is already initialized but does not respond' 'check `journalctl -u kubelet` on this server; pooldeck does not reinitialize existing data'
+    reset_partial_init
     note kubernetes
     [ -e /var/lib/etcd/member ] || note etcd
     put "$work/kubeadm.yaml" 600 "$POOLDECK_KUBEADM"
     put "$work/patches/kubeletconfiguration+merge.json" 600 "$POOLDECK_KUBELET_PATCH"
-    systemctl -q --no-reload enable kubelet # kubeadm has the units read anew when it starts it
+    systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
-    [ -z "${failed:-}" ] || fail 'kubeadm init failed' 'the lines above say why; what was begun here is taken back'
-    wait_until 60 k get --raw=/readyz || later 'the API is not ready yet' 'it is looked at again'
+    [ -z "${failed:-}" ] || fail 'kubeadm init failed' 'see the kubeadm output in `pooldeck run logs`; the server is rolled back'
+    wait_until 60 k get --raw=/readyz || later 'the API is not ready yet' 'the step is retried automatically'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
     note initialised
 }
 
-# A half-done init of ours: its etcd data goes too, as this pool has never been ready.
-half_work_away() {
+# Resets an interrupted init. Deleting its etcd data is safe because the pool was never ready.
+reset_partial_init() {
     { noted etcd && [ -e /var/lib/etcd/member ]; } ||
         [ -e /etc/kubernetes/admin.conf ] || [ -e /etc/kubernetes/manifests/etcd.yaml ] || [ -e /etc/kubernetes/pki/ca.crt ] || return 0
-    noted kubernetes || fail 'there is a control plane here that we did not make' 'leave this server to whoever made it'
-    say 'removing what a first attempt left'
+    noted kubernetes || fail 'this server has a control plane that pooldeck did not create' 'choose another server, or reset this one manually'
+    say 'resetting the previous attempt'
     reset_kubernetes
-    # Cut off before etcd was begun, there is none.
+    # The directory is missing if the attempt stopped before etcd started.
     [ ! -d /var/lib/etcd ] || ! noted etcd || find /var/lib/etcd/ -mindepth 1 -delete
 }
 
 undo() {
-    noted kubernetes || { say 'no control plane was made here'; return 0; }
+    noted kubernetes || { say 'no control plane to remove'; return 0; }
     reset_kubernetes
     unjoin
 }

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Prints the pool's admin.conf, a secret, to the one who asked (verb fetch). It must never be logged and changes nothing.
+# Prints the pool's admin.conf. Read-only. The output is a secret and must never be logged.
 fetch() {
     [ -r /etc/kubernetes/admin.conf ] || { say 'no admin.conf on this server' >&2; return 1; }
     cat /etc/kubernetes/admin.conf

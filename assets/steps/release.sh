@@ -1,16 +1,15 @@
 # shellcheck shell=sh
-# Gives this server's claim back after it was proved clean.
-# It must never remove another fleet's claim (main refuses that), nor the counters in /var/lib/pooldeck/applied: they are the witness
-# of what was done here; only their length is bounded.
+# Removes this server's claim after cleanup was verified. `main` rejects another fleet's claim.
+# Keeps the audit log /var/lib/pooldeck/applied and only limits its length.
 may_run_unclaimed() { true; }
 
 check() {
-    [ ! -e "$STATE/claim" ] || { not_so 'the claim is still here'; return; }
-    [ ! -e /etc/motd.d/pooldeck ] || not_so 'the line for visitors is still here'
+    [ ! -e "$STATE/claim" ] || { not_so 'the claim still exists'; return; }
+    [ ! -e /etc/motd.d/pooldeck ] || not_so '/etc/motd.d/pooldeck still exists'
 }
 
 apply() {
-    # The claim goes last: as long as it is here, what was cut off is done again.
+    # Remove the claim last, so that an interrupted release fails its check and is retried.
     copies_away
     rm -rf "$STATE/kept" "$STATE/made" /etc/motd.d/pooldeck
     rmdir /etc/motd.d 2>/dev/null || :

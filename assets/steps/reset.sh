@@ -1,18 +1,18 @@
 # shellcheck shell=sh
-# Undoes kubeadm's work on this server: pods stopped, /etc/kubernetes emptied, kubelet off. Forward only.
-# It must never run on the node of another cluster, and leaves etcd's data to `clean`.
-# Facts: kubeadm reset ends with 0 even when it could not remove everything, so the check looks for itself.
+# Runs `kubeadm reset`: stops pods and kubelet and empties /etc/kubernetes. Irreversible.
+# Never runs on another cluster's node. The clean step removes etcd data.
+# Facts: `kubeadm reset` exits 0 even if it could not remove everything.
 check() {
-    ! runs kubelet || { not_so 'kubelet runs'; return; }
+    ! runs kubelet || { not_so 'kubelet is running'; return; }
     for file in /etc/kubernetes/manifests/* /etc/kubernetes/*.conf; do
-        [ ! -e "$file" ] || { not_so "\`$file\` is still here"; return; }
+        [ ! -e "$file" ] || { not_so "\`$file\` still exists"; return; }
     done
     containers=$(of_pods containers) || {
-        ! systemctl -q is-active containerd || cannot_tell 'containerd does not answer'
-        not_so 'containerd stands still, and has images' # apply starts it
+        ! systemctl -q is-active containerd || cannot_tell 'containerd is not responding'
+        not_so 'containerd is stopped but still has data' # apply starts it
         return
     }
-    [ -z "$containers" ] || not_so 'containers of pods are still here'
+    [ -z "$containers" ] || not_so 'pod containers still exist'
 }
 
 apply() {

@@ -1,15 +1,15 @@
 # shellcheck shell=sh
-# Stops and disables kubelet, so that a node that is deleted next does not register itself again (it would within 8 s).
-# It must never stop the kubelet of another cluster, nor take a systemd that does not answer for a kubelet that is stopped.
-# Facts: with --root systemctl reads the units' links itself and asks nobody.
+# Stops and disables kubelet. Otherwise a deleted node registers again within about 8 s.
+# Never stops another cluster's kubelet.
+# Facts: `systemctl --root` reads unit symlinks directly, so an unresponsive systemd cannot make the check pass.
 check() {
-    ! runs kubelet || { not_so 'kubelet runs'; return; }
+    ! runs kubelet || { not_so 'kubelet is running'; return; }
     ! systemctl -q --root=/ is-enabled kubelet 2>/dev/null || not_so 'kubelet is enabled'
 }
 
 apply() {
     only_our_cluster
-    # Without its package there is no unit, and nothing to stop.
-    systemctl -q disable --now kubelet || check || later 'systemd does not stop kubelet' 'it is tried again'
+    # systemctl fails if the package is not installed; the check then passes.
+    systemctl -q disable --now kubelet || check || later 'failed to stop kubelet' 'the step is retried automatically'
     say 'kubelet is stopped and disabled'
 }

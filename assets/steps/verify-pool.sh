@@ -1,28 +1,28 @@
 # shellcheck shell=sh
-# Proves a pool: exactly the wanted nodes, every one Ready, all at the pool's version, and CoreDNS available. POOLDECK_NODES_LOST are
-# nodes that are given up: neither wanted, nor foreign where one boots and registers again before it is cleaned.
-# apply only waits for what is still on its way. It must never call a pool proved because a command ended with 0.
+# Verifies that the cluster has exactly the expected nodes, all Ready at the pool's version, and that CoreDNS is
+# available. Apply only waits.
+# Nodes in POOLDECK_NODES_LOST are ignored: a force-removed server may register again before it is cleaned.
 check() {
-    found=$(view 2>&1) || cannot_tell "$found"
-    wrong=$(printf '%s\n' "$found" | awk -v nodes="$POOLDECK_NODES" -v lost="${POOLDECK_NODES_LOST:-}" -v version="$POOLDECK_VERSION" '
-        BEGIN { n = split(nodes, list, " "); for (i = 1; i <= n; i++) wanted[list[i]] = 1
-            n = split(lost, list, " "); for (i = 1; i <= n; i++) spared[list[i]] = 1 }
+    found=$(cluster_summary 2>&1) || cannot_tell "$found"
+    problems=$(printf '%s\n' "$found" | awk -v nodes="$POOLDECK_NODES" -v lost="${POOLDECK_NODES_LOST:-}" -v version="$POOLDECK_VERSION" '
+        BEGIN { n = split(nodes, list, " "); for (i = 1; i <= n; i++) expected[list[i]] = 1
+            n = split(lost, list, " "); for (i = 1; i <= n; i++) ignored[list[i]] = 1 }
         $1 == "dns" { dns = $2 }
-        $1 != "node" || $2 in spared { next }
-        !($2 in wanted) { print "node `" $2 "` is not of this pool"; next }
-        { delete wanted[$2] }
+        $1 != "node" || $2 in ignored { next }
+        !($2 in expected) { print "node `" $2 "` is not a member of this pool"; next }
+        { delete expected[$2] }
         $4 != "True" { print "node `" $2 "` is not Ready" }
-        $3 != version { print "node `" $2 "` has " $3 ", the pool " version }
+        $3 != version { print "node `" $2 "` has " $3 ", expected " version }
         END {
-            for (name in wanted) print "node `" name "` is missing"
+            for (name in expected) print "node `" name "` is missing"
             if (dns < 1) print "CoreDNS is not available"
         }')
-    [ -z "$wrong" ] || { not_so "$wrong"; return; }
+    [ -z "$problems" ] || { not_so "$problems"; return; }
     say "Ready at $POOLDECK_VERSION: $POOLDECK_NODES"
     say "no other node is in the cluster, and CoreDNS is available"
 }
-# view prints `node NAME VERSION READY` for each node and `dns REPLICAS`: one question to the API, which has much to do just now.
-view() {
+# Prints `node NAME VERSION READY` per node and `dns REPLICAS`, with one kubectl call because the API server is busy.
+cluster_summary() {
     k -n kube-system get nodes,deployments -o go-template="{{range .items}}{{if eq .kind \"Node\"}}node {{.metadata.name}} \
 {{with .status.nodeInfo.kubeletVersion}}{{.}}{{else}}-{{end}} {{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}
 {{else if eq .metadata.name \"coredns\"}}dns {{with .status.availableReplicas}}{{.}}{{else}}0{{end}}
@@ -33,15 +33,15 @@ apply() {
     limit=${POOLDECK_DEADLINE:-120}
     say "waiting until every node is Ready: $POOLDECK_NODES"
     # shellcheck disable=SC2046 # one word is one node
-    wait_for "$limit" condition=Ready $(for node in $POOLDECK_NODES; do say "node/$node"; done) || later 'a node is not Ready' 'the check names it'
+    wait_for "$limit" condition=Ready $(for node in $POOLDECK_NODES; do say "node/$node"; done) || later 'a node is not Ready' 'check `kubectl get nodes`'
     say 'every node is Ready; waiting for CoreDNS'
     dns_until=$(($(uptime_seconds) + limit))
     until wait_for 1 condition=Available -n kube-system deployment/coredns; do
-        [ "$(uptime_seconds)" -lt "$dns_until" ] || later 'CoreDNS is not available' 'look at its pods in the namespace `kube-system`'
-        look_again || :
+        [ "$(uptime_seconds)" -lt "$dns_until" ] || later 'CoreDNS is not available' 'check its pods in the namespace `kube-system`'
+        trigger_readiness_probe || :
     done
-    # Whether it is so is the check's word; what is not so by then, a node that flaps, is tried again, and its reason is the last line.
-    why=$(check) || say "$why"
+    # The check that follows decides. Exit 75 makes a flapping node a retry instead of a failure.
+    reason=$(check) || say "$reason"
     return 75
 }
 wait_for() {
@@ -49,5 +49,5 @@ wait_for() {
     shift 2
     kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$condition" "$@" --timeout="${seconds}s" >/dev/null 2>&1
 }
-# CoreDNS is asked every 10 s whether it is ready, and the first time is too early; a pod that changes is asked at once.
-look_again() { k -n kube-system annotate pods -l k8s-app=kube-dns --overwrite "pooldeck/asked-at=$(date +%s)" >/dev/null 2>&1; }
+# CoreDNS's first readiness probe comes too early and the next 10 s later. Changing the pod triggers one immediately.
+trigger_readiness_probe() { k -n kube-system annotate pods -l k8s-app=kube-dns --overwrite "pooldeck/probed-at=$(date +%s)" >/dev/null 2>&1; }
