@@ -1,83 +1,111 @@
 #!/usr/bin/env python3
-"""A pool is backed up, loses what etcd knew, and is brought back by the very commands that lie in the backup."""
+"""Backs up a pool, destroys its etcd data and restores it with the commands in the archive."""
+
 import hashlib
 import json
 import tarfile
 import unittest
 
-from rack import Story, eventually
+from harness.lab import Scenario, eventually
 
-# What may lie on a server only as long as somebody fetches a backup.
-PASSING = "ls -d /run/pooldeck/backup.* /var/lib/pooldeck/backup.* 2>/dev/null || true"
+# Lists files that may exist only while a backup is being taken.
+LIST_TEMP_FILES = "ls -d /run/pooldeck/backup.* /var/lib/pooldeck/backup.* 2>/dev/null || true"
 
 
-class Backup(Story):
+class Backup(Scenario):
     servers = 3
 
     def pool(self) -> dict:
-        return self.rack.json("pool", "list")["pools"][0]
+        return self.lab.json("pool", "list")["pools"][0]
 
     def files(self) -> list:
-        return sorted(self.folder.iterdir())
+        return sorted(self.directory.iterdir())
 
     @property
-    def folder(self):
-        return self.rack.dir / "backups"
+    def directory(self):
+        return self.lab.dir / "backups"
 
-    def test_1_a_new_pool_was_never_backed_up(self):
-        self.folder.mkdir(mode=0o755)
-        self.rack.pooldeck("pool", "create", "web", "--server", "s02", "--yes", "--wait")
-        type(self).plane = self.rack.control_plane()["web"]
+    def test_01_new_pool_has_no_backup(self):
+        self.directory.mkdir(mode=0o755)
+        self.lab.pooldeck("pool", "create", "web", "--server", "s02", "--yes", "--wait")
+        type(self).plane = self.lab.control_planes()["web"]
         never = {"at": None, "size_bytes": None, "sha256": None}
-        eventually("it is known that there is none", lambda: self.pool()["backup"] == never, 60)
-        self.rack.kubectl(self.plane, "create", "configmap", "kept", "--from-literal=word=before")
+        eventually("the pool reports no backup", lambda: self.pool()["backup"] == never, 60)
+        self.lab.kubectl(self.plane, "create", "configmap", "kept", "--from-literal=word=before")
 
-    def test_2_what_cannot_be_written_or_made_leaves_nothing(self):
-        self.assertIn("--read-only", self.rack.pooldeck("--read-only", "pool", "backup", "web", "--to", self.folder, code=1))
+    def test_02_failed_backup_leaves_no_files(self):
+        self.assertIn(
+            "--read-only", self.lab.pooldeck("--read-only", "pool", "backup", "web", "--to", self.directory, code=1)
+        )
         etcdctl = "/proc/$(pgrep -xo etcd)/root/usr/local/bin/etcdctl"
-        self.rack.on(self.plane, f"mv {etcdctl} {etcdctl}.away")
-        self.assertIn("etcd gave no snapshot", self.rack.pooldeck("pool", "backup", "web", "--to", self.folder, code=1))
-        self.rack.on(self.plane, f"mv {etcdctl}.away {etcdctl}")
+        self.lab.sh(self.plane, f"mv {etcdctl} {etcdctl}.away")
+        self.assertIn(
+            "etcd gave no snapshot", self.lab.pooldeck("pool", "backup", "web", "--to", self.directory, code=1)
+        )
+        self.lab.sh(self.plane, f"mv {etcdctl}.away {etcdctl}")
         self.assertEqual(self.files(), [])
-        self.assertEqual(self.rack.on(self.plane, PASSING), "")
+        self.assertEqual(self.lab.sh(self.plane, LIST_TEMP_FILES), "")
 
-    def test_3_a_backup_is_one_file_for_its_owner_and_the_server_knows_which(self):
-        self.rack.pooldeck("pool", "backup", "web", "--to", self.folder)
+    def test_03_backup_is_private_and_recorded(self):
+        self.lab.pooldeck("pool", "backup", "web", "--to", self.directory)
         (file,) = self.files()
         self.assertEqual(file.stat().st_mode & 0o777, 0o600)
-        self.assertEqual(self.rack.on(self.plane, PASSING), "")
-        known = eventually("pooldeck knows of it", lambda: self.pool()["backup"]["at"] and self.pool()["backup"], 60)
-        self.assertEqual((known["size_bytes"], known["sha256"]), (file.stat().st_size, hashlib.sha256(file.read_bytes()).hexdigest()))
+        self.assertEqual(self.lab.sh(self.plane, LIST_TEMP_FILES), "")
+        reported = eventually(
+            "the backup is reported", lambda: self.pool()["backup"]["at"] and self.pool()["backup"], 60
+        )
+        self.assertEqual(
+            (reported["size_bytes"], reported["sha256"]),
+            (file.stat().st_size, hashlib.sha256(file.read_bytes()).hexdigest()),
+        )
         with tarfile.open(file) as tar:
             names = set(tar.getnames())
-        self.assertLessEqual({"web/README", "web/etcd.db", "web/kubeadm.yaml", "web/manifests/etcd.yaml", "web/pki/ca.key", "web/pki/etcd/ca.key"}, names)
-        self.assertIn("is there already", self.rack.pooldeck("pool", "backup", "web", "--to", file, code=2))
+        self.assertLessEqual(
+            {
+                "web/README",
+                "web/etcd.db",
+                "web/kubeadm.yaml",
+                "web/manifests/etcd.yaml",
+                "web/pki/ca.key",
+                "web/pki/etcd/ca.key",
+            },
+            names,
+        )
+        self.assertIn("is there already", self.lab.pooldeck("pool", "backup", "web", "--to", file, code=2))
 
-    def test_4_a_server_joins_and_what_etcd_knew_is_lost(self):
-        self.rack.pooldeck("pool", "resize", "web", "--add", "s03", "--yes", "--wait")
-        self.rack.kubectl(self.plane, "delete", "configmap", "kept")
-        self.rack.on(self.plane, "rm -rf /var/lib/etcd/member/*; pkill -x etcd")
-        eventually("the API is gone", lambda: "kept" not in self.rack.kubectl(self.plane, "get", "configmaps", "--request-timeout=2s", code=1), 60)
+    def test_04_add_node_and_lose_etcd_data(self):
+        self.lab.pooldeck("pool", "resize", "web", "--add", "s03", "--yes", "--wait")
+        self.lab.kubectl(self.plane, "delete", "configmap", "kept")
+        self.lab.sh(self.plane, "rm -rf /var/lib/etcd/member/*; pkill -x etcd")
+        eventually(
+            "the API server is down",
+            lambda: "kept" not in self.lab.kubectl(self.plane, "get", "configmaps", "--request-timeout=2s", code=1),
+            60,
+        )
 
-    def test_5_the_commands_in_the_backup_bring_it_back(self):
+    def test_05_restore_from_archive(self):
         (file,) = self.files()
-        self.rack.unpack(file, self.plane)
-        said = self.rack.on(self.plane, "cd /root/web && sh -e README 2>&1")
-        self.assertIn("Ready", said)
-        kept = json.loads(self.rack.kubectl(self.plane, "get", "configmap", "kept", "-o", "json"))
-        self.assertEqual(kept["data"], {"word": "before"})
-        # As it says there of a server that joined since.
-        self.rack.on("s03", "systemctl restart kubelet")
-        eventually("every node is Ready", lambda: self.rack.nodes(self.plane) == {self.plane: True, "s02": True, "s03": True}, 180)
-        self.rack.kubectl(self.plane, "create", "deployment", "alive", "--image=none")
-        eventually("controllers work", lambda: "alive-" in self.rack.kubectl(self.plane, "get", "pods"), 60)
-        self.rack.on(self.plane, "rm -r /root/web /var/lib/etcd/before-* /etc/kubernetes/stopped")
+        self.lab.unpack_backup(file, self.plane)
+        output = self.lab.sh(self.plane, "cd /root/web && sh -e README 2>&1")
+        self.assertIn("Ready", output)
+        configmap = json.loads(self.lab.kubectl(self.plane, "get", "configmap", "kept", "-o", "json"))
+        self.assertEqual(configmap["data"], {"word": "before"})
+        # The archive's README prescribes this for nodes that joined after the backup.
+        self.lab.sh("s03", "systemctl restart kubelet")
+        eventually(
+            "every node is Ready",
+            lambda: self.lab.nodes(self.plane) == {self.plane: True, "s02": True, "s03": True},
+            180,
+        )
+        self.lab.kubectl(self.plane, "create", "deployment", "alive", "--image=none")
+        eventually("controllers work", lambda: "alive-" in self.lab.kubectl(self.plane, "get", "pods"), 60)
+        self.lab.sh(self.plane, "rm -r /root/web /var/lib/etcd/before-* /etc/kubernetes/stopped")
 
-    def test_6_the_mark_goes_with_the_pool(self):
-        self.rack.pooldeck("pool", "destroy", "web", "--confirm", "web", "--yes", "--wait")
-        self.assertEqual(self.rack.on(self.plane, "ls /var/lib/pooldeck/backed-up 2>/dev/null || true"), "")
-        for server in self.rack.servers():
-            self.assertEqual(self.rack.leftovers(server), [])
+    def test_06_destroy_removes_backup_marker(self):
+        self.lab.pooldeck("pool", "destroy", "web", "--confirm", "web", "--yes", "--wait")
+        self.assertEqual(self.lab.sh(self.plane, "ls /var/lib/pooldeck/backed-up 2>/dev/null || true"), "")
+        for server in self.lab.servers():
+            self.assertEqual(self.lab.leftovers(server), [])
 
 
 if __name__ == "__main__":

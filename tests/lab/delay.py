@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""delay.py HOST PORT MILLISECONDS: an ssh ProxyCommand whose every packet arrives that much later, in both directions."""
+"""delay.py HOST PORT MILLISECONDS: an SSH ProxyCommand that adds latency in both directions."""
+
 import os
 import queue
 import socket
@@ -8,31 +9,33 @@ import threading
 import time
 
 
-def carry(read, write, close) -> None:
-    """Pass on what `read` gives, each piece late by the same time and in order."""
-    on_the_way: queue.Queue = queue.Queue()
+def relay(read, write, close) -> None:
+    """Copies chunks from `read` to `write` in order, each after the same delay."""
+    pending: queue.Queue = queue.Queue()
 
     def deliver() -> None:
         while True:
-            due, piece = on_the_way.get()
+            due, chunk = pending.get()
             time.sleep(max(0.0, due - time.monotonic()))
-            if not piece:
+            if not chunk:
                 close()
                 return
-            write(piece)
+            write(chunk)
 
     writer = threading.Thread(target=deliver, daemon=True)
     writer.start()
     while True:
-        piece = read(65536)
-        on_the_way.put((time.monotonic() + late, piece))
-        if not piece:
+        chunk = read(65536)
+        pending.put((time.monotonic() + delay, chunk))
+        if not chunk:
             writer.join()
             return
 
 
-host, port, late = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]) / 1000
+host, port, delay = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]) / 1000
 link = socket.create_connection((host, port))
-up = threading.Thread(target=carry, args=(lambda n: os.read(0, n), link.sendall, lambda: link.shutdown(socket.SHUT_WR)), daemon=True)
+up = threading.Thread(
+    target=relay, args=(lambda n: os.read(0, n), link.sendall, lambda: link.shutdown(socket.SHUT_WR)), daemon=True
+)
 up.start()
-carry(link.recv, lambda piece: os.write(1, piece), lambda: None)
+relay(link.recv, lambda chunk: os.write(1, chunk), lambda: None)

@@ -1,4 +1,4 @@
-# A page that every node can serve, and one client on every node.
+# A web server behind a Service, and a client pod on every node.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: page}

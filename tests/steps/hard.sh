@@ -145,7 +145,7 @@ reaches() {
     local pod name
     SECONDS=0
     for pod in $(cluster get pods -l app=eye -o name); do
-        for name in web.default.svc.cluster.local:80 beyond.lab:80; do
+        for name in web.default.svc.cluster.local:80 external.lab:80; do
             until answers "$pod" "$name"; do [ "$SECONDS" -lt 60 ] || die "$pod does not reach $name"; done
         done
     done

@@ -1,4 +1,5 @@
 """A person who has the text of `run by-hand` and no pooldeck: types its commands as root into a shell of the server that each names."""
+
 import os
 import pty
 import re
@@ -7,7 +8,7 @@ import termios
 import threading
 from contextlib import suppress
 
-from rack import HERE, Failed, Rack, eventually
+from .lab import LAB_SOURCE, CheckFailed, Lab, eventually
 
 # Words of the text that a person obeys, and not the shell.
 LOOK_AGAIN = "look at `done when` again"
@@ -17,38 +18,48 @@ IN_CONTAINERS = "--ignore-preflight-errors=SystemVerification"
 class Login:
     """A shell at a terminal that stays open: what was set is still set, what is pasted is read, and a `!` in the wrong place calls up history."""
 
-    def __init__(self, rack: Rack, server: str):
+    def __init__(self, lab: Lab, server: str):
         self.server, self.typed = server, 0
         keys, terminal = pty.openpty()
         mode = termios.tcgetattr(terminal)
         mode[1] &= ~termios.OPOST
         mode[3] &= ~termios.ECHO
         termios.tcsetattr(terminal, termios.TCSANOW, mode)
-        self.shell = subprocess.Popen([HERE / "lab", "exec", server, "bash", "--noediting", "-i"], env={**os.environ, **rack.env},
-                                      stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True)
+        self.shell = subprocess.Popen(
+            [LAB_SOURCE / "lab", "exec", server, "bash", "--noediting", "-i"],
+            env={**os.environ, **lab.env},
+            stdin=terminal,
+            stdout=terminal,
+            stderr=terminal,
+            start_new_session=True,
+        )
         os.close(terminal)
         self.keys = os.fdopen(keys, "r+b", buffering=0)
         self.types("PS1= PS2=")
 
-    def types(self, commands: str, seconds=900) -> tuple[int, str]:
+    def types(self, commands: str, timeout=900) -> tuple[int, str]:
         """What `echo $?` says after these commands, and all that was printed."""
         self.typed += 1
-        mark, said = f"typed {self.typed}:", b""
+        mark, output = f"typed {self.typed}:", b""
         end = re.compile(rf"^{mark} (\d+)\n".encode(), re.MULTILINE)
-        late = threading.Timer(seconds, self.shell.kill)
+        late = threading.Timer(timeout, self.shell.kill)
         late.start()
         text = f"{commands}\nprintf '\\n%s %s\\n' '{mark}' $?\n".encode()
         # Typed beside what is read: a terminal takes no more than a page ahead.
-        typing = threading.Thread(target=lambda: [self.keys.write(line) for line in text.splitlines(keepends=True)], daemon=True)
+        typing = threading.Thread(
+            target=lambda: [self.keys.write(line) for line in text.splitlines(keepends=True)], daemon=True
+        )
         typing.start()
         with suppress(OSError):
             while more := self.keys.read(65536):
-                said += more
-                if found := end.search(said):
+                output += more
+                if found := end.search(output):
                     late.cancel()
-                    return int(found[1]), said[:found.start()].decode(errors="replace").strip()
+                    return int(found[1]), output[: found.start()].decode(errors="replace").strip()
         late.cancel()
-        raise Failed(f"{self.server}: the shell ended, or did not come back within {seconds} s, after\n{commands}\n{said.decode(errors='replace')}")
+        raise CheckFailed(
+            f"{self.server}: the shell ended, or did not come back within {timeout} s, after\n{commands}\n{output.decode(errors='replace')}"
+        )
 
     def close(self):
         self.shell.kill()
@@ -56,18 +67,20 @@ class Login:
         self.keys.close()
 
 
-class Person:
+class ManualOperator:
     """Finishes a run, or takes it back. `text` is what a person reads, `run by-hand` as it is printed."""
 
-    def __init__(self, rack: Rack, text: str):
-        self.rack, self.logins, self.done, self.found = rack, {}, [], []
-        line = lambda begin: next(line for line in text.splitlines() if line.startswith(begin))
-        self.at_work, self.kubeconfig = line("systemctl list-units"), line("export KUBECONFIG")
+    def __init__(self, lab: Lab, text: str):
+        self.lab, self.logins, self.done, self.found = lab, {}, [], []
+        line = lambda spawn: next(line for line in text.splitlines() if line.startswith(spawn))
+        self.running_steps, self.kubeconfig = line("systemctl list-units"), line("export KUBECONFIG")
 
     def at(self, server: str) -> Login:
         if server not in self.logins:
-            login = self.logins[server] = Login(self.rack, server)
-            eventually(f"nothing works on {server} any more", lambda: "running" not in login.types(self.at_work)[1], 600)
+            login = self.logins[server] = Login(self.lab, server)
+            eventually(
+                f"nothing works on {server} any more", lambda: "running" not in login.types(self.running_steps)[1], 600
+            )
             login.types(self.kubeconfig)
         return self.logins[server]
 
@@ -84,7 +97,7 @@ class Person:
         if is_so()[0] == 0:
             self.found.append(name)
             return
-        secret, said = "", []
+        secret, output = "", []
         for block in step["blocks"]:
             commands = block["commands"]
             if IN_CONTAINERS in block["say"]:
@@ -93,15 +106,15 @@ class Person:
                 commands += f"\n{secret}"
             answer = self.at(block["on"]).types(commands)[1]
             if "kubeadm join " in answer and block["on"] != step["on"]:
-                secret = answer[answer.index("kubeadm join "):].splitlines()[0]
-            said.append(f"$ on {block['on']}: {block['say']}\n{commands}\n{answer}")
+                secret = answer[answer.index("kubeadm join ") :].splitlines()[0]
+            output.append(f"$ on {block['on']}: {block['say']}\n{commands}\n{answer}")
             if "STOP:" in answer or "event not found" in answer:
-                raise Failed(f"{name}:\n{said[-1]}")
+                raise CheckFailed(f"{name}:\n{output[-1]}")
             if LOOK_AGAIN in block["say"] and is_so()[0] == 0:
                 break
         code, answer = is_so()
         if code != 0:
-            raise Failed(f"{name}: not done, after\n{''.join(said)[-6000:]}\n$ {step['done_when']}\n{answer}")
+            raise CheckFailed(f"{name}: not done, after\n{''.join(output)[-6000:]}\n$ {step['done_when']}\n{answer}")
         self.done.append(name)
 
     def close(self):

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""beyond.py ADDRESS RACK: a host beyond the rack. Serves http on port 80 and DNS on port 53 of ADDRESS.
+"""external_host.py ADDRESS SUBNET: serves HTTP and DNS from outside the server subnet.
 
-It knows `beyond.lab` and the rack's servers `sNN.lab` and `fNN.lab`; every other name does not exist, and is said so at once.
+Resolves `external.lab`, `sNN.lab` and `fNN.lab`, and returns NXDOMAIN for any other name.
 """
+
 import http.server
 import re
 import socketserver
@@ -10,50 +11,50 @@ import struct
 import sys
 import threading
 
-ADDRESS, RACK = sys.argv[1:3]
-A, NO_ERROR, NO_SUCH_NAME = 1, 0, 3
+ADDRESS, SUBNET = sys.argv[1:3]
+A, NO_ERROR, NXDOMAIN = 1, 0, 3
 
 
 def address_of(name: str) -> str | None:
-    if name == "beyond.lab":
+    if name == "external.lab":
         return ADDRESS
     server = re.fullmatch(r"([sf])(\d\d)\.lab", name)
-    return server and f"{RACK}.{int(server[2]) + (10 if server[1] == 's' else 200)}"
+    return server and f"{SUBNET}.{int(server[2]) + (10 if server[1] == 's' else 200)}"
 
 
 def answer(query: bytes) -> bytes:
     """The response to one DNS query with one question (RFC 1035, section 4)."""
-    labels, at = [], 12
-    while query[at]:
-        labels.append(query[at + 1 : at + 1 + query[at]].decode("ascii", "replace"))
-        at += 1 + query[at]
-    end = at + 5
-    (kind,) = struct.unpack(">H", query[at + 1 : at + 3])
+    labels, offset = [], 12
+    while query[offset]:
+        labels.append(query[offset + 1 : offset + 1 + query[offset]].decode("ascii", "replace"))
+        offset += 1 + query[offset]
+    end = offset + 5
+    (kind,) = struct.unpack(">H", query[offset + 1 : offset + 3])
     found = address_of(".".join(labels).lower())
     record = b""
     if found and kind == A:
         record = b"\xc0\x0c" + struct.pack(">HHIH", A, 1, 30, 4) + bytes(map(int, found.split(".")))
-    flags = 0x8580 | (NO_ERROR if found else NO_SUCH_NAME)
+    flags = 0x8580 | (NO_ERROR if found else NXDOMAIN)
     return query[:2] + struct.pack(">HHHHH", flags, 1, bool(record), 0, 0) + query[12:end] + record
 
 
-class Datagram(socketserver.BaseRequestHandler):
+class UdpHandler(socketserver.BaseRequestHandler):
     def handle(self) -> None:
         query, socket = self.request
         if len(query) > 16:
             socket.sendto(answer(query), self.client_address)
 
 
-class Stream(socketserver.StreamRequestHandler):
+class TcpHandler(socketserver.StreamRequestHandler):
     def handle(self) -> None:
         while len(length := self.rfile.read(2)) == 2:
             reply = answer(self.rfile.read(struct.unpack(">H", length)[0]))
             self.wfile.write(struct.pack(">H", len(reply)) + reply)
 
 
-class Page(http.server.BaseHTTPRequestHandler):
+class HttpHandler(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        body = f"beyond the rack, asked by {self.client_address[0]}\n".encode()
+        body = f"external host, client {self.client_address[0]}\n".encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -64,6 +65,6 @@ class Dns(socketserver.ThreadingTCPServer):
     allow_reuse_address = True
 
 
-for server in (socketserver.ThreadingUDPServer((ADDRESS, 53), Datagram), Dns((ADDRESS, 53), Stream)):
+for server in (socketserver.ThreadingUDPServer((ADDRESS, 53), UdpHandler), Dns((ADDRESS, 53), TcpHandler)):
     threading.Thread(target=server.serve_forever, daemon=True).start()
-http.server.ThreadingHTTPServer((ADDRESS, 80), Page).serve_forever()
+http.server.ThreadingHTTPServer((ADDRESS, 80), HttpHandler).serve_forever()

@@ -1,0 +1,1 @@
+"""Shared code for the lab scenarios."""

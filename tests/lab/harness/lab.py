@@ -1,0 +1,246 @@
+"""Drives a lab from Python: servers, the pooldeck CLI and kubectl.
+
+POOLDECK names the binary under test (default: target/release/pooldeck). See `lab help` for LAB_DIR and
+LAB_NET.
+"""
+
+import base64
+import json
+import os
+import pathlib
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import unittest
+from contextlib import suppress
+
+from .observe import processes
+
+LAB_SOURCE = pathlib.Path(__file__).resolve().parent.parent
+IMAGES = f"{os.environ.get('LAB_NET', '10.77.0')}.1:5000"
+BINARY = pathlib.Path(os.environ.get("POOLDECK", LAB_SOURCE.parent.parent / "target/release/pooldeck")).resolve()
+KUBECTL = ("kubectl", "--kubeconfig", "/etc/kubernetes/admin.conf")
+
+
+class CheckFailed(AssertionError):
+    """A command exited with an unexpected code, or a wait timed out."""
+
+
+def run(*args, code=0, stdin=None, timeout=600, env=None):
+    """Runs a command and returns (stdout, stderr). `code` is the expected exit code, or None for any."""
+    result = subprocess.run(
+        [str(arg) for arg in args],
+        input=stdin,
+        capture_output=True,
+        text=True,
+        timeout=timeout,
+        env={**os.environ, **(env or {})},
+        check=False,
+    )
+    if code is not None and result.returncode != code:
+        raise CheckFailed(
+            f"{' '.join(map(str, args))}\nexit {result.returncode}, expected {code}\n{result.stdout}\n{result.stderr}"
+        )
+    return result.stdout, result.stderr
+
+
+class Lab:
+    """One scenario's lab, with its own inventory and store."""
+
+    def __init__(self, name: str):
+        self.dir = pathlib.Path(os.environ.get("LAB_DIR", f"/var/tmp/pooldeck-test-{name}"))
+        self.env = {"LAB_DIR": str(self.dir)}
+        self.state = self.dir / "state"
+        self.inventory = self.dir / "inventory"
+
+    def ctl(self, *args, **options):
+        return run(LAB_SOURCE / "lab", *args, env=self.env, **options)[0]
+
+    def up(self, count: int, foreign=False):
+        self.ctl("down")
+        self.ctl("up", count)
+        if foreign:
+            self.ctl("foreign")
+        self.new_store()
+        self.ctl("inventory", self.inventory)
+
+    def down(self):
+        self.ctl("down")
+
+    def new_store(self):
+        shutil.rmtree(self.state, ignore_errors=True)
+        self.state.mkdir(mode=0o700)
+
+    def diagnostics(self) -> str:
+        """Returns pooldeck's status and logs for a failure report."""
+        output = []
+        for args in (["pool", "list"], ["problem", "list"], ["run", "list"]):
+            output.append(f"$ pooldeck {' '.join(args)}\n" + self.pooldeck(*args, code=None, timeout=60))
+        for run_ in self.json("run", "list", code=None).get("runs", []):
+            if not run_["outcome"]:
+                for subcommand in ("show", "logs"):
+                    output.append(
+                        f"$ pooldeck run {subcommand} {run_['id']}\n"
+                        + self.pooldeck("run", subcommand, run_["id"], code=None, timeout=60)[-6000:]
+                    )
+        output.append("captain.log:\n" + (self.state / "captain.log").read_text()[-4000:])
+        return "\n".join(output)
+
+    def command(self, *args, inventory=None, state=None):
+        """Returns the argv that runs pooldeck in the lab's network."""
+        store = (state or self.state) / "pooldeck.db"
+        return (
+            LAB_SOURCE / "lab",
+            "inside",
+            BINARY,
+            "--inventory",
+            inventory or self.inventory,
+            "--store",
+            f"sqlite:{store}",
+            *args,
+        )
+
+    def pooldeck(self, *args, code=0, timeout=900, stdin="", **paths):
+        """Runs pooldeck and returns stdout followed by stderr."""
+        out, err = run(*self.command(*args, **paths), code=code, timeout=timeout, stdin=stdin, env=self.env)
+        return out + err
+
+    def json(self, *args, code=0, **paths):
+        return json.loads(run(*self.command(*args, "-o", "json", **paths), code=code, stdin="", env=self.env)[0])
+
+    def sh(self, server: str, script: str, code=0) -> str:
+        return self.ctl("exec", server, "sh", "-c", script, code=code).strip()
+
+    def unpack_backup(self, backup: pathlib.Path, server: str):
+        """Extracts a pool backup into /root on the server."""
+        self.ctl(
+            "exec",
+            server,
+            "sh",
+            "-c",
+            "umask 077; base64 -d | tar -C /root -xzf -",
+            stdin=base64.b64encode(backup.read_bytes()).decode(),
+        )
+
+    def kubectl(self, server: str, *args, stdin=None, code=0) -> str:
+        return self.ctl("exec", server, *KUBECTL, *args, stdin=stdin, code=code)
+
+    def nodes(self, server: str) -> dict[str, bool]:
+        """The cluster's nodes and whether they are Ready."""
+        found = {}
+        for node in json.loads(self.kubectl(server, "get", "nodes", "-o", "json"))["items"]:
+            found[node["metadata"]["name"]] = any(
+                c["type"] == "Ready" and c["status"] == "True" for c in node["status"]["conditions"]
+            )
+        return found
+
+    def control_planes(self) -> dict[str, str]:
+        """Maps each pool to a control plane, using the hosts' claims instead of the store."""
+        found = {}
+        for server, claim in self.claims().items():
+            if claim.get("role") == "control-plane":
+                found[claim["pool"]] = server
+        return found
+
+    def servers(self) -> list[str]:
+        return [line.split()[0] for line in self.ctl("list").splitlines()]
+
+    def claims(self) -> dict[str, dict[str, str]]:
+        found = {}
+        for server in self.servers():
+            text = self.sh(server, "cat /var/lib/pooldeck/claim 2>/dev/null || true")
+            if text:
+                found[server] = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
+        return found
+
+    def members(self, pool: str) -> set[str]:
+        return {server for server, claim in self.claims().items() if claim.get("pool") == pool}
+
+    def leftovers(self, server: str) -> list[str]:
+        """Lists what Kubernetes or pooldeck left on a server. Empty if the server is clean."""
+        checks = {
+            "a process": "pgrep -l 'kubelet|kube-|etcd|coredns|containerd-shim'",
+            "a claim": "cat /var/lib/pooldeck/claim",
+            "a state backup": "ls /var/lib/pooldeck/copy.*",
+            "kubeadm files": "find /etc/kubernetes -type f 2>/dev/null | grep -v /manifests/.gitkeep",
+            "etcd's data": "ls -A /var/lib/etcd",
+            "kubelet's data": "ls -A /var/lib/kubelet/pki /var/lib/kubelet/config.yaml",
+            "pod network configuration": "ls -A /etc/cni/net.d; ip -br link show cni0; ip route | grep -v -e default -e 'scope link'",
+            "firewall rules": "iptables-save | sed 's/\"[^\"]*\"//g' | grep -E 'KUBE-|CNI-|POOLDECK'",
+            "route_localnet enabled": "sysctl -n net.ipv4.conf.all.route_localnet | grep -vx 0",
+            "mounts": "grep -E '/var/lib/kubelet|/run/containerd/io' /proc/mounts",
+            "containers": "ctr -n k8s.io containers ls -q",
+            "/etc/hosts entries": "grep pooldeck /etc/hosts",
+        }
+        return [
+            f"{server} has {description}: {found}"
+            for description, script in checks.items()
+            if (found := self.sh(server, f"{script} 2>/dev/null || true"))
+        ]
+
+
+def eventually(description: str, condition, timeout=120, interval=0.5):
+    """Polls `condition` until it returns a true value, and returns that value. Times are in seconds."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            if found := condition():
+                return found
+        except (CheckFailed, subprocess.SubprocessError, json.JSONDecodeError) as failure:
+            found = failure
+        if time.monotonic() > deadline:
+            raise CheckFailed(f"timed out after {timeout} s waiting until {description}; last result: {found!r}")
+        time.sleep(interval)
+
+
+class Scenario(unittest.TestCase):
+    """Tests that share one lab and run in name order. After a failure the rest are skipped."""
+
+    servers, foreign = 6, False
+    failed_test, passed = None, 0
+    counters: dict[str, int] = {}
+
+    @classmethod
+    def setUpClass(cls):
+        cls.lab = Lab(cls.__name__.lower())
+        cls.addClassCleanup(cls.lab.down)
+        cls.lab.up(cls.servers, cls.foreign)
+
+    @classmethod
+    def tearDownClass(cls):
+        summary = {"passed": cls.passed, "violations": 0, **cls.counters}
+        print("summary: " + " ".join(f"{name}={count}" for name, count in summary.items()), flush=True)
+
+    def captain_pid(self, *exclude: int) -> int:
+        """Returns the PID of a controller that is not in `exclude`, or 0."""
+        expected = {"captain", f"sqlite:{self.lab.state}/pooldeck.db"}
+        pids = [pid for pid, args in processes().items() if args[0] == str(BINARY) and expected <= {*args}]
+        return next((pid for pid in pids if pid not in exclude), 0)
+
+    def stop_captain(self):
+        while pid := self.captain_pid():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGTERM)
+            eventually("the controller exits", lambda: self.captain_pid() != pid, 60)
+
+    def count(self, description: str, amount=1):
+        type(self).counters = {**self.counters, description: self.counters.get(description, 0) + amount}
+
+    def run(self, result=None):
+        if type(self).failed_test:
+            result.startTest(self)
+            result.addSkip(self, f"after {type(self).failed_test}")
+            result.stopTest(self)
+            return
+        before = len(result.failures) + len(result.errors)
+        super().run(result)
+        if len(result.failures) + len(result.errors) == before:
+            type(self).passed += 1
+        else:
+            type(self).failed_test = self.id()
+            try:
+                print(self.lab.diagnostics(), file=sys.stderr, flush=True)
+            except (CheckFailed, OSError, subprocess.SubprocessError, ValueError) as failure:
+                print(f"failed to collect diagnostics: {failure}", file=sys.stderr)

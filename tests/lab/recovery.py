@@ -1,0 +1,253 @@
+#!/usr/bin/env python3
+"""The controller's host is lost during a run. The store is recovered, or the run is finished manually.
+
+POOLDECK_LAB=all covers every phase of every request. Otherwise the commit hash selects one phase of each.
+"""
+
+import os
+import signal
+import time
+import unittest
+from contextlib import closing, suppress
+
+from harness.injection import CONTROL_PLANE, CREATE, DESTROY, EXHAUSTIVE, GROW, SEED, SERVERS, SHRINK, FaultScenario
+from harness.lab import eventually
+from harness.manual import ManualOperator
+from harness.observe import Run
+
+SHRUNK = ("s01", "s02")
+# Each request with the pool's members before and after it.
+LIFECYCLE = ((CREATE, (), SERVERS), (SHRINK, SERVERS, SHRUNK), (GROW, SHRUNK, SERVERS), (DESTROY, SERVERS, ()))
+# Steps of the manual procedure that are left to the next controller.
+LEFT_TO_CONTROLLER = {("release", "apply"), ("claim", "undo")}
+
+
+class Recovery(FaultScenario):
+    counters = dict.fromkeys(("stores", "manual"), 0)
+    # The highest number of phases in any request so far.
+    max_phases = 1
+
+    def start_run(self, *args, by=None) -> Run:
+        """Takes the run number from the CLI's output, because recovery skips numbers."""
+        phases = [step["phase"] for step in self.lab.json(*args, "--plan-only")["steps"]]
+        return self.await_run(self.lab.json(*args, "--yes", "--no-wait")["run"]["id"], phases)
+
+    def interrupt(self, args, point: int) -> Run:
+        """Starts a run and kills the controller in phase number `point`, or the next phase that has work."""
+        if not self.captain_pid():
+            self.restart_captain()
+        run = self.start_run(*args)
+        order = run.phase_order()
+        self.max_phases = max(self.max_phases, len(order))
+        phase = order[point % len(order)]
+
+        def is_due(_, running, __):
+            return any(order.index(run.phases[step]) >= order.index(phase) for step in running)
+
+        def kill(run: Run, now) -> list:
+            os.kill(self.captain_pid(), signal.SIGKILL)
+            print(
+                f"  {' '.join(args[:3])}: killed in {phase}; running: {run.describe(run.running_steps())}", flush=True
+            )
+            return [(phase,)]
+
+        if not self.inject(run, [(phase,)], is_due, kill):  # the run finished first
+            os.kill(self.captain_pid(), signal.SIGKILL)
+        self.kill_all_captains()
+        return run
+
+    def kill_all_captains(self):
+        """Also kills standby controllers, which the CLI can start on a busy host."""
+        while pid := self.captain_pid():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+            time.sleep(0.05)
+
+    def lose_and_recover(self, backups: bool) -> dict:
+        """Deletes the store, runs `pooldeck recover` and returns its JSON output."""
+        if not backups:
+            for server in SERVERS:
+                self.lab.sh(server, "rm -f /var/lib/pooldeck/copy.*")
+        self.lab.new_store()
+        self.count("stores")
+        blockers = lambda: self.lab.json("recover", "--from-servers", "--plan-only")["blocked"]
+        with suppress(AssertionError):
+            eventually("recovery is not blocked", lambda: not blockers(), 60, interval=2)
+        # A half-initialized control plane never responds and must be excluded.
+        without = {arg["name"]: arg["why"] for arg in blockers()}
+        print(f"  recovered without {without or 'nobody'}", flush=True)
+        return self.lab.json(
+            "recover", "--from-servers", "--yes", *(arg for name in without for arg in ("--without", name))
+        )
+
+    def converge(self, members: tuple):
+        """Waits for cleanup, then brings the pool to exactly `members`."""
+        states = lambda: {item["name"]: item["standing"] for item in self.lab.json("server", "list")["servers"]}
+        settled = lambda: all(item in ("ok", "spare", "leftovers") for item in states().values())
+        cleanup_pending = lambda: "owes" in self.lab.pooldeck("problem", "list", code=None)
+        # Order matters: a cleanup can still be running after its problem clears.
+        eventually("pending cleanups finish", lambda: not cleanup_pending() and settled(), 900)
+        for server in [name for name, state in states().items() if state == "leftovers"]:
+            self.lab.pooldeck("server", "clean", server, "--confirm", server, "--yes", "--wait")
+        current = {item["name"] for item in self.lab.json("server", "list")["servers"] if item["pool"]}
+        to_add, to_remove = sorted(set(members) - current), sorted(current - set(members))
+        if not current and members:
+            self.lab.pooldeck(*CREATE, "--yes", "--wait")
+        elif not members and current:
+            self.lab.pooldeck(*DESTROY, "--yes", "--wait")
+        elif to_add or to_remove:
+            changes = [
+                arg
+                for flag, names in (("--add", to_add), ("--remove", to_remove))
+                for name in names
+                for arg in (flag, name)
+            ]
+            self.lab.pooldeck("pool", "resize", "web", *changes, "--confirm", "web", "--yes", "--wait")
+        self.assert_pool_members(*members)
+
+    def finish_after_recovery(self, args, after: tuple, point: int, backups: bool, roll_back: bool):
+        """Loses and recovers the store in the given phase, then repeats the request."""
+        run = self.interrupt(args, point)
+        if backups and not run.ended():
+            # A new controller uploads a backup at once, which includes the open run.
+            self.restart_captain()
+            eventually("a backup includes the run", lambda: run.ended() or self.backup_includes(run), 600, interval=0.1)
+            os.kill(self.captain_pid(), signal.SIGKILL)
+            self.kill_all_captains()
+        report = self.lose_and_recover(backups)
+        open_runs = [item["id"] for item in report["runs"] if not item["over"]]
+        self.restart_captain()
+        print(
+            f"  the store was lost, copies: {backups}; held: {open_runs or 'none'}; owe: {[item['server'] for item in report['debts']]}",
+            flush=True,
+        )
+        for number in open_runs:
+            refused = (
+                "error" in self.lab.pooldeck("run", "resume", number, "--yes", code=None) if not roll_back else True
+            )
+            if refused:
+                self.lab.pooldeck("run", "cancel", number, "--yes")
+            self.lab.pooldeck("run", "show", number, "--wait", code=None)
+        self.converge(after)
+
+    def backup_includes(self, run: Run) -> bool:
+        """Returns whether any server's backup includes the run."""
+        files = [self.disk(server) / "pooldeck/copy.db" for server in SERVERS]
+        key = f"run/{run.number:08}".encode()
+        return any(key in file.read_bytes() for file in files if file.exists())
+
+    def finish_manually(self, args, before: tuple, after: tuple, point: int, roll_back: bool):
+        """Finishes a run manually and checks that the next controller repeats nothing."""
+        run = self.interrupt(args, point)
+        if run.ended():
+            return
+        ask = ("--read-only", "run", "by-hand", run.number)
+        operator, ways = (
+            ManualOperator(self.lab, self.lab.pooldeck(*ask)),
+            {way["end"]: way for way in self.lab.json(*ask)["ways"]},
+        )
+        roll_back = roll_back and "take-back" in ways
+        left = lambda action, verb="apply": (action, verb) in LEFT_TO_CONTROLLER
+        with closing(operator):
+            operator.goes(
+                ways["take-back" if roll_back else "finish"], lambda _, step: left(step["action"], step["verb"])
+            )
+        print(
+            f"  by hand: {', '.join(operator.done) or 'nothing'}; was so: {', '.join(operator.found) or 'nothing'}",
+            flush=True,
+        )
+        known = len(run.events())
+        self.restart_captain()
+        self.lab.pooldeck("run", "cancel" if roll_back else "resume", run.number, "--yes", code=None)
+        eventually("the run ends", run.ended, 300)
+        self.assertEqual(run.outcome(), "cancelled" if roll_back else "succeeded")
+        again = {event["step"] for name, event in run.events()[known:] if name == "started" and event["changes"]}
+        again = {step for step in again if not left(run.steps[step]["action"])}
+        self.assert_no_violations(again, f"the captain did again what was done by hand: {run.describe(again)}")
+        self.count("manual")
+        self.assert_pool_members(*(sorted({*before} - self.past_point_of_no_return(run)) if roll_back else after))
+        if roll_back:
+            self.converge(after)
+
+    def past_point_of_no_return(self, run: Run) -> set[str]:
+        """Returns the servers whose kubelet was stopped. They leave even if the run is rolled back."""
+        return {
+            run.steps[step]["subject"] for step in run.changed_steps() if run.steps[step]["action"] == "stop-kubelet"
+        }
+
+    def finish_without_pooldeck(self, args, before: tuple, after: tuple, point: int, roll_back: bool):
+        """Finishes a run without pooldeck, using only the procedure stored on the servers."""
+        run = self.interrupt(args, point)
+        self.restart_captain()
+        self.lab.pooldeck("run", "pause", run.number, "--yes", code=None)
+        eventually("no step is running", lambda: not run.running_steps(), 600)
+        if run.ended():  # the run finished before the pause
+            return self.converge(after)
+        output = {}
+        ask = ("--read-only", "run", "by-hand", run.number)
+
+        def lies() -> bool:
+            output.update(text=self.lab.pooldeck(*ask), ways={way["end"]: way for way in self.lab.json(*ask)["ways"]})
+            open_runs = {*self.lab.claims()} & {CONTROL_PLANE, *(step["subject"] for step in run.steps)}
+            # A cleaned server keeps only its claim.
+            left = [server for server in open_runs if not (self.disk(server) / "pooldeck/cleaned").exists()]
+            texts = {server: self.disk(server) / "pooldeck/by-hand" for server in left}
+            output["lies"] = {server: file.read_text() if file.exists() else "" for server, file in texts.items()}
+            newest = output["text"].splitlines()[0]
+            return all(text.startswith(newest) for text in output["lies"].values())
+
+        eventually("the newest text lies on each server that the run holds", lies, 60)
+        typed = {
+            line
+            for way in output["ways"].values()
+            for part in way["parts"]
+            for step in part["steps"]
+            for commands in (step["done_when"], *(block["commands"] for block in step["blocks"]))
+            for line in commands.splitlines()
+        }
+        for server, text in output["lies"].items():
+            self.assertLessEqual(typed, {*text.splitlines()}, f"all that is to be typed stands in the text on {server}")
+        os.kill(self.captain_pid(), signal.SIGKILL)
+        self.kill_all_captains()
+        gone = self.past_point_of_no_return(run)
+        self.lab.new_store()
+        roll_back = roll_back and "take-back" in output["ways"]
+        with closing(ManualOperator(self.lab, output["text"])) as operator:
+            operator.goes(output["ways"]["take-back" if roll_back else "finish"], lambda *_: False)
+        print(
+            f"  alone, with texts on {', '.join(output['lies']) or 'nobody'}: {', '.join(operator.done) or 'nothing'}",
+            flush=True,
+        )
+        current = {*before} - gone if roll_back else {*after}
+        self.assert_no_violations(current ^ {*self.lab.claims()}, f"claims of {self.lab.claims()}, not of {current}")
+        if current:
+            self.lose_and_recover(backups=False)
+        self.count("manual")
+        self.restart_captain()
+        self.converge(after)
+
+    def test_01_manual_procedure_works_without_pooldeck(self):
+        for number, (args, before, after) in enumerate(LIFECYCLE if EXHAUSTIVE else ((CREATE, (), ()),)):
+            self.finish_without_pooldeck(args, before, after, SEED + number, roll_back=number % 2 == 0)
+
+    def run_lifecycle(self, point: int):
+        """Interrupts each request once, rotating between manual completion and recovery with and without a backup."""
+        for number, (args, before, after) in enumerate(LIFECYCLE):
+            phase, way = point // 3, (point + number) % 3
+            roll_back = (phase + number) % 2 == 1
+            if way == 0:
+                self.finish_manually(args, before, after, phase, roll_back)
+            else:
+                self.finish_after_recovery(args, after, phase, way == 1, roll_back)
+
+    def test_02_lifecycle_survives_loss_of_controller_host(self):
+        point = int(os.environ.get("POOLDECK_LAB_SEED", 0)) if EXHAUSTIVE else SEED
+        print(f"  starting at point {point}" if EXHAUSTIVE else f"  point {point}", flush=True)
+        self.run_lifecycle(point)
+        while EXHAUSTIVE and point + 1 < 3 * self.max_phases:
+            point += 1
+            self.run_lifecycle(point)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2, failfast=True)
