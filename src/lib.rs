@@ -16,6 +16,7 @@ pub mod run;
 pub mod sim;
 pub mod ssh;
 pub mod status;
+pub mod steps;
 pub mod store;
 pub mod tui;
 pub mod wall;

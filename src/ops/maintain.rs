@@ -7,8 +7,9 @@ use crate::{
     model::{Capacity, Maintenance, Pool, Role, ServerName},
     plan::{
         IfBlocked, Maintain, PlanError, Request, Return, builder, context::PlanContext,
-        deadline::DRAIN_SECONDS, draft::Draft, pods, pods::PodImpact, removal,
+        draft::Draft, pods, pods::PodImpact, removal,
     },
+    steps::DRAIN_SECONDS,
 };
 
 const DRAINED: &str = "emptied";

@@ -2,15 +2,9 @@
 
 use std::net::IpAddr;
 
-use super::{
-    Action, Step, StepId,
-    deadline::{DRAIN_SECONDS, deadline},
-    env,
-    env::Env,
-    pods::ANY_WORKLOAD,
-    repos::ResolvedRepos,
-};
+use super::{Action, Step, StepId, env, env::Env, pods::ANY_WORKLOAD, repos::ResolvedRepos};
 use crate::model::{Fleet, Member, Pool, Role, RunId, ServerName};
+use crate::steps::DRAIN_SECONDS;
 
 /// A change to the members of a pool.
 pub(crate) struct MembershipChange<'a> {
@@ -45,7 +39,7 @@ impl StepBuilder {
             target: target.clone(),
             needs: needs.to_vec(),
             env,
-            timeout_s: deadline(action),
+            timeout_s: action.spec().timeout_s,
         });
         id
     }

@@ -10,7 +10,6 @@ pub mod cidr;
 pub mod command;
 pub mod compare;
 pub mod context;
-pub mod deadline;
 pub mod draft;
 pub mod env;
 pub mod error;
@@ -38,7 +37,7 @@ pub(crate) use self::context::PlanContext;
 pub use self::{
     error::PlanError,
     site::Site,
-    step::{Action, Phase, RunsOn, Step, StepId, Undo},
+    step::{Step, StepId},
     summary::{Confirmation, ExcludedServer, MemberChange, NearMatch, PlanSummary, Quorum},
 };
 pub use crate::ops::{
@@ -46,6 +45,7 @@ pub use crate::ops::{
     clean::{accepted_workloads, cleanup_steps},
     create::CONTROL_PLANES,
 };
+pub use crate::steps::{Action, Phase, RunsOn, Undo};
 use crate::{
     model::{Fleet, Observed, PlanId, Pool, ServerName},
     ops::{clean, create, destroy, maintain, resize},

@@ -2,51 +2,7 @@
 
 use super::shell;
 use crate::model::Script;
-
-macro_rules! files {
-    ($($name:literal),* $(,)?) => {
-        /// Returns the source of `assets/steps/NAME.sh`.
-        #[must_use]
-        pub fn file(name: &str) -> Option<&'static str> {
-            match name {
-                $($name => Some(include_str!(concat!("../../assets/steps/", $name, ".sh"))),)*
-                _ => None,
-            }
-        }
-    };
-}
-
-files!(
-    "await-ready",
-    "backup",
-    "claim",
-    "clean",
-    "cordon",
-    "describe-pool",
-    "drain",
-    "fence",
-    "fetch-copy",
-    "init",
-    "join",
-    "keep-by-hand",
-    "keep-copy",
-    "kubeconfig",
-    "leave",
-    "lib",
-    "network",
-    "preflight",
-    "prepare",
-    "probe",
-    "prove-clean",
-    "release",
-    "remove-node",
-    "reset",
-    "stop-kubelet",
-    "token",
-    "uncordon",
-    "verify-pool",
-    "witness",
-);
+pub use crate::steps::source as file;
 
 /// Returns the complete script text, or `None` for an unknown script. The probe omits the libraries
 /// because it also runs on unclaimed servers.

@@ -162,54 +162,8 @@ pub fn of_node(state: &str, server: &ServerName) -> String {
 /// What to do about a step that failed for good.
 pub fn for_step(action: Action, server: &ServerName) -> Vec<String> {
     let clean = format!("`pooldeck server clean {server}` when it is left over");
-    let step = match action {
-        Action::Claim => {
-            "somebody else took it, or its disk is full: look at /var/lib/pooldeck on it"
-        }
-        Action::Preflight => "put right what it names, and ask again; nothing was changed",
-        Action::Prepare => {
-            "try `apt-get update` on it: a mirror, a proxy or a held apt is the usual cause"
-        }
-        Action::Network | Action::Routes => {
-            "look at `ip route` and /etc/pooldeck on it: another network's rules may be in the way"
-        }
-        Action::Init => {
-            "read `journalctl -u kubelet` and `crictl ps -a` on it: the API did not come up"
-        }
-        Action::Join => {
-            "look whether it reaches port 6443 of the control plane, and read `journalctl -u kubelet`"
-        }
-        Action::AwaitReady => "read `journalctl -u kubelet` on it: the node is there and not Ready",
-        Action::Cordon | Action::Uncordon | Action::RemoveNode => {
-            "look whether the pool's API answers, and ask again"
-        }
-        Action::Drain => {
-            "a disruption budget, or a pod that would lose something for good, holds it: the run's log names the pod"
-        }
-        Action::StopKubelet => {
-            "look at `systemctl status kubelet` on it: something starts it again"
-        }
-        Action::Reset => {
-            "a mount or a process is busy on it: `findmnt | grep kubelet`, and ask again"
-        }
-        Action::Clean | Action::ProveClean => {
-            "what is left is named in the log: remove it by hand, or ask again"
-        }
-        Action::Release => "its claim could not be given back: look at /var/lib/pooldeck on it",
-        Action::VerifyPool => {
-            "a node of the pool is not Ready or has another version: the pool's screen shows which"
-        }
-    };
-    let leaves = matches!(
-        action,
-        Action::StopKubelet
-            | Action::RemoveNode
-            | Action::Reset
-            | Action::Clean
-            | Action::ProveClean
-            | Action::Release
-    );
-    std::iter::once(step.to_owned())
+    let leaves = action.spec().applies_to == crate::steps::AppliesTo::Leaving;
+    std::iter::once(action.spec().hint.to_owned())
         .chain(leaves.then_some(clean))
         .collect()
 }

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use crate::{
     model::ServerName,
-    plan::Action,
     run::{Direction, StepState},
     status::Health,
     store::snapshot::Snapshot,
@@ -42,7 +41,9 @@ pub fn at_work(snapshot: &Snapshot) -> AtWork<'_> {
                 StepState::Running | StepState::Retrying { .. } if goes_back => {
                     "undoing".to_owned()
                 }
-                StepState::Running | StepState::Retrying { .. } => doing(step.action).to_owned(),
+                StepState::Running | StepState::Retrying { .. } => {
+                    step.action.spec().label.to_owned()
+                }
                 StepState::Undoing | StepState::UndoRetrying { .. } => "undoing".to_owned(),
                 _ => continue,
             };
@@ -53,23 +54,4 @@ pub fn at_work(snapshot: &Snapshot) -> AtWork<'_> {
         }
     }
     all
-}
-
-const fn doing(action: Action) -> &'static str {
-    match action {
-        Action::Claim => "claiming",
-        Action::Preflight => "preflight",
-        Action::Prepare => "preparing",
-        Action::Network | Action::Routes => "network",
-        Action::Init => "init",
-        Action::Join => "joining",
-        Action::AwaitReady => "almost ready",
-        Action::Cordon => "cordoning",
-        Action::Drain => "draining",
-        Action::Uncordon => "returning",
-        Action::StopKubelet | Action::RemoveNode => "leaving",
-        Action::Reset => "resetting",
-        Action::Clean => "cleaning",
-        Action::ProveClean | Action::Release | Action::VerifyPool => "proving",
-    }
 }

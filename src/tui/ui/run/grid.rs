@@ -162,7 +162,7 @@ fn phases(run: &Run) -> Vec<Phase> {
         let mut steps = run.plan().steps.iter();
         steps.any(|step| step.action.phase() == *phase)
     };
-    Phase::ALL.into_iter().filter(has).collect()
+    Phase::all().filter(has).collect()
 }
 
 /// The steps of one server in one phase as a symbol, and how long they take.

@@ -1,0 +1,163 @@
+//! The registry of steps and embedded scripts.
+//!
+//! To add a step, write its script in `assets/steps/`, describe it with a [`StepSpec`], and add one
+//! line to `registry!` below.
+
+/// Embeds `assets/steps/NAME.sh`.
+macro_rules! script {
+    ($name:literal) => {
+        $crate::steps::ScriptFile {
+            name: $name,
+            source: include_str!(concat!("../../assets/steps/", $name, ".sh")),
+        }
+    };
+}
+
+mod node;
+mod provision;
+mod spec;
+mod teardown;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    node::DRAIN_SECONDS,
+    spec::{AppliesTo, Phase, RunsOn, ScriptFile, StepSpec, Undo},
+};
+
+macro_rules! registry {
+    ($($action:ident => $spec:path,)*) => {
+        /// A kind of step. The order of the variants does not affect execution.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Serialize, Deserialize, schemars::JsonSchema, strum::IntoStaticStr)]
+        #[serde(rename_all = "kebab-case")]
+        #[strum(serialize_all = "kebab-case")]
+        pub enum Action {
+            $($action,)*
+        }
+
+        impl Action {
+            pub const ALL: [Self; [$(Self::$action),*].len()] = [$(Self::$action),*];
+
+            pub const fn spec(self) -> &'static StepSpec {
+                match self {
+                    $(Self::$action => &$spec,)*
+                }
+            }
+        }
+    };
+}
+
+registry! {
+    Claim => provision::CLAIM,
+    Preflight => provision::PREFLIGHT,
+    Prepare => provision::PREPARE,
+    Network => provision::NETWORK,
+    Routes => provision::ROUTES,
+    Init => provision::INIT,
+    Join => provision::JOIN,
+    AwaitReady => node::AWAIT_READY,
+    Cordon => node::CORDON,
+    Drain => node::DRAIN,
+    Uncordon => node::UNCORDON,
+    StopKubelet => teardown::STOP_KUBELET,
+    RemoveNode => node::REMOVE_NODE,
+    Reset => teardown::RESET,
+    Clean => teardown::CLEAN,
+    ProveClean => teardown::PROVE_CLEAN,
+    Release => teardown::RELEASE,
+    VerifyPool => node::VERIFY_POOL,
+}
+
+/// Libraries, and scripts that run outside plans.
+const SUPPORT_SCRIPTS: &[ScriptFile] = &[
+    script!("backup"),
+    script!("describe-pool"),
+    script!("fence"),
+    script!("fetch-copy"),
+    script!("keep-by-hand"),
+    script!("keep-copy"),
+    script!("kubeconfig"),
+    script!("leave"),
+    script!("lib"),
+    script!("probe"),
+    script!("token"),
+    script!("witness"),
+];
+
+impl Action {
+    /// Returns the name used in messages and JSON, such as `stop-kubelet`.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+
+    /// Returns the first action that the named script implements.
+    pub fn from_script(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|action| action.script() == name)
+    }
+
+    /// Returns the script's file name without `.sh`.
+    pub const fn script(self) -> &'static str {
+        self.spec().script.name
+    }
+
+    pub const fn runs_on(self) -> RunsOn {
+        self.spec().runs_on
+    }
+
+    pub const fn undo(self) -> Undo {
+        self.spec().undo
+    }
+
+    pub const fn phase(self) -> Phase {
+        self.spec().phase
+    }
+}
+
+/// Returns the text of `assets/steps/NAME.sh`.
+pub fn source(name: &str) -> Option<&'static str> {
+    let steps = Action::ALL.iter().map(|action| &action.spec().script);
+    let mut scripts = steps.chain(SUPPORT_SCRIPTS);
+    Some(scripts.find(|script| script.name == name)?.source)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn specs_are_complete() {
+        for action in Action::ALL {
+            let spec = action.spec();
+            let texts = [spec.description, spec.label, spec.hint];
+            assert!(!texts.contains(&""), "{action:?} lacks a text");
+            let has_undo = spec.script.source.contains("\nundo()");
+            assert!(
+                has_undo || spec.undo != Undo::Reversible,
+                "{action:?} lacks undo()"
+            );
+        }
+    }
+
+    /// The lab's shell and Python scripts read the registry from this file.
+    #[test]
+    fn registry_json_is_current() {
+        let entry = |action: Action| {
+            (
+                action.name(),
+                json!({"script": action.script(), "runs_on": action.runs_on()}),
+            )
+        };
+        let expected = json!(BTreeMap::from(Action::ALL.map(entry)));
+        let stored = include_str!("../../tests/steps/registry.json");
+        let stored: serde_json::Value = serde_json::from_str(stored).unwrap();
+        assert!(
+            stored == expected,
+            "update tests/steps/registry.json to:\n{expected:#}"
+        );
+    }
+}

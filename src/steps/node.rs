@@ -1,0 +1,101 @@
+//! Steps that inspect or change Node objects through the Kubernetes API.
+
+use super::{Action, AppliesTo, Phase, RunsOn, StepSpec, Undo};
+
+/// How long a drain waits for blocked evictions.
+pub const DRAIN_SECONDS: u32 = 900;
+
+/// Long enough to outlast the restart of a pool's only API server.
+const API_RESTART_SECONDS: u32 = 300;
+
+pub(super) const AWAIT_READY: StepSpec = StepSpec {
+    description: "Set the pod CIDR and labels of the node and wait until it is Ready",
+    label: "starting",
+    hint: "check `journalctl -u kubelet` on the server",
+    // The node's first pods may have to pull images.
+    timeout_s: 300,
+    waits_only: true,
+    after: &[Action::Init, Action::Join],
+    variables: &["NODE", "NODE_CIDR", "MACHINE_ID", "NODE_IP", "VERSION"],
+    ..StepSpec::new(
+        script!("await-ready"),
+        RunsOn::ControlPlane,
+        Undo::Reversible,
+        Phase::Ready,
+    )
+};
+
+pub(super) const CORDON: StepSpec = StepSpec {
+    description: "Mark the node unschedulable",
+    label: "cordoning",
+    hint: "check that the pool's Kubernetes API is reachable, then retry",
+    timeout_s: API_RESTART_SECONDS,
+    variables: &["NODE", "MACHINE_ID"],
+    ..StepSpec::new(
+        script!("cordon"),
+        RunsOn::ControlPlane,
+        Undo::Reversible,
+        Phase::Cordon,
+    )
+};
+
+pub(super) const DRAIN: StepSpec = StepSpec {
+    description: "Evict the node's pods, respecting PodDisruptionBudgets",
+    label: "draining",
+    hint: "check the step's log for a pod that has a PodDisruptionBudget or would lose data",
+    // The script gives up first, so that it can report the blocked pods.
+    timeout_s: DRAIN_SECONDS + 60,
+    after: &[Action::Cordon],
+    variables: &["NODE", "MACHINE_ID", "DEADLINE"],
+    ..StepSpec::new(
+        script!("drain"),
+        RunsOn::ControlPlane,
+        Undo::Irreversible,
+        Phase::Drain,
+    )
+};
+
+pub(super) const UNCORDON: StepSpec = StepSpec {
+    description: "Mark the node schedulable",
+    label: "uncordoning",
+    hint: "check that the pool's Kubernetes API is reachable, then retry",
+    timeout_s: API_RESTART_SECONDS,
+    after: &[Action::Cordon, Action::Drain, Action::AwaitReady],
+    variables: &["NODE", "MACHINE_ID", "CORDONED"],
+    ..StepSpec::new(
+        script!("uncordon"),
+        RunsOn::ControlPlane,
+        Undo::Irreversible,
+        Phase::Ready,
+    )
+};
+
+pub(super) const REMOVE_NODE: StepSpec = StepSpec {
+    description: "Delete the Node object",
+    label: "leaving",
+    hint: "check that the pool's Kubernetes API is reachable, then retry",
+    applies_to: AppliesTo::Leaving,
+    after: &[Action::StopKubelet],
+    variables: &["NODE", "MACHINE_ID"],
+    ..StepSpec::new(
+        script!("remove-node"),
+        RunsOn::ControlPlane,
+        Undo::Irreversible,
+        Phase::Leave,
+    )
+};
+
+pub(super) const VERIFY_POOL: StepSpec = StepSpec {
+    description: "Verify that all nodes are Ready and run the pool's version",
+    label: "verifying",
+    hint: "check `kubectl get nodes` for a node that is NotReady or has another version",
+    timeout_s: API_RESTART_SECONDS,
+    waits_only: true,
+    variables: &["VERSION"],
+    ..StepSpec::new(
+        script!("verify-pool"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Verify,
+    )
+};

@@ -1,0 +1,115 @@
+//! Steps that turn a spare server into a node.
+
+use super::{Action, AppliesTo, Phase, RunsOn, StepSpec, Undo};
+
+pub(super) const CLAIM: StepSpec = StepSpec {
+    description: "Write this fleet's claim to the server",
+    label: "claiming",
+    hint: "check /var/lib/pooldeck on the server for another fleet's claim or a full disk",
+    timeout_s: 30,
+    applies_to: AppliesTo::Joining,
+    ..StepSpec::new(
+        script!("claim"),
+        RunsOn::Target,
+        Undo::Reversible,
+        Phase::Preflight,
+    )
+};
+
+pub(super) const PREFLIGHT: StepSpec = StepSpec {
+    description: "Check that the server meets the node requirements",
+    label: "preflight",
+    hint: "fix the reported problem and retry; nothing was installed",
+    // The script waits up to two minutes for the apt lock.
+    timeout_s: 180,
+    waits_only: true,
+    applies_to: AppliesTo::Joining,
+    after: &[Action::Claim],
+    variables: &["MIN_DISK", "MIRRORS", "VERSION"],
+    ..StepSpec::new(
+        script!("preflight"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Preflight,
+    )
+};
+
+pub(super) const PREPARE: StepSpec = StepSpec {
+    description: "Install packages, configure containerd and the kernel, and pull images",
+    label: "preparing",
+    hint: "run `apt-get update` on the server to check the mirror, proxy and apt lock",
+    // About 500 MB from a possibly slow mirror, plus waiting for the apt lock.
+    timeout_s: 1800,
+    applies_to: AppliesTo::Joining,
+    after: &[Action::Preflight],
+    variables: &["VERSION", "PACKAGES", "IMAGES", "ENDPOINT", "ENDPOINT_IP"],
+    ..StepSpec::new(
+        script!("prepare"),
+        RunsOn::Target,
+        Undo::Reversible,
+        Phase::Prepare,
+    )
+};
+
+pub(super) const NETWORK: StepSpec = StepSpec {
+    description: "Configure the pod network",
+    label: "network",
+    hint: "check `ip route` and /etc/pooldeck on the server for conflicting network configuration",
+    applies_to: AppliesTo::Joining,
+    after: &[Action::Prepare],
+    ..StepSpec::new(
+        script!("network"),
+        RunsOn::Target,
+        Undo::Reversible,
+        Phase::Prepare,
+    )
+};
+
+/// Needs no undo: a surplus route is harmless, and the next change rewrites the whole table.
+pub(super) const ROUTES: StepSpec = StepSpec {
+    description: "Update the routes to the other nodes' pods",
+    label: "network",
+    hint: "check `ip route` and /etc/pooldeck on the server for conflicting network configuration",
+    ..StepSpec::new(
+        script!("network"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Prepare,
+    )
+};
+
+pub(super) const INIT: StepSpec = StepSpec {
+    description: "Create the cluster with kubeadm init",
+    label: "init",
+    hint: "check `journalctl -u kubelet` and `crictl ps -a` on the server",
+    // The sum of kubeadm's own timeouts, plus resetting a failed attempt.
+    timeout_s: 720,
+    applies_to: AppliesTo::Joining,
+    after: &[Action::Prepare, Action::Network],
+    variables: &["KUBEADM", "KUBELET_PATCH"],
+    ..StepSpec::new(
+        script!("init"),
+        RunsOn::Target,
+        Undo::Reversible,
+        Phase::Join,
+    )
+};
+
+pub(super) const JOIN: StepSpec = StepSpec {
+    description: "Join the cluster with kubeadm join",
+    label: "joining",
+    hint: "check that the server reaches the control plane on port 6443, and `journalctl -u kubelet`",
+    // The sum of kubeadm's own timeouts, plus resetting a failed attempt.
+    timeout_s: 480,
+    // Many concurrent joins time out: kubernetes/kubeadm#3181, kubernetes/kubernetes#112170.
+    max_parallel: Some(24),
+    applies_to: AppliesTo::Joining,
+    after: &[Action::Prepare, Action::Network],
+    variables: &["KUBEADM", "KUBELET_PATCH"],
+    ..StepSpec::new(
+        script!("join"),
+        RunsOn::Target,
+        Undo::Reversible,
+        Phase::Join,
+    )
+};

@@ -1,0 +1,137 @@
+//! The description of a step that the planner, linter, engine and UI share.
+
+use serde::{Deserialize, Serialize};
+
+use super::Action;
+
+/// Everything the program knows about one kind of step.
+#[derive(Debug, Clone, Copy)]
+pub struct StepSpec {
+    /// The script that implements `check`, `apply` and, if reversible, `undo`.
+    pub script: ScriptFile,
+    /// What the step does, as an imperative sentence without a full stop.
+    pub description: &'static str,
+    /// The server's status while the step runs, such as `draining`.
+    pub label: &'static str,
+    /// What the operator should check after a failure.
+    pub hint: &'static str,
+    pub runs_on: RunsOn,
+    pub undo: Undo,
+    pub phase: Phase,
+    /// Time limit of `apply`, in seconds. At least ten times the duration measured in the lab.
+    pub timeout_s: u32,
+    /// How many steps of this kind a run may execute at once.
+    pub max_parallel: Option<usize>,
+    /// The step mainly inspects or waits, so its duration is typical even if it changed nothing.
+    pub waits_only: bool,
+    /// The servers that a plan may apply the step to. Enforced by the linter.
+    pub applies_to: AppliesTo,
+    /// Steps that must come first if the plan has them for the same server. Enforced by the linter.
+    pub after: &'static [Action],
+    /// Variables that the plan must set, without the `POOLDECK_` prefix. Enforced by the linter.
+    pub variables: &'static [&'static str],
+}
+
+impl StepSpec {
+    /// The base of every spec: a one-minute step on any member, with no constraints.
+    pub(super) const fn new(script: ScriptFile, runs_on: RunsOn, undo: Undo, phase: Phase) -> Self {
+        Self {
+            script,
+            description: "",
+            label: "",
+            hint: "",
+            runs_on,
+            undo,
+            phase,
+            timeout_s: 60,
+            max_parallel: None,
+            waits_only: false,
+            applies_to: AppliesTo::AnyMember,
+            after: &[],
+            variables: &[],
+        }
+    }
+}
+
+/// A file of `assets/steps/`, embedded in the binary.
+#[derive(Debug, Clone, Copy)]
+pub struct ScriptFile {
+    /// The file name without `.sh`.
+    pub name: &'static str,
+    pub source: &'static str,
+}
+
+/// Where a step's script is executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RunsOn {
+    /// On the server that it changes.
+    Target,
+    /// On any healthy control plane, using kubectl.
+    ControlPlane,
+}
+
+/// What a rollback does with a completed step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Undo {
+    /// Runs the script's `undo`.
+    Reversible,
+    /// The step leaves nothing that has to be reverted.
+    NotNeeded,
+    /// The step is a point of no return for its server.
+    Irreversible,
+}
+
+/// The servers that a step may target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AppliesTo {
+    /// Servers that join the pool in this plan.
+    Joining,
+    /// Servers that leave the pool in this plan, or have left and need cleanup.
+    Leaving,
+    /// Any member, including one that stays.
+    AnyMember,
+}
+
+/// A group of steps, shown as one column of a run's progress table.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    strum::EnumIter,
+    strum::IntoStaticStr,
+)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum Phase {
+    Preflight,
+    Prepare,
+    Join,
+    Ready,
+    Cordon,
+    Drain,
+    Leave,
+    Reset,
+    Clean,
+    Verify,
+}
+
+impl Phase {
+    /// Returns all phases in column order.
+    pub fn all() -> impl Iterator<Item = Self> {
+        <Self as strum::IntoEnumIterator>::iter()
+    }
+
+    /// Returns the column heading.
+    pub fn label(self) -> &'static str {
+        self.into()
+    }
+}
