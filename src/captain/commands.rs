@@ -443,7 +443,7 @@ fn revalidate_plan(
         ));
     }
     if let Some(reason) = state.snapshot.inventory.blocking_error() {
-        return Err(reason);
+        return Err(reason.to_string());
     }
     if let Some(free) = state
         .store

@@ -61,11 +61,13 @@ pub async fn captain<T: Transport, C: ClusterApi>(
     options: ControllerOptions,
 ) -> Result<ExitReason, StoreError> {
     if matches!(options.source, InventoryProvider::Path(_)) && store.get(key::DEMO)?.is_some() {
-        let text = format!(
-            "{} is a demo's store: its servers do not exist\nhint: name another place with `--store`, or `pooldeck demo` to go on with it",
-            store.location()
-        );
-        return Err(StoreError::InvalidLocation(text));
+        return Err(StoreError::location(
+            format!(
+                "{} is a demo store; its servers are simulated",
+                store.location()
+            ),
+            "run `pooldeck demo`, or choose another store with `--store`",
+        ));
     }
     let mut signals = if options.handle_signals {
         lifecycle::ShutdownSignals::new()

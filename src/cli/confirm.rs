@@ -57,7 +57,7 @@ fn preview(
 ) -> Result<(Plan, StepTimings), CliError> {
     let snapshot = Snapshot::read(opened.store.as_ref())?;
     if let Some(reason) = snapshot.inventory.blocking_error() {
-        return Err(CliError::Usage(reason));
+        return Err(CliError::Usage(reason.to_string()));
     }
     let captain = snapshot.captain.as_ref();
     let site = captain

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Commit, StoreError};
 
 /// Key prefix of [`AuditEntry`] records.
-pub const AUDIT_PREFIX: &str = "said/";
+pub const AUDIT_PREFIX: &str = "audit/";
 
 /// Limits the log to a few hundred kilobytes.
 const MAX_ENTRIES: usize = 1000;
@@ -43,8 +43,7 @@ impl AuditEntry {
 
     /// Adds the entry under a unique `name` to the commit that performs the action.
     pub fn add_to(&self, commit: &mut Commit, name: &str) -> Result<(), StoreError> {
-        let text = serde_json::to_string(self);
-        let text = text.map_err(|error| StoreError::Backend(error.to_string()))?;
+        let text = super::json(self)?;
         commit
             .writes
             .insert(format!("{AUDIT_PREFIX}{name}"), Some(text));

@@ -36,8 +36,7 @@ impl Command {
         // Zero-padding makes the keys sort numerically; 15 digits last until the year 33658.
         let at = self.at.as_millisecond();
         let key = key::command(&format!("{at:015}-{}-{number}", process::id()));
-        let text = serde_json::to_string(self)
-            .map_err(|error| StoreError::Backend(format!("an ask cannot be written: {error}")))?;
+        let text = super::json(self)?;
         store.commit(&Commit {
             reads: BTreeMap::from([(key.clone(), 0)]),
             writes: BTreeMap::from([(key.clone(), Some(text))]),

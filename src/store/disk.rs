@@ -34,28 +34,28 @@ pub fn require_free_space(dir: &Path, free: Option<u64>) -> Result<(), StoreErro
 /// Rejects a directory that is missing, world-writable or on a network file system.
 pub fn check_directory(dir: &Path) -> Result<(), StoreError> {
     let shown = dir.display();
-    let stat = statfs(dir).map_err(|error| {
-        StoreError::InvalidLocation(format!(
-            "no store can be at `{shown}`: {error}\nhint: make the directory first: `mkdir -m 700 {shown}`"
-        ))
-    })?;
+    let stat = statfs(dir).map_err(|error| StoreError::io("access store directory", dir, error))?;
     if let Some(fs_name) = network_fs_name(i128::from(stat.f_type)) {
-        return Err(StoreError::InvalidLocation(format!(
-            "no store can be at `{shown}`: it is on {fs_name}, and the store's processes share memory, which needs one machine\nhint: take a local directory with `--store sqlite:DIR`"
-        )));
+        return Err(StoreError::location(
+            format!(
+                "store directory `{shown}` is on {fs_name}, which SQLite's WAL mode does not support"
+            ),
+            "choose a local directory with `--store sqlite:DIR`",
+        ));
     }
-    let meta = fs::metadata(dir).map_err(|error| {
-        StoreError::InvalidLocation(format!("`{shown}` cannot be read: {error}"))
-    })?;
+    let meta =
+        fs::metadata(dir).map_err(|error| StoreError::io("access store directory", dir, error))?;
     if !meta.is_dir() {
-        return Err(StoreError::InvalidLocation(format!(
-            "`{shown}` is not a directory"
-        )));
+        return Err(StoreError::location(
+            format!("`{shown}` is not a directory"),
+            "choose a local directory with `--store sqlite:DIR`",
+        ));
     }
     if meta.permissions().mode() & 0o002 != 0 {
-        return Err(StoreError::InvalidLocation(format!(
-            "no store can be at `{shown}`: everybody may write there\nhint: take a directory of your own, `mkdir -m 700 DIR`, or `chmod o-w {shown}`"
-        )));
+        return Err(StoreError::location(
+            format!("store directory `{shown}` is world-writable"),
+            format!("use a private directory (`mkdir -m 700 DIR`), or run `chmod o-w {shown}`"),
+        ));
     }
     Ok(())
 }
@@ -165,6 +165,6 @@ mod tests {
         assert!(check_directory(dir.path()).is_ok());
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1777)).unwrap();
         let error = check_directory(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("everybody may write there"), "{error}");
+        assert!(error.contains("is world-writable"), "{error}");
     }
 }

@@ -25,7 +25,7 @@ pub type Clock = Arc<dyn Fn() -> BootTime + Send + Sync>;
 pub fn clock() -> Result<Clock, StoreError> {
     let path = "/proc/sys/kernel/random/boot_id";
     let boot = fs::read_to_string(path)
-        .map_err(|error| StoreError::Backend(format!("`{path}` cannot be read: {error}")))?;
+        .map_err(|error| StoreError::Backend(format!("failed to read `{path}`: {error}")))?;
     let boot = BootId(boot.trim().to_owned());
     Ok(Arc::new(move || BootTime {
         boot: boot.clone(),
@@ -44,7 +44,7 @@ pub fn new_fleet_id() -> Result<FleetId, StoreError> {
     let mut bytes = [0; 8];
     fs::File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut bytes))
-        .map_err(|error| StoreError::Backend(format!("`/dev/urandom` cannot be read: {error}")))?;
+        .map_err(|error| StoreError::Backend(format!("failed to read `/dev/urandom`: {error}")))?;
     Ok(FleetId(format!("{:016x}", u64::from_ne_bytes(bytes))))
 }
 

@@ -47,9 +47,9 @@ impl DefaultLocations {
             .ok()
             .and_then(|base| base.state_dir())
             .ok_or_else(|| {
-                StoreError::InvalidLocation(
-                    "this user has no home, so no store can be in it\nhint: name a place with `--store sqlite:DIR`"
-                        .to_owned(),
+                StoreError::location(
+                    "cannot locate the store: this user has no home directory",
+                    "choose a local directory with `--store sqlite:DIR`",
                 )
             })?;
         Ok(Self {
@@ -94,10 +94,13 @@ impl StoreLocation {
                 },
             )),
             // Print only the scheme: the rest may contain a password.
-            scheme => Err(StoreError::InvalidLocation(format!(
-                "`{}` is no store\nhint: `--store sqlite:FILE`, `--store sqlite:DIR` or `--store memory:`",
-                scheme.map_or_else(|| spec.to_owned(), |(scheme, _)| format!("{scheme}:…"))
-            ))),
+            scheme => Err(StoreError::location(
+                format!(
+                    "invalid store location `{}`",
+                    scheme.map_or_else(|| spec.to_owned(), |(scheme, _)| format!("{scheme}:…"))
+                ),
+                "use `--store sqlite:FILE`, `--store sqlite:DIR` or `--store memory:`",
+            )),
         }
     }
 
@@ -177,10 +180,7 @@ impl StoreLocation {
 }
 
 fn create_error(dir: &Path, error: &std::io::Error) -> StoreError {
-    StoreError::InvalidLocation(format!(
-        "no store can be made at `{}`: {error}\nhint: name a place with `--store sqlite:DIR`",
-        dir.display()
-    ))
+    StoreError::io("create store directory", dir, error)
 }
 
 /// Creates the system directory: setgid and group-writable if `group` is given, else root-only.
@@ -254,7 +254,7 @@ mod tests {
             "/a/path",
         ] {
             let error = resolve(invalid).unwrap_err().to_string();
-            assert!(error.contains("hint: `--store sqlite:FILE`"), "{error}");
+            assert!(error.contains("hint: use `--store sqlite:FILE`"), "{error}");
         }
         let error = resolve("etcd:user:canary@host").unwrap_err().to_string();
         assert!(!error.contains("canary"), "{error}");
@@ -294,7 +294,7 @@ mod tests {
             "pooldeck.db",
             "pooldeck.db-wal",
             "pooldeck.db-shm",
-            "seen.db",
+            "cache.db",
         ] {
             assert_eq!(
                 mode(&dir.path().join("state/pooldeck").join(file)),
@@ -317,7 +317,7 @@ mod tests {
             "pooldeck.db",
             "pooldeck.db-wal",
             "pooldeck.db-shm",
-            "seen.db",
+            "cache.db",
         ] {
             assert_eq!(mode(&with.join(file)), 0o660, "{file}");
         }

@@ -5,7 +5,11 @@ use std::{fmt, str::FromStr};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Note, ServerName, name::is_label};
+use crate::model::{
+    Note, ServerName,
+    error::{Diagnostic, ErrorKind},
+    name::is_label,
+};
 
 /// Key prefix of [`Acknowledged`] records.
 pub const ACKNOWLEDGED: &str = "acknowledged/";
@@ -71,7 +75,7 @@ impl Severity {
     }
 }
 
-/// A stable problem identifier of the form `subject/kind`, such as `s17/no-ssh`.
+/// A stable problem identifier of the form `subject/kind`, such as `s17/unreachable`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ProblemId(String);
@@ -101,9 +105,9 @@ fn slug(text: &str, extra: &str) -> String {
 }
 
 impl FromStr for ProblemId {
-    type Err = String;
+    type Err = Diagnostic;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
         let is_id = |(subject, kind): (&str, &str)| {
             let too_long = 300 < text.len();
             !too_long && subject.split('.').all(is_label) && kind.split('-').all(is_label)
@@ -111,17 +115,16 @@ impl FromStr for ProblemId {
         if text.split_once('/').is_some_and(is_id) {
             return Ok(Self(text.to_owned()));
         }
-        Err(format!(
-            "`{}` is no problem's name\nhint: `pooldeck problem list` shows them, such as `s17/no-ssh`",
-            text.escape_debug()
-        ))
+        let message = format!("invalid problem ID `{}`", text.escape_debug());
+        Err(Diagnostic::new(ErrorKind::InvalidInput, message)
+            .with_hint("`pooldeck problem list` shows IDs, such as `s17/unreachable`"))
     }
 }
 
 impl TryFrom<String> for ProblemId {
-    type Error = String;
+    type Error = Diagnostic;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, Diagnostic> {
         text.parse()
     }
 }

@@ -9,6 +9,7 @@ pub mod atomic_write;
 pub mod audit;
 pub mod command;
 pub mod disk;
+mod error;
 pub mod heartbeat;
 pub mod host;
 mod lease;
@@ -23,7 +24,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::record::json;
+pub use self::{error::StoreError, record::json};
 use crate::model::{Epoch, FleetId};
 
 /// The number of the commit that last wrote a key; 0 if the key does not exist.
@@ -57,45 +58,6 @@ pub struct RestoredState {
     /// Later commits get higher revisions than this, so that an old backup never looks newest.
     pub revision: Revision,
     pub records: BTreeMap<String, String>,
-}
-
-/// A store operation failed. Nothing was written.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    /// A precondition on this key failed.
-    #[error("`{0}` changed in between\nhint: read it again and decide again")]
-    Conflict(String),
-    /// Another controller holds the lease.
-    #[error(
-        "a later captain (epoch {current}) holds the lease; this one had epoch {stale}\nhint: this process must end"
-    )]
-    Fenced { current: Epoch, stale: Epoch },
-    /// The store's file system is out of space.
-    #[error(
-        "only {free_mb} MB are free at `{location}`\nhint: free some space; nothing new starts below 200 MB"
-    )]
-    Full { location: String, free_mb: u64 },
-    /// The store's path cannot be used.
-    #[error("{0}")]
-    InvalidLocation(String),
-    /// Another process has held the write lock for several seconds.
-    #[error(
-        "another process keeps the store busy\nhint: it is tried again; a pooldeck that was stopped with Ctrl-Z goes on with `fg`"
-    )]
-    Busy,
-    /// The database failed its integrity check.
-    #[error(
-        "the store is damaged, so nothing in it is believed: {0}\nhint: stop the captain and move the file away together with its `-wal` and `-shm`; then `pooldeck recover --from-servers` makes a store from the newest copy, which lies on the servers as /var/lib/pooldeck/copy.db"
-    )]
-    Corrupt(String),
-    /// The user lacks write permission.
-    #[error(
-        "the store may only be read from here\nhint: `--read-only` looks without writing; to change something, be in the group that its file belongs to"
-    )]
-    ReadOnly,
-    /// Any other I/O, SQLite or decoding error.
-    #[error("the store cannot be used: {0}\nhint: look at the disk and the file's rights")]
-    Backend(String),
 }
 
 /// The controller's lease, as seen by a reader.

@@ -13,7 +13,10 @@ pub use super::{
     },
     heartbeat::ControllerStatus,
 };
-use crate::model::{MachineId, PendingCleanup, RunId, Server, ServerName};
+use crate::model::{
+    MachineId, PendingCleanup, RunId, Server, ServerName,
+    error::{Diagnostic, ErrorKind},
+};
 
 /// Keys of durable records.
 pub mod key {
@@ -29,7 +32,7 @@ pub mod key {
     pub const SERVERS: &str = "server/";
     /// Prefix of runs and their events.
     pub const RUNS: &str = "run/";
-    pub const COMMANDS: &str = "ask/";
+    pub const COMMANDS: &str = "command/";
 
     pub fn pool(name: &PoolName) -> String {
         format!("{POOLS}{name}")
@@ -109,10 +112,15 @@ impl InventoryRecord {
 
     /// Returns the error that blocks new runs while the inventory is invalid: the unreadable edit
     /// may have disabled a server.
-    pub fn blocking_error(&self) -> Option<String> {
-        let errors = self.problems.join("\n");
-        (!errors.is_empty())
-            .then(|| format!("nothing was changed, for the inventory cannot be read\n{errors}"))
+    pub fn blocking_error(&self) -> Option<Diagnostic> {
+        (!self.problems.is_empty()).then(|| {
+            Diagnostic::new(
+                ErrorKind::InvalidInput,
+                "the inventory is invalid; nothing was changed",
+            )
+            .with_cause(self.problems.join("\n"))
+            .with_hint("fix it, then run `pooldeck inventory check`")
+        })
     }
 }
 

@@ -177,14 +177,14 @@ impl Snapshot {
         let id = RunId(
             number
                 .parse()
-                .map_err(|_| decode_error(name, "no run's number"))?,
+                .map_err(|_| decode_error(name, "invalid run number"))?,
         );
         if event.is_none() {
             let record: Option<RunRecord> = decode_optional(name, value)?;
             set(&mut self.runs, id, record.map(Run::new));
         } else if let Some(event) = decode_optional::<Event>(name, value)? {
             let run = self.runs.get_mut(&id);
-            let run = run.ok_or_else(|| decode_error(name, "there is no such run"))?;
+            let run = run.ok_or_else(|| decode_error(name, "event without a run"))?;
             run.apply(&event)
                 .map_err(|error| decode_error(name, &error.to_string()))?;
         }
@@ -299,10 +299,10 @@ impl Snapshot {
         let lease = self.lease.as_ref();
         let has_controller = lease.is_some_and(|lease| lease.age <= super::LEASE_TTL);
         match () {
-            () if self.stopped().is_some() => "stands still until `pooldeck stop --clear`",
-            () if !has_controller => "stands still until there is a captain",
-            () if run.is_stuck() => "waits for a person",
-            () => "goes on",
+            () if self.stopped().is_some() => "is halted until `pooldeck stop --clear`",
+            () if !has_controller => "is halted until a captain starts",
+            () if run.is_stuck() => "needs operator action",
+            () => "continues in the background",
         }
     }
 
@@ -413,12 +413,11 @@ fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
 }
 
 fn parse_name<T: std::str::FromStr>(key: &str, text: &str) -> Result<T, StoreError> {
-    text.parse()
-        .map_err(|_| decode_error(key, "its name is not valid"))
+    text.parse().map_err(|_| decode_error(key, "invalid name"))
 }
 
 fn decode_error(key: &str, reason: &str) -> StoreError {
-    StoreError::Backend(format!("`{key}` cannot be understood: {reason}"))
+    StoreError::Backend(format!("failed to decode `{key}`: {reason}"))
 }
 
 /// Keeps a [`Snapshot`] current, decoding only the values that changed.
@@ -526,7 +525,7 @@ mod tests {
             r#"{"by":"me","at":"2026-11-21T12:41:07Z","action":"protect web","rejection":null}"#;
         let writes = BTreeMap::from([
             ("stop".to_owned(), None),
-            ("said/1".to_owned(), Some(audit_entry.to_owned())),
+            ("audit/1".to_owned(), Some(audit_entry.to_owned())),
         ]);
         store
             .commit(&Commit {

@@ -251,10 +251,13 @@ pub fn start(
     };
     match spawn(Arc::clone(store), target, Timestamp::now) {
         Ok(handle) => Ok(Some(handle)),
-        Err(error) if explicit => Err(StoreError::InvalidLocation(format!(
-            "the wall's view cannot be written to `{}`: {error}\nhint: `--view FILE` names another place; its folder must be there, and the captain able to write to it",
-            file.display()
-        ))),
+        Err(error) if explicit => Err(StoreError::location(
+            format!(
+                "the wall's view cannot be written to `{}`: {error}",
+                file.display()
+            ),
+            "`--view FILE` names another place; its folder must be there, and the captain able to write to it",
+        )),
         Err(error) => {
             tracing::warn!("not publishing the wall view: {error}");
             Ok(None)
@@ -273,8 +276,7 @@ pub fn view_paths(file: Option<PathBuf>, store: Option<&str>) -> Result<Vec<Path
     }
     let location = StoreLocation::resolve_read_only(store, &DefaultLocations::detect()?)?;
     let next_to_store = location.view_path().ok_or_else(|| {
-        let text = "a store in memory has no view\nhint: `--view FILE` names the file";
-        StoreError::InvalidLocation(text.to_owned())
+        StoreError::location("an in-memory store has no view", "pass `--view FILE`")
     })?;
     let shared = Path::new(SHARED_DIR).join(FILE_NAME);
     let shared = store.is_none().then_some(shared);
@@ -283,19 +285,18 @@ pub fn view_paths(file: Option<PathBuf>, store: Option<&str>) -> Result<Vec<Path
 
 fn group_id(group: &str) -> Result<u32, StoreError> {
     location::group_id(group).ok_or_else(|| {
-        StoreError::InvalidLocation(format!(
-            "there is no group `{group}` that could read the wall's view\nhint: `groupadd --system {group}`"
-        ))
+        StoreError::location(
+            format!("there is no group `{group}` that could read the wall's view"),
+            format!("`groupadd --system {group}`"),
+        )
     })
 }
 
 /// Returns the view path in `dir`, creating the directory for `group` if needed.
 fn shared_path(dir: &Path, group: u32) -> Result<PathBuf, StoreError> {
     create_group_dir(dir, group).map_err(|error| {
-        StoreError::InvalidLocation(format!(
-            "`{}` cannot be made for those who read the wall's view: {error}\nhint: `RuntimeDirectory=pooldeck-wall` in the captain's unit makes it, or `--view FILE` names another place",
-            dir.display()
-        ))
+        StoreError::location(format!("`{}` cannot be made for those who read the wall's view: {error}",
+            dir.display()), "`RuntimeDirectory=pooldeck-wall` in the captain's unit makes it, or `--view FILE` names another place")
     })?;
     Ok(dir.join(FILE_NAME))
 }

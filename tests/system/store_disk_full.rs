@@ -83,7 +83,7 @@ fn run_on_small_disk(dir: &Path) {
         let result = connection.query_row("PRAGMA integrity_check", (), |row| row.get(0));
         result.unwrap()
     };
-    assert_eq!([check("pooldeck.db"), check("seen.db")], ["ok", "ok"]);
+    assert_eq!([check("pooldeck.db"), check("cache.db")], ["ok", "ok"]);
 }
 
 #[test]

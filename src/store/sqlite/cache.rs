@@ -92,8 +92,8 @@ pub(super) fn write(
     connection: &Connection,
     values: &BTreeMap<String, Option<String>>,
 ) -> Result<(), StoreError> {
-    let mut upsert = connection.prepare_cached("INSERT OR REPLACE INTO seen VALUES (?1, ?2)")?;
-    let mut delete = connection.prepare_cached("DELETE FROM seen WHERE key = ?1")?;
+    let mut upsert = connection.prepare_cached("INSERT OR REPLACE INTO cache VALUES (?1, ?2)")?;
+    let mut delete = connection.prepare_cached("DELETE FROM cache WHERE key = ?1")?;
     for (key, value) in values {
         match value {
             Some(value) => upsert.execute([key, value])?,
@@ -108,7 +108,7 @@ pub(super) fn list(
     prefix: &str,
 ) -> rusqlite::Result<BTreeMap<String, String>> {
     let sql =
-        format!("SELECT key, value FROM seen WHERE key >= ?1 AND key < {PREFIX_END} ORDER BY key");
+        format!("SELECT key, value FROM cache WHERE key >= ?1 AND key < {PREFIX_END} ORDER BY key");
     let mut statement = connection.prepare_cached(&sql)?;
     let rows = statement.query_map([prefix], |row| Ok((row.get(0)?, row.get(1)?)))?;
     rows.collect()

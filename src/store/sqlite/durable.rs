@@ -27,7 +27,7 @@ pub(super) fn revision(connection: &Connection) -> rusqlite::Result<Revision> {
 
 pub(super) fn get(connection: &Connection, key: &str) -> rusqlite::Result<Option<Versioned>> {
     connection
-        .prepare_cached("SELECT revision, value FROM facts WHERE key = ?1")?
+        .prepare_cached("SELECT revision, value FROM records WHERE key = ?1")?
         .query_row([key], |row| {
             Ok(Versioned {
                 revision: row.get(0)?,
@@ -42,7 +42,7 @@ pub(super) fn list(
     prefix: &str,
 ) -> rusqlite::Result<BTreeMap<String, Versioned>> {
     let sql = format!(
-        "SELECT key, revision, value FROM facts WHERE key >= ?1 AND key < {PREFIX_END} ORDER BY key"
+        "SELECT key, revision, value FROM records WHERE key >= ?1 AND key < {PREFIX_END} ORDER BY key"
     );
     let mut statement = connection.prepare_cached(&sql)?;
     let rows = statement.query_map([prefix], |row| {
@@ -67,10 +67,10 @@ pub(super) fn commit(connection: &Connection, commit: &Commit) -> Result<(), Sto
     for (key, value) in &commit.writes {
         match value {
             Some(value) => connection
-                .prepare_cached("INSERT OR REPLACE INTO facts VALUES (?1, ?2, ?3)")?
+                .prepare_cached("INSERT OR REPLACE INTO records VALUES (?1, ?2, ?3)")?
                 .execute(params![key, revision, value])?,
             None => connection
-                .prepare_cached("DELETE FROM facts WHERE key = ?1")?
+                .prepare_cached("DELETE FROM records WHERE key = ?1")?
                 .execute([key])?,
         };
     }
@@ -83,7 +83,7 @@ pub(super) fn restore(connection: &Connection, state: &RestoredState) -> Result<
         "UPDATE store SET fleet = ?1, revision = max(revision, ?2)",
         params![state.fleet.0, state.revision],
     )?;
-    connection.execute("DELETE FROM facts", ())?;
+    connection.execute("DELETE FROM records", ())?;
     let writes = state.records.iter();
     let writes = writes.map(|(key, value)| (key.clone(), Some(value.clone())));
     let all = Commit {

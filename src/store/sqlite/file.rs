@@ -4,7 +4,7 @@
 use std::{
     fs,
     fs::Permissions,
-    io::ErrorKind,
+    io,
     os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, OnceLock, PoisonError},
@@ -21,6 +21,7 @@ use super::{
     schema::{FileFormat, Schema},
     wal_path,
 };
+use crate::model::error::{Diagnostic, ErrorKind};
 use crate::store::{StoreError, disk, location::file_mode_in};
 
 /// How long to wait for another process's write lock.
@@ -59,9 +60,7 @@ impl Database {
             ..Self::open_reader(path, schema)?
         };
         // Validate before writing: the file may belong to another program.
-        if !schema.is_current(path, file.read(FileFormat::read)?)? {
-            schema.initialize(&mut connect_writer(path, sync)?)?;
-        }
+        schema.check(path, file.read(FileFormat::read)?)?;
         if !wal_path(path, "-wal").exists() {
             // An exported copy is not in WAL mode yet.
             drop(connect_writer(path, sync)?);
@@ -73,12 +72,7 @@ impl Database {
 
     pub fn open_read_only(path: &Path, schema: &'static Schema) -> Result<Self, StoreError> {
         let file = Self::open_reader(path, schema)?;
-        if !schema.is_current(path, file.read(FileFormat::read)?)? {
-            return Err(StoreError::InvalidLocation(format!(
-                "`{}` was written by an older pooldeck, and only looking does not change it\nhint: start a captain once, it migrates the store",
-                path.display()
-            )));
-        }
+        schema.check(path, file.read(FileFormat::read)?)?;
         Ok(file)
     }
 
@@ -120,10 +114,10 @@ impl Database {
         change: impl FnOnce(&Transaction) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let Some((sync, write)) = &self.write else {
-            return Err(StoreError::InvalidLocation(format!(
-                "`{}` is open for reading only\nhint: leave out `--read-only`",
-                self.path.display()
-            )));
+            return Err(StoreError::location(
+                format!("`{}` is open for reading only", self.path.display()),
+                "remove `--read-only`",
+            ));
         };
         let mut write = lock(write);
         // Check both before and after opening by path, because opening modifies the file.
@@ -148,10 +142,13 @@ impl Database {
         if self.wal_unchanged() && inode(&self.path).ok() == Some(self.inode) {
             return Ok(());
         }
-        Err(StoreError::InvalidLocation(format!(
-            "`{}` was removed or replaced while it was open, or its log (`-wal`, `-shm`), so nothing is written any more\nhint: see who did that and put it back, then start again",
-            self.path.display()
-        )))
+        Err(StoreError::location(
+            format!(
+                "`{}` or its `-wal` or `-shm` file was removed or replaced while open",
+                self.path.display()
+            ),
+            "restore the original files, then restart pooldeck",
+        ))
     }
 
     /// Records the WAL inodes when they are first seen and compares them afterwards.
@@ -171,7 +168,7 @@ impl Database {
         let transaction = write.transaction_with_behavior(TransactionBehavior::Immediate)?;
         // A newer pooldeck may have migrated the file since this process opened it.
         self.schema
-            .is_current(&self.path, FileFormat::read(&transaction)?)?;
+            .check(&self.path, FileFormat::read(&transaction)?)?;
         let result = change(&transaction)?;
         transaction.commit()?;
         Ok(result)
@@ -211,19 +208,25 @@ fn lock<T>(connection: &Mutex<T>) -> MutexGuard<'_, T> {
 fn check_file(path: &Path) -> Result<(u64, u64), StoreError> {
     let shown = path.display();
     let meta = path.symlink_metadata().map_err(|error| {
-        StoreError::InvalidLocation(format!(
-            "there is no store at `{shown}`: {error}\nhint: start `pooldeck` once without `--read-only`, it makes one"
-        ))
+        StoreError::InvalidLocation(
+            Diagnostic::new(ErrorKind::Store, format!("there is no store at `{shown}`"))
+                .with_cause(error)
+                .with_hint(
+                    "check `--store`, or run `pooldeck` once without `--read-only` to create it",
+                ),
+        )
     })?;
     if !meta.is_file() {
-        return Err(StoreError::InvalidLocation(format!(
-            "`{shown}` is not a plain file, so it is not opened\nhint: look who made it"
-        )));
+        return Err(StoreError::location(
+            format!("`{shown}` is not a regular file"),
+            "symlinks are not followed; check who created it, or pass the real path to `--store`",
+        ));
     }
     if meta.permissions().mode() & 0o002 != 0 {
-        return Err(StoreError::InvalidLocation(format!(
-            "everybody may write to `{shown}`, so it is not trusted\nhint: look who changed it, then `chmod o-w {shown}`"
-        )));
+        return Err(StoreError::location(
+            format!("store file `{shown}` is world-writable"),
+            format!("verify that it was not tampered with, then run `chmod o-w {shown}`"),
+        ));
     }
     Ok((meta.dev(), meta.ino()))
 }
@@ -236,7 +239,7 @@ fn disk_full_error(path: &Path) -> StoreError {
     }
 }
 
-fn inode(path: &Path) -> std::io::Result<(u64, u64)> {
+fn inode(path: &Path) -> io::Result<(u64, u64)> {
     let meta = path.symlink_metadata()?;
     Ok((meta.dev(), meta.ino()))
 }
@@ -259,9 +262,10 @@ fn configure_writer(write: &Connection, sync: SyncMode) -> Result<(), StoreError
     let mode: String =
         write.pragma_update_and_check(None, "journal_mode", "wal", |row| row.get(0))?;
     if mode != "wal" {
-        return Err(StoreError::InvalidLocation(format!(
-            "the file system takes no write-ahead log (SQLite answers `{mode}`)\nhint: take a local directory with `--store sqlite:DIR`"
-        )));
+        return Err(StoreError::location(
+            format!("the file system does not support WAL mode (journal mode is `{mode}`)"),
+            "choose a local directory with `--store sqlite:DIR`",
+        ));
     }
     let sync = match sync {
         SyncMode::Full => "full",
@@ -285,12 +289,7 @@ pub(super) fn create(
     }
     reject_orphaned_wal(path)?;
     let dir = path.parent().unwrap_or(Path::new("/"));
-    let failed = |error: std::io::Error| {
-        StoreError::InvalidLocation(format!(
-            "no store can be made at `{}`: {error}\nhint: look at the directory's rights, or name another place with `--store sqlite:DIR`",
-            path.display()
-        ))
-    };
+    let failed = |error: io::Error| StoreError::io("create store", path, error);
     let temp = tempfile::Builder::new()
         .prefix(".new-")
         .tempfile_in(dir)
@@ -314,7 +313,7 @@ pub(super) fn create(
         Ok(()) => fs::File::open(dir)
             .and_then(|dir| dir.sync_all())
             .map_err(failed),
-        Err(failure) if failure.error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        Err(failure) if failure.error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(failure) => Err(failed(failure.error)),
     }
 }
@@ -329,7 +328,10 @@ fn reject_orphaned_wal(path: &Path) -> Result<(), StoreError> {
         return Ok(());
     }
     let (file, wal) = (path.display(), Path::new(&wal).display());
-    Err(StoreError::InvalidLocation(format!(
-        "`{file}` is gone and `{wal}` is not: it holds what was written last\nhint: move `{wal}` and `{file}-shm` to where the file is now, too"
-    )))
+    Err(StoreError::location(
+        format!("`{file}` is missing, but its write-ahead log still exists"),
+        format!(
+            "move `{wal}` and `{file}-shm` along with the database; they hold its latest commits"
+        ),
+    ))
 }

@@ -1,6 +1,6 @@
 //! SQLite backend, shared by the processes of one host.
 //!
-//! `pooldeck.db` holds records and the lease and is synced on every commit. `seen.db` holds the
+//! `pooldeck.db` holds records and the lease and is synced on every commit. `cache.db` holds the
 //! cache and is never synced.
 
 mod cache;
@@ -214,7 +214,7 @@ impl Store for SqliteStore {
     fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
         let dir = std::env::temp_dir();
         let failed = |error: io::Error| {
-            StoreError::Backend(format!("no copy in `{}`: {error}", dir.display()))
+            StoreError::Backend(format!("failed to export to `{}`: {error}", dir.display()))
         };
         let copy = tempfile::NamedTempFile::new().map_err(failed)?;
         let copied = self.durable.read(|connection| {
@@ -254,9 +254,9 @@ fn resolve_path(path: &Path) -> Result<PathBuf, StoreError> {
         _ => Path::new("."),
     };
     disk::check_directory(parent)?;
-    let dir = parent.canonicalize().map_err(|error| {
-        StoreError::InvalidLocation(format!("`{}` cannot be read: {error}", parent.display()))
-    })?;
+    let dir = parent
+        .canonicalize()
+        .map_err(|error| StoreError::io("resolve", parent, error))?;
     Ok(dir.join(name))
 }
 
@@ -267,13 +267,13 @@ pub(super) fn wal_path(file: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Returns `seen.db` for `pooldeck.db` and `x.seen.db` for `x.db`, so that stores can share a
+/// Returns `cache.db` for `pooldeck.db` and `x.cache.db` for `x.db`, so that stores can share a
 /// directory.
 pub(super) fn cache_path(durable: &Path) -> PathBuf {
     if durable.file_name() == Some(OsStr::new(FILE_NAME)) {
-        durable.with_file_name("seen.db")
+        durable.with_file_name("cache.db")
     } else {
-        companion_path(durable, "seen.db")
+        companion_path(durable, "cache.db")
     }
 }
 

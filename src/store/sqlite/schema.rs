@@ -1,134 +1,97 @@
-//! Table definitions and format versions.
+//! Table definitions and format versions. There are no migrations: other versions are rejected.
 
-use std::path::Path;
+use std::{cmp::Ordering, path::Path};
 
 use rusqlite::{Connection, TransactionBehavior};
 
-use crate::store::StoreError;
+use crate::store::{StoreError, error::RECOVER_HINT};
 
 /// The format of one database file.
 pub(super) struct Schema {
     /// SQLite's `application_id`, which distinguishes our files from other programs'.
     application_id: u32,
-    steps: &'static [&'static str],
-    oldest: usize,
+    /// Stored as `user_version`. Increment it when tables or JSON records change incompatibly.
+    version: u32,
+    tables: &'static str,
 }
 
+/// `pooldeck.db`. All keys share one revision counter, so a key that is deleted and recreated
+/// never repeats a revision.
 pub(super) const DURABLE: Schema = Schema {
     application_id: u32::from_be_bytes(*b"pool"),
-    steps: &[
-        "CREATE TABLE store (one INTEGER PRIMARY KEY CHECK (one = 1), fleet TEXT NOT NULL) STRICT;
-         CREATE TABLE facts (key TEXT PRIMARY KEY, revision INTEGER NOT NULL, value TEXT NOT NULL)
-             STRICT, WITHOUT ROWID;
-         CREATE TABLE lease (one INTEGER PRIMARY KEY CHECK (one = 1), epoch INTEGER NOT NULL,
-             holder TEXT NOT NULL, boot TEXT, renewed INTEGER) STRICT;
-         INSERT INTO lease VALUES (1, 0, '', NULL, NULL);",
-        "ALTER TABLE store ADD COLUMN revision INTEGER NOT NULL DEFAULT 0;
-         UPDATE store SET revision = (SELECT coalesce(max(revision), 0) FROM facts);",
-        "",
-    ],
-    oldest: 3,
+    version: 4,
+    tables: "
+        CREATE TABLE store (one INTEGER PRIMARY KEY CHECK (one = 1), fleet TEXT NOT NULL,
+            revision INTEGER NOT NULL DEFAULT 0) STRICT;
+        CREATE TABLE records (key TEXT PRIMARY KEY, revision INTEGER NOT NULL, value TEXT NOT NULL)
+            STRICT, WITHOUT ROWID;
+        CREATE TABLE lease (one INTEGER PRIMARY KEY CHECK (one = 1), epoch INTEGER NOT NULL,
+            holder TEXT NOT NULL, boot TEXT, renewed INTEGER) STRICT;
+        INSERT INTO lease VALUES (1, 0, '', NULL, NULL);",
 };
 
+/// `cache.db`. The `boot` table holds the boot ID of the last integrity check.
 pub(super) const CACHE: Schema = Schema {
-    application_id: u32::from_be_bytes(*b"seen"),
-    steps: &[
-        "CREATE TABLE boot (one INTEGER PRIMARY KEY CHECK (one = 1), id TEXT NOT NULL) STRICT;
-         CREATE TABLE seen (key TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT, WITHOUT ROWID;
-         INSERT INTO boot VALUES (1, '');",
-    ],
-    oldest: 1,
+    application_id: u32::from_be_bytes(*b"pdca"),
+    version: 1,
+    tables: "
+        CREATE TABLE boot (one INTEGER PRIMARY KEY CHECK (one = 1), id TEXT NOT NULL) STRICT;
+        CREATE TABLE cache (key TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT, WITHOUT ROWID;
+        INSERT INTO boot VALUES (1, '');",
 };
 
 impl Schema {
+    /// Compares the application ID in a raw file header (<https://sqlite.org/fileformat.html>).
     pub fn matches_header(&self, header: &[u8]) -> bool {
         header.get(68..72) == Some(&self.application_id.to_be_bytes())
     }
 
-    pub fn is_current(&self, path: &Path, found: FileFormat) -> Result<bool, StoreError> {
+    /// Rejects files of other programs and other format versions.
+    pub fn check(&self, path: &Path, found: FileFormat) -> Result<(), StoreError> {
+        let path = path.display();
         if found.application_id != self.application_id {
-            return Err(StoreError::InvalidLocation(format!(
-                "`{}` is not a pooldeck store\nhint: name another place with `--store sqlite:DIR`",
-                path.display()
-            )));
+            return Err(StoreError::location(
+                format!("`{path}` is not a pooldeck store"),
+                "choose another location with `--store sqlite:DIR`",
+            ));
         }
-        if found.version > self.steps.len() {
-            return Err(StoreError::InvalidLocation(format!(
-                "`{}` was written by a newer pooldeck (store version {}, this one knows {})\nhint: upgrade pooldeck here, and start it again",
-                path.display(),
-                found.version,
-                self.steps.len()
-            )));
-        }
-        if found.version < self.oldest {
-            return Err(StoreError::InvalidLocation(format!(
-                "`{}` was written by an older pooldeck (store version {}), whose runs this one would carry on wrongly\nhint: move it away together with its `-wal` and `-shm`, and `pooldeck recover --from-servers` makes it again from the servers",
-                path.display(),
-                found.version
-            )));
-        }
-        Ok(found.version == self.steps.len())
+        let (writer, hint) = match found.version.cmp(&self.version) {
+            Ordering::Equal => return Ok(()),
+            Ordering::Less => ("an older", RECOVER_HINT),
+            Ordering::Greater => ("a newer", "upgrade pooldeck on this host"),
+        };
+        let message = format!(
+            "`{path}` was written by {writer} pooldeck (store format {}, expected {})",
+            found.version, self.version
+        );
+        Err(StoreError::location(message, hint))
     }
 
+    /// Creates the tables in an empty database, unless another process already has.
     pub fn initialize(&self, connection: &mut Connection) -> Result<(), StoreError> {
-        let change = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-        for step in self.steps.iter().skip(FileFormat::read(&change)?.version) {
-            change.execute_batch(step)?;
+        let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+        if FileFormat::read(&transaction)?.version == 0 {
+            transaction.execute_batch(self.tables)?;
+            transaction.pragma_update(None, "application_id", self.application_id)?;
+            transaction.pragma_update(None, "user_version", self.version)?;
         }
-        change.pragma_update(None, "application_id", self.application_id)?;
-        change.pragma_update(None, "user_version", self.steps.len())?;
-        change.commit()?;
-        Ok(())
+        Ok(transaction.commit()?)
     }
 }
 
+/// The format identifiers found in a file's header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FileFormat {
     application_id: u32,
-    version: usize,
+    version: u32,
 }
 
 impl FileFormat {
     pub fn read(connection: &Connection) -> rusqlite::Result<Self> {
-        let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
+        let pragma = |name| connection.pragma_query_value(None, name, |row| row.get(0));
         Ok(Self {
-            application_id: number("application_id")?,
-            version: usize::try_from(number("user_version")?).unwrap_or(usize::MAX),
+            application_id: pragma("application_id")?,
+            version: pragma("user_version")?,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const NOW: Schema = Schema {
-        application_id: 7,
-        steps: &[
-            "CREATE TABLE a (n INTEGER) STRICT; INSERT INTO a VALUES (1);",
-            "ALTER TABLE a ADD COLUMN m INTEGER NOT NULL DEFAULT 2;",
-        ],
-        oldest: 1,
-    };
-
-    #[test]
-    fn an_older_file_takes_the_steps_that_it_lacks_and_keeps_everything() {
-        let mut file = Connection::open_in_memory().unwrap();
-        let before = Schema {
-            steps: &NOW.steps[..1],
-            ..NOW
-        };
-        before.initialize(&mut file).unwrap();
-        let is_current = |file: &Connection| {
-            let found = FileFormat::read(file).unwrap();
-            NOW.is_current(Path::new("a.db"), found).unwrap()
-        };
-        assert!(!is_current(&file));
-        NOW.initialize(&mut file).unwrap();
-        assert!(is_current(&file));
-        let row = file.query_row("SELECT n, m FROM a", (), |row| {
-            Ok((row.get(0)?, row.get(1)?))
-        });
-        assert_eq!(row, Ok((1, 2)));
     }
 }

@@ -63,11 +63,11 @@ fn boot(id: &'static str) -> Clock {
     })
 }
 
-/// A store as version 1 wrote it.
-const VERSION_1: &str = "
+/// A store with the previous format version and table names.
+const OLD_STORE: &str = "
     PRAGMA journal_mode = wal;
     PRAGMA application_id = 1886351212;
-    PRAGMA user_version = 1;
+    PRAGMA user_version = 3;
     CREATE TABLE store (one INTEGER PRIMARY KEY CHECK (one = 1), fleet TEXT NOT NULL) STRICT;
     CREATE TABLE facts (key TEXT PRIMARY KEY, revision INTEGER NOT NULL, value TEXT NOT NULL)
         STRICT, WITHOUT ROWID;
@@ -104,11 +104,11 @@ fn deleted_space_is_reused_and_not_exported() {
 fn rejects_older_format_without_modifying_it() {
     let (_dir, file) = temp_store();
     let older = Connection::open(&file).unwrap();
-    older.execute_batch(VERSION_1).unwrap();
+    older.execute_batch(OLD_STORE).unwrap();
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("older pooldeck (store version 1)")
+            reason.contains("older pooldeck (store format 3, expected 4)")
                 && reason.contains("recover --from-servers"),
             "{reason}"
         );
@@ -127,7 +127,7 @@ fn rejects_newer_format_without_modifying_it() {
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("newer pooldeck (store version 99, this one knows 3)"),
+            reason.contains("newer pooldeck (store format 99, expected 4)"),
             "{reason}"
         );
     }
@@ -143,7 +143,7 @@ fn stops_writing_after_format_changes() {
     let store = SqliteStore::open(&file).unwrap();
     put(&store, "a", "1").unwrap();
     let newer = Connection::open(&file).unwrap();
-    newer.pragma_update(None, "user_version", 4).unwrap();
+    newer.pragma_update(None, "user_version", 5).unwrap();
     let error = put(&store, "a", "2").unwrap_err().to_string();
     assert!(error.contains("newer pooldeck"), "{error}");
     assert_eq!(store.get("a").unwrap().unwrap().value, "1");
@@ -175,7 +175,7 @@ fn stops_writing_after_file_is_replaced() {
     // A new database would replay the old WAL.
     let orphaned = SqliteStore::open(&file).err().unwrap().to_string();
     assert!(
-        orphaned.contains("-wal` is not") && orphaned.contains("hint: move"),
+        orphaned.contains("log still exists") && orphaned.contains("hint: move"),
         "{orphaned}"
     );
     for extension in ["db-wal", "db-shm"] {
@@ -229,12 +229,12 @@ fn rejects_symlinked_files() {
     drop(SqliteStore::open(&target).unwrap());
     symlink(&target, &file).unwrap();
     let reason = open_error(SqliteStore::open(&file));
-    assert!(reason.contains("is not a plain file"), "{reason}");
+    assert!(reason.contains("is not a regular file"), "{reason}");
     fs::remove_file(&file).unwrap();
-    symlink("/nowhere/to/be/made", dir.path().join("seen.db")).unwrap();
+    symlink("/nowhere/to/be/made", dir.path().join("cache.db")).unwrap();
     let reason = open_error(SqliteStore::open(&file));
     assert!(
-        reason.contains("seen.db") && reason.contains("is not a plain file"),
+        reason.contains("cache.db") && reason.contains("is not a regular file"),
         "{reason}"
     );
 }
@@ -260,11 +260,17 @@ fn rejects_world_writable_paths() {
     drop(SqliteStore::open(&file).unwrap());
     fs::set_permissions(&file, Permissions::from_mode(0o666)).unwrap();
     let reason = open_error(SqliteStore::open(&file));
-    assert!(reason.contains("everybody may write to"), "{reason}");
+    assert!(
+        reason.contains("pooldeck.db` is world-writable"),
+        "{reason}"
+    );
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
     let reason = open_error(SqliteStore::open(&file));
-    assert!(reason.contains("everybody may write there"), "{reason}");
+    assert!(
+        reason.contains("store directory") && reason.contains("world-writable"),
+        "{reason}"
+    );
 }
 
 #[test]
@@ -284,12 +290,12 @@ fn create_leaves_no_temporary_files() {
     let (dir, file) = temp_store();
     let _store = SqliteStore::open(&file).unwrap();
     let files = [
+        "cache.db",
+        "cache.db-shm",
+        "cache.db-wal",
         "pooldeck.db",
         "pooldeck.db-shm",
         "pooldeck.db-wal",
-        "seen.db",
-        "seen.db-shm",
-        "seen.db-wal",
     ];
     assert_eq!(names(dir.path()), files);
 }
@@ -398,7 +404,7 @@ fn corrupt_cache_is_reset_and_records_survive() {
             cache_put(&store, &format!("server/s{server:03}"), &"up".repeat(50));
         }
         drop(store);
-        let cache = dir.path().join("seen.db");
+        let cache = dir.path().join("cache.db");
         drop(checkpoint(&cache));
         corrupt(&cache);
         if header_too {
@@ -424,7 +430,7 @@ fn rejects_corrupt_store() {
     // Turn the table's root page into a valid empty leaf, so that queries succeed with no rows.
     let root: usize = connection
         .query_row(
-            "SELECT rootpage FROM sqlite_schema WHERE name = 'facts'",
+            "SELECT rootpage FROM sqlite_schema WHERE name = 'records'",
             (),
             |row| row.get(0),
         )
@@ -444,7 +450,7 @@ fn rejects_corrupt_store() {
 #[test]
 fn preserves_foreign_file_at_cache_path() {
     let (dir, file) = temp_store();
-    let cache = dir.path().join("seen.db");
+    let cache = dir.path().join("cache.db");
     fs::write(&cache, "precious").unwrap();
     drop(SqliteStore::open(&file).unwrap());
     let kept = fs::read_dir(dir.path()).unwrap().find_map(|entry| {
@@ -453,7 +459,7 @@ fn preserves_foreign_file_at_cache_path() {
     });
     assert_eq!(fs::read_to_string(kept.unwrap()).unwrap(), "precious");
     let (dir, file) = temp_store();
-    let cache = dir.path().join("seen.db");
+    let cache = dir.path().join("cache.db");
     let foreign = Connection::open(&cache).unwrap();
     foreign.execute_batch("CREATE TABLE mails (id)").unwrap();
     foreign.execute_batch("BEGIN EXCLUSIVE").unwrap();
@@ -467,11 +473,11 @@ fn preserves_foreign_file_at_cache_path() {
 fn completes_interrupted_cache_reset() {
     let (dir, file) = temp_store();
     drop(SqliteStore::open(&file).unwrap());
-    let cache = dir.path().join("seen.db");
+    let cache = dir.path().join("cache.db");
     let blank = Connection::open(&cache).unwrap();
     blank
         .execute_batch(
-            "DROP TABLE seen; DROP TABLE boot; PRAGMA application_id = 0; PRAGMA user_version = 0",
+            "DROP TABLE cache; DROP TABLE boot; PRAGMA application_id = 0; PRAGMA user_version = 0",
         )
         .unwrap();
     drop(blank);

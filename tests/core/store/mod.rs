@@ -2,7 +2,6 @@
 
 mod files;
 mod processes;
-mod restore;
 
 use std::{
     collections::BTreeMap,
@@ -12,16 +11,14 @@ use std::{
 };
 
 use pooldeck::{
-    model::{BootId, Epoch},
+    model::{BootId, Epoch, FleetId},
     store::{
-        Commit, LEASE_TTL, Store, StoreError,
+        Commit, LEASE_TTL, RestoredState, Store, StoreError,
         host::{BootTime, Clock, new_fleet_id},
         memory::MemoryStore,
         sqlite::SqliteStore,
     },
 };
-
-use self::restore::a_lost_fleets_store_is_made_again_whole_and_under_no_captains_hands;
 
 /// A store that can be opened repeatedly, with a manually advanced clock.
 struct Fixture {
@@ -91,24 +88,24 @@ macro_rules! suite {
 }
 
 suite! {
-    what_was_committed_is_read_by_everybody
-    a_key_that_is_not_there_has_revision_zero
-    each_commit_raises_the_revisions_of_the_keys_that_it_writes_and_of_no_other
-    a_commit_whose_reads_have_changed_writes_nothing
-    a_key_that_was_deleted_and_made_again_is_not_the_one_that_was_read
-    a_prefix_lists_its_keys_in_order_and_no_others
-    of_many_who_raise_one_number_nobody_is_lost
-    the_version_changes_with_every_commit_of_anybody_and_with_what_is_seen
-    reading_does_not_change_the_version
-    what_is_seen_is_read_by_everybody_and_is_apart_from_what_lasts
-    one_lease_at_a_time_and_each_with_a_higher_epoch
-    a_lease_that_is_not_renewed_lapses_after_ten_seconds
-    a_lease_from_before_a_reboot_is_nobodys
-    a_lease_that_was_given_back_is_free_at_once
-    a_captain_whose_term_is_over_commits_nothing
-    the_lease_says_who_and_how_long_ago
-    every_opening_is_of_the_same_fleet
-    a_lost_fleets_store_is_made_again_whole_and_under_no_captains_hands
+    commits_are_visible_to_all_handles
+    missing_key_has_revision_zero
+    commit_bumps_only_written_keys
+    conflicting_commit_writes_nothing
+    recreated_key_has_new_revision
+    list_returns_prefix_in_order
+    concurrent_increments_are_not_lost
+    version_changes_on_every_write
+    reads_do_not_change_version
+    cache_is_shared_and_separate_from_records
+    lease_is_exclusive_with_increasing_epochs
+    lease_expires_without_renewal
+    lease_expires_on_reboot
+    released_lease_is_available_immediately
+    stale_epoch_cannot_commit
+    lease_reports_holder_and_age
+    fleet_id_is_stable
+    restore_is_atomic_and_requires_free_lease
 }
 
 fn put(key: &str, value: &str) -> Commit {
@@ -143,7 +140,7 @@ fn revision(store: &dyn Store, key: &str) -> u64 {
     store.get(key).unwrap().map_or(0, |record| record.revision)
 }
 
-fn what_was_committed_is_read_by_everybody(fixture: &Fixture) {
+fn commits_are_visible_to_all_handles(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     store.commit(&put("pool/web", "{\"cores\":8}")).unwrap();
     assert_eq!(
@@ -154,14 +151,14 @@ fn what_was_committed_is_read_by_everybody(fixture: &Fixture) {
     assert_eq!(store.get("pool/web").unwrap(), None);
 }
 
-fn a_key_that_is_not_there_has_revision_zero(fixture: &Fixture) {
+fn missing_key_has_revision_zero(fixture: &Fixture) {
     let store = fixture.store();
     let make = with_precondition("pool/web", 0, put("pool/web", "1"));
     store.commit(&make).unwrap();
     assert!(matches!(store.commit(&make), Err(StoreError::Conflict(key)) if key == "pool/web"));
 }
 
-fn each_commit_raises_the_revisions_of_the_keys_that_it_writes_and_of_no_other(fixture: &Fixture) {
+fn commit_bumps_only_written_keys(fixture: &Fixture) {
     let store = fixture.store();
     store.commit(&put("a", "1")).unwrap();
     store.commit(&put("b", "1")).unwrap();
@@ -171,7 +168,7 @@ fn each_commit_raises_the_revisions_of_the_keys_that_it_writes_and_of_no_other(f
     assert_eq!(revision(&*store, "b"), b);
 }
 
-fn a_commit_whose_reads_have_changed_writes_nothing(fixture: &Fixture) {
+fn conflicting_commit_writes_nothing(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     store.commit(&put("server/s01", "spare")).unwrap();
     let read = revision(&*store, "server/s01");
@@ -184,7 +181,7 @@ fn a_commit_whose_reads_have_changed_writes_nothing(fixture: &Fixture) {
     assert_eq!(store.get("aaa").unwrap(), None);
 }
 
-fn a_key_that_was_deleted_and_made_again_is_not_the_one_that_was_read(fixture: &Fixture) {
+fn recreated_key_has_new_revision(fixture: &Fixture) {
     let store = fixture.store();
     store.commit(&put("pool/web", "first")).unwrap();
     let read = revision(&*store, "pool/web");
@@ -194,7 +191,7 @@ fn a_key_that_was_deleted_and_made_again_is_not_the_one_that_was_read(fixture: &
     assert!(matches!(store.commit(&late), Err(StoreError::Conflict(_))));
 }
 
-fn a_prefix_lists_its_keys_in_order_and_no_others(fixture: &Fixture) {
+fn list_returns_prefix_in_order(fixture: &Fixture) {
     let store = fixture.store();
     for key in ["run/2", "run/10", "run", "runs/1", "run/é", "pool/web"] {
         store.commit(&put(key, "x")).unwrap();
@@ -206,7 +203,7 @@ fn a_prefix_lists_its_keys_in_order_and_no_others(fixture: &Fixture) {
     assert!(keys("zzz").is_empty());
 }
 
-fn of_many_who_raise_one_number_nobody_is_lost(fixture: &Fixture) {
+fn concurrent_increments_are_not_lost(fixture: &Fixture) {
     let increment = |store: Arc<dyn Store>| {
         for _ in 0..25 {
             loop {
@@ -230,7 +227,7 @@ fn of_many_who_raise_one_number_nobody_is_lost(fixture: &Fixture) {
     assert_eq!(fixture.store().get("n").unwrap().unwrap().value, "100");
 }
 
-fn the_version_changes_with_every_commit_of_anybody_and_with_what_is_seen(fixture: &Fixture) {
+fn version_changes_on_every_write(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     let mut last = store.version().unwrap();
     let mut changed = |by: &str| {
@@ -241,20 +238,20 @@ fn the_version_changes_with_every_commit_of_anybody_and_with_what_is_seen(fixtur
     store.commit(&put("a", "1")).unwrap();
     changed("own commit");
     other.commit(&put("a", "2")).unwrap();
-    changed("another's commit");
+    changed("other handle's commit");
     other
         .write_cache(&BTreeMap::from([("s".to_owned(), Some("1".to_owned()))]))
         .unwrap();
-    changed("what another saw");
+    changed("other handle's cache write");
     store
         .write_cache(&BTreeMap::from([("s".to_owned(), None)]))
         .unwrap();
-    changed("what was seen here");
+    changed("own cache write");
     other.campaign("other").unwrap();
     changed("the lease");
 }
 
-fn reading_does_not_change_the_version(fixture: &Fixture) {
+fn reads_do_not_change_version(fixture: &Fixture) {
     let store = fixture.store();
     store.commit(&put("a", "1")).unwrap();
     let version = store.version().unwrap();
@@ -265,7 +262,7 @@ fn reading_does_not_change_the_version(fixture: &Fixture) {
     assert_eq!(store.version().unwrap(), version);
 }
 
-fn what_is_seen_is_read_by_everybody_and_is_apart_from_what_lasts(fixture: &Fixture) {
+fn cache_is_shared_and_separate_from_records(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     let entry = |key: &str, value: Option<&str>| (key.to_owned(), value.map(str::to_owned));
     store
@@ -288,12 +285,16 @@ fn what_is_seen_is_read_by_everybody_and_is_apart_from_what_lasts(fixture: &Fixt
     assert!(other.list("").unwrap().is_empty());
 }
 
-fn one_lease_at_a_time_and_each_with_a_higher_epoch(fixture: &Fixture) {
+fn lease_is_exclusive_with_increasing_epochs(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     assert_eq!(store.lease().unwrap(), None);
     let first = store.campaign("one").unwrap().unwrap();
     assert_eq!(other.campaign("other").unwrap(), None);
-    assert_eq!(store.campaign("one").unwrap(), None, "not even to itself");
+    assert_eq!(
+        store.campaign("one").unwrap(),
+        None,
+        "the lease is not reentrant"
+    );
     fixture.advance(LEASE_TTL + Duration::from_millis(1));
     let second = other.campaign("other").unwrap().unwrap();
     assert!(second > first);
@@ -302,7 +303,7 @@ fn one_lease_at_a_time_and_each_with_a_higher_epoch(fixture: &Fixture) {
     );
 }
 
-fn a_lease_that_is_not_renewed_lapses_after_ten_seconds(fixture: &Fixture) {
+fn lease_expires_without_renewal(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     let epoch = store.campaign("one").unwrap().unwrap();
     for _ in 0..5 {
@@ -319,7 +320,7 @@ fn a_lease_that_is_not_renewed_lapses_after_ten_seconds(fixture: &Fixture) {
     assert!(other.campaign("other").unwrap().is_some());
 }
 
-fn a_lease_from_before_a_reboot_is_nobodys(fixture: &Fixture) {
+fn lease_expires_on_reboot(fixture: &Fixture) {
     let epoch = fixture.store().campaign("one").unwrap().unwrap();
     fixture.reboot();
     let store = fixture.store();
@@ -327,7 +328,7 @@ fn a_lease_from_before_a_reboot_is_nobodys(fixture: &Fixture) {
     assert!(store.campaign("other").unwrap().unwrap() > epoch);
 }
 
-fn a_lease_that_was_given_back_is_free_at_once(fixture: &Fixture) {
+fn released_lease_is_available_immediately(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     let first = store.campaign("one").unwrap().unwrap();
     store.resign(first).unwrap();
@@ -338,11 +339,11 @@ fn a_lease_that_was_given_back_is_free_at_once(fixture: &Fixture) {
     assert_eq!(
         store.campaign("one").unwrap(),
         None,
-        "an old epoch gives nothing back"
+        "a stale epoch cannot release the lease"
     );
 }
 
-fn a_captain_whose_term_is_over_commits_nothing(fixture: &Fixture) {
+fn stale_epoch_cannot_commit(fixture: &Fixture) {
     let (store, other) = (fixture.store(), fixture.store());
     let first = store.campaign("one").unwrap().unwrap();
     store
@@ -350,7 +351,7 @@ fn a_captain_whose_term_is_over_commits_nothing(fixture: &Fixture) {
         .unwrap();
     fixture.advance(LEASE_TTL * 2);
     store
-        .commit(&with_epoch(first, put("run/1", "late, and still alone")))
+        .commit(&with_epoch(first, put("run/1", "expired but uncontested")))
         .unwrap();
     let second = other.campaign("other").unwrap().unwrap();
     assert!(matches!(
@@ -369,14 +370,14 @@ fn a_captain_whose_term_is_over_commits_nothing(fixture: &Fixture) {
     ));
     assert_eq!(
         store.get("run/1").unwrap().unwrap().value,
-        "late, and still alone"
+        "expired but uncontested"
     );
     store
-        .commit(&put("request/1", "people need no term"))
+        .commit(&put("request/1", "clients need no epoch"))
         .unwrap();
 }
 
-fn the_lease_says_who_and_how_long_ago(fixture: &Fixture) {
+fn lease_reports_holder_and_age(fixture: &Fixture) {
     let store = fixture.store();
     let epoch = store.campaign("ops1 on jump1, pid 812").unwrap().unwrap();
     fixture.advance(Duration::from_millis(2500));
@@ -390,7 +391,47 @@ fn the_lease_says_who_and_how_long_ago(fixture: &Fixture) {
     assert_eq!(store.lease().unwrap().unwrap().age, Duration::MAX);
 }
 
-fn every_opening_is_of_the_same_fleet(fixture: &Fixture) {
+fn fleet_id_is_stable(fixture: &Fixture) {
     assert_eq!(fixture.store().fleet(), fixture.store().fleet());
     assert_eq!(fixture.store().fleet().0.len(), 16);
+}
+
+fn restore_is_atomic_and_requires_free_lease(fixture: &Fixture) {
+    let (store, other) = (fixture.store(), fixture.store());
+    store.commit(&put("a", "old")).unwrap();
+    store
+        .write_cache(&BTreeMap::from([(
+            "server/s01".to_owned(),
+            Some("x".to_owned()),
+        )]))
+        .unwrap();
+    let state = RestoredState {
+        fleet: FleetId("91c2aabbccddeeff".to_owned()),
+        epoch: Epoch(1000),
+        revision: 90_000,
+        records: BTreeMap::from([("b".to_owned(), "new".to_owned())]),
+    };
+    let epoch = store.campaign("somebody").unwrap().unwrap();
+    let read = store.revision().unwrap();
+    assert!(matches!(
+        other.restore(read, &state),
+        Err(StoreError::Fenced { .. })
+    ));
+    store.resign(epoch).unwrap();
+    let old = other.restore(read - 1, &state);
+    assert!(matches!(old, Err(StoreError::Conflict(_))), "{old:?}");
+    assert_eq!(store.list("").unwrap().len(), 1);
+    other.restore(read, &state).unwrap();
+    assert_eq!(store.fleet(), state.fleet);
+    let keys: Vec<String> = store.list("").unwrap().into_keys().collect();
+    assert_eq!(keys, ["b"]);
+    assert_eq!(store.read_cache("").unwrap(), BTreeMap::new());
+    assert_eq!(
+        store.revision().unwrap(),
+        90_001,
+        "the revision must exceed that of any backup"
+    );
+    // The previous epoch is fenced.
+    assert!(store.renew(epoch).is_err());
+    assert_eq!(store.campaign("next").unwrap(), Some(Epoch(1001)));
 }

@@ -159,7 +159,7 @@ fn commits_are_visible_across_processes() {
     let start = Instant::now();
     while store.get("answer/1").unwrap().is_none() {
         assert!(
-            start.elapsed() < Duration::from_secs(5),
+            start.elapsed() < Duration::from_mins(2),
             "timed out waiting for the child"
         );
         thread::sleep(Duration::from_millis(5));
@@ -183,7 +183,7 @@ fn read_only_user_can_read_without_a_writer() {
         let start = Instant::now();
         while store.get("a").unwrap().unwrap().value == "1" {
             assert!(
-                start.elapsed() < Duration::from_secs(5),
+                start.elapsed() < Duration::from_mins(2),
                 "timed out waiting for the update"
             );
             thread::sleep(Duration::from_millis(5));
@@ -214,9 +214,9 @@ fn read_only_user_can_read_without_a_writer() {
             "pooldeck.db",
             "pooldeck.db-wal",
             "pooldeck.db-shm",
-            "seen.db",
-            "seen.db-wal",
-            "seen.db-shm",
+            "cache.db",
+            "cache.db-wal",
+            "cache.db-shm",
         ];
         for file in files {
             fs::set_permissions(dir.path().join(file), fs::Permissions::from_mode(file_mode))

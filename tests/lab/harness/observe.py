@@ -81,7 +81,7 @@ class Run:
 
     def values(self, key: str) -> list[str]:
         with sqlite3.connect(f"file:{self.store}?mode=ro", uri=True) as store:
-            return [row[0] for row in store.execute("SELECT value FROM facts WHERE key GLOB ? ORDER BY key", (key,))]
+            return [row[0] for row in store.execute("SELECT value FROM records WHERE key GLOB ? ORDER BY key", (key,))]
 
     def events(self) -> list[tuple[str, dict]]:
         return [next(iter(json.loads(text)["fact"].items())) for text in self.values(f"run/{self.number:08}/event/*")]

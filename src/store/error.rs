@@ -1,0 +1,71 @@
+//! Store errors and their operator-facing messages.
+
+use std::fmt;
+
+use super::FREE_TO_START;
+use crate::model::{
+    Epoch,
+    error::{Diagnostic, ErrorKind},
+};
+
+/// A store operation failed. Nothing was written.
+#[derive(Debug, Clone)]
+pub enum StoreError {
+    /// A precondition on this key failed.
+    Conflict(String),
+    /// Another controller holds the lease.
+    Fenced { current: Epoch, stale: Epoch },
+    /// The store's file system is out of space.
+    Full { location: String, free_mb: u64 },
+    /// The path, or the file found there, cannot be used.
+    InvalidLocation(Diagnostic),
+    /// Another process has held the write lock for several seconds.
+    Busy,
+    /// The database failed its integrity check.
+    Corrupt(String),
+    /// The user lacks write permission.
+    ReadOnly,
+    /// Any other I/O, SQLite or decoding error.
+    Backend(String),
+}
+
+impl StoreError {
+    /// Builds a [`StoreError::InvalidLocation`].
+    pub fn location(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::InvalidLocation(Diagnostic::new(ErrorKind::Store, message).with_hint(hint))
+    }
+
+    /// Builds a [`StoreError::InvalidLocation`] for a failed file operation.
+    pub(super) fn io(action: &str, path: &std::path::Path, cause: impl fmt::Display) -> Self {
+        Self::InvalidLocation(
+            Diagnostic::new(ErrorKind::Store, format!("failed to {action} `{}`", path.display()))
+                .with_cause(cause)
+                .with_hint("create the directory with `mkdir -m 700 DIR`, check its permissions, or use `--store sqlite:DIR`"),
+        )
+    }
+}
+
+impl From<StoreError> for Diagnostic {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Conflict(key) => Self::new(ErrorKind::Conflict, format!("`{key}` was changed by another process")).with_hint("retry the command"),
+            StoreError::Fenced { current, stale } => Self::new(ErrorKind::Conflict, format!("lost the lease to a newer captain (epoch {current}; this process had epoch {stale})")).with_hint("run only one captain per store"),
+            StoreError::Full { location, free_mb } => Self::new(ErrorKind::Store, format!("only {free_mb} MB are free at `{location}`")).with_hint(format!("free some space; new work needs at least {} MB", FREE_TO_START / 1_000_000)),
+            StoreError::InvalidLocation(diagnostic) => diagnostic,
+            StoreError::Busy => Self::new(ErrorKind::Store, "the store is locked by another process").with_hint("retry; if pooldeck was suspended with Ctrl-Z, resume it with `fg`"),
+            StoreError::Corrupt(cause) => Self::new(ErrorKind::Store, "the store is corrupt").with_cause(cause).with_hint(RECOVER_HINT),
+            StoreError::ReadOnly => Self::new(ErrorKind::PermissionDenied, "failed to write to the store: permission denied").with_hint("use `--read-only`, or join the group that owns the store's files"),
+            StoreError::Backend(cause) => Self::new(ErrorKind::Store, "store operation failed").with_cause(cause).with_hint("check the disk and the permissions of the store's files"),
+        }
+    }
+}
+
+pub(super) const RECOVER_HINT: &str = "stop the captain, move the database and its `-wal` and `-shm` files aside, then run `pooldeck recover --from-servers`";
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Diagnostic::from(self.clone()).fmt(f)
+    }
+}
+
+impl std::error::Error for StoreError {}
