@@ -146,8 +146,8 @@ async fn unit_survives_disconnect_and_runs_once() {
             .unwrap();
     };
     let error = ssh.run(&server, &unit, &slow, &mut cut).await.unwrap_err();
-    assert_eq!(error.kind, ConnectErrorKind::Disconnected, "{}", error.text);
-    assert_eq!(lines, ["begun"], "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Disconnected, "{error}");
+    assert_eq!(lines, ["begun"], "{error}");
     ssh.start(&server, &unit, &slow).await.unwrap();
     let state = ssh
         .follow(&server, &unit, 0, &mut |line| lines.push(line))
@@ -229,7 +229,7 @@ async fn reboot_loses_unit_and_power_off_is_unreachable() {
     let state = loop {
         match ssh.follow(&server, &unit, 0, &mut |_| {}).await {
             Ok(state) => break state,
-            Err(error) => assert!(Instant::now() < deadline, "{}", error.text),
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
     };
     assert_eq!(state, UnitState::Absent);
@@ -247,7 +247,7 @@ async fn reboot_loses_unit_and_power_off_is_unreachable() {
         }
     };
     lab(&["on", "s03"]);
-    assert_eq!(error.kind, ConnectErrorKind::Unreachable, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Unreachable, "{error}");
     assert!(
         started.elapsed() < Duration::from_mins(1),
         "{:?}",
@@ -263,12 +263,7 @@ async fn changed_host_key_is_not_retried_until_trusted() {
     lab(&["rekey", "s04"]);
     let second = ssh();
     let error = second.check(&server, &check).await.unwrap_err();
-    assert_eq!(
-        error.kind,
-        ConnectErrorKind::HostKeyChanged,
-        "{}",
-        error.text
-    );
+    assert_eq!(error.kind, ConnectErrorKind::HostKeyChanged, "{error}");
     let dir = tempfile::tempdir().unwrap();
     lab(&["inventory", dir.path().to_str().unwrap()]);
     assert!(

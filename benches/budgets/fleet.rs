@@ -143,11 +143,8 @@ fn server_status(
     variation: u32,
     reachable: bool,
 ) -> ServerStatus {
-    let error = (!reachable).then(|| ConnectError {
-        kind: ConnectErrorKind::Unreachable,
-        text: format!("no answer from `{name}` within 5 s"),
-        since: now,
-    });
+    let error = (!reachable)
+        .then(|| ConnectError::new(ConnectErrorKind::Unreachable, "Connection timed out", now));
     ServerStatus {
         last_attempt: Some(now),
         last_seen: reachable.then_some(now),

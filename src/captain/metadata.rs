@@ -93,7 +93,8 @@ fn prepare_write(
         } => {
             let record = Acknowledged {
                 severity: *severity,
-                note: Note::new(&command.by, now, *until, reason)?,
+                note: Note::new(&command.by, now, *until, reason)
+                    .map_err(|error| error.to_string())?,
             };
             let done = format!(
                 "{problem} is acknowledged: it does not count until {}",
@@ -122,7 +123,8 @@ fn prepare_write(
             reason,
         } => {
             let run = check_start_maintenance(state, server)?;
-            let note = Note::new(&command.by, now, *until, reason)?;
+            let note =
+                Note::new(&command.by, now, *until, reason).map_err(|error| error.to_string())?;
             let value = json(&Maintenance { note, run }).map_err(text)?;
             let done = format!(
                 "{server} is in maintenance: it is left alone until {}",

@@ -94,10 +94,12 @@ mod tests {
             let error = failures.iter().find(|(it, _)| *it == number);
             ServerStatus {
                 last_seen: Some(at(-MINUTE)),
-                error: error.map(|(_, since)| ConnectError {
-                    kind: ConnectErrorKind::Unreachable,
-                    text: String::new(),
-                    since: at(*since),
+                error: error.map(|(_, since)| {
+                    ConnectError::new(
+                        ConnectErrorKind::Unreachable,
+                        "Connection timed out",
+                        at(*since),
+                    )
                 }),
                 ..ServerStatus::default()
             }
@@ -152,10 +154,12 @@ mod tests {
         };
         let server = |since: Option<&i64>| ServerStatus {
             last_seen: Some(at(-MINUTE)),
-            error: since.map(|since| ConnectError {
-                kind: ConnectErrorKind::Unreachable,
-                text: String::new(),
-                since: at(*since),
+            error: since.map(|since| {
+                ConnectError::new(
+                    ConnectErrorKind::Unreachable,
+                    "Connection timed out",
+                    at(*since),
+                )
             }),
             ..ServerStatus::default()
         };

@@ -14,7 +14,8 @@ use super::{channel::ControllerInput, state::ControllerState};
 use crate::{
     model,
     model::{
-        ConnectError, ConnectErrorKind, MachineId, Server, ServerName, ServerStatus, SshAccess,
+        ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Server, ServerName, ServerStatus,
+        SshAccess,
     },
     ssh::{ProbeOutput, Transport, TransportError, probe},
     store::Revision,
@@ -169,12 +170,12 @@ fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
 
 fn timeout_error() -> TransportError {
     let seconds = PROBE_TIMEOUT.as_secs();
-    TransportError {
-        kind: ConnectErrorKind::Unreachable,
-        text: format!(
-            "it did not answer within {seconds} s\nhint: log in by hand and look whether it is overloaded or half-way up"
-        ),
-    }
+    let error = Diagnostic::new(
+        ErrorKind::Timeout,
+        format!("the probe timed out after {seconds}s"),
+    )
+    .with_hint("check whether the server is overloaded or still booting");
+    TransportError::new(ConnectErrorKind::Unreachable, error)
 }
 
 /// Merges a probe result into the server's status. The data is dated `sent`, because the probe may
@@ -198,32 +199,40 @@ pub fn merge_probe(
                     (status.facts, status.usage) = (Some(facts), Some(usage));
                     status.last_seen = Some(sent);
                     mismatch.then(|| {
-                        let text = format!(
-                            "another machine has this name now\nhint: once no pool has that name, `pooldeck server forget {server}` lets it in"
+                        let hint = format!(
+                            "remove it from its pool, then run `pooldeck server forget {server}`"
                         );
-                        (ConnectErrorKind::MachineIdMismatch, text)
+                        let error = Diagnostic::new(
+                            ErrorKind::FailedPrecondition,
+                            "the machine ID has changed",
+                        )
+                        .with_hint(hint);
+                        TransportError::new(ConnectErrorKind::MachineIdMismatch, error)
                     })
                 }
-                Err(error) => Some((ConnectErrorKind::InvalidResponse, error.to_string())),
+                Err(error) => Some(TransportError::new(
+                    ConnectErrorKind::InvalidResponse,
+                    error.into(),
+                )),
             }
         }
         Err(error)
             if error.kind == ConnectErrorKind::Authentication && status.last_seen.is_some() =>
         {
-            Some((ConnectErrorKind::CredentialsLost, error.text))
+            Some(TransportError {
+                kind: ConnectErrorKind::CredentialsLost,
+                ..error
+            })
         }
-        Err(error) => Some((error.kind, error.text)),
+        Err(error) => Some(error),
     };
-    status.error = failure.map(|(kind, text)| {
+    status.error = failure.map(|error| {
+        let kind = error.kind;
         // A server in a boot loop alternates between refusing and timing out. That is one outage.
         let continues =
             |old: ConnectErrorKind| old == kind || old.is_unresponsive() && kind.is_unresponsive();
         let same = status.error.as_ref().filter(|old| continues(old.kind));
-        ConnectError {
-            kind,
-            text,
-            since: same.map_or(now, |old| old.since),
-        }
+        error.since(same.map_or(now, |old| old.since))
     });
     status
 }

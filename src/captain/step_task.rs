@@ -440,25 +440,25 @@ impl<T: Transport> StepTask<T> {
         );
         if self.is_reverting() && access_denied && *host != self.target {
             // The operator may be about to correct the control plane's address.
-            return Some(self.retry_or_fail(error.text));
+            return Some(self.retry_or_fail(error.to_string()));
         }
         let replaced =
             error.kind == ConnectErrorKind::MachineIdMismatch && self.mismatch_is_final();
         if self.is_reverting() && access_denied || replaced {
             // Fail, leaving the server pending cleanup, rather than keep the run open.
-            let (step, reason) = (self.step.id, error.text);
+            let (step, reason) = (self.step.id, error.to_string());
             return Some(EventKind::Failed { step, reason });
         }
         match error.kind {
             ConnectErrorKind::Authentication | ConnectErrorKind::CredentialsLost => {
-                let reason = format!("needs a key: {}", error.text);
+                let reason = format!("needs a key: {error}");
                 return Some(EventKind::Waiting { server, reason });
             }
             ConnectErrorKind::HostKeyUnknown
             | ConnectErrorKind::HostKeyChanged
             | ConnectErrorKind::SudoRefused
             | ConnectErrorKind::MachineIdMismatch => {
-                let reason = error.text;
+                let reason = error.to_string();
                 return Some(EventKind::Waiting { server, reason });
             }
             ConnectErrorKind::Unreachable
@@ -470,10 +470,10 @@ impl<T: Transport> StepTask<T> {
         let since = outage.since.unwrap_or(now);
         let can_fail_over = self.can_fail_over && *host != self.target;
         if can_fail_over && since + FAILOVER_AFTER < now {
-            return Some(self.retry_or_fail(error.text));
+            return Some(self.retry_or_fail(error.to_string()));
         }
         if since + self.reconnect_budget < now {
-            let (step, reason) = (self.step.id, error.text);
+            let (step, reason) = (self.step.id, error.to_string());
             return Some(EventKind::Failed { step, reason });
         }
         let pause = RECONNECT_BACKOFF_SECS
@@ -484,7 +484,7 @@ impl<T: Transport> StepTask<T> {
         outage.attempts += 1;
         // Do not log a single transient failure.
         if outage.attempts == 2 {
-            let first = error.text.lines().next().unwrap_or_default();
+            let first = error.summary();
             let minutes = self.reconnect_budget.as_secs().div_ceil(60);
             self.reporter.line(format!(
                 "waiting for {server}, {minutes} min at most: {first}"
@@ -552,7 +552,7 @@ impl<T: Transport> StepTask<T> {
         }
         let text = match self.transport.probe(self.host()).await {
             Ok(probed) => probed.text,
-            Err(error) => return Ok(Err(self.retry_or_fail(error.text))),
+            Err(error) => return Ok(Err(self.retry_or_fail(error.to_string()))),
         };
         let facts = match probe::parse(&text, (self.clock)()) {
             Ok((facts, _)) => facts,

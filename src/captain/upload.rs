@@ -5,7 +5,7 @@ use std::{slice, time::Duration};
 use tokio::time::timeout;
 
 use crate::{
-    model::{ConnectErrorKind, Script, Server},
+    model::{ConnectErrorKind, Diagnostic, ErrorKind, Script, Server},
     ssh::{Transport, TransportError, UnitName, UnitState},
 };
 
@@ -28,12 +28,9 @@ pub async fn run_upload<T: Transport>(
     drop(transport.remove_units(server, slice::from_ref(unit)).await);
     result.unwrap_or_else(|_| {
         let minutes = UPLOAD_TIMEOUT.as_secs() / 60;
-        Err(TransportError {
-            kind: ConnectErrorKind::Unreachable,
-            text: format!(
-                "it has not taken {} within {minutes} min\nhint: log in and look whether its disk still writes",
-                script.name
-            ),
-        })
+        let message = format!("{} timed out after {minutes} min", script.name);
+        let error = Diagnostic::new(ErrorKind::Timeout, message)
+            .with_hint("check that the server's disk is writable");
+        Err(TransportError::new(ConnectErrorKind::Unreachable, error))
     })
 }

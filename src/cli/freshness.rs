@@ -115,11 +115,11 @@ mod tests {
             ..ServerStatus::default()
         };
         let unreachable = || {
-            Some(ConnectError {
-                kind: ConnectErrorKind::Unreachable,
-                text: "no answer".to_owned(),
-                since: ago(60),
-            })
+            Some(ConnectError::new(
+                ConnectErrorKind::Unreachable,
+                "Connection timed out",
+                ago(60),
+            ))
         };
         let (started, fresh) = (Some(ago(5)), SignedDuration::from_mins(3));
         assert!(!is_current(

@@ -27,7 +27,7 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
             ))
         })?;
         let host_key = host_keys::scan(server, SshOptions::from_env().config.as_deref())
-            .map_err(|error| CliError::Failed(error.text))?;
+            .map_err(|error| CliError::Failed(error.to_string()))?;
         let HostKey {
             fingerprint, kind, ..
         } = &host_key;

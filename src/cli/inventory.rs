@@ -182,7 +182,7 @@ fn print_enable_yaml(
     }
     let names: BTreeSet<ServerName> = names.iter().cloned().collect();
     if let Some(path) = open::inventory_place(ctx) {
-        enable::generate(&path, &names).map_err(CliError::Failed)?;
+        enable::generate(&path, &names).map_err(|error| CliError::Failed(error.to_string()))?;
     }
     ctx.print_all([enable::render(&names).trim_end()])
 }

@@ -120,7 +120,8 @@ fn acknowledge(ctx: &mut CliContext<'_>, id: &ProblemId, until: &str, reason: &s
     ctx.require_writable()?;
     let now = ctx.now();
     let until = ctx.until(until)?;
-    let note = Note::new("", now, until, reason).map_err(CliError::Usage)?;
+    let note =
+        Note::new("", now, until, reason).map_err(|error| CliError::Usage(error.to_string()))?;
     let opened = open::store(ctx)?;
     autostart::captain(ctx, &opened)?;
     let status = open::read(ctx, &opened)?;

@@ -294,7 +294,8 @@ pub(super) fn start_maintenance(
     reason: &str,
 ) -> CliResult {
     let until = ctx.until(until)?;
-    let note = Note::new("", ctx.now(), until, reason).map_err(CliError::Usage)?;
+    let note = Note::new("", ctx.now(), until, reason)
+        .map_err(|error| CliError::Usage(error.to_string()))?;
     let (server, reason) = (name.clone(), note.reason);
     let row = current_row(ctx, name)?;
     let set_aside = row.maintenance.is_some_and(|it| it.run.is_some());

@@ -63,8 +63,8 @@ pub(super) fn hosts(root: &Path, errors: &mut Errors) -> Vec<PathBuf> {
     } else if files.is_empty() {
         errors.push(InventoryError::new(
             &Position::file(&Arc::from(root)),
-            "no file here ends in `.yaml` or `.yml`",
-            "write the servers into `hosts.yaml` in this folder; pooldeck reads YAML inventories only",
+            "no `.yaml` or `.yml` files found",
+            "list the servers in `hosts.yaml` in this directory; only YAML inventories are supported",
         ));
     }
     files
@@ -106,8 +106,8 @@ pub(super) fn vars<'n>(
                     YamlValue::Scalar { text, plain: true } if text.is_empty() => (),
                     _ => errors.push(InventoryError::new(
                         &at,
-                        "a file of variables must be a mapping",
-                        "write one `name: value` a line",
+                        "a variables file must be a mapping",
+                        "use one `name: value` per line",
                     )),
                 }
             }
@@ -123,8 +123,8 @@ fn check_regular_file(file: &Path) -> io::Result<()> {
     let metadata = file.metadata()?;
     let reason = match (metadata.is_file(), metadata.len() <= MAX_FILE_BYTES) {
         (true, true) => return Ok(()),
-        (false, _) => "it is no file",
-        (true, false) => "it is larger than 64 MB",
+        (false, _) => "not a regular file",
+        (true, false) => "file is larger than 64 MB",
     };
     Err(io::Error::other(reason))
 }
@@ -224,13 +224,13 @@ fn is_vars(_: &str, path: &Path) -> bool {
 
 fn read_error(path: &Path, error: &io::Error) -> InventoryError {
     let hint = if error.kind() == io::ErrorKind::NotFound {
-        "name an inventory with `--inventory DIR`, or try `pooldeck demo` without one"
+        "pass `--inventory DIR`, or try `pooldeck demo`, which needs no inventory"
     } else {
-        "look at the path and its rights; the text must be UTF-8"
+        "check the path and its permissions; files must be UTF-8"
     };
     InventoryError::new(
         &Position::file(&Arc::from(path)),
-        format!("cannot be read: {error}"),
+        format!("failed to read: {error}"),
         hint,
     )
 }

@@ -7,7 +7,7 @@ use super::{
     value::{Errors, duplicate_key},
     vars::Vars,
     yaml,
-    yaml::{Position, YamlKey, YamlNode, YamlValue, implicit_type},
+    yaml::{ImplicitType, Position, YamlKey, YamlNode, YamlValue, implicit_type},
 };
 
 /// The groups and hosts of all inventory files, before precedence is applied.
@@ -44,7 +44,7 @@ impl GroupTree {
             let hint = match &file.value {
                 // YAML parses an INI host list as a single multi-line scalar.
                 YamlValue::Scalar { text, .. } if yaml::is_ini(text) => yaml::INI_HINT,
-                _ => "begin with `all:`, below it `hosts:` and `children:`",
+                _ => "start with `all:` and nest `hosts:` or `children:` under it",
             };
             errors.push(InventoryError::new(
                 &file.at,
@@ -56,8 +56,8 @@ impl GroupTree {
         if let Some((key, _)) = groups.iter().find(|(key, _)| key.text == "plugin") {
             errors.push(InventoryError::new(
                 &key.at,
-                "this configures an inventory plugin, which pooldeck does not run",
-                "move it out of this folder, or let `ansible-inventory --list --yaml` write the hosts into a file",
+                "inventory plugins are not supported",
+                "remove the file, or replace it with the output of `ansible-inventory --list --yaml`",
             ));
             return;
         }
@@ -125,7 +125,7 @@ impl GroupTree {
         let priority = entries
             .iter()
             .find(|(key, _)| key.text == "ansible_group_priority")
-            .and_then(|(key, node)| value::parsed::<i64>(&key.text, node, errors));
+            .and_then(|(key, node)| value::signed(&key.text, node, errors));
         if let Some(group) = self.groups.get_mut(group) {
             group.vars.overlay(&vars);
             group.priority = priority.unwrap_or(group.priority);
@@ -160,11 +160,8 @@ impl GroupTree {
                 if let Some(first) = defined.insert(name.clone(), &key.at) {
                     errors.push(InventoryError::new(
                         &key.at,
-                        format!("server `{name}` stands twice in group `{group}`"),
-                        format!(
-                            "it stands at {} already; keep one of the two",
-                            first.location()
-                        ),
+                        format!("duplicate server `{name}` in group `{group}`"),
+                        format!("first defined at {}; remove one of them", first.location()),
                     ));
                 } else {
                     self.add_host(&name, &key.at, group, &vars, errors);
@@ -189,7 +186,7 @@ impl GroupTree {
                         "the inventory has more than {} servers",
                         host_pattern::MAX_HOSTS
                     ),
-                    "look at the ranges; a fleet of this size needs several stores",
+                    "check the host ranges, or split the fleet across several stores",
                 ));
             }
             return;
@@ -205,11 +202,8 @@ impl GroupTree {
         for (key, first, second) in host.vars.conflicts(vars) {
             errors.push(InventoryError::new(
                 &second.at,
-                format!("server `{name}` is described twice: `{key}` differs"),
-                format!(
-                    "it is said at {} already; keep one of the two",
-                    first.at.location()
-                ),
+                format!("server `{name}` has conflicting values for `{key}`"),
+                format!("first set at {}; remove one of them", first.at.location()),
             ));
         }
         host.vars.overlay(vars);
@@ -225,13 +219,13 @@ fn check_name(key: &YamlKey, kind: &str, errors: &mut Errors) -> bool {
     errors.push(InventoryError::new(
         &key.at,
         format!(
-            "`{}` is read as {yaml_type} by Ansible and cannot name a {kind}",
+            "invalid {kind} name `{}`: Ansible reads it as a YAML {yaml_type}",
             key.text
         ),
-        if yaml_type == "a boolean" {
-            "choose another name; quotes get lost on the way".to_owned()
+        if yaml_type == ImplicitType::Boolean {
+            "choose another name; tools that rewrite YAML often drop quotes".to_owned()
         } else {
-            format!("write it in quotes: `\"{}\"`", key.text)
+            format!("quote it: `\"{}\"`", key.text)
         },
     ));
     false
@@ -270,20 +264,15 @@ fn section_entries(
 
 fn unknown_section(key: &YamlKey) -> InventoryError {
     let hint = if key.text.starts_with("pooldeck_") || key.text.starts_with("ansible_") {
-        format!("write `{}` below `vars:` of the group", key.text)
+        format!("move `{}` under the group's `vars:`", key.text)
     } else {
         match nearest(&key.text, ["hosts", "vars", "children"]) {
             Some(suggestion) => format!("did you mean `{suggestion}`?"),
-            None => {
-                "a group has `hosts`, `vars` and `children`; groups go below `children`".to_owned()
-            }
+            None => "valid keys are `hosts`, `vars` and `children`; nest groups under `children`"
+                .to_owned(),
         }
     };
-    InventoryError::new(
-        &key.at,
-        format!("a group has no `{}`; Ansible passes over it", key.text),
-        hint,
-    )
+    InventoryError::new(&key.at, format!("unknown group key `{}`", key.text), hint)
 }
 
 /// Applies Ansible's variable precedence. From lowest to highest:
@@ -329,8 +318,8 @@ impl<'t> VarResolver<'t> {
             if resolver.depth_of(name, &mut Vec::new()).is_none() {
                 errors.push(InventoryError::new(
                     &group.at,
-                    format!("group `{name}` lies within itself, or in a group that does"),
-                    "take it out of the `children` of a group below it",
+                    format!("group `{name}` or one of its parents is part of a cycle"),
+                    "remove the group from the `children` of its descendants",
                 ));
             }
         }

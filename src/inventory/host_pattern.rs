@@ -19,7 +19,7 @@ fn split_port(pattern: &str) -> Result<(&str, Option<u16>), String> {
         Some((name, port)) if !port.contains(']') && !name.is_empty() => port
             .parse()
             .map(|port| (name, Some(port)))
-            .map_err(|_| format!("`{port}` behind the colon is not a port")),
+            .map_err(|_| format!("invalid port `{port}`")),
         _ => Ok((pattern, None)),
     }
 }
@@ -27,14 +27,14 @@ fn split_port(pattern: &str) -> Result<(&str, Option<u16>), String> {
 fn expand_into(pattern: &str, names: &mut Vec<String>) -> Result<(), String> {
     let Some((head, rest)) = pattern.split_once('[') else {
         if names.len() >= MAX_HOSTS {
-            return Err(format!("the range makes more than {MAX_HOSTS} names"));
+            return Err(format!("range expands to more than {MAX_HOSTS} hosts"));
         }
         names.push(pattern.to_owned());
         return Ok(());
     };
     let (range, tail) = rest
         .split_once(']')
-        .ok_or_else(|| "a range has no closing `]`".to_owned())?;
+        .ok_or_else(|| "range is missing a closing `]`".to_owned())?;
     for part in expand_range(range)? {
         expand_into(&format!("{head}{part}{tail}"), names)?;
     }
@@ -49,14 +49,12 @@ fn expand_range(range: &str) -> Result<Vec<String>, String> {
         [first, last, step] => match step.parse::<usize>() {
             Ok(step) if step > 0 => (first, last, step),
             _ => {
-                return Err(format!(
-                    "the step `{step}` of a range is not a number above 0"
-                ));
+                return Err(format!("range step `{step}` is not a positive integer"));
             }
         },
         _ => {
             return Err(format!(
-                "the range `[{range}]` is not `[first:last]` or `[first:last:step]`"
+                "invalid range `[{range}]`: expected `[first:last]` or `[first:last:step]`"
             ));
         }
     };
@@ -64,7 +62,11 @@ fn expand_range(range: &str) -> Result<Vec<String>, String> {
     let values = match (letter(first), letter(last)) {
         (Some(a), Some(b)) if a <= b => LETTERS[a..=b].chars().map(String::from).collect(),
         (None, None) => numbers(first, last)?,
-        _ => return Err(format!("the range `[{range}]` runs backwards")),
+        _ => {
+            return Err(format!(
+                "range `[{range}]` is descending or mixes letters and numbers"
+            ));
+        }
     };
     Ok(values.into_iter().step_by(step).collect())
 }
@@ -76,7 +78,7 @@ fn letter(text: &str) -> Option<usize> {
 fn numbers(first: &str, last: &str) -> Result<Vec<String>, String> {
     let number = |text: &str| {
         text.parse::<usize>()
-            .map_err(|_| format!("`{text}` in a range is neither a number nor a letter"))
+            .map_err(|_| format!("range bound `{text}` is not a number or a letter"))
     };
     let (from, to) = (number(first)?, number(last)?);
     let width = if first.len() > 1 && first.starts_with('0') {
@@ -86,14 +88,14 @@ fn numbers(first: &str, last: &str) -> Result<Vec<String>, String> {
     };
     if width > 0 && width != last.len() {
         return Err(format!(
-            "`{first}` and `{last}` of a range with leading zeros are not equally long"
+            "zero-padded range bounds `{first}` and `{last}` differ in length"
         ));
     }
     if from > to {
-        return Err(format!("the range `[{first}:{last}]` runs backwards"));
+        return Err(format!("range `[{first}:{last}]` is descending"));
     }
     if to - from >= MAX_HOSTS {
-        return Err(format!("the range makes more than {MAX_HOSTS} names"));
+        return Err(format!("range expands to more than {MAX_HOSTS} hosts"));
     }
     Ok((from..=to).map(|n| format!("{n:0width$}")).collect())
 }

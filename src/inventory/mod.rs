@@ -31,7 +31,7 @@ use self::{
     vars::Vars,
     yaml::Position,
 };
-use crate::model::{FileLocation, Server, ServerName};
+use crate::model::{Diagnostic, FileLocation, Server, ServerName};
 
 /// A successfully loaded inventory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,15 +59,21 @@ impl InventoryError {
             hint: hint.into(),
         }
     }
+
+    fn from_diagnostic(at: &Position, error: Diagnostic) -> Self {
+        Self::new(at, error.summary(), error.hint.unwrap_or_default())
+    }
+}
+
+impl From<InventoryError> for Diagnostic {
+    fn from(error: InventoryError) -> Self {
+        Self::invalid_input(format!("{}: {}", error.location, error.message), error.hint)
+    }
 }
 
 impl fmt::Display for InventoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}: {}\nhint: {}",
-            self.location, self.message, self.hint
-        )
+        Diagnostic::from(self.clone()).fmt(f)
     }
 }
 
@@ -141,19 +147,18 @@ fn resolve_servers(
     host_vars: &BTreeMap<String, Vars>,
     errors: &mut Errors,
 ) -> BTreeMap<ServerName, Server> {
-    let mut layers = VarResolver::new(tree, group_vars, errors);
+    let mut resolver = VarResolver::new(tree, group_vars, errors);
     let mut servers = BTreeMap::new();
     let mut addresses = BTreeMap::new();
     for (name, host) in &tree.hosts {
         let name: ServerName = match name.parse() {
             Ok(name) => name,
             Err(error) => {
-                let (text, hint) = split_hint(&error.to_string());
-                errors.push(InventoryError::new(&host.at, text, hint));
+                errors.push(InventoryError::from_diagnostic(&host.at, error));
                 continue;
             }
         };
-        let vars = layers.resolve(host, host_vars.get(name.as_str()));
+        let vars = resolver.resolve(host, host_vars.get(name.as_str()));
         // Invalid values were already reported where they are defined.
         let server = vars.to_server(name.clone(), host.at.location(), &mut Vec::new());
         for (address, key) in server_addresses(&server) {
@@ -166,9 +171,9 @@ fn resolve_servers(
                 errors.push(InventoryError {
                     location,
                     message: format!(
-                        "servers `{other}` and `{name}` have one address: `{address}`"
+                        "servers `{other}` and `{name}` have the same address `{address}`"
                     ),
-                    hint: format!("the other one is at {first}; one machine has one name"),
+                    hint: format!("first used at {first}; list each machine only once"),
                 });
             }
         }
@@ -191,36 +196,14 @@ fn server_addresses(server: &Server) -> impl Iterator<Item = (String, &'static s
     std::iter::once((ssh, "ansible_host")).chain(node)
 }
 
-fn split_hint(text: &str) -> (String, String) {
-    let (text, hint) = text
-        .split_once("\nhint: ")
-        .unwrap_or((text, "correct it here"));
-    (text.to_owned(), hint.to_owned())
-}
-
 /// Returns the candidate closest to `text` if it is similar enough for a "did you mean" hint.
 pub fn nearest<'a>(text: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     candidates
         .into_iter()
-        .map(|candidate| (distance(text, candidate), candidate))
+        .map(|candidate| (strsim::levenshtein(text, candidate), candidate))
         .filter(|(edits, candidate)| *edits <= candidate.len().max(3) / 3)
         .min_by_key(|(edits, _)| *edits)
         .map(|(_, candidate)| candidate)
-}
-
-pub fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let exchanged = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = exchanged.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 //! Each converter returns `None` for a null or invalid value, and records an error if it is
 //! invalid.
 
-use std::{collections::BTreeMap, fmt::Display, net::IpAddr, str::FromStr};
+use std::{collections::BTreeMap, net::IpAddr, str::FromStr};
 
 use super::{
-    InventoryError, split_hint,
+    InventoryError,
     yaml::{YamlKey, YamlNode, YamlValue},
 };
+use crate::model::Bytes;
 
 pub(super) type Errors = Vec<InventoryError>;
 
@@ -23,8 +24,8 @@ pub(super) fn text(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
             if text.contains("{{") || text.contains("{%") {
                 errors.push(InventoryError::new(
                     &node.at,
-                    format!("`{key}` is a template, and pooldeck does not run templates"),
-                    "write the value itself here",
+                    format!("`{key}` uses a Jinja2 template, which is not supported"),
+                    "use a literal value",
                 ));
                 return None;
             }
@@ -36,8 +37,8 @@ pub(super) fn text(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
         {
             errors.push(InventoryError::new(
                 &node.at,
-                format!("`{key}` is encrypted, and pooldeck never decrypts"),
-                "write this one in the clear",
+                format!("`{key}` is vault-encrypted, which is not supported"),
+                "store this value in plain text",
             ));
             None
         }
@@ -45,15 +46,15 @@ pub(super) fn text(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
         YamlValue::Tagged(tag) => {
             errors.push(InventoryError::new(
                 &node.at,
-                format!("`{key}` has the tag `{tag}`, which is not known here"),
-                "write the value without a tag",
+                format!("`{key}` has the unsupported tag `{tag}`"),
+                "remove the tag",
             ));
             None
         }
         YamlValue::List(_) | YamlValue::Map(_) => {
             errors.push(InventoryError::new(
                 &node.at,
-                format!("`{key}` is a list or a mapping where one value belongs"),
+                format!("`{key}` must be a single value, not a list or mapping"),
                 format!("write `{key}: VALUE`"),
             ));
             None
@@ -73,8 +74,8 @@ pub(super) fn ssh_argument(key: &str, node: &YamlNode, errors: &mut Errors) -> O
     if text.is_empty() || text.starts_with('-') || text.contains(bad) {
         errors.push(InventoryError::new(
             &node.at,
-            format!("`{text}` cannot be `{key}`"),
-            "it must not be empty, hold blanks or begin with `-`",
+            format!("invalid value `{text}` for `{key}`"),
+            "the value must not be empty, contain whitespace or start with `-`",
         ));
         return None;
     }
@@ -88,8 +89,8 @@ pub(super) fn host(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
     if text.contains('@') {
         errors.push(InventoryError::new(
             &node.at,
-            format!("`{key}` holds an `@`"),
-            "write only the address or name here, the login as `ansible_user`, and a password nowhere",
+            format!("`{key}` must not contain `@`"),
+            "set the user with `ansible_user`; password authentication is not supported",
         ));
         return None;
     }
@@ -98,8 +99,8 @@ pub(super) fn host(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
     if looks_like_ipv4 && text.parse::<IpAddr>().is_err() {
         errors.push(InventoryError::new(
             &node.at,
-            format!("`{key}` is `{text}`, which is no address"),
-            "write four numbers up to 255, as `10.0.0.5`, or a name",
+            format!("invalid IP address `{text}` for `{key}`"),
+            "use a hostname or an address such as `10.0.0.5`",
         ));
         return None;
     }
@@ -116,8 +117,8 @@ pub(super) fn boolean(key: &str, node: &YamlNode, errors: &mut Errors) -> Option
             errors.push(InventoryError::new(
                 &node.at,
                 // Do not echo the value: it may have been meant for `ansible_become_password`.
-                format!("`{key}` is neither yes nor no"),
-                "write `true` or `false`",
+                format!("`{key}` must be a boolean"),
+                "use `true` or `false`",
             ));
             None
         }
@@ -136,28 +137,32 @@ where
         _ => {
             errors.push(InventoryError::new(
                 &node.at,
-                format!("`{text}` is not a number that `{key}` can be"),
-                "write a whole number above 0 in digits, without a 0 in front",
+                format!("invalid number `{text}` for `{key}`"),
+                "use a positive integer in range, without leading zeros",
             ));
             None
         }
     }
 }
 
-pub(super) fn parsed<T>(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<T>
-where
-    T: FromStr<Err: Display>,
-{
-    let text = text(key, node, errors)?;
-    text.parse()
-        .map_err(|error: T::Err| {
-            let (text, hint) = split_hint(&error.to_string());
-            errors.push(InventoryError::new(
-                &node.at,
-                format!("{text}, for `{key}`"),
-                hint,
-            ));
-        })
+/// Reads an integer that may be zero or negative.
+pub(super) fn signed(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<i64> {
+    let number = text(key, node, errors)?.parse().ok();
+    if number.is_none() {
+        errors.push(InventoryError::new(
+            &node.at,
+            format!("`{key}` must be an integer"),
+            "use a number such as `10`",
+        ));
+    }
+    number
+}
+
+/// Reads a size with a unit, such as `128GB`.
+pub(super) fn bytes(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Bytes> {
+    text(key, node, errors)?
+        .parse()
+        .map_err(|error| errors.push(InventoryError::from_diagnostic(&node.at, error)))
         .ok()
 }
 
@@ -167,8 +172,8 @@ pub(super) fn address(key: &str, node: &YamlNode, errors: &mut Errors) -> Option
     if address.is_none() {
         errors.push(InventoryError::new(
             &node.at,
-            format!("`{text}` is not an IP address, for `{key}`"),
-            "write it as `10.0.0.5`; a name belongs into `ansible_host`",
+            format!("invalid IP address `{text}` for `{key}`"),
+            "use an address such as `10.0.0.5`; hostnames go in `ansible_host`",
         ));
     }
     address
@@ -191,7 +196,7 @@ pub(super) fn entries<'n>(
             errors.push(InventoryError::new(
                 &node.at,
                 format!("`{key}` must be a mapping"),
-                "write its entries below it, one `name: value` each, two blanks further in",
+                "indent one `name: value` per line under it",
             ));
             None
         }
@@ -215,8 +220,8 @@ pub(super) fn labels(
         if name.is_empty() || !is_label_value(name) || !prefix_valid {
             errors.push(InventoryError::new(
                 &label.at,
-                format!("`{}` is not a label that Kubernetes accepts", label.text),
-                "use at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends; `example.org/` may stand in front",
+                format!("invalid Kubernetes label key `{}`", label.text),
+                "use at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends and an optional prefix such as `example.org/`",
             ));
         } else if let Some(error) = bad_label_value(&value, node) {
             errors.push(error);
@@ -240,7 +245,7 @@ fn bad_label_value(value: &str, node: &YamlNode) -> Option<InventoryError> {
     (!is_label_value(value)).then(|| {
         InventoryError::new(
             &node.at,
-            format!("`{value}` is not a label value that Kubernetes accepts"),
+            format!("invalid Kubernetes label value `{value}`"),
             "use at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends",
         )
     })
@@ -258,7 +263,7 @@ fn is_label_value(text: &str) -> bool {
 pub(super) fn duplicate_key(key: &YamlKey) -> InventoryError {
     InventoryError::new(
         &key.at,
-        format!("`{}` stands twice in the same mapping", key.text),
-        "keep one of the two",
+        format!("duplicate key `{}`", key.text),
+        "remove one of them",
     )
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    InventoryError, distance, nearest,
+    InventoryError, nearest,
     repos::parse_repos,
     value,
     value::{Errors, duplicate_key},
@@ -132,7 +132,7 @@ impl Vars {
                 .unwrap_or_default(),
             expected: ExpectedHardware {
                 cores: self.get("pooldeck_expect_cores", errors, value::number),
-                memory: self.get("pooldeck_expect_memory", errors, value::parsed),
+                memory: self.get("pooldeck_expect_memory", errors, value::bytes),
             },
             node_address: self.get("pooldeck_address", errors, value::address),
             repos: self
@@ -177,17 +177,17 @@ fn is_same(left: &YamlValue, other: &YamlValue) -> bool {
 /// Returns whether the key starts with `pooldeck_` or a likely typo of it.
 fn has_pooldeck_prefix(key: &str) -> bool {
     let prefix = key.split_once('_').map(|(prefix, _)| prefix);
-    prefix.is_some_and(|prefix| distance(prefix, "pooldeck") <= 2)
+    prefix.is_some_and(|prefix| strsim::levenshtein(prefix, "pooldeck") <= 2)
 }
 
 fn unknown_variable(key: &YamlKey) -> InventoryError {
     InventoryError::new(
         &key.at,
-        format!("`{}` is not a key of pooldeck", key.text),
+        format!("unknown variable `{}`", key.text),
         match nearest(&key.text, POOLDECK_KEYS) {
             Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None => format!(
-                "the keys are {}",
+                "valid variables are {}",
                 POOLDECK_KEYS.map(|key| format!("`{key}`")).join(", ")
             ),
         },

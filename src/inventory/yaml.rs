@@ -105,7 +105,7 @@ pub(super) fn parse(file: &Arc<Path>, text: &str) -> Result<Option<YamlNode>, In
         let (event, span) = next.map_err(|error| {
             InventoryError::new(
                 &Position::mark(file, error.marker()),
-                format!("this is not YAML: {}", error.info()),
+                format!("invalid YAML: {}", error.info()),
                 syntax_hint(text),
             )
         })?;
@@ -127,8 +127,8 @@ impl TreeBuilder {
         match event {
             Event::DocumentStart(..) if self.root.is_some() => Err(InventoryError::new(
                 &at,
-                "a second document begins here",
-                "keep one document in a file; remove the line `---`",
+                "multiple YAML documents in one file",
+                "remove the `---` separator or split the file",
             )),
             Event::Scalar(text, style, anchor, tag) => {
                 let value = match custom_tag(tag.as_deref()) {
@@ -186,8 +186,8 @@ impl TreeBuilder {
         let Some(node) = self.anchors.get(&anchor).cloned() else {
             return Err(InventoryError::new(
                 at,
-                "an alias refers to something that it is a part of",
-                "write the values out",
+                "recursive YAML alias",
+                "replace the alias with literal values",
             ));
         };
         let (count, depth) = measure(&node);
@@ -228,8 +228,8 @@ impl TreeBuilder {
                     _ => {
                         return Err(InventoryError::new(
                             &node.at,
-                            "a key must be a single word",
-                            "Ansible cannot read a list or a mapping as a key either",
+                            "a mapping key must be a scalar",
+                            "use a plain name as the key",
                         ));
                     }
                 },
@@ -242,8 +242,8 @@ impl TreeBuilder {
 fn too_deep(at: &Position) -> InventoryError {
     InventoryError::new(
         at,
-        "values lie too deep in each other, or aliases repeat too much",
-        "write the values out; an inventory needs a handful of levels",
+        "YAML nesting or alias expansion limit exceeded",
+        "reduce the nesting, or replace aliases with literal values",
     )
 }
 
@@ -294,13 +294,14 @@ fn resolve_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNo
     resolved
 }
 
-pub(super) const INI_HINT: &str = "this looks like Ansible's INI form: `ansible-inventory -i FILE --list --yaml` writes it as YAML";
+pub(super) const INI_HINT: &str =
+    "INI inventories are not supported; convert with `ansible-inventory -i FILE --list --yaml`";
 
 pub(super) fn syntax_hint(text: &str) -> &'static str {
     if is_ini(text) {
         INI_HINT
     } else {
-        "look at the indentation, quotes and colons here"
+        "check the indentation, quotes and colons"
     }
 }
 
@@ -315,19 +316,28 @@ pub(super) fn is_ini(text: &str) -> bool {
 
 const BOOLEANS: [&str; 8] = ["y", "n", "yes", "no", "on", "off", "true", "false"];
 
+/// A non-string type that YAML infers for an unquoted scalar.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
+pub(super) enum ImplicitType {
+    Boolean,
+    Null,
+    Number,
+}
+
 /// Returns the type that YAML 1.1, which Ansible uses, gives this key, unless it is a string.
 ///
 /// Booleans count even when quoted, because tools that rewrite the file tend to drop the quotes.
-pub(super) fn implicit_type(key: &YamlKey) -> Option<&'static str> {
+pub(super) fn implicit_type(key: &YamlKey) -> Option<ImplicitType> {
     let lower = key.text.to_ascii_lowercase();
     if BOOLEANS.contains(&lower.as_str()) {
-        return Some("a boolean");
+        return Some(ImplicitType::Boolean);
     }
     if !key.plain {
         return None;
     }
     if matches!(lower.as_str(), "" | "~" | "null") {
-        return Some("nothing");
+        return Some(ImplicitType::Null);
     }
     let number = lower.trim_start_matches(['-', '+']);
     let radix = number.starts_with("0x") && number[2..].bytes().all(|b| b.is_ascii_hexdigit());
@@ -336,7 +346,7 @@ pub(super) fn implicit_type(key: &YamlKey) -> Option<&'static str> {
             .bytes()
             .all(|b| b.is_ascii_digit() || b"_.:".contains(&b))
         && number.bytes().filter(|b| *b == b'.').count() < 2;
-    (radix || digits).then_some("a number")
+    (radix || digits).then_some(ImplicitType::Number)
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ impl ClusterApi for KubeApi {
         // kube-apiserver listens on all addresses, including loopback.
         let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
             Ok(forward) => forward,
-            Err(error) => return error.text,
+            Err(error) => return error.to_string(),
         };
         let url = format!("https://127.0.0.1:{}", forward.port).parse();
         let client = url.map_err(|_| "no such port".to_owned()).and_then(|url| {

@@ -4,7 +4,7 @@ use std::{fmt, iter::Sum, ops::Add, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::plural::count_formatted;
+use super::{Diagnostic, plural::count_formatted};
 
 /// Hardware capacity of one server or a group of servers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -133,28 +133,20 @@ impl fmt::Display for Bytes {
     }
 }
 
-/// An error from parsing [`Bytes`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum QuantityError {
-    #[error("`{0}` is not an amount\nhint: write a number and a unit, such as `48GiB` or `48GB`")]
-    NotANumber(String),
-    /// The unit is missing or unknown.
-    #[error(
-        "`{0}` has no unit that is known\nhint: `48GiB` and `48Gi` are 48 × 2³⁰ bytes, `48GB` and `48G` are 48 × 10⁹; M and T work alike"
-    )]
-    Unit(String),
-    #[error("`{0}` is too large\nhint: give a total below 8 EiB")]
-    TooLarge(String),
-}
-
 impl FromStr for Bytes {
-    type Err = QuantityError;
+    type Err = Diagnostic;
 
-    fn from_str(text: &str) -> Result<Self, QuantityError> {
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
         let text = text.trim();
         let end = text
             .find(|c: char| !c.is_ascii_digit() && c != '.')
             .unwrap_or(text.len());
+        let malformed = || {
+            Diagnostic::invalid_input(
+                format!("invalid quantity `{text}`"),
+                "use a number and a unit, such as `48GiB` or `48GB`",
+            )
+        };
         let (number, unit) = text.split_at(end);
         let factor: u64 = match unit.trim() {
             "Ki" | "KiB" => 1 << 10,
@@ -165,15 +157,23 @@ impl FromStr for Bytes {
             "M" | "MB" => 1_000_000,
             "G" | "GB" => 1_000_000_000,
             "T" | "TB" => 1_000_000_000_000,
-            _ if number.is_empty() => return Err(QuantityError::NotANumber(text.to_owned())),
-            _ => return Err(QuantityError::Unit(text.to_owned())),
+            _ if number.is_empty() => return Err(malformed()),
+            _ => {
+                return Err(Diagnostic::invalid_input(
+                    format!("missing or unknown unit in `{text}`"),
+                    "use MiB, GiB or TiB (binary), or MB, GB or TB (decimal)",
+                ));
+            }
         };
         scale_decimal(number, factor)
             .ok_or_else(|| {
                 if number.bytes().filter(|b| *b == b'.').count() > 1 || number.starts_with('.') {
-                    QuantityError::NotANumber(text.to_owned())
+                    malformed()
                 } else {
-                    QuantityError::TooLarge(text.to_owned())
+                    Diagnostic::invalid_input(
+                        format!("quantity `{text}` is out of range"),
+                        "use less than 8 EiB and at most six decimals",
+                    )
                 }
             })
             .map(Self)

@@ -3,57 +3,61 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::{Diagnostic, ErrorKind};
+
 /// Why a server cannot currently be probed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnectError {
     pub kind: ConnectErrorKind,
-    pub text: String,
+    pub diagnostic: Diagnostic,
+    /// The untrusted host key that the server presented: `ED25519 SHA256:…`.
+    pub presented_key: Option<String>,
     /// When the failures started.
     pub since: Timestamp,
 }
 
 impl ConnectError {
-    pub fn message(&self) -> &str {
-        self.text.split("\nhint: ").next().unwrap_or_default()
+    /// Creates an error whose message is the label of `kind`.
+    pub fn new(kind: ConnectErrorKind, cause: &str, since: Timestamp) -> Self {
+        Self {
+            kind,
+            diagnostic: Diagnostic::new(kind.into(), kind.label()).with_cause(cause),
+            presented_key: None,
+            since,
+        }
     }
 
-    /// Returns the untrusted host key that the server presented: `ED25519 SHA256:…`.
-    pub fn presented_key(&self) -> Option<String> {
-        let (before, fingerprint) = self.message().split_once(" SHA256:")?;
-        let (kind, fingerprint) = (
-            before.split(' ').next_back()?,
-            fingerprint.split(' ').next()?,
-        );
-        Some(format!("{kind} SHA256:{fingerprint}"))
+    /// Returns the message, cause and presented host key on one line.
+    pub fn message(&self) -> String {
+        let summary = self.diagnostic.summary();
+        match &self.presented_key {
+            Some(key) => format!("{summary} (presented key: {key})"),
+            None => summary,
+        }
     }
 
     pub fn hint(&self) -> Option<&str> {
-        Some(self.text.split_once("\nhint: ")?.1)
+        self.diagnostic.hint.as_deref()
     }
 
     /// Returns how far the last attempt got, and a short label for the failure.
     pub fn stage(&self) -> (ConnectStage, &'static str) {
-        let unreachable = || {
-            let found = STAGE_PATTERNS
-                .iter()
-                .find(|(pattern, ..)| self.text.contains(pattern));
-            found.map_or(
-                (ConnectStage::NoResponse, "no answer"),
-                |(_, stage, label)| (*stage, *label),
-            )
+        use ConnectErrorKind as Kind;
+        let stage = match self.kind {
+            Kind::Unreachable => {
+                return unreachable_stage(self.diagnostic.cause.as_deref().unwrap_or_default());
+            }
+            Kind::Refused => ConnectStage::Host,
+            Kind::Disconnected => ConnectStage::Port,
+            Kind::Authentication
+            | Kind::CredentialsLost
+            | Kind::HostKeyUnknown
+            | Kind::HostKeyChanged => ConnectStage::Ssh,
+            Kind::SudoRefused | Kind::InvalidResponse | Kind::MachineIdMismatch => {
+                ConnectStage::Login
+            }
         };
-        match self.kind {
-            ConnectErrorKind::Unreachable => unreachable(),
-            ConnectErrorKind::Refused => (ConnectStage::Host, "refused"),
-            ConnectErrorKind::Authentication => (ConnectStage::Ssh, "login refused"),
-            ConnectErrorKind::CredentialsLost => (ConnectStage::Ssh, "needs a key"),
-            ConnectErrorKind::HostKeyUnknown => (ConnectStage::Ssh, "key unknown"),
-            ConnectErrorKind::HostKeyChanged => (ConnectStage::Ssh, "key changed"),
-            ConnectErrorKind::SudoRefused => (ConnectStage::Login, "sudo refused"),
-            ConnectErrorKind::Disconnected => (ConnectStage::Port, "broke off"),
-            ConnectErrorKind::InvalidResponse => (ConnectStage::Login, "not understood"),
-            ConnectErrorKind::MachineIdMismatch => (ConnectStage::Login, "other machine"),
-        }
+        (stage, self.kind.label())
     }
 }
 
@@ -120,16 +124,33 @@ impl ConnectErrorKind {
     /// Short label for tables.
     pub const fn label(self) -> &'static str {
         match self {
-            Self::Unreachable => "no ssh",
-            Self::Refused => "ssh refused",
-            Self::Authentication => "login refused",
-            Self::CredentialsLost => "needs a key",
+            Self::Unreachable => "unreachable",
+            Self::Refused => "SSH refused",
+            Self::Authentication => "auth failed",
+            Self::CredentialsLost => "no SSH key",
             Self::HostKeyUnknown => "key unknown",
             Self::HostKeyChanged => "key changed",
-            Self::SudoRefused => "sudo refused",
+            Self::SudoRefused => "sudo denied",
             Self::Disconnected => "disconnected",
-            Self::InvalidResponse => "unreadable",
-            Self::MachineIdMismatch => "other machine",
+            Self::InvalidResponse => "bad response",
+            Self::MachineIdMismatch => "wrong machine",
+        }
+    }
+}
+
+impl From<ConnectErrorKind> for ErrorKind {
+    fn from(kind: ConnectErrorKind) -> Self {
+        use ConnectErrorKind as Kind;
+        match kind {
+            Kind::Unreachable | Kind::Refused | Kind::Disconnected | Kind::InvalidResponse => {
+                Self::Unavailable
+            }
+            Kind::Authentication | Kind::CredentialsLost | Kind::SudoRefused => {
+                Self::PermissionDenied
+            }
+            Kind::HostKeyUnknown | Kind::HostKeyChanged | Kind::MachineIdMismatch => {
+                Self::FailedPrecondition
+            }
         }
     }
 }
@@ -148,30 +169,24 @@ pub enum ConnectStage {
     Login,
 }
 
-/// Messages from OpenSSH 8.4 to 10 and connect(2). The first match wins.
-const STAGE_PATTERNS: [(&str, ConnectStage, &str); 9] = [
-    ("banner exchange", ConnectStage::Port, "port silent"),
-    (
-        "Could not resolve hostname",
-        ConnectStage::NoResponse,
-        "name unknown",
-    ),
-    ("No route to host", ConnectStage::NoResponse, "no route"),
-    (
-        "Network is unreachable",
-        ConnectStage::NoResponse,
-        "no route",
-    ),
-    ("Connection reset", ConnectStage::Port, "closed"),
-    ("Connection closed", ConnectStage::Port, "closed"),
-    ("timed out", ConnectStage::NoResponse, "timeout"),
-    ("no answer", ConnectStage::NoResponse, "timeout"),
-    (
-        "did not answer within",
-        ConnectStage::NoResponse,
-        "no answer",
-    ),
-];
+/// Interprets an error from OpenSSH 8.4 to 10 or connect(2). The first match wins.
+fn unreachable_stage(stderr: &str) -> (ConnectStage, &'static str) {
+    use ConnectStage::{NoResponse, Port};
+    [
+        ("banner exchange", Port, "no banner"),
+        ("Could not resolve hostname", NoResponse, "DNS failure"),
+        ("No route to host", NoResponse, "no route"),
+        ("Network is unreachable", NoResponse, "no route"),
+        ("Connection reset", Port, "closed"),
+        ("Connection closed", Port, "closed"),
+        ("timed out", NoResponse, "timeout"),
+    ]
+    .into_iter()
+    .find(|(pattern, ..)| stderr.contains(pattern))
+    .map_or((NoResponse, "no response"), |(_, stage, label)| {
+        (stage, label)
+    })
+}
 
 #[cfg(test)]
 mod tests {
@@ -188,7 +203,7 @@ mod tests {
             ),
             (
                 "Connection timed out during banner exchange",
-                (ConnectStage::Port, "port silent"),
+                (ConnectStage::Port, "no banner"),
             ),
             (
                 "ssh: connect to host s1 port 22: No route to host",
@@ -196,19 +211,16 @@ mod tests {
             ),
             (
                 "ssh: Could not resolve hostname s1: unknown",
-                (ConnectStage::NoResponse, "name unknown"),
+                (ConnectStage::NoResponse, "DNS failure"),
             ),
             (
                 "kex_exchange_identification: Connection closed by remote host",
                 (ConnectStage::Port, "closed"),
             ),
-            ("ssh said nothing", (ConnectStage::NoResponse, "no answer")),
+            ("", (ConnectStage::NoResponse, "no response")),
         ] {
-            let error = ConnectError {
-                kind: ConnectErrorKind::Unreachable,
-                text: format!("`s1` cannot be reached: {stderr}\nhint: look"),
-                since: Timestamp::UNIX_EPOCH,
-            };
+            let error =
+                ConnectError::new(ConnectErrorKind::Unreachable, stderr, Timestamp::UNIX_EPOCH);
             assert_eq!(error.stage(), expected, "{stderr}");
         }
     }

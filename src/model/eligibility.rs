@@ -33,7 +33,7 @@ pub fn checks(facts: &Facts) -> Vec<EligibilityCheck> {
     let ahead = facts.clock_ahead;
     let direction = if ahead > 0.0 { "ahead" } else { "behind" };
     vec![
-        rule("root rights", !facts.root, "no root rights".to_owned()),
+        rule("root access", !facts.root, "no root access".to_owned()),
         rule(
             "machine-id",
             facts.machine.is_none(),
@@ -42,25 +42,22 @@ pub fn checks(facts: &Facts) -> Vec<EligibilityCheck> {
         rule(
             "size",
             size.cores == 0 || size.memory.0 == 0,
-            "its size was not understood".to_owned(),
+            "CPU or memory size is unknown".to_owned(),
         ),
         rule(
             "system",
             !["debian", "ubuntu"].iter().any(is_distro),
-            format!("its system is `{os}`: only Debian and Ubuntu can be prepared"),
+            format!("unsupported OS `{os}`: Debian or Ubuntu required"),
         ),
         rule(
             "clock",
             ahead.abs() > MAX_CLOCK_SKEW_SECS,
-            format!("its clock is {:.0} s {direction}", ahead.abs()),
+            format!("clock is {:.0}s {direction}", ahead.abs()),
         ),
         rule(
             "disk",
             facts.disk_total.0 > 0 && facts.disk_free < MIN_DISK,
-            format!(
-                "/var/lib has {} free, {MIN_DISK} are needed",
-                facts.disk_free
-            ),
+            format!("/var/lib has {} free, {MIN_DISK} required", facts.disk_free),
         ),
     ]
 }

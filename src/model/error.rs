@@ -61,6 +61,11 @@ impl Diagnostic {
         }
     }
 
+    /// Creates an [`ErrorKind::InvalidInput`] error with a hint.
+    pub fn invalid_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidInput, message).with_hint(hint)
+    }
+
     #[must_use]
     pub fn with_cause(mut self, cause: impl fmt::Display) -> Self {
         self.cause = Some(cause.to_string());

@@ -6,17 +6,7 @@ use std::{borrow::Borrow, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// An error from parsing a [`ServerName`] or [`PoolName`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NameError {
-    /// Not `[a-z0-9]([-a-z0-9]*[a-z0-9])?` of at most 63 characters.
-    #[error(
-        "`{0}` is not a valid name\nhint: use 1 to 63 lower-case letters, digits and `-`, with a letter or digit at both ends (RFC 1123)"
-    )]
-    NotALabel(String),
-    #[error("`{0}` is a word that pooldeck uses itself\nhint: choose another pool name")]
-    Reserved(String),
-}
+use super::Diagnostic;
 
 /// Returns whether `text` is an RFC 1123 DNS label.
 pub fn is_label(text: &str) -> bool {
@@ -42,16 +32,16 @@ macro_rules! name {
         }
 
         impl FromStr for $name {
-            type Err = NameError;
-            fn from_str(text: &str) -> Result<Self, NameError> {
+            type Err = Diagnostic;
+            fn from_str(text: &str) -> Result<Self, Diagnostic> {
                 $check(text)?;
                 Ok(Self(text.to_owned()))
             }
         }
 
         impl TryFrom<String> for $name {
-            type Error = NameError;
-            fn try_from(text: String) -> Result<Self, NameError> {
+            type Error = Diagnostic;
+            fn try_from(text: String) -> Result<Self, Diagnostic> {
                 text.parse()
             }
         }
@@ -88,21 +78,31 @@ name!(
 );
 
 /// Accepts dot-separated labels of up to 253 characters in total.
-fn validate_server_name(text: &str) -> Result<(), NameError> {
+fn validate_server_name(text: &str) -> Result<(), Diagnostic> {
     if text.len() <= 253 && text.split('.').all(is_label) {
         Ok(())
     } else {
-        Err(NameError::NotALabel(text.to_owned()))
+        Err(invalid_name(text))
     }
 }
 
-fn validate_pool_name(text: &str) -> Result<(), NameError> {
+fn validate_pool_name(text: &str) -> Result<(), Diagnostic> {
     match text {
         // These would collide with groups in the exported Ansible inventory.
-        "spare" | "all" | "ungrouped" => Err(NameError::Reserved(text.to_owned())),
+        "spare" | "all" | "ungrouped" => Err(Diagnostic::invalid_input(
+            format!("pool name `{text}` is reserved"),
+            "choose another name",
+        )),
         _ if is_label(text) => Ok(()),
-        _ => Err(NameError::NotALabel(text.to_owned())),
+        _ => Err(invalid_name(text)),
     }
+}
+
+fn invalid_name(text: &str) -> Diagnostic {
+    Diagnostic::invalid_input(
+        format!("invalid name `{text}`"),
+        "use 1 to 63 lowercase letters, digits and `-`, with a letter or digit at both ends (RFC 1123)",
+    )
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Operator notes with an expiry time, used for maintenance windows and acknowledgements.
 
-use std::fmt;
-
 use jiff::{
     SignedDuration, Timestamp, ToSpan,
     civil::{DateTime, Time},
@@ -9,7 +7,7 @@ use jiff::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::RunId;
+use super::{Diagnostic, RunId};
 
 /// A reason must fit in one table row.
 pub const MAX_REASON_CHARS: usize = 100;
@@ -49,21 +47,30 @@ impl Note {
     ///
     /// # Errors
     /// If the reason is empty, too long or unprintable, or `until` is not within the next 90 days.
-    pub fn new(by: &str, at: Timestamp, until: Timestamp, reason: &str) -> Result<Self, String> {
+    pub fn new(
+        by: &str,
+        at: Timestamp,
+        until: Timestamp,
+        reason: &str,
+    ) -> Result<Self, Diagnostic> {
         let reason = reason.trim();
         if reason.is_empty() {
-            return Err("a reason is missing\nhint: say in a few words why".to_owned());
+            return Err(Diagnostic::invalid_input(
+                "a reason is required",
+                "give a short reason, such as `disk replacement`",
+            ));
         }
         if MAX_REASON_CHARS < reason.chars().count() || reason.chars().any(is_unprintable) {
-            return Err(format!(
-                "the reason does not fit into a row\nhint: one line of at most {MAX_REASON_CHARS} letters"
+            return Err(Diagnostic::invalid_input(
+                "the reason is too long or contains control characters",
+                format!("use one line of at most {MAX_REASON_CHARS} characters"),
             ));
         }
         if until <= at {
-            return Err("the time has gone\nhint: give a time that is ahead".to_owned());
+            return Err(ExpiryError::Past(until.to_string()).into());
         }
         if MAX_DURATION + QUEUE_GRACE < until.duration_since(at) {
-            return Err("the time is too far\nhint: at most 90 days ahead".to_owned());
+            return Err(ExpiryError::TooFar(until.to_string()).into());
         }
         Ok(Self {
             by: by.to_owned(),
@@ -90,34 +97,22 @@ pub const MAX_DURATION: SignedDuration = SignedDuration::from_hours(90 * 24);
 pub const EXPIRY_EXAMPLES: &str = "2h, 30m, 3d, 18:30 or 2026-11-23 08:00";
 
 /// An error from [`parse_expiry`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExpiryError {
+    #[error("invalid time {0:?}")]
     Malformed(String),
+    #[error("`{0}` is in the past")]
     Past(String),
+    #[error("`{0}` is more than 90 days ahead")]
     TooFar(String),
 }
 
-impl fmt::Display for ExpiryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed(text) if text.is_empty() => {
-                write!(f, "no time is given\nhint: write {EXPIRY_EXAMPLES}")
-            }
-            Self::Malformed(text) => write!(
-                f,
-                "`{}` is no time\nhint: write {EXPIRY_EXAMPLES}",
-                text.escape_debug()
-            ),
-            Self::Past(text) => write!(f, "`{text}` has gone\nhint: give a time that is ahead"),
-            Self::TooFar(text) => write!(
-                f,
-                "`{text}` is more than 90 days ahead\nhint: give an earlier time, and another one when it is over"
-            ),
-        }
+impl From<ExpiryError> for Diagnostic {
+    fn from(error: ExpiryError) -> Self {
+        let hint = format!("give a time within 90 days, such as {EXPIRY_EXAMPLES}");
+        Self::invalid_input(error.to_string(), hint)
     }
 }
-
-impl std::error::Error for ExpiryError {}
 
 /// Parses a duration (`2h`), a time of day (`18:30`, its next occurrence) or a date and time, in
 /// `zone`.

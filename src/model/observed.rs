@@ -166,7 +166,7 @@ impl Facts {
         let unchecked = self
             .failed_check
             .as_ref()
-            .map(|check| format!("unseen: {check}"));
+            .map(|check| format!("not checked: {check}"));
         let found = self.foreign_listeners().chain(containers);
         found.map(str::to_owned).chain(unchecked).collect()
     }

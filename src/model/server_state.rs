@@ -40,15 +40,15 @@ impl ServerState {
     /// Short label for tables.
     pub const fn label(&self) -> &'static str {
         match self {
-            Self::Disabled => "not offered",
+            Self::Disabled => "disabled",
             Self::Member(_) => "ok",
             Self::Busy(_) => "changing",
             Self::Maintenance(_) => "maintenance",
             Self::Unknown(_) => "unknown",
             Self::InUse(_) => "in use",
-            Self::Foreign(_) => "not ours",
-            Self::NeedsCleanup(_) => "leftovers",
-            Self::Ineligible(_) => "unfit",
+            Self::Foreign(_) => "foreign",
+            Self::NeedsCleanup(_) => "needs cleanup",
+            Self::Ineligible(_) => "ineligible",
             Self::Spare => "spare",
         }
     }
@@ -70,7 +70,7 @@ impl fmt::Display for ServerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self, self.reason()) {
             (Self::Member(pool), _) => write!(f, "in pool {pool}"),
-            (Self::Busy(run), _) => write!(f, "run {run} works on it"),
+            (Self::Busy(run), _) => write!(f, "being changed by run {run}"),
             (Self::Maintenance(note), _) => {
                 let until = note.until.strftime("%-d %b %H:%M UTC");
                 write!(
@@ -121,22 +121,22 @@ pub fn state_if_enabled(
         return ServerState::Maintenance(window.note.clone());
     }
     if let Some(primary) = fleet.duplicates.get(server) {
-        return ServerState::Unknown(format!("it is the machine of {primary}"));
+        return ServerState::Unknown(format!("same machine ID as {primary}"));
     }
     if let Some(cleanup) = fleet.pending_cleanups.get(server) {
-        let reason = format!("owes clean to {}: {}", cleanup.pool, cleanup.reason);
+        let reason = format!("removed from {}: {}", cleanup.pool, cleanup.reason);
         return ServerState::NeedsCleanup(
             reason + &foreign_workloads_suffix(status.and_then(|status| status.facts.as_ref())),
         );
     }
     let Some(status) = status else {
-        return ServerState::Unknown("never seen".to_owned());
+        return ServerState::Unknown("never probed".to_owned());
     };
     if let Some(error) = &status.error {
         return ServerState::Unknown(error.kind.label().to_owned());
     }
     let (Some(facts), Some(probed_at)) = (&status.facts, status.last_seen) else {
-        return ServerState::Unknown("never seen".to_owned());
+        return ServerState::Unknown("never probed".to_owned());
     };
     // Ignore a release time in the future: the clock was wrong when it was written.
     let released_at = fleet
@@ -144,11 +144,11 @@ pub fn state_if_enabled(
         .get(server)
         .filter(|released_at| **released_at <= now);
     if released_at.is_some_and(|released_at| probed_at <= *released_at) {
-        return ServerState::Unknown("not looked at since a run let go of it".to_owned());
+        return ServerState::Unknown("pending probe".to_owned());
     }
     if now.duration_since(probed_at) > fleet.stale_after(false) {
         return ServerState::Unknown(format!(
-            "last seen {} min ago",
+            "last probed {} min ago",
             now.duration_since(probed_at).as_mins()
         ));
     }
@@ -163,33 +163,33 @@ fn foreign_workloads_suffix(facts: Option<&Facts>) -> String {
         return String::new();
     }
     let names: Vec<String> = workloads.into_iter().collect();
-    format!("; in use by now ({})", names.join(", "))
+    format!("; now in use ({})", names.join(", "))
 }
 
 /// Classifies an enabled server that the store considers free.
 fn state_from_facts(fleet: &Fleet, pinned: Option<&MachineId>, facts: &Facts) -> ServerState {
     if let Some(claim) = &facts.claim {
         return if claim.belongs_to(&fleet.id) {
-            let reason = format!("our claim of pool {} is still on it", claim.pool);
+            let reason = format!("still claimed by pool {}", claim.pool);
             ServerState::NeedsCleanup(reason + &foreign_workloads_suffix(Some(facts)))
         } else {
             ServerState::Foreign(claim.describe())
         };
     }
     if pinned.is_some() && pinned != facts.machine.as_ref() {
-        return ServerState::Unknown("another machine has this name".to_owned());
+        return ServerState::Unknown("machine ID changed".to_owned());
     }
     if let Some(cluster) = &facts.cluster {
         return ServerState::Foreign(format!("node of the cluster at {cluster}"));
     }
     if !facts.kubernetes.is_empty() {
         return ServerState::Foreign(format!(
-            "Kubernetes is on it: {}",
+            "existing Kubernetes installation: {}",
             facts.kubernetes.join(", ")
         ));
     }
     if facts.containers > 0 {
-        return ServerState::InUse(format!("{} containers run on it", facts.containers));
+        return ServerState::InUse(format!("running containers: {}", facts.containers));
     }
     if let Some(first) = facts.listeners.first() {
         let more = facts.listeners.len() - 1;
@@ -200,7 +200,7 @@ fn state_from_facts(fleet: &Fleet, pinned: Option<&MachineId>, facts: &Facts) ->
         });
     }
     if let Some(check) = &facts.failed_check {
-        return ServerState::Unknown(format!("it could not be seen {check}"));
+        return ServerState::Unknown(format!("failed to check {check}"));
     }
     first_failure(facts).map_or(ServerState::Spare, ServerState::Ineligible)
 }

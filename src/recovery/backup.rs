@@ -204,7 +204,7 @@ async fn upload_backup<T: Transport>(
     let reason = match result {
         Ok(UnitState::Finished { code: exit::OK, .. }) => return Ok(()),
         Ok(_) => last_line,
-        Err(error) => error.text.lines().next().unwrap_or_default().to_owned(),
+        Err(error) => error.summary(),
     };
     Err(format!("{}: {reason}", server.name))
 }

@@ -90,7 +90,7 @@ async fn query_host<T: Transport>(
     let facts = async {
         let probed = timeout(HOST_TIMEOUT, transport.probe(&server)).await;
         let text = probed.map_err(|_| "it did not answer in time".to_owned())?;
-        let text = text.map_err(|error| error.text)?.text;
+        let text = text.map_err(|error| error.to_string())?.text;
         let (facts, _) = probe::parse(&text, now()).map_err(|error| error.to_string())?;
         let script = read_only_script(
             "witness",
@@ -106,7 +106,7 @@ async fn query_host<T: Transport>(
             // Without a claim the server is not ours, so a lack of root access does not matter.
             _ if facts.claim.is_none() => (),
             Ok(result) => return Err(result.output),
-            Err(error) => return Err(error.text),
+            Err(error) => return Err(error.to_string()),
         }
         Ok(facts)
     };
@@ -166,7 +166,7 @@ async fn download_backup<T: Transport>(
         .with("POOLDECK_FROM", &bytes.len())
         .with("POOLDECK_COUNT", &CHUNK_BYTES);
         let page = transport.fetch(&it.server, &script).await;
-        let page = page.map_err(|error| error.text)?;
+        let page = page.map_err(|error| error.to_string())?;
         let (first, rest) = page.expose_secret().split_once('\n').unwrap_or_default();
         if header.get_or_insert_with(|| first.to_owned()) != first {
             return Err("another copy took its place while it was read".to_owned());
@@ -278,7 +278,7 @@ async fn describe_pool<T: Transport>(
     let output = timeout(HOST_TIMEOUT * 3, transport.fetch(&it.server, &script)).await;
     match output {
         Ok(Ok(output)) => ClusterDescription::parse(output.expose_secret(), pool),
-        Ok(Err(error)) => Err(error.text.lines().next().unwrap_or_default().to_owned()),
+        Ok(Err(error)) => Err(error.summary()),
         Err(_) => Err("it did not answer in time".to_owned()),
     }
 }

@@ -67,7 +67,7 @@ pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Str
         let (rack, unit) = (number / per_rack + 1, number % per_rack + 1);
         let name: ServerName = format!("r{rack}-{unit:02}")
             .parse()
-            .map_err(|error: crate::model::name::NameError| error.to_string())?;
+            .map_err(|error: crate::model::Diagnostic| error.to_string())?;
         // Small servers are spread evenly; the others come in batches of four identical models.
         let small = number % if servers < 24 { 3 } else { 6 } == 0;
         if number % 4 == 0 {

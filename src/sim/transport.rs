@@ -114,10 +114,8 @@ impl Transport for Simulator {
         let session = self.connect(server, true).await?;
         let secret = steps::fetch(self, &ScriptCall::new(&server.name, script)).await;
         let secret = Self::respond(server, &session, secret)?;
-        secret.map_err(|text| TransportError {
-            kind: ConnectErrorKind::InvalidResponse,
-            text,
-        })
+        secret
+            .map_err(|text| ssh::transport_error(server, ConnectErrorKind::InvalidResponse, &text))
     }
 
     async fn start(

@@ -96,7 +96,7 @@ impl SshConnection {
                 ));
             }
             Err(_) => {
-                let line = format!("the login timed out after {} s", LOGIN_TIMEOUT.as_secs());
+                let line = format!("login timed out after {}s", LOGIN_TIMEOUT.as_secs());
                 return Err(error::transport_error(
                     server,
                     ConnectErrorKind::Unreachable,
@@ -129,7 +129,7 @@ impl SshConnection {
         stderr
             .lines()
             .last()
-            .unwrap_or("the connection ended")
+            .unwrap_or("connection closed")
             .to_owned()
     }
 }

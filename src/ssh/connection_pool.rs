@@ -116,7 +116,7 @@ impl ConnectionPool {
         let server = &self.with_current_access(server);
         let host = self.host(server);
         let closed =
-            |_| error::transport_error(server, ConnectErrorKind::Disconnected, "we are going down");
+            |_| error::transport_error(server, ConnectErrorKind::Disconnected, "shutting down");
         let permit = Arc::clone(&host.sessions)
             .acquire_owned()
             .await
@@ -173,7 +173,7 @@ impl ConnectionPool {
         *slot = None;
         host.check_last_failure(requested_at)?;
         let closed =
-            |_| error::transport_error(server, ConnectErrorKind::Disconnected, "we are going down");
+            |_| error::transport_error(server, ConnectErrorKind::Disconnected, "shutting down");
         let config = self.config.as_deref();
         let is_proxied = || uses_proxy(&server.access, config);
         let proxy_permit = if *host.is_proxied.get_or_init(is_proxied).await {

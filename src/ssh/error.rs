@@ -1,56 +1,87 @@
-//! Converts the stderr of ssh and sudo into a [`TransportError`].
+//! [`TransportError`], and its classification from the stderr of ssh and sudo.
 
-use super::TransportError;
-use crate::model::{ConnectErrorKind, Server};
+use jiff::Timestamp;
+
+use crate::model::{ConnectError, ConnectErrorKind as Kind, Diagnostic, Server};
+
+/// A failure to run a command on a server. Retryable unless the host key changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", Diagnostic::from(self.clone()))]
+pub struct TransportError {
+    pub kind: Kind,
+    pub message: String,
+    pub cause: Option<String>,
+    pub hint: Option<String>,
+    /// The server's key (`ED25519 SHA256:…`), if a probe failed with `HostKeyUnknown`.
+    pub presented_key: Option<String>,
+}
+
+impl TransportError {
+    /// Creates an error with custom text. See [`transport_error`] for the standard text.
+    pub fn new(kind: Kind, diagnostic: Diagnostic) -> Self {
+        Self {
+            kind,
+            message: diagnostic.message,
+            cause: diagnostic.cause,
+            hint: diagnostic.hint,
+            presented_key: None,
+        }
+    }
+
+    /// Returns `message: cause` on one line.
+    pub fn summary(&self) -> String {
+        Diagnostic::from(self.clone()).summary()
+    }
+
+    /// Converts to the stored form of an outage that started at `since`.
+    pub fn since(mut self, since: Timestamp) -> ConnectError {
+        ConnectError {
+            kind: self.kind,
+            presented_key: self.presented_key.take(),
+            diagnostic: self.into(),
+            since,
+        }
+    }
+}
+
+impl From<TransportError> for Diagnostic {
+    fn from(error: TransportError) -> Self {
+        Self {
+            kind: error.kind.into(),
+            message: error.message,
+            cause: error.cause,
+            hint: error.hint,
+        }
+    }
+}
 
 /// The first match wins, so host key failures come before anything retryable.
 ///
 /// Sources: sshconnect.c, sshconnect2.c and packet.c in OpenSSH 8.4 to 10, and connect(2).
-const PATTERNS: [(&str, ConnectErrorKind); 20] = [
+const PATTERNS: [(&str, Kind); 20] = [
     (
         "REMOTE HOST IDENTIFICATION HAS CHANGED",
-        ConnectErrorKind::HostKeyChanged,
+        Kind::HostKeyChanged,
     ),
-    (
-        "REVOKED HOST KEY DETECTED",
-        ConnectErrorKind::HostKeyChanged,
-    ),
-    (
-        "Host key verification failed",
-        ConnectErrorKind::HostKeyUnknown,
-    ),
-    ("Permission denied (", ConnectErrorKind::Authentication),
-    (
-        "Too many authentication failures",
-        ConnectErrorKind::Authentication,
-    ),
-    (
-        "No supported authentication methods",
-        ConnectErrorKind::Authentication,
-    ),
-    ("Connection refused", ConnectErrorKind::Refused),
-    ("Could not resolve hostname", ConnectErrorKind::Unreachable),
-    ("timed out", ConnectErrorKind::Unreachable),
-    ("No route to host", ConnectErrorKind::Unreachable),
-    ("Network is unreachable", ConnectErrorKind::Unreachable),
-    ("Connection reset", ConnectErrorKind::Unreachable),
-    ("Connection closed", ConnectErrorKind::Unreachable),
-    ("not responding", ConnectErrorKind::Disconnected),
-    ("Unable to negotiate", ConnectErrorKind::InvalidResponse),
-    (
-        "Bad configuration option",
-        ConnectErrorKind::InvalidResponse,
-    ),
-    (
-        "Bad owner or permissions",
-        ConnectErrorKind::InvalidResponse,
-    ),
-    (
-        "Can't open user config file",
-        ConnectErrorKind::InvalidResponse,
-    ),
-    ("Invalid format", ConnectErrorKind::InvalidResponse),
-    ("error in libcrypto", ConnectErrorKind::InvalidResponse),
+    ("REVOKED HOST KEY DETECTED", Kind::HostKeyChanged),
+    ("Host key verification failed", Kind::HostKeyUnknown),
+    ("Permission denied (", Kind::Authentication),
+    ("Too many authentication failures", Kind::Authentication),
+    ("No supported authentication methods", Kind::Authentication),
+    ("Connection refused", Kind::Refused),
+    ("Could not resolve hostname", Kind::Unreachable),
+    ("timed out", Kind::Unreachable),
+    ("No route to host", Kind::Unreachable),
+    ("Network is unreachable", Kind::Unreachable),
+    ("Connection reset", Kind::Unreachable),
+    ("Connection closed", Kind::Unreachable),
+    ("not responding", Kind::Disconnected),
+    ("Unable to negotiate", Kind::InvalidResponse),
+    ("Bad configuration option", Kind::InvalidResponse),
+    ("Bad owner or permissions", Kind::InvalidResponse),
+    ("Can't open user config file", Kind::InvalidResponse),
+    ("Invalid format", Kind::InvalidResponse),
+    ("error in libcrypto", Kind::InvalidResponse),
 ];
 
 /// Classifies a failed connection attempt.
@@ -65,14 +96,12 @@ pub(super) fn classify_connect(
     let (line, kind) = found.unwrap_or_else(|| {
         let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
         (
-            last.unwrap_or("ssh said nothing"),
-            ConnectErrorKind::Unreachable,
+            last.unwrap_or("ssh exited without output"),
+            Kind::Unreachable,
         )
     });
     let kind = match kind {
-        ConnectErrorKind::Authentication if authenticated_before => {
-            ConnectErrorKind::CredentialsLost
-        }
+        Kind::Authentication if authenticated_before => Kind::CredentialsLost,
         kind => kind,
     };
     transport_error(server, kind, line)
@@ -85,65 +114,72 @@ pub(super) fn classify_command(server: &Server, stderr: &str) -> TransportError 
         .find(|line| line.starts_with("sudo:") || line.contains("not in the sudoers file"))
         .or_else(|| line_with(stderr, "sudo: not found"));
     if let Some(line) = sudo {
-        return transport_error(server, ConnectErrorKind::SudoRefused, line);
+        return transport_error(server, Kind::SudoRefused, line);
     }
     let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
-    let last = last.unwrap_or("the command ended without an answer");
-    transport_error(server, ConnectErrorKind::InvalidResponse, last)
+    let last = last.unwrap_or("the command exited without a result");
+    transport_error(server, Kind::InvalidResponse, last)
 }
 
 /// Builds an error with the standard message and hint for `kind`.
-pub fn transport_error(server: &Server, kind: ConnectErrorKind, line: &str) -> TransportError {
+pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportError {
     let name = &server.name;
     let host = &server.access.host;
-    let line = line.trim().trim_end_matches('.');
-    let what = match kind {
-        ConnectErrorKind::Unreachable => "cannot be reached",
-        ConnectErrorKind::Refused => "refuses ssh",
-        ConnectErrorKind::Authentication => "refuses the login",
-        ConnectErrorKind::CredentialsLost => "refuses the login that it took before",
-        ConnectErrorKind::HostKeyUnknown => "has a host key that is not known",
-        ConnectErrorKind::HostKeyChanged => "shows another host key than the known one",
-        ConnectErrorKind::SudoRefused => "refuses sudo",
-        ConnectErrorKind::Disconnected => "was lost during the work",
-        ConnectErrorKind::InvalidResponse => "cannot be understood",
-        ConnectErrorKind::MachineIdMismatch => "is another machine",
+    let (message, hint) = match kind {
+        Kind::Unreachable => (
+            format!("{name} is unreachable over SSH"),
+            format!("check that the server is powered on and `ssh {host}` works"),
+        ),
+        Kind::Refused => (
+            format!("{name} refused the SSH connection"),
+            "check sshd, `ansible_port` and the firewall".to_owned(),
+        ),
+        Kind::Authentication => (
+            format!("SSH authentication to {name} failed"),
+            format!(
+                "`ssh {host}` must work without a prompt; check `ansible_user` and `ssh-add -l`"
+            ),
+        ),
+        Kind::CredentialsLost => (
+            format!("SSH authentication to {name} no longer works"),
+            "reconnect your SSH agent, or load the key with `ssh-add`".to_owned(),
+        ),
+        Kind::HostKeyUnknown => (
+            format!("the host key of {name} is not trusted"),
+            format!(
+                "verify the fingerprint and run `pooldeck server trust {name}`, or `pooldeck inventory import-host-keys FILE`"
+            ),
+        ),
+        Kind::HostKeyChanged => (
+            format!("the host key of {name} has changed"),
+            format!(
+                "if the server was reinstalled, run `pooldeck server trust {name}`; otherwise suspect a man-in-the-middle attack"
+            ),
+        ),
+        Kind::SudoRefused => (
+            format!("sudo was denied on {name}"),
+            "grant `NOPASSWD: ALL` in sudoers, or set `ansible_user: root`".to_owned(),
+        ),
+        Kind::Disconnected => (
+            format!("lost the SSH connection to {name}"),
+            "pooldeck reconnects automatically; check the network if this persists".to_owned(),
+        ),
+        Kind::InvalidResponse => (
+            format!("unexpected response from {name}"),
+            format!("run `ssh {host} true` and check its output"),
+        ),
+        Kind::MachineIdMismatch => (
+            format!("the machine ID of {name} has changed"),
+            format!("if the server was replaced, run `pooldeck server forget {name}`"),
+        ),
     };
-    let hint = match kind {
-        ConnectErrorKind::Unreachable => {
-            format!("look whether it is on and whether `ssh {host}` works from here")
-        }
-        ConnectErrorKind::Refused => {
-            "start sshd there, or look at `ansible_port` and the firewall".to_owned()
-        }
-        ConnectErrorKind::Authentication => format!(
-            "`ssh {host}` must log in without a question: look at `ansible_user`, your key and your agent (`ssh-add -l`)"
-        ),
-        ConnectErrorKind::CredentialsLost => {
-            "a key or agent went away: log in with your agent again, or add the key (`ssh-add`)"
-                .to_owned()
-        }
-        ConnectErrorKind::HostKeyUnknown => format!(
-            "compare its fingerprint at the machine and run `pooldeck server trust {name}`, or import a file with `pooldeck inventory hosts import-keys FILE`"
-        ),
-        ConnectErrorKind::HostKeyChanged => format!(
-            "if it was installed anew, `pooldeck server trust {name}` says which old key goes first; if not, somebody may be in between"
-        ),
-        ConnectErrorKind::SudoRefused => {
-            "allow its user `NOPASSWD: ALL` in sudoers, or set `ansible_user: root`".to_owned()
-        }
-        ConnectErrorKind::Disconnected => "nothing to do: it is tried again".to_owned(),
-        ConnectErrorKind::InvalidResponse => {
-            format!("run `ssh {host} true` by hand and look at what it says")
-        }
-        ConnectErrorKind::MachineIdMismatch => {
-            format!("if it was replaced on purpose, run `pooldeck server forget {name}`")
-        }
-    };
-    TransportError {
+    let cause = cause.trim().trim_end_matches('.');
+    TransportError::new(
         kind,
-        text: format!("`{name}` {what}: {line}\nhint: {hint}"),
-    }
+        Diagnostic::new(kind.into(), message)
+            .with_cause(cause)
+            .with_hint(hint),
+    )
 }
 
 fn line_with<'a>(stderr: &'a str, pattern: &str) -> Option<&'a str> {
@@ -158,50 +194,49 @@ mod tests {
     use super::*;
     use crate::ssh::fixture;
 
-    fn kind(stderr: &str) -> ConnectErrorKind {
+    fn kind(stderr: &str) -> Kind {
         classify_connect(&fixture::server("s01"), stderr, false).kind
     }
 
     #[test]
     fn classifies_ssh_messages() {
-        use ConnectErrorKind as K;
         for (stderr, expected) in [
             (
                 "ssh: connect to host 10.0.0.9 port 22: Connection refused",
-                K::Refused,
+                Kind::Refused,
             ),
             (
                 "ssh: connect to host 10.0.0.9 port 22: Connection timed out",
-                K::Unreachable,
+                Kind::Unreachable,
             ),
             (
                 "ssh: connect to host 10.0.0.9 port 22: No route to host",
-                K::Unreachable,
+                Kind::Unreachable,
             ),
             (
                 "ssh: Could not resolve hostname s01: Name or service not known",
-                K::Unreachable,
+                Kind::Unreachable,
             ),
             (
                 "ops@10.0.0.9: Permission denied (publickey).",
-                K::Authentication,
+                Kind::Authentication,
             ),
             (
                 "No ED25519 host key is known for [127.0.0.1]:1 and you have requested strict checking.\nHost key verification failed.",
-                K::HostKeyUnknown,
+                Kind::HostKeyUnknown,
             ),
             (
                 "@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.",
-                K::HostKeyChanged,
+                Kind::HostKeyChanged,
             ),
-            ("", K::Unreachable),
+            ("", Kind::Unreachable),
             (
                 "kex_exchange_identification: Connection closed by remote host",
-                K::Unreachable,
+                Kind::Unreachable,
             ),
             (
                 "Unable to negotiate with 10.0.0.9 port 22: no matching key exchange",
-                K::InvalidResponse,
+                Kind::InvalidResponse,
             ),
         ] {
             assert_eq!(kind(stderr), expected, "{stderr}");
@@ -212,29 +247,18 @@ mod tests {
     fn rejection_after_successful_login_is_credentials_lost() {
         let stderr = "ops@10.0.0.9: Permission denied (publickey).";
         let error = classify_connect(&fixture::server("s01"), stderr, true);
-        assert_eq!(error.kind, ConnectErrorKind::CredentialsLost);
+        assert_eq!(error.kind, Kind::CredentialsLost);
     }
 
     #[test]
     fn every_error_names_the_server_and_has_a_hint() {
-        use ConnectErrorKind as K;
-        for kind in [
-            K::Unreachable,
-            K::Refused,
-            K::Authentication,
-            K::CredentialsLost,
-            K::HostKeyUnknown,
-            K::HostKeyChanged,
-            K::SudoRefused,
-            K::Disconnected,
-            K::InvalidResponse,
-            K::MachineIdMismatch,
-        ] {
-            let text = transport_error(&fixture::server("s01"), kind, "Words of ssh.").text;
+        for kind in Kind::ALL {
+            let error = transport_error(&fixture::server("s01"), kind, "Broken pipe.");
             assert!(
-                text.starts_with("`s01` ") && text.contains("\nhint: "),
-                "{text}"
+                error.message.contains("s01") && error.hint.is_some(),
+                "{error}"
             );
+            assert_eq!(error.cause.as_deref(), Some("Broken pipe"));
         }
     }
 
@@ -246,14 +270,11 @@ mod tests {
             "sh: 1: sudo: not found",
             "ops is not in the sudoers file.",
         ] {
-            assert_eq!(
-                classify_command(&server, stderr).kind,
-                ConnectErrorKind::SudoRefused
-            );
+            assert_eq!(classify_command(&server, stderr).kind, Kind::SudoRefused);
         }
         assert_eq!(
             classify_command(&server, "oops").kind,
-            ConnectErrorKind::InvalidResponse
+            Kind::InvalidResponse
         );
     }
 }

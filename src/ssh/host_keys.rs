@@ -110,7 +110,10 @@ pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, Transport
         .split_whitespace()
         .collect();
     let [_, fingerprint, .., kind] = fields[..] else {
-        return Err(failed(format!("ssh-keygen said `{}`", listing.trim())));
+        return Err(failed(format!(
+            "unexpected ssh-keygen output `{}`",
+            listing.trim()
+        )));
     };
     let settings = effective_config(server, config).map_err(|error| failed(error.to_string()))?;
     Ok(HostKey {
@@ -133,7 +136,7 @@ pub fn known_hosts_file(server: &Server, config: Option<&Path>) -> io::Result<Pa
 fn configured_file(settings: &str) -> io::Result<PathBuf> {
     let home = env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     known_hosts::first_file(settings, &home)
-        .ok_or_else(|| io::Error::other("ssh names no known_hosts file"))
+        .ok_or_else(|| io::Error::other("no UserKnownHostsFile is configured"))
 }
 
 /// Returns the output of `ssh -G` for this server.
@@ -176,21 +179,17 @@ impl UntrustedHostKeys {
                 .filter(|(at, _)| at.elapsed() < SCAN_CACHE_TTL);
             last.map(|(_, key)| key.clone())
         };
-        let key = if let Some(key) = cached(self) {
+        error.presented_key = if let Some(key) = cached(self) {
             key
         } else {
-            let asked = server.clone();
-            let asked = tokio::task::spawn_blocking(move || scan(&asked, config.as_deref()));
-            let key = asked.await.ok().and_then(Result::ok);
+            let target = server.clone();
+            let task = tokio::task::spawn_blocking(move || scan(&target, config.as_deref()));
+            let key = task.await.ok().and_then(Result::ok);
             let key = key.map(|it| format!("{} {}", it.kind, it.fingerprint));
             let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             cache.insert(server.name.clone(), (Instant::now(), key.clone()));
             key
         };
-        if let Some(key) = key {
-            let (what, hint) = error.text.split_once('\n').unwrap_or((&error.text, ""));
-            error.text = format!("{what}; it shows {key}\n{hint}");
-        }
         error
     }
 

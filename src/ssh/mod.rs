@@ -22,8 +22,8 @@ use std::{fmt, future::Future};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
-pub use self::error::transport_error;
-use crate::model::{BootId, ConnectErrorKind, Epoch, FleetId, Script, Server, ServerName};
+pub use self::error::{TransportError, transport_error};
+use crate::model::{BootId, Epoch, FleetId, Script, Server, ServerName};
 
 /// Name of a transient systemd unit: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -64,14 +64,6 @@ pub struct ProbeOutput {
     pub text: String,
     /// Fingerprint of the connection's host key.
     pub host_key: Option<String>,
-}
-
-/// A failure to run a command on a server. Retryable unless the host key changed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text}")]
-pub struct TransportError {
-    pub kind: ConnectErrorKind,
-    pub text: String,
 }
 
 /// Runs scripts on servers. Implemented by [`openssh::OpenSsh`] and the simulator.

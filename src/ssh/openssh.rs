@@ -72,7 +72,7 @@ impl OpenSsh {
             match RemoteCommand::start(server, permit, marker.clone(), &message).await {
                 Ok(command) => return Ok(command),
                 Err(SessionError::SessionLimit) => {
-                    "its sshd has no session free (`MaxSessions`)".clone_into(&mut last);
+                    "sshd session limit reached (`MaxSessions`)".clone_into(&mut last);
                 }
                 Err(SessionError::Disconnected(connection)) => {
                     last = connection.last_error();
@@ -104,7 +104,7 @@ impl OpenSsh {
             Ok((code, output, stderr, host_key))
         };
         timeout(limit, run).await.unwrap_or_else(|_| {
-            let cause = format!("no answer within {} s", limit.as_secs());
+            let cause = format!("no response within {}s", limit.as_secs());
             Err(error::transport_error(
                 server,
                 ConnectErrorKind::Disconnected,
@@ -146,7 +146,7 @@ impl OpenSsh {
         script: &Script,
     ) -> Result<String, TransportError> {
         let text = scripts::render(self.scripts, script).ok_or_else(|| {
-            let cause = format!("there is no script `{}`", script.name);
+            let cause = format!("unknown script `{}`", script.name);
             error::transport_error(server, ConnectErrorKind::InvalidResponse, &cause)
         })?;
         let now = Timestamp::now().as_second();
@@ -231,15 +231,15 @@ impl Transport for OpenSsh {
                 .rev()
                 .find(|cause| !cause.is_empty() && !cause.starts_with("hint:"));
             let cause = format!(
-                "{} ended with {code}: {}",
+                "{} exited with code {code}: {}",
                 script.name,
-                last.unwrap_or("no words")
+                last.unwrap_or("no output")
             );
             return Err(invalid(&cause));
         }
         String::from_utf8(output)
             .map(SecretString::from)
-            .map_err(|_| invalid(&format!("what {} printed is no text", script.name)))
+            .map_err(|_| invalid(&format!("{} printed invalid UTF-8", script.name)))
     }
 
     async fn start(

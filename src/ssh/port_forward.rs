@@ -47,13 +47,13 @@ impl OpenSsh {
                     });
                 }
                 Ok(Err(error)) => last_error = error.to_string(),
-                Err(_) => "it does not answer".clone_into(&mut last_error),
+                Err(_) => "request timed out".clone_into(&mut last_error),
             }
         }
         if !connection.is_responsive().await {
             self.connections.close(server, &connection).await;
         }
-        let cause = format!("no forward to {host}:{port}: {last_error}");
+        let cause = format!("failed to forward a port to {host}:{port}: {last_error}");
         Err(error::transport_error(
             server,
             ConnectErrorKind::Disconnected,
@@ -92,7 +92,7 @@ fn free_port(server: &Server) -> Result<u16, TransportError> {
     free.and_then(|listener| listener.local_addr())
         .map(|address| address.port())
         .map_err(|error| {
-            let cause = format!("no free port here: {error}");
+            let cause = format!("no free local port: {error}");
             error::transport_error(server, ConnectErrorKind::Disconnected, &cause)
         })
 }

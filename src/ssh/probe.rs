@@ -7,7 +7,7 @@ use std::{borrow::Cow, str::FromStr};
 use jiff::Timestamp;
 
 use crate::model::{
-    BackupStatus, BootId, Bytes, Capacity, Claim, Facts, MachineId, Usage,
+    BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId, Usage,
     cluster_health::Certificate,
 };
 
@@ -20,13 +20,22 @@ const MAX_VALUES_PER_KEY: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
     /// The start marker is missing.
-    #[error(
-        "the probe said nothing\nhint: run `sh -c 'echo ok'` there by ssh: a login shell that ends by itself does this"
-    )]
+    #[error("the probe produced no output")]
     NoOutput,
     /// The end marker is missing.
-    #[error("the probe was cut off\nhint: nothing to do: it is tried again")]
+    #[error("the probe output was truncated")]
     Truncated,
+}
+
+impl From<ProbeError> for Diagnostic {
+    fn from(error: ProbeError) -> Self {
+        Self::new(ErrorKind::Unavailable, error.to_string()).with_hint(match error {
+            ProbeError::NoOutput => {
+                "check that the SSH user's login shell can run `sh -c 'echo ok'`"
+            }
+            ProbeError::Truncated => "the probe is retried automatically",
+        })
+    }
 }
 
 /// Parses probe output received at `now`, which is used to compute clock skew. Missing or malformed
@@ -99,6 +108,7 @@ fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
     let begin = lines.by_ref().find(|line| *line == BEGIN);
     begin.ok_or(ProbeError::NoOutput)?;
     let mut values = ProbeValues(Vec::with_capacity(64));
+    // Cap consecutive values of one key, so that they cannot crowd out later keys.
     let mut repeats = 0;
     for line in lines {
         if line == END {

@@ -10,6 +10,7 @@ use std::{
     thread,
 };
 
+use rustix::process::{Resource, Signal, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::{
     process::{Child, Command},
     runtime::Handle,
@@ -64,28 +65,17 @@ fn start_thread() -> mpsc::Sender<SpawnRequest> {
     reason = "prctl between fork and exec; it is async-signal-safe"
 )]
 fn kill_on_parent_exit(command: &mut Command) {
+    // SAFETY: the closure makes one async-signal-safe system call and does not allocate.
     unsafe {
-        command.pre_exec(|| {
-            if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM) == 0 {
-                Ok(())
-            } else {
-                Err(io::Error::last_os_error())
-            }
-        });
+        command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?));
     }
 }
 
 /// Raises the soft limit on open files, usually 1024, to the hard limit. Each command uses four.
-#[expect(unsafe_code, reason = "getrlimit and setrlimit with a valid pointer")]
 pub(super) fn raise_open_file_limit() {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    unsafe {
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 {
-            limit.rlim_cur = limit.rlim_max;
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
-        }
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }

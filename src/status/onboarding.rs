@@ -6,8 +6,7 @@ use jiff::Timestamp;
 
 use super::{FleetStatus, Health, ServerRow, runbook};
 use crate::model::{
-    Capacity, ConnectError, ConnectErrorKind, ServerName, ServerState, ServerStatus,
-    state_if_enabled,
+    Capacity, ConnectErrorKind, ServerName, ServerState, ServerStatus, state_if_enabled,
 };
 
 /// Whether a server can be enabled, or what prevents it.
@@ -180,7 +179,7 @@ impl SetupTasks {
                     it.changed_keys.push(name);
                 }
                 Readiness::UntrustedHostKey => {
-                    let fingerprint = error.and_then(ConnectError::presented_key);
+                    let fingerprint = error.and_then(|error| error.presented_key.clone());
                     it.untrusted_keys.push((name, fingerprint));
                 }
                 Readiness::NeedsSudo => {

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use super::keymap::KeyContext;
 use crate::{
-    model::{
-        Bytes, Capacity, Pool, PoolName, Role, RunId, ServerName, SizeChange, name::NameError,
-    },
+    model::{Bytes, Capacity, Diagnostic, Pool, PoolName, Role, RunId, ServerName, SizeChange},
     plan::{Create, IfBlocked, Plan, Request, Resize},
     status::FleetStatus,
 };
@@ -312,7 +310,7 @@ impl Form {
         }
         let pool: PoolName = name
             .parse()
-            .map_err(|error: NameError| error.to_string().replace('\n', "  "))?;
+            .map_err(|error: Diagnostic| error.to_string().replace('\n', "  "))?;
         let chosen = status.capacity(&self.ticked);
         let typed = Capacity {
             cores: self.cores.parse().unwrap_or(0),

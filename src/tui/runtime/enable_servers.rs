@@ -14,7 +14,7 @@ use crate::{
 /// # Errors
 /// If the inventory changed since the preview, or the file cannot be written.
 pub fn write(path: &Path, confirmed: &ConfirmedFragment) -> Result<EnableFile, String> {
-    let lines = generate(path, confirmed.names())?;
+    let lines = generate(path, confirmed.names()).map_err(|error| error.to_string())?;
     if lines != *confirmed.lines() {
         return Err(
             "the inventory changed since these lines were made: nothing was written\nhint: go back, and `w` makes them anew"
@@ -60,7 +60,7 @@ mod tests {
     }
 
     fn enable(path: &Path, all: &[&str]) -> Result<EnableFile, String> {
-        let lines = generate(path, &names(all))?;
+        let lines = generate(path, &names(all)).map_err(|error| error.to_string())?;
         write(
             path,
             &ConfirmedFragment::new(false, names(all), lines).unwrap(),
@@ -116,12 +116,12 @@ mod tests {
         let (_dir, path) = inventory_dir();
         let no = "all:\n  hosts:\n    s01: { pooldeck_use: false }\n    s02:\n";
         fs::write(path.join("hosts.yaml"), no).unwrap();
-        let reason = generate(&path, &names(&["s01"])).unwrap_err();
-        assert!(reason.contains("described twice"), "{reason}");
+        let reason = generate(&path, &names(&["s01"])).unwrap_err().to_string();
+        assert!(reason.contains("conflicting values"), "{reason}");
         fs::create_dir(path.join("host_vars")).unwrap();
         fs::write(path.join("host_vars/s02.yaml"), "pooldeck_use: false\n").unwrap();
-        let reason = generate(&path, &names(&["s02"])).unwrap_err();
-        assert!(reason.contains("still not be offered"), "{reason}");
+        let reason = generate(&path, &names(&["s02"])).unwrap_err().to_string();
+        assert!(reason.contains("disabled in host_vars"), "{reason}");
     }
 
     #[test]

@@ -110,7 +110,11 @@ impl Worker {
                             Msg::Withdrawn(back)
                         }
                         WorkerJob::Compose(path, names) => {
-                            let lines = catch_panic(|| generate(&path, &names).map(Box::new));
+                            let lines = catch_panic(|| {
+                                generate(&path, &names)
+                                    .map(Box::new)
+                                    .map_err(|error| error.to_string())
+                            });
                             Msg::Composed(names, lines)
                         }
                         WorkerJob::Write(path, fragment) => {

@@ -29,7 +29,7 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
             "LAST ERROR",
             format!("{} since {since}", trouble.kind.label()),
         );
-        prose(&mut said, trouble.message(), width);
+        prose(&mut said, &trouble.message(), width);
         let steps = server.map(|server| runbook::for_connect_error(trouble.kind, server));
         to_do(model, &mut said, &steps.unwrap_or_default(), width);
     } else if snapshot.inventory.captain_host.as_ref() != Some(&row.name) {

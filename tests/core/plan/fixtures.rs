@@ -106,11 +106,11 @@ impl TestServer {
         self
     }
     pub fn unreachable(mut self) -> Self {
-        self.status.error = Some(ConnectError {
-            kind: ConnectErrorKind::Unreachable,
-            text: "timeout".to_owned(),
-            since: now(),
-        });
+        self.status.error = Some(ConnectError::new(
+            ConnectErrorKind::Unreachable,
+            "Connection timed out",
+            now(),
+        ));
         self
     }
     pub fn serving(self, what: &str) -> Self {

@@ -42,11 +42,11 @@ fn every_kind() -> Vec<Plan> {
     lost.remove = [name("s03")].into();
     let mut gone = web();
     let seen = gone.observed.servers.get_mut(&name("s03")).unwrap();
-    seen.error = Some(pooldeck::model::ConnectError {
-        kind: pooldeck::model::ConnectErrorKind::Unreachable,
-        text: "timeout".to_owned(),
-        since: now(),
-    });
+    seen.error = Some(pooldeck::model::ConnectError::new(
+        pooldeck::model::ConnectErrorKind::Unreachable,
+        "Connection timed out",
+        now(),
+    ));
     let cluster = gone.observed.pools.values_mut().next().unwrap();
     cluster.nodes.get_mut("s03").unwrap().ready = false;
     let owing = fleet_of([server_owing()]);

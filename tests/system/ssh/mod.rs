@@ -6,7 +6,7 @@ pub mod sshd;
 use std::{fs, sync::Arc, time::Duration};
 
 use pooldeck::{
-    model::{ConnectError, ConnectErrorKind, Script, ScriptVerb},
+    model::{ConnectErrorKind, Script, ScriptVerb},
     ssh::{Transport, UnitName, UnitState},
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -98,9 +98,8 @@ async fn fetch_returns_stdout_and_keeps_it_out_of_errors() {
     let failing = script("secret", ScriptVerb::Fetch).with("POOLDECK_CODE", &3);
     let error = ssh.fetch(&sshd.server(), &failing).await.unwrap_err();
     assert!(
-        error.text.contains("a hint") && !error.text.contains("the token"),
-        "{}",
-        error.text
+        error.to_string().contains("a hint") && !error.to_string().contains("the token"),
+        "{error}"
     );
 }
 
@@ -161,7 +160,7 @@ async fn unit_survives_disconnect() {
         .run(&server, &unit, &script, &mut cut)
         .await
         .unwrap_err();
-    assert_eq!(error.kind, ConnectErrorKind::Disconnected, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Disconnected, "{error}");
     assert_eq!(lines, ["begun"]);
     let mut rest = Vec::new();
     let state = ssh
@@ -227,26 +226,15 @@ async fn unknown_host_key_is_rejected() {
         .check(&sshd.server(), &script("who", ScriptVerb::Check))
         .await
         .unwrap_err();
-    assert_eq!(
-        error.kind,
-        ConnectErrorKind::HostKeyUnknown,
-        "{}",
-        error.text
-    );
+    assert_eq!(error.kind, ConnectErrorKind::HostKeyUnknown, "{error}");
     assert!(
-        error.text.contains("pooldeck server trust s01"),
-        "{}",
-        error.text
+        error.to_string().contains("pooldeck server trust s01"),
+        "{error}"
     );
     // A probe reports the key without trusting it.
     let error = ssh.probe(&sshd.server()).await.unwrap_err();
-    let connect_error = ConnectError {
-        kind: error.kind,
-        text: error.text,
-        since: jiff::Timestamp::UNIX_EPOCH,
-    };
-    let key = connect_error.presented_key().unwrap_or_default();
-    assert!(key.starts_with("ED25519 SHA256:"), "{}", connect_error.text);
+    let key = error.presented_key.unwrap();
+    assert!(key.starts_with("ED25519 SHA256:"), "{key}");
     assert_eq!(fs::read(sshd.path("known_hosts")).unwrap(), b"");
     sshd.trust_key("host");
     ssh.check(&sshd.server(), &script("who", ScriptVerb::Check))
@@ -264,12 +252,7 @@ async fn changed_host_key_is_not_retried_until_trusted() {
     );
     sshd.change_host_key();
     let error = ssh.check(&server, &who).await.unwrap_err();
-    assert_eq!(
-        error.kind,
-        ConnectErrorKind::HostKeyChanged,
-        "{}",
-        error.text
-    );
+    assert_eq!(error.kind, ConnectErrorKind::HostKeyChanged, "{error}");
     sshd.trust_key("other");
     let error = ssh.check(&server, &who).await.unwrap_err();
     assert_eq!(
@@ -288,7 +271,7 @@ async fn updated_access_overrides_stale_settings() {
     let mut old = sshd.server();
     old.access.port = Some(1);
     let error = ssh.check(&old, &who).await.unwrap_err();
-    assert_eq!(error.kind, ConnectErrorKind::Refused, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Refused, "{error}");
     ssh.update_access(&sshd.server());
     ssh.check(&old, &who).await.unwrap();
 }
@@ -301,29 +284,19 @@ async fn distinguishes_login_port_and_credential_failures() {
     unknown_user.name = "s02".parse().unwrap();
     unknown_user.access.user = Some("nobody-here".to_owned());
     let error = ssh.check(&unknown_user, &who).await.unwrap_err();
-    assert_eq!(
-        error.kind,
-        ConnectErrorKind::Authentication,
-        "{}",
-        error.text
-    );
+    assert_eq!(error.kind, ConnectErrorKind::Authentication, "{error}");
     let mut closed = sshd.server();
     closed.name = "s03".parse().unwrap();
     closed.access.port = Some(1);
     let error = ssh.check(&closed, &who).await.unwrap_err();
-    assert_eq!(error.kind, ConnectErrorKind::Refused, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Refused, "{error}");
 
     ssh.check(&sshd.server(), &who).await.unwrap();
     fs::write(sshd.path("authorized_keys"), "").unwrap();
     sshd.kill_connections();
     wait_until("the connection is gone", || sshd.masters().is_empty()).await;
     let error = ssh.check(&sshd.server(), &who).await.unwrap_err();
-    assert_eq!(
-        error.kind,
-        ConnectErrorKind::CredentialsLost,
-        "{}",
-        error.text
-    );
+    assert_eq!(error.kind, ConnectErrorKind::CredentialsLost, "{error}");
 }
 
 #[tokio::test]
@@ -337,7 +310,7 @@ async fn missing_banner_times_out() {
         .check(&server, &script("who", ScriptVerb::Check))
         .await
         .unwrap_err();
-    assert_eq!(error.kind, ConnectErrorKind::Unreachable, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::Unreachable, "{error}");
 }
 
 #[tokio::test]
@@ -349,7 +322,7 @@ async fn become_uses_sudo_and_reports_denial() {
         .check(&server, &script("who", ScriptVerb::Check))
         .await
         .unwrap_err();
-    assert_eq!(error.kind, ConnectErrorKind::SudoRefused, "{}", error.text);
+    assert_eq!(error.kind, ConnectErrorKind::SudoRefused, "{error}");
     fs::write(sshd.path("bin/allow"), "").unwrap();
     let result = ssh
         .check(&server, &script("who", ScriptVerb::Check))

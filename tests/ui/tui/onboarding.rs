@@ -66,11 +66,11 @@ fn every_server_is_listed_at_once_with_its_reason_when_the_network_is_down() {
     for (name, seen) in &mut snapshot.observed.servers {
         *seen = ServerStatus {
             last_attempt: Some(fixture::ago(5)),
-            error: Some(ConnectError {
-                kind: ConnectErrorKind::Unreachable,
-                text: format!("`{name}` cannot be reached: No route to host\nhint: look"),
-                since: fixture::ago(5),
-            }),
+            error: Some(ConnectError::new(
+                ConnectErrorKind::Unreachable,
+                "No route to host",
+                fixture::ago(5),
+            )),
             ..ServerStatus::default()
         };
     }
@@ -190,7 +190,9 @@ fn compose(driver: &mut Driver) -> Option<BTreeSet<ServerName>> {
         return None;
     };
     let place = driver.model.status.snapshot.inventory.path.clone();
-    let lines = enable::generate(place.as_ref(), &names).map(Box::new);
+    let lines = enable::generate(place.as_ref(), &names)
+        .map(Box::new)
+        .map_err(|error| error.to_string());
     driver.say(Msg::Composed(names.clone(), lines));
     Some(names)
 }
@@ -213,7 +215,7 @@ fn lines_are_shown_before_they_are_written_and_y_writes_what_was_shown() {
             "{text}"
         );
     }
-    assert!(text.contains("pooldeck-offer.yaml"), "{text}");
+    assert!(text.contains("pooldeck-enabled.yaml"), "{text}");
     driver.press("Enter w Space");
     assert_eq!(writes(&driver), 0, "only y says yes");
     driver.press("y Y");
@@ -224,7 +226,7 @@ fn lines_are_shown_before_they_are_written_and_y_writes_what_was_shown() {
 #[test]
 fn on_a_terminal_the_question_is_there_at_once_and_its_lines_reach_the_disk() {
     let (folder, _) = on_disk();
-    let file = folder.path().join("pooldeck-offer.yaml");
+    let file = folder.path().join("pooldeck-enabled.yaml");
     let mut command = pty::deck("offer");
     command.env("DECK_INVENTORY", folder.path());
     let mut pty = Pty::start(command);

@@ -146,11 +146,7 @@ const PLANTS: [(&str, Plant); 25] = [
 
 fn trouble(it: &mut Snapshot, kind: ConnectErrorKind) {
     let seen = it.observed.servers.get_mut("s22").unwrap();
-    seen.error = Some(ConnectError {
-        kind,
-        text: String::new(),
-        since: ago(40),
-    });
+    seen.error = Some(ConnectError::new(kind, "Connection timed out", ago(40)));
 }
 
 fn todo(snapshot: Snapshot, id: &str) -> String {

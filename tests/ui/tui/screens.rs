@@ -294,7 +294,7 @@ fn the_lines_are_shown_with_the_file_that_they_would_stand_in() {
     driver.say(Msg::Composed(
         names,
         Ok(Box::new(EnableFile {
-            file: "/etc/pooldeck/inventory/pooldeck-offer.yaml".into(),
+            file: "/etc/pooldeck/inventory/pooldeck-enabled.yaml".into(),
             text,
             previous: None,
             single_file: Some("/etc/pooldeck/inventory/room7.yaml".into()),

@@ -27,11 +27,11 @@ fn in_a_storm() -> Model {
             .observed
             .servers
             .get_mut(&name(&format!("s{n:02}")));
-        seen.unwrap().error = Some(ConnectError {
-            kind: ConnectErrorKind::Unreachable,
-            text: "no answer within 5 s\nhint: is it on?".to_owned(),
-            since: ago(120),
-        });
+        seen.unwrap().error = Some(ConnectError::new(
+            ConnectErrorKind::Unreachable,
+            "Connection timed out",
+            ago(120),
+        ));
     }
     let web = snapshot.observed.pools.get_mut("lab").unwrap();
     web.error = Some("no way to s19".to_owned());

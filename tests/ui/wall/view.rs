@@ -63,11 +63,11 @@ fn room_of_canaries() -> FleetStatus {
         facts.addresses = vec!["203.0.113.78/24".to_owned()];
         facts.listeners = vec![canary("listener")];
         if at % 2 == 0 {
-            seen.error = Some(ConnectError {
-                kind: ConnectErrorKind::Unreachable,
-                text: everything(),
-                since: ago(40),
-            });
+            seen.error = Some(ConnectError::new(
+                ConnectErrorKind::Unreachable,
+                &everything(),
+                ago(40),
+            ));
         }
     }
     for cluster in snapshot.observed.pools.values_mut() {
