@@ -1,6 +1,9 @@
 # shellcheck shell=sh
 # Removes the cordon that run POOLDECK_CORDONED set. Runs on a control plane and has no undo.
 # Never removes a cordon set by an operator or another run: the `pooldeck/cordoned` annotation holds the run ID.
+# POOLDECK_CORDONED is the run that set the cordon. It defaults to the current run.
+POOLDECK_CORDONED=${POOLDECK_CORDONED:-$POOLDECK_RUN}
+
 node_state() { k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.name}/{.spec.unschedulable}/{.metadata.annotations.pooldeck/cordoned}'; }
 
 check() {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use crate::{
     model::{Facts, PendingCleanup, Pool, PoolName, Role, ServerName, ServerState, server_state},
     plan::{
-        Action, Clean, PlanContext, PlanError, PlanSummary, Request, Step, builder,
+        Action, Clean, PlanContext, PlanError, PlanSummary, Request, RunPolicy, Step, builder,
         draft::Draft,
         env::{BESIDE, Env, env},
     },
@@ -125,6 +125,10 @@ pub(crate) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft,
     let mut draft = Draft {
         request: Request::Clean(request.clone()),
         pool: None,
+        policy: RunPolicy {
+            must_be_enabled: [name.clone()].into(),
+            ..RunPolicy::default()
+        },
         steps: builder::clean(
             name,
             live_pool.is_some(),
@@ -217,6 +221,7 @@ fn empty_plan(request: &Clean) -> Draft {
         request: Request::Clean(request.clone()),
         pool: None,
         steps: Vec::new(),
+        policy: RunPolicy::default(),
         summary: PlanSummary {
             title: format!("{} owes nothing", request.server),
             ..PlanSummary::default()

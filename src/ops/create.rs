@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::{
     model::{Bytes, Capacity, Pool, Role, ServerName},
     plan::{
-        Create, PlanError, Request, builder,
+        Create, PlanError, Request, ServerGroup, builder,
         candidates::{Exclusion, Survey},
         cidr,
         cidr::allocate_node_cidr,
@@ -121,7 +121,13 @@ fn finish(
         Role::Worker if request.servers.contains(name) => "picked by hand".to_owned(),
         Role::Worker => workers::reason_to_add(&workers, name, desired),
     };
+    let with_role = |role| pool.with_role(role).map(|(name, _)| name);
+    let groups = vec![
+        ServerGroup::all(with_role(Role::ControlPlane)),
+        ServerGroup::at_least(1, with_role(Role::Worker)),
+    ];
     let mut draft = Draft::for_pool(Request::Create(request.clone()), pool, steps);
+    draft.policy.groups = groups;
     draft.incoming(&incoming, reason);
     let summary = &mut draft.summary;
     let count = format::count(placement.workers.len(), "worker");

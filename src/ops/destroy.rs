@@ -3,8 +3,8 @@
 use crate::{
     model::{BackupStatus, Pool, Role, ServerName},
     plan::{
-        Destroy, IfBlocked, PlanContext, PlanError, Request, builder, draft::Draft, format,
-        pods::PodImpact, removal,
+        Destroy, IfBlocked, PlanContext, PlanError, Request, RunPolicy, ServerGroup, builder,
+        draft::Draft, format, pods::PodImpact, removal,
     },
 };
 
@@ -16,6 +16,7 @@ pub(crate) fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Dr
     let steps = builder::destroy(pool, !request.without_drain);
     let names: Vec<ServerName> = pool.members.keys().cloned().collect();
     let mut draft = Draft::for_pool(Request::Destroy(request.clone()), pool.clone(), steps);
+    draft.policy = policy(pool, request);
     draft.outgoing(&names, |_, _| "the pool ends".to_owned());
     let single = pool.with_role(Role::ControlPlane).count() == 1;
     for it in &mut draft.summary.outgoing {
@@ -137,4 +138,22 @@ fn budget_warnings(context: &PlanContext<'_>, pool: &Pool) -> Vec<String> {
         "no worker stays for pods that disruption budgets want to be ready: {names}; delete those budgets first, or end the pool with `--without-drain`"
     );
     vec![first, outcome]
+}
+
+fn policy(pool: &Pool, request: &Destroy) -> RunPolicy {
+    if request.without_drain {
+        // No Node is deleted, so a pool that survived would keep dead nodes.
+        RunPolicy {
+            decisive: pool.members.keys().cloned().collect(),
+            works_without_api: true,
+            ..RunPolicy::default()
+        }
+    } else {
+        // A worker that stays needs its control planes, and no worker can stay without them.
+        RunPolicy {
+            groups: vec![ServerGroup::all(pool.members.keys())],
+            decisive: builder::control_planes(pool).into_iter().collect(),
+            ..RunPolicy::default()
+        }
+    }
 }

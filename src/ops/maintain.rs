@@ -26,7 +26,7 @@ pub(crate) fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<
     let mut draft = Draft::for_pool(
         Request::Maintain(request.clone()),
         pool.clone(),
-        builder::maintain(pool, name, &pods.accepted_losses()),
+        builder::maintain(pool, request, &pods.accepted_losses()),
     );
     let summary = &mut draft.summary;
     summary.title = format!("put {name} of {} into maintenance", pool.name);

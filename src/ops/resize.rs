@@ -67,6 +67,8 @@ pub(crate) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         .as_ref()
         .map_or(next.desired, |totals| totals.desired);
     let mut draft = Draft::for_pool(Request::Resize(request.clone()), next, steps);
+    draft.policy.if_blocked = request.if_blocked;
+    draft.policy.has_alternatives = true;
     draft.incoming(&resolution.incoming, |name, _| {
         if request.add.contains(name) {
             "picked by hand".to_owned()

@@ -2,9 +2,14 @@
 
 use std::net::IpAddr;
 
-use super::{Action, Step, StepId, env, env::Env, pods::ANY_WORKLOAD, repos::ResolvedRepos};
-use crate::model::{Fleet, Member, Pool, Role, RunId, ServerName};
-use crate::steps::DRAIN_SECONDS;
+use super::{
+    Action, Maintain, OnFailure, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule, env,
+    env::Env, pods::ANY_WORKLOAD, repos::ResolvedRepos,
+};
+use crate::{
+    model::{Fleet, Member, Pool, Role, RunId, ServerName},
+    steps::DRAIN_SECONDS,
+};
 
 /// A change to the members of a pool.
 pub(crate) struct MembershipChange<'a> {
@@ -26,12 +31,33 @@ pub(crate) struct MembershipChange<'a> {
 
 /// Collects steps and assigns their IDs.
 #[derive(Default)]
-struct StepBuilder {
-    steps: Vec<Step>,
+pub(crate) struct StepBuilder {
+    pub steps: Vec<Step>,
+    /// Given to each step that is added.
+    on_failure: OnFailure,
 }
 
 impl StepBuilder {
-    fn add(&mut self, action: Action, target: &ServerName, needs: &[StepId], env: Env) -> StepId {
+    pub const fn new(on_failure: OnFailure) -> Self {
+        Self {
+            steps: Vec::new(),
+            on_failure,
+        }
+    }
+
+    /// Returns the policy of a step that this builder added.
+    pub fn policy(&mut self, step: StepId) -> &mut StepPolicy {
+        &mut self.steps[step.0 as usize].policy
+    }
+
+    /// Adds a step that starts once `needs` are verified.
+    pub fn add(
+        &mut self,
+        action: Action,
+        target: &ServerName,
+        needs: &[StepId],
+        env: Env,
+    ) -> StepId {
         let id = StepId(u32::try_from(self.steps.len()).unwrap_or(u32::MAX));
         self.steps.push(Step {
             id,
@@ -40,13 +66,17 @@ impl StepBuilder {
             needs: needs.to_vec(),
             env,
             timeout_s: action.spec().timeout_s,
+            policy: StepPolicy {
+                on_failure: self.on_failure,
+                ..StepPolicy::default()
+            },
         });
         id
     }
 
     /// Adds steps that run in sequence after `first`. Returns the dependencies for whatever
     /// follows.
-    fn chain(
+    pub fn chain(
         &mut self,
         target: &ServerName,
         first: &[StepId],
@@ -76,7 +106,12 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     for name in change.lost {
         let mut env = env::node(pool, name);
         env.insert("POOLDECK_LOST".to_owned(), "1".to_owned());
-        removed.push(builder.add(Action::RemoveNode, name, &[], env));
+        let step = builder.add(Action::RemoveNode, name, &[], env);
+        builder
+            .policy(step)
+            .on_success
+            .push(StateChange::ForceRemove);
+        removed.push(step);
     }
     if growing {
         for name in pool
@@ -85,7 +120,7 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
             .filter(|name| !change.incoming.contains(name))
             .filter(is_available)
         {
-            before_verify.push(builder.add(Action::Routes, name, &[], Env::new()));
+            before_verify.push(routes(&mut builder, name, &[], Env::new()));
         }
     }
     let added = join_servers(&mut builder, change);
@@ -109,15 +144,31 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
             .filter(is_available)
         {
             let env = Env::from([(env::LEFT.to_owned(), "1".to_owned())]);
-            before_verify.push(builder.add(Action::Routes, name, &removed, env));
+            before_verify.push(routes(&mut builder, name, &removed, env));
         }
     }
     before_verify.extend(&removed);
     if let Some((control_plane, _)) = pool.with_role(Role::ControlPlane).next() {
         let env = env::verify(pool, change.lost.iter().chain(change.unavailable));
-        builder.add(Action::VerifyPool, control_plane, &before_verify, env);
+        let verify = builder.add(Action::VerifyPool, control_plane, &before_verify, env);
+        builder.policy(verify).scope = StepScope::Pool;
+        builder.policy(verify).on_failure = OnFailure::Stop;
+    }
+    for step in &mut builder.steps {
+        if change.outgoing.contains(&step.target) {
+            step.policy.on_failure = OnFailure::RevertServer;
+        }
     }
     builder.steps
+}
+
+fn routes(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId], env: Env) -> StepId {
+    let step = builder.add(Action::Routes, name, needs, env);
+    builder
+        .policy(step)
+        .on_success
+        .push(StateChange::SyncRoutes);
+    step
 }
 
 /// Adds the removal of a worker, from cordon to release, starting after `after`.
@@ -128,41 +179,38 @@ fn remove_worker(
     after: &[StepId],
     accepted_losses: &str,
 ) -> Vec<StepId> {
-    let drained = builder.chain(
+    let drained = drain(builder, pool, name, after, accepted_losses);
+    let removed = builder.chain(
         name,
-        after,
+        &[drained],
         [
-            (Action::Cordon, env::node(pool, name)),
-            (
-                Action::Drain,
-                env::drain(pool, name, DRAIN_SECONDS, accepted_losses),
-            ),
             (Action::StopKubelet, Env::new()),
             (Action::RemoveNode, env::node(pool, name)),
         ],
     );
-    wipe(builder, name, &drained)
+    wipe(builder, name, &removed)
 }
 
 /// Adds the steps that reset, clean and release a server.
 fn wipe(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId]) -> Vec<StepId> {
-    builder.chain(
-        name,
-        needs,
-        [
-            Action::Reset,
-            Action::Clean,
-            Action::ProveClean,
-            Action::Release,
-        ]
-        .map(|action| (action, Env::new())),
-    )
+    let actions = [Action::Reset, Action::Clean, Action::ProveClean];
+    let clean = builder.chain(name, needs, actions.map(|action| (action, Env::new())));
+    let release = builder.add(Action::Release, name, &clean, Env::new());
+    builder
+        .policy(release)
+        .on_success
+        .push(StateChange::Release);
+    vec![release]
 }
 
 /// Returns the steps that destroy a pool. With `drain`, all workers are removed before the control
 /// planes stop. Without it, no step uses the API.
 pub(crate) fn destroy(pool: &Pool, drain: bool) -> Vec<Step> {
-    let mut builder = StepBuilder::default();
+    let mut builder = StepBuilder::new(if drain {
+        OnFailure::RevertServer
+    } else {
+        OnFailure::SkipServer
+    });
     let mut removed = Vec::new();
     let names = |role| pool.with_role(role).map(|(name, _)| name);
     for name in names(Role::Worker) {
@@ -203,18 +251,8 @@ pub(crate) fn clean(
     let claim = (!claimed).then(|| (Action::Claim, Env::new()));
     let stop = (Action::StopKubelet, Env::new());
     let remove = delete_node.then(|| (Action::RemoveNode, env::node_name(name)));
-    let rest = [
-        Action::Reset,
-        Action::Clean,
-        Action::ProveClean,
-        Action::Release,
-    ];
-    let actions = claim.into_iter().chain([stop]).chain(remove);
-    builder.chain(
-        name,
-        &[],
-        actions.chain(rest.map(|action| (action, Env::new()))),
-    );
+    let stopped = builder.chain(name, &[], claim.into_iter().chain([stop]).chain(remove));
+    wipe(&mut builder, name, &stopped);
     for step in &mut builder.steps {
         step.env.extend(identity.clone());
     }
@@ -227,6 +265,7 @@ pub(crate) fn clean(
 fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec<StepId> {
     let mut ready = Vec::new();
     let mut etcd: Vec<IpAddr> = Vec::new();
+    let mut init = None;
     // Workers wait until etcd membership is stable: a failed election would fail all their joins.
     let mut gate = Vec::new();
     for (name, member) in joining(change, Role::ControlPlane) {
@@ -248,23 +287,39 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
             &[joined],
             await_env(change, name, member, others),
         );
-        gate = vec![if others.is_empty() {
-            joined
+        if others.is_empty() {
+            init = Some(joined);
+            gate = vec![joined];
         } else {
-            node_ready
-        }];
+            builder.policy(node_ready).undo = UndoRule::CleansUpAfter(joined);
+            gate = vec![node_ready];
+        }
         ready.push(node_ready);
     }
     for (name, member) in joining(change, Role::Worker) {
         let mut needs = prepare(builder, change, name, member);
         needs.extend(&gate);
         let join = builder.add(Action::Join, name, &needs, env::join(name, member, &[]));
-        ready.push(builder.add(
+        let node_ready = builder.add(
             Action::AwaitReady,
             name,
             &[join],
             await_env(change, name, member, &[]),
-        ));
+        );
+        // Even a failed join can create the Node. It is deleted after the join is undone, because a
+        // running kubelet registers again within seconds.
+        builder.policy(node_ready).undo = UndoRule::CleansUpAfter(join);
+        ready.push(node_ready);
+    }
+    for step in &ready {
+        builder
+            .policy(*step)
+            .on_success
+            .push(StateChange::AddMember);
+    }
+    if let Some(init) = init {
+        // Deleting a Node needs the API server, which undoing init removes.
+        builder.policy(init).undo = UndoRule::After(ready.clone());
     }
     ready
 }
@@ -286,11 +341,12 @@ fn prepare(
     member: &Member,
 ) -> Vec<StepId> {
     let pool = change.pool;
+    let claim = builder.add(Action::Claim, name, &[], Env::new());
+    builder.policy(claim).on_undo.push(StateChange::Release);
     builder.chain(
         name,
-        &[],
+        &[claim],
         [
-            (Action::Claim, Env::new()),
             (
                 Action::Preflight,
                 env::preflight(member, pool, change.repos),
@@ -313,20 +369,72 @@ fn await_env(
     env
 }
 
-pub(crate) fn maintain(pool: &Pool, name: &ServerName, accepted_losses: &str) -> Vec<Step> {
-    let mut builder = StepBuilder::default();
-    let drain = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
-    let actions = [
-        (Action::Cordon, env::node(pool, name)),
-        (Action::Drain, drain),
-    ];
-    builder.chain(name, &[], actions);
+/// Adds a cordon and a drain, and returns the drain.
+fn drain(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    name: &ServerName,
+    needs: &[StepId],
+    accepted_losses: &str,
+) -> StepId {
+    let cordon = builder.add(Action::Cordon, name, needs, env::node(pool, name));
+    let env = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
+    builder.add(Action::Drain, name, &[cordon], env)
+}
+
+/// Returns the steps of a rolling operation: each server is cordoned, drained, changed by the steps
+/// that `work` returns, and uncordoned. A batch starts when the previous one is complete.
+///
+/// The first failure pauses the run. Cancelling uncordons the current batch and never undoes `work`;
+/// a server on which an irreversible step of `work` has started is finished first, unless it failed.
+pub fn rolling(
+    pool: &Pool,
+    batches: &[Vec<ServerName>],
+    accepted_losses: &str,
+    work: impl Fn(&ServerName) -> Vec<(Action, Env)>,
+) -> Vec<Step> {
+    let mut builder = StepBuilder::new(OnFailure::Pause);
+    let mut previous_batch = Vec::new();
+    for batch in batches.iter().filter(|batch| !batch.is_empty()) {
+        let mut uncordons = Vec::new();
+        for name in batch {
+            let drained = drain(&mut builder, pool, name, &previous_batch, accepted_losses);
+            let mut needs = vec![drained];
+            for (action, env) in work(name) {
+                let step = builder.add(action, name, &needs, env);
+                builder.policy(step).undo = UndoRule::Never;
+                // The drain is repeated after an external uncordon, and every step must wait for that.
+                needs = vec![drained, step];
+            }
+            uncordons.push(builder.add(Action::Uncordon, name, &needs, env::node(pool, name)));
+        }
+        previous_batch = uncordons;
+    }
     builder.steps
 }
 
+/// Returns the steps that drain a worker and put it into maintenance.
+pub(crate) fn maintain(pool: &Pool, request: &Maintain, accepted_losses: &str) -> Vec<Step> {
+    let mut builder = StepBuilder::new(OnFailure::RollBack);
+    let drained = drain(&mut builder, pool, &request.server, &[], accepted_losses);
+    builder
+        .policy(drained)
+        .on_success
+        .push(StateChange::StartMaintenance {
+            until: request.until,
+            reason: request.reason.clone(),
+        });
+    builder.steps
+}
+
+/// Returns the step that removes the cordon set by `run` and ends the maintenance.
 pub(crate) fn end_maintenance(pool: &Pool, name: &ServerName, run: RunId) -> Vec<Step> {
-    let mut builder = StepBuilder::default();
-    builder.add(Action::Uncordon, name, &[], env::uncordon(pool, name, run));
+    let mut builder = StepBuilder::new(OnFailure::RollBack);
+    let step = builder.add(Action::Uncordon, name, &[], env::uncordon(pool, name, run));
+    builder
+        .policy(step)
+        .on_success
+        .push(StateChange::EndMaintenance);
     builder.steps
 }
 
@@ -334,7 +442,7 @@ pub(crate) fn end_maintenance(pool: &Pool, name: &ServerName, run: RunId) -> Vec
 pub(crate) fn sync_routes(names: &[ServerName]) -> Vec<Step> {
     let mut builder = StepBuilder::default();
     for name in names {
-        builder.add(Action::Routes, name, &[], Env::new());
+        routes(&mut builder, name, &[], Env::new());
     }
     builder.steps
 }

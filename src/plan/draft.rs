@@ -6,8 +6,8 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanSummary, Request, Step,
-    builder, candidates::Survey, format, repos::ResolvedRepos, reservation::Reservation,
+    Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanSummary, Request, RunPolicy,
+    Step, builder, candidates::Survey, format, repos::ResolvedRepos, reservation::Reservation,
 };
 use crate::model::{Fleet, PlanId, Pool, Role, ServerName};
 
@@ -24,6 +24,7 @@ pub(crate) struct Draft {
     pub request: Request,
     pub pool: Option<Pool>,
     pub steps: Vec<Step>,
+    pub policy: RunPolicy,
     pub summary: PlanSummary,
     /// Servers on which kubectl may run.
     pub control_planes: Vec<ServerName>,
@@ -36,6 +37,7 @@ impl Draft {
             control_planes: builder::control_planes(&pool),
             pool: Some(pool),
             steps,
+            policy: RunPolicy::default(),
             summary: PlanSummary::default(),
         }
     }
@@ -64,11 +66,13 @@ impl Draft {
 
     /// Records the joining servers and why each was selected.
     pub fn incoming(&mut self, names: &[ServerName], reason: impl Fn(&ServerName, Role) -> String) {
+        self.policy.joining = names.iter().cloned().collect();
         self.summary.incoming = self.moves(names, ROLLBACK_JOINING, reason);
     }
 
     /// Records the leaving servers and why each was selected.
     pub fn outgoing(&mut self, names: &[ServerName], reason: impl Fn(&ServerName, Role) -> String) {
+        self.policy.leaving = names.iter().cloned().collect();
         self.summary.outgoing = self.moves(names, ROLLBACK_LEAVING, reason);
         if !self.summary.outgoing.is_empty() {
             for it in &mut self.summary.incoming {
@@ -166,11 +170,16 @@ impl Draft {
                 .map(|step| (step.target.clone(), fleet.generation(&step.target)))
                 .collect(),
         };
+        let stored = pool.and_then(|pool| fleet.pools.get(&pool.name));
         let mut plan = Plan {
             id: PlanId(String::new()),
             request: self.request,
             summary: self.summary,
             steps: self.steps,
+            policy: RunPolicy {
+                desired_before: stored.map(|pool| pool.desired).unwrap_or_default(),
+                ..self.policy
+            },
             generations,
             pool: self.pool,
             control_planes: self.control_planes,
@@ -207,6 +216,7 @@ pub(crate) fn fingerprint(plan: &Plan) -> PlanId {
         "pods": summary.pods.fingerprint(),
         "confirm": summary.confirm,
         "steps": plan.steps,
+        "policy": plan.policy,
         "pool": plan.pool,
         "generations": plan.generations,
     });

@@ -18,6 +18,7 @@ mod kubeadm;
 pub mod lint;
 pub mod placement;
 pub mod pods;
+pub mod policy;
 pub mod removal;
 pub mod repos;
 mod reservation;
@@ -36,6 +37,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::context::PlanContext;
 pub use self::{
     error::PlanError,
+    policy::{OnFailure, RunPolicy, ServerGroup, StateChange, StepPolicy, StepScope, UndoRule},
     site::Site,
     step::{Step, StepId},
     summary::{Confirmation, ExcludedServer, MemberChange, NearMatch, PlanSummary, Quorum},
@@ -94,6 +96,7 @@ pub struct Plan {
     pub summary: PlanSummary,
     /// In dependency order, indexed by [`StepId`].
     pub steps: Vec<Step>,
+    pub policy: RunPolicy,
     pub generations: Generations,
     /// The pool record during the run, including joining and leaving members. `None` if the request
     /// concerns no pool.
@@ -119,12 +122,7 @@ impl Plan {
 
     /// Returns the servers that must be enabled in the inventory for the run to change them.
     pub fn must_be_enabled(&self) -> impl Iterator<Item = &ServerName> {
-        let cleaned = match &self.request {
-            Request::Clean(args) => Some(&args.server),
-            _ => None,
-        };
-        let incoming = self.summary.incoming.iter().map(|it| &it.server);
-        incoming.chain(cleaned)
+        self.policy.joining.union(&self.policy.must_be_enabled)
     }
 
     pub fn step(&self, id: StepId) -> Option<&Step> {
@@ -139,8 +137,8 @@ impl Plan {
     /// Returns the pool record after a successful run, or `None` if no member remains.
     pub fn pool_after(&self) -> Option<Pool> {
         let mut pool = self.pool.clone()?;
-        for leaving in &self.summary.outgoing {
-            pool.members.remove(&leaving.server);
+        for leaving in &self.policy.leaving {
+            pool.members.remove(leaving);
         }
         (!pool.members.is_empty()).then_some(pool)
     }

@@ -107,7 +107,7 @@ pub fn script(step: &Step, verb: ScriptVerb, env: &RunEnv, plan: &Plan) -> Scrip
 pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
     // Longer than the join timeout, but short enough to limit the damage of a leak.
     const TOKEN_SECONDS: u32 = 900;
-    (step.action == Action::Join).then(|| {
+    step.action.spec().needs_token.then(|| {
         let role = if step.env.contains_key(ETCD) {
             Role::ControlPlane
         } else {

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{model::ServerName, steps::Action};
+use super::policy::{StepPolicy, is_default};
+use crate::{
+    model::ServerName,
+    steps::{Action, NodeEffect},
+};
 
 /// A step's index in its plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -24,4 +28,18 @@ pub struct Step {
     pub env: BTreeMap<String, String>,
     /// Time limit of the script's `apply`, in seconds.
     pub timeout_s: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub policy: StepPolicy,
+}
+
+impl Step {
+    /// Returns how the step changes the availability of its node.
+    pub const fn effect(&self) -> NodeEffect {
+        self.action.spec().effect
+    }
+
+    /// Returns whether the step drains its node.
+    pub fn evicts(&self) -> bool {
+        self.effect() == NodeEffect::Evicts
+    }
 }

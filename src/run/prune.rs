@@ -1,7 +1,7 @@
 //! Reduces an old run to its history entry: the request, servers, operator actions and outcome.
 
 use super::{Event, EventKind, Run, RunRecord};
-use crate::plan::{Generations, MemberChange, Plan, PlanSummary};
+use crate::plan::{Generations, MemberChange, Plan, PlanSummary, RunPolicy};
 
 /// Shown in place of a pruned run's details.
 pub const PRUNED: &str = "its details were pruned: of old runs only the history's line is kept";
@@ -34,6 +34,7 @@ impl RunRecord {
                 ..PlanSummary::default()
             },
             steps: Vec::new(),
+            policy: RunPolicy::default(),
             generations: Generations::default(),
             pool: None,
             control_planes: Vec::new(),

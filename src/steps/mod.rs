@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     node::DRAIN_SECONDS,
-    spec::{AppliesTo, Phase, RunsOn, ScriptFile, StepSpec, Undo},
+    spec::{AppliesTo, NodeEffect, Phase, RunsOn, ScriptFile, StepSpec, Undo},
 };
 
 macro_rules! registry {

@@ -1,6 +1,6 @@
 //! Steps that inspect or change Node objects through the Kubernetes API.
 
-use super::{Action, AppliesTo, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, AppliesTo, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 
 /// How long a drain waits for blocked evictions.
 pub const DRAIN_SECONDS: u32 = 900;
@@ -31,6 +31,7 @@ pub(super) const CORDON: StepSpec = StepSpec {
     hint: "check that the pool's Kubernetes API is reachable, then retry",
     timeout_s: API_RESTART_SECONDS,
     variables: &["NODE", "MACHINE_ID"],
+    effect: NodeEffect::Cordons,
     ..StepSpec::new(
         script!("cordon"),
         RunsOn::ControlPlane,
@@ -47,6 +48,7 @@ pub(super) const DRAIN: StepSpec = StepSpec {
     timeout_s: DRAIN_SECONDS + 60,
     after: &[Action::Cordon],
     variables: &["NODE", "MACHINE_ID", "DEADLINE"],
+    effect: NodeEffect::Evicts,
     ..StepSpec::new(
         script!("drain"),
         RunsOn::ControlPlane,
@@ -61,7 +63,8 @@ pub(super) const UNCORDON: StepSpec = StepSpec {
     hint: "check that the pool's Kubernetes API is reachable, then retry",
     timeout_s: API_RESTART_SECONDS,
     after: &[Action::Cordon, Action::Drain, Action::AwaitReady],
-    variables: &["NODE", "MACHINE_ID", "CORDONED"],
+    variables: &["NODE", "MACHINE_ID"],
+    effect: NodeEffect::Uncordons,
     ..StepSpec::new(
         script!("uncordon"),
         RunsOn::ControlPlane,

@@ -1,6 +1,6 @@
 //! Steps that turn a spare server into a node.
 
-use super::{Action, AppliesTo, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, AppliesTo, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 
 pub(super) const CLAIM: StepSpec = StepSpec {
     description: "Write this fleet's claim to the server",
@@ -87,6 +87,7 @@ pub(super) const INIT: StepSpec = StepSpec {
     applies_to: AppliesTo::Joining,
     after: &[Action::Prepare, Action::Network],
     variables: &["KUBEADM", "KUBELET_PATCH"],
+    effect: NodeEffect::Starts,
     ..StepSpec::new(
         script!("init"),
         RunsOn::Target,
@@ -106,6 +107,8 @@ pub(super) const JOIN: StepSpec = StepSpec {
     applies_to: AppliesTo::Joining,
     after: &[Action::Prepare, Action::Network],
     variables: &["KUBEADM", "KUBELET_PATCH"],
+    effect: NodeEffect::Starts,
+    needs_token: true,
     ..StepSpec::new(
         script!("join"),
         RunsOn::Target,

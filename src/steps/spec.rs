@@ -18,6 +18,9 @@ pub struct StepSpec {
     pub runs_on: RunsOn,
     pub undo: Undo,
     pub phase: Phase,
+    pub effect: NodeEffect,
+    /// Whether `apply` needs a join token from a control plane.
+    pub needs_token: bool,
     /// Time limit of `apply`, in seconds. At least ten times the duration measured in the lab.
     pub timeout_s: u32,
     /// How many steps of this kind a run may execute at once.
@@ -43,6 +46,8 @@ impl StepSpec {
             runs_on,
             undo,
             phase,
+            effect: NodeEffect::None,
+            needs_token: false,
             timeout_s: 60,
             max_parallel: None,
             waits_only: false,
@@ -81,6 +86,22 @@ pub enum Undo {
     NotNeeded,
     /// The step is a point of no return for its server.
     Irreversible,
+}
+
+/// How a step changes the availability of its node. The engine uses this to tell a run's own
+/// changes from external ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeEffect {
+    None,
+    /// Creates the node. A control plane is not used for kubectl until the step is verified.
+    Starts,
+    /// Marks the node unschedulable. Runs before other ready steps.
+    Cordons,
+    /// Evicts pods, which a PodDisruptionBudget can block.
+    Evicts,
+    Uncordons,
+    /// Restarts the host. The script's unit is lost, so only the check decides the result.
+    Reboots,
 }
 
 /// The servers that a step may target.

@@ -1,0 +1,149 @@
+//! The part of a plan that tells the engine how to handle failures and what to record on success.
+//!
+//! Operations set these values. The engine only interprets them, so it does not need to know which
+//! operation created a plan.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{IfBlocked, StepId};
+use crate::model::{Capacity, ServerName};
+
+/// Rules that apply to a whole run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunPolicy {
+    /// Servers that the run adds to the pool.
+    pub joining: BTreeSet<ServerName>,
+    /// Servers that the run removes from the pool.
+    pub leaving: BTreeSet<ServerName>,
+    /// Servers besides `joining` whose steps stop if they are disabled in the inventory.
+    pub must_be_enabled: BTreeSet<ServerName>,
+    /// The run rolls back when one of these groups can no longer reach its minimum.
+    pub groups: Vec<ServerGroup>,
+    /// Once one of these servers is past its point of no return, all servers are.
+    pub decisive: BTreeSet<ServerName>,
+    /// What happens when a drain times out.
+    pub if_blocked: IfBlocked,
+    /// Whether another server could be removed in place of one that cannot be drained.
+    pub has_alternatives: bool,
+    /// Whether the plan can be confirmed before the pool's API has been queried.
+    pub works_without_api: bool,
+    /// The pool's desired capacity before the run, restored if the run changes no member.
+    pub desired_before: Capacity,
+}
+
+/// Servers of which a minimum number must succeed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerGroup {
+    pub servers: BTreeSet<ServerName>,
+    pub min_successes: usize,
+}
+
+impl ServerGroup {
+    /// Requires every server to succeed.
+    pub fn all<'a>(servers: impl IntoIterator<Item = &'a ServerName>) -> Self {
+        let mut group = Self::at_least(0, servers);
+        group.min_successes = group.servers.len();
+        group
+    }
+
+    /// Requires `min_successes` of the servers to succeed.
+    pub fn at_least<'a>(
+        min_successes: usize,
+        servers: impl IntoIterator<Item = &'a ServerName>,
+    ) -> Self {
+        Self {
+            servers: servers.into_iter().cloned().collect(),
+            min_successes,
+        }
+    }
+}
+
+/// Rules for one step. Defaults are not stored, since a plan can have thousands of steps.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StepPolicy {
+    #[serde(skip_serializing_if = "is_default")]
+    pub scope: StepScope,
+    #[serde(skip_serializing_if = "is_default")]
+    pub on_failure: OnFailure,
+    /// Recorded when the step is verified.
+    #[serde(skip_serializing_if = "is_default")]
+    pub on_success: Vec<StateChange>,
+    /// Recorded when the step is undone.
+    #[serde(skip_serializing_if = "is_default")]
+    pub on_undo: Vec<StateChange>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub undo: UndoRule,
+}
+
+/// What a step acts on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StepScope {
+    #[default]
+    Server,
+    /// The whole pool. The step is listed under its target, a control plane, but runs even if that
+    /// server is skipped. It waits until skipped and reverted servers have been undone.
+    Pool,
+}
+
+/// What the engine does when a step fails permanently.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnFailure {
+    /// Continue without the server. A joining server is undone; a leaving one needs cleanup.
+    #[default]
+    SkipServer,
+    /// Undo the server's steps and keep it in the pool. Skip it if it is too late for that.
+    RevertServer,
+    /// Roll back the whole run.
+    RollBack,
+    /// Pause the whole run. Resuming retries the step, and cancelling reverts the server.
+    Pause,
+    /// Undo nothing. The run ends as stuck once the steps that do not depend on this one are done.
+    Stop,
+}
+
+/// A change to the stored state of a step's target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StateChange {
+    /// The joining server is a Ready node, and stays in the pool even if a later step fails.
+    AddMember,
+    /// The server leaves its pool and is a spare again.
+    Release,
+    /// The server leaves its pool with its cleanup pending.
+    ForceRemove,
+    /// The server's pod routes are current. Members without this change are marked as stale if the
+    /// pool's membership changed.
+    SyncRoutes,
+    /// Takes effect only if the whole run succeeds.
+    StartMaintenance {
+        until: Timestamp,
+        reason: String,
+    },
+    EndMaintenance,
+}
+
+/// When a rollback undoes a reversible step.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum UndoRule {
+    /// If it changed something, after its dependents and the later steps of its server.
+    #[default]
+    InReverse,
+    /// Like `InReverse`, and also after these steps.
+    After(Vec<StepId>),
+    /// Its undo removes something that this earlier step created. It runs after that step's undo,
+    /// even if it was never applied itself.
+    CleansUpAfter(StepId),
+    Never,
+}
+
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
