@@ -37,11 +37,11 @@ undo() {
     hosts_drop name
     # Keep the claim while changes remain: it records which fleet must clean them up.
     if [ -s "$STATE/made" ] || [ -e "$STATE/kept" ]; then
-        traces || :
+        list_leftovers || :
         fail 'the rollback left changes on this server' 'the server is pending cleanup; the captain retries it automatically'
     fi
     rm -rf "$STATE/made" "$STATE/claim" /etc/motd.d/pooldeck
-    copies_away
+    remove_state_copies
     rmdir /etc/motd.d 2>/dev/null || :
     say 'claim removed'
 }

@@ -3,9 +3,9 @@
 # Irreversible, idempotent and safe to rerun after an interruption. The functions are in leave.sh.
 # Never flushes a firewall, removes etcd data that pooldeck did not create, or acts on another cluster's node.
 apply() {
-    unjoin
-    unnetwork
-    unprepare
+    remove_kubernetes
+    undo_network
+    undo_prepare
     rm -f "$STATE/made"
     # Background uploads still in flight see this marker and discard their file.
     : >"$STATE/cleaned"
@@ -18,6 +18,6 @@ check() {
     [ ! -e "$STATE/made" ] || { not_so 'the record of changes still exists'; return; }
     [ ! -e "$STATE/kept" ] || { not_so 'the original settings are not restored'; return; }
     # A stopped containerd is not an unknown result: apply starts it.
-    traces=$(traces) || ! systemctl -q is-active containerd || cannot_tell "$traces"
+    traces=$(list_leftovers) || ! systemctl -q is-active containerd || cannot_tell "$traces"
     [ -z "$traces" ] || not_so "$traces"
 }

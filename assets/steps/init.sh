@@ -47,5 +47,5 @@ reset_partial_init() {
 undo() {
     noted kubernetes || { say 'no control plane to remove'; return 0; }
     reset_kubernetes
-    unjoin
+    remove_kubernetes
 }

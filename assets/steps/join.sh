@@ -99,5 +99,5 @@ undo() {
     noted kubernetes || { say 'no join to undo'; return 0; }
     leave_etcd
     reset_kubernetes
-    unjoin
+    remove_kubernetes
 }

@@ -9,7 +9,7 @@ apply() {
     cat >"$STATE/by-hand.new" || fail 'the text for a person cannot be written' 'free space on this server'
     chmod 644 "$STATE/by-hand.new"
     mv -f "$STATE/by-hand.new" "$STATE/by-hand"
-    [ -e "$STATE/claim" ] || { copies_away; fail 'the claim was given back meanwhile' 'nothing is left to do here'; }
+    [ -e "$STATE/claim" ] || { remove_state_copies; fail 'the claim was given back meanwhile' 'nothing is left to do here'; }
     # What is owed is said also where a clean came to its end and was not proved.
     [ -z "${POOLDECK_OWES:-}" ] || rm -f "$STATE/cleaned"
     [ ! -e "$STATE/cleaned" ] || { rm -f "$STATE/by-hand"; say 'it is clean by now'; return 0; }

@@ -12,8 +12,8 @@ apply() {
     mv -f "$STATE/copy.new" "$STATE/copy.db"
     put "$STATE/copy.of" 600 "$POOLDECK_FLEET $POOLDECK_REVISION"
     # It takes no lock: a server that was given back meanwhile keeps nothing.
-    [ -e "$STATE/claim" ] || { copies_away; fail 'the claim was given back meanwhile' 'another server keeps the copy'; }
+    [ -e "$STATE/claim" ] || { remove_state_copies; fail 'the claim was given back meanwhile' 'another server keeps the copy'; }
     say "kept: $(wc -c <"$STATE/copy.db") bytes"
 }
 
-undo() { copies_away; }
+undo() { remove_state_copies; }

@@ -147,4 +147,4 @@ ManageForeignRoutes=no"
     }
 }
 
-undo() { unnetwork; }
+undo() { undo_network; }

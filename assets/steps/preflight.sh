@@ -1,70 +1,72 @@
 # shellcheck shell=sh
-# Looks whether this server can become a node, and says everything that is in the way at once.
-# It changes one thing only: a marked line in /etc/hosts when the server cannot resolve its own name (kubelet waits 10 s before each pod
-# otherwise, and kubeadm init runs into its limit). It must never stop, remove or install anything, and needs no internet.
-# Facts: a stock server has perl-base but perhaps no curl; what init or join of this pool has begun here is no obstacle to itself.
+# Checks whether this server can become a node and reports every problem at once.
+# Its only change is an /etc/hosts entry when the server cannot resolve its own name. Without it, the kubelet
+# waits 10 s before each pod and `kubeadm init` times out.
+# Facts: a minimal install has perl-base but may lack curl. Files and ports from this pool's own init or join
+# are not conflicts.
 needs_proxy() { true; }
-reasons() {
-    [ "$(id -u)" = 0 ] || say 'not root'
-    [ -d /run/systemd/system ] || say 'systemd does not run here'
-    name_reason
-    clock_reason
-    disk_reason
-    swap_reason
-    cgroup_reason
-    apt_reason
-    mirror_reasons
-    resolver_reason
+list_problems() {
+    [ "$(id -u)" = 0 ] || say 'root access is required'
+    [ -d /run/systemd/system ] || say 'systemd is not running'
+    check_hostname
+    check_clock
+    check_disk
+    check_swap
+    check_cgroup
+    check_apt
+    check_mirrors
+    check_resolver
     noted kubernetes || {
-        leftover_reasons
-        port_reasons
-        container_reason
-        firewall_reasons
+        check_existing_install
+        check_ports
+        check_containers
+        check_firewall
     }
 }
 
-own_names() { printf '%s\n%s\n' "$(cat /proc/sys/kernel/hostname)" "$POOLDECK_SERVER" | sort -u; }
-name_reason() {
-    for name in $(own_names); do
-        timeout 2 getent hosts "$name" >/dev/null || say "its own name \`$name\` does not resolve"
+hostnames() { printf '%s\n%s\n' "$(cat /proc/sys/kernel/hostname)" "$POOLDECK_SERVER" | sort -u; }
+check_hostname() {
+    for name in $(hostnames); do
+        timeout 2 getent hosts "$name" >/dev/null || say "hostname $name does not resolve"
     done
 }
-# POOLDECK_NOW is the captain's time when this was sent: what was waited for here since then is no fault of the clock.
-began=$(uptime_seconds)
-clock_reason() {
+# POOLDECK_NOW is the captain's time when the script was sent, so subtract the time spent here since then.
+started=$(uptime_seconds)
+check_clock() {
     [ -n "${POOLDECK_NOW:-}" ] || return 0
-    off=$(($(date +%s) - POOLDECK_NOW - $(uptime_seconds) + began))
-    if [ "${off#-}" -gt 30 ]; then say "its clock is off by $off s (30 s are allowed): let it follow a time server"; fi
+    off=$(($(date +%s) - POOLDECK_NOW - $(uptime_seconds) + started))
+    if [ "${off#-}" -gt 30 ]; then say "clock is off by ${off}s (limit: 30s); enable NTP"; fi
 }
-disk_reason() {
+check_disk() {
     free=$(df -B1 --output=avail /var/lib | tail -n 1 | tr -d ' ')
-    if [ "$free" -lt "${POOLDECK_MIN_DISK:-0}" ]; then say "/var/lib has $((free / 1048576)) MiB free, $((POOLDECK_MIN_DISK / 1048576)) MiB are needed"; fi
+    if [ "$free" -lt "${POOLDECK_MIN_DISK:-0}" ]; then say "/var/lib has $((free / 1048576)) MiB free, $((POOLDECK_MIN_DISK / 1048576)) MiB required"; fi
 }
-swap_reason() {
+check_swap() {
     [ "$(wc -l </proc/swaps)" -gt 1 ] || return 0
     used=$(awk 'NR > 1 {kb += $4} END {print kb + 0}' /proc/swaps)
     available=$(awk '/^MemAvailable/ {print $2}' /proc/meminfo)
-    if [ "$used" -gt "$available" ]; then say "its swap holds $((used / 1024)) MiB and memory has only $((available / 1024)) MiB free: it cannot be turned off"; fi
-    if systemd-detect-virt -qc; then say 'swap belongs to the host of this container and cannot be turned off here'; fi
+    if [ "$used" -gt "$available" ]; then say "cannot disable swap: $((used / 1024)) MiB in use, but only $((available / 1024)) MiB of memory available"; fi
+    if systemd-detect-virt -qc; then say 'cannot disable swap inside a container; disable it on the host'; fi
 }
-cgroup_reason() {
+check_cgroup() {
     [ ! -e /sys/fs/cgroup/cgroup.controllers ] || return 0
     minor=${POOLDECK_VERSION:-v1.0} minor=${minor#v1.} minor=${minor%%.*}
-    if [ "$minor" -ge 35 ]; then say "cgroup v1: Kubernetes 1.$minor wants cgroup v2"; fi
+    if [ "$minor" -ge 35 ]; then say "Kubernetes 1.$minor requires cgroup v2, found v1"; fi
 }
-apt_reason() {
+check_apt() {
     holder=$(packages_holder)
-    [ -z "$holder" ] || say "apt is held ($holder)"
+    [ -z "$holder" ] || say "apt is locked ($holder)"
 }
-mirror_reasons() {
+check_mirrors() {
     for mirror in ${POOLDECK_MIRRORS:-}; do
         ! reachable "$mirror" || continue
-        # A registry of the site's own may speak https alone.
+        # An insecure registry may still serve only HTTPS.
         case $mirror in http://*/v2/) ! reachable "https://${mirror#http://}" || continue ;; esac
-        say "$mirror cannot be reached"
+        say "$mirror is unreachable"
     done
 }
-# Any answer counts, 404 as well, and whoever gives it: authorities may not be installed yet. Through a proxy only curl can tell; without curl the proxy is believed.
+# Any response counts, and certificates are not verified because ca-certificates may not be installed yet.
+# Behind a proxy the check needs curl and is skipped without it.
 reachable() {
     if has curl; then curl -k -s -o /dev/null -m 8 "$1"; return; fi
     [ -z "${http_proxy:-}${https_proxy:-}" ] || return 0
@@ -76,61 +78,62 @@ reachable() {
     esac
     timeout 8 perl -MIO::Socket::INET -e 'exit !IO::Socket::INET->new(PeerAddr => $ARGV[0], Timeout => 5)' "$host"
 }
-# CoreDNS asks who stands in its server's /etc/resolv.conf. With systemd-resolved kubeadm knows a better file.
-resolver_reason() {
+# CoreDNS forwards to the node's /etc/resolv.conf. With systemd-resolved, kubeadm uses the upstream file instead.
+check_resolver() {
     ! systemctl -q is-active systemd-resolved || return 0
     own=$(awk '$1 == "nameserver" && $2 ~ /^(127\.|::1$)/ {print $2; exit}' /etc/resolv.conf 2>/dev/null)
-    [ -z "$own" ] || say "/etc/resolv.conf names $own, which in a pod is the pod itself: CoreDNS would ask itself and end. Name a nameserver that pods reach"
+    [ -z "$own" ] || say "/etc/resolv.conf uses loopback nameserver $own, which causes a CoreDNS forwarding loop; use one that pods can reach"
 }
-leftover_reasons() {
+check_existing_install() {
     for file in /etc/kubernetes/kubelet.conf /etc/kubernetes/admin.conf /etc/kubernetes/manifests/*.yaml /etc/cni/net.d/*; do
-        [ ! -e "$file" ] || [ "$file" = /etc/cni/net.d/10-pooldeck.conflist ] || say "\`$file\` is left from another Kubernetes"
+        [ ! -e "$file" ] || [ "$file" = /etc/cni/net.d/10-pooldeck.conflist ] || say "$file is from another Kubernetes installation"
     done
-    # What else lies there nobody has read of, and it would go with the pool.
+    # Cleanup deletes all of /etc/kubernetes, so it must not contain unrelated files.
     find /etc/kubernetes ! -type d ! -name kubelet.conf ! -name admin.conf ! -path '*/manifests/*' \
         \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5 |
-        while read -r file; do say "\`$file\` would be removed with the pool: move it elsewhere"; done
-    [ "$POOLDECK_ROLE" = worker ] || etcd_reason
-    ! runs kubelet || say 'a kubelet runs here'
-    [ -d /etc/pooldeck ] || [ ! -e /sys/class/net/cni0 ] || say 'the link cni0 is left from another Kubernetes'
+        while read -r file; do say "$file would be deleted when the server leaves the pool; move it elsewhere"; done
+    [ "$POOLDECK_ROLE" = worker ] || check_etcd_dir
+    ! runs kubelet || say 'a kubelet is already running'
+    [ -d /etc/pooldeck ] || [ ! -e /sys/class/net/cni0 ] || say 'interface cni0 is from another Kubernetes installation'
 }
-# kubeadm takes an empty folder only; a disk of its own has this one in it.
-etcd_reason() {
+# kubeadm requires an empty directory. A dedicated disk contains lost+found.
+check_etcd_dir() {
     if [ -e /var/lib/etcd/member ]; then
-        say '/var/lib/etcd holds data of another etcd'
+        say '/var/lib/etcd contains data from another cluster'
     elif [ -n "$(ls -A /var/lib/etcd 2>/dev/null)" ]; then
-        say '/var/lib/etcd is not empty; on a disk of its own `rmdir /var/lib/etcd/lost+found` mends that'
+        say '/var/lib/etcd is not empty; on a dedicated disk, run `rmdir /var/lib/etcd/lost+found`'
     fi
 }
-port_reasons() {
+check_ports() {
     ports='10250 10256'
     [ "$POOLDECK_ROLE" = worker ] || ports="$ports 6443 2379 2380 2381 10257 10259"
-    # /proc/net/tcp: local address is the second word, its port in hex; 0A is listening.
+    # In /proc/net/tcp, field 2 is the local address with a hex port, and state 0A is LISTEN.
     listening=" $(awk '$4 == "0A" {n = split($2, part, ":"); print part[n]}' /proc/net/tcp /proc/net/tcp6 2>/dev/null | sort -u | tr '\n' ' ') "
     for port in $ports; do
         case $listening in
-            *" $(printf %04X "$port") "*) say "port $port is taken" ;;
+            *" $(printf %04X "$port") "*) say "port $port is in use" ;;
         esac
     done
 }
-container_reason() {
+check_containers() {
     count=$(cat /proc/[0-9]*/comm 2>/dev/null | grep -cE "^(containerd-shim|conmon|lxc-start)" || :)
-    [ "$count" = 0 ] || say "$count containers that are not ours run here"
+    [ "$count" = 0 ] || say "$count unmanaged containers are running"
 }
 
-# What the firewall drops of that which has to come in: POOLDECK_INBOUND, `ADDRESS:PORT` words. It says only what is sure: a rule that may
-# accept, as far as it is understood here, does.
-# Facts: `nft` lists what iptables (ufw) has written, too; in FORWARD of `ip filter` our own chain will stand first.
-firewall_reasons() {
-    # shellcheck disable=SC2086 # one word is one packet
+# Reports required traffic (POOLDECK_INBOUND, a list of SOURCE:PORT) that the firewall certainly drops. A rule
+# that cannot be interpreted is assumed to accept.
+# Facts: `nft` also lists rules written by iptables and ufw. `ip filter FORWARD` is skipped because the network
+# step inserts its own chain first.
+check_firewall() {
+    # shellcheck disable=SC2086 # word splitting is intended
     set -- ${POOLDECK_INBOUND:-}
     [ $# != 0 ] && has nft || return 0
     link=$(ip -o route get "${1%:*}" | sed -n 's/.* dev \([^ ]*\).*/\1/p')
     range=$(ip -o route show match "${1%:*}" scope link | awk 'END {print $1}')
-    # shellcheck disable=SC2016 # perl's own variables
+    # shellcheck disable=SC2016 # Perl variables
     nft list ruleset 2>/dev/null | perl -MSocket -e '
         my ($link, $range, $pods, @inbound) = @ARGV;
-        my (%rules, %base, $table, $chain, %said);
+        my (%rules, %base, $table, $chain, %reported);
         while (<STDIN>) {
             s/ ?log prefix ".*?"| ?comment ".*?"| ?counter packets \d+ bytes \d+//g;
             if (/^table (\S+ \S+)/) { $table = $1 }
@@ -142,7 +145,7 @@ firewall_reasons() {
             elsif (/^\t\t *(.+)/) { push @{$rules{$chain}}, $1 }
         }
         sub number { $_[0] =~ /^\d+(\.\d+){3}$/ ? unpack("N", inet_aton($_[0])) : $_[0] =~ /^\d+$/ ? $_[0] : undef }
-        # Whether a list has a value; undef where that cannot be told.
+        # Whether an nft set contains a value, or undef if unknown.
         sub has {
             my ($list, $value) = @_;
             for my $part (split /,/, $list) {
@@ -168,8 +171,8 @@ firewall_reasons() {
             }
             return 0;
         }
-        # Where a packet ends that enters a chain: it may be accepted, is dropped for sure, or goes on behind it.
-        sub end {
+        # Returns "accept" (possibly accepted), "drop" (certainly dropped) or "on" (falls through the chain).
+        sub verdict {
             my ($chain, $packet) = @_;
             my $left = 0;
             for my $rule (@{$rules{$chain}}) {
@@ -180,7 +183,7 @@ firewall_reasons() {
                 next if misses($rule, $packet);
                 my ($when, $then, $to) = $rule =~ /^(.*?) ?\b(accept|drop|reject|return|queue|jump|goto|xt target)\b ?(\S*)/ or next;
                 return "accept" if $then =~ /accept|queue/ || $then eq "xt target" && $to !~ /LOG/;
-                my $end = $then =~ /drop|reject/ ? "drop" : $then =~ /jump|goto/ ? end(($chain =~ /^(\S+ \S+ )/)[0] . $to, $packet) : "on";
+                my $end = $then =~ /drop|reject/ ? "drop" : $then =~ /jump|goto/ ? verdict(($chain =~ /^(\S+ \S+ )/)[0] . $to, $packet) : "on";
                 return $end if $end eq "accept";
                 if ($when eq "" && ($end eq "drop" || $then =~ /return|goto/)) { return $left ? "on" : $end }
                 $left = 1 if $then =~ /return|goto/;
@@ -197,9 +200,9 @@ firewall_reasons() {
                 my $in = $of_pod && $hook eq "input" ? "cni0" : $link;
                 my %packet = (%any, "ip saddr" => $address, "t(?:cp|h) dport" => $port, iif => $in, iifname => $in);
                 $packet{"fib daddr type"} = "local" if $hook eq "input";
-                my $end = end($chain, \%packet);
+                my $end = verdict($chain, \%packet);
                 next if $end eq "accept" || $end eq "on" && $policy ne "drop";
-                $from{$of_pod ? "pods" : "other members"} = 1;
+                $from{$of_pod ? "pods" : "other nodes"} = 1;
                 $ports{$port} = 1;
             }
             %from or next;
@@ -210,20 +213,20 @@ firewall_reasons() {
                 : $hook eq "input" ? "nft insert rule $chain ip saddr $range tcp dport { $list } accept; insert rule $chain ip saddr $pods accept"
                 : "nft insert rule $chain ip saddr $pods accept; insert rule $chain ip daddr $pods accept";
             $allow =~ s/^nft (.*)/nft "$1"/;
-            next if $said{$allow}++;
-            my $what = $hook eq "input" ? "what " . join(" and ", sort keys %from) . " send to port $list" : "what pods send each other";
-            print "its firewall drops $what: allow it by `$allow`\n";
+            next if $reported{$allow}++;
+            my $what = $hook eq "input" ? "traffic from " . join(" and ", sort keys %from) . " to port $list" : "pod-to-pod traffic";
+            print "firewall drops $what; allow it with `$allow`\n";
         }' "$link" "$range" "$POOLDECK_POD_CIDR" "$@"
 }
 
 check() {
-    found=$(reasons)
+    found=$(list_problems)
     [ -z "$found" ] || not_so "$found"
 }
 
 apply() {
     names=
-    for name in $(own_names); do
+    for name in $(hostnames); do
         timeout 2 getent hosts "$name" >/dev/null || names="$names $name"
     done
     if [ -n "$names" ]; then
@@ -231,7 +234,7 @@ apply() {
         say "added$names to /etc/hosts"
     fi
     packages_free || say "waiting for apt ($(packages_holder))"
-    wait_until 120 packages_free || later "apt is held ($(packages_holder))" 'it is tried again when that has ended'
-    found=$(reasons)
-    [ -z "$found" ] || fail "$found" 'mend it, or choose another server; leftovers go with `pooldeck server clean`'
+    wait_until 120 packages_free || later "apt is locked ($(packages_holder))" 'the step is retried when the lock is released'
+    found=$(list_problems)
+    [ -z "$found" ] || fail "$found" 'fix these problems or choose another server; `pooldeck server clean` removes the remains of an earlier pool'
 }

@@ -1,20 +1,22 @@
 # shellcheck shell=sh
-# Makes a stock server ready for kubeadm: names, swap, modules, sysctls, packages, containerd, images; undo puts back all but packages.
-# It must never start kubelet, restart containerd without a changed configuration, or touch a package that is already right.
-# Facts: a kubelet enabled before its configuration exists sits out RestartSec=10, so it is stopped and disabled; Debian's
-# containerd looks for CNI plugins in /usr/lib/cni, kubernetes-cni installs to /opt/cni/bin; `ctr` comes with containerd.
+# Prepares a server for kubeadm: /etc/hosts, swap, kernel modules, sysctls, packages, containerd and images.
+# Undo reverts everything except installed packages. The kubelet is never started, and containerd is restarted
+# only if its configuration changed.
+# Facts: a kubelet enabled before its configuration exists waits out RestartSec=10, so it is kept disabled.
+# Debian's containerd looks for CNI plugins in /usr/lib/cni, but kubernetes-cni installs to /opt/cni/bin.
+# `ctr` ships with containerd.
 needs_proxy() { true; }
 packages_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/null | sed -n 's/^.i //p'; }
-# Packages whose unpacking was cut off. For apt they are the newest version already, and all is well.
-packages_half() { dpkg-query -W -f '${db:Status-Status} ${binary:Package}\n' | sed -n 's/^half-installed //p'; }
-packages_tool() {
+# Lists packages whose unpacking was interrupted. apt considers them up to date.
+half_installed() { dpkg-query -W -f '${db:Status-Status} ${binary:Package}\n' | sed -n 's/^half-installed //p'; }
+apt_get() {
     packages_wait
-    # dpkg was cut off: it goes on where it stood, before anything else
+    # Finish an interrupted dpkg run first.
     for update in /var/lib/dpkg/updates/[0-9]*; do [ ! -e "$update" ] || { dpkg --force-confold --configure -a >"$work/apt" 2>&1 || :; break; }; done
     NEEDRESTART_SUSPEND=1 apt-get -q -y -o DPkg::Lock::Timeout=120 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 \
         -o Acquire::Retries=2 -o APT::Install-Recommends=false "$@" >"$work/apt" 2>&1 </dev/null
 }
-packages_source() {
+configure_repository() {
     case $POOLDECK_PACKAGES in *' '*) from=$POOLDECK_PACKAGES ;; *) from="$POOLDECK_PACKAGES /" ;; esac
     if [ -n "$POOLDECK_PACKAGES_KEY" ]; then
         packages_key
@@ -27,11 +29,11 @@ packages_source() {
     put /etc/apt/sources.list.d/pooldeck.list 644 "# $MARK
 deb $trust $from"
 }
-# What https needs, and nothing that is installed here brings.
-authorities() {
-    case "$POOLDECK_PACKAGES $POOLDECK_PACKAGES_KEY" in *https:*) ;; *) ! plain_images || return 0 ;; esac
-    [ -e /etc/ssl/certs/ca-certificates.crt ] || { packages_tool update || :; packages_tool install ca-certificates; } ||
-        packages_failed 'ca-certificates cannot be installed, and https needs them'
+# HTTPS needs ca-certificates, and none of the other packages depends on it.
+install_ca_certificates() {
+    case "$POOLDECK_PACKAGES $POOLDECK_PACKAGES_KEY" in *https:*) ;; *) ! insecure_registry || return 0 ;; esac
+    [ -e /etc/ssl/certs/ca-certificates.crt ] || { apt_get update || :; apt_get install ca-certificates; } ||
+        packages_failed 'failed to install ca-certificates, which HTTPS requires'
 }
 packages_key() {
     [ ! -s /etc/apt/keyrings/pooldeck.asc ] || return 0
@@ -49,67 +51,68 @@ key_fingerprint() {
     [ "${1:-0}" = 153 ] || { say unknown; return 0; }
     head -c $(($2 * 256 + $3 + 3)) "$work/raw" | sha1sum | cut -d ' ' -f 1
 }
-# packages_install NAME[=VERSION]…: our own list first, since the distribution's may be fresh, or out of reach on a site with a mirror.
+# packages_install NAME[=VERSION]...: first updates only the Kubernetes repository, because the distribution's
+# lists may be current already, or unreachable on an air-gapped site.
 packages_install() {
     if [ -z "${lists:-}" ]; then
-        packages_tool update -o Dir::Etc::sourcelist=/etc/apt/sources.list.d/pooldeck.list -o Dir::Etc::sourceparts=- -o APT::Get::List-Cleanup=0 ||
+        apt_get update -o Dir::Etc::sourcelist=/etc/apt/sources.list.d/pooldeck.list -o Dir::Etc::sourceparts=- -o APT::Get::List-Cleanup=0 ||
             packages_failed "the package list of $POOLDECK_PACKAGES cannot be fetched"
-        lists=ours
+        lists=kubernetes
     fi
-    half=$(packages_half)
-    # shellcheck disable=SC2086 # one word is one package
-    packages_tool install ${half:+--reinstall} --allow-downgrades --allow-change-held-packages $half "$@" && return 0
-    [ "$lists" = ours ] || packages_failed "installing $* failed"
+    half=$(half_installed)
+    # shellcheck disable=SC2086 # word splitting is intended
+    apt_get install ${half:+--reinstall} --allow-downgrades --allow-change-held-packages $half "$@" && return 0
+    [ "$lists" = kubernetes ] || packages_failed "failed to install $*"
     say 'fetching all package lists'
-    packages_tool update || :
+    apt_get update || :
     lists=all
     packages_install "$@"
 }
 packages_failed() {
     grep -E '^(E|W):' "$work/apt" | tail -n 6
-    later "$1" 'the lines above are from apt; look at its sources, its proxy and the mirror'
+    later "$1" 'see the apt errors in the step output; check the apt sources, proxy and mirror'
 }
 
 work=/run/pooldeck/prepare
 version=${POOLDECK_VERSION:-v0}
 version=${version#v}
-# The API's name stands once for each control plane: who asks it tries one after the other.
+# One /etc/hosts line per control plane. Clients try them in order.
 endpoint_lines=$(for address in ${POOLDECK_ENDPOINT_IP:-}; do say "$address ${POOLDECK_ENDPOINT:-}"; done)
-first_packages() {
+missing_runtime_packages() {
     has containerd || say containerd
     has runc || say runc
-    pinned kubeadm
+    missing_pinned kubeadm
 }
-rest_packages() {
+missing_node_packages() {
     for name in conntrack socat ethtool ebtables iptables kubernetes-cni; do
         [ -n "$(packages_version "$name")" ] || say "$name"
     done
-    pinned kubelet
-    pinned kubectl
+    missing_pinned kubelet
+    missing_pinned kubectl
 }
-pinned() {
+missing_pinned() {
     case $(packages_version "$1") in
         "$version-"*) ;;
         *) say "$1=$version-*" ;;
     esac
 }
 
-# containerd_version prints major and minor as one number: 106, 107, 200, 201.
+# Prints major * 100 + minor: 106, 107, 200, 201.
 containerd_version() { containerd --version | sed -n 's/.* v\{0,1\}\([0-9]*\)\.\([0-9]*\)\..*/\1 \2/p' | { read -r major minor && echo $((major * 100 + minor)); }; }
 sandbox_image() {
     [ -z "${POOLDECK_SANDBOX_IMAGE:-}" ] || { say "$POOLDECK_SANDBOX_IMAGE"; return 0; }
     all_images | grep '/pause:'
 }
-# images_listed asks kubeadm once, which takes a tenth of a second and more.
-images_listed() { listed=$(kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" --image-repository "$POOLDECK_IMAGES" 2>/dev/null) || :; }
+# Caches the list, because kubeadm takes at least 0.1 s to start.
+load_image_list() { listed=$(kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" --image-repository "$POOLDECK_IMAGES" 2>/dev/null) || :; }
 all_images() { say "$listed"; }
-images_of_role() {
+role_images() {
     if [ "$POOLDECK_ROLE" = worker ]; then all_images | grep -E '/(pause|kube-proxy):'; else all_images; fi
 }
 containerd_config() {
     bin_dirs="bin_dir = '/opt/cni/bin'"
     if [ "$(containerd_version)" -ge 200 ]; then
-        # Since 2.1 it is a list, and naming both, a default included, is an error.
+        # containerd 2.1 takes a list, and rejects bin_dir together with its default bin_dirs.
         [ "$(containerd_version)" -lt 201 ] || bin_dirs="bin_dirs = ['/opt/cni/bin']"
         images="plugins.'io.containerd.cri.v1.images'" runtime="plugins.'io.containerd.cri.v1.runtime'"
         printf "# %s\nversion = 3\n[%s.pinned_images]\n  sandbox = '%s'\n" "$MARK" "$images" "$(sandbox_image)"
@@ -124,39 +127,39 @@ containerd_config() {
     printf '[%s.containerd.runtimes.runc.options]\n  SystemdCgroup = true' "$runtime"
 }
 registry() { say "${POOLDECK_IMAGES%%/*}"; }
-# A mirror of packages may speak plain http, and Kubernetes' own registry never does. One of the site's own that speaks https is asked so first.
-plain_images() { [ "$POOLDECK_PLAIN_HTTP" = 1 ] && [ "$(registry)" != registry.k8s.io ]; }
+# An insecure registry is tried over HTTPS first, then HTTP. registry.k8s.io always requires HTTPS.
+insecure_registry() { [ "$POOLDECK_PLAIN_HTTP" = 1 ] && [ "$(registry)" != registry.k8s.io ]; }
 hosts_file() { say "/etc/containerd/certs.d/$(registry)/hosts.toml"; }
 hosts_toml() { printf '# %s\nserver = "http://%s"\n[host."https://%s"]\n  capabilities = ["pull", "resolve"]' "$MARK" "$(registry)" "$(registry)"; }
-# In a file of root's: a proxy's address may hold a password, and everybody may ask systemd for what stands in a unit.
+# A root-only file: a proxy URL may contain a password, and any user can read unit properties.
 proxy_env=$STATE/kept/proxy
-proxy_words() {
+proxy_variables() {
     for name in http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY; do ! value=$(printenv "$name") || say "$name=$value"; done
 }
 proxy_dropin() { printf '# %s\n[Service]\nEnvironmentFile=-%s' "$MARK" "$proxy_env"; }
-containerd_configured() {
+configure_containerd() {
     [ "$(containerd_version)" -ge 106 ] ||
-        fail "$(containerd --version | cut -d ' ' -f 1,3) is too old for Kubernetes $POOLDECK_VERSION" 'offer containerd 1.6 or newer in the package repository'
-    ! plain_images || { keep "$(hosts_file)"; put "$(hosts_file)" 644 "$(hosts_toml)"; }
+        fail "$(containerd --version | cut -d ' ' -f 1,3) is too old for Kubernetes $POOLDECK_VERSION" 'provide containerd 1.6 or newer in the package repository'
+    ! insecure_registry || { keep "$(hosts_file)"; put "$(hosts_file)" 644 "$(hosts_toml)"; }
     keep /etc/containerd/config.toml
-    put_for_containerd /etc/containerd/config.toml 644 "$(containerd_config)"
+    write_containerd_file /etc/containerd/config.toml 644 "$(containerd_config)"
     if [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ]; then
-        put_for_containerd "$proxy_env" 600 "$(proxy_words)"
-        put_for_containerd /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf 644 "$(proxy_dropin)"
+        write_containerd_file "$proxy_env" 600 "$(proxy_variables)"
+        write_containerd_file /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf 644 "$(proxy_dropin)"
         systemctl daemon-reload
     fi
     systemctl -q is-enabled containerd || systemctl -q enable containerd
     if noted containerd-restart; then systemctl restart containerd; else systemctl start containerd; fi
-    wait_until 30 test -S /run/containerd/containerd.sock || later 'containerd does not start' 'look at `journalctl -u containerd`'
+    wait_until 30 test -S /run/containerd/containerd.sock || later 'containerd failed to start' 'check `journalctl -u containerd`'
     forget_note containerd-restart
 }
-# Noted first: who is killed before the restart leaves files that are right, and a containerd that has not read them.
-put_for_containerd() { is "$1" "$3" || { note containerd-restart; put "$@"; }; }
+# Records the pending restart first, so that it still happens if this step is interrupted.
+write_containerd_file() { is "$1" "$3" || { note containerd-restart; put "$@"; }; }
 images_missing() {
-    here=$(timeout 20 ctr -n k8s.io images ls -q) || cannot_tell 'containerd does not answer'
-    images_of_role | grep -vxF "${here:--}" || :
+    present=$(timeout 20 ctr -n k8s.io images ls -q) || cannot_tell 'containerd is not responding'
+    role_images | grep -vxF "${present:--}" || :
 }
-# Three at a time: a registry's link is seldom filled by one.
+# Three in parallel, because a single pull rarely saturates the link.
 pull_images() {
     # shellcheck disable=SC2016 # for the inner shell
     images_missing | xargs -r -P 3 -n 1 sh -c 'ctr -n k8s.io images pull --hosts-dir /etc/containerd/certs.d "$2" >"$1/pull.$$" 2>&1 &&
@@ -164,23 +167,23 @@ pull_images() {
 }
 
 modules='overlay br_netfilter'
-module_there() {
+module_loaded() {
     case $1 in
         overlay) grep -qw overlay /proc/filesystems ;;
         *) [ -e /proc/sys/net/bridge ] ;;
     esac
 }
-modules_on() {
+load_modules() {
     for module in $modules; do
-        module_there "$module" && continue
-        modprobe "$module" 2>/dev/null || fail "the kernel module $module cannot be loaded" 'install the kernel'"'"'s modules package'
+        module_loaded "$module" && continue
+        modprobe "$module" 2>/dev/null || fail "failed to load kernel module $module" 'install the modules package for the running kernel'
         note "module-$module"
     done
     put /etc/modules-load.d/pooldeck.conf 644 "# $MARK
 $(printf %s "$modules" | tr " " "\n")"
 }
 sysctls='net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables net.bridge.bridge-nf-call-ip6tables'
-sysctls_on() {
+set_sysctls() {
     text="# $MARK"
     for key in $sysctls; do
         file=/proc/sys/$(printf %s "$key" | tr . /)
@@ -188,33 +191,34 @@ sysctls_on() {
 $key = 1"
         [ "$(cat "$file")" != 1 ] || continue
         grep -qs "^$file " "$STATE/kept/sysctl" || printf '%s %s\n' "$file" "$(cat "$file")" >>"$STATE/kept/sysctl"
-        echo 1 >"$file" || fail "$key cannot be set" 'look at what protects the kernel settings of this server'
+        echo 1 >"$file" || fail "failed to set sysctl $key" 'check that /proc/sys is writable'
     done
     [ ! -e "$STATE/kept/sysctl" ] || sync "$STATE/kept/sysctl"
     put /etc/sysctl.d/90-pooldeck.conf 644 "$text"
 }
-# What kubelet and kube-proxy set by themselves: kept, so that it comes back. A server that routes 127.0.0.0/8 shows its own services.
-others_sysctls='net.ipv4.conf.all.route_localnet vm.overcommit_memory kernel.panic kernel.panic_on_oops'
-sysctls_kept() {
-    for key in $others_sysctls; do
+# The kubelet and kube-proxy change these, so save them for undo. Leaving route_localnet on would expose
+# loopback services to the network.
+kubernetes_sysctls='net.ipv4.conf.all.route_localnet vm.overcommit_memory kernel.panic kernel.panic_on_oops'
+save_sysctls() {
+    for key in $kubernetes_sysctls; do
         file=/proc/sys/$(printf %s "$key" | tr . /)
         [ ! -r "$file" ] || grep -qs "^$file " "$STATE/kept/sysctl" || printf '%s %s\n' "$file" "$(cat "$file")" >>"$STATE/kept/sysctl"
     done
 }
-sysctl_reason() {
+wrong_sysctls() {
     for key in $sysctls; do
         [ "$(cat "/proc/sys/$(printf %s "$key" | tr . /)" 2>/dev/null)" = 1 ] || say "$key is not 1"
     done
 }
 
-# Swap: files of fstab, units and zram; what was there is kept, so that it comes back.
+# Swap can come from fstab, systemd units or zram. The original state is saved for undo.
 fstab_swap='^[^#[:space:]][^[:space:]]*[[:space:]]+[^[:space:]]+[[:space:]]+swap[[:space:]]'
 swap_units() { systemctl list-units --type=swap --all --plain --no-legend 2>/dev/null | awk '$2 != "masked" {print $1}'; }
-swap_on() { tail -n +2 /proc/swaps | grep -q .; }
-swap_off() {
+swap_active() { tail -n +2 /proc/swaps | grep -q .; }
+disable_swap() {
     if [ -f /etc/fstab ] && grep -qE "$fstab_swap" /etc/fstab; then
         rewrite /etc/fstab sed -E "s/($fstab_swap)/# pooldeck-swap \\1/" /etc/fstab
-        # Its swap units go before they could be listed below; without any, the next reading of the units is soon enough.
+        # Drop the units generated from fstab before the loop below lists them.
         [ -z "$(swap_units)" ] || systemctl daemon-reload
     fi
     for unit in zramswap.service zram-config.service; do
@@ -222,43 +226,43 @@ swap_off() {
         say "$unit" >>"$STATE/kept/swap-services"
         systemctl -q disable --now "$unit"
     done
-    if swap_on; then awk 'NR > 1 {print $1}' /proc/swaps >>"$STATE/kept/swap"; sync "$STATE/kept/swap"; fi
+    if swap_active; then awk 'NR > 1 {print $1}' /proc/swaps >>"$STATE/kept/swap"; sync "$STATE/kept/swap"; fi
     for unit in $(swap_units); do
-        # Noted first: what is changed and not noted would never come back.
+        # Record before changing, or an interruption would lose the undo information.
         say "$unit" >>"$STATE/kept/swap-units"
         sync "$STATE/kept/swap-units"
-        # A partition has a unit for each of its names, and all end with the first: the others are not loaded any more.
+        # A partition has one unit per device name. Stopping the first unloads the others.
         systemctl -q stop "$unit" 2>/dev/null || :
         systemctl -q mask "$unit" 2>/dev/null && continue
-        # A unit of the operator's own cannot be masked: it is a file already.
+        # A unit file in /etc/systemd/system cannot be masked.
         if systemctl -q is-enabled "$unit" 2>/dev/null; then
             say "$unit" >>"$STATE/kept/swap-services"
             systemctl -q disable "$unit"
         fi
     done
-    if swap_on; then
-        swapoff -a || fail 'swap cannot be turned off' 'free memory on this server, then try again'
-        say 'swap is off and stays off'
+    if swap_active; then
+        swapoff -a || fail 'failed to disable swap' 'free memory on this server, then try again'
+        say 'disabled swap'
     fi
 }
 
 check() {
-    [ ! -L /run/systemd/system/kubelet.service ] || { not_so 'kubelet is masked until its package is there'; return; }
-    hosts_has endpoint "$endpoint_lines" || { not_so 'the pool'"'"'s name is not in /etc/hosts'; return; }
-    ! swap_on || { not_so 'swap is on'; return; }
-    ! grep -qsE "$fstab_swap" /etc/fstab || { not_so '/etc/fstab turns swap on'; return; }
-    reason=$(sysctl_reason)
+    [ ! -L /run/systemd/system/kubelet.service ] || { not_so 'kubelet is still masked'; return; }
+    hosts_has endpoint "$endpoint_lines" || { not_so 'the API endpoint is missing from /etc/hosts'; return; }
+    ! swap_active || { not_so 'swap is enabled'; return; }
+    ! grep -qsE "$fstab_swap" /etc/fstab || { not_so 'swap is enabled in /etc/fstab'; return; }
+    reason=$(wrong_sysctls)
     [ -z "$reason" ] || { not_so "$reason"; return; }
     [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || { not_so 'kernel settings would not survive a reboot'; return; }
-    missing="$(first_packages)$(rest_packages)"
+    missing="$(missing_runtime_packages)$(missing_node_packages)"
     [ -z "$missing" ] || { not_so "packages are missing: $(printf '%s' "$missing" | tr '\n' ' ')"; return; }
-    images_listed
-    is /etc/containerd/config.toml "$(containerd_config)" || { not_so 'containerd is configured otherwise'; return; }
-    ! plain_images || is "$(hosts_file)" "$(hosts_toml)" || { not_so 'the registry is not configured'; return; }
-    systemctl -q is-active containerd || { not_so 'containerd does not run'; return; }
-    ! noted containerd-restart || { not_so 'containerd has not read its configuration'; return; }
+    load_image_list
+    is /etc/containerd/config.toml "$(containerd_config)" || { not_so 'containerd configuration differs'; return; }
+    ! insecure_registry || is "$(hosts_file)" "$(hosts_toml)" || { not_so 'the registry is not configured'; return; }
+    systemctl -q is-active containerd || { not_so 'containerd is not running'; return; }
+    ! noted containerd-restart || { not_so 'containerd needs a restart'; return; }
     [ -e /var/lib/kubelet/config.yaml ] || { ! systemctl -q is-active kubelet && ! systemctl -q is-enabled kubelet 2>/dev/null; } ||
-        { not_so 'kubelet is to run without a configuration'; return; }
+        { not_so 'kubelet is enabled without a configuration'; return; }
     missing=$(images_missing) || cannot_tell "$missing"
     [ -z "$missing" ] || not_so "images are missing: $(printf '%s' "$missing" | tr '\n' ' ')"
 }
@@ -266,34 +270,34 @@ check() {
 apply() {
     mkdir -p "$work" "$STATE/kept"
     hosts_put endpoint "$endpoint_lines"
-    swap_off
-    modules_on
-    sysctls_kept
-    sysctls_on
-    authorities
-    packages_source
-    first=$(first_packages)
-    # shellcheck disable=SC2086 # one word is one package
+    disable_swap
+    load_modules
+    save_sysctls
+    set_sysctls
+    install_ca_certificates
+    configure_repository
+    first=$(missing_runtime_packages)
+    # shellcheck disable=SC2086 # word splitting is intended
     [ -z "$first" ] || packages_install $first
-    images_listed
-    containerd_configured
+    load_image_list
+    configure_containerd
     pull_images &
     puller=$!
-    rest=$(rest_packages)
-    # Its package starts kubelet, which has no configuration yet and would only end and be started again.
+    rest=$(missing_node_packages)
+    # The package starts the kubelet, which would crash-loop without a configuration.
     [ -e /var/lib/kubelet/config.yaml ] || systemctl -q mask --runtime kubelet 2>/dev/null || :
     # shellcheck disable=SC2086
     [ -z "$rest" ] || packages_install $rest
     packages_hold hold
     if [ -e /var/lib/kubelet/config.yaml ]; then
-        kubelet_unmasked
+        unmask_kubelet
     else
-        # A masked unit is not disabled, only said to be. disable reads all units anew, as unmask would.
+        # `disable` has no effect on a masked unit. It also reloads systemd, so removing the link is enough.
         rm -f /run/systemd/system/kubelet.service
         systemctl -q disable --now kubelet
     fi
-    wait "$puller" || later 'images cannot be pulled' 'the lines above are from the registry'
+    wait "$puller" || later 'failed to pull images' 'see the registry errors in the step output'
     rm -rf "$work"
 }
 
-undo() { unprepare; }
+undo() { undo_prepare; }

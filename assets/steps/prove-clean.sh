@@ -2,7 +2,7 @@
 # Verifies that nothing from pooldeck or Kubernetes remains on this server except packages. Read-only.
 # Anything that cannot be inspected makes the result unknown. leave.sh defines what to look for.
 check() {
-    traces=$(traces) || cannot_tell "$traces"
+    traces=$(list_leftovers) || cannot_tell "$traces"
     [ -z "$traces" ] || not_so "$traces"
 }
 

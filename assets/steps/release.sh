@@ -10,7 +10,7 @@ check() {
 
 apply() {
     # Remove the claim last, so that an interrupted release fails its check and is retried.
-    copies_away
+    remove_state_copies
     rm -rf "$STATE/kept" "$STATE/made" /etc/motd.d/pooldeck
     rmdir /etc/motd.d 2>/dev/null || :
     rm -f "$STATE/claim"

@@ -7,7 +7,7 @@ check() {
     for file in /etc/kubernetes/manifests/* /etc/kubernetes/*.conf; do
         [ ! -e "$file" ] || { not_so "\`$file\` still exists"; return; }
     done
-    containers=$(of_pods containers) || {
+    containers=$(ctr_list containers) || {
         ! systemctl -q is-active containerd || cannot_tell 'containerd is not responding'
         not_so 'containerd is stopped but still has data' # apply starts it
         return
@@ -17,6 +17,6 @@ check() {
 
 apply() {
     reset_kubernetes
-    containers_away
+    remove_containers
     say 'reset'
 }

@@ -49,7 +49,7 @@ waits_for_apt() {
     expect 0 s07 claim apply
     on s07 sh -c 'systemd-run -q --unit=holder python3 -c "import fcntl, time; f = open(\"/var/lib/dpkg/lock-frontend\", \"w\"); fcntl.lockf(f, fcntl.LOCK_EX); time.sleep(25)"'
     sleep 1
-    expect 1 s07 preflight check; holds 'apt is held (pid '
+    expect 1 s07 preflight check; holds 'apt is locked (pid '
     expect 0 s07 prepare apply; holds 'waiting for apt (pid '
     expect 0 s07 prepare check
 }

@@ -45,8 +45,8 @@ in_the_way() {
     variables() { printf '%s\n' POOLDECK_NOW=$(($(date +%s) + 3600)) POOLDECK_MIN_DISK=99000000000000 "POOLDECK_INBOUND=${address[s01]}:10250" "POOLDECK_POD_CIDR=$pods.0.0/16" "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:9" POOLDECK_VERSION=v1.35.0; }
     until on "$1" python3 -c 'import socket; socket.create_connection(("127.0.0.1", 10250))' 2>/dev/null; do sleep 0.1; done
     expect 1 "$1" preflight check
-    holds 'does not resolve'; holds 'clock is off by'; holds 'are needed'; holds 'port 10250 is taken'; holds ':9 cannot be reached'; holds 'is left from another Kubernetes'; holds 'wants cgroup v2'
-    holds 'its firewall drops what other members send to port 10250'; holds 'names 127.0.0.1'
+    holds 'does not resolve'; holds 'clock is off by'; holds 'MiB required'; holds 'port 10250 is in use'; holds ':9 is unreachable'; holds 'is from another Kubernetes'; holds 'requires cgroup v2'
+    holds 'firewall drops traffic from other nodes to port 10250'; holds 'nameserver 127.0.0.1'
     ! grep -q ':8080' "$log/out" || die 'a mirror that answers was blamed'
     expect 1 "$1" preflight apply
     ! grep -q 'does not resolve' "$log/out" || die 'the name was not mended'

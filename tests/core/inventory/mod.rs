@@ -158,7 +158,7 @@ fn fifo_is_rejected_without_blocking() {
     assert!(status.success());
     let errors = inventory::read(dir.path()).unwrap_err();
     let text = errors[0].to_string();
-    assert!(text.contains("it is no file"), "{text}");
+    assert!(text.contains("not a regular file"), "{text}");
 }
 
 #[test]

@@ -179,7 +179,7 @@ fn clean_rejects_disabled_server() {
         server: name("s01"),
     });
     let error = fixture.plan(&clean).unwrap_err().to_string();
-    assert!(error.contains("not offered"), "{error}");
+    assert!(error.contains("disabled"), "{error}");
 }
 
 #[test]

@@ -68,9 +68,9 @@ async fn acknowledgement_records_author_and_expires() {
             reason: reason.to_owned(),
         }))
     };
-    assert_rejected(&acknowledge(10, " ").await, "a reason is missing");
-    assert_rejected(&acknowledge(-1, "known").await, "has gone");
-    assert_rejected(&acknowledge(100 * 24 * 60, "known").await, "too far");
+    assert_rejected(&acknowledge(10, " ").await, "a reason is required");
+    assert_rejected(&acknowledge(-1, "known").await, "in the past");
+    assert_rejected(&acknowledge(100 * 24 * 60, "known").await, "more than 90 days");
     let unacknowledge =
         || CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(problem.clone()));
     assert_rejected(&site.submit(unacknowledge()).await, "is not acknowledged");

@@ -109,7 +109,7 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
         );
         let advice = runbook::for_server(&world, server);
         assert!(
-            advice[0].contains("log in with your agent again"),
+            advice[0].contains("reconnect your SSH agent"),
             "{advice:?}"
         );
         let row = world.server(server).unwrap();

@@ -165,7 +165,7 @@ async fn duplicate_host_is_neither_spare_nor_cleanable() {
     let found = server_state(&snapshot.fleet, Some(observed), &second, now);
     assert_eq!(
         found,
-        ServerState::Unknown(format!("it is the machine of {member}"))
+        ServerState::Unknown(format!("same machine ID as {member}"))
     );
     captain.abort();
 }

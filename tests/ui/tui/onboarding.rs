@@ -63,7 +63,7 @@ fn it_opens_by_itself_where_nothing_is_offered_and_nothing_was_made() {
 #[test]
 fn every_server_is_listed_at_once_with_its_reason_when_the_network_is_down() {
     let mut snapshot = world().snapshot;
-    for (name, seen) in &mut snapshot.observed.servers {
+    for seen in snapshot.observed.servers.values_mut() {
         *seen = ServerStatus {
             last_attempt: Some(fixture::ago(5)),
             error: Some(ConnectError::new(
