@@ -22,7 +22,7 @@ impl ControllerState {
             return None;
         };
         let answered = run.answers.iter().any(|it| it.reply == Reply::Another);
-        let wanted = answered || resize.if_blocked == IfBlocked::Another;
+        let wanted = answered || resize.if_blocked == IfBlocked::Suggest;
         if !wanted || run.rollback.is_some() || run.reverted.is_empty() {
             return None;
         }
@@ -49,7 +49,9 @@ impl ControllerState {
                 let reason = match found {
                     Ok(plan) => {
                         let blocked = plan.summary.all_blocked(1).into_iter().next();
-                        blocked.or(plan.summary.cannot_shrink).unwrap_or_default()
+                        blocked
+                            .or(plan.summary.cannot_shrink.map(|it| it.message))
+                            .unwrap_or_default()
                     }
                     Err(error) => error.to_string(),
                 };

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     model::{ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit},
-    plan::{Action, Phase, RunsOn, Step, accepted_workloads, script, script::RunEnv},
+    plan::{Action, Phase, RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
 };
@@ -544,7 +544,7 @@ impl<T: Transport> StepTask<T> {
     /// operator has not confirmed, because the plan may be hours old.
     pub(super) async fn initial_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
         let checked = self.run_check().await?;
-        let Some(confirmed) = accepted_workloads(&self.step) else {
+        let Some(confirmed) = &self.step.policy.accepted_workloads else {
             return Ok(checked);
         };
         if !matches!(checked, Ok(CheckOutcome::Unsatisfied(_))) {

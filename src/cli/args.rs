@@ -320,7 +320,7 @@ pub struct ResizeArgs {
         long,
         value_enum,
         value_name = "wait|back|another",
-        default_value = "back",
+        default_value = "revert",
         hide_possible_values = true
     )]
     pub if_blocked: IfBlockedArg,
@@ -332,17 +332,17 @@ pub enum IfBlockedArg {
     /// Wait for a person.
     Wait,
     /// Put the server back.
-    Back,
+    Revert,
     /// Put it back and end by naming another, with the command.
-    Another,
+    Suggest,
 }
 
 impl From<IfBlockedArg> for IfBlocked {
     fn from(blocked: IfBlockedArg) -> Self {
         match blocked {
             IfBlockedArg::Wait => Self::Wait,
-            IfBlockedArg::Back => Self::Back,
-            IfBlockedArg::Another => Self::Another,
+            IfBlockedArg::Revert => Self::Revert,
+            IfBlockedArg::Suggest => Self::Suggest,
         }
     }
 }

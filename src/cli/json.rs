@@ -121,7 +121,6 @@ fn moves(moves: &[MemberChange]) -> Vec<Value> {
             "role": it.role,
             "capacity": capacity(it.capacity),
             "why": it.reason,
-            "undo_line": it.rollback,
         })
     };
     moves.iter().map(one).collect()

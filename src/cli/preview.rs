@@ -15,6 +15,7 @@ pub fn lines(plan: &Plan, times: &StepTimings, common: &CommonArgs) -> Vec<Strin
     let summary = &plan.summary;
     let mut lines = vec![format!("{}    plan {}", summary.title, plan.id.short())];
     section(&mut lines, "LOST", &summary.all_lost(usize::MAX));
+    section(&mut lines, "WARNING", &summary.disruptions());
     section(&mut lines, "BLOCKED", &summary.all_blocked(usize::MAX));
     section(&mut lines, "MOVES", summary.pods.moves().as_slice());
     if plan.request.pool().is_some() {
@@ -43,7 +44,9 @@ pub fn lines(plan: &Plan, times: &StepTimings, common: &CommonArgs) -> Vec<Strin
     section(&mut lines, "UNKNOWN", &summary.unknown);
     section(&mut lines, "TIME", times.describe(plan).as_slice());
     section(&mut lines, "NOTE", &summary.notes);
-    section(&mut lines, "WHY", summary.cannot_shrink.as_slice());
+    section(&mut lines, "ROLLBACK", &summary.rollback);
+    let reason = summary.cannot_shrink.as_ref().map(ToString::to_string);
+    section(&mut lines, "WHY", reason.as_slice());
     if !plan.is_empty() {
         lines.push(String::new());
         lines.push(with_program(&common.program(), &plan.command_line()));
@@ -74,9 +77,6 @@ fn moves(lines: &mut Vec<String>, label: &str, moves: &[MemberChange]) {
             gib(memory),
             it.reason
         ));
-        if !it.rollback.is_empty() {
-            lines.push(format!("{:LABEL_WIDTH$}{:width$}  {}", "", "", it.rollback));
-        }
         label = "";
     }
 }

@@ -3,16 +3,43 @@
 //! Requires a pending cleanup record or a claim of this fleet, so foreign installations are never
 //! touched.
 
-use std::collections::BTreeSet;
+use serde::{Deserialize, Serialize};
 
+use super::Operation;
 use crate::{
     model::{Facts, PendingCleanup, Pool, PoolName, Role, ServerName, ServerState, server_state},
     plan::{
-        Action, Clean, PlanContext, PlanError, PlanSummary, Request, RunPolicy, Step, builder,
+        Action, PlanContext, PlanError, PlanSummary, Request, RunPolicy, Step, WarningKind,
+        builder,
+        command::CommandLine,
         draft::Draft,
-        env::{BESIDE, Env, env},
+        env::{Env, env},
     },
 };
+
+/// Cleans up a server that left a pool without verified cleanup.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Clean {
+    pub server: ServerName,
+}
+
+impl Operation for Clean {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        clean(context, self)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("server clean", &self.server)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        None
+    }
+
+    fn server(&self) -> Option<&ServerName> {
+        Some(&self.server)
+    }
+}
 
 /// Returns the steps of a pending cleanup. With `pool_exists`, they also delete the Node object.
 pub fn cleanup_steps(
@@ -29,33 +56,18 @@ pub fn cleanup_steps(
     builder::clean(name, pool_exists, true, &identity)
 }
 
-/// Returns the foreign workloads that the operator accepted for a destructive cleanup step, or
-/// `None` for any other step.
-pub fn accepted_workloads(step: &Step) -> Option<BTreeSet<&str>> {
-    let destructive = matches!(
-        step.action,
-        Action::StopKubelet | Action::Reset | Action::Clean
-    );
-    let accepted = step.env.get(BESIDE).filter(|_| destructive)?;
-    Some(accepted.lines().collect())
-}
+const FOREIGN_HINT: &str =
+    "pooldeck only removes its own installations; contact the server's owner";
 
-pub(crate) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError> {
+fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError> {
     let name = &request.server;
-    let Some(server) = context.fleet.servers.get(name) else {
-        return Err(PlanError::NoSuchServer(name.clone()));
-    };
-    let reject = |reason: String, hint: &str| PlanError::NotUsable {
-        what: "cleaned",
-        server: name.clone(),
-        reason,
-        hint: hint.to_owned(),
-    };
+    let server = context.server(name)?;
+    let reject = |reason: String, hint: &str| PlanError::cannot("clean", name, reason, hint);
     // A disabled server is never changed, even if its cleanup is pending.
     if !server.enabled {
         return Err(reject(
             ServerState::Disabled.to_string(),
-            "`pooldeck_use: true` in the inventory lets it be cleaned",
+            "enable it with `pooldeck_use: true` in the inventory",
         ));
     }
     let status = context.observed.servers.get(name);
@@ -64,18 +76,15 @@ pub(crate) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft,
         ServerState::Spare | ServerState::Ineligible(_) => return Ok(empty_plan(request)),
         ServerState::Member(pool) => {
             return Err(reject(
-                format!("it is in pool {pool}"),
-                "take it out first: `pooldeck pool resize POOL --remove SERVER`",
+                format!("it is a member of pool \"{pool}\""),
+                &format!("remove it with `pooldeck pool resize {pool} --remove {name}`"),
             ));
         }
         other @ ServerState::Foreign(_) => {
-            return Err(reject(
-                other.to_string(),
-                "only what pooldeck left is cleaned; this is somebody else's",
-            ));
+            return Err(reject(other.to_string(), FOREIGN_HINT));
         }
         other => {
-            let hint = context.hint(name, "only what pooldeck left is cleaned");
+            let hint = context.hint(name, "pooldeck only removes its own installations");
             return Err(reject(other.to_string(), &hint));
         }
     }
@@ -84,10 +93,10 @@ pub(crate) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft,
         .and_then(|status| status.facts.as_ref());
     let Some(facts) = facts else {
         let reason = status.and_then(|status| status.error.as_ref());
-        let reason = reason.map_or("never seen", |error| error.kind.label());
+        let reason = reason.map_or("not probed yet", |error| error.kind.label());
         return Err(reject(
-            format!("it cannot be seen ({reason})"),
-            "it is cleaned when it is seen again, by itself where its claim is ours",
+            format!("it is unavailable ({reason})"),
+            "restore SSH access; a server with this fleet's claim is then cleaned automatically",
         ));
     };
     let pending = context.fleet.pending_cleanups.get(name);
@@ -95,8 +104,8 @@ pub(crate) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft,
         && facts.machine.as_ref() != Some(&pending.machine)
     {
         return Err(reject(
-            "another machine has this name than the one that owes".to_owned(),
-            "`pooldeck server forget` lets the old one go",
+            "its machine ID has changed since it left the pool".to_owned(),
+            &format!("if the old machine is gone, run `pooldeck server forget {name}`"),
         ));
     }
     if let Some(claim) = facts
@@ -104,10 +113,7 @@ pub(crate) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft,
         .as_ref()
         .filter(|claim| !claim.belongs_to(&context.fleet.id))
     {
-        return Err(reject(
-            claim.describe(),
-            "only what pooldeck left is cleaned; this is somebody else's",
-        ));
+        return Err(reject(claim.describe(), FOREIGN_HINT));
     }
     let former_pool = pending.map(|pending| pending.pool.clone()).or_else(|| {
         let claim = facts.claim.as_ref()?;
@@ -149,26 +155,23 @@ pub(crate) fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft,
 /// copy of one.
 fn warn_unexplained_claim(draft: &mut Draft, name: &ServerName, facts: &Facts) {
     if let Some(cluster) = &facts.cluster {
-        let membership =
-            format!("the place of {name} in the cluster {cluster}, with all that runs on it now");
-        draft.summary.lost.insert(0, membership);
+        let membership = format!("the membership of {name} in cluster {cluster}, and all its pods");
+        draft
+            .summary
+            .warn(WarningKind::ServiceLoss, cluster, membership);
     }
     let by = facts.claim.as_ref().map_or_else(String::new, |claim| {
-        format!(
-            ", written by {} with the store `{}`",
-            claim.holder, claim.store
-        )
+        format!(" (written by {}, store {})", claim.holder, claim.store)
     });
     draft.summary.unknown.push(format!(
-        "our own record does not explain its claim{by}: where this store is a copy of that one, its pool lives there and loses this server"
+        "this store has no record of the claim{by}; if the store is an outdated copy, {name} may belong to a live pool"
     ));
-    draft.require_name(name, "our record does not explain its claim".to_owned());
+    draft.require_name(name, "this store has no record of its claim".to_owned());
 }
 
 /// Script variables that identify the former pool, the role and the machine.
 fn identity_env(facts: &Facts, former_pool: Option<&PoolName>) -> Env {
     let machine = facts.machine.as_ref();
-    let workloads: Vec<String> = facts.foreign_workloads().into_iter().collect();
     env([
         (
             "POOL",
@@ -179,17 +182,29 @@ fn identity_env(facts: &Facts, former_pool: Option<&PoolName>) -> Env {
             "MACHINE_ID",
             machine.map_or_else(String::new, ToString::to_string),
         ),
-        ("BESIDE", workloads.join("\n")),
     ])
 }
 
-/// Lists foreign workloads that cleanup may break, and requires typed confirmation.
+/// Lists foreign workloads that cleanup may break, and requires typed confirmation. The
+/// destructive steps refuse to run next to any other.
 fn warn_foreign_workloads(draft: &mut Draft, name: &ServerName, facts: &Facts) {
     let workloads = facts.foreign_workloads();
+    for step in &mut draft.steps {
+        if matches!(
+            step.action,
+            Action::StopKubelet | Action::Reset | Action::Clean
+        ) {
+            step.policy.accepted_workloads = Some(workloads.clone());
+        }
+    }
+    for workload in &workloads {
+        let message = format!("foreign workload {workload} on {name} may stop or break");
+        draft
+            .summary
+            .warn(WarningKind::ForeignWorkload, workload, message);
+    }
     if !workloads.is_empty() {
-        let breaks = |it: &String| format!("{it} on {name} is not ours, and may end or break");
-        draft.summary.lost.extend(workloads.iter().map(breaks));
-        draft.require_name(name, "it is in use by now".to_owned());
+        draft.require_name(name, "it runs foreign workloads".to_owned());
     }
 }
 
@@ -205,15 +220,15 @@ fn former_role(facts: &Facts) -> Role {
 }
 
 fn summary(name: &ServerName, pool: Option<&PoolName>) -> PlanSummary {
-    let of = pool.map_or_else(String::new, |pool| format!(" of {pool}"));
-    PlanSummary {
-        title: format!("clean {name}: leftovers{of}"),
-        lost: vec![format!(
-            "what is left{of} on {name}, local data of pods included"
-        )],
-        notes: vec!["packages stay; what was there before is put back".to_owned()],
+    let origin = pool.map_or_else(String::new, |pool| format!(" (formerly in {pool})"));
+    let mut summary = PlanSummary {
+        title: format!("clean {name}{origin}"),
+        notes: vec!["packages stay installed; the original configuration is restored".to_owned()],
         ..PlanSummary::default()
-    }
+    };
+    let message = format!("Kubernetes state and local pod data on {name}");
+    summary.warn(WarningKind::DataLoss, name, message);
+    summary
 }
 
 fn empty_plan(request: &Clean) -> Draft {
@@ -223,7 +238,7 @@ fn empty_plan(request: &Clean) -> Draft {
         steps: Vec::new(),
         policy: RunPolicy::default(),
         summary: PlanSummary {
-            title: format!("{} owes nothing", request.server),
+            title: format!("{} needs no cleanup", request.server),
             ..PlanSummary::default()
         },
         control_planes: Vec::new(),

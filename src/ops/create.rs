@@ -1,15 +1,20 @@
 //! `pool create`: selects control planes and workers from one placement group and bootstraps a
 //! cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::Operation;
 use crate::{
-    model::{Bytes, Capacity, Pool, Role, ServerName},
+    model::{Bytes, Capacity, Pool, PoolName, Repos, Role, ServerName, error::ErrorKind},
     plan::{
-        Create, PlanError, Request, ServerGroup, builder,
+        PlanError, Request, ServerGroup, builder,
         candidates::{Exclusion, Survey},
         cidr,
         cidr::allocate_node_cidr,
+        command::CommandLine,
         context::PlanContext,
         draft::Draft,
         format, placement,
@@ -18,21 +23,80 @@ use crate::{
     },
 };
 
+/// Creates a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Create {
+    pub pool: PoolName,
+    /// Total worker capacity. A zero component is unconstrained.
+    pub desired: Capacity,
+    /// 1, 3 or 5.
+    pub control_planes: u8,
+    /// For example `v1.33.13`. Defaults to the inventory's version, then to the tested one.
+    pub version: Option<String>,
+    /// Workers by name. Selected automatically if empty.
+    pub servers: BTreeSet<ServerName>,
+    /// Defaults to a free /16.
+    pub pod_cidr: Option<Ipv4Net>,
+    /// Defaults to a free /16.
+    pub service_cidr: Option<Ipv4Net>,
+    /// Overrides the inventory's repositories.
+    pub sources: Option<Repos>,
+    /// Accept up to 5% less capacity than requested.
+    pub accept_less: bool,
+}
+
+impl Operation for Create {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        create(context, self)
+    }
+
+    fn command(&self) -> CommandLine {
+        let (Capacity { cores, memory }, control_planes) = (self.desired, self.control_planes);
+        CommandLine::new("pool create", &self.pool)
+            .option("cores", (cores > 0).then_some(cores))
+            .option("memory", (memory.0 > 0).then(|| memory.exact()))
+            .option(
+                "control-planes",
+                (control_planes != 1).then_some(control_planes),
+            )
+            .option("version", &self.version)
+            .option("server", &self.servers)
+            .option("pod-cidr", self.pod_cidr)
+            .option("service-cidr", self.service_cidr)
+            .flag("accept-less", self.accept_less)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "creating"
+    }
+}
+
 /// Supported control-plane counts. An even count adds no etcd fault tolerance.
 pub const CONTROL_PLANES: [u8; 3] = [1, 3, 5];
 
-pub(crate) fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanError> {
+fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanError> {
     if context.fleet.pools.contains_key(&request.pool) {
-        return Err(PlanError::NameTaken(request.pool.clone()));
+        return Err(PlanError::new(
+            ErrorKind::Conflict,
+            format!("pool \"{}\" already exists", request.pool),
+            "choose another name, or resize the pool",
+        ));
     }
     if !CONTROL_PLANES.contains(&request.control_planes) {
-        return Err(PlanError::ControlPlanes(request.control_planes));
+        return Err(PlanError::invalid(
+            format!("invalid control-plane count {}", request.control_planes),
+            "use 1, 3 or 5 (etcd quorum)",
+        ));
     }
     if request.desired == Capacity::default() && request.servers.is_empty() {
-        return Err(PlanError::NoWorkers {
-            hint: "ask for `--cores`, `--memory` or both, or name servers with `--server`"
-                .to_owned(),
-        });
+        return Err(PlanError::invalid(
+            "a pool needs at least one worker",
+            "pass `--cores`, `--memory` or `--server`",
+        ));
     }
     let mut survey = context.survey();
     for name in &request.servers {
@@ -79,7 +143,7 @@ fn best_placement<'a>(
 fn more_useful(current: Option<PlanError>, other: PlanError) -> PlanError {
     let available = |error: &PlanError| match error {
         PlanError::Shortage(shortage) => (shortage.available.cores, shortage.available.memory),
-        _ => (0, Bytes(0)),
+        PlanError::Rejected(_) => (0, Bytes(0)),
     };
     match current {
         Some(current) if available(&current) >= available(&other) => current,
@@ -111,14 +175,14 @@ fn finish(
     let reason = |name: &ServerName, role: Role| match role {
         Role::ControlPlane => {
             let which = if all == 1 {
-                "the smallest that is fit for a control plane"
+                "smallest eligible server"
             } else {
-                "of the smallest that are fit for a control plane, spread over zones"
+                "smallest eligible servers across zones"
             };
-            let enough = " and leaves enough for the workers";
+            let enough = " not needed for workers";
             format!("{which}{}", if placement.smallest { "" } else { enough })
         }
-        Role::Worker if request.servers.contains(name) => "picked by hand".to_owned(),
+        Role::Worker if request.servers.contains(name) => "requested by name".to_owned(),
         Role::Worker => workers::reason_to_add(&workers, name, desired),
     };
     let with_role = |role| pool.with_role(role).map(|(name, _)| name);
@@ -139,7 +203,7 @@ fn finish(
     summary.near_match = placement.near_match;
     summary.unknown.extend(repos::untested(&placement.version));
     draft.note_pool(&placement.repos);
-    let protected = "it is protected from the beginning: whatever takes servers away from it wants its name typed";
+    let protected = "new pools are protected: removing servers requires typing the pool name";
     draft.summary.notes.push(protected.to_owned());
     draft.note_survey(survey);
     Ok(draft)
@@ -166,7 +230,7 @@ fn new_pool(
         desired = hardware;
     }
     let mut pool = Pool {
-        retired_cidr_indexes: std::collections::BTreeSet::new(),
+        retired_cidr_indexes: BTreeSet::new(),
         name: request.pool.clone(),
         desired,
         version: format!("v{}", placement.version),

@@ -1,14 +1,43 @@
 //! `pool destroy`: removes every member and returns the servers to the spare state.
 
+use serde::{Deserialize, Serialize};
+
+use super::Operation;
 use crate::{
-    model::{BackupStatus, Pool, Role, ServerName},
+    model::{BackupStatus, Pool, PoolName, Role, ServerName},
     plan::{
-        Destroy, IfBlocked, PlanContext, PlanError, Request, RunPolicy, ServerGroup, builder,
-        draft::Draft, format, pods::PodImpact, removal,
+        IfBlocked, PlanContext, PlanError, PlanSummary, Request, RunPolicy, ServerGroup,
+        WarningKind, builder, command::CommandLine, draft::Draft, format, pods::PodImpact, removal,
     },
 };
 
-pub(crate) fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanError> {
+/// Destroys a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Destroy {
+    pub pool: PoolName,
+    /// Skip pod eviction. Required when the Kubernetes API is down.
+    pub without_drain: bool,
+}
+
+impl Operation for Destroy {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        destroy(context, self)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("pool destroy", &self.pool).flag("without-drain", self.without_drain)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "destroying"
+    }
+}
+
+fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
     if !request.without_drain {
         context.cluster(pool)?;
@@ -17,20 +46,12 @@ pub(crate) fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Dr
     let names: Vec<ServerName> = pool.members.keys().cloned().collect();
     let mut draft = Draft::for_pool(Request::Destroy(request.clone()), pool.clone(), steps);
     draft.policy = policy(pool, request);
-    draft.outgoing(&names, |_, _| "the pool ends".to_owned());
-    let single = pool.with_role(Role::ControlPlane).count() == 1;
-    for it in &mut draft.summary.outgoing {
-        if request.without_drain {
-            "undone until the first kubelet of the pool is stopped; from then on the whole pool ends"
-                .clone_into(&mut it.rollback);
-        } else if it.role == Role::ControlPlane {
-            let line = if single {
-                "undone until its kubelet is stopped; from then on it is finished"
-            } else {
-                "undone until a control plane's kubelet is stopped; from then on all are finished"
-            };
-            line.clone_into(&mut it.rollback);
-        }
+    draft.outgoing(&names, |_, _| "pool is destroyed".to_owned());
+    if request.without_drain {
+        draft.note_rollback("can be cancelled until the first kubelet is stopped");
+    } else {
+        draft.note_rollback(removal::DRAIN_ROLLBACK);
+        draft.note_rollback("once a control plane is stopped, the pool cannot be kept");
     }
     let summary = &mut draft.summary;
     let servers = format::count(names.len(), "server");
@@ -41,55 +62,26 @@ pub(crate) fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Dr
     summary.pods = PodImpact::of(context, pool, &names, &names, &[]);
     // No node remains, so there is nothing to reschedule.
     summary.pods.rescheduling = None;
-    summary.lost = vec![
-        format!(
-            "everything that the cluster of {} knows: its etcd is deleted",
-            pool.name
-        ),
-        format!("the local data of its pods on {servers}"),
-    ];
+    let message = format!("all cluster state (etcd) and local pod data on {servers}");
+    summary.warn(WarningKind::DataLoss, &pool.name, message);
     summary.notes.push(describe_contents(context, pool));
     summary
         .notes
         .extend(removal::maintenance_notes(context, &names));
     if request.without_drain {
-        summary
-            .lost
-            .push("whatever its pods are doing now: they are stopped, not asked".to_owned());
-        summary.notes.push(
-            "a server that cannot be reached owes its cleaning: it is leftovers until it is seen again and proved clean".to_owned(),
-        );
+        let message = "running pods, which are stopped without graceful termination";
+        summary.warn(WarningKind::ServiceLoss, &pool.name, message);
+        let note = "unreachable servers are cleaned up when they are reachable again";
+        summary.notes.push(note.to_owned());
     } else {
-        let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-        let lost = workers.filter(|name| context.observed.is_lost(&pool.name, name));
-        let only_worker = pool.with_role(Role::Worker).count() == 1;
-        summary.blocked.extend(lost.map(|name| {
-            let first = if only_worker {
-                String::new()
-            } else {
-                let pool = &pool.name;
-                format!("give it up first with `pooldeck pool resize {pool} --remove {name}`, or ")
-            };
-            format!(
-                "{name} is out of reach and not Ready: its drain cannot end; {first}end the pool with `--without-drain`"
-            )
-        }));
-        let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-        summary
-            .blocked
-            .extend(removal::stalled_drains(context, pool, workers));
-        summary.blocked.extend(budget_warnings(context, pool));
-        let names = format::list(pool.with_role(Role::ControlPlane).map(|(name, _)| name), 3);
-        let control_planes = if single {
-            format!("the control plane {names} goes last")
-        } else {
-            format!("the control planes {names} go last, together")
-        };
+        warn_undrainable_workers(summary, context, pool);
+        warn_budgets(summary, context, pool);
+        let names = format::list(&draft.control_planes, 3);
         summary
             .notes
-            .push(format!("{control_planes}, when every worker has left"));
+            .push(format!("the control plane ({names}) is removed last"));
     }
-    draft.require_name(&pool.name, format!("everything in {} is lost", pool.name));
+    draft.require_name(&pool.name, format!("all data in {} is deleted", pool.name));
     Ok(draft)
 }
 
@@ -99,45 +91,67 @@ fn describe_contents(context: &PlanContext<'_>, pool: &Pool) -> String {
     let cluster = cluster.filter(|it| it.error.is_none());
     let nodes = cluster.into_iter().flat_map(|it| it.nodes.values());
     let pods = match nodes.map(|node| node.pods as usize).sum() {
-        0 => "how many pods run there is not known".to_owned(),
+        0 => "pod count unknown".to_owned(),
         pods => format!(
-            "{} run there, the cluster's own among them",
+            "{} running, including system pods",
             format::count(pods, "pod")
         ),
     };
     let backup = match context.observed.last_backup(pool) {
-        BackupStatus::Unknown => "whether there is a backup is not known".to_owned(),
-        BackupStatus::Never { .. } => "there is no backup".to_owned(),
+        BackupStatus::Unknown => "backup status unknown".to_owned(),
+        BackupStatus::Never { .. } => "no backup".to_owned(),
         BackupStatus::Taken { at, .. } => {
-            format!("the last backup is of {}", at.strftime("%-d %b %H:%M UTC"))
+            format!("last backup {}", at.strftime("%-d %b %H:%M UTC"))
         }
     };
     format!("{pods}; {backup}")
 }
 
+fn warn_undrainable_workers(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Pool) {
+    let workers: Vec<_> = pool.with_role(Role::Worker).map(|(name, _)| name).collect();
+    for name in &workers {
+        if !context.observed.is_lost(&pool.name, name) {
+            continue;
+        }
+        // A resize cannot remove the last worker.
+        let alternative = match workers.len() {
+            1 => String::new(),
+            _ => format!(
+                ", or first run `pooldeck pool resize {} --remove {name}`",
+                pool.name
+            ),
+        };
+        let message = format!(
+            "{name} is unreachable and NotReady, so it cannot be drained; use `--without-drain`{alternative}"
+        );
+        summary.warn(WarningKind::Blocked, name, message);
+    }
+    removal::warn_stalled_drains(summary, context, pool, workers);
+}
+
 /// Warns about PodDisruptionBudgets, which cannot be satisfied once the last worker is drained.
-fn budget_warnings(context: &PlanContext<'_>, pool: &Pool) -> Vec<String> {
+fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Pool) {
     let Some(cluster) = context.observed.pools.get(&pool.name) else {
-        return Vec::new();
+        return;
     };
-    let outcome = removal::blocked_drain_outcome(IfBlocked::Back);
-    // The control plane is kept if any worker remains.
-    let outcome =
-        format!("a drain that a disruption budget holds up {outcome}; the pool then stays");
-    let Some(budget_warnings) = &cluster.budgets else {
-        return vec![outcome];
+    let outcome = removal::blocked_drain_outcome(IfBlocked::Revert);
+    let outcome = format!("{outcome}, and the pool is not destroyed");
+    let Some(budgets) = &cluster.budgets else {
+        let message = format!("cannot list PodDisruptionBudgets; {outcome}");
+        summary.warn(WarningKind::Blocked, &pool.name, message);
+        return;
     };
     // kubeadm's CoreDNS tolerates the control-plane taint, so its budget can still be met.
     let needs_worker = |name: &&String| !(name.starts_with("kube-system/") && name.contains("dns"));
-    let names: Vec<&String> = budget_warnings.keys().filter(needs_worker).collect();
-    if names.is_empty() {
-        return Vec::new();
+    let names: Vec<String> = budgets.keys().filter(needs_worker).cloned().collect();
+    if !names.is_empty() {
+        let message = format!(
+            "PodDisruptionBudgets cannot be met without workers: {}; delete them first, or use `--without-drain`",
+            format::list(&names, 3)
+        );
+        summary.warn(WarningKind::Blocked, &names.join(" "), message);
+        summary.notes.push(outcome);
     }
-    let names = format::list(names, 3);
-    let first = format!(
-        "no worker stays for pods that disruption budgets want to be ready: {names}; delete those budgets first, or end the pool with `--without-drain`"
-    );
-    vec![first, outcome]
 }
 
 fn policy(pool: &Pool, request: &Destroy) -> RunPolicy {

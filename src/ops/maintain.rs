@@ -3,19 +3,79 @@
 //!
 //! Only one worker per pool can be in maintenance, and another must be schedulable.
 
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::Operation;
 use crate::{
-    model::{Capacity, Maintenance, Pool, Role, ServerName},
+    model::{Capacity, Maintenance, Pool, PoolName, Role, ServerName},
     plan::{
-        IfBlocked, Maintain, PlanError, Request, Return, builder, context::PlanContext,
-        draft::Draft, pods, pods::PodImpact, removal,
+        IfBlocked, PlanError, Request, builder,
+        command::{CommandLine, quoted},
+        context::PlanContext,
+        draft::Draft,
+        pods,
+        pods::PodImpact,
+        removal,
     },
-    steps::DRAIN_SECONDS,
 };
 
-const DRAINED: &str = "emptied";
-const RETURNED: &str = "returned";
+/// Drains a worker for maintenance.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Maintain {
+    pub pool: PoolName,
+    pub server: ServerName,
+    /// When the maintenance is expected to end. The worker is not uncordoned automatically.
+    pub until: Timestamp,
+    pub reason: String,
+}
 
-pub(crate) fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, PlanError> {
+impl Operation for Maintain {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        maintain(context, self)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("server maintain", &self.server)
+            .option("until", [self.until])
+            .option("reason", [quoted(&self.reason)])
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn server(&self) -> Option<&ServerName> {
+        Some(&self.server)
+    }
+}
+
+/// Ends the maintenance of a worker.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Return {
+    pub pool: PoolName,
+    pub server: ServerName,
+}
+
+impl Operation for Return {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        end_maintenance(context, self)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("server return", &self.server)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn server(&self) -> Option<&ServerName> {
+        Some(&self.server)
+    }
+}
+
+fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, PlanError> {
     let (pool, name) = (context.pool(&request.pool)?, &request.server);
     let capacity = check_drainable(context, pool, name)?;
     let drained = [name.clone()];
@@ -28,51 +88,39 @@ pub(crate) fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<
         pool.clone(),
         builder::maintain(pool, request, &pods.accepted_losses()),
     );
+    draft.baseline(context, pool);
+    draft.note_rollback("cancelling uncordons the node; evicted pods do not move back");
     let summary = &mut draft.summary;
-    summary.title = format!("put {name} of {} into maintenance", pool.name);
-    (summary.before, summary.after) = (pool.capacity(), pool.capacity().saturating_sub(capacity));
-    unchanged(&mut draft, context, pool);
-    let summary = &mut draft.summary;
+    summary.title = format!("start maintenance of {name} in {}", pool.name);
+    summary.after = pool.capacity().saturating_sub(capacity);
     summary.pods = pods;
-    summary.blocked = removal::stalled_drains(context, pool, drained.iter());
+    summary.unknown = pods::unknown(context, pool, &drained);
     let until = request.until.strftime("%-d %b %H:%M UTC");
     summary.notes = vec![
         format!("until {until}: {}", request.reason),
-        format!(
-            "{name} stays in {}; nobody but a person brings it back (`pooldeck server return {name}`), also when the time is over",
-            pool.name
-        ),
-        format!(
-            "cancelled, or blocked for {} min, it takes pods again; those that have moved stay where they are",
-            DRAIN_SECONDS / 60
-        ),
+        format!("{name} stays cordoned until you run `pooldeck server return {name}`"),
     ];
-    summary.unknown = pods::unknown(context, pool, &drained);
-    summary.pods.if_blocked = removal::blocked_drain_outcome(IfBlocked::Back);
-    let large = removal::confirmation_reason(pool, [(name, capacity)].into_iter());
-    removal::require_name_if_risky(&mut draft, pool, large.into_iter());
+    removal::warn_stalled_drains(summary, context, pool, &drained);
+    removal::note_if_blocked(summary, IfBlocked::Revert);
+    let reason = removal::confirmation_reason(pool, 1, capacity);
+    removal::require_name_if_risky(&mut draft, pool, reason);
     Ok(draft)
 }
 
-pub(crate) fn end_maintenance(
-    context: &PlanContext<'_>,
-    request: &Return,
-) -> Result<Draft, PlanError> {
+fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft, PlanError> {
     let (pool, name) = (context.pool(&request.pool)?, &request.server);
-    let capacity = worker_capacity(pool, name, RETURNED)?;
+    let capacity = worker_capacity(pool, name, "return")?;
     let cluster = context.cluster(pool)?;
-    let refused = |reason: String, hint: String| refused(name, RETURNED, reason, hint);
+    let reject = |reason: String, hint: String| PlanError::cannot("return", name, reason, hint);
     let record = context.fleet.maintenance_windows.get(name);
     let Some(Maintenance {
         note,
         run: Some(run),
     }) = record
     else {
-        return Err(refused(
+        return Err(reject(
             "it is not in maintenance".to_owned(),
-            format!(
-                "`pooldeck server show {name}` says what it is; a cordon that a person set is lifted with kubectl"
-            ),
+            format!("if it was cordoned manually, run `kubectl uncordon {name}`"),
         ));
     };
     if !cluster
@@ -80,10 +128,10 @@ pub(crate) fn end_maintenance(
         .get(name.as_str())
         .is_some_and(|node| node.ready)
     {
-        return Err(refused(
-            "its node is not Ready".to_owned(),
+        return Err(reject(
+            "the node is NotReady".to_owned(),
             format!(
-                "switch it on and wait for its kubelet; `pooldeck pool resize {} --remove {name}` takes it out",
+                "power it on and wait for kubelet, or run `pooldeck pool resize {} --remove {name}`",
                 pool.name
             ),
         ));
@@ -93,27 +141,15 @@ pub(crate) fn end_maintenance(
         pool.clone(),
         builder::end_maintenance(pool, name, *run),
     );
+    draft.baseline(context, pool);
     let summary = &mut draft.summary;
-    summary.title = format!("return {name} to {} from maintenance", pool.name);
-    (summary.before, summary.after) = (pool.capacity().saturating_sub(capacity), pool.capacity());
+    summary.title = format!("end maintenance of {name} in {}", pool.name);
+    summary.before = pool.capacity().saturating_sub(capacity);
     summary.notes = vec![
-        format!("it was put aside by {}: {}", note.by, note.reason),
-        format!("only the cordon of run {run} is lifted; pods come when something makes new ones"),
+        format!("maintenance started by {}: {}", note.by, note.reason),
+        format!("removes the cordon set by run {run}; running pods are not rebalanced"),
     ];
-    unchanged(&mut draft, context, pool);
     Ok(draft)
-}
-
-/// Fills in the desired capacity and quorum, which maintenance does not change.
-fn unchanged(draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool) {
-    let summary = &mut draft.summary;
-    (summary.desired, summary.desired_before) = (pool.desired, pool.desired);
-    let healthy = context.healthy(pool);
-    summary.quorum = crate::plan::Quorum {
-        before: healthy,
-        lowest: healthy,
-        after: healthy,
-    };
 }
 
 /// Checks that the worker can be drained now and returns its capacity.
@@ -122,19 +158,19 @@ fn check_drainable(
     pool: &Pool,
     name: &ServerName,
 ) -> Result<Capacity, PlanError> {
-    let capacity = worker_capacity(pool, name, DRAINED)?;
+    let capacity = worker_capacity(pool, name, "drain")?;
     context.cluster(pool)?;
-    let refused = |reason: &str, hint: String| refused(name, DRAINED, reason.to_owned(), hint);
+    let reject = |reason: &str, hint: String| PlanError::cannot("drain", name, reason, hint);
     let fleet = context.fleet;
     if fleet
         .maintenance_windows
         .get(name)
         .is_some_and(|it| it.run.is_some())
     {
-        return Err(refused(
-            "it is in maintenance already",
+        return Err(reject(
+            "it is already in maintenance",
             format!(
-                "`pooldeck server return {name}` ends it, `pooldeck server maintain {name}` prolongs it"
+                "end it with `pooldeck server return {name}`, or extend it with `pooldeck server maintain {name}`"
             ),
         ));
     }
@@ -142,16 +178,16 @@ fn check_drainable(
     let others: Vec<&ServerName> = others.filter(|other| *other != name).collect();
     let in_maintenance = |other: &&&ServerName| fleet.maintenance_windows.contains_key(**other);
     if let Some(other) = others.iter().find(in_maintenance) {
-        return Err(refused(
-            &format!("{other} of {} is in maintenance: one at a time", pool.name),
-            format!("`pooldeck server return {other}` first"),
+        return Err(reject(
+            &format!("{other} is in maintenance, and a pool allows one at a time"),
+            format!("run `pooldeck server return {other}` first"),
         ));
     }
     if others.is_empty() {
-        return Err(refused(
-            "it is the only worker: its pods would have nowhere to go",
+        return Err(reject(
+            "it is the only worker, so its pods cannot be rescheduled",
             format!(
-                "add one first: `pooldeck pool resize {} --add SERVER`",
+                "add a worker with `pooldeck pool resize {} --add SERVER`",
                 pool.name
             ),
         ));
@@ -168,19 +204,16 @@ fn check_drainable(
         node(other).is_some_and(|node| node.is_schedulable() && (tainted || !node.tainted))
     };
     if !others.iter().any(|other| is_schedulable(&other)) {
-        return Err(refused(
-            "no other worker takes pods now: its own would have nowhere to go",
-            format!(
-                "`pooldeck pool show {}` shows why, or add a server first",
-                pool.name
-            ),
+        return Err(reject(
+            "no other worker is schedulable",
+            format!("check `pooldeck pool show {}`, or add a worker", pool.name),
         ));
     }
     if context.observed.is_lost(&pool.name, name) {
-        return Err(refused(
-            "it is out of reach and not Ready: its pods cannot be asked to end",
+        return Err(reject(
+            "it is unreachable and NotReady, so its pods cannot terminate",
             format!(
-                "bring it back, or give it up with `pooldeck pool resize {} --remove {name}`",
+                "restore it, or force-remove it with `pooldeck pool resize {} --remove {name}`",
                 pool.name
             ),
         ));
@@ -189,43 +222,15 @@ fn check_drainable(
 }
 
 /// Returns the capacity of `name`, which must be a worker of the pool.
-fn worker_capacity(
-    pool: &Pool,
-    name: &ServerName,
-    what: &'static str,
-) -> Result<Capacity, PlanError> {
-    match pool.members.get(name) {
-        Some(member) if member.role == Role::Worker => Ok(member.capacity),
-        Some(_) => Err(refused(
-            name,
-            what,
-            if pool.with_role(Role::ControlPlane).count() == 1 {
-                format!(
-                    "it is the only control plane of {}: without it nobody moves pods",
-                    pool.name
-                )
-            } else {
-                format!(
-                    "it is a control plane of {}, and only workers are",
-                    pool.name
-                )
-            },
-            "work on it while its pool may stand still, or make the pool anew elsewhere".to_owned(),
-        )),
-        None => Err(refused(
-            name,
-            what,
-            format!("it is not in {}", pool.name),
-            format!("`pooldeck pool show {}` lists its servers", pool.name),
-        )),
-    }
-}
-
-fn refused(name: &ServerName, what: &'static str, reason: String, hint: String) -> PlanError {
-    PlanError::NotUsable {
-        server: name.clone(),
-        what,
-        reason,
-        hint,
-    }
+fn worker_capacity(pool: &Pool, name: &ServerName, verb: &str) -> Result<Capacity, PlanError> {
+    let relation = match pool.members.get(name) {
+        Some(member) if member.role == Role::Worker => return Ok(member.capacity),
+        Some(_) if pool.with_role(Role::ControlPlane).count() == 1 => "the only control plane",
+        Some(_) => "a control plane",
+        None => "not a member",
+    };
+    let pool = &pool.name;
+    let reason = format!("it is {relation} of pool \"{pool}\"");
+    let hint = format!("maintenance applies to workers only; see `pooldeck pool show {pool}`");
+    Err(PlanError::cannot(verb, name, reason, hint))
 }

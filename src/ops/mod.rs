@@ -1,4 +1,7 @@
 //! Operations: each module turns one kind of request into a plan.
+//!
+//! To add an operation, write a module whose argument struct implements `Operation`, list it in
+//! `operations!` below, and add its subcommand to the CLI.
 
 pub mod clean;
 pub mod create;
@@ -6,152 +9,98 @@ pub mod destroy;
 pub mod maintain;
 pub mod resize;
 
-use std::collections::BTreeSet;
+use std::fmt;
 
-use ipnet::Ipv4Net;
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Bytes, Capacity, PoolName, Repos, ServerName, SizeChange};
+pub use self::resize::IfBlocked;
+use crate::{
+    model::{PoolName, ServerName},
+    plan::{PlanContext, PlanError, command::CommandLine, draft::Draft},
+};
 
-/// An operation with its arguments.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Request {
-    Create(Create),
-    Resize(Resize),
-    Destroy(Destroy),
-    Clean(Clean),
-    Maintain(Maintain),
-    Return(Return),
-}
+/// Implemented by the arguments of each operation.
+pub(crate) trait Operation {
+    /// Validates the request and builds its steps and summary. Must be deterministic.
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError>;
 
-/// Creates a pool.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Create {
-    pub pool: PoolName,
-    /// Total worker capacity. A zero component is unconstrained.
-    pub desired: Capacity,
-    /// 1, 3 or 5.
-    pub control_planes: u8,
-    /// For example `v1.33.13`. Defaults to the inventory's version, then to the tested one.
-    pub version: Option<String>,
-    /// Workers by name. Selected automatically if empty.
-    pub servers: BTreeSet<ServerName>,
-    /// Defaults to a free /16.
-    pub pod_cidr: Option<Ipv4Net>,
-    /// Defaults to a free /16.
-    pub service_cidr: Option<Ipv4Net>,
-    /// Overrides the inventory's repositories.
-    pub sources: Option<Repos>,
-    /// Accept up to 5% less capacity than requested.
-    pub accept_less: bool,
-}
+    /// Returns the command that makes the same request.
+    fn command(&self) -> CommandLine;
 
-/// Resizes a pool by absolute or relative capacity, by named servers, or both.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Resize {
-    pub pool: PoolName,
-    /// Logical CPUs.
-    pub cores: Option<SizeChange<u32>>,
-    pub memory: Option<SizeChange<Bytes>>,
-    pub add: BTreeSet<ServerName>,
-    pub remove: BTreeSet<ServerName>,
-    /// Allow an absolute size that removes workers.
-    pub shrink: bool,
-    /// Accept up to 5% less capacity than requested.
-    pub accept_less: bool,
-    pub if_blocked: IfBlocked,
-}
+    /// Returns the pool that the run changes.
+    fn pool(&self) -> Option<&PoolName>;
 
-impl Resize {
-    /// Returns a request that keeps the membership and only syncs stale routes.
-    pub const fn unchanged(pool: PoolName) -> Self {
-        Self {
-            pool,
-            cores: None,
-            memory: None,
-            add: BTreeSet::new(),
-            remove: BTreeSet::new(),
-            shrink: false,
-            accept_less: false,
-            if_blocked: IfBlocked::Back,
-        }
+    /// Returns the only server that the run may change, if it is limited to one.
+    fn server(&self) -> Option<&ServerName> {
+        None
+    }
+
+    /// Returns the pool's status during the run.
+    fn activity(&self) -> &'static str {
+        "changing"
     }
 }
 
-/// What to do when a drain is still blocked at its timeout.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum IfBlocked {
-    /// Wait for the operator.
-    Wait,
-    /// Uncordon the server and keep it in the pool.
-    #[default]
-    Back,
-    /// Keep the server and suggest another one to remove.
-    Another,
+macro_rules! operations {
+    ($($module:ident::$name:ident,)*) => {
+        pub use self::{$($module::$name),*};
+
+        /// An operation with its arguments. Displays as the equivalent command line.
+        #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        pub enum Request {
+            $($name($name),)*
+        }
+
+        impl Request {
+            pub(crate) fn operation(&self) -> &dyn Operation {
+                match self {
+                    $(Self::$name(arguments) => arguments,)*
+                }
+            }
+        }
+    };
 }
 
-/// Destroys a pool.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Destroy {
-    pub pool: PoolName,
-    /// Skip pod eviction. Required when the Kubernetes API is down.
-    pub without_drain: bool,
-}
-
-/// Cleans up a server that left a pool without verified cleanup.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Clean {
-    pub server: ServerName,
-}
-
-/// Drains a worker for maintenance.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Maintain {
-    pub pool: PoolName,
-    pub server: ServerName,
-    /// When the maintenance is expected to end. The worker is not uncordoned automatically.
-    pub until: Timestamp,
-    pub reason: String,
-}
-
-/// Ends the maintenance of a worker.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Return {
-    pub pool: PoolName,
-    pub server: ServerName,
+operations! {
+    create::Create,
+    resize::Resize,
+    destroy::Destroy,
+    clean::Clean,
+    maintain::Maintain,
+    maintain::Return,
 }
 
 impl Request {
-    /// Labels the capacity figures of the preview.
-    pub const fn capacity_label(&self) -> &'static str {
-        match self {
-            Self::Maintain(_) | Self::Return(_) => "in service",
-            _ => "hw",
-        }
+    /// Returns the pool that the request concerns, if any.
+    pub fn pool(&self) -> Option<&PoolName> {
+        self.operation().pool()
+    }
+
+    /// Returns the server of a request that concerns only one.
+    pub fn server(&self) -> Option<&ServerName> {
+        self.operation().server()
+    }
+
+    /// Returns the pool's status during the run, such as `creating`.
+    pub fn activity(&self) -> &'static str {
+        self.operation().activity()
     }
 
     /// Returns the worker that enters or leaves maintenance.
-    pub const fn maintenance_target(&self) -> Option<&ServerName> {
-        match self {
-            Self::Maintain(Maintain { server, .. }) | Self::Return(Return { server, .. }) => {
-                Some(server)
-            }
-            _ => None,
-        }
+    pub fn maintenance_target(&self) -> Option<&ServerName> {
+        self.server()
+            .filter(|_| matches!(self, Self::Maintain(_) | Self::Return(_)))
     }
 
-    /// Returns the pool that the request concerns, if any.
-    pub const fn pool(&self) -> Option<&PoolName> {
-        match self {
-            Self::Create(Create { pool, .. })
-            | Self::Resize(Resize { pool, .. })
-            | Self::Destroy(Destroy { pool, .. })
-            | Self::Maintain(Maintain { pool, .. })
-            | Self::Return(Return { pool, .. }) => Some(pool),
-            Self::Clean(_) => None,
-        }
+    /// Qualifies the capacity figures of the preview. A worker in maintenance is still a member.
+    pub fn capacity_label(&self) -> &'static str {
+        self.maintenance_target().map_or("total", |_| "in service")
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.operation().command().fmt(f)
     }
 }

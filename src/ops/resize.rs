@@ -3,13 +3,22 @@
 //! Workers are removed only if the request names them or lowers a total. Control planes are never
 //! removed.
 
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Operation;
 use crate::{
-    model::{Bytes, Capacity, Pool, Role, ServerName, SizeChange},
+    model::{
+        Bytes, Capacity, Pool, PoolName, Role, ServerName, SizeChange,
+        error::{Diagnostic, ErrorKind},
+    },
     plan::{
-        PlanError, Request, Resize, Step, builder,
+        PlanError, Request, Step, builder,
         builder::sync_routes,
         candidates::{Exclusion, Survey},
         cidr::allocate_node_cidr,
+        command::CommandLine,
         context,
         context::PlanContext,
         draft::Draft,
@@ -26,6 +35,86 @@ use crate::{
     },
 };
 
+/// Resizes a pool by absolute or relative capacity, by named servers, or both.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Resize {
+    pub pool: PoolName,
+    /// Logical CPUs.
+    pub cores: Option<SizeChange<u32>>,
+    pub memory: Option<SizeChange<Bytes>>,
+    pub add: BTreeSet<ServerName>,
+    pub remove: BTreeSet<ServerName>,
+    /// Allow an absolute size that removes workers.
+    pub shrink: bool,
+    /// Accept up to 5% less capacity than requested.
+    pub accept_less: bool,
+    pub if_blocked: IfBlocked,
+}
+
+impl Resize {
+    /// Returns a request that keeps the membership and only syncs stale routes.
+    pub const fn unchanged(pool: PoolName) -> Self {
+        Self {
+            pool,
+            cores: None,
+            memory: None,
+            add: BTreeSet::new(),
+            remove: BTreeSet::new(),
+            shrink: false,
+            accept_less: false,
+            if_blocked: IfBlocked::Revert,
+        }
+    }
+}
+
+/// What to do when a drain is still blocked at its timeout.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IfBlocked {
+    /// Wait for the operator.
+    Wait,
+    /// Uncordon the server and keep it in the pool.
+    #[default]
+    Revert,
+    /// Keep the server and suggest another one to remove.
+    Suggest,
+}
+
+impl Operation for Resize {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        resize(context, self)
+    }
+
+    fn command(&self) -> CommandLine {
+        let cores = self.cores.map(|it| signed(it, |n| n.to_string()));
+        let if_blocked = match self.if_blocked {
+            IfBlocked::Wait => Some("wait"),
+            IfBlocked::Revert => None,
+            IfBlocked::Suggest => Some("suggest"),
+        };
+        CommandLine::new("pool resize", &self.pool)
+            .option("cores", cores)
+            .option("memory", self.memory.map(|it| signed(it, Bytes::exact)))
+            .option("add", &self.add)
+            .option("remove", &self.remove)
+            .flag("shrink", self.shrink)
+            .flag("accept-less", self.accept_less)
+            .option("if-blocked", if_blocked)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+}
+
+fn signed<T>(change: SizeChange<T>, text: fn(T) -> String) -> String {
+    match change {
+        SizeChange::To(n) => text(n),
+        SizeChange::More(n) => format!("+{}", text(n)),
+        SizeChange::Less(n) => format!("-{}", text(n)),
+    }
+}
+
 /// The membership change that a resize resolves to.
 struct Resolution<'a> {
     /// The pool before the change.
@@ -38,7 +127,7 @@ struct Resolution<'a> {
     outgoing: Vec<ServerName>,
 }
 
-pub(crate) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
+fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
     context.cluster(pool)?;
     let mut survey = context.survey();
@@ -71,43 +160,35 @@ pub(crate) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     draft.policy.has_alternatives = true;
     draft.incoming(&resolution.incoming, |name, _| {
         if request.add.contains(name) {
-            "picked by hand".to_owned()
+            "requested by name".to_owned()
         } else {
             workers::reason_to_add(&resolution.workers, name, desired)
         }
     });
     draft.outgoing(&resolution.outgoing, |name, _| {
         if request.remove.contains(name) {
-            "picked by hand".to_owned()
+            "requested by name".to_owned()
         } else {
             workers::reason_to_remove(&resolution.workers, resolution.outgoing.len())
         }
     });
+    draft.baseline(context, pool);
     let summary = &mut draft.summary;
     summary.title = if resolution.keeps_membership() && !draft.steps.is_empty() {
-        let targets = draft.steps.iter().map(|step| &step.target);
-        format!(
-            "tell {} the routes of {}",
-            format::list(targets, 3),
-            pool.name
-        )
+        let nodes = format::count(draft.steps.len(), "node");
+        format!("sync routes on {nodes} of {}", pool.name)
     } else {
         title(pool, &resolution.incoming, &resolution.outgoing)
     };
-    summary.before = pool.capacity();
     summary.after = select::total(&resolution.workers);
     summary.desired = desired;
-    summary.desired_before = pool.desired;
-    summary.quorum.before = context.healthy(pool);
-    summary.quorum.lowest = summary.quorum.before;
-    summary.quorum.after = summary.quorum.before;
     summary.near_match = near_match;
     draft.note_survey(&survey);
     // Adding or removing servers by name also changes the desired capacity.
     if resolution.totals.is_none() && !resolution.keeps_membership() && desired != pool.desired {
         let (now, before) = (desired.format_desired(), pool.desired.format_desired());
         let note = format!(
-            "from then on {} is asked for {now}, no more for {before}",
+            "the desired capacity of {} changes from {before} to {now}",
             pool.name
         );
         draft.summary.notes.push(note);
@@ -133,9 +214,10 @@ fn resolve<'a>(
     workers: Vec<WorkerOption<'a>>,
 ) -> Result<Resolution<'a>, PlanError> {
     if workers.is_empty() || removes_everything(pool, request) {
-        return Err(PlanError::NoWorkers {
-            hint: format!("`pooldeck pool destroy {}` ends the pool", pool.name),
-        });
+        return Err(PlanError::invalid(
+            "a pool needs at least one worker",
+            format!("to delete it, run `pooldeck pool destroy {}`", pool.name),
+        ));
     }
     let leaving = |name: &&ServerName| !workers.iter().any(|it| it.name == *name);
     let members = pool.with_role(Role::Worker).map(|(name, _)| name);
@@ -143,12 +225,19 @@ fn resolve<'a>(
     let joining = workers.iter().filter(|it| !it.member);
     let incoming = joining.map(|it| it.name.clone()).collect();
     let totals = ResizeTotals::of(pool, request);
-    let implicit_shrinks = totals.as_ref().map(|totals| &totals.implicit_shrinks);
     let removes_unnamed = outgoing.iter().any(|name| !request.remove.contains(name));
-    if let Some(implicit_shrinks) = implicit_shrinks.filter(|implicit_shrinks| {
-        removes_unnamed && !request.shrink && !implicit_shrinks.is_empty()
-    }) {
-        return Err(PlanError::WouldShrink(implicit_shrinks.clone()));
+    if let Some(totals) = &totals
+        && removes_unnamed
+        && !request.shrink
+        && !totals.implicit_shrinks.is_empty()
+    {
+        return Err(PlanError::precondition(
+            format!(
+                "this would remove workers ({})",
+                totals.implicit_shrinks.join("; ")
+            ),
+            "pass `--shrink` to allow it, or use `+N` or `-N` for a relative change",
+        ));
     }
     Ok(Resolution {
         pool,
@@ -253,7 +342,7 @@ impl Resolution<'_> {
 
     /// Explains why a request to shrink removes nothing, and suggests the worker that comes
     /// closest.
-    fn explain_no_shrink(&self) -> Option<String> {
+    fn explain_no_shrink(&self) -> Option<Diagnostic> {
         let totals = self.totals.as_ref().filter(|totals| totals.shrinks)?;
         let (desired, all) = (totals.desired, select::total(&self.workers));
         let weights = CapacityWeights::of(desired);
@@ -273,28 +362,25 @@ impl Resolution<'_> {
             .join(" and ");
         let name = &self.pool.name;
         let hint = if self.pool.with_role(Role::Worker).count() == 1 {
-            format!("`pooldeck pool destroy {name}` ends the pool")
+            format!("to delete the pool, run `pooldeck pool destroy {name}`")
         } else {
             let first = first.name;
-            format!("`pooldeck pool resize {name} --remove {first}` lets it go all the same")
+            format!("to remove it anyway, run `pooldeck pool resize {name} --remove {first}`")
         };
         let omitted = self.omitted_dimension(left, desired);
-        Some(format!(
-            "no server can go: without {} the pool has {}, less than the {kept} that it is asked for{omitted}\nhint: {hint}",
+        let message = format!(
+            "no server can be removed: without {} the pool has {}, below the desired {kept}{omitted}",
             first.name,
             format::size(left)
-        ))
+        );
+        Some(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
     }
 
     /// Points out when the limiting dimension is one that the request did not mention.
     fn omitted_dimension(&self, left: Capacity, desired: Capacity) -> &'static str {
         match (self.request.cores, self.request.memory) {
-            (_, None) if left.memory < desired.memory => {
-                "; memory was not named, so it stays as it was asked"
-            }
-            (None, _) if left.cores < desired.cores => {
-                "; CPUs were not named, so they stay as they were asked"
-            }
+            (_, None) if left.memory < desired.memory => " (lower the memory too)",
+            (None, _) if left.cores < desired.cores => " (lower the CPUs too)",
             _ => "",
         }
     }
@@ -308,20 +394,20 @@ fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName]) -> String 
         all => format::count(all.len(), "server"),
     };
     match (joining, leaving) {
-        ([], []) => format!("{name} stays as it is"),
+        ([], []) => format!("no changes to {name}"),
         (all, []) => format!("grow {name} by {}", by(all)),
         ([], all) => format!("shrink {name} by {}", by(all)),
-        ([added], [removed]) => format!("change {name}: {added} in, {removed} out"),
+        ([added], [removed]) => format!("resize {name}: add {added}, remove {removed}"),
         (all, out) => {
             let joining = format::count(all.len(), "server");
-            format!("change {name}: {joining} in, {} out", out.len())
+            format!("resize {name}: add {joining}, remove {}", out.len())
         }
     }
 }
 
 /// Checks that servers named with `--add` are spare and those named with `--remove` are workers of
 /// the pool.
-pub(crate) fn check_names(
+fn check_names(
     context: &PlanContext<'_>,
     pool: &Pool,
     request: &Resize,
@@ -329,12 +415,10 @@ pub(crate) fn check_names(
 ) -> Result<(), PlanError> {
     for name in &request.add {
         if request.remove.contains(name) {
-            return Err(PlanError::NotUsable {
-                what: "taken",
-                server: name.clone(),
-                reason: "it is to be added and removed at once".to_owned(),
-                hint: "name it once".to_owned(),
-            });
+            return Err(PlanError::invalid(
+                format!("cannot both add and remove {name}"),
+                "pass it to either `--add` or `--remove`",
+            ));
         }
         if pool.members.contains_key(name) {
             continue;
@@ -344,37 +428,27 @@ pub(crate) fn check_names(
             .iter()
             .find(|exclusion| exclusion.server == *name)
         {
-            return Err(PlanError::NotUsable {
-                what: "taken",
-                server: name.clone(),
-                reason: exclusion.state.to_string(),
-                hint: format!("`pooldeck server show {name}` says more; name another"),
-            });
+            let hint = context.hint(name, "choose another server");
+            return Err(PlanError::cannot("add", name, &exclusion.state, hint));
         }
         context.require_spare(survey, name)?;
     }
     for name in &request.remove {
-        let reason = match pool.members.get(name).map(|member| member.role) {
+        let relation = match pool.members.get(name).map(|member| member.role) {
             Some(Role::Worker) => continue,
-            Some(Role::ControlPlane) if pool.with_role(Role::ControlPlane).count() == 1 => {
-                "it is the control plane, and the only one\nhint: remove a worker, or destroy the pool"
-            }
-            Some(Role::ControlPlane) => {
-                "it is a control plane, and none can take its place yet: one fewer would leave an even number, which bears no loss more\nhint: bring it back, or create a pool anew while a majority answers"
-            }
-            None => "it is not in it\nhint: `pooldeck pool show` lists its servers",
+            Some(Role::ControlPlane) => "a control plane",
+            None => "not a member",
         };
-        return Err(PlanError::NotRemovable {
-            server: name.clone(),
-            pool: pool.name.clone(),
-            reason: reason.to_owned(),
-        });
+        let pool = &pool.name;
+        let reason = format!("it is {relation} of pool \"{pool}\"");
+        let hint = format!("only workers can be removed; see `pooldeck pool show {pool}`");
+        return Err(PlanError::cannot("remove", name, reason, hint));
     }
     Ok(())
 }
 
 /// Selects the workers after the resize. Named servers always take precedence.
-pub(crate) fn select_workers<'a>(
+fn select_workers<'a>(
     context: &PlanContext<'a>,
     pool: &'a Pool,
     request: &Resize,
@@ -431,7 +505,7 @@ pub(crate) fn select_workers<'a>(
             servers: all.clone().filter(|it| !it.member).count(),
             available: select::total(all),
             excluded: survey.excluded.iter().map(Exclusion::describe).collect(),
-            qualifier: " with the workers of now",
+            new_pool: false,
             near_match: near_match.map(|near_match| near_match.text),
         }))
     })
@@ -440,8 +514,7 @@ pub(crate) fn select_workers<'a>(
 /// A resize as absolute totals. Relative changes count from the current capacity; an omitted
 /// dimension keeps its desired value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ResizeTotals {
-    pub current: Capacity,
+struct ResizeTotals {
     /// The capacity that the selection must reach.
     pub desired: Capacity,
     /// The desired capacity to store in the pool record.
@@ -452,7 +525,7 @@ pub(crate) struct ResizeTotals {
 }
 
 /// Returns whether a relative decrease is at least the pool's whole capacity.
-pub(crate) fn removes_everything(pool: &Pool, request: &Resize) -> bool {
+fn removes_everything(pool: &Pool, request: &Resize) -> bool {
     let current = pool.capacity();
     let cores = matches!(request.cores, Some(SizeChange::Less(n)) if n >= current.cores);
     cores || matches!(request.memory, Some(SizeChange::Less(n)) if n >= current.memory)
@@ -490,7 +563,6 @@ impl ResizeTotals {
             ));
         }
         Some(Self {
-            current,
             // Do not make up an existing shortfall in a dimension that was not requested.
             desired: Capacity::new(
                 cores.unwrap_or(pool.desired.cores.min(current.cores)),

@@ -3,7 +3,7 @@
 //! An unreachable server only causes a warning, because the run can wait for it. An untrusted host
 //! key is an error, because waiting cannot fix it.
 
-use super::{Action, PlanError, RunsOn, Step, context::PlanContext, draft::Draft};
+use super::{Action, PlanError, RunsOn, Step, context::PlanContext, draft::Draft, env};
 use crate::model::{ConnectErrorKind, Role, ServerName, ServerStatus};
 
 /// Fails if a step must connect to a server whose host key is unknown or has changed.
@@ -21,12 +21,13 @@ pub(crate) fn check_host_keys(draft: &Draft, context: &PlanContext<'_>) -> Resul
     let Some((server, error)) = untrusted else {
         return Ok(());
     };
-    Err(PlanError::NotUsable {
-        server: server.clone(),
-        what: "changed",
-        reason: error.kind.label().to_owned(),
-        hint: context.hint(server, "trust its key first"),
-    })
+    let hint = context.hint(server, "trust its host key first");
+    Err(PlanError::cannot(
+        "change",
+        server,
+        error.kind.label(),
+        hint,
+    ))
 }
 
 /// Warns about unreachable targets and control planes that are not Ready.
@@ -39,7 +40,7 @@ pub(crate) fn warn_unavailable(draft: &mut Draft, context: &PlanContext<'_>) {
     let waits = targets.into_iter().filter_map(|name| {
         let reason = unreachable_reason(context.observed.servers.get(name))?;
         Some(format!(
-            "{name} cannot be seen ({reason}): what is done on it waits until it can"
+            "{name} is unavailable ({reason}); its steps wait until it is back"
         ))
     });
     draft.summary.unknown.extend(waits);
@@ -48,11 +49,11 @@ pub(crate) fn warn_unavailable(draft: &mut Draft, context: &PlanContext<'_>) {
     let needs_api = |step: &Step| step.action.runs_on() == RunsOn::ControlPlane;
     if healthy < all && draft.steps.iter().any(needs_api) {
         let outcome = match healthy {
-            0 => "steps that ask the API wait for it",
-            _ => "steps that ask the API ask the others",
+            0 => "steps that need the API will wait",
+            _ => "steps that need the API use the healthy ones",
         };
         draft.summary.unknown.push(format!(
-            "{healthy} of {all} control planes are seen Ready: {outcome}"
+            "{healthy} of {all} control planes are Ready; {outcome}"
         ));
     }
 }
@@ -64,58 +65,34 @@ fn note_verification(draft: &mut Draft, context: &PlanContext<'_>) {
     let Some(verify) = steps.find(|step| step.action == Action::VerifyPool) else {
         return;
     };
-    let exempt = verify.env.get("POOLDECK_NODES_LOST");
-    let is_exempt =
-        |name: &ServerName| exempt.is_some_and(|all| all.split(' ').any(|it| it == name.as_str()));
-    let members = draft.pool.iter().flat_map(|pool| pool.members.keys());
-    let is_leaving = |name: &&ServerName| {
-        let mut out = draft.summary.outgoing.iter();
-        out.any(|it| it.server == **name)
-    };
-    let remaining = members.filter(|name| !is_leaving(name));
-    let (in_maintenance, others): (Vec<&ServerName>, Vec<&ServerName>) =
-        remaining.partition(|name| {
-            context.fleet.maintenance(name, context.now).is_some()
-                || context.fleet.maintenance_windows.contains_key(*name) && !is_exempt(name)
-        });
-    let (lost, others): (Vec<&ServerName>, Vec<&ServerName>) =
-        others.into_iter().partition(|name| is_exempt(name));
-    // Control planes are covered by the quorum warning.
-    let not_ready = draft.pool.iter().flat_map(|pool| {
-        let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-        workers.filter(|name| context.observed.is_kubelet_down(&pool.name, name))
-    });
-    let not_ready = not_ready.filter(|name| others.contains(name));
-    let not_ready = not_ready.map(|name| {
-        format!(
-            "{name} answers and is not Ready: unless it is by then, the proof of the pool fails"
-        )
-    });
-    let not_ready: Vec<String> = not_ready.collect();
-    let lost = lost.into_iter().map(|name| {
-        format!("{name} is lost: it stays, is left alone, and hears of the change when it is back")
-    });
-    let lost: Vec<String> = lost.collect();
-    let (active, expired): (Vec<&ServerName>, Vec<&ServerName>) = in_maintenance
-        .into_iter()
-        .partition(|name| context.fleet.maintenance(name, context.now).is_some());
-    let active = active.into_iter().map(|name| {
-        format!("{name} is in maintenance: it is left alone, and hears of the change afterwards")
-    });
-    let active: Vec<String> = active.collect();
-    let expired = expired.into_iter().map(|name| {
-        format!("the maintenance of {name} is over: unless it is up and Ready by then, the proof of the pool fails")
-    });
-    let expired: Vec<String> = expired.collect();
-    draft.summary.notes.extend(active);
-    draft.summary.notes.extend(lost);
-    draft.summary.unknown.extend(expired);
-    draft.summary.unknown.extend(not_ready);
+    let Some(pool) = &draft.pool else { return };
+    let summary = &mut draft.summary;
+    for (name, member) in &pool.members {
+        if summary.outgoing.iter().any(|it| it.server == *name) {
+            continue;
+        }
+        let skipped = |state| format!("{name} is {state} and is skipped");
+        let at_risk =
+            |state| format!("{name} {state}; the final verification fails unless it is Ready");
+        if context.fleet.maintenance(name, context.now).is_some() {
+            summary.notes.push(skipped("in maintenance"));
+        } else if env::is_exempt(verify, name) {
+            summary.notes.push(skipped("lost"));
+        } else if context.fleet.maintenance_windows.contains_key(name) {
+            summary
+                .unknown
+                .push(at_risk("is past its maintenance window"));
+        } else if member.role == Role::Worker && context.observed.is_kubelet_down(&pool.name, name)
+        {
+            // Control planes are covered by the quorum warning.
+            summary.unknown.push(at_risk("is reachable but NotReady"));
+        }
+    }
 }
 
 fn unreachable_reason(status: Option<&ServerStatus>) -> Option<String> {
     let Some(status) = status else {
-        return Some("never seen".to_owned());
+        return Some("not probed yet".to_owned());
     };
     status
         .error

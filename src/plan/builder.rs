@@ -120,7 +120,7 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
             .filter(|name| !change.incoming.contains(name))
             .filter(is_available)
         {
-            before_verify.push(routes(&mut builder, name, &[], Env::new()));
+            before_verify.push(routes(&mut builder, name, &[]));
         }
     }
     let added = join_servers(&mut builder, change);
@@ -143,8 +143,7 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
             .filter(|name| old(name) || change.incoming.contains(name))
             .filter(is_available)
         {
-            let env = Env::from([(env::LEFT.to_owned(), "1".to_owned())]);
-            before_verify.push(routes(&mut builder, name, &removed, env));
+            before_verify.push(routes(&mut builder, name, &removed));
         }
     }
     before_verify.extend(&removed);
@@ -162,8 +161,8 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     builder.steps
 }
 
-fn routes(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId], env: Env) -> StepId {
-    let step = builder.add(Action::Routes, name, needs, env);
+fn routes(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId]) -> StepId {
+    let step = builder.add(Action::Routes, name, needs, Env::new());
     builder
         .policy(step)
         .on_success
@@ -442,7 +441,7 @@ pub(crate) fn end_maintenance(pool: &Pool, name: &ServerName, run: RunId) -> Vec
 pub(crate) fn sync_routes(names: &[ServerName]) -> Vec<Step> {
     let mut builder = StepBuilder::default();
     for name in names {
-        routes(&mut builder, name, &[], Env::new());
+        routes(&mut builder, name, &[]);
     }
     builder.steps
 }

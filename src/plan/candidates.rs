@@ -103,7 +103,7 @@ pub(crate) fn classify<'a>(
     }
     let facts = status
         .and_then(|status| status.facts.as_ref())
-        .ok_or_else(|| ServerState::Unknown("never seen".to_owned()))?;
+        .ok_or_else(|| ServerState::Unknown("not probed yet".to_owned()))?;
     check_eligible(server, facts, site).map_err(ServerState::Ineligible)
 }
 
@@ -121,13 +121,13 @@ fn check_eligible<'a>(
         Some(IpAddr::V4(address)) => address,
         Some(IpAddr::V6(address)) => {
             return Err(format!(
-                "its address {address} is IPv6: set `pooldeck_address` to an IPv4 one"
+                "IPv6 address {address} is unsupported; set `pooldeck_address` to an IPv4 address"
             ));
         }
-        None => return Err("its address is not known".to_owned()),
+        None => return Err("node address unknown".to_owned()),
     };
     let subnet = subnet_of(address, &facts.addresses).ok_or_else(|| {
-        format!("{address} is not one of its own addresses: set `pooldeck_address`")
+        format!("{address} is not assigned to any interface; set `pooldeck_address`")
     })?;
     Ok(Candidate {
         server,

@@ -18,14 +18,11 @@ const SMALLEST_SERVICES: u8 = 24;
 
 /// Special-purpose address blocks (RFC 6890).
 const SPECIAL: [(Ipv4Net, &str); 5] = [
-    (special([0, 0, 0, 0], 8), "0.0.0.0/8 is no network"),
-    (
-        special([127, 0, 0, 0], 8),
-        "127.0.0.0/8 is each server's own",
-    ),
+    (special([0, 0, 0, 0], 8), "0.0.0.0/8 is reserved"),
+    (special([127, 0, 0, 0], 8), "127.0.0.0/8 is loopback"),
     (
         special([169, 254, 0, 0], 16),
-        "169.254.0.0/16 is for links alone",
+        "169.254.0.0/16 is link-local",
     ),
     (special([224, 0, 0, 0], 4), "224.0.0.0/4 is multicast"),
     (special([240, 0, 0, 0], 4), "240.0.0.0/4 is reserved"),
@@ -58,37 +55,37 @@ pub(crate) fn choose(
     if let Some(net) = services {
         if !(LARGEST_SERVICES..=SMALLEST_SERVICES).contains(&net.prefix_len()) {
             return Err(invalid_cidr(
-                "services",
+                "service",
                 net,
-                "it must be between /12 and /24",
+                "the prefix must be between /12 and /24",
             ));
         }
-        check("services", net, &used)?;
+        check("service", net, &used)?;
     }
     let pods = if let Some(net) = pods {
         if net.prefix_len() >= NODE_PREFIX {
             return Err(invalid_cidr(
-                "pods",
+                "pod",
                 net,
-                "it has no room for two nodes, which get a /24 each",
+                "too small for two nodes with a /24 each",
             ));
         }
-        check("pods", net, &used)?
+        check("pod", net, &used)?
     } else {
         // Keep clear of an explicit service CIDR.
-        let owner = "the services of the same pool".to_owned();
+        let owner = "this pool's service CIDR".to_owned();
         used.extend(services.map(|net| UsedNetwork { net, owner }));
-        let free = first_free("pods", "--pod-cidr", &[244..=255, 128..=243], &used)?;
+        let free = first_free("pod", &[244..=255, 128..=243], &used)?;
         used.truncate(used.len() - usize::from(services.is_some()));
         free
     };
     used.push(UsedNetwork {
         net: pods,
-        owner: "the pods of the same pool".to_owned(),
+        owner: "this pool's pod CIDR".to_owned(),
     });
     let services = match services {
-        Some(net) => check("services", net, &used)?,
-        None => first_free("services", "--service-cidr", &[96..=127, 64..=95], &used)?,
+        Some(net) => check("service", net, &used)?,
+        None => first_free("service", &[96..=127, 64..=95], &used)?,
     };
     Ok((pods, services))
 }
@@ -127,22 +124,22 @@ fn used_networks(fleet: &Fleet, observed: &Observed, site: &Site) -> Vec<UsedNet
     let captain = site
         .networks
         .iter()
-        .filter_map(|text| of(text, &|| format!("the captain's own host (`{text}`)")));
+        .filter_map(|text| of(text, &|| format!("{text} on the captain's host")));
     let pools = fleet.pools.values().flat_map(|pool| {
         let used = |net, what| UsedNetwork {
             net,
-            owner: format!("the {what} of pool `{}`", pool.name),
+            owner: format!("{what} CIDR of pool \"{}\"", pool.name),
         };
         [
-            used(pool.pod_cidr, "pods"),
-            used(pool.service_cidr, "services"),
+            used(pool.pod_cidr, "pod"),
+            used(pool.service_cidr, "service"),
         ]
     });
     let servers = observed.servers.iter().flat_map(|(name, status)| {
         let facts = status.facts.as_ref();
         facts.into_iter().flat_map(move |facts| {
             let routes = facts.routes.iter().chain(&facts.addresses);
-            routes.filter_map(move |text| of(text, &|| format!("server `{name}` (`{text}`)")))
+            routes.filter_map(move |text| of(text, &|| format!("{text} on {name}")))
         })
     });
     captain.chain(pools).chain(servers).collect()
@@ -158,7 +155,7 @@ fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, Plan
         return Err(invalid_cidr(
             what,
             net,
-            &format!("its first address is `{}`", net.trunc()),
+            &format!("host bits are set (network: {})", net.trunc()),
         ));
     }
     if let Some((_, reason)) = SPECIAL
@@ -171,7 +168,7 @@ fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, Plan
         Some(other) => Err(invalid_cidr(
             what,
             net,
-            &format!("it overlaps with `{}` of {}", other.net, other.owner),
+            &format!("overlaps {} ({})", other.net, other.owner),
         )),
         None => Ok(net),
     }
@@ -179,7 +176,6 @@ fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, Plan
 
 fn first_free(
     what: &str,
-    option: &str,
     second_octets: &[std::ops::RangeInclusive<u8>],
     used: &[UsedNetwork],
 ) -> Result<Ipv4Net, PlanError> {
@@ -194,21 +190,18 @@ fn first_free(
         .filter_map(|first| Ipv4Net::new(first, 16).ok())
         .find(|net| overlap(*net, used).is_none())
         .ok_or_else(|| {
-            PlanError::Setting(format!(
-                "no range is free for {what}: every private /16 overlaps with a route in the fleet\nhint: name a smaller one with `{option}`"
-            ))
+            PlanError::precondition(
+                format!("no free {what} CIDR: every default /16 overlaps a network in use"),
+                format!("choose one with `--{what}-cidr`"),
+            )
         })
 }
 
 fn invalid_cidr(what: &str, net: Ipv4Net, reason: &str) -> PlanError {
-    let option = if what == "pods" {
-        "--pod-cidr"
-    } else {
-        "--service-cidr"
-    };
-    PlanError::Setting(format!(
-        "`{net}` cannot be the range of {what}: {reason}\nhint: choose another with `{option}`, or leave it out and a free one is taken"
-    ))
+    PlanError::invalid(
+        format!("invalid {what} CIDR {net}: {reason}"),
+        format!("change `--{what}-cidr`, or omit it to use a free range"),
+    )
 }
 
 /// Builds the member record of a joining server, with the first free node CIDR.
@@ -233,12 +226,15 @@ pub(crate) fn allocate_node_cidr(
     let cidr_index = (0..=u16::MAX)
         .find(|cidr_index| !used.contains(cidr_index) && pool.node_cidr(*cidr_index).is_some());
     let Some(cidr_index) = cidr_index else {
-        return Err(PlanError::Setting(format!(
-            "the range `{}` of the pods of `{}` has room for {} and no more\nhint: a pool that is to grow further needs a larger `--pod-cidr` when it is created",
-            pool.pod_cidr,
-            pool.name,
-            format::count(pool.members.len(), "node")
-        )));
+        return Err(PlanError::precondition(
+            format!(
+                "pod CIDR {} of pool \"{}\" is exhausted at {}",
+                pool.pod_cidr,
+                pool.name,
+                format::count(pool.members.len(), "node")
+            ),
+            "create a pool with a larger `--pod-cidr`",
+        ));
     };
     Ok(Member {
         role,

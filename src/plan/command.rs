@@ -1,9 +1,8 @@
 //! Renders requests and plans as equivalent command lines.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
-use super::{Clean, Confirmation, Create, Destroy, IfBlocked, Plan, Request, Resize, Return};
-use crate::model::{Bytes, ServerName, SizeChange};
+use super::{Confirmation, Plan};
 
 /// The program name used in generated commands.
 pub const PROGRAM: &str = "pooldeck";
@@ -36,103 +35,34 @@ impl Plan {
     }
 }
 
-impl fmt::Display for Request {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Create(create) => self::create(create, f),
-            Self::Resize(resize) => self::resize(resize, f),
-            Self::Destroy(Destroy {
-                pool,
-                without_drain,
-            }) => {
-                write!(f, "pooldeck pool destroy {pool}")?;
-                flag(f, "without-drain", *without_drain)
-            }
-            Self::Clean(Clean { server }) => write!(f, "pooldeck server clean {server}"),
-            Self::Maintain(request) => {
-                let (server, until, reason) =
-                    (&request.server, request.until, quoted(&request.reason));
-                write!(
-                    f,
-                    "pooldeck server maintain {server} --until {until} --reason {reason}"
-                )
-            }
-            Self::Return(Return { server, .. }) => write!(f, "pooldeck server return {server}"),
-        }
-    }
-}
-
 /// Quotes `text` as one shell word.
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-fn create(create: &Create, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write!(f, "pooldeck pool create {}", create.pool)?;
-    let desired = create.desired;
-    option(f, "cores", (desired.cores > 0).then_some(desired.cores))?;
-    let memory = (desired.memory.0 > 0).then(|| desired.memory.exact());
-    option(f, "memory", memory)?;
-    let control_planes = create.control_planes;
-    option(
-        f,
-        "control-planes",
-        (control_planes != 1).then_some(control_planes),
-    )?;
-    option(f, "version", create.version.as_ref())?;
-    servers(f, "server", &create.servers)?;
-    option(f, "pod-cidr", create.pod_cidr)?;
-    option(f, "service-cidr", create.service_cidr)?;
-    flag(f, "accept-less", create.accept_less)
-}
+/// Builds a `pooldeck` command line. Free text must be [`quoted`] by the caller.
+pub(crate) struct CommandLine(Vec<String>);
 
-fn resize(resize: &Resize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write!(f, "pooldeck pool resize {}", resize.pool)?;
-    option(
-        f,
-        "cores",
-        resize.cores.map(|change| signed(change, |n| n.to_string())),
-    )?;
-    option(
-        f,
-        "memory",
-        resize.memory.map(|change| signed(change, Bytes::exact)),
-    )?;
-    servers(f, "add", &resize.add)?;
-    servers(f, "remove", &resize.remove)?;
-    flag(f, "shrink", resize.shrink)?;
-    flag(f, "accept-less", resize.accept_less)?;
-    let answer = match resize.if_blocked {
-        IfBlocked::Wait => Some("wait"),
-        IfBlocked::Back => None,
-        IfBlocked::Another => Some("another"),
-    };
-    option(f, "if-blocked", answer)
-}
+impl CommandLine {
+    pub fn new(subcommand: &str, argument: &impl fmt::Display) -> Self {
+        Self(vec![subcommand.to_owned(), argument.to_string()])
+    }
 
-fn signed<T>(change: SizeChange<T>, text: fn(T) -> String) -> String {
-    match change {
-        SizeChange::To(n) => text(n),
-        SizeChange::More(n) => format!("+{}", text(n)),
-        SizeChange::Less(n) => format!("-{}", text(n)),
+    /// Appends `--name VALUE` once per value, so `None` appends nothing.
+    pub fn option(mut self, name: &str, values: impl IntoIterator<Item: fmt::Display>) -> Self {
+        self.0
+            .extend(values.into_iter().map(|value| format!("--{name} {value}")));
+        self
+    }
+
+    pub fn flag(mut self, name: &str, set: bool) -> Self {
+        self.0.extend(set.then(|| format!("--{name}")));
+        self
     }
 }
 
-fn option<T: fmt::Display>(
-    f: &mut fmt::Formatter<'_>,
-    name: &str,
-    value: Option<T>,
-) -> fmt::Result {
-    value.map_or(Ok(()), |value| write!(f, " --{name} {value}"))
-}
-
-fn flag(f: &mut fmt::Formatter<'_>, name: &str, set: bool) -> fmt::Result {
-    if set { write!(f, " --{name}") } else { Ok(()) }
-}
-
-fn servers(f: &mut fmt::Formatter<'_>, name: &str, servers: &BTreeSet<ServerName>) -> fmt::Result {
-    for server in servers {
-        write!(f, " --{name} {server}")?;
+impl fmt::Display for CommandLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PROGRAM} {}", self.0.join(" "))
     }
-    Ok(())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Confirmation, MemberChange, Plan, Request};
+use super::{Confirmation, MemberChange, Plan, Warning, WarningKind};
 use crate::model::{Pool, Repos, ServerName};
 
 type Setting = fn(&Pool) -> String;
@@ -13,11 +13,10 @@ type Setting = fn(&Pool) -> String;
 /// Pool settings that must not change between preview and confirmation.
 const SETTINGS: [(&str, Setting); 4] = [
     ("the version", |pool| pool.version.clone()),
-    ("the pods' range", |pool| pool.pod_cidr.to_string()),
-    ("the services' range", |pool| pool.service_cidr.to_string()),
-    ("where packages and images come from", |pool| {
-        let of =
-            |place: &Option<String>| place.clone().unwrap_or_else(|| "the community".to_owned());
+    ("the pod CIDR", |pool| pool.pod_cidr.to_string()),
+    ("the service CIDR", |pool| pool.service_cidr.to_string()),
+    ("the package and image repositories", |pool| {
+        let of = |place: &Option<String>| place.clone().unwrap_or_else(|| "upstream".to_owned());
         let Repos {
             packages, images, ..
         } = &pool.repos;
@@ -29,16 +28,16 @@ const SETTINGS: [(&str, Setting); 4] = [
 pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
     let mut found = Vec::new();
     if old.request != new.request {
-        found.push("it is another request".to_owned());
+        found.push("the request has changed".to_owned());
     }
-    moves(
-        "in",
+    member_changes(
+        "join",
         [old, new].map(|it| &it.summary.incoming),
         new,
         &mut found,
     );
-    moves(
-        "out",
+    member_changes(
+        "leave",
         [old, new].map(|it| &it.summary.outgoing),
         new,
         &mut found,
@@ -49,24 +48,13 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
     let (before, after) = (old.summary.quorum.lowest, new.summary.quorum.lowest);
     if after.0 < before.0 {
         found.push(format!(
-            "{} of {} control planes would be left, not {} of {}",
+            "{} of {} control planes would be healthy, not {} of {}",
             after.0, after.1, before.0, before.1
         ));
     }
-    new_entries(
-        "would be lost",
-        &old.summary.lost,
-        &new.summary.lost,
-        &mut found,
-    );
-    new_entries(
-        "would hold it up",
-        &old.summary.blocked,
-        &new.summary.blocked,
-        &mut found,
-    );
+    warnings(old, new, &mut found);
     // Destroying a pool accepts the loss of all pods, including those created after the preview.
-    if !matches!(new.request, Request::Destroy(_)) {
+    if !new.destroys_pool() {
         new.summary.pods.regressions(&old.summary.pods, &mut found);
     }
     for (what, of) in SETTINGS {
@@ -80,13 +68,13 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
     if let (Confirmation::Yes, Confirmation::TypeName { reason, .. }) =
         (&old.summary.confirm, &new.summary.confirm)
     {
-        found.push(format!("the name has to be typed now: {reason}"));
+        found.push(format!("typed confirmation is now required: {reason}"));
     }
     found
 }
 
 /// Reports differences between two lists of joining or leaving servers.
-fn moves(
+fn member_changes(
     direction: &str,
     [old, new]: [&Vec<MemberChange>; 2],
     plan: &Plan,
@@ -104,11 +92,11 @@ fn moves(
         let reason = excluded.find(|it| it.server == *server);
         let reason = reason.map_or_else(String::new, |it| format!(" ({})", it.reason));
         found.push(format!(
-            "{server} no longer moves {direction} as {role}{reason}"
+            "{server} would no longer {direction} as {role}{reason}"
         ));
     }
     for (server, role) in new.difference(&old) {
-        found.push(format!("{server} would move {direction} as {role}"));
+        found.push(format!("{server} would {direction} as {role}"));
     }
 }
 
@@ -140,9 +128,7 @@ fn identity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
             .get(server)
             .is_some_and(|after| after.machine != before.machine || after.address != before.address)
         {
-            found.push(format!(
-                "{server} is another machine, or has another address"
-            ));
+            found.push(format!("{server} has a different machine ID or address"));
         }
     }
 }
@@ -164,11 +150,17 @@ fn capacity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
     }
 }
 
-fn new_entries(what: &str, old: &[String], new: &[String], found: &mut Vec<String>) {
-    let old: BTreeSet<&String> = old.iter().collect();
-    found.extend(
-        new.iter()
-            .filter(|text| !old.contains(text))
-            .map(|text| format!("{what}: {text}")),
-    );
+/// Reports warnings that the operator has not seen.
+fn warnings(old: &Plan, new: &Plan, found: &mut Vec<String>) {
+    let confirmed: BTreeSet<_> = old.summary.warnings.iter().map(Warning::key).collect();
+    for warning in &new.summary.warnings {
+        if !confirmed.contains(&warning.key()) {
+            let label = match warning.kind {
+                WarningKind::Blocked => "would block the run",
+                WarningKind::Disruption => "new warning",
+                _ => "would be lost",
+            };
+            found.push(format!("{label}: {}", warning.message));
+        }
+    }
 }

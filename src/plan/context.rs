@@ -6,7 +6,8 @@ use jiff::Timestamp;
 
 use super::{PlanError, Site, candidates, candidates::Survey};
 use crate::model::{
-    ClusterStatus, ConnectError, Fleet, Observed, Pool, PoolName, Role, ServerName,
+    ClusterStatus, ConnectError, Fleet, Observed, Pool, PoolName, Role, Server, ServerName,
+    error::{Diagnostic, ErrorKind},
 };
 
 /// Everything an operation may read while planning.
@@ -24,42 +25,55 @@ impl<'a> PlanContext<'a> {
         candidates::survey(self.fleet, self.observed, self.now, self.site)
     }
 
+    /// Looks up a server of the inventory.
+    pub fn server(&self, name: &ServerName) -> Result<&'a Server, PlanError> {
+        self.fleet.servers.get(name).ok_or_else(|| {
+            let message = format!("server \"{name}\" not found");
+            PlanError::new(ErrorKind::NotFound, message, "run `pooldeck server list`")
+        })
+    }
+
     /// Looks up a pool. Fails if it does not exist or has an open run.
     pub fn pool(&self, name: &PoolName) -> Result<&'a Pool, PlanError> {
-        let pool = self
-            .fleet
-            .pools
-            .get(name)
-            .ok_or_else(|| PlanError::NoSuchPool(name.clone()))?;
+        let pool = self.fleet.pools.get(name).ok_or_else(|| {
+            let message = format!("pool \"{name}\" not found");
+            PlanError::new(ErrorKind::NotFound, message, "run `pooldeck pool list`")
+        })?;
         let run = pool
             .members
             .keys()
             .find_map(|member| self.fleet.busy.get(member));
         match run {
             None => Ok(pool),
-            Some(run) => Err(PlanError::RunOpen {
-                pool: name.clone(),
-                run: *run,
-            }),
+            Some(run) => Err(PlanError::new(
+                ErrorKind::Conflict,
+                format!("run {run} is in progress on pool \"{name}\""),
+                format!(
+                    "wait for it (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
+                ),
+            )),
         }
     }
 
     /// Returns the observed cluster. Fails if its API is unreachable.
     pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, PlanError> {
-        let unreachable = |reason: &str| PlanError::Unreachable {
-            pool: pool.name.clone(),
-            reason: reason.to_owned(),
-            control_plane: pool.with_role(Role::ControlPlane).next().map_or_else(
-                || "its control plane".to_owned(),
-                |(name, _)| name.to_string(),
-            ),
+        let unreachable = |reason: &str| {
+            let name = &pool.name;
+            let control_plane = pool.with_role(Role::ControlPlane).next();
+            let host = control_plane.map_or("the control plane", |(host, _)| host.as_str());
+            let message = format!("the Kubernetes API of pool \"{name}\" is unreachable");
+            let hint = format!(
+                "check `systemctl status kubelet` and `crictl ps -a` on {host}; to delete the pool and all its data, run `pooldeck pool destroy {name} --without-drain`"
+            );
+            let error = Diagnostic::new(ErrorKind::Unavailable, message);
+            PlanError::from(error.with_cause(reason).with_hint(hint))
         };
         let Some(status) = self.observed.pools.get(&pool.name) else {
-            return Err(unreachable("it was never heard"));
+            return Err(unreachable("no response received yet"));
         };
         match (&status.error, status.last_seen) {
             (Some(error), _) => Err(unreachable(error)),
-            (None, None) => Err(unreachable("it was never heard")),
+            (None, None) => Err(unreachable("no response received yet")),
             (None, Some(_)) => Ok(status),
         }
     }
@@ -90,27 +104,21 @@ impl<'a> PlanContext<'a> {
         if survey.candidates.iter().any(|it| it.name() == name) {
             return Ok(());
         }
-        let Some(server) = self.fleet.servers.get(name) else {
-            return Err(PlanError::NoSuchServer(name.clone()));
-        };
+        let server = self.server(name)?;
         let reason = candidates::classify(self.fleet, self.observed, server, self.now, self.site)
             .err()
             .map_or_else(String::new, |state| state.to_string());
-        Err(PlanError::NotUsable {
-            what: "taken",
-            server: name.clone(),
-            reason,
-            hint: self.hint(name, "leave it out, or name another"),
-        })
+        let hint = self.hint(name, "choose another server");
+        Err(PlanError::cannot("add", name, reason, hint))
     }
 
-    /// Returns the hint of the server's connection error, or a generic one that ends in `fallback`.
+    /// Returns the hint of the server's connection error, or a generic one based on `fallback`.
     pub fn hint(&self, name: &ServerName, fallback: &str) -> String {
         let status = self.observed.servers.get(name);
         let error = status.and_then(|status| status.error.as_ref());
         match error.and_then(ConnectError::hint) {
             Some(hint) => hint.to_owned(),
-            None => format!("`pooldeck server show {name}` says more; {fallback}"),
+            None => format!("{fallback}; see `pooldeck server show {name}`"),
         }
     }
 }
@@ -137,9 +145,9 @@ pub(crate) fn current_version(
     match (versions.next(), versions.next()) {
         (None, _) => Ok(pool.version.clone()),
         (Some(first), None) => Ok(first.to_owned()),
-        (Some(first), Some(other)) => Err(PlanError::Setting(format!(
-            "some nodes of `{}` have {first}, and some {other}\nhint: end its upgrade first (`kubeadm upgrade node`, then kubelet); `kubectl get nodes` shows each",
-            pool.name
-        ))),
+        (Some(first), Some(other)) => Err(PlanError::precondition(
+            format!("pool \"{}\" runs both {first} and {other}", pool.name),
+            "finish the upgrade first; `kubectl get nodes` shows each node's version",
+        )),
     }
 }

@@ -6,18 +6,11 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanSummary, Request, RunPolicy,
-    Step, builder, candidates::Survey, format, repos::ResolvedRepos, reservation::Reservation,
+    Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanContext, PlanSummary,
+    Quorum, Request, RunPolicy, Step, Warning, builder, candidates::Survey, format,
+    repos::ResolvedRepos, reservation::Reservation,
 };
 use crate::model::{Fleet, PlanId, Pool, Role, ServerName};
-
-/// Evictions cannot be undone.
-const ROLLBACK_LEAVING: &str =
-    "undone until its drain begins; from the first eviction on it is finished";
-/// A replacement stays once the server it replaces starts draining, so the pool cannot lose both.
-const ROLLBACK_REPLACEMENT: &str =
-    "taken back whole until the drain of who leaves begins; from then on it stays";
-const ROLLBACK_JOINING: &str = "taken back whole, whatever step it is at";
 
 /// A plan without its ID.
 pub(crate) struct Draft {
@@ -42,10 +35,23 @@ impl Draft {
         }
     }
 
-    fn moves(
+    /// Sets capacity and quorum to the current values of `pool`. An operation then overwrites the
+    /// figures that it changes.
+    pub fn baseline(&mut self, context: &PlanContext<'_>, pool: &Pool) {
+        let summary = &mut self.summary;
+        (summary.before, summary.after) = (pool.capacity(), pool.capacity());
+        (summary.desired_before, summary.desired) = (pool.desired, pool.desired);
+        let healthy = context.healthy(pool);
+        summary.quorum = Quorum {
+            before: healthy,
+            lowest: healthy,
+            after: healthy,
+        };
+    }
+
+    fn member_changes(
         &self,
         names: &[ServerName],
-        rollback: &str,
         reason: impl Fn(&ServerName, Role) -> String,
     ) -> Vec<MemberChange> {
         let members = self.pool.as_ref().map(|pool| &pool.members);
@@ -58,7 +64,6 @@ impl Draft {
                     role: member.role,
                     capacity: member.capacity,
                     reason: reason(name, member.role),
-                    rollback: rollback.to_owned(),
                 })
             })
             .collect()
@@ -67,22 +72,28 @@ impl Draft {
     /// Records the joining servers and why each was selected.
     pub fn incoming(&mut self, names: &[ServerName], reason: impl Fn(&ServerName, Role) -> String) {
         self.policy.joining = names.iter().cloned().collect();
-        self.summary.incoming = self.moves(names, ROLLBACK_JOINING, reason);
+        self.summary.incoming = self.member_changes(names, reason);
+        if !names.is_empty() {
+            self.note_rollback("new servers are rolled back on failure or cancellation");
+        }
     }
 
     /// Records the leaving servers and why each was selected.
     pub fn outgoing(&mut self, names: &[ServerName], reason: impl Fn(&ServerName, Role) -> String) {
         self.policy.leaving = names.iter().cloned().collect();
-        self.summary.outgoing = self.moves(names, ROLLBACK_LEAVING, reason);
-        if !self.summary.outgoing.is_empty() {
-            for it in &mut self.summary.incoming {
-                ROLLBACK_REPLACEMENT.clone_into(&mut it.rollback);
-            }
-        }
+        self.summary.outgoing = self.member_changes(names, reason);
     }
 
-    /// Requires the operator to type `name` to confirm.
+    pub fn note_rollback(&mut self, note: impl Into<String>) {
+        self.summary.rollback.push(note.into());
+    }
+
+    /// Requires the operator to type `name` to confirm. Repeated calls accumulate their reasons.
     pub fn require_name(&mut self, name: &impl ToString, reason: String) {
+        let reason = match &self.summary.confirm {
+            Confirmation::Yes => reason,
+            Confirmation::TypeName { reason: first, .. } => format!("{first}; {reason}"),
+        };
         self.summary.confirm = Confirmation::TypeName {
             name: name.to_string(),
             reason,
@@ -94,7 +105,7 @@ impl Draft {
         self.note_repos(repos);
         let Some(pool) = &self.pool else { return };
         self.summary.notes.push(format!(
-            "pods {}, services {}; the API is `{}:6443`",
+            "pod CIDR {}, service CIDR {}, API endpoint {}:6443",
             pool.pod_cidr,
             pool.service_cidr,
             pool.endpoint()
@@ -127,9 +138,7 @@ impl Draft {
         } else {
             let ends = [kinds.first_key_value(), kinds.last_key_value()];
             let count = kinds.len() - 2;
-            let between = format!(
-                "reserved on {count} kinds of servers between these: as much in proportion"
-            );
+            let between = format!("{count} other server sizes reserve proportional amounts");
             ends.into_iter()
                 .flatten()
                 .map(line)
@@ -154,7 +163,7 @@ impl Draft {
             let servers = format::count(count, "server");
             let verb = if count == 1 { "is" } else { "are" };
             self.summary.notes.push(format!(
-                "{servers} {verb} not offered (`pooldeck_use: true` offers)"
+                "{servers} {verb} disabled (enable with `pooldeck_use: true`)"
             ));
         }
     }
@@ -195,8 +204,8 @@ const ID_DIGITS: usize = 16;
 /// Hashes the request, its consequences and the generations it was planned against.
 ///
 /// Starting a run increments the generations, so an ID can be used only once. Values that change on
-/// their own, such as ages, are not hashed.
-pub(crate) fn fingerprint(plan: &Plan) -> PlanId {
+/// their own, such as ages, are not hashed, and neither is any message.
+fn fingerprint(plan: &Plan) -> PlanId {
     let summary = &plan.summary;
     let moves = |moves: &[MemberChange]| {
         let each = moves
@@ -211,10 +220,9 @@ pub(crate) fn fingerprint(plan: &Plan) -> PlanId {
         "before": summary.before,
         "after": summary.after,
         "quorum": summary.quorum,
-        "lost": summary.lost,
-        "blocked": summary.blocked,
+        "warnings": summary.warnings.iter().map(Warning::key).collect::<Vec<_>>(),
         "pods": summary.pods.fingerprint(),
-        "confirm": summary.confirm,
+        "typed": summary.confirm != Confirmation::Yes,
         "steps": plan.steps,
         "policy": plan.policy,
         "pool": plan.pool,

@@ -4,15 +4,11 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{kubeadm, repos::ResolvedRepos, reservation::Reservation};
+use super::{Step, kubeadm, repos::ResolvedRepos, reservation::Reservation};
 use crate::model::{MIN_DISK, Member, Pool, Role, RunId, Server, ServerName};
 
 /// Script variables by full name, including the `POOLDECK_` prefix.
 pub(crate) type Env = BTreeMap<String, String>;
-
-pub(crate) const LEFT: &str = "POOLDECK_LEFT";
-
-pub(crate) const BESIDE: &str = "POOLDECK_BESIDE";
 
 /// Addresses of the etcd members after a control plane has joined, its own last.
 pub(crate) const ETCD: &str = "POOLDECK_ETCD";
@@ -153,6 +149,12 @@ pub(crate) fn verify<'a>(pool: &Pool, exempt: impl Iterator<Item = &'a ServerNam
         ("NODES_LOST", space_separated(exempt)),
         ("VERSION", pool.version.clone()),
     ])
+}
+
+/// Returns whether the pool verification step `verify` ignores the node `name`.
+pub(crate) fn is_exempt(verify: &Step, name: &ServerName) -> bool {
+    let exempt = verify.env.get("POOLDECK_NODES_LOST");
+    exempt.is_some_and(|names| names.split(' ').any(|it| it == name.as_str()))
 }
 
 fn space_separated(all: impl IntoIterator<Item = impl ToString>) -> String {

@@ -1,54 +1,57 @@
 //! Reasons for rejecting a request. Risks that do not prevent a plan belong in its summary instead.
 
+use std::fmt::Display;
+
 use super::format;
-use crate::model::{Capacity, PoolName, RunId, ServerName};
+use crate::model::error::{Diagnostic, ErrorKind};
+use crate::model::{Capacity, ServerName};
 
 /// Why a request cannot be fulfilled. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    #[error("there is no pool `{0}`\nhint: `pooldeck pool list` shows every pool")]
-    NoSuchPool(PoolName),
-    #[error("there is no server `{0}`\nhint: `pooldeck server list` shows every server")]
-    NoSuchServer(ServerName),
-    #[error("the name `{0}` is taken by a pool\nhint: choose another name, or resize the pool")]
-    NameTaken(PoolName),
-    #[error("a pool without workers runs nothing\nhint: {hint}")]
-    NoWorkers { hint: String },
-    #[error(
-        "`{0}` control planes cannot be made: they work as long as more than half of them do, so an even number bears no more losses than one fewer, and above five each change is slow\nhint: choose 1, 3 or 5"
-    )]
-    ControlPlanes(u8),
-    #[error("{0}")]
+    #[error("{}", .0.diagnostic())]
     Shortage(Box<Shortage>),
-    #[error("`{server}` cannot be {what}: {reason}\nhint: {hint}")]
-    NotUsable {
-        server: ServerName,
-        what: &'static str,
-        reason: String,
-        hint: String,
-    },
-    #[error("`{server}` cannot be removed from `{pool}`: {reason}")]
-    NotRemovable {
-        server: ServerName,
-        pool: PoolName,
-        reason: String,
-    },
-    #[error("{}\nhint: `--shrink` allows it; `+N` and `-N` are steps", .0.join("; "))]
-    WouldShrink(Vec<String>),
-    #[error(
-        "run {run} is open on `{pool}`\nhint: wait for it (`pooldeck run show {run}`), or cancel it (`pooldeck run cancel {run}`)"
-    )]
-    RunOpen { pool: PoolName, run: RunId },
-    #[error(
-        "the API of `{pool}` cannot be reached: {reason}\nhint: look at `systemctl status kubelet` and `crictl ps -a` on `{control_plane}`; `pooldeck pool destroy {pool} --without-drain` needs no API and loses everything in it"
-    )]
-    Unreachable {
-        pool: PoolName,
-        reason: String,
-        control_plane: String,
-    },
-    #[error("{0}")]
-    Setting(String),
+    #[error(transparent)]
+    Rejected(#[from] Diagnostic),
+}
+
+impl PlanError {
+    pub(crate) fn new(
+        kind: ErrorKind,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) -> Self {
+        Diagnostic::new(kind, message).with_hint(hint).into()
+    }
+
+    /// An argument or setting is invalid.
+    pub(crate) fn invalid(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidInput, message, hint)
+    }
+
+    /// The request is valid, but not in the current state of the fleet.
+    pub(crate) fn precondition(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::new(ErrorKind::FailedPrecondition, message, hint)
+    }
+
+    /// A failed precondition on one server, worded as `cannot VERB SERVER: REASON`.
+    pub(crate) fn cannot(
+        verb: &str,
+        server: &ServerName,
+        reason: impl Display,
+        hint: impl Into<String>,
+    ) -> Self {
+        Self::precondition(format!("cannot {verb} {server}: {reason}"), hint)
+    }
+}
+
+impl From<PlanError> for Diagnostic {
+    fn from(error: PlanError) -> Self {
+        match error {
+            PlanError::Shortage(shortage) => shortage.diagnostic(),
+            PlanError::Rejected(diagnostic) => diagnostic,
+        }
+    }
 }
 
 /// The spare servers cannot provide the requested capacity.
@@ -61,40 +64,41 @@ pub struct Shortage {
     pub available: Capacity,
     /// Excluded servers, each with its reason.
     pub excluded: Vec<String>,
-    pub qualifier: &'static str,
+    /// Whether the request creates the pool, so that control planes had to be set aside.
+    pub new_pool: bool,
+    /// Describes a set of servers that `--accept-less` would take.
     pub near_match: Option<String>,
 }
 
-impl std::fmt::Display for Shortage {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "asked for {}, {}{} {} {}",
+impl Shortage {
+    fn diagnostic(&self) -> Diagnostic {
+        let message = format!(
+            "not enough capacity: requested {}, available {} ({} {})",
             format::amount(self.desired),
-            format::count(self.servers, "spare server"),
-            self.qualifier,
-            if self.servers == 1 { "has" } else { "have" },
             format::amount(self.available),
-        )?;
-        if !self.excluded.is_empty() {
-            write!(f, " (left out: {})", format::list(&self.excluded, 4))?;
-        }
-        if let Some(near_match) = &self.near_match {
-            write!(f, "\nhint: {near_match}: `--accept-less` takes that")
+            format::count(self.servers, "spare server"),
+            if self.new_pool {
+                "besides the control plane"
+            } else {
+                "plus the current workers"
+            },
+        );
+        let hint = if let Some(near_match) = &self.near_match {
+            format!("{near_match}; pass `--accept-less` to accept that")
         } else if self.available == Capacity::default() {
-            write!(
-                f,
-                "\nhint: offer more servers with `pooldeck_use: true`; `pooldeck server list` says why each one is not spare"
-            )
+            "enable more servers with `pooldeck_use: true`; see `pooldeck server list`".to_owned()
         } else {
-            write!(
-                f,
-                // Exact, so that the figure can be pasted: a rounded-up value would be rejected
-                // again.
-                "\nhint: {} and {} would fit; `pooldeck server list` says why the others are not spare",
+            // Rounded down, so that the figure is accepted when pasted into a new request.
+            format!(
+                "request at most {} and {}, or free more servers; see `pooldeck server list`",
                 format::cpus(self.available.cores),
                 self.available.memory.floor_mib().exact()
             )
+        };
+        let diagnostic = Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint);
+        if self.excluded.is_empty() {
+            return diagnostic;
         }
+        diagnostic.with_cause(format!("excluded {}", format::list(&self.excluded, 4)))
     }
 }

@@ -1,391 +1,339 @@
 //! Checks the invariants of a finished plan.
 //!
-//! The captain lints every plan before starting it. The linter shares no code with the planner, so
-//! a planner bug cannot hide itself.
+//! The captain lints every plan before starting it. The rules come from the step specs and from
+//! what the plan does, never from the kind of request, so they also cover new operations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Action, Confirmation, Plan, Request, RunsOn, Step, StepId};
-use crate::model::{Capacity, Pool, Role, ServerName};
+use super::{Confirmation, Plan, Step, StepId, pods::ANY_WORKLOAD};
+use crate::{
+    model::{Capacity, Pool, Role, ServerName},
+    steps::{Action, AppliesTo, RunsOn},
+};
 
 /// Describes every violated invariant. Empty for a valid plan.
 pub fn lint(plan: &Plan) -> Vec<String> {
-    let mut found = Vec::new();
-    check_steps(plan, &mut found);
-    check_summary(plan, &mut found);
-    found
-}
-
-fn incoming(plan: &Plan) -> BTreeSet<&ServerName> {
-    plan.summary.incoming.iter().map(|it| &it.server).collect()
-}
-
-fn outgoing(plan: &Plan) -> BTreeSet<&ServerName> {
-    plan.summary.outgoing.iter().map(|it| &it.server).collect()
-}
-
-const fn cleaned(plan: &Plan) -> Option<&ServerName> {
-    match &plan.request {
-        Request::Clean(clean) => Some(&clean.server),
-        _ => None,
-    }
-}
-
-const fn variables(action: Action) -> &'static [&'static str] {
-    match action {
-        Action::Preflight => &["MIN_DISK", "MIRRORS", "VERSION"],
-        Action::Prepare => &["VERSION", "PACKAGES", "IMAGES", "ENDPOINT", "ENDPOINT_IP"],
-        Action::Init | Action::Join => &["KUBEADM", "KUBELET_PATCH"],
-        Action::AwaitReady => &["NODE", "NODE_CIDR", "MACHINE_ID", "NODE_IP", "VERSION"],
-        Action::Cordon | Action::RemoveNode => &["NODE", "MACHINE_ID"],
-        Action::Uncordon => &["NODE", "MACHINE_ID", "CORDONED"],
-        Action::Drain => &["NODE", "MACHINE_ID", "DEADLINE"],
-        Action::VerifyPool => &["VERSION"],
-        _ => &[],
-    }
-}
-
-fn check_steps(plan: &Plan, found: &mut Vec<String>) {
-    for (at, step) in plan.steps.iter().enumerate() {
-        let name = name(step);
-        if step.id.0 as usize != at {
-            found.push(format!(
-                "{name} has number {}, and is number {at}",
-                step.id.0
-            ));
-        }
-        if step.needs.iter().any(|need| need.0 >= step.id.0) {
-            found.push(format!("{name} needs a step that does not come before it"));
-        }
-        if step.timeout_s == 0 {
-            found.push(format!("{name} has no deadline"));
-        }
-        for key in variables(step.action) {
-            let key = format!("POOLDECK_{key}");
-            if step.env.get(&key).is_none_or(String::is_empty) {
-                found.push(format!("{name} has no {key}"));
-            }
-        }
-    }
-    check_server_order(plan, found);
-    check_force_removal(plan, found);
-    check_targets(plan, found);
-    check_maintenance_steps(plan, found);
-    check_dependencies(plan, found);
-}
-
-fn check_server_order(plan: &Plan, found: &mut Vec<String>) {
-    for server in incoming(plan).into_iter().chain(outgoing(plan)) {
-        let of = |step: &&Step| {
-            let whole = matches!(step.action, Action::Routes | Action::VerifyPool);
-            step.target == *server && !whole
-        };
-        let steps: Vec<&Step> = plan.steps.iter().filter(of).collect();
-        for pair in steps.windows(2) {
-            let (one, next) = (pair[0], pair[1]);
-            if one.action >= next.action {
-                found.push(format!("{} comes after {}", name(next), name(one)));
-            }
-            if !next.needs.contains(&one.id) {
-                found.push(format!("{} does not need {}", name(next), name(one)));
-            }
-        }
-    }
-}
-
-fn check_force_removal(plan: &Plan, found: &mut Vec<String>) {
-    for server in outgoing(plan) {
-        let of = plan.steps.iter().filter(|step| step.target == *server);
-        let steps: Vec<&Step> = of.filter(|step| step.action != Action::Routes).collect();
-        if steps.iter().any(|step| step.action == Action::Release) {
-            continue;
-        }
-        let lost = |step: &&Step| {
-            step.action == Action::RemoveNode && step.env.contains_key("POOLDECK_LOST")
-        };
-        if steps.len() != 1 || !steps.iter().all(lost) {
-            found.push(format!("{server} goes and is not released"));
-        }
-    }
-}
-
-fn check_maintenance_steps(plan: &Plan, found: &mut Vec<String>) {
-    let wanted: &[Action] = match &plan.request {
-        Request::Maintain(_) => &[Action::Cordon, Action::Drain],
-        Request::Return(_) => &[Action::Uncordon],
-        _ => return,
+    let mut linter = Linter {
+        plan,
+        joining: plan.summary.incoming.iter().map(|it| &it.server).collect(),
+        leaving: plan.summary.outgoing.iter().map(|it| &it.server).collect(),
+        violations: Vec::new(),
     };
-    let actions = plan.steps.iter().map(|step| &step.action);
-    if !actions.eq(wanted) {
-        found.push("who is set aside is changed by more, or by less, than that".to_owned());
-    }
-    for pair in plan.steps.windows(2) {
-        if !pair[1].needs.contains(&pair[0].id) {
-            found.push(format!(
-                "{} does not need {}",
-                name(&pair[1]),
-                name(&pair[0])
-            ));
+    linter.check_steps();
+    linter.check_targets();
+    linter.check_server_order();
+    linter.check_pool_order();
+    linter.check_member_changes();
+    linter.check_drains();
+    if let Some(pool) = &plan.pool {
+        linter.check_members(pool);
+        linter.check_confirmation(pool);
+        if !plan.destroys_pool() {
+            linter.check_control_planes(pool);
+            linter.check_capacity(pool);
         }
     }
+    linter.violations
 }
 
-fn check_targets(plan: &Plan, found: &mut Vec<String>) {
-    let (comes, goes) = (incoming(plan), outgoing(plan));
-    let aside = plan.request.maintenance_target();
-    for step in &plan.steps {
-        let subject = &step.target;
-        let member = plan
-            .pool
-            .as_ref()
-            .is_some_and(|pool| pool.members.contains_key(subject));
-        let allowed = match step.action {
-            Action::Routes | Action::VerifyPool => member,
-            Action::Claim => comes.contains(subject) || cleaned(plan) == Some(subject),
-            Action::Preflight
-            | Action::Prepare
-            | Action::Network
-            | Action::Init
-            | Action::Join
-            | Action::AwaitReady => comes.contains(subject),
-            Action::Cordon | Action::Drain | Action::Uncordon if aside == Some(subject) => true,
-            _ => goes.contains(subject) || cleaned(plan) == Some(subject),
-        };
-        if !allowed {
-            found.push(format!(
-                "{} is done to a server that has no part in it",
-                name(step)
-            ));
-        }
-    }
+struct Linter<'a> {
+    plan: &'a Plan,
+    joining: BTreeSet<&'a ServerName>,
+    leaving: BTreeSet<&'a ServerName>,
+    violations: Vec<String>,
 }
 
-fn check_dependencies(plan: &Plan, found: &mut Vec<String>) {
-    let of = |action: Action| plan.steps.iter().filter(move |step| step.action == action);
-    for cordon in of(Action::Cordon) {
-        for ready in of(Action::AwaitReady) {
-            if !depends_on(plan, cordon.id, ready.id) {
-                found.push(format!(
-                    "{} does not wait for {}",
-                    name(cordon),
-                    name(ready)
-                ));
-            }
-        }
+impl<'a> Linter<'a> {
+    fn report(&mut self, violation: impl Into<String>) {
+        self.violations.push(violation.into());
     }
-    for join in of(Action::Join) {
-        for init in of(Action::Init) {
-            if !depends_on(plan, join.id, init.id) {
-                found.push(format!("{} does not wait for {}", name(join), name(init)));
-            }
-        }
-    }
-    let Request::Destroy(wish) = &plan.request else {
-        if let Some(proof) = of(Action::VerifyPool).next() {
-            let all = plan.steps.iter().filter(|step| step.id != proof.id);
-            for step in all.filter(|step| !depends_on(plan, proof.id, step.id)) {
-                found.push(format!("the proof does not wait for {}", name(step)));
-            }
-        } else if plan.pool.is_some() && !(incoming(plan).is_empty() && outgoing(plan).is_empty()) {
-            found.push("nothing proves the pool".to_owned());
-        }
-        return;
-    };
-    if wish.without_drain {
-        let asks = plan
+
+    fn steps(&self, action: Action) -> impl Iterator<Item = &'a Step> + use<'a> {
+        self.plan
             .steps
             .iter()
-            .filter(|step| step.action.runs_on() == RunsOn::ControlPlane);
-        found.extend(asks.map(|step| format!("{} asks an API that may be gone", name(step))));
-        return;
+            .filter(move |step| step.action == action)
     }
-    let heads: BTreeSet<_> = plan.control_planes.iter().collect();
-    for stop in of(Action::StopKubelet).filter(|step| heads.contains(&step.target)) {
-        for remove in of(Action::RemoveNode) {
-            if !depends_on(plan, stop.id, remove.id) {
-                found.push(format!("{} does not wait for {}", name(stop), name(remove)));
+
+    fn targets(&self, action: Action) -> BTreeSet<&'a ServerName> {
+        self.steps(action).map(|step| &step.target).collect()
+    }
+
+    /// Returns each server's steps, without those that are done on behalf of the whole pool.
+    fn steps_by_server(&self) -> BTreeMap<&'a ServerName, Vec<&'a Step>> {
+        let mut by_server: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for step in &self.plan.steps {
+            if !matches!(step.action, Action::Routes | Action::VerifyPool) {
+                by_server.entry(&step.target).or_default().push(step);
             }
+        }
+        by_server
+    }
+
+    /// Returns the members that stay in the pool but are out of service after the run.
+    fn left_cordoned(&self) -> BTreeSet<&'a ServerName> {
+        &(&self.targets(Action::Cordon) - &self.targets(Action::Uncordon)) - &self.leaving
+    }
+
+    fn changes_membership(&self) -> bool {
+        !self.joining.is_empty() || !self.leaving.is_empty()
+    }
+
+    /// Reports each of `earlier` on which `step` does not depend, directly or transitively.
+    fn require_after(&mut self, step: &Step, earlier: impl IntoIterator<Item = &'a Step>) {
+        let mut ancestors = None;
+        for other in earlier {
+            if step.needs.contains(&other.id) {
+                continue;
+            }
+            let ancestors = ancestors.get_or_insert_with(|| ancestors_of(self.plan, step));
+            if !ancestors.contains(&other.id) {
+                self.report(format!("{} does not wait for {}", name(step), name(other)));
+            }
+        }
+    }
+
+    fn check_steps(&mut self) {
+        for (index, step) in self.plan.steps.iter().enumerate() {
+            let name = name(step);
+            if step.id.0 as usize != index {
+                self.report(format!("{name} has ID {} at index {index}", step.id.0));
+            }
+            if step.needs.iter().any(|need| *need >= step.id) {
+                self.report(format!("{name} depends on itself or a later step"));
+            }
+            if step.timeout_s == 0 {
+                self.report(format!("{name} has no timeout"));
+            }
+            for variable in step.action.spec().variables {
+                let variable = format!("POOLDECK_{variable}");
+                if step.env.get(&variable).is_none_or(String::is_empty) {
+                    self.report(format!("{name} lacks {variable}"));
+                }
+            }
+        }
+    }
+
+    fn check_targets(&mut self) {
+        let plan = self.plan;
+        for step in &plan.steps {
+            let allowed = match (&plan.pool, step.action.spec().applies_to) {
+                (Some(_), AppliesTo::Joining) => self.joining.contains(&step.target),
+                (Some(_), AppliesTo::Leaving) => self.leaving.contains(&step.target),
+                (Some(pool), AppliesTo::AnyMember) => pool.members.contains_key(&step.target),
+                // Outside a pool, a server can only be claimed and cleaned up.
+                (None, applies_to) => {
+                    applies_to == AppliesTo::Leaving || step.action == Action::Claim
+                }
+            };
+            let requested = plan.request.server().is_none_or(|it| *it == step.target);
+            if !allowed || !requested {
+                self.report(format!("{} is not allowed on that server", name(step)));
+            }
+        }
+        for server in plan.targets() {
+            if !plan.generations.servers.contains_key(server) {
+                self.report(format!("the generation of {server} is not recorded"));
+            }
+        }
+    }
+
+    /// A server's steps form one chain, in an order that their specs allow.
+    fn check_server_order(&mut self) {
+        for steps in self.steps_by_server().into_values() {
+            for pair in steps.windows(2) {
+                self.require_after(pair[1], [pair[0]]);
+            }
+            for (index, step) in steps.iter().enumerate() {
+                for later in &steps[index + 1..] {
+                    if step.action.spec().after.contains(&later.action) {
+                        self.report(format!("{} comes before {}", name(step), name(later)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn check_pool_order(&mut self) {
+        let plan = self.plan;
+        // New capacity is available before any is taken away.
+        let mut joined: Vec<&Step> = self.steps(Action::AwaitReady).collect();
+        joined.retain(|step| self.joining.contains(&step.target));
+        for cordon in self.steps(Action::Cordon) {
+            self.require_after(cordon, joined.iter().copied());
+        }
+        for join in self.steps(Action::Join) {
+            self.require_after(join, self.steps(Action::Init));
+        }
+        // The API outlives every step that uses it.
+        for stop in self.steps(Action::StopKubelet) {
+            if plan.control_planes.contains(&stop.target) {
+                let uses_api = |step: &&Step| step.action.runs_on() == RunsOn::ControlPlane;
+                self.require_after(stop, plan.steps.iter().filter(uses_api));
+            }
+        }
+        if let Some(verify) = self.steps(Action::VerifyPool).last() {
+            self.require_after(
+                verify,
+                plan.steps.iter().filter(|step| step.id != verify.id),
+            );
+        } else if self.changes_membership() && !plan.destroys_pool() {
+            self.report("the membership changes but the pool is not verified");
+        }
+    }
+
+    fn check_member_changes(&mut self) {
+        let (summary, pool) = (&self.plan.summary, self.plan.pool.as_ref());
+        let policy = &self.plan.policy;
+        if self.joining != policy.joining.iter().collect()
+            || self.leaving != policy.leaving.iter().collect()
+        {
+            self.report("the preview and the policy list different servers");
+        }
+        for server in &self.joining & &self.leaving {
+            self.report(format!("{server} both joins and leaves"));
+        }
+        for change in summary.incoming.iter().chain(&summary.outgoing) {
+            let server = &change.server;
+            if change.reason.is_empty() || summary.rollback.is_empty() {
+                self.report(format!("{server} has no reason or rollback note"));
+            }
+            let member = pool.and_then(|pool| pool.members.get(server));
+            if member.is_none_or(|it| it.role != change.role || it.capacity != change.capacity) {
+                self.report(format!("{server} differs from its member record"));
+            }
+        }
+        for excluded in &summary.excluded {
+            if self.joining.contains(&excluded.server) {
+                self.report(format!("{} is excluded but joins", excluded.server));
+            }
+        }
+        let by_server = self.steps_by_server();
+        for server in &self.leaving - &self.targets(Action::Release) {
+            let force_removed = matches!(
+                by_server.get(server).map(Vec::as_slice),
+                Some([step]) if step.action == Action::RemoveNode && step.env.contains_key("POOLDECK_LOST")
+            );
+            if !force_removed {
+                self.report(format!("{server} leaves without being released"));
+            }
+        }
+    }
+
+    /// Cordon and drain come as a pair, and a drain loses only what the preview shows.
+    fn check_drains(&mut self) {
+        for server in &self.targets(Action::Cordon) ^ &self.targets(Action::Drain) {
+            self.report(format!("{server} must be both cordoned and drained"));
+        }
+        let losing = self.plan.summary.pods.losing();
+        let mut previewed: BTreeSet<String> = losing.map(|it| it.pod.workload_key()).collect();
+        if self.plan.destroys_pool() {
+            previewed.insert(ANY_WORKLOAD.to_owned());
+        }
+        for step in &self.plan.steps {
+            let accepted = step.env.get("POOLDECK_MAY_LOSE").map_or("", String::as_str);
+            for workload in accepted.split_whitespace() {
+                if !previewed.contains(workload) {
+                    let name = name(step);
+                    self.report(format!("{name} may lose {workload} without a warning"));
+                }
+            }
+        }
+    }
+
+    fn check_members(&mut self, pool: &Pool) {
+        let members = || pool.members.values();
+        let indexes: BTreeSet<_> = members().map(|it| it.cidr_index).collect();
+        let machines: BTreeSet<_> = members().map(|it| &it.machine).collect();
+        let addresses: BTreeSet<_> = members().map(|it| it.address).collect();
+        if [indexes.len(), machines.len(), addresses.len()] != [pool.members.len(); 3] {
+            self.report("two members share a node CIDR, machine ID or address");
+        }
+        if members().any(|it| pool.node_cidr(it.cidr_index).is_none()) {
+            self.report("a node CIDR is outside the pod CIDR");
+        }
+        let (pods, services) = (pool.pod_cidr, pool.service_cidr);
+        if pods.contains(&services) || services.contains(&pods) {
+            self.report("the pod and service CIDRs overlap");
+        }
+    }
+
+    /// Protects etcd quorum: control planes stay, and are taken out of service one at a time.
+    fn check_control_planes(&mut self, pool: &Pool) {
+        let names: Vec<_> = pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| name)
+            .collect();
+        if names.len().is_multiple_of(2) {
+            self.report(format!("even control-plane count {}", names.len()));
+        }
+        for server in &self.leaving | &self.left_cordoned() {
+            if names.contains(&server) {
+                self.report(format!("control plane {server} does not stay in service"));
+            }
+        }
+        let mut cordons: Vec<&Step> = self.steps(Action::Cordon).collect();
+        cordons.retain(|step| names.contains(&&step.target));
+        for pair in cordons.windows(2) {
+            let uncordons = self.steps(Action::Uncordon);
+            self.require_after(
+                pair[1],
+                uncordons.filter(|step| step.target == pair[0].target),
+            );
+        }
+    }
+
+    fn check_capacity(&mut self, pool: &Pool) {
+        let summary = &self.plan.summary;
+        let workers_except = |absent: BTreeSet<&ServerName>| -> Vec<Capacity> {
+            let workers = pool.with_role(Role::Worker);
+            let present = workers.filter(|(name, _)| !absent.contains(name));
+            present.map(|(_, member)| member.capacity).collect()
+        };
+        let returning = &self.targets(Action::Uncordon) - &self.targets(Action::Cordon);
+        let before = workers_except(&self.joining | &returning);
+        let after = workers_except(&self.leaving | &self.left_cordoned());
+        if after.is_empty() {
+            self.report("no worker remains in service");
+        }
+        let [before, after]: [Capacity; 2] = [before, after].map(|all| all.into_iter().sum());
+        if (before, after) != (summary.before, summary.after) {
+            self.report("the previewed capacity differs from that of the members");
+        }
+        // An existing shortfall was accepted by the run that caused it.
+        let unreported = !after.covers(summary.desired) && summary.near_match.is_none();
+        if unreported && self.changes_membership() {
+            self.report("the capacity is below the request without a warning");
+        }
+    }
+
+    fn check_confirmation(&mut self, pool: &Pool) {
+        let summary = &self.plan.summary;
+        let removed = self.leaving.len() + self.left_cordoned().len();
+        let members = pool.members.len().saturating_sub(self.joining.len());
+        let typed = summary.confirm != Confirmation::Yes;
+        if !typed && removed > 0 && (pool.protected || removed * 4 >= members) {
+            self.report("servers are taken out of service without typed confirmation");
+        }
+        let drains = self.steps(Action::Drain).next().is_some();
+        if typed && removed == 0 && !drains && summary.warnings.is_empty() {
+            self.report("typed confirmation is required although nothing is at risk");
         }
     }
 }
 
-fn depends_on(plan: &Plan, from: StepId, to: StepId) -> bool {
-    let mut open = vec![from];
-    let mut seen = BTreeSet::new();
-    while let Some(id) = open.pop() {
-        if id == to {
-            return true;
+/// Returns every step that must finish before `step` starts.
+fn ancestors_of(plan: &Plan, step: &Step) -> BTreeSet<StepId> {
+    let mut ancestors = BTreeSet::new();
+    let mut pending = step.needs.clone();
+    while let Some(id) = pending.pop() {
+        if ancestors.insert(id) {
+            pending.extend(plan.step(id).into_iter().flat_map(|step| &step.needs));
         }
-        let needs = plan.step(id).into_iter().flat_map(|step| &step.needs);
-        open.extend(needs.filter(|need| **need >= to && seen.insert(**need)));
     }
-    false
+    ancestors
 }
 
 fn name(step: &Step) -> String {
-    format!("{} of {}", step.action.script(), step.target)
-}
-
-fn check_summary(plan: &Plan, found: &mut Vec<String>) {
-    check_member_changes(plan, found);
-    if let Some(pool) = &plan.pool {
-        check_members(pool, found);
-        check_capacity(plan, pool, found);
-    }
-    check_confirmation(plan, found);
-    check_losses(plan, found);
-}
-
-fn check_losses(plan: &Plan, found: &mut Vec<String>) {
-    let read: BTreeSet<String> = plan
-        .summary
-        .pods
-        .losing()
-        .map(|it| it.pod.workload_key())
-        .collect();
-    let ends = matches!(plan.request, Request::Destroy(_));
-    for step in &plan.steps {
-        let may_lose = step.env.get("POOLDECK_MAY_LOSE").map_or("", String::as_str);
-        let unread = |maker: &&str| !(read.contains(*maker) || ends && *maker == "*");
-        for maker in may_lose.split_whitespace().filter(unread) {
-            found.push(format!(
-                "step {} may take from {maker}, and nobody said so",
-                step.id.0
-            ));
-        }
-    }
-}
-
-fn check_member_changes(plan: &Plan, found: &mut Vec<String>) {
-    let (comes, goes) = (incoming(plan), outgoing(plan));
-    for both in comes.intersection(&goes) {
-        found.push(format!("{both} comes and goes"));
-    }
-    for it in plan.summary.incoming.iter().chain(&plan.summary.outgoing) {
-        if it.reason.is_empty() || it.rollback.is_empty() {
-            found.push(format!(
-                "{} moves without a reason or an undo line",
-                it.server
-            ));
-        }
-        let member = plan
-            .pool
-            .as_ref()
-            .and_then(|pool| pool.members.get(&it.server));
-        if member.is_none_or(|member| member.role != it.role || member.capacity != it.capacity) {
-            found.push(format!("{} moves as something that it is not", it.server));
-        }
-    }
-    for out in &plan.summary.excluded {
-        if comes.contains(&out.server) {
-            found.push(format!("{} is left out and comes", out.server));
-        }
-    }
-    for server in plan.targets() {
-        if !plan.generations.servers.contains_key(server) {
-            found.push(format!(
-                "the generation of {server} is not part of the plan"
-            ));
-        }
-    }
-}
-
-fn check_members(pool: &Pool, found: &mut Vec<String>) {
-    let count = pool.members.len();
-    let each = pool.members.values();
-    let slots: BTreeSet<u16> = each.clone().map(|it| it.cidr_index).collect();
-    let machines: BTreeSet<_> = each.clone().map(|it| &it.machine).collect();
-    let addresses: BTreeSet<_> = each.clone().map(|it| it.address).collect();
-    if [slots.len(), machines.len(), addresses.len()] != [count; 3] {
-        found.push("two members share a range, a machine or an address".to_owned());
-    }
-    if each
-        .clone()
-        .any(|it| pool.node_cidr(it.cidr_index).is_none())
-    {
-        found.push("a member's range lies outside of the pool's".to_owned());
-    }
-    if pool.pod_cidr.contains(&pool.service_cidr) || pool.service_cidr.contains(&pool.pod_cidr) {
-        found.push("the ranges of pods and services overlap".to_owned());
-    }
-}
-
-fn check_capacity(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
-    if matches!(plan.request, Request::Destroy(_)) {
-        if plan.pool_after().is_some() {
-            found.push("a pool that ends keeps members".to_owned());
-        }
-        return;
-    }
-    let heads = pool.with_role(Role::ControlPlane).count();
-    if heads.is_multiple_of(2) {
-        found.push(format!("{heads} control planes"));
-    }
-    if plan
-        .summary
-        .outgoing
-        .iter()
-        .any(|it| it.role == Role::ControlPlane)
-    {
-        found.push("a control plane goes".to_owned());
-    }
-    let after = plan.pool_after();
-    if plan.request.maintenance_target().is_some() {
-        check_maintenance(plan, pool, found);
-        return;
-    }
-    let has = after
-        .as_ref()
-        .map_or_else(Capacity::default, Pool::capacity);
-    if has != plan.summary.after {
-        found.push("the capacity after is not that of the members".to_owned());
-    }
-    if after.is_none_or(|pool| pool.with_role(Role::Worker).count() == 0) {
-        found.push("no worker is left".to_owned());
-    }
-    let same = plan.summary.incoming.is_empty() && plan.summary.outgoing.is_empty();
-    if !same && !has.covers(plan.summary.desired) && plan.summary.near_match.is_none() {
-        found.push("less than was asked, and nobody said so".to_owned());
-    }
-}
-
-fn check_maintenance(plan: &Plan, pool: &Pool, found: &mut Vec<String>) {
-    let effects = &plan.summary;
-    let server = plan.request.maintenance_target();
-    let member = server.and_then(|server| pool.members.get(server));
-    let Some(member) = member.filter(|it| it.role == Role::Worker) else {
-        found.push("who is set aside is no worker of the pool".to_owned());
-        return;
-    };
-    if !effects.incoming.is_empty() || !effects.outgoing.is_empty() {
-        found.push("somebody comes or goes where one is only set aside".to_owned());
-    }
-    let without = pool.capacity().saturating_sub(member.capacity);
-    let (low, high) = match plan.request {
-        Request::Maintain(_) => (effects.after, effects.before),
-        _ => (effects.before, effects.after),
-    };
-    if (low, high) != (without, pool.capacity()) {
-        found.push("the capacity is not that of the members with it and without it".to_owned());
-    }
-    if pool.with_role(Role::Worker).count() < 2 {
-        found.push("no worker is left meanwhile".to_owned());
-    }
-}
-
-fn check_confirmation(plan: &Plan, found: &mut Vec<String>) {
-    let aside = matches!(plan.request, Request::Maintain(_));
-    let gone = plan.summary.outgoing.len() + usize::from(aside);
-    let all = plan
-        .pool
-        .as_ref()
-        .map_or(0, |pool| pool.members.len() - plan.summary.incoming.len());
-    let protected = plan.pool.as_ref().is_some_and(|pool| pool.protected);
-    let wants = gone > 0 && (protected || gone * 4 >= all);
-    if wants && plan.summary.confirm == Confirmation::Yes {
-        found.push("servers go on a key press".to_owned());
-    }
-    if gone == 0 && plan.pool.is_some() && plan.summary.confirm != Confirmation::Yes {
-        found.push("nothing is taken away, and a name is wanted".to_owned());
-    }
+    format!("{} of {}", step.action.name(), step.target)
 }

@@ -29,7 +29,7 @@ pub mod step;
 pub mod summary;
 pub mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -40,18 +40,17 @@ pub use self::{
     policy::{OnFailure, RunPolicy, ServerGroup, StateChange, StepPolicy, StepScope, UndoRule},
     site::Site,
     step::{Step, StepId},
-    summary::{Confirmation, ExcludedServer, MemberChange, NearMatch, PlanSummary, Quorum},
+    summary::{
+        Confirmation, ExcludedServer, MemberChange, NearMatch, PlanSummary, Quorum, Warning,
+        WarningKind,
+    },
 };
+use crate::model::{Fleet, Observed, PlanId, Pool, ServerName};
 pub use crate::ops::{
-    Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return,
-    clean::{accepted_workloads, cleanup_steps},
+    Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return, clean::cleanup_steps,
     create::CONTROL_PLANES,
 };
 pub use crate::steps::{Action, Phase, RunsOn, Undo};
-use crate::{
-    model::{Fleet, Observed, PlanId, Pool, ServerName},
-    ops::{clean, create, destroy, maintain, resize},
-};
 
 /// Computes the plan for `request`.
 ///
@@ -70,18 +69,11 @@ pub fn plan(
         now,
         site,
     };
-    let mut draft = match request {
-        Request::Create(args) => create::create(&context, args),
-        Request::Resize(args) => resize::resize(&context, args),
-        Request::Destroy(args) => destroy::destroy(&context, args),
-        Request::Clean(args) => clean::clean(&context, args),
-        Request::Maintain(args) => maintain::maintain(&context, args),
-        Request::Return(args) => maintain::end_maintenance(&context, args),
-    }?;
+    let mut draft = request.operation().plan(&context)?;
     availability::check_host_keys(&draft, &context)?;
     availability::warn_unavailable(&mut draft, &context);
     if site.forwarded_agent {
-        let note = "this run parks when you log out: the captain's logins hang on a forwarded agent, and it goes on when one is back";
+        let note = "the captain uses a forwarded SSH agent; if you log out, the run waits until an agent is available";
         draft.summary.notes.insert(0, note.to_owned());
     }
     Ok(draft.finish(fleet))
@@ -130,8 +122,16 @@ impl Plan {
     }
 
     /// Returns the servers that the steps change.
-    pub fn targets(&self) -> std::collections::BTreeSet<&ServerName> {
+    pub fn targets(&self) -> BTreeSet<&ServerName> {
         self.steps.iter().map(|step| &step.target).collect()
+    }
+
+    /// Returns whether every member leaves the pool.
+    pub fn destroys_pool(&self) -> bool {
+        let leaving = self.policy.leaving.len();
+        self.pool
+            .as_ref()
+            .is_some_and(|pool| pool.members.len() == leaving)
     }
 
     /// Returns the pool record after a successful run, or `None` if no member remains.

@@ -48,12 +48,12 @@ pub(crate) fn group_candidates<'a>(
     if let Some(first) = picked.next() {
         let group = group_of(first, request);
         if let Some(outlier) = picked.find(|candidate| group_of(candidate, request) != group) {
-            return Err(PlanError::NotUsable {
-                server: outlier.name().clone(),
-                what: "taken",
-                reason: describe_mismatch(first, outlier),
-                hint: "a pool needs one architecture, one subnet and one set of sources".to_owned(),
-            });
+            return Err(PlanError::cannot(
+                "add",
+                outlier.name(),
+                describe_mismatch(first, outlier),
+                "choose servers with the same architecture, subnet and repositories",
+            ));
         }
         groups.retain(|other, _| *other == group);
     }
@@ -64,18 +64,15 @@ pub(crate) fn group_candidates<'a>(
 pub(crate) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) -> String {
     if first.facts.arch != other.facts.arch {
         let (actual, expected) = (&other.facts.arch, &first.facts.arch);
-        format!("it is {actual}, `{}` is {expected}", first.name())
+        format!(
+            "architecture {actual} differs from {} ({expected})",
+            first.name()
+        )
     } else if first.subnet != other.subnet {
         let (actual, expected) = (other.subnet, first.subnet);
-        format!(
-            "it is on the subnet {actual}, `{}` on {expected}",
-            first.name()
-        )
+        format!("subnet {actual} differs from {} ({expected})", first.name())
     } else {
-        format!(
-            "its `pooldeck_kubernetes` is not that of `{}`",
-            first.name()
-        )
+        format!("`pooldeck_kubernetes` differs from {}", first.name())
     }
 }
 
@@ -99,7 +96,7 @@ pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: 
     let incompatibility = |candidate: &Candidate<'_>| {
         if let Some(arch) = arch.filter(|arch| *arch != candidate.facts.arch) {
             return Some(format!(
-                "it is {}, {} is {arch}",
+                "architecture {} differs from {} ({arch})",
                 candidate.facts.arch, pool.name
             ));
         }
@@ -107,14 +104,11 @@ pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: 
         {
             let (actual, expected) = (candidate.subnet, control_plane.address);
             return Some(format!(
-                "it is on the subnet {actual}, where the control plane {expected} is not"
+                "subnet {actual} does not contain the control plane {expected}"
             ));
         }
         if let Some(net) = cidr::conflicting_network(pool, candidate.facts) {
-            return Some(format!(
-                "its network {net} lies in the ranges of {}",
-                pool.name
-            ));
+            return Some(format!("network {net} overlaps the CIDRs of {}", pool.name));
         }
         version
             .as_ref()
@@ -289,12 +283,12 @@ fn filter_by_version<'a>(
         match repos::incompatibility(version, candidate.facts) {
             None => filter_by_version.push(candidate),
             Some(reason) if request.servers.contains(candidate.name()) => {
-                return Err(PlanError::NotUsable {
-                    server: candidate.name().clone(),
-                    what: "taken",
+                return Err(PlanError::cannot(
+                    "add",
+                    candidate.name(),
                     reason,
-                    hint: "choose another server, or another version".to_owned(),
-                });
+                    "choose another server or Kubernetes version",
+                ));
             }
             Some(reason) => excluded.push(Exclusion::ineligible(candidate.name(), reason)),
         }
@@ -321,17 +315,22 @@ fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) 
     let besides = if request.servers.is_empty() {
         ""
     } else {
-        " besides those picked by hand"
+        " besides the named workers"
     };
-    if eligible > 0 {
-        let all = request.control_planes;
-        return PlanError::Setting(format!(
-            "{all} control planes need as many servers with 2 CPUs, 2 GiB and 6 GiB of free disk each, and {eligible} of {rest}{besides} have all\nhint: offer more servers, or create the pool with `--control-planes 1`"
-        ));
-    }
-    PlanError::Setting(format!(
-        "no server is fit for the control plane: it needs 2 CPUs, 2 GiB and 6 GiB of free disk, and none of {rest}{besides} has all\nhint: offer one more server, or pick one fewer by hand"
-    ))
+    let needed = request.control_planes;
+    let alternative = if eligible > 0 {
+        ", or use `--control-planes 1`"
+    } else {
+        ""
+    };
+    PlanError::precondition(
+        format!(
+            "not enough servers for the control plane: {needed} needed, {eligible} eligible of {rest}{besides}"
+        ),
+        format!(
+            "enable more servers with 2 CPUs, 2 GiB of memory and 6 GiB of free disk{alternative}"
+        ),
+    )
 }
 
 pub(crate) fn shortage<'a>(
@@ -349,7 +348,7 @@ pub(crate) fn shortage<'a>(
         servers: rest.len(),
         available: rest.into_iter().sum(),
         excluded: excluded.iter().map(Exclusion::describe).collect(),
-        qualifier: " beside the control plane",
+        new_pool: true,
         near_match: near_match.map(|near_match| near_match.text),
     }))
 }

@@ -66,6 +66,9 @@ impl ServerGroup {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StepPolicy {
+    /// If set, the server is probed first, and any foreign workload not listed here fails the step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted_workloads: Option<BTreeSet<String>>,
     #[serde(skip_serializing_if = "is_default")]
     pub scope: StepScope,
     #[serde(skip_serializing_if = "is_default")]

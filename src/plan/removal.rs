@@ -1,11 +1,14 @@
 //! Warnings and confirmation rules for taking workers out of service.
 
-use super::{IfBlocked, PlanContext, draft::Draft, format, pods};
+use super::{IfBlocked, PlanContext, PlanSummary, WarningKind, draft::Draft, format, pods};
 use crate::model::{Capacity, Pool, Role, ServerName};
 use crate::steps::DRAIN_SECONDS;
 
 /// Removing at least 1/N of a pool requires typed confirmation.
 const LARGE_SHARE_DIVISOR: u128 = 4;
+
+/// Evictions cannot be undone.
+pub(crate) const DRAIN_ROLLBACK: &str = "removing a worker can be cancelled until its drain starts";
 
 /// Adds the consequences of removing the outgoing servers to the summary. `lost` lists those that
 /// are force-removed.
@@ -16,40 +19,45 @@ pub(crate) fn summarize(
     if_blocked: IfBlocked,
     lost: &[ServerName],
 ) {
-    let removed: Vec<ServerName> = draft
-        .summary
-        .outgoing
-        .iter()
-        .map(|it| it.server.clone())
-        .collect();
-    let unknown = pods::unknown(context, pool, &removed);
-    draft.summary.unknown.extend(unknown);
-    let stalled = stalled_drains(context, pool, removed.iter());
-    draft.summary.blocked.extend(stalled);
-    draft
-        .summary
-        .notes
-        .extend(maintenance_notes(context, &removed));
-    if lost.len() < draft.summary.outgoing.len() {
-        let (outcome, summary) = (blocked_drain_outcome(if_blocked), &mut draft.summary);
-        if summary.pods.protected().next().is_none() {
-            let note = format!("a drain that a disruption budget holds up {outcome}");
-            summary.notes.push(note);
-        }
-        summary.pods.if_blocked = outcome;
-    }
-    note_force_removal(draft, lost);
-    let no_workers = no_healthy_worker_left(draft, context, pool, lost);
-    if let Some(line) = &no_workers {
-        draft.summary.lost.insert(0, line.clone());
-    }
-    let no_workers = no_workers.map(|_| "no worker that works would remain".to_owned());
-    let force_removed =
-        (!lost.is_empty()).then(|| format!("{} cannot be drained", format::list(lost.iter(), 3)));
     let outgoing = draft.summary.outgoing.iter();
-    let large = confirmation_reason(pool, outgoing.map(|it| (&it.server, it.capacity)));
-    let reason = no_workers.into_iter().chain(force_removed).chain(large);
-    require_name_if_risky(draft, pool, reason);
+    let removed: Vec<ServerName> = outgoing.map(|it| it.server.clone()).collect();
+    if lost.len() < removed.len() {
+        draft.note_rollback(DRAIN_ROLLBACK);
+        if !draft.summary.incoming.is_empty() {
+            draft.note_rollback("once a drain has started, the new servers stay");
+        }
+    }
+    let summary = &mut draft.summary;
+    summary.notes.extend(maintenance_notes(context, &removed));
+    summary
+        .unknown
+        .extend(pods::unknown(context, pool, &removed));
+    warn_stalled_drains(summary, context, pool, &removed);
+    if lost.len() < removed.len() {
+        note_if_blocked(summary, if_blocked);
+    }
+    if let Some(message) = no_healthy_worker_left(draft, context, pool, lost) {
+        draft
+            .summary
+            .warn(WarningKind::ServiceLoss, &pool.name, message);
+        draft.require_name(&pool.name, "no healthy worker would remain".to_owned());
+    }
+    warn_force_removal(draft, pool, lost);
+    let capacity = draft.summary.outgoing.iter().map(|it| it.capacity).sum();
+    require_name_if_risky(
+        draft,
+        pool,
+        confirmation_reason(pool, removed.len(), capacity),
+    );
+}
+
+/// Notes what happens if a budget blocks a drain: next to the blocked pods if there are any.
+pub(crate) fn note_if_blocked(summary: &mut PlanSummary, policy: IfBlocked) {
+    let outcome = blocked_drain_outcome(policy);
+    if summary.pods.protected().next().is_none() {
+        summary.notes.push(outcome.clone());
+    }
+    summary.pods.if_blocked = outcome;
 }
 
 /// Returns a warning if all remaining workers are down and a healthy one is being removed.
@@ -78,7 +86,7 @@ fn no_healthy_worker_left(
     let removes_healthy = outgoing.iter().any(|it| !lost.contains(&it.server));
     (removes_healthy && !remaining.is_empty() && remaining.iter().all(is_down)).then(|| {
         let remaining = format::list(remaining.iter().copied(), 3);
-        format!("the last worker that works: {remaining} would remain, and cannot be reached or is not Ready")
+        format!("the last healthy worker; the rest ({remaining}) are unreachable or NotReady")
     })
 }
 
@@ -87,7 +95,7 @@ pub(crate) fn maintenance_notes(context: &PlanContext<'_>, names: &[ServerName])
     let notes = names.iter().filter_map(|name| {
         let note = &context.fleet.maintenance_windows.get(name)?.note;
         Some(format!(
-            "{name} is in maintenance by {}: {}",
+            "{name} is in maintenance ({}: {})",
             note.user(),
             note.reason
         ))
@@ -97,75 +105,74 @@ pub(crate) fn maintenance_notes(context: &PlanContext<'_>, names: &[ServerName])
 
 /// Warns about nodes that answer SSH but are NotReady. Their pods cannot terminate, so a drain
 /// would hang.
-pub(crate) fn stalled_drains<'a>(
+pub(crate) fn warn_stalled_drains<'a>(
+    summary: &mut PlanSummary,
     context: &PlanContext<'_>,
     pool: &Pool,
-    names: impl Iterator<Item = &'a ServerName>,
-) -> Vec<String> {
-    names
-        .filter(|name| context.observed.is_kubelet_down(&pool.name, name))
-        .map(|name| {
-            format!(
-                "{name} is not Ready, and only a kubelet that works ends its pods: see to `systemctl status kubelet` there, or switch the server off, and it is given up"
-            )
-        })
-        .collect()
+    names: impl IntoIterator<Item = &'a ServerName>,
+) {
+    for name in names {
+        if context.observed.is_kubelet_down(&pool.name, name) {
+            let message = format!(
+                "{name} is NotReady, so its pods cannot terminate; check `systemctl status kubelet`, or power it off to allow force removal"
+            );
+            summary.warn(WarningKind::Blocked, name, message);
+        }
+    }
 }
 
 /// Describes the consequences of deleting unreachable nodes without a drain.
-fn note_force_removal(draft: &mut Draft, lost: &[ServerName]) {
-    let summary = &mut draft.summary;
-    for it in &mut summary.outgoing {
-        if lost.contains(&it.server) {
-            "finished from the moment its node is deleted".clone_into(&mut it.rollback);
-        }
+fn warn_force_removal(draft: &mut Draft, pool: &Pool, lost: &[ServerName]) {
+    if lost.is_empty() {
+        return;
     }
     for name in lost {
-        summary.lost.push(format!(
-            "what runs on {name}, and the local data of its pods: out of reach and not Ready, so it is not drained but given up"
-        ));
-        summary.notes.push(format!(
-            "make sure that {name} is off: while it runs out there its pods go on beside those that replace them; it owes its cleaning until it is seen again"
-        ));
+        let message = format!(
+            "pods and local data on {name}: it is unreachable and NotReady, so it is force-removed without a drain"
+        );
+        draft.summary.warn(WarningKind::DataLoss, name, message);
+        let note = format!(
+            "make sure {name} is powered off, or its pods keep running alongside their replacements; it is cleaned up when it is reachable again"
+        );
+        draft.summary.notes.push(note);
     }
+    let names = format::list(lost, 3);
+    draft.note_rollback(format!("force-removing {names} cannot be undone"));
+    draft.require_name(&pool.name, format!("{names} cannot be drained"));
 }
 
 /// Describes what happens when a PodDisruptionBudget blocks a drain.
 pub(crate) fn blocked_drain_outcome(policy: IfBlocked) -> String {
     let minutes = DRAIN_SECONDS / 60;
     let outcome = match policy {
-        IfBlocked::Wait => "then for a person",
-        IfBlocked::Back => "then puts that server back into the pool",
-        IfBlocked::Another => {
-            "then puts that server back, and the run ends by naming another and the command that takes it"
-        }
+        IfBlocked::Wait => "the run waits for the operator",
+        IfBlocked::Revert => "the server is uncordoned and stays",
+        IfBlocked::Suggest => "the server stays and another is suggested",
     };
-    format!("waits up to {minutes} min, {outcome}")
+    format!("if a drain is blocked for {minutes} min, {outcome}")
 }
 
 /// Requires typed confirmation if there is any reason for it, including the impact on pods.
 pub(crate) fn require_name_if_risky(
     draft: &mut Draft,
     pool: &Pool,
-    reason: impl Iterator<Item = String>,
+    reason: impl IntoIterator<Item = String>,
 ) {
-    let reason: Vec<String> = reason
+    for reason in reason
+        .into_iter()
         .chain(draft.summary.pods.confirmation_reasons())
-        .collect();
-    if !reason.is_empty() {
-        draft.require_name(&pool.name, reason.join("; "));
+    {
+        draft.require_name(&pool.name, reason);
     }
 }
 
-/// Returns why removing these workers requires typed confirmation, if it does.
-pub(crate) fn confirmation_reason<'a>(
-    pool: &Pool,
-    outgoing: impl ExactSizeIterator<Item = (&'a ServerName, Capacity)>,
-) -> Option<String> {
-    let protected =
-        || (pool.protected).then(|| format!("{} is protected, and servers go", pool.name));
-    let count = outgoing.len();
-    large_share(pool, count, outgoing.map(|(_, capacity)| capacity).sum()).or_else(protected)
+/// Returns why removing `count` workers with this total capacity needs typed confirmation.
+pub(crate) fn confirmation_reason(pool: &Pool, count: usize, capacity: Capacity) -> Option<String> {
+    let protected = || {
+        pool.protected
+            .then(|| format!("{} is protected", pool.name))
+    };
+    large_share(pool, count, capacity).or_else(protected)
 }
 
 /// Describes the removed share of the pool if it is large.
@@ -186,6 +193,6 @@ fn large_share(pool: &Pool, outgoing: usize, removed: Capacity) -> Option<String
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     (!parts.is_empty()).then(|| {
         let name = &pool.name;
-        format!("a quarter of {name} or more goes: {}", parts.join(", "))
+        format!("affects 25% or more of {name}: {}", parts.join(", "))
     })
 }

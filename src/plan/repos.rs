@@ -2,7 +2,7 @@
 
 use semver::Version;
 
-use super::PlanError;
+use super::{PlanError, site::TESTED_VERSION};
 use crate::model::{Facts, Repos};
 
 /// The first minor version whose kubeadm reads v1beta4 configuration.
@@ -33,33 +33,24 @@ pub(crate) struct ResolvedRepos {
 /// # Errors
 /// If it is malformed or unsupported.
 pub(crate) fn parse_version(text: &str) -> Result<Version, PlanError> {
-    let version = Version::parse(text.trim_start_matches('v')).map_err(|_| {
-        PlanError::Setting(format!(
-            "`{text}` is not a version of Kubernetes\nhint: write it whole, such as `{}`",
-            super::site::TESTED_VERSION
-        ))
-    })?;
-    if version.major > 1 {
-        return Err(PlanError::Setting(format!(
-            "`{text}` is no version of Kubernetes that there is\nhint: `{}` is tested",
-            super::site::TESTED_VERSION
-        )));
-    }
-    if version.major < 1 || version.minor < FIRST_MINOR {
-        return Err(PlanError::Setting(format!(
-            "`{text}` is too old: kubeadm reads its configuration in the format v1beta4 from v1.{FIRST_MINOR} on\nhint: `{}` is tested",
-            super::site::TESTED_VERSION
-        )));
+    let hint = format!("use a full version such as {TESTED_VERSION}, which is tested");
+    let version = Version::parse(text.trim_start_matches('v'))
+        .map_err(|_| PlanError::invalid(format!("invalid Kubernetes version \"{text}\""), &hint))?;
+    if version.major != 1 || version.minor < FIRST_MINOR {
+        let message = format!(
+            "unsupported Kubernetes version {text}: requires v1.{FIRST_MINOR} or a later v1"
+        );
+        return Err(PlanError::invalid(message, hint));
     }
     Ok(version)
 }
 
 /// Returns a warning if the minor version differs from the tested one.
 pub(crate) fn untested(version: &Version) -> Option<String> {
-    let tested = parse_version(super::site::TESTED_VERSION).ok()?;
+    let tested = parse_version(TESTED_VERSION).ok()?;
     (version.minor != tested.minor).then(|| {
         format!(
-            "whether Kubernetes v{version} exists and comes up: tested is v{tested}, and v1.{FIRST_MINOR} is the oldest that can be"
+            "Kubernetes v{version} is untested and may not exist; the tested version is v{tested}"
         )
     })
 }
@@ -67,11 +58,13 @@ pub(crate) fn untested(version: &Version) -> Option<String> {
 /// Returns why a server cannot run `version`, if a reason is known.
 pub(crate) fn incompatibility(version: &Version, facts: &Facts) -> Option<String> {
     if facts.cgroup == 1 && version.minor >= NO_CGROUP_V1 {
-        return Some(format!("cgroup v1: Kubernetes v{version} wants cgroup v2"));
+        return Some(format!(
+            "cgroup v1: Kubernetes v{version} requires cgroup v2"
+        ));
     }
     let containerd = facts.containerd.as_deref()?;
     (containerd.trim_start_matches('v').starts_with("1.") && version.minor > LAST_CONTAINERD_1)
-        .then(|| format!("containerd {containerd}: Kubernetes v{version} wants 2.0 or newer"))
+        .then(|| format!("containerd {containerd}: Kubernetes v{version} requires 2.0 or newer"))
 }
 
 impl ResolvedRepos {
@@ -92,14 +85,16 @@ impl ResolvedRepos {
         };
         if !sources.plain_http {
             if key.is_empty() {
-                return Err(PlanError::Setting(format!(
-                    "the package repository `{packages}` has no signing key\nhint: name it as `packages_key` in `pooldeck_kubernetes`, or say `plain_http: true` for a mirror of your own"
-                )));
+                return Err(PlanError::invalid(
+                    format!("package repository {packages} has no signing key"),
+                    "set `packages_key` in `pooldeck_kubernetes`",
+                ));
             }
             if packages.starts_with("http://") {
-                return Err(PlanError::Setting(format!(
-                    "the package repository `{packages}` is plain http\nhint: say `plain_http: true` in `pooldeck_kubernetes` where that is meant"
-                )));
+                return Err(PlanError::invalid(
+                    format!("package repository {packages} uses plain HTTP"),
+                    "use HTTPS, or set `plain_http: true` in `pooldeck_kubernetes`",
+                ));
             }
         }
         Ok(Self {

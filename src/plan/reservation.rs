@@ -74,7 +74,7 @@ impl Reservation {
 
     pub fn describe(self) -> String {
         let describe =
-            |share: ReservedShare| format!("{} m CPU and {} MiB", share.millicores, share.mib);
+            |share: ReservedShare| format!("{}m CPU and {} MiB", share.millicores, share.mib);
         format!(
             "{} for the system, {} for kubelet",
             describe(self.system),
@@ -101,15 +101,15 @@ mod tests {
         let of = |cores, gib| Reservation::of(Capacity::new(cores, Bytes::gib(gib))).describe();
         assert_eq!(
             of(1, 2),
-            "100 m CPU and 128 MiB for the system, 60 m CPU and 128 MiB for kubelet"
+            "100m CPU and 128 MiB for the system, 60m CPU and 128 MiB for kubelet"
         );
         assert_eq!(
             of(8, 32),
-            "100 m CPU and 1638 MiB for the system, 90 m CPU and 1638 MiB for kubelet"
+            "100m CPU and 1638 MiB for the system, 90m CPU and 1638 MiB for kubelet"
         );
         assert_eq!(
             of(128, 1024),
-            "100 m CPU and 2048 MiB for the system, 390 m CPU and 4096 MiB for kubelet"
+            "100m CPU and 2048 MiB for the system, 390m CPU and 4096 MiB for kubelet"
         );
     }
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use super::{
-    Action, Plan, Request, RunsOn, Step,
-    env::{BESIDE, ETCD, LEFT, env as variables, node_cidr},
+    Action, Plan, RunsOn, Step,
+    env::{ETCD, env as variables, is_exempt, node_cidr},
 };
 use crate::model::{
     Epoch, FleetId, Member, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName,
@@ -92,7 +92,6 @@ pub fn script(step: &Step, verb: ScriptVerb, env: &RunEnv, plan: &Plan) -> Scrip
         .with("POOLDECK_ROLE", &role.as_str())
         .with("POOLDECK_LIMIT", &step.timeout_s);
     script.env.extend(step.env.clone());
-    script.env.remove(BESIDE);
     add_peer_env(&mut script.env, step, plan, env);
     let overridden = env.overridden.get(&step.target);
     if let (Action::Drain, Some(budgets)) = (step.action, overridden) {
@@ -130,18 +129,14 @@ pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
 ///
 /// They are computed on demand because storing them per step would make a plan quadratic in the
 /// pool size.
-pub(crate) fn add_peer_env(
-    script: &mut BTreeMap<String, String>,
-    step: &Step,
-    plan: &Plan,
-    env: &RunEnv,
-) {
-    let has_left = script.remove(LEFT).is_some();
+fn add_peer_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan, env: &RunEnv) {
     let Some(pool) = &plan.pool else { return };
     let target = &step.target;
     let peer_env = match step.action {
         Action::Preflight => variables([("INBOUND", inbound(pool, target).join(" "))]),
         Action::Network | Action::Routes => {
+            // Routes to leaving servers are kept until the sync that waits for their removal.
+            let has_left = step.action == Action::Routes && !step.needs.is_empty();
             let is_present = |name: &ServerName| !has_left || stays(plan, env, name);
             variables([
                 ("POD_CIDR", pool.pod_cidr.to_string()),
@@ -154,7 +149,7 @@ pub(crate) fn add_peer_env(
             variables([("NODES", expected_nodes(pool, step, plan, env).join(" "))])
         }
         Action::Cordon | Action::Drain | Action::RemoveNode | Action::AwaitReady
-            if matches!(plan.request, Request::Destroy(_) | Request::Create(_)) =>
+            if plan.destroys_pool() || plan.policy.joining.len() == pool.members.len() =>
         {
             // Rolling back a create also destroys the pool.
             let control_planes = pool.with_role(Role::ControlPlane);
@@ -170,8 +165,7 @@ pub(crate) fn add_peer_env(
 
 /// Returns whether a server is expected to be a member at the end of the run.
 fn stays(plan: &Plan, env: &RunEnv, name: &ServerName) -> bool {
-    let mut leaving = plan.summary.outgoing.iter();
-    env.reverted.contains(name) || !leaving.any(|it| it.server == *name)
+    env.reverted.contains(name) || !plan.policy.leaving.contains(name)
 }
 
 /// Returns the routes to the other members' pods: `10.244.3.0/24=10.0.0.8`.
@@ -191,10 +185,8 @@ fn routes(
 
 /// Returns the nodes that the final verification expects to be Ready.
 fn expected_nodes(pool: &Pool, step: &Step, plan: &Plan, env: &RunEnv) -> Vec<String> {
-    let lost = step.env.get("POOLDECK_NODES_LOST");
-    let is_lost = |name: &str| lost.is_some_and(|all| all.split(' ').any(|it| it == name));
     let wanted = pool.members.keys().filter(|name| {
-        stays(plan, env, name) && !env.skipped.contains(*name) && !is_lost(name.as_str())
+        stays(plan, env, name) && !env.skipped.contains(*name) && !is_exempt(step, name)
     });
     wanted.map(ToString::to_string).collect()
 }

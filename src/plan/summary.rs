@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::pods::PodImpact;
-use crate::model::{Capacity, Role, ServerName};
+use crate::model::{Capacity, Role, ServerName, error::Diagnostic};
 
 /// What the operator reviews before confirming. The captain checks it again at confirmation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +24,10 @@ pub struct PlanSummary {
     /// The pool's previous desired capacity.
     pub desired_before: Capacity,
     pub quorum: Quorum,
-    /// Permanent losses other than individual pods, most severe first.
-    pub lost: Vec<String>,
-    /// Conditions that block the run, other than individual pods.
-    pub blocked: Vec<String>,
+    /// Losses, outages and blockers, other than those of individual pods.
+    pub warnings: Vec<Warning>,
+    /// What a failure or cancellation reverts, and where the point of no return is.
+    pub rollback: Vec<String>,
     /// Impact on the pods of drained nodes.
     pub pods: PodImpact,
     /// Enabled servers that could not be selected.
@@ -35,7 +35,7 @@ pub struct PlanSummary {
     /// Risks that could not be assessed.
     pub unknown: Vec<String>,
     /// Why a request to shrink removes no server.
-    pub cannot_shrink: Option<String>,
+    pub cannot_shrink: Option<Diagnostic>,
     /// Background information, such as repositories and reservations.
     pub notes: Vec<String>,
     /// An alternative that changes fewer servers and falls up to 5% short.
@@ -44,17 +44,76 @@ pub struct PlanSummary {
 }
 
 impl PlanSummary {
+    pub fn warn(&mut self, kind: WarningKind, subject: &impl ToString, message: impl Into<String>) {
+        self.warnings.push(Warning {
+            kind,
+            subject: subject.to_string(),
+            message: message.into(),
+        });
+    }
+
+    pub fn warnings_of(&self, kind: WarningKind) -> impl Iterator<Item = &Warning> {
+        self.warnings.iter().filter(move |it| it.kind == kind)
+    }
+
+    fn messages(&self, kind: WarningKind) -> impl Iterator<Item = String> {
+        self.warnings_of(kind).map(|it| it.message.clone())
+    }
+
+    /// Describes temporary outages.
+    pub fn disruptions(&self) -> Vec<String> {
+        self.messages(WarningKind::Disruption).collect()
+    }
+
     /// Describes all permanent losses, naming at most `limit` pods of each kind.
     pub fn all_lost(&self, limit: usize) -> Vec<String> {
-        let lost = self.lost.iter().cloned();
+        let lost = self
+            .messages(WarningKind::ServiceLoss)
+            .chain(self.messages(WarningKind::DataLoss))
+            .chain(self.messages(WarningKind::ForeignWorkload));
         lost.chain(self.pods.lost(limit)).collect()
     }
 
     /// Describes everything that blocks the run, naming at most `limit` pods per budget.
     pub fn all_blocked(&self, limit: usize) -> Vec<String> {
-        let blocked = self.blocked.iter().cloned();
+        let blocked = self.messages(WarningKind::Blocked);
         blocked.chain(self.pods.blocked(limit)).collect()
     }
+}
+
+/// A consequence that the operator accepts by confirming the plan.
+///
+/// A warning that appears between preview and confirmation invalidates the confirmation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    pub kind: WarningKind,
+    /// The server, pool, workload or budget concerned.
+    pub subject: String,
+    /// For display only.
+    pub message: String,
+}
+
+impl Warning {
+    /// Identifies the warning in plan IDs and comparisons, independently of its wording.
+    pub(crate) fn key(&self) -> (WarningKind, &str) {
+        (self.kind, &self.subject)
+    }
+}
+
+/// What a [`Warning`] is about, in display order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WarningKind {
+    /// Pods stop and are not rescheduled.
+    ServiceLoss,
+    /// Data is deleted permanently.
+    DataLoss,
+    /// A process that pooldeck did not start may break.
+    ForeignWorkload,
+    /// A temporary outage, such as API downtime.
+    Disruption,
+    /// The run cannot finish until the operator acts.
+    Blocked,
 }
 
 /// A server that joins or leaves a pool.
@@ -65,8 +124,6 @@ pub struct MemberChange {
     pub capacity: Capacity,
     /// Why this server was selected.
     pub reason: String,
-    /// Up to which point the change can be rolled back.
-    pub rollback: String,
 }
 
 /// A server that could not be selected.

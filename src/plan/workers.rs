@@ -133,7 +133,7 @@ pub(crate) fn reason_to_add(
     desired: Capacity,
 ) -> String {
     let Some(it) = workers.iter().find(|it| it.name == name) else {
-        return "picked by hand".to_owned();
+        return "requested by name".to_owned();
     };
     let added = workers.iter().filter(|other| !other.member).count();
     let total = select::total(workers);
@@ -143,14 +143,15 @@ pub(crate) fn reason_to_add(
         (Some(_), None) => Capacity::new(total.saturating_sub(desired).cores, Bytes(0)),
         (None, _) => Capacity::new(0, total.saturating_sub(desired).memory),
     };
-    let fit = if added == 1 {
-        format!("the closest fit: {} over", format::amount(surplus))
+    let surplus = if surplus == Capacity::default() {
+        "no surplus".to_owned()
     } else {
-        format!(
-            "{} over; one of {}, the fewest that do",
-            format::amount(surplus),
-            format::count(added, "server")
-        )
+        format!("surplus {}", format::amount(surplus))
+    };
+    let fit = if added == 1 {
+        format!("closest fit, {surplus}")
+    } else {
+        format!("closest fit with {added} servers, {surplus}")
     };
     let alone = |zone: &str| {
         let of = |it: &&WorkerOption<'_>| it.zone == Some(zone);
@@ -158,7 +159,7 @@ pub(crate) fn reason_to_add(
     };
     match it.zone {
         Some(zone) if workers.len() > 1 && alone(zone) => {
-            format!("{fit}; the only one in zone {zone}")
+            format!("{fit}; only worker in zone {zone}")
         }
         _ => fit,
     }
@@ -168,8 +169,8 @@ pub(crate) fn reason_to_add(
 pub(crate) fn reason_to_remove(workers: &[WorkerOption<'_>], removed: usize) -> String {
     let rest = format::size(select::total(workers));
     if removed == 1 {
-        format!("{rest} stay without it")
+        format!("{rest} remain without it")
     } else {
-        format!("{rest} stay without these {removed}")
+        format!("{rest} remain without these {removed}")
     }
 }

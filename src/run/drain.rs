@@ -146,8 +146,8 @@ impl BlockedDrain<'_> {
         let server = self.server;
         match self.on_timeout {
             IfBlocked::Wait => format!("{server} waits for a person"),
-            IfBlocked::Back => format!("{server} is uncordoned and stays in its pool"),
-            IfBlocked::Another => {
+            IfBlocked::Revert => format!("{server} is uncordoned and stays in its pool"),
+            IfBlocked::Suggest => {
                 format!("{server} is uncordoned and stays, and another server is named")
             }
         }
@@ -214,7 +214,7 @@ impl Run {
         }
         match &self.plan().request {
             Request::Resize(wish) => wish.if_blocked,
-            _ => IfBlocked::Back,
+            _ => IfBlocked::Revert,
         }
     }
 
@@ -328,7 +328,7 @@ mod tests {
             since: Timestamp::UNIX_EPOCH,
             pods: &blocked,
             until: None,
-            on_timeout: IfBlocked::Back,
+            on_timeout: IfBlocked::Revert,
         };
         let cluster = |pending, object: &str, reason: &str| ClusterStatus {
             pending,

@@ -13,7 +13,6 @@ impl RunRecord {
         let names = |moves: &[MemberChange]| {
             let name = |it: &MemberChange| MemberChange {
                 reason: String::new(),
-                rollback: String::new(),
                 ..it.clone()
             };
             moves.iter().map(name).collect()

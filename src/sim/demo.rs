@@ -228,7 +228,7 @@ async fn resize(
         remove: std::collections::BTreeSet::new(),
         shrink: true,
         accept_less: false,
-        if_blocked: IfBlocked::Back,
+        if_blocked: IfBlocked::Revert,
     });
     let snapshot = Snapshot::read(store)?;
     let site = snapshot

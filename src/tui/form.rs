@@ -280,7 +280,7 @@ impl Form {
             remove: BTreeSet::new(),
             shrink: false,
             accept_less: self.less,
-            if_blocked: IfBlocked::Back,
+            if_blocked: IfBlocked::Revert,
         };
         if self.by_hand {
             wish.add = self.ticked.difference(&self.workers).cloned().collect();

@@ -5,6 +5,7 @@ POOLDECK_LAB=all injects faults at every phase of every request. Otherwise the c
 points, so a failure reproduces and successive commits cover them all.
 """
 
+import json
 import os
 import signal
 import time
@@ -12,6 +13,7 @@ import unittest
 from collections import deque
 from contextlib import suppress
 from itertools import cycle
+from pathlib import Path
 
 from harness.injection import (
     CONTROL_PLANE,
@@ -56,7 +58,11 @@ spec:
 # apart.
 COMMAND_BYTES, BURST_SAMPLES = 20_000, 25
 # Steps that run on the control plane instead of their target.
-ON_THE_CONTROL_PLANE = {"await-ready", "cordon", "drain", "uncordon", "remove-node", "verify-pool"}
+ON_THE_CONTROL_PLANE = {
+    name
+    for name, spec in json.loads((Path(__file__).parent / "../steps/registry.json").read_text()).items()
+    if spec["runs_on"] == "control-plane"
+}
 
 
 def kill_points(run: Run) -> list:

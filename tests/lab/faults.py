@@ -239,7 +239,7 @@ class Faults(Scenario):
         self.assertIn("hint:", output)
         self.assert_rejected(*requests[loser], "--plan", plans[loser], "--yes", expected=["`s03`", "run 1 works on it"])
         self.assert_rejected(
-            "pool", "resize", self.pool, "--cores", "+1", "--yes", expected=["run 1 is open", "run cancel 1"]
+            "pool", "resize", self.pool, "--cores", "+1", "--yes", expected=["run 1 is in progress", "run cancel 1"]
         )
 
     def test_10_power_off_server_before_join(self):
@@ -282,7 +282,7 @@ class Faults(Scenario):
         self.await_state("s04", "spare", 600)
         self.assertEqual(self.lab.leftovers("s04"), [])
         type(self).expected_runs = 2  # the automatic cleanup run
-        self.assertIn("owes nothing", self.lab.pooldeck("server", "clean", "s04", "--yes"))
+        self.assertIn("needs no cleanup", self.lab.pooldeck("server", "clean", "s04", "--yes"))
 
     def test_14_reboot_during_join_awaits_operator(self):
         # Restore the default timeout, so that a slow boot does not count as a loss.
@@ -333,7 +333,7 @@ class Faults(Scenario):
         )
         type(self).expected_runs = 4
         self.assertIn(
-            "what runs on s04, and the local data of its pods: out of reach and not Ready, so it is not drained but given up",
+            "pods and local data on s04: it is unreachable and NotReady, so it is force-removed without a drain",
             output,
         )
         self.assertEqual(self.lab.nodes(plane), {plane: True, "s03": True})

@@ -220,8 +220,8 @@ class Lifecycle(Scenario):
         preview = lambda: self.lab.pooldeck("pool", "resize", "web", *out, "--plan-only")
         expected = (
             "local data of 1 pod: default/scratch-",
-            f"nothing brings back: default/alone ({blocked_server})",
-            f"the disruption budget {budget} allows none now",
+            f"without a controller: default/alone ({blocked_server})",
+            f"PodDisruptionBudget {budget} allows no disruptions",
         )
         eventually("the preview lists data loss and the PDB", lambda: all(part in preview() for part in expected))
         run = str(self.lab.json("pool", "resize", "web", *out, "--confirm", "web", "--yes", "--no-wait")["run"]["id"])

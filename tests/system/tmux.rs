@@ -145,7 +145,7 @@ fn every_screen_is_reached_by_keys_and_by_the_palette_in_tmux_and_the_shell_is_a
 
     // Something to look at: a pool grows because somebody has read what that means and said yes.
     tmux.press(&["j", "R", "4", "8"]);
-    tmux.until_text("the closest fit");
+    tmux.until_text("closest fit");
     tmux.press(&["Enter"]);
     tmux.until_text("Y confirms: grow lab");
     tmux.press_until("Y", "Runs › 1");

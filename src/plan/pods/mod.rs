@@ -109,7 +109,8 @@ impl PodImpact {
             .rescheduling
             .as_ref()
             .map(|rescheduling| rescheduling.pending > 0);
-        serde_json::json!([self.accepted_losses(), protected, pending])
+        let loss_kinds = self.by_loss().map(|pods| !pods.is_empty());
+        serde_json::json!([self.accepted_losses(), loss_kinds, protected, pending])
     }
 
     /// Appends a description of every way in which this is worse than `old`.
@@ -129,7 +130,7 @@ impl PodImpact {
                 .filter(|it| !confirmed.contains(&budget_key(it))),
         );
         let blocked = new.blocked(usize::MAX).into_iter();
-        found.extend(blocked.map(|text| format!("would hold it up: {text}")));
+        found.extend(blocked.map(|text| format!("would block the run: {text}")));
         let pending = |it: &Self| {
             it.rescheduling
                 .as_ref()
@@ -137,7 +138,7 @@ impl PodImpact {
         };
         if pending(self) > pending(old) {
             let moves = self.moves().unwrap_or_default();
-            found.push(format!("would be without room: {moves}"));
+            found.push(format!("would not fit: {moves}"));
         }
     }
 
@@ -161,16 +162,16 @@ impl PodImpact {
             let (pods, names) = (pods(&volumes_lost), names(&volumes_lost, limit));
             lines.push(if self.temporary {
                 format!(
-                    "service of {pods} until the server returns with its PersistentVolumes: {names}"
+                    "availability of {pods} with local PersistentVolumes, until the server returns: {names}"
                 )
             } else {
                 format!("PersistentVolumes of {pods}, which cannot start without them: {names}")
             });
         }
         if !idle.is_empty() && !self.temporary {
-            let volumes = count(idle.len(), "PersistentVolume");
+            let volumes = count(idle.len(), "unused PersistentVolume");
             let names = names(&idle, limit);
-            lines.push(format!("{volumes} that no pod uses now: {names}"));
+            lines.push(format!("{volumes}: {names}"));
         }
         if !data_lost.is_empty() {
             let names = names(&data_lost, limit);
@@ -179,7 +180,7 @@ impl PodImpact {
         if !unmanaged.is_empty() {
             let names = names(&unmanaged, limit);
             lines.push(format!(
-                "{} that nothing brings back: {names}",
+                "{} without a controller: {names}",
                 pods(&unmanaged)
             ));
         }
@@ -216,9 +217,9 @@ impl PodImpact {
         let line = |(budgets, pods): (&[String], Vec<&AffectedPod>)| {
             let names = names(&pods, limit);
             match budgets {
-                [budget] => format!("{names}: the disruption budget {budget} allows none now"),
+                [budget] => format!("{names}: PodDisruptionBudget {budget} allows no disruptions"),
                 more => format!(
-                    "{names}: Kubernetes evicts no pod of two disruption budgets ({})",
+                    "{names}: cannot be evicted with multiple PodDisruptionBudgets ({})",
                     more.join(", ")
                 ),
             }
@@ -240,13 +241,13 @@ impl PodImpact {
         let free = size(rescheduling.free);
         Some(match rescheduling.pending {
             0 if rescheduling.pods == 1 => {
-                format!("1 pod finds room by CPU and memory; largest free block after: {free}")
+                format!("1 pod fits on other nodes; most free on one node afterwards: {free}")
             }
             0 => {
-                format!("{pods}, all find room by CPU and memory; largest free block after: {free}")
+                format!("all {pods} fit on other nodes; most free on one node afterwards: {free}")
             }
             pending => format!(
-                "{pending} of {pods} will wait for room, the largest asks for {}; largest free block after: {free}",
+                "{pending} of {pods} will be Pending (largest request: {}); most free on one node afterwards: {free}",
                 size(rescheduling.largest_pending)
             ),
         })
@@ -264,9 +265,9 @@ impl PodImpact {
         };
         let format_load = |load: &PoolLoad, percent: u64| {
             if load.allocatable == Resources::default() {
-                return "no room".to_owned();
+                return "no capacity".to_owned();
             }
-            format!("{percent} %")
+            format!("{percent}%")
         };
         let (before, after) = (
             format_load(&rescheduling.before, before),
@@ -281,7 +282,7 @@ impl PodImpact {
         let rescheduling = self.rescheduling.as_ref()?;
         let [before, after] = [rescheduling.before, rescheduling.after].map(|load| {
             let survives = load.survives_largest();
-            if survives { "survived" } else { "short" }.to_owned()
+            if survives { "fits" } else { "short" }.to_owned()
         });
         let missing = match rescheduling.after.short_without_largest() {
             _ if rescheduling.after.survives_largest() => String::new(),
@@ -303,9 +304,9 @@ impl PodImpact {
         let all = [
             (volumes_lost && self.temporary).then_some("pods are down until the server returns"),
             (volumes_lost && !self.temporary).then_some("PersistentVolumes are lost"),
-            unmanaged.then_some("pods are gone for good"),
+            unmanaged.then_some("pods without a controller are deleted"),
             data.then_some("pods lose their local data"),
-            pending.then_some("pods find no room"),
+            pending.then_some("some pods cannot be rescheduled"),
         ];
         all.into_iter().flatten().map(str::to_owned).collect()
     }
@@ -329,31 +330,30 @@ pub(crate) fn unknown(
         .map(|node| node.pods)
         .sum();
     let pods = (!uninspected.is_empty()).then(|| {
-        let (lose, find) = match pods {
-            1 => ("loses", "it finds"),
-            _ => ("lose", "they find"),
-        };
         format!(
-            "what the {} on {} {lose}, and whether {find} room: the captain has not looked at them one by one; a pod with local data, or that nothing brings back, is not evicted",
+            "impact on {} on {}: not inspected yet; pods with local data or no controller will not be evicted",
             super::format::count(pods as usize, "pod"),
             super::format::list(uninspected, 3)
         )
     });
-    let budgets = cluster.budgets.is_none().then(|| {
-        "whether a disruption budget holds a drain up: the list of budgets cannot be read"
-            .to_owned()
-    });
+    let budgets = cluster
+        .budgets
+        .is_none()
+        .then(|| "cannot list PodDisruptionBudgets; one may block the drain".to_owned());
     let volumes = (!cluster.volumes_known).then(|| {
-        "whether pods have a PersistentVolume that only their server has: the list of volumes cannot be read; such a pod is not evicted"
-            .to_owned()
+        "cannot list PersistentVolumes; pods with a local volume will not be evicted".to_owned()
     });
     let leaving = drained.iter().filter_map(|name| node(&name));
     let leaving = leaving.filter_map(|node| node.evictable.as_deref());
     let jobs: BTreeSet<&String> = leaving.flat_map(|it| &it.jobs).collect();
     let jobs = (!jobs.is_empty()).then(|| {
         format!(
-            "whether Jobs bear that their pods end and begin anew, which counts as a failure: {} are among them",
-            jobs.into_iter().take(EvictablePods::MAX_JOBS).map(String::as_str).collect::<Vec<_>>().join(", ")
+            "evictions count towards the backoff limit of Jobs, including {}",
+            jobs.into_iter()
+                .take(EvictablePods::MAX_JOBS)
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(", ")
         )
     });
     let known = [pods, budgets, volumes, jobs];

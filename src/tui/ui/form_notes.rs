@@ -38,7 +38,7 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
         PlanAttempt::Refused(reason) => warn(reason),
         PlanAttempt::Plan(plan) => {
             let nobody = plan.summary.cannot_shrink.as_ref();
-            let nobody = nobody.and_then(|reason| reason.lines().next());
+            let nobody = nobody.map(|reason| reason.message.as_str());
             nobody.into_iter().for_each(&mut warn);
             notes.extend(plan.summary.near_match.as_ref().map(|offer| {
                 Line::from(vec![

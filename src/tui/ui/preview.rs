@@ -80,8 +80,9 @@ const fn nothing(plan: &Plan) -> &'static str {
 }
 
 fn why_nothing(plan: &Plan, width: usize) -> Vec<Line<'static>> {
-    let reason = plan.summary.cannot_shrink.iter();
+    let reason = plan.summary.cannot_shrink.as_ref().map(ToString::to_string);
     reason
+        .iter()
         .flat_map(|reason| reason.lines())
         .flat_map(|line| text::wrap(line, width))
         .map(Line::raw)
@@ -138,6 +139,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
     };
     say("CHANGED", look.warn(), &preview.differs);
     say("LOST", look.alarm(), &effects.all_lost(NAMED));
+    say("WARNING", look.warn(), &effects.disruptions());
     say("BLOCKED", look.warn(), &effects.all_blocked(NAMED));
     say("MOVES", look.dim(), effects.pods.moves().as_slice());
     lines.extend(sizes::rows(plan, look));
@@ -166,7 +168,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
         "TIME",
         model.status.step_times.describe(plan).into_iter().collect(),
     );
-    say("UNDO", undo_lines(effects));
+    say("UNDO", effects.rollback.clone());
     say("NOTE", effects.notes.clone());
     say("LEFT OUT", left_out(effects).into_iter().collect());
     say("BY NAME", by_name(effects));
@@ -214,27 +216,4 @@ fn moved(moves: &[MemberChange]) -> Vec<String> {
     }
     let line = |(what, servers): (String, Vec<&str>)| format!("{}  {what}", servers.join(" "));
     said.into_iter().map(line).collect()
-}
-
-/// From where on a server is finished instead of undone; said once when it is the same for all.
-fn undo_lines(effects: &PlanSummary) -> Vec<String> {
-    let moves = effects.incoming.iter().chain(&effects.outgoing);
-    let mut found: Vec<(String, Vec<String>)> = Vec::new();
-    for it in moves {
-        match found.iter_mut().find(|(line, _)| *line == it.rollback) {
-            Some((_, servers)) => servers.push(it.server.to_string()),
-            None => found.push((it.rollback.clone(), vec![it.server.to_string()])),
-        }
-    }
-    match &found[..] {
-        [] => Vec::new(),
-        [(line, servers)] if servers.len() > 1 => vec![format!("each server is {line}")],
-        _ => found
-            .iter()
-            .map(|(line, servers)| {
-                let is = if servers.len() == 1 { "is" } else { "are" };
-                format!("{} {is} {line}", text::cut(&servers.join(" "), 40))
-            })
-            .collect(),
-    }
 }

@@ -129,9 +129,9 @@ pub fn another_answer(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     }
     wish.if_blocked = match wish.if_blocked {
-        IfBlocked::Back => IfBlocked::Wait,
-        IfBlocked::Wait => IfBlocked::Another,
-        IfBlocked::Another => IfBlocked::Back,
+        IfBlocked::Revert => IfBlocked::Wait,
+        IfBlocked::Wait => IfBlocked::Suggest,
+        IfBlocked::Suggest => IfBlocked::Revert,
     };
     preview.plan = None;
     again(model)

@@ -2,7 +2,7 @@
 
 use pooldeck::{
     model::MachineId,
-    plan::{Plan, Request, compare::regressions},
+    plan::{Plan, Request, WarningKind, compare::regressions},
 };
 
 use super::fixtures::{TestFleet, create, fleet_of, name, server};
@@ -40,7 +40,7 @@ fn different_server_or_machine_is_rejected() {
     assert!(
         found
             .iter()
-            .any(|text| text.starts_with("s03 no longer moves in as worker (unknown: no ssh)")),
+            .any(|text| text.starts_with("s03 would no longer join as worker (unknown: no ssh)")),
         "{found:?}"
     );
     assert!(
@@ -51,7 +51,7 @@ fn different_server_or_machine_is_rejected() {
     let status = swapped.observed.servers.get_mut(&name("s03")).unwrap();
     status.facts.as_mut().unwrap().machine = Some(MachineId("another".to_owned()));
     let found = regressions(&plan(&lab()), &plan(&swapped));
-    assert_eq!(found, ["s03 is another machine, or has another address"]);
+    assert_eq!(found, ["s03 has a different machine ID or address"]);
 }
 
 #[test]
@@ -60,4 +60,22 @@ fn server_used_by_another_run_is_rejected() {
     later.fleet.generations.insert(name("s02"), 1);
     let found = regressions(&plan(&lab()), &plan(&later));
     assert_eq!(found, ["another run has used s02"]);
+}
+
+#[test]
+fn warnings_are_compared_by_kind_and_subject() {
+    let warned = |kind, subject: &str, message: &str| {
+        let mut plan = plan(&lab());
+        plan.summary.warn(kind, &subject, message);
+        plan
+    };
+    let confirmed = warned(WarningKind::Disruption, "s01", "API downtime");
+    for (kind, subject, message, expected) in [
+        (WarningKind::Disruption, "s01", "reworded", 0),
+        (WarningKind::Disruption, "s02", "API downtime", 1),
+        (WarningKind::DataLoss, "s01", "API downtime", 1),
+    ] {
+        let found = regressions(&confirmed, &warned(kind, subject, message));
+        assert_eq!(found.len(), expected, "{found:?}");
+    }
 }

@@ -184,7 +184,7 @@ fn excludes_cgroup_v1_for_recent_versions() {
     assert!(!plan.targets().contains(&name("s02")));
     assert_eq!(
         plan.summary.excluded[0].reason,
-        "unfit: cgroup v1: Kubernetes v1.35.1 wants cgroup v2"
+        "unfit: cgroup v1: Kubernetes v1.35.1 requires cgroup v2"
     );
 }
 
@@ -210,7 +210,7 @@ fn never_mixes_architectures() {
         .unwrap_err()
         .to_string();
     assert!(
-        error.starts_with("`s03` cannot be taken: it is aarch64, `s01` is x86_64"),
+        error.starts_with("cannot add s03: architecture aarch64 differs from s01 (x86_64)"),
         "{error}"
     );
 }
@@ -241,8 +241,8 @@ fn warns_about_untested_version() {
         let plan = lab().plan(&Request::Create(request)).unwrap();
         plan.summary.unknown.join("\n")
     };
-    assert!(warnings("v1.99.0").contains("whether Kubernetes v1.99.0 exists"));
-    assert!(warnings("v1.99.0").contains("tested is v1.33.13"));
+    assert!(warnings("v1.99.0").contains("Kubernetes v1.99.0 is untested"));
+    assert!(warnings("v1.99.0").contains("tested version is v1.33.13"));
     assert!(warnings("v1.32.1").contains("v1.32.1"));
     assert_eq!(warnings("v1.33.13"), "");
     // Another patch of the tested minor version needs no warning.

@@ -1,8 +1,8 @@
 //! The linter detects deliberately corrupted plans.
 
-use pooldeck::plan::{Action, Confirmation, Plan, Request, StepId, lint::lint};
+use pooldeck::plan::{Action, Confirmation, Plan, Request, StepId, builder, lint::lint};
 
-use super::fixtures::{fleet_of, name, resize, server};
+use super::fixtures::{create, fleet_of, name, resize, server};
 
 /// A plan that replaces one worker.
 fn valid_plan() -> Plan {
@@ -58,4 +58,41 @@ fn reports_each_corruption() {
     let texts: Vec<String> = all.iter().map(|found| found.join("\n")).collect();
     assert!(all.iter().all(|found| !found.is_empty()), "{texts:?}");
     insta::assert_snapshot!(texts.join("\n\n"));
+}
+
+#[test]
+fn step_order_follows_the_specs() {
+    let violations = broken(|plan| {
+        let reset = first(plan, Action::Reset).id.0 as usize;
+        plan.steps[reset].action = Action::Clean;
+        plan.steps[reset + 1].action = Action::Reset;
+    });
+    assert_eq!(violations, ["clean of s02 comes before reset of s02"]);
+}
+
+#[test]
+fn rolling_plan_takes_one_control_plane_at_a_time() {
+    let fleet = fleet_of(["s01", "s02", "s03", "s04", "s05"].map(server));
+    let mut request = create("web", 16, 64);
+    request.control_planes = 3;
+    let created = fleet.plan(&Request::Create(request)).unwrap();
+    let fleet = fleet.apply(&created);
+    let lint_batches = |batches: &[&str]| {
+        let batches: Vec<Vec<_>> = batches
+            .iter()
+            .map(|batch| batch.split(' ').map(name).collect())
+            .collect();
+        let mut plan = fleet.plan(&Request::Resize(resize("web", "", ""))).unwrap();
+        plan.steps = builder::rolling(plan.pool.as_ref().unwrap(), &batches, "", |_| Vec::new());
+        plan.generations = created.generations.clone();
+        lint(&plan)
+    };
+    assert_eq!(
+        lint_batches(&["s01", "s02", "s03", "s04 s05"]),
+        Vec::<String>::new()
+    );
+    assert_eq!(
+        lint_batches(&["s01 s02", "s03"]),
+        ["cordon of s02 does not wait for uncordon of s01"]
+    );
 }

@@ -107,12 +107,12 @@ fn return_uncordons_even_after_expiry() {
 #[test]
 fn rejects_invalid_requests_with_hints() {
     assert_rejected(&web(), &maintain("s01"), "only control plane");
-    assert_rejected(&web(), &maintain("s04"), "is not in web");
+    assert_rejected(&web(), &maintain("s04"), "is not a member");
     assert_rejected(&web(), &end_maintenance("s02"), "is not in maintenance");
     assert_rejected(
         &in_maintenance("s02", 2),
         &maintain("s02"),
-        "in maintenance already",
+        "already in maintenance",
     );
     assert_rejected(&in_maintenance("s03", 2), &maintain("s02"), "one at a time");
     assert_rejected(
@@ -128,11 +128,11 @@ fn rejects_invalid_requests_with_hints() {
     };
     let mut off = in_maintenance("s02", 2);
     node(&mut off);
-    assert_rejected(&off, &end_maintenance("s02"), "not Ready");
+    assert_rejected(&off, &end_maintenance("s02"), "NotReady");
     let mut lost = web();
     node(&mut lost);
     lost.add(server("s02").unreachable());
-    assert_rejected(&lost, &maintain("s02"), "cannot be asked to end");
+    assert_rejected(&lost, &maintain("s02"), "cannot terminate");
     // An unschedulable worker cannot take the evicted pods.
     for spoil in [
         |cluster: &mut ClusterStatus| cluster.nodes.get_mut("s03").unwrap().ready = false,
@@ -141,11 +141,11 @@ fn rejects_invalid_requests_with_hints() {
     ] {
         let mut alone = web();
         spoil(alone.observed.pools.get_mut("web").unwrap());
-        assert_rejected(&alone, &maintain("s02"), "no other worker takes pods");
+        assert_rejected(&alone, &maintain("s02"), "no other worker is schedulable");
     }
     let mut busy = web();
     busy.fleet.busy.insert(name("s03"), RunId(9));
-    assert_rejected(&busy, &maintain("s02"), "run 9 is open");
+    assert_rejected(&busy, &maintain("s02"), "run 9 is in progress");
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn unschedulable_pods_require_name() {
     let Confirmation::TypeName { reason, .. } = &plan.summary.confirm else {
         panic!("expected typed confirmation")
     };
-    assert_eq!(reason, "pods find no room");
+    assert_eq!(reason, "some pods cannot be rescheduled");
     // A joining server adds capacity.
     fixture.add(server("s10").size(16, 64));
     let Request::Resize(mut request) = remove(&["s09"]) else {
@@ -148,7 +148,7 @@ fn confirmation_covers_workloads_not_pod_names() {
         regressions(&confirmed, &other),
         [
             "would be lost: local data of 1 pod: build/redis-1 (s09)",
-            "would hold it up: db/pg-1 (s09): the disruption budget db/pg allows none now"
+            "would block the run: db/pg-1 (s09): PodDisruptionBudget db/pg allows no disruptions"
         ]
     );
     assert_ne!(confirmed.id, other.id);
@@ -185,13 +185,13 @@ fn uninspected_pods_are_unknown_and_protected() {
         (None, None)
     );
     let unknown = plan.summary.unknown.join("\n");
-    assert!(unknown.contains("what the 5 pods on s09 lose"), "{unknown}");
+    assert!(unknown.contains("impact on 5 pods on s09"), "{unknown}");
     assert!(
-        unknown.contains("list of budgets cannot be read"),
+        unknown.contains("cannot list PodDisruptionBudgets"),
         "{unknown}"
     );
     assert!(
-        unknown.contains("list of volumes cannot be read"),
+        unknown.contains("cannot list PersistentVolumes"),
         "{unknown}"
     );
 }
@@ -275,7 +275,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
     let plan = with(idle(), &remove(&["s09"]));
     assert_eq!(
         plan.summary.all_lost(3),
-        ["1 PersistentVolume that no pod uses now: db/old (s09)"]
+        ["1 unused PersistentVolume: db/old (s09)"]
     );
     assert_eq!(reason(&plan), "PersistentVolumes are lost");
     let plan = with(idle(), &maintain("s09"));
@@ -285,7 +285,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
     assert_eq!(
         maintenance.summary.all_lost(3),
         [
-            "service of 1 pod until the server returns with its PersistentVolumes: db/pg-0 (s09)",
+            "availability of 1 pod with local PersistentVolumes, until the server returns: db/pg-0 (s09)",
             "local data of 1 pod: db/pg-0 (s09)"
         ]
     );
@@ -323,7 +323,7 @@ fn shrink_prefers_cordoned_worker_and_keeps_one() {
             .plan(&less("-9999"))
             .unwrap_err()
             .to_string()
-            .contains("without workers")
+            .contains("at least one worker")
     );
 }
 

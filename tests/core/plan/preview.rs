@@ -40,12 +40,11 @@ pub fn preview(plan: &Plan) -> String {
     );
     let moved = |it: &MemberChange| {
         format!(
-            "{} {} ({}): {}; {}",
+            "{} {} ({}): {}",
             it.server,
             it.role,
             size(it.capacity),
-            it.reason,
-            it.rollback
+            it.reason
         )
     };
     for it in &summary.incoming {
@@ -53,6 +52,9 @@ pub fn preview(plan: &Plan) -> String {
     }
     for it in &summary.outgoing {
         line("OUT", moved(it));
+    }
+    for note in &summary.rollback {
+        line("rollback", note.clone());
     }
     for it in &summary.excluded {
         line("not", format!("{}: {}", it.server, it.reason));

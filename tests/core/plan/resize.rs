@@ -42,7 +42,7 @@ fn rejects_server_with_overlapping_network() {
         .plan(&Request::Resize(request))
         .unwrap_err()
         .to_string();
-    assert!(error.contains("lies in the ranges of web"), "{error}");
+    assert!(error.contains("overlaps the CIDRs of web"), "{error}");
 }
 
 #[test]
@@ -70,9 +70,12 @@ fn explains_shrink_that_removes_nothing() {
         .unwrap();
     assert!(plan.is_empty());
     assert_eq!(
-        plan.summary.cannot_shrink.as_deref(),
+        plan.summary
+            .cannot_shrink
+            .map(|it| it.to_string())
+            .as_deref(),
         Some(
-            "no server can go: without s02 the pool has 8 CPUs and 31 GiB, less than the 62 GiB that it is asked for; memory was not named, so it stays as it was asked\nhint: `pooldeck pool resize web --remove s02` lets it go all the same"
+            "no server can be removed: without s02 the pool has 8 CPUs and 31 GiB, below the desired 62 GiB (lower the memory too)\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
         )
     );
 }
@@ -213,7 +216,7 @@ fn grow_uses_observed_version() {
     let request = Request::Resize(resize("web", "+8", ""));
     upgrade(&mut fixture, "s01");
     let error = fixture.plan(&request).unwrap_err().to_string();
-    assert!(error.contains("end its upgrade first"), "{error}");
+    assert!(error.contains("finish the upgrade first"), "{error}");
     upgrade(&mut fixture, "");
     let plan = fixture.plan(&request).unwrap();
     assert_eq!(plan.pool.unwrap().version, "v1.33.15");
@@ -232,9 +235,9 @@ fn warns_before_draining_not_ready_node() {
     let mut request = resize("web", "", "");
     request.remove = [name("s04")].into();
     let plan = fixture.plan(&Request::Resize(request)).unwrap();
-    let blocked = plan.summary.blocked.join("\n");
+    let blocked = plan.summary.all_blocked(0).join("\n");
     assert!(
-        blocked.starts_with("s04 is not Ready, and only a kubelet"),
+        blocked.starts_with("s04 is NotReady, so its pods cannot terminate"),
         "{blocked}"
     );
 }
@@ -274,20 +277,20 @@ fn removing_last_healthy_worker_requires_name() {
         fixture.plan(&Request::Resize(request)).unwrap().summary
     };
     let warnings = |summary: &PlanSummary| {
-        let lost = summary.lost.iter();
-        lost.filter(|line| line.starts_with("the last worker that works: s03"))
+        let lost = summary.all_lost(0).into_iter();
+        lost.filter(|line| line.starts_with("the last healthy worker; the rest (s03)"))
             .count()
     };
     assert_eq!(warnings(&remove_s02(&fixture)), 0);
     let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
     nodes.get_mut("s03").unwrap().ready = false;
     let summary = remove_s02(&fixture);
-    assert_eq!(warnings(&summary), 1, "{:?}", summary.lost);
+    assert_eq!(warnings(&summary), 1, "{:?}", summary.warnings);
     let Confirmation::TypeName { reason, .. } = &summary.confirm else {
         panic!("{:?}", summary.confirm);
     };
     assert!(
-        reason.contains("no worker that works would remain"),
+        reason.contains("no healthy worker would remain"),
         "{reason}"
     );
 }

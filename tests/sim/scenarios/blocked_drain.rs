@@ -124,7 +124,7 @@ async fn cordon_undo_is_verified() {
         ScriptFault::FalseSuccess,
         1,
     );
-    let (run, server) = start_blocked_drain(&site, IfBlocked::Back).await;
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Revert).await;
     let outcome = site.wait_for_outcome(run).await;
     let cordoned = |cluster: &mut SimCluster| cluster.nodes[server.as_str()].cordoned.is_some();
     let cordoned = site.rack.cluster("web", cordoned).unwrap();
@@ -198,7 +198,7 @@ async fn cancel_reverts_blocked_drain_promptly() {
 async fn cancel_during_drain(known: bool) {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = start_blocked_drain(&site, IfBlocked::Back).await;
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Revert).await;
     let drains = |run: &Run| {
         let mut steps = run.progress();
         steps.any(|(step, it)| step.action == Action::Drain && it.state == StepState::Running)
@@ -225,7 +225,7 @@ async fn cancel_during_drain(known: bool) {
 async fn blocked_drain_proposes_another_server() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = start_blocked_drain(&site, IfBlocked::Another).await;
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Suggest).await;
     // Leave protected pods only on this server.
     site.rack.cluster("web", |cluster| {
         let here = |pod: &SimPod| pod.node.as_deref() == Some(server.as_str());
@@ -259,7 +259,7 @@ async fn blocked_drain_proposes_another_server() {
 async fn no_alternative_is_proposed_when_all_are_blocked() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = start_blocked_drain(&site, IfBlocked::Another).await;
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Suggest).await;
     site.wait_for_outcome(run).await;
     let message = site.run(run).proposed.unwrap();
     let reason = format!("no other server would do instead of {server}: db/hold-");
@@ -271,7 +271,7 @@ async fn no_alternative_is_proposed_when_all_are_blocked() {
 async fn emergency_stop_does_not_count_toward_drain_timeout() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let (run, server) = start_blocked_drain(&site, IfBlocked::Back).await;
+    let (run, server) = start_blocked_drain(&site, IfBlocked::Revert).await;
     tokio::time::sleep(Duration::from_mins(2)).await;
     set_stop(&site);
     tokio::time::sleep(Duration::from_mins(20)).await;
@@ -345,7 +345,7 @@ async fn blocked_drain_reports_pod_pdb_and_deadline() {
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let run = site.run(run);
     let blocked = run.blocked_drain(&server).unwrap();
-    assert_eq!(blocked.on_timeout, IfBlocked::Back);
+    assert_eq!(blocked.on_timeout, IfBlocked::Revert);
     let pod = &blocked.pods[0];
     assert!(pod.pod.starts_with("db/hold-"), "{pod:?}");
     assert_eq!(

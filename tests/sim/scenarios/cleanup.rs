@@ -175,7 +175,7 @@ async fn cleanup_of_repurposed_server_requires_confirmation() {
         server: server.clone(),
     });
     let summary = site.plan(&request).await.unwrap().summary;
-    assert!(summary.lost.join("\n").contains("k3s-server"));
+    assert!(summary.all_lost(0).join("\n").contains("k3s-server"));
     assert!(matches!(summary.confirm, Confirmation::TypeName { .. }));
     let run = site.start(request).await;
     let outcome = site.wait_for_outcome(run).await;

@@ -48,7 +48,7 @@ async fn lost_worker_is_removed_and_pending_cleanup() {
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let plan = site.plan(&request).await.unwrap();
-    let lost = plan.summary.lost.join("\n");
+    let lost = plan.summary.all_lost(0).join("\n");
     assert!(lost.contains(dead.as_str()), "{lost}");
     assert!(matches!(
         plan.summary.confirm,
@@ -73,7 +73,7 @@ async fn lost_worker_does_not_block_growth_and_is_synced_on_return() {
     let plan = site.plan(&params).await.unwrap();
     let notes = plan.summary.notes.join("\n");
     assert!(
-        notes.contains(&format!("{dead} is lost: it stays")),
+        notes.contains(&format!("{dead} is lost and is skipped")),
         "{notes}"
     );
     let run = site.start(params).await;
@@ -310,7 +310,7 @@ async fn destroy_preview_with_lost_worker_lists_alternatives() {
     let captain = site.captain();
     let (dead, _) = lose_worker(&site).await;
     let plan = site.plan(&destroy("web")).await.unwrap();
-    let blocked = plan.summary.blocked.join("\n");
+    let blocked = plan.summary.all_blocked(0).join("\n");
     for command in [
         format!("`pooldeck pool resize web --remove {dead}`"),
         "`--without-drain`".to_owned(),

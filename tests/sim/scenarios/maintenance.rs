@@ -272,9 +272,12 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
 
     let grown = site.plan(&resize("web", "+4")).await.unwrap();
     let reported = grown.summary.notes.join(" ");
-    assert!(reported.contains("it is left alone"), "{reported}");
+    assert!(
+        reported.contains("is in maintenance and is skipped"),
+        "{reported}"
+    );
     let error = site.plan(&request).await.unwrap_err().to_string();
-    assert!(error.contains("in maintenance already"), "{error}");
+    assert!(error.contains("already in maintenance"), "{error}");
     let prolonged = maintain(&site, &server, 600).await;
     assert!(matches!(prolonged, CommandResult::Done(_)), "{prolonged:?}");
     let end = CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server.clone()));

@@ -59,7 +59,7 @@ fn has_progress(snapshot: &Snapshot, run: RunId) -> Option<()> {
 async fn preview_warns_about_forwarded_agent() {
     let has_warning = |plan: &Plan| {
         let mut notes = plan.summary.notes.iter();
-        notes.any(|it| it.starts_with("this run parks when you log out"))
+        notes.any(|it| it.starts_with("the captain uses a forwarded SSH agent"))
     };
     let mut ids = Vec::new();
     for forwarded in [true, false] {

@@ -135,7 +135,7 @@ fn random_action(
             let all = workers(&pool);
             let removed = all.get(random_index(prng, all.len()))?.clone();
             let blocked =
-                [IfBlocked::Back, IfBlocked::Wait, IfBlocked::Another][random_index(prng, 3)];
+                [IfBlocked::Revert, IfBlocked::Wait, IfBlocked::Suggest][random_index(prng, 3)];
             let request = resize(pool, |it| {
                 it.remove.insert(removed);
                 it.if_blocked = blocked;

@@ -12,7 +12,7 @@ fn worker_maintenance_lifecycle() {
 
     let preview = fleet.run(&format!("{maintain} --plan-only --read-only"));
     assert_eq!(preview.code, 0, "{preview:?}");
-    let title = "put s02 of web into maintenance";
+    let title = "start maintenance of s02 in web";
     assert!(preview.stdout.contains(title), "{preview:?}");
     let line = " server maintain s02 --until 2";
     assert!(preview.stdout.contains(line), "{preview:?}");

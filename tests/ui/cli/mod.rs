@@ -126,7 +126,7 @@ fn rejected_operations_change_nothing() {
 
     let too_much = fleet.run("pool create web --cores 900 --memory 16GiB --yes");
     assert_eq!(too_much.code, 1);
-    assert!(too_much.stderr.contains("would fit"), "{too_much:?}");
+    assert!(too_much.stderr.contains("request at most"), "{too_much:?}");
 
     assert!(fleet.rack.claims().is_empty());
     assert_eq!(fleet.json("run list")["runs"], serde_json::json!([]));

@@ -180,7 +180,7 @@ fn what_becomes_of_a_drain_that_is_held_up_is_chosen_in_the_preview_and_planned_
     let Request::Resize(wish) = &plan.request else {
         panic!("{:?}", plan.request);
     };
-    assert_eq!(wish.if_blocked, IfBlocked::Another);
+    assert_eq!(wish.if_blocked, IfBlocked::Suggest);
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter b");
     assert!(

@@ -78,7 +78,7 @@ fn servers(
 }
 
 fn resizes() -> impl Strategy<Value = Request> {
-    let answers = vec![IfBlocked::Wait, IfBlocked::Back, IfBlocked::Another];
+    let answers = vec![IfBlocked::Wait, IfBlocked::Revert, IfBlocked::Suggest];
     let flags = (any::<bool>(), any::<bool>(), prop::sample::select(answers));
     let sets = (servers(20..30), servers(4..15));
     (pools(), changes(150), changes(600), sets, flags).prop_map(
