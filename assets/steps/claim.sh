@@ -27,7 +27,7 @@ at=$POOLDECK_AT"
     hear_epoch
     rm -f "$STATE/cleaned"
     sync "$STATE/claim" "$STATE/epoch"
-    tell_visitors
+    update_motd
     say "claimed for pool $POOLDECK_POOL"
 }
 

@@ -1,12 +1,12 @@
 # shellcheck shell=sh disable=SC2154
-# Runs a script that changes nothing, under a time limit, and says its exit code after its output.
-# Given: VERB, LIMIT (seconds), SCRIPT, SECRET (may be empty), MARK. It must never leave a file.
-ask() {
-    # The script comes by a descriptor of its own: no file, no argument, and standard input stays the secret's.
+# Runs a read-only script with a timeout and prints `MARK EXIT_CODE` after its output. Writes no files.
+# Inputs: VERB, LIMIT (seconds), SCRIPT, SECRET (may be empty), MARK.
+run_script() {
+    # Pass the script on descriptor 3, which keeps it out of argv and leaves stdin for the secret.
     timeout -k 5 "$LIMIT" sh /dev/fd/3 "$VERB" 3<<END
 $(proxies)
 $SCRIPT
 END
 }
-if [ -n "$SECRET" ]; then printf '%s' "$SECRET" | ask; else ask </dev/null; fi
+if [ -n "$SECRET" ]; then printf '%s' "$SECRET" | run_script; else run_script </dev/null; fi
 printf '\n%s %s\n' "$MARK" "$?"

@@ -1,7 +1,7 @@
 # shellcheck shell=sh disable=SC2154
-# Follows a unit: each line of its output from line FROM on as `oLINE`, then `fCODE BOOT` when its result is there, or `a` when there
-# is neither unit nor result. Given: ROOT, UNIT, FROM. It ends with the connection, whose end is the end of its standard input.
-# It must never outlive the connection, and never decide what an end means.
+# Streams a unit's output from line FROM as `oLINE` records, followed by `fCODE BOOT_ID` when it has finished, or `a`
+# if there is neither a unit nor a result. Exits when stdin closes, so it does not outlive the connection.
+# Inputs: ROOT, UNIT, FROM.
 dir=$ROOT/$UNIT
 absent() { printf 'a\n'; finish; }
 finish() { kill "$watch" 2>/dev/null; exit 0; }
@@ -11,15 +11,15 @@ watch=$!
 exec 3<&- </dev/null
 [ -e "$dir/output" ] || absent
 exec 4<"$dir/output"
-seen=0 part='' open='' tries=0 quiet=0
-drain() {
+lines_read=0 part='' open='' tries=0 quiet=0
+print_new_lines() {
     while IFS= read -r line <&4; do
-        [ "$seen" -lt "$FROM" ] || printf 'o%s%s\n' "$part" "$line"
-        seen=$((seen + 1)) part=''
+        [ "$lines_read" -lt "$FROM" ] || printf 'o%s%s\n' "$part" "$line"
+        lines_read=$((lines_read + 1)) part=''
     done
     part=$part$line
 }
-# still_starting: it is starting, or runs and has not got to its lock yet.
+# Whether the unit exists but may not have locked its `alive` file yet.
 still_starting() {
     exec 6>>"$ROOT/starting" && flock -s 6 && exec 6>&-
     case $(systemctl show --property=ActiveState "$UNIT" 2>/dev/null) in
@@ -28,26 +28,25 @@ still_starting() {
     esac
 }
 while [ ! -e "$dir/result" ]; do
-    before=$seen
-    drain
-    if [ "$seen" = "$before" ]; then quiet=$((quiet + 1)); else quiet=0; fi
+    before=$lines_read
+    print_new_lines
+    if [ "$lines_read" = "$before" ]; then quiet=$((quiet + 1)); else quiet=0; fi
     if [ -z "$open" ] && [ -e "$dir/alive" ]; then
         exec 5<"$dir/alive"
         open=yes
     fi
     if [ -n "$open" ]; then
-        # Gets the lock at once when the unit ends; until then it waits for lines, less often when none came for a while: each
-        # wait is a process, on servers that have other work.
+        # flock returns as soon as the unit exits. Poll less often while there is no output, because each poll forks.
         if [ "$quiet" -lt 3 ]; then pause=0.1; elif [ "$quiet" -lt 6 ]; then pause=0.4; else pause=1; fi
-        ! flock -s -w "$pause" 5 || [ -e "$dir/result" ] || { drain; absent; }
+        ! flock -s -w "$pause" 5 || [ -e "$dir/result" ] || { print_new_lines; absent; }
     else
         tries=$((tries + 1))
         [ $((tries % 40)) != 0 ] || still_starting || absent
         sleep 0.01
     fi
 done
-drain
-[ -z "$part" ] || [ "$seen" -lt "$FROM" ] || printf 'o%s\n' "$part"
+print_new_lines
+[ -z "$part" ] || [ "$lines_read" -lt "$FROM" ] || printf 'o%s\n' "$part"
 read -r code boot <"$dir/result"
 printf 'f%s %s\n' "$code" "$boot"
 finish

@@ -1,10 +1,9 @@
 # shellcheck shell=sh
-# What a unit runs: a step's script with its secret on standard input, its output in a file, and its result renamed into place as
-# the last act. Called as `sh unit DIR VERB`. It holds `alive` locked as long as it lives, so that a follower notices its end at once.
-# It must never end without a result unless it was killed.
+# The main process of a unit: `sh unit DIR VERB`. Runs the step's script with the secret on stdin, then atomically
+# writes `result`. It holds a lock on `alive`, so follow.sh notices immediately when it exits or is killed.
 exec 8>"$1/alive.new" && flock 8 && mv "$1/alive.new" "$1/alive" || exit
 if [ -e "$1/stdin" ]; then
-    # Open and gone: from here on only this process can read it.
+    # Unlink the secret once it is open, so that only this process can read it.
     exec <"$1/stdin"
     rm -f "$1/stdin"
 else

@@ -3,6 +3,9 @@
 use tokio::sync::{mpsc, oneshot};
 
 use super::fence::FenceOutcome;
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
+use crate::model::script_output;
 use crate::{
     model::{ClusterStatus, PoolName, RunId, ServerName},
     plan::StepId,
@@ -93,7 +96,10 @@ impl StepReporter {
     }
 
     /// Logs a line of output. The line is dropped if the channel is full.
-    pub fn line(&self, text: String) {
+    pub fn line(&self, line: &str) {
+        let Some(text) = script_output::display(line) else {
+            return;
+        };
         drop(self.sender.try_send(ControllerInput::Line {
             run: self.run,
             step: self.step,
@@ -104,9 +110,10 @@ impl StepReporter {
     /// Puts the server on hold after its task panicked, until the operator resumes the run.
     pub async fn report_panic(&self, server: ServerName) {
         let run = self.run;
-        let reason = format!(
-            "pooldeck itself made a mistake there: its log says more\nhint: `pooldeck run resume {run}` tries it again"
-        );
+        let reason = Diagnostic::new(ErrorKind::Internal, "internal error: the step panicked")
+            .with_hint(format!(
+                "see the captain's log, then retry with `pooldeck run resume {run}`"
+            ));
         // If this is rejected, the step is scheduled again.
         self.record(vec![EventKind::AwaitingOperator { server, reason }])
             .await

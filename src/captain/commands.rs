@@ -8,6 +8,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{controller::Controller, metadata, state::ControllerState};
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     k8s::ClusterApi,
     model::{Pool, PoolName, RunId, ServerName},
@@ -30,6 +32,9 @@ const MEMBER_PROBE_WAIT: SignedDuration = SignedDuration::from_secs(10);
 /// compare the preview with itself.
 const MAX_CLUSTER_STATUS_AGE: SignedDuration = SignedDuration::from_secs(30);
 
+/// How long a result stays in the store for the client to read.
+const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);
+
 /// A command waiting for fresh probe results.
 pub struct ProbeWait {
     /// Servers whose probe has not returned.
@@ -50,8 +55,12 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             complete(state, key, command, result)
         };
         if is_expired(command, now) && !self.probe_waits.contains_key(key) {
-            let result = "no captain took it within 60 s, so it is void\nhint: ask again";
-            return respond(&mut self.state, CommandResult::Rejected(result.to_owned()));
+            let result = Diagnostic::new(
+                ErrorKind::Timeout,
+                "command expired: no captain picked it up within 60s",
+            )
+            .with_hint("run the command again");
+            return respond(&mut self.state, CommandResult::Rejected(result));
         }
         match &command.kind {
             CommandKind::Confirm { .. } | CommandKind::Check(_) | CommandKind::Resume(_) => {
@@ -89,12 +98,12 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 }
                 respond(
                     &mut self.state,
-                    CommandResult::Done(format!("{server} is tried again")),
+                    CommandResult::Done(format!("reconnecting to {server}")),
                 )
             }
             CommandKind::Forget(server) => {
-                let (answer, mut commit) = self.state.forget(server)?;
-                put_result(&self.state, &mut commit, key, command, answer)?;
+                let (result, mut commit) = self.state.forget(server)?;
+                put_result(&self.state, &mut commit, key, command, result)?;
                 self.state.commit(commit)
             }
             CommandKind::Protect { pool, on, typed } => metadata::set_protection(
@@ -219,25 +228,38 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         plan: &Plan,
         unprobed: &BTreeSet<ServerName>,
         now: Timestamp,
-    ) -> Option<String> {
+    ) -> Option<Diagnostic> {
         if let Some(partition) = &self.partition {
-            return Some(format!(
-                "nothing new starts: {}\nhint: ask again when that is over",
-                partition.reason
-            ));
+            return Some(
+                Diagnostic::new(
+                    ErrorKind::Unavailable,
+                    "cannot start a run during a suspected network partition",
+                )
+                .with_cause(&partition.reason)
+                .with_hint("retry when connectivity is restored"),
+            );
         }
         if let Some(name) = unprobed_joiner(command, unprobed) {
-            return Some(format!(
-                "{name} does not answer now, so nobody knows whether it is still free\nhint: `pooldeck server check {name}`, then ask again"
-            ));
+            return Some(
+                Diagnostic::new(
+                    ErrorKind::Unavailable,
+                    format!("cannot verify that {name} is still spare: probe timed out"),
+                )
+                .with_hint(format!("run `pooldeck server check {name}`, then retry")),
+            );
         }
         // Destroying a pool without a drain does not need its API.
         let needs_api =
             !matches!(&plan.request, Request::Destroy(request) if request.without_drain);
         let pool = self.existing_pool(plan).filter(|_| needs_api);
-        pool.is_some_and(|pool| self.last_api_attempt(pool, now).is_none()).then(|| {
-            "the pool's API has not answered this captain yet: what the preview says of its pods may be old\nhint: ask again in a minute".to_owned()
-        })
+        pool.is_some_and(|pool| self.last_api_attempt(pool, now).is_none())
+            .then(|| {
+                Diagnostic::new(
+                    ErrorKind::Unavailable,
+                    "cannot verify the preview: the pool's API has not responded yet",
+                )
+                .with_hint("retry in a minute")
+            })
     }
 }
 
@@ -257,19 +279,16 @@ fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String 
     let (prefix, names): (_, Vec<&str>) = match kind {
         _ if !unprobed.is_empty() => {
             let missing = unprobed.iter().map(ServerName::as_str);
-            ("no answer yet from", missing.collect())
+            ("no response yet from", missing.collect())
         }
         CommandKind::Check(names) if !names.is_empty() => {
             let probed = names.iter().map(ServerName::as_str);
-            ("looked at", probed.collect())
+            ("probed", probed.collect())
         }
-        _ => return "looked at all of them".to_owned(),
+        _ => return "probed all servers".to_owned(),
     };
     format!("{prefix} {}", names.join(", "))
 }
-
-/// How long a result stays in the store for the client to read.
-const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);
 
 /// Commands without a result, with their store keys.
 pub fn pending_commands(state: &ControllerState) -> Vec<(String, Command)> {
@@ -302,11 +321,11 @@ pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(),
 }
 
 /// Whether the command has been queued for so long that its client gave up.
-pub fn is_expired(command: &Command, now: Timestamp) -> bool {
+fn is_expired(command: &Command, now: Timestamp) -> bool {
     now.duration_since(command.at) > COMMAND_TTL
 }
 
-pub fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerName> {
+fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerName> {
     match &command.kind {
         CommandKind::Resume(run) => {
             let run = state.snapshot.runs.get(run);
@@ -364,7 +383,7 @@ pub(super) fn put_result(
 }
 
 /// Starts a run for a confirmed plan, or rejects it.
-pub fn confirm_plan(
+fn confirm_plan(
     state: &mut ControllerState,
     site: &Site,
     key: &str,
@@ -386,7 +405,7 @@ pub fn confirm_plan(
 }
 
 /// Resumes a run if its remaining steps are no worse than what was confirmed.
-pub fn resume_run(
+fn resume_run(
     state: &mut ControllerState,
     key: &str,
     command: &Command,
@@ -400,12 +419,24 @@ pub fn resume_run(
     let allowed = run_control_events(run, &command.kind, &command.by).and_then(|events| {
         // A rollback may always resume; otherwise it could never finish.
         let run = run.filter(|run| run.rollback.is_none());
-        let rest = run.map(|run| run.resume_preview(&snapshot.fleet, &snapshot.observed, &|name| snapshot.is_enabled(name), now));
-        match rest.map(|rest| rest.blockers.join("; ")).filter(|worse| !worse.is_empty()) {
+        let rest = run.map(|run| {
+            run.resume_preview(
+                &snapshot.fleet,
+                &snapshot.observed,
+                &|name| snapshot.is_enabled(name),
+                now,
+            )
+        });
+        match rest
+            .map(|rest| rest.blockers.join("; "))
+            .filter(|worse| !worse.is_empty())
+        {
             None => Ok(events),
-            Some(worse) => Err(format!(
-                "run {id} does not go on, since it is worse than was confirmed: {worse}\nhint: mend that, or end the run with `pooldeck run cancel {id}`"
-            )),
+            Some(worse) => Err(Diagnostic::new(
+                ErrorKind::Conflict,
+                format!("cannot resume run {id}: {worse}"),
+            )
+            .with_hint(format!("fix this, or run `pooldeck run cancel {id}`"))),
         }
     });
     match allowed {
@@ -415,7 +446,7 @@ pub fn resume_run(
 }
 
 /// Commits run events together with the command's result, so that a crash cannot apply it twice.
-pub fn complete_with_events(
+fn complete_with_events(
     state: &mut ControllerState,
     run: RunId,
     events: &[EventKind],
@@ -435,15 +466,16 @@ fn revalidate_plan(
     typed: Option<&str>,
     site: &Site,
     now: Timestamp,
-) -> Result<Plan, String> {
+) -> Result<Plan, Diagnostic> {
     if let Some(stop) = &state.snapshot.stop {
-        return Err(format!(
-            "{} said stop\nhint: `pooldeck stop --clear` lifts it",
-            stop.by
-        ));
+        return Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("new runs were stopped by {}", stop.by),
+        )
+        .with_hint("run `pooldeck stop --clear` to allow them again"));
     }
     if let Some(reason) = state.snapshot.inventory.blocking_error() {
-        return Err(reason.to_string());
+        return Err(reason);
     }
     if let Some(free) = state
         .store
@@ -454,7 +486,7 @@ fn revalidate_plan(
             location: state.store.location(),
             free_mb: free / 1_000_000,
         };
-        return Err(full.to_string());
+        return Err(full.into());
     }
     let snapshot = &state.snapshot;
     let fresh = plan(
@@ -464,34 +496,43 @@ fn revalidate_plan(
         now,
         site,
     )
-    .map_err(|error| error.to_string())?;
+    .map_err(|error| Diagnostic::new(ErrorKind::FailedPrecondition, error.to_string()))?;
     if fresh.is_empty() {
-        return Err("there is nothing to do any more\nhint: the world is as was asked".to_owned());
+        return Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            "nothing to do: already in the requested state",
+        ));
     }
     let violations = lint::lint(&fresh);
     if !violations.is_empty() {
-        return Err(format!(
-            "the plan breaks its own rules: {}\nhint: keep the store as it is and report this",
-            violations.join("; ")
-        ));
+        return Err(
+            Diagnostic::new(ErrorKind::Internal, "internal error: the plan is invalid")
+                .with_cause(violations.join("; "))
+                .with_hint("report this bug and keep a copy of the store"),
+        );
     }
     let worse = compare::regressions(previewed, &fresh);
     if !worse.is_empty() {
-        return Err(format!(
-            "changed since the preview: {}\nhint: look at it again and confirm the new plan",
-            worse.join("; ")
-        ));
+        return Err(Diagnostic::new(
+            ErrorKind::Conflict,
+            format!("changed since the preview: {}", worse.join("; ")),
+        )
+        .with_hint("review and confirm the new plan"));
     }
     match &fresh.summary.confirm {
-        Confirmation::TypeName { name, reason } if typed != Some(name.as_str()) => Err(format!(
-            "{reason}: the name `{name}` has to be typed\nhint: `--confirm {name}`"
-        )),
+        Confirmation::TypeName { name, reason } if typed != Some(name.as_str()) => {
+            Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("typed confirmation required: {reason}"),
+            )
+            .with_hint(format!("pass `--confirm {name}`")))
+        }
         _ => Ok(fresh),
     }
 }
 
 /// Creates the run and completes the command in one commit.
-pub fn accept_plan(
+fn accept_plan(
     state: &mut ControllerState,
     key: &str,
     command: &Command,
@@ -559,15 +600,22 @@ fn pool_generation(state: &ControllerState, pool: &Pool) -> u64 {
         .map_or(0, |pool| pool.generation)
 }
 
-const NO_RUN: &str = "there is no such run\nhint: `pooldeck run list` shows them";
+fn run_not_found() -> Diagnostic {
+    Diagnostic::new(ErrorKind::NotFound, "run not found")
+        .with_hint("list runs with `pooldeck run list`")
+}
 
 /// Translates an operator's decision about one server into run events.
-pub fn decision_events(
+fn decision_events(
     state: &ControllerState,
     decision: &AnswerRequest,
     by: &str,
-) -> Result<Vec<EventKind>, String> {
-    let run = state.snapshot.runs.get(&decision.run).ok_or(NO_RUN)?;
+) -> Result<Vec<EventKind>, Diagnostic> {
+    let run = state
+        .snapshot
+        .runs
+        .get(&decision.run)
+        .ok_or_else(run_not_found)?;
     run.answer(decision, by, state.snapshot.is_protected(run))
 }
 
@@ -575,20 +623,19 @@ pub fn decision_events(
 ///
 /// # Errors
 /// If the run does not exist, has finished or is already in the requested state.
-pub fn run_control_events(
+fn run_control_events(
     run: Option<&Run>,
     kind: &CommandKind,
     by: &str,
-) -> Result<Vec<EventKind>, String> {
-    let Some(run) = run else {
-        return Err(NO_RUN.to_owned());
-    };
+) -> Result<Vec<EventKind>, Diagnostic> {
+    let run = run.ok_or_else(run_not_found)?;
     if let Some(outcome) = &run.outcome {
         let id = run.id();
-        return Err(format!(
-            "run {id} has ended: {}\nhint: `pooldeck run show {id}` shows how",
-            outcome.label()
-        ));
+        return Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("run {id} has ended: {}", outcome.label()),
+        )
+        .with_hint(format!("see `pooldeck run show {id}`")));
     }
     let by = by.to_owned();
     let resume = || {
@@ -604,7 +651,7 @@ pub fn run_control_events(
     };
     let events: Vec<EventKind> = match kind {
         CommandKind::Pause(_) if run.paused.is_none() => {
-            let reason = "until somebody says that it goes on".to_owned();
+            let reason = "requested by the operator".to_owned();
             vec![EventKind::Paused { by, reason }]
         }
         CommandKind::Resume(_) => resume(),
@@ -622,25 +669,27 @@ pub fn run_control_events(
     };
     if events.is_empty() {
         let id = run.id();
-        return Err(format!(
-            "run {id} is in that state already, nothing was changed\nhint: `pooldeck run show {id}` shows where it stands"
-        ));
+        return Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("run {id} is already in that state"),
+        )
+        .with_hint(format!("see `pooldeck run show {id}`")));
     }
     Ok(events)
 }
 
 /// Returns the audit entry for a command. Probes and commands journaled by a run have none.
-pub fn audit_entry(command: &Command, result: &CommandResult) -> Option<AuditEntry> {
+fn audit_entry(command: &Command, result: &CommandResult) -> Option<AuditEntry> {
     let rejection = match result {
         CommandResult::Run(_) => return None,
         CommandResult::Done(_) => None,
-        CommandResult::Rejected(reason) => Some(reason.as_str()),
+        CommandResult::Rejected(reason) => Some(reason.summary()),
     };
     Some(AuditEntry::new(
         &command.by,
         command.at,
         describe_command(&command.kind)?,
-        rejection,
+        rejection.as_deref(),
     ))
 }
 
@@ -652,14 +701,14 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
         CommandKind::Pause(run) => format!("pause run {run}"),
         CommandKind::Resume(run) => format!("resume run {run}"),
         CommandKind::Cancel(run) => format!("cancel run {run}"),
-        CommandKind::Rollback(run) => format!("roll run {run} back"),
+        CommandKind::Rollback(run) => format!("roll back run {run}"),
         CommandKind::Decide(decision) => {
-            format!("answer run {} about {}", decision.run, decision.server)
+            format!("resolve run {} for {}", decision.run, decision.server)
         }
         CommandKind::Trust(server) => format!("trust the host key of {server}"),
-        CommandKind::Forget(server) => format!("forget the machine behind {server}"),
+        CommandKind::Forget(server) => format!("forget the machine ID of {server}"),
         CommandKind::Protect { pool, on: true, .. } => format!("protect {pool}"),
-        CommandKind::Protect { pool, .. } => format!("take the protection of {pool} away"),
+        CommandKind::Protect { pool, .. } => format!("unprotect {pool}"),
         CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
             problem,
             until: at,
@@ -667,7 +716,7 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
             ..
         }) => format!("acknowledge {problem} until {}: {reason}", until(at)),
         CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(problem)) => {
-            format!("take the acknowledgement of {problem} back")
+            format!("unacknowledge {problem}")
         }
         CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
             server,

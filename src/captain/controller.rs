@@ -33,6 +33,8 @@ use super::{
     reconcile, retention,
     state::ControllerState,
 };
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     k8s::ClusterApi,
     model::{
@@ -56,9 +58,12 @@ const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// How often inventory file metadata is polled, as a fallback for inotify.
 const INVENTORY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often a full or locked store is retried.
+pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Inventory fingerprints at the last poll and the last load, and the time of the next poll.
 #[derive(Default)]
-pub struct InventoryPoll {
+struct InventoryPoll {
     polled: Option<u64>,
     loaded: Option<u64>,
     next: Timestamp,
@@ -67,27 +72,27 @@ pub struct InventoryPoll {
 /// Event loop state for one epoch.
 pub struct Controller<T, C> {
     pub(super) state: ControllerState,
-    pub(super) options: ControllerOptions,
+    options: ControllerOptions,
     pub(super) transport: Arc<T>,
-    pub(super) cluster: Arc<C>,
-    pub(super) engine: Engine<T>,
+    cluster: Arc<C>,
+    engine: Engine<T>,
     pub(super) prober: Prober<T>,
-    pub(super) watches: ClusterWatches,
-    pub(super) fences: JoinSet<()>,
+    watches: ClusterWatches,
+    fences: JoinSet<()>,
     /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
-    pub(super) deferred_fences: BTreeSet<ServerName>,
+    deferred_fences: BTreeSet<ServerName>,
     /// Commands waiting for fresh probes, by store key.
     pub(super) probe_waits: BTreeMap<String, ProbeWait>,
-    pub(super) inventory_poll: InventoryPoll,
-    pub(super) backup: StateBackup,
-    pub(super) manuals: ManualUploader,
+    inventory_poll: InventoryPoll,
+    backup: StateBackup,
+    manuals: ManualUploader,
     pub(super) partition: Option<SuspectedPartition>,
-    pub(super) gateway: Option<GatewayStatus>,
+    gateway: Option<GatewayStatus>,
     pub(super) cache: CacheWriter,
     /// When a client or a run last needed the controller. Drives the idle exit.
-    pub(super) last_needed: Timestamp,
-    pub(super) sender: mpsc::Sender<ControllerInput>,
-    pub(super) receiver: mpsc::Receiver<ControllerInput>,
+    last_needed: Timestamp,
+    sender: mpsc::Sender<ControllerInput>,
+    receiver: mpsc::Receiver<ControllerInput>,
 }
 
 impl<T: Transport, C: ClusterApi> Controller<T, C> {
@@ -318,7 +323,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
-    pub(super) fn now(&self) -> Timestamp {
+    fn now(&self) -> Timestamp {
         (self.options.clock)()
     }
 
@@ -330,8 +335,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
 
     /// Rejects events for a finished run, and the start of a step that was paused or cancelled
     /// while its first check ran.
-    pub(super) fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
-        let open = |run: &&crate::run::Run| run.is_open();
+    fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
+        let open = |run: &&Run| run.is_open();
         let Some(run) = self.state.snapshot.runs.get(&id).filter(open) else {
             return false;
         };
@@ -352,7 +357,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// The status that the controller publishes every second.
-    pub(super) fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
+    fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
         let partition = self
             .partition
             .as_ref()
@@ -374,7 +379,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
-    pub(super) fn is_low_on_disk(&self) -> bool {
+    fn is_low_on_disk(&self) -> bool {
         low_disk_warning(self.state.store.as_ref()).is_some()
     }
 
@@ -389,7 +394,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Renews the lease. A locked store is harmless: no other controller can take the lease either.
-    pub(super) fn renew_lease(&self) -> Result<(), StoreError> {
+    fn renew_lease(&self) -> Result<(), StoreError> {
         match self.state.store.renew(self.state.epoch) {
             Err(StoreError::Busy) => Ok(()),
             renewed => renewed,
@@ -402,7 +407,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     /// # Errors
     /// Returns `reason` once space is available. The epoch must end because events may have been
     /// lost.
-    pub(super) async fn wait_for_disk_space(
+    async fn wait_for_disk_space(
         mut self,
         reason: StoreError,
         signals: &mut ShutdownSignals,
@@ -441,7 +446,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Stores a probe result, then applies it to open runs and waiting commands.
-    pub(super) fn on_probe_result(
+    fn on_probe_result(
         &mut self,
         server: &ServerName,
         result: Result<ProbeOutput, TransportError>,
@@ -505,7 +510,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Stores a cluster snapshot and detects nodes that were uncordoned externally.
-    pub(super) fn on_cluster_update(
+    fn on_cluster_update(
         &mut self,
         pool: &PoolName,
         status: &ClusterStatus,
@@ -530,7 +535,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         })
     }
 
-    pub(super) fn on_cluster_lost(&mut self, pool: &PoolName, reason: String, now: Timestamp) {
+    fn on_cluster_lost(&mut self, pool: &PoolName, reason: String, now: Timestamp) {
         let pools = &mut self.state.snapshot.observed.pools;
         let status = pools.entry(pool.clone()).or_default();
         (status.error, status.last_attempt) = (Some(reason), Some(now));
@@ -541,22 +546,19 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     /// copy of the store is in use.
     ///
     /// Only that server is put on hold. Exiting instead would let one server stop every controller.
-    pub(super) fn on_epoch_conflict(
+    fn on_epoch_conflict(
         &mut self,
         server: &ServerName,
         reason: &str,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let reason = reason.lines().next().unwrap_or_default();
         // The server rejects all our scripts, so fencing it cannot succeed.
         self.state.unfenced.remove(server);
         self.record_for_open_runs(now, |run| {
             let is_control_plane = run.plan().control_planes.contains(server);
             let involved = is_control_plane || run.plan().targets().contains(&server);
             let id = run.id();
-            let reason = format!(
-                "{reason}, and this store knows of none\nhint: its claim was edited, or another copy of this store is at work: see to that, then `pooldeck run resume {id}`"
-            );
+            let reason = Diagnostic::new(ErrorKind::Conflict, "the server's epoch is higher than the store's").with_cause(reason).with_hint(format!("check for an edited claim or a second copy of the store, then run `pooldeck run resume {id}`"));
             // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
             let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
             let server = server.clone();
@@ -566,7 +568,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Starts fencing these servers. No step runs on one until it is fenced.
-    pub(super) fn fence_servers(&mut self, names: &BTreeSet<ServerName>) {
+    fn fence_servers(&mut self, names: &BTreeSet<ServerName>) {
         let waiting = names.iter().map(|name| (name.clone(), None));
         self.state.unfenced.extend(waiting);
         fence::spawn_fences(
@@ -580,7 +582,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Fences deferred servers that have since been enabled or returned from maintenance.
-    pub(super) fn fence_deferred(&mut self, now: Timestamp) {
+    fn fence_deferred(&mut self, now: Timestamp) {
         let fenceable = fence::fenceable_cleanups(&self.state, now);
         let due = fenceable
             .filter(|name| self.deferred_fences.contains(*name))
@@ -592,7 +594,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
-    pub(super) fn on_fence_outcome(
+    fn on_fence_outcome(
         &mut self,
         server: &ServerName,
         outcome: FenceOutcome,
@@ -608,7 +610,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 self.start_ready_steps();
             }
             (FenceOutcome::Failed(reason), Some(failure)) => {
-                drop(failure.get_or_insert((now, reason)))
+                failure.get_or_insert((now, reason));
             }
             (FenceOutcome::Unknown | FenceOutcome::Busy(_), Some(failure)) => *failure = None,
             (_, None) => (),
@@ -618,13 +620,12 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
 
     /// Adds the reason to the log of each step that waits for `server` to be fenced.
     fn log_fence_wait(&mut self, server: &ServerName, reason: &str, now: Timestamp) {
-        let reason = reason.lines().next().unwrap_or_default();
         let waits = self
             .engine
             .awaiting_fence
             .iter()
             .filter(|(_, blocker)| *blocker == server);
-        let text = format!("waits: {server}: {reason}");
+        let text = format!("waiting to fence {server}: {reason}");
         for ((run, step), _) in waits {
             // Fencing retries every few seconds; log each reason once.
             if self.cache.last_line(*run, *step) != Some(&text) {
@@ -633,13 +634,13 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
-    pub(super) fn on_inventory_changed(&mut self, now: Timestamp) -> Result<(), StoreError> {
+    fn on_inventory_changed(&mut self, now: Timestamp) -> Result<(), StoreError> {
         inventory_watch::reload(&mut self.state, &self.options, now)?;
         self.hold_disabled_servers(now)
     }
 
     /// Puts servers on hold that were disabled in the inventory while joining or being cleaned.
-    pub(super) fn hold_disabled_servers(&mut self, now: Timestamp) -> Result<(), StoreError> {
+    fn hold_disabled_servers(&mut self, now: Timestamp) -> Result<(), StoreError> {
         let snapshot = &self.state.snapshot;
         let runs = self.state.snapshot.runs.values();
         let open = runs.filter(|run| run.is_open());
@@ -656,12 +657,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Probes the target of each retried step immediately, to detect a reboot.
-    pub(super) fn probe_retried_targets(
-        &mut self,
-        run: RunId,
-        events: &[EventKind],
-        now: Timestamp,
-    ) {
+    fn probe_retried_targets(&mut self, run: RunId, events: &[EventKind], now: Timestamp) {
         let Some(run) = self.state.snapshot.runs.get(&run) else {
             return;
         };
@@ -693,9 +689,6 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         Ok(())
     }
 }
-
-/// How often a full or locked store is retried.
-pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns a one-line warning if the store has too little free space to start new work.
 pub fn low_disk_warning(store: &dyn Store) -> Option<String> {

@@ -3,13 +3,15 @@
 //!
 //! Someone else may be working on such a server, so its steps wait for the operator.
 
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{ClusterStatus, ServerName},
     plan::Action,
     run::{Direction, EventKind, Run, StepState},
 };
 
-const INVESTIGATE_HINT: &str = "find out who works on it";
+const INVESTIGATE_HINT: &str = "check whether someone is working on it";
 
 /// Puts a rebooted server on hold if the run has started but not finished changing it.
 pub fn rebooted(run: &Run, server: &ServerName) -> Option<EventKind> {
@@ -47,7 +49,7 @@ pub fn uncordoned(run: &Run, before: &ClusterStatus, now: &ClusterStatus) -> Vec
             hold(
                 run,
                 server,
-                "was uncordoned by somebody else",
+                "was uncordoned outside pooldeck",
                 INVESTIGATE_HINT,
             )
         })
@@ -61,8 +63,8 @@ pub fn disabled(run: &Run, server: &ServerName) -> Option<EventKind> {
     hold(
         run,
         server,
-        "was withdrawn in the inventory",
-        "offer it again there",
+        "was disabled in the inventory",
+        "enable it again",
     )
 }
 
@@ -75,13 +77,17 @@ fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<Ev
     }
     let id = run.id();
     let cancel_effect = if run.has_left(server) {
-        "finishes what is past its line"
+        "completes its removal"
     } else {
-        "takes it back"
+        "reverts it"
     };
-    let reason = format!(
-        "it {change} while run {id} worked on it\nhint: {remedy}, then `pooldeck run resume {id}`; `pooldeck run cancel {id}` {cancel_effect}"
-    );
+    let reason = Diagnostic::new(
+        ErrorKind::Conflict,
+        format!("server {change} during run {id}"),
+    )
+    .with_hint(format!(
+        "{remedy}, then run `pooldeck run resume {id}`; `pooldeck run cancel {id}` {cancel_effect}"
+    ));
     let server = server.clone();
     Some(EventKind::AwaitingOperator { server, reason })
 }

@@ -15,6 +15,7 @@ use tokio::{
 };
 
 use super::{channel::ControllerInput, options::ControllerOptions, state::ControllerState};
+use crate::model::script_output::diagnose;
 use crate::{
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
@@ -143,7 +144,7 @@ pub fn spawn_fences<T: Transport>(
                             .await,
                     );
                     let minutes = FENCE_TIMEOUT.as_secs() / 60;
-                    FenceOutcome::Failed(format!("it has said nothing for {minutes} min"))
+                    FenceOutcome::Failed(format!("the fence script timed out after {minutes} min"))
                 };
                 let fenced = outcome == FenceOutcome::Fenced;
                 let backs_off = outcome == FenceOutcome::Unknown && !has_priority;
@@ -199,78 +200,43 @@ async fn try_fence<T: Transport>(
     script: &Script,
     sender: &mpsc::Sender<ControllerInput>,
 ) -> FenceOutcome {
-    let mut first_line = String::new();
-    let mut line = |text: String| {
-        if first_line.is_empty() {
-            first_line = text;
-        }
+    let mut lines = Vec::new();
+    let mut collect = |line| lines.push(line);
+    let code = match transport.run(server, unit, script, &mut collect).await {
+        Ok(UnitState::Finished { code, .. }) => Some(code),
+        Ok(UnitState::Absent) => None,
+        Err(_) => return FenceOutcome::Unknown,
     };
-    match transport.run(server, unit, script, &mut line).await {
-        Ok(UnitState::Finished {
-            code: exit::FENCED, ..
-        }) => {
-            // Remove the unit, or the next attempt would read the same result.
-            drop(
-                transport
-                    .remove_units(server, std::slice::from_ref(unit))
-                    .await,
-            );
-            let (server, reason) = (server.name.clone(), first_line);
-            drop(
-                sender
-                    .send(ControllerInput::HigherEpoch { server, reason })
-                    .await,
-            );
-            FenceOutcome::Unknown
-        }
-        Err(_) => FenceOutcome::Unknown,
-        // The unit name is fixed for the epoch, so the unit must be removed before it can run
-        // again.
-        Ok(UnitState::Finished {
-            code: exit::RETRY, ..
-        }) => {
-            drop(
-                transport
-                    .remove_units(server, std::slice::from_ref(unit))
-                    .await,
-            );
-            FenceOutcome::Busy(first_line)
-        }
+    let reason = diagnose(&lines.join("\n")).message;
+    let outcome = match code {
+        Some(exit::FENCED) => FenceOutcome::Unknown,
+        Some(exit::RETRY) => FenceOutcome::Busy(reason.clone()),
         // Another fleet or another machine: none of our units run there, and each step detects this
         // itself.
-        Ok(UnitState::Finished {
-            code: exit::FOREIGN_CLAIM | exit::MACHINE_ID_MISMATCH,
-            ..
-        }) => {
-            drop(
-                transport
-                    .remove_units(server, std::slice::from_ref(unit))
-                    .await,
-            );
-            FenceOutcome::Fenced
-        }
-        Ok(state @ (UnitState::Finished { .. } | UnitState::Absent)) => {
+        Some(exit::FOREIGN_CLAIM | exit::MACHINE_ID_MISMATCH) => FenceOutcome::Fenced,
+        _ => {
             let check = Script {
                 verb: ScriptVerb::Check,
                 ..script.clone()
             };
-            let checked = transport.check(server, &check).await;
-            drop(
-                transport
-                    .remove_units(server, std::slice::from_ref(unit))
-                    .await,
-            );
-            match (checked, state) {
+            match (transport.check(server, &check).await, code) {
                 (Ok(result), _) if result.code == exit::OK => FenceOutcome::Fenced,
-                (Ok(_), UnitState::Finished { code, .. }) if code != exit::OK => {
-                    FenceOutcome::Failed(first_line)
-                }
+                (Ok(_), Some(code)) if code != exit::OK => FenceOutcome::Failed(reason.clone()),
                 // The script exited successfully but the check disagrees.
-                (Ok(result), UnitState::Finished { .. }) if result.code == exit::UNSATISFIED => {
-                    FenceOutcome::Failed(result.output)
+                (Ok(result), Some(_)) if result.code == exit::UNSATISFIED => {
+                    FenceOutcome::Failed(diagnose(&result.output).message)
                 }
                 _ => FenceOutcome::Unknown,
             }
         }
+    };
+    // The unit name is fixed for the epoch, so the next attempt would otherwise read this result.
+    let units = std::slice::from_ref(unit);
+    drop(transport.remove_units(server, units).await);
+    if code == Some(exit::FENCED) {
+        let server = server.name.clone();
+        let input = ControllerInput::HigherEpoch { server, reason };
+        drop(sender.send(input).await);
     }
+    outcome
 }

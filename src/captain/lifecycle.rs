@@ -64,7 +64,8 @@ pub fn pause_stale_runs(
         })
         .collect();
     for (id, minutes) in stale {
-        let reason = format!("stood still for {minutes} min: look at it before it goes on");
+        let reason =
+            format!("no captain was running for {minutes} min; review the run before resuming it");
         state.record(
             id,
             &[EventKind::Paused {

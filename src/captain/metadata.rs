@@ -7,6 +7,8 @@ use super::{
     commands::{complete, put_result},
     state::ControllerState,
 };
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{Maintenance, Note, PoolName, RunId, ServerName},
     store::{
@@ -24,19 +26,22 @@ pub fn set_protection(
     (name, on, typed): (&PoolName, bool, Option<&str>),
 ) -> Result<(), StoreError> {
     let Some(pool) = state.snapshot.fleet.pools.get(name) else {
-        let reason = format!("there is no pool `{name}`\nhint: `pooldeck pool list` shows them");
+        let reason = Diagnostic::new(ErrorKind::NotFound, format!("pool `{name}` not found"))
+            .with_hint("list pools with `pooldeck pool list`");
         return complete(state, command_key, command, CommandResult::Rejected(reason));
     };
     if pool.protected && !on && typed != Some(name.as_str()) {
-        let reason = format!(
-            "a key press is enough to shrink it from then on: the name `{name}` has to be typed\nhint: `--confirm {name}`"
-        );
+        let reason = Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            "removing protection requires typing the pool name",
+        )
+        .with_hint(format!("pass `--confirm {name}`"));
         return complete(state, command_key, command, CommandResult::Rejected(reason));
     }
     let mut pool = pool.clone();
     pool.protected = on;
-    let label = if on { "protected" } else { "not protected" };
-    let done = CommandResult::Done(format!("{name} is {label} from now on"));
+    let label = if on { "protected" } else { "unprotected" };
+    let done = CommandResult::Done(format!("pool {name} is now {label}"));
     let mut commit = Commit::default();
     commit.put(&state.snapshot, key::pool(name), Some(json(&pool)?));
     put_result(state, &mut commit, command_key, command, done)?;
@@ -82,8 +87,7 @@ fn prepare_write(
     command: &Command,
     update: &MetadataUpdate,
     now: Timestamp,
-) -> Result<MetadataWrite, String> {
-    let text = |error: StoreError| error.to_string();
+) -> Result<MetadataWrite, Diagnostic> {
     match update {
         MetadataUpdate::Acknowledge {
             problem,
@@ -93,28 +97,26 @@ fn prepare_write(
         } => {
             let record = Acknowledged {
                 severity: *severity,
-                note: Note::new(&command.by, now, *until, reason)
-                    .map_err(|error| error.to_string())?,
+                note: Note::new(&command.by, now, *until, reason)?,
             };
-            let done = format!(
-                "{problem} is acknowledged: it does not count until {}",
-                format_expiry(*until)
-            );
+            let done = format!("{problem} is acknowledged until {}", format_expiry(*until));
             Ok((
                 metadata::acknowledged_key(problem),
-                Some(json(&record).map_err(text)?),
+                Some(json(&record)?),
                 done,
             ))
         }
         MetadataUpdate::Unacknowledge(problem)
             if !state.snapshot.acknowledged.contains_key(problem) =>
         {
-            Err(format!(
-                "`{problem}` is not acknowledged\nhint: `pooldeck problem list` shows what is"
-            ))
+            Err(Diagnostic::new(
+                ErrorKind::NotFound,
+                format!("`{problem}` is not acknowledged"),
+            )
+            .with_hint("list problems with `pooldeck problem list`"))
         }
         MetadataUpdate::Unacknowledge(problem) => {
-            let done = format!("{problem} counts again");
+            let done = format!("{problem} is no longer acknowledged");
             Ok((metadata::acknowledged_key(problem), None, done))
         }
         MetadataUpdate::Maintain {
@@ -123,13 +125,9 @@ fn prepare_write(
             reason,
         } => {
             let run = check_start_maintenance(state, server)?;
-            let note =
-                Note::new(&command.by, now, *until, reason).map_err(|error| error.to_string())?;
-            let value = json(&Maintenance { note, run }).map_err(text)?;
-            let done = format!(
-                "{server} is in maintenance: it is left alone until {}",
-                format_expiry(*until)
-            );
+            let note = Note::new(&command.by, now, *until, reason)?;
+            let value = json(&Maintenance { note, run })?;
+            let done = format!("{server} is in maintenance until {}", format_expiry(*until));
             Ok((metadata::maintenance_key(server), Some(value), done))
         }
         MetadataUpdate::EndMaintenance(server) => {
@@ -145,41 +143,56 @@ fn prepare_write(
 fn check_start_maintenance(
     state: &ControllerState,
     server: &ServerName,
-) -> Result<Option<RunId>, String> {
+) -> Result<Option<RunId>, Diagnostic> {
     let fleet = &state.snapshot.fleet;
     let Some(listed) = fleet.servers.get(server) else {
-        return Err(format!(
-            "there is no server `{server}`\nhint: `pooldeck server list` shows every server"
-        ));
+        return Err(
+            Diagnostic::new(ErrorKind::NotFound, format!("server `{server}` not found"))
+                .with_hint("list servers with `pooldeck server list`"),
+        );
     };
     if let Some(run) = fleet.busy.get(server) {
-        return Err(format!(
-            "run {run} works on `{server}`\nhint: wait for its end (`pooldeck run show {run}`)"
-        ));
+        return Err(Diagnostic::new(
+            ErrorKind::Conflict,
+            format!("`{server}` is in use by run {run}"),
+        )
+        .with_hint(format!(
+            "wait for it to finish; see `pooldeck run show {run}`"
+        )));
     }
     let record = fleet.maintenance_windows.get(server);
     match fleet.pool_of(server) {
         Some(_) if record.is_some_and(|it| it.run.is_some()) => Ok(record.and_then(|it| it.run)),
-        Some(pool) => Err(format!(
-            "`{server}` is in pool `{}`: its pods have to go first\nhint: `pooldeck server maintain {server}` shows what that means",
-            pool.name
-        )),
-        None if !listed.enabled => Err(format!(
-            "`{server}` is not offered: nothing is done to it anyway\nhint: `pooldeck_use: true` offers it"
-        )),
+        Some(pool) => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!(
+                "`{server}` is in pool `{}` and must be drained first",
+                pool.name
+            ),
+        )
+        .with_hint(format!("run `pooldeck server maintain {server}`"))),
+        None if !listed.enabled => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is not enabled"),
+        )
+        .with_hint("no maintenance is needed: pooldeck never changes a disabled server")),
         None => Ok(None),
     }
 }
 
-fn check_end_maintenance(state: &ControllerState, server: &ServerName) -> Result<(), String> {
+fn check_end_maintenance(state: &ControllerState, server: &ServerName) -> Result<(), Diagnostic> {
     let fleet = &state.snapshot.fleet;
     match fleet.maintenance_windows.get(server) {
-        None => Err(format!(
-            "`{server}` is not in maintenance\nhint: `pooldeck server show {server}` says what it is"
-        )),
-        Some(_) if fleet.pool_of(server).is_some() => Err(format!(
-            "`{server}` is cordoned: that is lifted first\nhint: `pooldeck server return {server}`"
-        )),
+        None => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is not in maintenance"),
+        )
+        .with_hint(format!("see `pooldeck server show {server}`"))),
+        Some(_) if fleet.pool_of(server).is_some() => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is still cordoned"),
+        )
+        .with_hint(format!("run `pooldeck server return {server}`"))),
         Some(_) => Ok(()),
     }
 }

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::state::ControllerState;
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{ServerName, SizeChange},
     plan::{IfBlocked, Plan, Request, Resize, plan},
@@ -43,7 +45,11 @@ impl ControllerState {
                 };
                 let removed = names(&request.remove);
                 let request = Request::Resize(request);
-                format!("{removed} would do instead of {instead}\nhint: `{request}`")
+                Diagnostic::new(
+                    ErrorKind::FailedPrecondition,
+                    format!("{removed} can be removed instead of {instead}"),
+                )
+                .with_hint(format!("run `{request}`"))
             }
             found => {
                 let reason = match found {
@@ -57,9 +63,12 @@ impl ControllerState {
                 };
                 let reason = reason.lines().next().unwrap_or_default();
                 let request = &run.plan().request;
-                format!(
-                    "no other server would do instead of {instead}: {reason}\nhint: see to its pods, then `{request}`"
+                Diagnostic::new(
+                    ErrorKind::FailedPrecondition,
+                    format!("no other server can be removed instead of {instead}"),
                 )
+                .with_cause(reason)
+                .with_hint(format!("unblock its pods, then run `{request}`"))
             }
         };
         Some(EventKind::Proposed { text })

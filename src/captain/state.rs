@@ -6,6 +6,8 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::fence::Unfenced;
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{
         Capacity, Epoch, MachineId, PendingCleanup, Pool, PoolName, RunId, Script, ServerName,
@@ -138,27 +140,47 @@ impl ControllerState {
     /// Prepares to unpin a name so that another machine can use it. The caller commits the changes
     /// together with the result, so withdrawing the command cancels both.
     pub fn forget(&self, server: &ServerName) -> Result<(CommandResult, Commit), StoreError> {
-        let reject = |reason: String| Ok((CommandResult::Rejected(reason), Commit::default()));
+        let reject = |reason: Diagnostic| Ok((CommandResult::Rejected(reason), Commit::default()));
         if let Some(pool) = self.snapshot.fleet.pool_of(server) {
-            let text = format!(
-                "`{server}` is in pool `{}`\nhint: take it out of the pool first: `pooldeck pool resize {} --remove {server}`",
-                pool.name, pool.name
-            );
-            return reject(text);
+            let error = Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("`{server}` is in pool `{}`", pool.name),
+            )
+            .with_hint(format!(
+                "remove it first: `pooldeck pool resize {} --remove {server}`",
+                pool.name
+            ));
+            return reject(error);
         }
         let Some(record) = self.snapshot.records.get(server) else {
-            return reject(format!(
-                "nothing is remembered of `{server}`\nhint: `pooldeck server list` shows the names"
-            ));
+            return reject(
+                Diagnostic::new(
+                    ErrorKind::NotFound,
+                    format!("no machine ID is pinned for `{server}`"),
+                )
+                .with_hint("list servers with `pooldeck server list`"),
+            );
         };
         if record.busy.is_some() {
-            return reject(format!("a run works on `{server}`\nhint: wait for its end"));
+            return reject(
+                Diagnostic::new(
+                    ErrorKind::Conflict,
+                    format!("`{server}` is in use by a run"),
+                )
+                .with_hint("wait for the run to finish"),
+            );
         }
         if let Some(cleanup) = self.blocking_cleanup(server) {
-            return reject(format!(
-                "`{server}` owes its cleaning to pool `{}`, of which it may still run as a node\nhint: it is cleaned when it answers; it can be forgotten once another machine has its name, or once it is out of the inventory",
-                cleanup.pool
-            ));
+            return reject(
+                Diagnostic::new(
+                    ErrorKind::FailedPrecondition,
+                    format!(
+                        "`{server}` needs cleanup and may still be a node of pool `{}`",
+                        cleanup.pool
+                    ),
+                )
+                .with_hint("make it reachable for cleanup, or remove it from the inventory first"),
+            );
         }
         let fresh = ServerRecord {
             generation: record.generation + 1,
@@ -169,7 +191,7 @@ impl ControllerState {
             commit.put(&self.snapshot, key::pool(&pool.name), Some(json(&pool)?));
         }
         commit.put(&self.snapshot, key::server(server), Some(json(&fresh)?));
-        let text = format!("{server} is forgotten; the machine that answers next has its name");
+        let text = format!("forgot the machine ID of {server}; the next probe pins a new one");
         Ok((CommandResult::Done(text), commit))
     }
 

@@ -19,12 +19,33 @@ use super::{
     options::Clock,
     state::ControllerState,
 };
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
+use crate::model::script_output;
+use crate::model::script_output::RecordTag;
+use crate::model::script_output::diagnose;
 use crate::{
     model::{ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{Action, Phase, RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
 };
+
+/// Delay before retrying after a temporary failure (exit code 75).
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Delays between reconnection attempts. The last one repeats.
+const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
+/// How often an inconclusive check runs before the step is rescheduled.
+const MAX_CHECK_ATTEMPTS: u32 = 3;
+/// How long to wait for an unreachable control plane when another one is available.
+const FAILOVER_AFTER: Duration = Duration::from_secs(15);
+/// How long ssh takes to detect a dead peer: three times `ServerAliveInterval=15`, plus a connect.
+const SSH_DEAD_PEER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// Must fit a drain's report of every blocked pod (up to 110 per node), which the operator reviews
+/// before forcing eviction.
+const MAX_OUTPUT_LINES: usize = 2000;
+/// A resumed step that is past its deadline still gets this long to read its result.
+const MIN_FOLLOW_TIME: Duration = Duration::from_secs(10);
 
 /// One attempt to apply or undo a step. It owns its data, so it runs independently of the event
 /// loop.
@@ -62,11 +83,8 @@ pub struct StepTask<T> {
     pub clock: Clock,
 }
 
-/// Delay before retrying after a temporary failure (exit code 75).
-pub const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-
 /// A conclusive result of a step's check.
-pub enum CheckOutcome {
+enum CheckOutcome {
     Satisfied,
     /// Carries the check's output.
     Unsatisfied(String),
@@ -150,8 +168,10 @@ impl<T: Transport> StepTask<T> {
         };
         let step = self.step.id;
         // An attempt that failed before any eviction must not clear the known blocked pods.
-        let reached_pods =
-            verified || output.contains("evicted") || output.contains("has not ended yet");
+        let reached_pods = verified
+            || script_output::records(output, RecordTag::Pod)
+                .next()
+                .is_some();
         let drains = self.step.action == Action::Drain && reached_pods;
         drains.then_some(EventKind::Blocked { step, pods })
     }
@@ -185,21 +205,21 @@ impl<T: Transport> StepTask<T> {
             Ok((Some(exit::OK), _)) => match self.run_check().await? {
                 // For example, a running kubelet may have registered its Node again.
                 Ok(CheckOutcome::Satisfied) => {
-                    self.retry_or_fail("it ended well, and is as before".to_owned())
+                    self.retry_or_fail(Diagnostic::new(ErrorKind::StepFailed, "undo had no effect"))
                 }
                 Ok(_) => EventKind::Undone { step: self.step.id },
                 Err(event) => event,
             },
-            Ok((code, output)) => self.on_unsatisfied(code, &output, "undo did not end well"),
+            Ok((code, output)) => self.on_unsatisfied(code, &output, "undo failed without output"),
             Err(event) => event,
         })
     }
 
     /// Handles a host that reports a higher epoch. During a rollback the step fails, which leaves
     /// the server pending cleanup. Otherwise the controller exits or puts the server on hold.
-    pub(super) async fn on_fenced(&self, reason: String) -> Result<EventKind, Aborted> {
+    async fn on_fenced(&self, reason: Diagnostic) -> Result<EventKind, Aborted> {
         self.reporter
-            .report_higher_epoch(&self.host().name, reason.clone())
+            .report_higher_epoch(&self.host().name, reason.message.clone())
             .await;
         if *self.host() != self.target {
             // Nothing ran, so another control plane can take over.
@@ -214,9 +234,9 @@ impl<T: Transport> StepTask<T> {
     /// Chooses between retry and failure when the step is unsatisfied after its script ran.
     fn on_unsatisfied(&self, code: Option<i32>, output: &str, check: &str) -> EventKind {
         let reason = if output.is_empty() {
-            tail(check)
+            diagnose(check)
         } else {
-            tail(output)
+            diagnose(output)
         };
         let retryable = match code {
             Some(exit::RETRY) | None => true,
@@ -224,10 +244,10 @@ impl<T: Transport> StepTask<T> {
             _ => false,
         };
         match code {
-            _ if retryable && !self.is_overdue() => self.retry_or_fail(reason),
+            _ if retryable => self.retry_or_fail(reason),
             Some(exit::OK) => EventKind::Failed {
                 step: self.step.id,
-                reason: format!("it ended well but is not so: {}", tail(check)),
+                reason: diagnose(check).context("verification failed"),
             },
             _ => EventKind::Failed {
                 step: self.step.id,
@@ -242,7 +262,7 @@ impl<T: Transport> StepTask<T> {
     }
 
     /// Stops the unit and removes its files.
-    pub(super) async fn remove_unit(&self, unit: &UnitName) -> Result<(), TransportError> {
+    async fn remove_unit(&self, unit: &UnitName) -> Result<(), TransportError> {
         let unit = std::slice::from_ref(unit);
         self.transport.remove_units(self.host(), unit).await
     }
@@ -259,7 +279,7 @@ impl<T: Transport> StepTask<T> {
     }
 
     /// The server that runs the scripts.
-    pub(super) fn host(&self) -> &Server {
+    fn host(&self) -> &Server {
         match (self.step.action.runs_on(), &self.control_plane) {
             (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
             _ => &self.target,
@@ -273,7 +293,7 @@ impl<T: Transport> StepTask<T> {
     }
 
     /// Runs the check until it is conclusive. The inner `Err` is the event that ends the attempt.
-    pub(super) async fn run_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
+    async fn run_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
         let (mut attempts, mut outage) = (0, ConnectionOutage::default());
         loop {
             let called_at = (self.clock)();
@@ -283,9 +303,7 @@ impl<T: Transport> StepTask<T> {
                     output,
                 }) => {
                     // For a step that was already satisfied, this is its only log output.
-                    output
-                        .lines()
-                        .for_each(|line| self.reporter.line(line.to_owned()));
+                    output.lines().for_each(|line| self.reporter.line(line));
                     return Ok(Ok(CheckOutcome::Satisfied));
                 }
                 Ok(ScriptOutput {
@@ -296,19 +314,18 @@ impl<T: Transport> StepTask<T> {
                     code: exit::MACHINE_ID_MISMATCH,
                     output,
                 }) if self.mismatch_is_final() => {
-                    let (step, reason) = (self.step.id, tail(&output));
+                    let (step, reason) = (self.step.id, diagnose(&output));
                     return Ok(Err(EventKind::Failed { step, reason }));
                 }
                 Ok(ScriptOutput {
                     code: exit::FENCED,
                     output,
-                }) => return self.on_fenced(output).await.map(Err),
+                }) => return self.on_fenced(diagnose(&output)).await.map(Err),
                 Ok(ScriptOutput { output, .. }) => {
                     outage = ConnectionOutage::default();
                     attempts += 1;
                     if attempts >= MAX_CHECK_ATTEMPTS {
-                        let reason =
-                            format!("it cannot be told whether it is so: {}", tail(&output));
+                        let reason = diagnose(&output).context("check was inconclusive");
                         return Ok(Err(self.retry_or_fail(reason)));
                     }
                     sleep(RETRY_INTERVAL).await;
@@ -326,7 +343,7 @@ impl<T: Transport> StepTask<T> {
 
     /// Starts or reattaches to the unit and follows it across reconnects. Returns its exit code
     /// (`None` if the unit was lost or timed out) and its last output lines.
-    pub(super) async fn remote_exec(
+    async fn remote_exec(
         &self,
         unit: &UnitName,
     ) -> Result<Result<(Option<i32>, String), EventKind>, Aborted> {
@@ -340,8 +357,8 @@ impl<T: Transport> StepTask<T> {
                 if output.len() == MAX_OUTPUT_LINES {
                     output.remove(0);
                 }
-                output.push(text.clone());
-                self.reporter.line(BlockedPod::display_line(text));
+                self.reporter.line(&text);
+                output.push(text);
             };
             let called_at = (self.clock)();
             let running = self.start_or_attach(unit, &mut started, from, &mut line);
@@ -351,10 +368,7 @@ impl<T: Transport> StepTask<T> {
                 // The connection is dead, so the timeout is not the unit's fault.
                 Err((self.host(), error))
             } else {
-                let text = format!(
-                    "it took longer than {} s and was ended",
-                    self.step.timeout_s
-                );
+                let text = format!("timed out after {}s", self.step.timeout_s);
                 return Ok(Ok((None, text)));
             };
             match result {
@@ -365,7 +379,7 @@ impl<T: Transport> StepTask<T> {
                 }) if self.resumed => return Ok(Ok((None, output.join("\n")))),
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
-                }) => return self.on_fenced(output.join("\n")).await.map(Err),
+                }) => return self.on_fenced(diagnose(&output.join("\n"))).await.map(Err),
                 Ok(UnitState::Finished { code, .. }) => {
                     return Ok(Ok((Some(code), output.join("\n"))));
                 }
@@ -410,14 +424,14 @@ impl<T: Transport> StepTask<T> {
         Ok(script)
     }
 
-    pub(super) fn is_reverting(&self) -> bool {
+    fn is_reverting(&self) -> bool {
         self.job.verb == ScriptVerb::Undo || self.reverting
     }
 
     /// Whether a machine ID mismatch fails the step immediately. When a server being removed has
     /// been replaced, waiting cannot help and would block the run. A mismatch on the control plane
     /// says nothing about the target.
-    pub(super) fn mismatch_is_final(&self) -> bool {
+    fn mismatch_is_final(&self) -> bool {
         let is_leaving = self.is_reverting() || Phase::Leave <= self.step.action.phase();
         is_leaving && self.step.action.runs_on() == RunsOn::Target
     }
@@ -440,40 +454,27 @@ impl<T: Transport> StepTask<T> {
         );
         if self.is_reverting() && access_denied && *host != self.target {
             // The operator may be about to correct the control plane's address.
-            return Some(self.retry_or_fail(error.to_string()));
+            return Some(self.retry_or_fail(error.into()));
         }
         let replaced =
             error.kind == ConnectErrorKind::MachineIdMismatch && self.mismatch_is_final();
         if self.is_reverting() && access_denied || replaced {
             // Fail, leaving the server pending cleanup, rather than keep the run open.
-            let (step, reason) = (self.step.id, error.to_string());
+            let (step, reason) = (self.step.id, error.into());
             return Some(EventKind::Failed { step, reason });
         }
-        match error.kind {
-            ConnectErrorKind::Authentication | ConnectErrorKind::CredentialsLost => {
-                let reason = format!("needs a key: {error}");
-                return Some(EventKind::Waiting { server, reason });
-            }
-            ConnectErrorKind::HostKeyUnknown
-            | ConnectErrorKind::HostKeyChanged
-            | ConnectErrorKind::SudoRefused
-            | ConnectErrorKind::MachineIdMismatch => {
-                let reason = error.to_string();
-                return Some(EventKind::Waiting { server, reason });
-            }
-            ConnectErrorKind::Unreachable
-            | ConnectErrorKind::Refused
-            | ConnectErrorKind::Disconnected
-            | ConnectErrorKind::InvalidResponse => (),
+        if access_denied {
+            let reason = error.into();
+            return Some(EventKind::Waiting { server, reason });
         }
         let now = (self.clock)();
         let since = outage.since.unwrap_or(now);
         let can_fail_over = self.can_fail_over && *host != self.target;
         if can_fail_over && since + FAILOVER_AFTER < now {
-            return Some(self.retry_or_fail(error.to_string()));
+            return Some(self.retry_or_fail(error.into()));
         }
         if since + self.reconnect_budget < now {
-            let (step, reason) = (self.step.id, error.to_string());
+            let (step, reason) = (self.step.id, error.into());
             return Some(EventKind::Failed { step, reason });
         }
         let pause = RECONNECT_BACKOFF_SECS
@@ -484,10 +485,10 @@ impl<T: Transport> StepTask<T> {
         outage.attempts += 1;
         // Do not log a single transient failure.
         if outage.attempts == 2 {
-            let first = error.summary();
+            let cause = error.summary();
             let minutes = self.reconnect_budget.as_secs().div_ceil(60);
-            self.reporter.line(format!(
-                "waiting for {server}, {minutes} min at most: {first}"
+            self.reporter.line(&format!(
+                "reconnecting to {server} for up to {minutes} min: {cause}"
             ));
         }
         let elapsed = outage
@@ -505,7 +506,7 @@ impl<T: Transport> StepTask<T> {
     }
 
     /// Schedules a retry, or fails the step if its deadline has passed.
-    pub(super) fn retry_or_fail(&self, reason: String) -> EventKind {
+    fn retry_or_fail(&self, reason: Diagnostic) -> EventKind {
         if self.is_overdue() {
             return EventKind::Failed {
                 step: self.step.id,
@@ -520,11 +521,11 @@ impl<T: Transport> StepTask<T> {
         }
     }
 
-    pub(super) fn is_overdue(&self) -> bool {
+    fn is_overdue(&self) -> bool {
         self.deadline() < (self.clock)()
     }
 
-    pub(super) fn deadline(&self) -> Timestamp {
+    fn deadline(&self) -> Timestamp {
         self.started_at + Duration::from_secs(self.step.timeout_s.into()) + self.disconnected_for()
     }
 
@@ -533,7 +534,7 @@ impl<T: Transport> StepTask<T> {
         SignedDuration::from_millis(i64::try_from(millis).unwrap_or(i64::MAX))
     }
 
-    pub(super) fn time_left(&self) -> Duration {
+    fn time_left(&self) -> Duration {
         let left = self.deadline().duration_since((self.clock)());
         Duration::try_from(left)
             .unwrap_or_default()
@@ -542,7 +543,7 @@ impl<T: Transport> StepTask<T> {
 
     /// Runs the first check. Before a cleanup step it also probes for foreign workloads that the
     /// operator has not confirmed, because the plan may be hours old.
-    pub(super) async fn initial_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
+    async fn initial_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
         let checked = self.run_check().await?;
         let Some(confirmed) = &self.step.policy.accepted_workloads else {
             return Ok(checked);
@@ -552,11 +553,15 @@ impl<T: Transport> StepTask<T> {
         }
         let text = match self.transport.probe(self.host()).await {
             Ok(probed) => probed.text,
-            Err(error) => return Ok(Err(self.retry_or_fail(error.to_string()))),
+            Err(error) => {
+                return Ok(Err(self.retry_or_fail(error.into())));
+            }
         };
         let facts = match probe::parse(&text, (self.clock)()) {
             Ok((facts, _)) => facts,
-            Err(error) => return Ok(Err(self.retry_or_fail(error.to_string()))),
+            Err(error) => {
+                return Ok(Err(self.retry_or_fail(error.into())));
+            }
         };
         let workloads = facts.foreign_workloads().into_iter();
         let unconfirmed: Vec<String> = workloads
@@ -566,10 +571,16 @@ impl<T: Transport> StepTask<T> {
             return Ok(checked);
         }
         let (step, server) = (self.step.id, &self.target.name);
-        let reason = format!(
-            "it is in use by now: {}\nhint: `pooldeck server clean {server}` shows what would go, and asks",
-            unconfirmed.join(", ")
-        );
+        let reason = Diagnostic::new(
+            ErrorKind::Conflict,
+            format!(
+                "foreign workloads are now running: {}",
+                unconfirmed.join(", ")
+            ),
+        )
+        .with_hint(format!(
+            "run `pooldeck server clean {server}` to review and confirm the cleanup"
+        ));
         Ok(Err(EventKind::Failed { step, reason }))
     }
 
@@ -580,14 +591,17 @@ impl<T: Transport> StepTask<T> {
         state: &ControllerState,
         server: &ServerName,
         now: Timestamp,
-    ) -> Option<String> {
+    ) -> Option<Diagnostic> {
         let limit =
             SignedDuration::try_from(self.unreachable_timeout).unwrap_or(SignedDuration::MAX);
         let minutes = self.unreachable_timeout.as_secs().div_ceil(60);
         if let Some(Some((since, output))) = state.unfenced.get(server) {
-            let reason = format!(
-                "{server} could not hear of this captain for more than {minutes} min: {output}\nhint: mend that there: nothing touches it before it has heard"
-            );
+            let reason = Diagnostic::new(
+                ErrorKind::Timeout,
+                format!("failed to fence {server} for {minutes} min"),
+            )
+            .with_cause(output)
+            .with_hint("fix the error on that server; no step can run there until it is fenced");
             return (limit < now.duration_since(*since)).then_some(reason);
         }
         let status = state.snapshot.observed.servers.get(server);
@@ -598,24 +612,26 @@ impl<T: Transport> StepTask<T> {
                 .is_some_and(|tried| state.is_in_epoch(tried, now))
         });
         let error = tried.and_then(|status| status.error.as_ref())?;
-        let reverting = self.job.verb == ScriptVerb::Undo || self.reverting;
+        let reverting = self.is_reverting();
         let expired =
             (error.kind.is_unresponsive() || reverting) && limit < now.duration_since(error.since);
         expired.then(|| {
-            format!(
-                "{server} was out of reach for more than {minutes} min, and may not be touched before it has heard of this captain\nhint: is it on, and is the network up?"
+            Diagnostic::new(
+                ErrorKind::Unavailable,
+                format!("cannot fence {server}: unreachable for {minutes} min"),
             )
+            .with_hint("check the server's power and network connection")
         })
     }
 
     /// Fails the attempt without contacting the server, where an older unit may still be running.
-    pub async fn fail_unfenced(self, reason: String) {
+    pub async fn fail_unfenced(self, reason: Diagnostic) {
         let (step, attempt) = (self.step.id, self.job.attempt);
-        let control_plane = self.control_plane.as_ref().map(|it| it.name.clone());
+
         let started = EventKind::UndoStarted {
             step,
             attempt,
-            executor: control_plane,
+            executor: self.control_plane_name(),
         };
         let events = match self.job.verb {
             ScriptVerb::Undo if self.resumed => vec![EventKind::UndoFailed { step, reason }],
@@ -636,33 +652,6 @@ impl<T> StepTask<T> {
         }
     }
 }
-
-/// Returns the last four non-empty lines. If they end with a hint, the error before the hint is
-/// moved to the front, because tables show only one line.
-pub fn tail(text: &str) -> String {
-    let all = text.lines().filter(|line| !line.trim().is_empty());
-    let all: Vec<&str> = all.collect();
-    let mut lines = all[all.len().saturating_sub(4)..].to_vec();
-    if let [before @ .., _, hint] = lines.as_mut_slice()
-        && hint.starts_with("hint:")
-    {
-        let count = before.len() + 1;
-        lines[..count].rotate_right(1);
-    }
-    lines.join("\n")
-}
-
-/// Delays between reconnection attempts. The last one repeats.
-const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
-/// How often an inconclusive check runs before the step is rescheduled.
-const MAX_CHECK_ATTEMPTS: u32 = 3;
-/// How long to wait for an unreachable control plane when another one is available.
-const FAILOVER_AFTER: Duration = Duration::from_secs(15);
-/// How long ssh takes to detect a dead peer: three times `ServerAliveInterval=15`, plus a connect.
-const SSH_DEAD_PEER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
-/// Must fit a drain's report of every blocked pod (up to 110 per node), which the operator reviews
-/// before forcing eviction.
-const MAX_OUTPUT_LINES: usize = 1000;
 
 /// One continuous period of connection failures.
 #[derive(Default)]
@@ -687,24 +676,9 @@ impl ConnectionOutage {
 /// A transport error and its host, which may be the control plane rather than the target.
 type HostFailure<'a> = (&'a Server, TransportError);
 
-/// A resumed step that is past its deadline still gets this long to read its result.
-const MIN_FOLLOW_TIME: Duration = Duration::from_secs(10);
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn tail_puts_error_first_and_hint_last() {
-        let output = "begins\nadded s04 to /etc/hosts\n\npod a is blocked\nthe deadline has passed\nhint: see to a";
-        assert_eq!(
-            tail(output),
-            "the deadline has passed\nadded s04 to /etc/hosts\npod a is blocked\nhint: see to a"
-        );
-        assert_eq!(tail("one\ntwo"), "one\ntwo");
-        assert_eq!(tail("hint: alone"), "hint: alone");
-        assert_eq!(tail("held\nhint: wait"), "held\nhint: wait");
-    }
 
     #[test]
     fn distant_failures_are_separate_outages() {

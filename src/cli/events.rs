@@ -23,17 +23,14 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
             step_line(run, *step, &format!("done{}", duration_suffix(run, *step)))
         }
         EventKind::Retrying { step, reason, .. } => {
-            step_line(run, *step, &format!("tried again: {}", first_line(reason)))
+            step_line(run, *step, &format!("tried again: {}", reason.message))
         }
         EventKind::Failed { step, reason } => step_line(run, *step, &format!("failed: {reason}")),
         EventKind::Skipped { server, reason } => {
-            format!(
-                "{server}  the run goes on without it: {}",
-                first_line(reason)
-            )
+            format!("{server}  the run goes on without it: {}", reason.message)
         }
         EventKind::RemovalReverted { server, reason } => {
-            format!("{server}  put back into its pool: {}", first_line(reason))
+            format!("{server}  put back into its pool: {}", reason.message)
         }
         EventKind::UndoStarted { step, .. } => step_line(run, *step, "is being undone"),
         EventKind::Undone { step } => step_line(run, *step, "undone"),
@@ -113,7 +110,7 @@ pub fn result_lines(run: &Run) -> Vec<String> {
         run.outcome_label().unwrap_or(outcome.label())
     )];
     match outcome {
-        Outcome::Failed(reason) | Outcome::Stuck(reason) => lines.push(reason.clone()),
+        Outcome::Failed(reason) | Outcome::Stuck(reason) => lines.push(reason.to_string()),
         Outcome::Succeeded
         | Outcome::SucceededWithout(_)
         | Outcome::RolledBack
@@ -125,7 +122,7 @@ pub fn result_lines(run: &Run) -> Vec<String> {
     for (server, reason) in &run.reverted {
         lines.push(format!("{server} stays in its pool: {reason}"));
     }
-    lines.extend(run.proposed.clone());
+    lines.extend(run.proposed.iter().map(ToString::to_string));
     lines
 }
 

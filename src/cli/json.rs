@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::events;
+use crate::model::Diagnostic;
 use crate::{
     model::{Bytes, Capacity, ServerName, pods::Resources},
     plan::{
@@ -172,7 +173,7 @@ fn blocked(it: &BlockedDrain<'_>) -> Value {
 
 pub fn run_in_short(run: &Run) -> Value {
     let (done, all) = run.step_counts();
-    let reasons = |all: &BTreeMap<ServerName, String>| -> Vec<Value> {
+    let reasons = |all: &BTreeMap<ServerName, Diagnostic>| -> Vec<Value> {
         let all = all.iter();
         all.map(|(server, reason)| json!({ "server": server, "why": reason }))
             .collect()
@@ -207,7 +208,7 @@ pub fn why(state: &StepState) -> Option<&str> {
         StepState::Retrying { reason, .. }
         | StepState::UndoRetrying { reason, .. }
         | StepState::Failed { reason }
-        | StepState::UndoFailed { reason } => Some(reason),
+        | StepState::UndoFailed { reason } => Some(reason.message.as_str()),
         StepState::Pending
         | StepState::Running
         | StepState::Verified

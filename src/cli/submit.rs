@@ -106,7 +106,9 @@ fn read_result(opened: &OpenStore, name: &str) -> Result<Option<CommandReceipt>,
     };
     Ok(
         match snapshot::decode::<Command>(name, &stored.value)?.result {
-            Some(CommandResult::Rejected(reason)) => return Err(CliError::Failed(reason)),
+            Some(CommandResult::Rejected(reason)) => {
+                return Err(CliError::Failed(reason.to_string()));
+            }
             Some(CommandResult::Run(run)) => Some(CommandReceipt::Run(run)),
             Some(CommandResult::Done(text)) => Some(CommandReceipt::Done(text)),
             None => None,

@@ -78,10 +78,17 @@ impl Diagnostic {
         self
     }
 
-    /// Returns `message: cause` without the hint, for tables and logs.
+    /// Prefixes the message with `context: `.
+    #[must_use]
+    pub fn context(mut self, context: impl fmt::Display) -> Self {
+        self.message = format!("{context}: {}", self.message);
+        self
+    }
+
+    /// Returns `message: cause` on one line, for tables and logs.
     pub fn summary(&self) -> String {
         match &self.cause {
-            Some(cause) => format!("{}: {cause}", self.message),
+            Some(cause) => format!("{}: {}", self.message, cause.replace('\n', "; ")),
             None => self.message.clone(),
         }
     }

@@ -17,6 +17,7 @@ pub mod plural;
 pub mod pods;
 pub mod pool;
 pub mod script;
+pub mod script_output;
 pub mod server;
 pub mod server_state;
 

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::evidence::{ClusterDescription, Evidence, HostEvidence};
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{Epoch, PoolName, RunId, ServerName},
     plan::{Step, StepId},
@@ -50,7 +52,7 @@ fn carried(found: &Evidence, before: &Run, epoch: Epoch) -> Carried {
         false
     };
     if let Some(reason) = carried.over.clone() {
-        let outcome = Outcome::Stuck(reason);
+        let outcome = Outcome::Stuck(Diagnostic::new(ErrorKind::Conflict, reason));
         take(&mut carried, EventKind::Ended { outcome });
         return carried;
     }
@@ -155,7 +157,7 @@ fn begun(found: &Evidence, run: &Run) -> Vec<EventKind> {
         let then = if is_over {
             EventKind::Verified { step }
         } else {
-            EventKind::retrying(step, reason, after)
+            EventKind::retrying(step, Diagnostic::new(ErrorKind::Conflict, reason), after)
         };
         Some(match progress.state {
             StepState::Running => vec![then],

@@ -6,6 +6,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{BlockedDrain, BlockedPod, EventKind, RollbackCause, Run, drain::budgets};
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{RunId, ServerName},
     plan::Request,
@@ -97,19 +99,22 @@ impl Run {
         answer: &AnswerRequest,
         by: &str,
         protected: bool,
-    ) -> Result<Vec<EventKind>, String> {
+    ) -> Result<Vec<EventKind>, Diagnostic> {
         let AnswerRequest { server, reply, .. } = answer;
         let id = self.id();
         if let Some(outcome) = &self.outcome {
-            return Err(format!(
-                "run {id} has ended: {}\nhint: `pooldeck run show {id}` shows how",
-                outcome.label()
-            ));
+            return Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("run {id} has ended: {}", outcome.label()),
+            )
+            .with_hint(format!("`pooldeck run show {id}` shows how")));
         }
         if let Some((_, by)) = &self.rollback {
-            return Err(format!(
-                "run {id} goes back already: {by}\nhint: `pooldeck run show {id}` shows how far it is"
-            ));
+            return Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("run {id} goes back already: {by}"),
+            )
+            .with_hint(format!("`pooldeck run show {id}` shows how far it is")));
         }
         let consequences = match reply {
             Reply::Wait => self.blocked_pods(server).map(|_| Vec::new()),
@@ -187,43 +192,51 @@ impl Run {
         self.rollback.is_none() && self.revert_removal(server, "").is_ok()
     }
 
-    fn blocked_pods(&self, server: &ServerName) -> Result<Vec<BlockedPod>, String> {
+    fn blocked_pods(&self, server: &ServerName) -> Result<Vec<BlockedPod>, Diagnostic> {
         let drain = self.blocked_drain(server);
         drain.map(|it| it.pods.to_vec()).ok_or_else(|| {
             let id = self.id();
-            format!(
-                "no drain of {server} waits in run {id}\nhint: `pooldeck run show {id}` shows what it waits for"
+            Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("no drain of {server} waits in run {id}"),
             )
+            .with_hint(format!("`pooldeck run show {id}` shows what it waits for"))
         })
     }
 
-    fn check_override(&self, server: &ServerName, budget: &str) -> Result<(), String> {
+    fn check_override(&self, server: &ServerName, budget: &str) -> Result<(), Diagnostic> {
         let pods = self.blocked_pods(server)?;
         if pods.iter().any(|it| it.budget == budget) {
             return Ok(());
         }
         let names: Vec<&str> = pods.iter().map(|it| it.budget.as_str()).collect();
         let names = names.join(", ");
-        Err(format!(
-            "the disruption budget {budget} keeps no pod on {server}\nhint: the drain waits for {names}"
-        ))
+        Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("the disruption budget {budget} keeps no pod on {server}"),
+        )
+        .with_hint(format!("the drain waits for {names}")))
     }
 
-    fn revert_removal(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, String> {
+    fn revert_removal(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
         let id = self.id();
         if !self.is_leaving(server) || self.reverted.contains_key(server) {
-            return Err(format!(
-                "{server} does not leave with run {id}\nhint: `pooldeck run show {id}` shows who does"
-            ));
+            return Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("{server} does not leave with run {id}"),
+            )
+            .with_hint(format!("`pooldeck run show {id}` shows who does")));
         }
         if self.has_left(server) || self.is_force_removed(server) || self.leaves_without_drain() {
-            return Err(format!(
-                "{server} cannot stay: it is past its line\nhint: `pooldeck run show {id}` shows how far it is"
-            ));
+            return Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("{server} cannot stay: it is past its line"),
+            )
+            .with_hint(format!("`pooldeck run show {id}` shows how far it is")));
         }
         let mut events = vec![EventKind::RemovalReverted {
             server: server.clone(),
-            reason: format!("{by} put it back"),
+            reason: Diagnostic::new(ErrorKind::Cancelled, format!("{by} put it back")),
         }];
         // A remaining worker needs its control plane.
         if matches!(self.plan().request, Request::Destroy(_)) {
@@ -235,37 +248,54 @@ impl Run {
         Ok(events)
     }
 
-    fn revert_for_another(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, String> {
+    fn revert_for_another(
+        &self,
+        server: &ServerName,
+        by: &str,
+    ) -> Result<Vec<EventKind>, Diagnostic> {
         if self.can_suggest_another() {
             return self.revert_removal(server, by);
         }
-        Err("every server of this pool goes: there is no other one to take\nhint: put it back, and the pool stays".to_owned())
+        Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            "every server of this pool goes: there is no other one to take",
+        )
+        .with_hint("put it back, and the pool stays"))
     }
 
-    fn skip_joining(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, String> {
+    fn skip_joining(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
         let id = self.id();
         let joining = self.role_of_newcomer(server).is_some()
             && !self.has_joined(server)
             && !self.skipped.contains_key(server);
         if !joining {
-            return Err(format!(
-                "{server} is not on its way into a pool with run {id}\nhint: `pooldeck run show {id}` shows who is"
-            ));
+            return Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("{server} is not on its way into a pool with run {id}"),
+            )
+            .with_hint(format!("`pooldeck run show {id}` shows who is")));
         }
         if self.is_required(server) {
-            return Err(format!(
-                "run {id} cannot do without {server}: there would be no pool\nhint: `pooldeck run cancel {id}` ends it"
-            ));
+            return Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("run {id} cannot do without {server}: there would be no pool"),
+            )
+            .with_hint(format!("`pooldeck run cancel {id}` ends it")));
         }
-        Ok(self.skip(server, &format!("{by} went on without it")))
+        Ok(self.skip(
+            server,
+            &Diagnostic::new(ErrorKind::Cancelled, format!("{by} went on without it")),
+        ))
     }
 }
 
-fn check_confirmation(answer: &AnswerRequest, required: Option<String>) -> Result<(), String> {
+fn check_confirmation(answer: &AnswerRequest, required: Option<String>) -> Result<(), Diagnostic> {
     match required {
-        Some(required) if answer.typed.as_ref() != Some(&required) => Err(format!(
-            "pods are deleted although their budget says no: `{required}` has to be typed\nhint: `--confirm \"{required}\"`"
-        )),
+        Some(required) if answer.typed.as_ref() != Some(&required) => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("pods are deleted although their budget says no: `{required}` has to be typed"),
+        )
+        .with_hint(format!("`--confirm \"{required}\"`"))),
         _ => Ok(()),
     }
 }

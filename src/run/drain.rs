@@ -4,6 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Direction, EventKind, Reply, Run, StepState};
+use crate::model::script_output;
+use crate::model::script_output::RecordTag;
 use crate::{
     model::{ClusterStatus, ServerName},
     plan::{Action, IfBlocked, Request, Step, StepId},
@@ -50,7 +52,9 @@ impl BlockedPod {
     /// Parses the output of `assets/steps/drain.sh`, keeping the latest entry for each pod and PDB.
     pub fn parse_all(output: &str) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
-        for blocked in output.lines().filter_map(Self::parse_line) {
+        for blocked in
+            script_output::records(output, RecordTag::Blocked).filter_map(Self::parse_record)
+        {
             match found
                 .iter_mut()
                 .find(|it| (&it.pod, &it.budget) == (&blocked.pod, &blocked.budget))
@@ -70,21 +74,12 @@ impl BlockedPod {
         format!("PDB {budget} allows no disruption ({ready} of {all} ready)")
     }
 
-    /// Formats a blocked-pod line for display. Other lines are returned unchanged.
-    pub fn display_line(line: String) -> String {
-        match Self::parse_line(&line) {
-            Some(it) => format!("{} not evicted: {}", it.pod, it.describe()),
-            None => line,
-        }
-    }
-
-    /// `db/pg-1 not evicted: budget=db/pg ready=1 all=2 owner=StatefulSet/pg`.
-    fn parse_line(line: &str) -> Option<Self> {
-        let (pod, rest) = line.split_once(" not evicted: ")?;
-        let mut fields = rest.split_whitespace();
+    /// Parses `pod=db/pg-1 budget=db/pg ready=1 all=2 owner=StatefulSet/pg`.
+    fn parse_record(record: &str) -> Option<Self> {
+        let mut fields = record.split_whitespace();
         let mut value = |key: &str| fields.next()?.strip_prefix(key)?.strip_prefix('=');
         Some(Self {
-            pod: pod.to_owned(),
+            pod: value("pod")?.to_owned(),
             budget: value("budget")?.to_owned(),
             ready: value("ready")?.parse().ok()?,
             all: value("all")?.parse().ok()?,
@@ -102,7 +97,9 @@ impl BlockedPod {
             all,
         } = self;
         let owner = owner.replacen(' ', "/", 1);
-        format!("{pod} not evicted: budget={budget} ready={ready} all={all} owner={owner}")
+        RecordTag::Blocked.record(&format!(
+            "pod={pod} budget={budget} ready={ready} all={all} owner={owner}"
+        ))
     }
 
     /// Returns whether `object` (for example `pod db/pg-0`) is another pod of the same controller.
@@ -364,11 +361,10 @@ mod tests {
     #[test]
     fn parses_only_blocked_pod_lines() {
         let output = "web/shop-1 evicted\n\
-        db/pg-1 not evicted: budget=db/pg ready=1 all=2 owner=StatefulSet/pg\n\
-        db/pg-1 not evicted: budget=db/pg ready=2 all=2 owner=StatefulSet/pg\n\
-        db/old-1 not evicted: a disruption budget allows none\n\
-        cache/redis-0 not evicted: it has local data (emptyDir or hostPath)\n\
-        hint: it is tried again until the deadline";
+        ::blocked:: pod=db/pg-1 budget=db/pg ready=1 all=2 owner=StatefulSet/pg\n\
+        ::blocked:: pod=db/pg-1 budget=db/pg ready=2 all=2 owner=StatefulSet/pg\n\
+        ::pod:: db/old-1 not evicted: blocked by a PodDisruptionBudget\n\
+        pod=db/pg-2 budget=db/pg ready=2 all=2 owner=StatefulSet/pg";
         let pod = BlockedPod {
             pod: "db/pg-1".to_owned(),
             owner: "StatefulSet pg".to_owned(),

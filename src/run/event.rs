@@ -4,6 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{BlockedPod, Reply};
+use crate::model::Diagnostic;
 use crate::{
     model::{Epoch, ServerName},
     plan::StepId,
@@ -41,7 +42,7 @@ pub enum EventKind {
     /// An apply or undo attempt failed and will be retried.
     Retrying {
         step: StepId,
-        reason: String,
+        reason: Diagnostic,
         /// Earliest time of the next attempt.
         after: Timestamp,
         /// Time the server was unreachable, which does not count toward the deadline.
@@ -51,17 +52,17 @@ pub enum EventKind {
     /// The step failed permanently.
     Failed {
         step: StepId,
-        reason: String,
+        reason: Diagnostic,
     },
     /// The run continues without this server.
     Skipped {
         server: ServerName,
-        reason: String,
+        reason: Diagnostic,
     },
     /// The server's steps are undone and it stays in the pool.
     RemovalReverted {
         server: ServerName,
-        reason: String,
+        reason: Diagnostic,
     },
     UndoStarted {
         step: StepId,
@@ -76,7 +77,7 @@ pub enum EventKind {
     /// The undo failed permanently.
     UndoFailed {
         step: StepId,
-        reason: String,
+        reason: Diagnostic,
     },
     /// No new step starts until the run is resumed.
     Paused {
@@ -96,12 +97,12 @@ pub enum EventKind {
     /// The server's steps wait for an external condition, such as an SSH key or disk space.
     Waiting {
         server: ServerName,
-        reason: String,
+        reason: Diagnostic,
     },
     /// The server's steps wait for `run resume`.
     AwaitingOperator {
         server: ServerName,
-        reason: String,
+        reason: Diagnostic,
     },
     /// PodDisruptionBudgets block a drain. An empty list clears the block.
     Blocked {
@@ -117,7 +118,7 @@ pub enum EventKind {
     /// Suggests a follow-up request, which needs its own confirmation.
     Proposed {
         /// The servers and the command to run.
-        text: String,
+        text: Diagnostic,
     },
     /// Ends `Waiting` or `AwaitingOperator` for a server.
     WaitEnded {
@@ -149,16 +150,16 @@ pub enum Outcome {
     /// Succeeded except for these skipped or reverted servers.
     SucceededWithout(Vec<ServerName>),
     /// Failed; work in progress was undone or finished.
-    Failed(String),
+    Failed(Diagnostic),
     RolledBack,
     Cancelled,
     /// Ended in a state that an operator must inspect.
-    Stuck(String),
+    Stuck(Diagnostic),
 }
 
 impl EventKind {
     /// Builds a `Retrying` event for a server that stayed reachable.
-    pub const fn retrying(step: StepId, reason: String, after: Timestamp) -> Self {
+    pub const fn retrying(step: StepId, reason: Diagnostic, after: Timestamp) -> Self {
         let unreachable_for = SignedDuration::ZERO;
         Self::Retrying {
             step,

@@ -35,6 +35,7 @@ pub use self::{
     schedule::{Direction, Job, MAX_RETRY_DELAY},
     state::IllegalEvent,
 };
+use crate::model::Diagnostic;
 use crate::{
     model::{Epoch, FleetId, RunId, ServerName},
     plan::{Plan, Step, StepId, script::RunEnv},
@@ -59,11 +60,11 @@ pub struct Run {
     /// Progress of each step, indexed by [`StepId`].
     pub steps: Vec<StepProgress>,
     /// Servers that the run continues without, with the reason.
-    pub skipped: BTreeMap<ServerName, String>,
+    pub skipped: BTreeMap<ServerName, Diagnostic>,
     /// Servers whose removal was reverted, with the reason. They stay in the pool.
-    pub reverted: BTreeMap<ServerName, String>,
+    pub reverted: BTreeMap<ServerName, Diagnostic>,
     /// Servers whose steps wait for an external condition, with the reason.
-    pub waiting: BTreeMap<ServerName, String>,
+    pub waiting: BTreeMap<ServerName, Diagnostic>,
     /// The subset of `waiting` that only an operator can resume.
     pub awaiting_operator: BTreeSet<ServerName>,
     /// The latest report of each drain blocked by a PodDisruptionBudget (PDB).
@@ -71,14 +72,14 @@ pub struct Run {
     /// Operator answers, oldest first.
     pub answers: Vec<RecordedAnswer>,
     /// A suggested follow-up request for work that could not be done.
-    pub proposed: Option<String>,
+    pub proposed: Option<Diagnostic>,
     /// Who paused the run, and the reason.
     pub paused: Option<(String, String)>,
     pub paused_at: Option<Timestamp>,
     /// The cause of the rollback, and who started it.
     pub rollback: Option<(RollbackCause, String)>,
     /// The first permanent step failure. Kept even after that step is undone.
-    pub failure: Option<String>,
+    pub failure: Option<Diagnostic>,
     /// Pauses, resumes, answers and cancellations, oldest first.
     pub interventions: Vec<Intervention>,
     pub outcome: Option<Outcome>,
@@ -127,7 +128,7 @@ pub enum StepState {
     Pending,
     Running,
     Retrying {
-        reason: String,
+        reason: Diagnostic,
         /// Earliest time of the next attempt.
         after: Timestamp,
     },
@@ -135,17 +136,17 @@ pub enum StepState {
     Verified,
     /// Failed permanently.
     Failed {
-        reason: String,
+        reason: Diagnostic,
     },
     Undoing,
     UndoRetrying {
-        reason: String,
+        reason: Diagnostic,
         /// Earliest time of the next attempt.
         after: Timestamp,
     },
     Undone,
     UndoFailed {
-        reason: String,
+        reason: Diagnostic,
     },
 }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::{Direction, EventKind, Outcome, RollbackCause, Run, StepState};
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{Capacity, Pool, Role, ServerName},
     plan::{Action, IfBlocked, Request, Step},
@@ -25,12 +27,12 @@ impl Run {
     pub fn defer_failure(
         &self,
         step: &Step,
-        reason: &str,
+        reason: &Diagnostic,
         now: Timestamp,
     ) -> Option<Vec<EventKind>> {
         let goes = self.rollback.is_none() && self.direction(&step.target) == Direction::Forward;
         if goes && self.is_outdated(step) {
-            return Some(vec![EventKind::retrying(step.id, reason.to_owned(), now)]);
+            return Some(vec![EventKind::retrying(step.id, reason.clone(), now)]);
         }
         let asks = step.action == Action::Drain && self.on_timeout(&step.target) == IfBlocked::Wait;
         if !asks || !goes {
@@ -40,18 +42,16 @@ impl Run {
         let hint = format!(
             "see to these pods, then `pooldeck run resume {id}`; `pooldeck run cancel {id}` puts {server} back"
         );
-        let said = reason.lines().filter(|line| !line.starts_with("hint:"));
-        let said: Vec<&str> = said.collect();
-        let reason = format!("{}\nhint: {hint}", said.join("\n"));
+        let reason = reason.clone().with_hint(hint);
         let step = step.id;
         let later = EventKind::retrying(step, reason.clone(), now);
         Some(vec![later, EventKind::AwaitingOperator { server, reason }])
     }
 
     /// Returns the events that accompany [`EventKind::Failed`].
-    pub fn after_failure(&self, step: &Step, reason: &str) -> Vec<EventKind> {
+    pub fn after_failure(&self, step: &Step, reason: &Diagnostic) -> Vec<EventKind> {
         let server = step.target.clone();
-        let reason = format!("{}: {reason}", step.action.name());
+        let reason = reason.clone().context(step.action.name());
         if self.reverted.contains_key(&server) || self.skipped.contains_key(&server) {
             return Vec::new();
         }
@@ -89,13 +89,16 @@ impl Run {
     }
 
     /// Skips a server and reverts the removals that depend on it.
-    pub(super) fn skip(&self, server: &ServerName, reason: &str) -> Vec<EventKind> {
+    pub(super) fn skip(&self, server: &ServerName, reason: &Diagnostic) -> Vec<EventKind> {
         let out = EventKind::Skipped {
             server: server.clone(),
-            reason: reason.to_owned(),
+            reason: reason.clone(),
         };
         let stay = self.replaced_by(server).into_iter().map(|stays| {
-            let reason = format!("{server}, which was to replace it, did not come");
+            let reason = Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("its replacement {server} did not join"),
+            );
             EventKind::RemovalReverted {
                 server: stays,
                 reason,
@@ -215,14 +218,17 @@ impl Run {
     }
 
     fn cleanup_reason(&self, server: &ServerName) -> String {
-        self.skipped.get(server).cloned().unwrap_or_else(|| {
-            let id = self.id();
-            if self.is_force_removed(server) {
-                format!("it was out of reach when run {id} took it out")
-            } else {
-                format!("run {id} ended before it was proved clean")
-            }
-        })
+        self.skipped
+            .get(server)
+            .map(Diagnostic::summary)
+            .unwrap_or_else(|| {
+                let id = self.id();
+                if self.is_force_removed(server) {
+                    format!("it was out of reach when run {id} took it out")
+                } else {
+                    format!("run {id} ended before it was proved clean")
+                }
+            })
     }
 
     pub(super) fn emptied(&self) -> Option<&ServerName> {

@@ -1,6 +1,8 @@
 //! Rollback: which steps are undone, in what order, and which servers stay in the pool.
 
 use super::{Direction, EventKind, Run, StepState};
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::ServerName,
     plan::{Action, Step, StepId, Undo},
@@ -124,7 +126,7 @@ impl Run {
             .into_iter()
             .map(|server| EventKind::RemovalReverted {
                 server: server.clone(),
-                reason: "it is not put into maintenance".to_owned(),
+                reason: Diagnostic::new(ErrorKind::Cancelled, "maintenance was cancelled"),
             });
         awaiting
             .chain(blocked)
@@ -147,7 +149,7 @@ impl Run {
         let can_stay = self.is_leaving(server) && !self.has_left(server) && !self.must_finish();
         can_stay.then(|| EventKind::RemovalReverted {
             server: server.clone(),
-            reason: reason.to_owned(),
+            reason: Diagnostic::new(ErrorKind::Cancelled, reason),
         })
     }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Outcome, RollbackCause, Run, StepProgress, StepState};
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{Role, ScriptVerb, ServerName},
     plan::{Action, Request, Step, StepId, Undo},
@@ -145,11 +147,11 @@ impl Run {
             return None;
         }
         if let Some((step, reason)) = self.stuck_undo() {
-            let text = format!(
-                "{} of {} could not be undone: {reason}",
+            let text = reason.clone().context(format!(
+                "{} of {} could not be undone",
                 step.action.name(),
                 step.target
-            );
+            ));
             return Some(Outcome::Stuck(text));
         }
         if let Some((cause, _)) = &self.rollback {
@@ -169,8 +171,11 @@ impl Run {
         };
         Some(match unverified.min_by_key(|it| !has_failed(it)) {
             Some((step, progress)) => Outcome::Stuck(match &progress.state {
-                StepState::Failed { reason } => format!("{}: {reason}", step.action.name()),
-                _ => format!("{} of {} cannot go on", step.action.name(), step.target),
+                StepState::Failed { reason } => reason.clone().context(step.action.name()),
+                _ => Diagnostic::new(
+                    ErrorKind::FailedPrecondition,
+                    format!("{} of {} cannot continue", step.action.name(), step.target),
+                ),
             }),
             None if self
                 .record
@@ -254,25 +259,23 @@ impl Run {
 
     /// Finds a failed undo that leaves the run stuck. A skipped server is marked for cleanup
     /// instead.
-    fn stuck_undo(&self) -> Option<(&Step, &str)> {
+    fn stuck_undo(&self) -> Option<(&Step, &Diagnostic)> {
         let needs_cleanup =
             |step: &Step| self.rollback.is_none() && self.skipped.contains_key(&step.target);
         self.progress()
             .find_map(|(step, progress)| match &progress.state {
-                StepState::UndoFailed { reason } if !needs_cleanup(step) => {
-                    Some((step, reason.as_str()))
-                }
+                StepState::UndoFailed { reason } if !needs_cleanup(step) => Some((step, reason)),
                 _ => None,
             })
     }
 
-    fn first_failure(&self) -> String {
+    fn first_failure(&self) -> Diagnostic {
         let skipped = || {
             let (server, reason) = self.skipped.first_key_value()?;
-            Some(format!("{server}: {reason}"))
+            Some(reason.clone().context(server))
         };
         let failure = self.failure.clone().or_else(skipped);
-        failure.unwrap_or_else(|| "no reason was kept".to_owned())
+        failure.unwrap_or_else(|| Diagnostic::new(ErrorKind::Internal, "no failure was recorded"))
     }
 
     /// Returns whether the server is unreachable and is removed only by deleting its Node.

@@ -9,6 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::{
     Event, EventKind, Intervention, RollbackCause, Run, RunRecord, StepProgress, StepState,
 };
+use crate::model::Diagnostic;
+use crate::model::ErrorKind;
 use crate::{
     model::{Epoch, ServerName},
     plan::{Action, Step, StepId},
@@ -192,9 +194,11 @@ impl Run {
         Ok(())
     }
 
-    fn record_failure(&mut self, step: StepId, reason: &str) {
+    fn record_failure(&mut self, step: StepId, reason: &Diagnostic) {
         if let (Some(step), None) = (self.record.plan.step(step), &self.failure) {
-            let text = format!("{} of {}: {reason}", step.action.name(), step.target);
+            let text = reason
+                .clone()
+                .context(format!("{} of {}", step.action.name(), step.target));
             self.failure = Some(text);
         }
     }
@@ -338,7 +342,10 @@ impl Run {
         for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
             let repeats = matches!(step.action, Action::Cordon | Action::Drain);
             if step.target == *server && repeats && progress.state == StepState::Verified {
-                let reason = "a person was waited for".to_owned();
+                let reason = Diagnostic::new(
+                    ErrorKind::FailedPrecondition,
+                    "repeated after waiting for the operator",
+                );
                 progress.state = StepState::Retrying { reason, after: at };
                 progress.grace = at.duration_since(progress.started_at.unwrap_or(at));
                 progress.ended_at = None;

@@ -263,7 +263,7 @@ pub fn last_failure_on<'w>(
         .filter(|(step, _)| step.target == *server)
         .find_map(|(step, progress)| match &progress.state {
             StepState::Failed { reason } | StepState::UndoFailed { reason } => {
-                Some((run.id(), step.action, &**reason))
+                Some((run.id(), step.action, reason.message.as_str()))
             }
             _ => None,
         })

@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
+use crate::model::Diagnostic;
 use crate::{
     model::{PoolName, RunId, ServerName},
     plan::Plan,
@@ -127,7 +128,7 @@ pub enum CommandResult {
     Run(RunId),
     /// The command completed, with a message for the operator.
     Done(String),
-    Rejected(String),
+    Rejected(Diagnostic),
 }
 
 #[cfg(test)]

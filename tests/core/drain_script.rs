@@ -5,6 +5,8 @@ use std::{
     process::{Command, Stdio},
 };
 
+use pooldeck::model::script_output::RecordTag;
+use pooldeck::model::script_output::records;
 use pooldeck::run::BlockedPod;
 
 /// The PDBs db/pg and db/all block pg-1, db/pg blocks pg-2, and nothing blocks shop-1.
@@ -97,14 +99,8 @@ fn pod_is_deleted_only_if_all_its_pdbs_are_overridden() {
         "delete --raw /api/v1/namespaces/db/pods/pg-2 -f - \
          {\"apiVersion\":\"v1\",\"kind\":\"DeleteOptions\",\"preconditions\":{\"uid\":\"u2\"}}\n"
     );
-    assert!(
-        text.contains("db/pg-2 deleted, for a person overrode"),
-        "{text}"
-    );
-    assert!(
-        text.contains("db/pg-1 not evicted: budget=db/all"),
-        "{text}"
-    );
+    assert!(text.contains("db/pg-2 deleted: PDB overridden"), "{text}");
+    assert!(text.contains("db/pg-1 not evicted: PDB db/all"), "{text}");
     let (_, both) = drain("db/all db/pg");
     assert_eq!(both.lines().count(), 2, "{both}");
     // Similar names, wildcards and API throttling do not override a PDB.
@@ -117,11 +113,11 @@ fn pod_is_deleted_only_if_all_its_pdbs_are_overridden() {
 fn data_loss_requires_consent_per_workload() {
     let pods = "printf '%s\\n' 'cache redis-0 u1 local StatefulSet redis' 'web shop-1 u2 local ReplicaSet shop-5d9f 5d9f' \
          'ops backup-1 u3 local Job backup-29391040' 'debug shell u4 bare Pod shell' 'web api-1 u5 evict ReplicaSet api-77 77' \
-         | makers | refused_pods";
+         | resolve_workloads | unconfirmed_pods";
     let refused = |may_lose| {
         let (text, _) = run(pods, ("POOLDECK_MAY_LOSE", may_lose));
         let name = |line: &str| line.split(" not evicted: ").next().unwrap().to_owned();
-        text.lines().map(name).collect::<Vec<_>>()
+        records(&text, RecordTag::Pod).map(name).collect::<Vec<_>>()
     };
     let all = ["cache/redis-0", "web/shop-1", "ops/backup-1", "debug/shell"];
     assert_eq!(refused(""), all);
@@ -142,13 +138,13 @@ fn data_loss_requires_consent_per_workload() {
 
 #[test]
 fn empty_dir_consent_does_not_cover_local_volumes() {
-    let pods = "printf '%s\\n' 'db pg-0 u1 volume StatefulSet pg' 'db pg-1 u2 local StatefulSet pg' | makers | refused_pods";
+    let pods = "printf '%s\\n' 'db pg-0 u1 volume StatefulSet pg' 'db pg-1 u2 local StatefulSet pg' | resolve_workloads | unconfirmed_pods";
     let refused = |may_lose| run(pods, ("POOLDECK_MAY_LOSE", may_lose)).0;
-    let volume = "db/pg-0 not evicted: only this node has its PersistentVolume, and it cannot start without it\n";
+    let volume = "::pod:: db/pg-0 not evicted: it uses a node-local PersistentVolume\n";
     assert_eq!(refused("db/StatefulSet/pg"), volume);
     assert_eq!(
         refused("db/StatefulSet/pg/volume"),
-        "db/pg-1 not evicted: it has local data (emptyDir or hostPath)\n"
+        "::pod:: db/pg-1 not evicted: it has local data (emptyDir or hostPath)\n"
     );
     assert_eq!(refused("db/StatefulSet/pg db/StatefulSet/pg/volume"), "");
     assert_eq!(refused("*"), "");
@@ -160,7 +156,7 @@ fn nothing_is_evicted_if_volumes_cannot_be_listed() {
          pods() { say 'web shop-1 u3 evict ReplicaSet shop'; }; k() { say \"$*\" >>\"$LOG\"; return 1; }; apply";
     let (text, calls) = run(api, ("POOLDECK_NODE", "s09"));
     assert!(
-        text.contains("does not say which volumes there are"),
+        text.contains("::error:: failed to list PersistentVolumes"),
         "{text}"
     );
     assert!(

@@ -15,9 +15,9 @@ pub fn answers(data: &[u8]) {
     let blocked = BlockedPod::parse_all(&text);
     let lines: Vec<String> = blocked.iter().map(BlockedPod::to_line).collect();
     assert_eq!(
-        BlockedPod::parse_all(&lines.join("drain output must round-trip")),
+        BlockedPod::parse_all(&lines.join("\n")),
         blocked,
-        "a drain's words"
+        "drain output must round-trip"
     );
     assert!(budgets(&blocked).len() <= blocked.len());
     for line in text.lines() {

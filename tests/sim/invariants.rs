@@ -471,7 +471,7 @@ impl InvariantChecker {
             } => {
                 require(
                     Invariant::FailureHasReason,
-                    !reason.trim().is_empty(),
+                    !reason.message.trim().is_empty(),
                     &|| format!("run {} failed without a reason", run.id()),
                 );
             }

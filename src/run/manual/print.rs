@@ -55,7 +55,7 @@ impl ByHand {
                 let word = self.outcome.as_ref().map_or("", Outcome::label);
                 format!(
                     "It has ended: {word}: {}",
-                    reason.lines().next().unwrap_or_default()
+                    reason.message.lines().next().unwrap_or_default()
                 )
             }
             Some(outcome) => format!("It has ended: {}", outcome.label()),

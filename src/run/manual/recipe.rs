@@ -2,6 +2,7 @@
 //! Must never leave an action, or the taking back of one, without its text.
 
 use super::{Block, Task, values};
+use crate::model::Diagnostic;
 use crate::{
     model::{ScriptVerb, ServerName},
     plan::{Action, RunsOn, Step, script::RunEnv},
@@ -142,7 +143,7 @@ fn api(run: &Run) -> Option<&ServerName> {
 
 /// Where a step stands, for a person.
 fn stands(run: &Run, step: &Step) -> String {
-    let first = |reason: &String| reason.lines().next().unwrap_or_default().to_owned();
+    let first = |reason: &Diagnostic| reason.message.lines().next().unwrap_or_default().to_owned();
     match run.progress_of(step.id).map(|progress| &progress.state) {
         None | Some(StepState::Pending) => "not begun".to_owned(),
         Some(StepState::Running) => "at work when this was written".to_owned(),

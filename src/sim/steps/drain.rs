@@ -7,6 +7,7 @@ use super::{
     ScriptCall, ScriptExit, Shell,
     node::{cluster, retryable, same_machine},
 };
+use crate::model::script_output::RecordTag;
 use crate::{
     model::pods::NamedPod,
     run::BlockedPod,
@@ -144,7 +145,7 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
         if pod.terminates_at.is_none() {
             let Err(budget) = cluster.evict(*number, TERMINATION_TIME, now) else {
                 losses.extend(Some(pod.named()).filter(NamedPod::loses_data));
-                evicted.push(format!("{} evicted", pod.name));
+                evicted.push(RecordTag::Pod.record(&format!("{} evicted", pod.name)));
                 continue;
             };
             let mut overridden = call.env("POOLDECK_OVERRIDE").split_whitespace();
@@ -152,7 +153,7 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
                 cluster.pods[*number].terminates_at =
                     Some(now.checked_add(TERMINATION_TIME).unwrap_or(now));
                 let text = "deleted, for a person overrode its disruption budget";
-                evicted.push(format!("{} {text}", pod.name));
+                evicted.push(RecordTag::Pod.record(&format!("{} {text}", pod.name)));
             } else {
                 let (ready, all) = cluster.ready_count(&budget, now);
                 let (_, owner) = budget.rsplit_once('/').unwrap_or(("", &budget));
@@ -164,6 +165,8 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
                     all: count(all),
                     budget: budget.clone(),
                 };
+                let text = format!("{} not evicted: {}", pod.name, blocked_pod.describe());
+                blocked.push(RecordTag::Pod.record(&text));
                 blocked.push(blocked_pod.to_line());
             }
         }
@@ -201,5 +204,8 @@ fn unconfirmed_losses(cluster: &SimCluster, pods: &[usize], call: &ScriptCall) -
             pod.name
         ),
     };
-    stays.map(reason).collect()
+    stays
+        .map(reason)
+        .map(|text| RecordTag::Pod.record(&text))
+        .collect()
 }

@@ -5,7 +5,7 @@ use secrecy::ExposeSecret;
 
 use super::{ScriptCall, ScriptExit, Shell, claim as own_claim, shell};
 use crate::{
-    model::{Bytes, Claim, script::exit},
+    model::{Bytes, Claim},
     sim::host::{ManualFile, PodNetwork, Prepared, SimHost},
     ssh::UnitName,
 };
@@ -280,11 +280,8 @@ pub async fn preflight(shell: &Shell) -> Result<(), ScriptExit> {
     if found.is_empty() {
         return Ok(());
     }
-    let hint = "hint: mend it, or choose another server; leftovers go with `pooldeck server clean`";
-    Err(ScriptExit {
-        code: exit::UNSATISFIED,
-        text: format!("{}\n{hint}", found.join("\n")),
-    })
+    let hint = "mend it, or choose another server; leftovers go with `pooldeck server clean`";
+    Err(ScriptExit::fail(&found.join("\n"), hint))
 }
 
 /// Approximate size of packages and images, in bytes.

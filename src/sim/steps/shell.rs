@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{ScriptCall, api_delay, host, step};
+use crate::model::script_output::RecordTag;
 use crate::{
     model::script::exit,
     sim::{
@@ -34,7 +35,11 @@ impl ScriptExit {
     pub fn fail(message: &str, hint: &str) -> Self {
         Self {
             code: exit::UNSATISFIED,
-            text: format!("{message}\nhint: {hint}"),
+            text: [
+                RecordTag::Error.record(message),
+                RecordTag::Hint.record(hint),
+            ]
+            .join("\n"),
         }
     }
 
@@ -42,7 +47,11 @@ impl ScriptExit {
     pub fn retry(message: &str, hint: &str) -> Self {
         Self {
             code: exit::RETRY,
-            text: format!("{message}\nhint: {hint}"),
+            text: [
+                RecordTag::Error.record(message),
+                RecordTag::Hint.record(hint),
+            ]
+            .join("\n"),
         }
     }
 
@@ -238,7 +247,7 @@ pub fn check_machine_id(machine: &SimHost, call: &ScriptCall) -> Result<(), Scri
     Err(ScriptExit {
         code: exit::MACHINE_ID_MISMATCH,
         text: format!(
-            "another machine answers here: {found}, not {expected}\nhint: look at the address in the inventory and at the cables"
+            "::error:: another machine answers here: {found}, not {expected}\n::hint:: look at the address in the inventory and at the cables"
         ),
     })
 }
@@ -259,7 +268,7 @@ pub fn guard(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     };
     if claim.fleet != call.env("POOLDECK_FLEET") {
         let text = format!(
-            "{}\nhint: leave this server to that fleet, or give it back from there",
+            "::error:: {}\n::hint:: leave this server to that fleet, or give it back from there",
             claim.describe()
         );
         return Err(ScriptExit {
@@ -278,7 +287,7 @@ fn check_epoch(epoch: u64, call: &ScriptCall) -> Result<(), ScriptExit> {
     Err(ScriptExit {
         code: exit::FENCED,
         text: format!(
-            "a newer captain (epoch {epoch}) has taken over; this one has epoch {own}\nhint: nothing to do here; the newer captain goes on"
+            "::error:: a newer captain (epoch {epoch}) has taken over; this one has epoch {own}\n::hint:: nothing to do here; the newer captain goes on"
         ),
     })
 }

@@ -27,7 +27,7 @@ pub(super) fn all(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
             && !is_mended(snapshot, run)
         {
             let target = ProblemTarget::Run(run.id());
-            let text = format!("{kind}: {}", reason.lines().next().unwrap_or_default());
+            let text = format!("{kind}: {}", reason.message);
             let id = run.id();
             let todo = format!(
                 "`pooldeck run show {id}` names the step; once it is seen to, `pooldeck problem ack run-{id}/{kind} --until 7d --reason WHY`"
@@ -68,7 +68,7 @@ fn waits(run: &Run) -> Vec<Problem> {
     }
     let blocked = |server| run.blocked_drain(server).is_some();
     for (server, reason) in run.waiting.iter().filter(|(server, _)| !blocked(server)) {
-        let reason = reason.lines().next().unwrap_or_default();
+        let reason = &reason.message;
         let text = format!("{server} waits: {reason}");
         let kind = format!("{server} waits");
         let goes = if run.awaiting_operator.contains(server) {

@@ -137,7 +137,7 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
         }
         Some(CommandResult::Rejected(reason)) => {
             model.waiting = None;
-            refused(model, &reason);
+            refused(model, &reason.to_string());
             Vec::new()
         }
         None => {

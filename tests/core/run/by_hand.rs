@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, fs, process::Command};
 
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::{Fleet, PendingCleanup, RunId, ScriptVerb, ServerName},
     plan::{Action, Clean, Maintain, Plan, Request, Return, StepId, Undo},
@@ -316,7 +318,7 @@ fn in_a_large_run_a_worker_has_its_own_part_and_says_where_the_whole_lies() {
 fn what_came_from_a_server_cannot_become_a_command() {
     let mut world = half_way(every_kind().remove(0), 3);
     let step = StepId(3);
-    let reason = "broken\u{1b}[2J\r\nrm -rf /".to_owned();
+    let reason = Diagnostic::new(ErrorKind::StepFailed, "broken\u{1b}[2J\r\nrm -rf /");
     let started = EventKind::Started {
         step,
         attempt: 1,

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::{Epoch, RunId, ScriptVerb, ServerName},
     plan::{Action, MemberChange, Plan, Request, StepId},
@@ -113,7 +115,7 @@ impl RunDriver {
                     successes.push(vec![EventKind::Verified { step }]);
                     faults.push(vec![EventKind::Failed {
                         step,
-                        reason: "broken".to_owned(),
+                        reason: Diagnostic::new(ErrorKind::StepFailed, "broken"),
                     }]);
                     faults.push(vec![retry()]);
                 }
@@ -121,7 +123,7 @@ impl RunDriver {
                     successes.push(vec![EventKind::Undone { step }]);
                     faults.push(vec![EventKind::UndoFailed {
                         step,
-                        reason: "broken".to_owned(),
+                        reason: Diagnostic::new(ErrorKind::StepFailed, "broken"),
                     }]);
                     faults.push(vec![retry()]);
                 }
@@ -154,7 +156,7 @@ impl RunDriver {
             faults.push(vec![started(false), EventKind::Verified { step }]);
             faults.push(vec![EventKind::Failed {
                 step,
-                reason: "unreachable".to_owned(),
+                reason: Diagnostic::new(ErrorKind::StepFailed, "unreachable"),
             }]);
         }
         for server in self.run.waiting.keys() {
@@ -180,7 +182,7 @@ impl RunDriver {
         let (by, reason) = ("ops1".to_owned(), "look".to_owned());
         faults.push(vec![EventKind::Waiting {
             server,
-            reason: reason.clone(),
+            reason: Diagnostic::new(ErrorKind::PermissionDenied, "login failed"),
         }]);
         faults.push(vec![EventKind::Paused {
             by: by.clone(),
@@ -198,7 +200,11 @@ impl RunDriver {
 
     pub fn retry(&self, step: StepId) -> EventKind {
         let after = self.now + SignedDuration::from_secs(2);
-        EventKind::retrying(step, "not yet".to_owned(), after)
+        EventKind::retrying(
+            step,
+            Diagnostic::new(ErrorKind::StepFailed, "not yet"),
+            after,
+        )
     }
 
     /// Runs to the end, picking transitions by index. Index 0 is used once `choices` runs out.

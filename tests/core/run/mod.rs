@@ -8,6 +8,8 @@ mod retries;
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::{Epoch, RunId},
     plan::{Action, Plan, Request, StepId},
@@ -129,7 +131,7 @@ fn failure_at_any_step_loses_no_server() {
                 match driver.options().swap_remove(0) {
                     _ if fails => driver.record(vec![EventKind::Failed {
                         step,
-                        reason: "broken".to_owned(),
+                        reason: Diagnostic::new(ErrorKind::StepFailed, "broken"),
                     }]),
                     Next::Events(events) => driver.record(events),
                     Next::Wait(until) => driver.now = until,
@@ -371,7 +373,7 @@ fn cancelled_run_shows_no_pending_steps() {
             .collect()
     };
     assert!(labels(&driver).iter().all(|label| *label == "waiting"));
-    let reason = "no route".to_owned();
+    let reason = Diagnostic::new(ErrorKind::StepFailed, "no route");
     let after = driver.now;
     driver.apply(EventKind::Started {
         step,

@@ -1,6 +1,8 @@
 //! Tests of retry scheduling, deadline extensions and PDB overrides.
 
 use jiff::SignedDuration;
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::Epoch,
     plan::Action,
@@ -20,7 +22,10 @@ fn outage_and_queue_time_extend_the_deadline() {
         executor: None,
     };
     driver.apply(started(1));
-    let (reason, after) = ("no route".to_owned(), driver.now);
+    let (reason, after) = (
+        Diagnostic::new(ErrorKind::StepFailed, "no route"),
+        driver.now,
+    );
     driver.apply(EventKind::Retrying {
         step,
         reason,
@@ -70,7 +75,7 @@ fn retry_is_due_after_clock_is_set_back() {
         });
         driver.apply(EventKind::Retrying {
             step,
-            reason: "no route".to_owned(),
+            reason: Diagnostic::new(ErrorKind::StepFailed, "no route"),
             after: driver.now + by,
             unreachable_for: SignedDuration::ZERO,
         });

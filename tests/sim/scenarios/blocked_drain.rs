@@ -128,7 +128,8 @@ async fn cordon_undo_is_verified() {
     let outcome = site.wait_for_outcome(run).await;
     let cordoned = |cluster: &mut SimCluster| cluster.nodes[server.as_str()].cordoned.is_some();
     let cordoned = site.rack.cluster("web", cordoned).unwrap();
-    let reported = matches!(&outcome, Outcome::Stuck(reason) if reason.contains("cordon"));
+    let reported =
+        matches!(&outcome, Outcome::Stuck(reason) if reason.to_string().contains("cordon"));
     assert_eq!(
         cordoned,
         reported,
@@ -240,7 +241,7 @@ async fn blocked_drain_proposes_another_server() {
         matches!(outcome, Outcome::SucceededWithout(_)),
         "{outcome:?}"
     );
-    let message = site.run(run).proposed.unwrap();
+    let message = site.run(run).proposed.unwrap().to_string();
     let other = site.pool("web").unwrap();
     let other = other
         .members
@@ -261,7 +262,7 @@ async fn no_alternative_is_proposed_when_all_are_blocked() {
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Suggest).await;
     site.wait_for_outcome(run).await;
-    let message = site.run(run).proposed.unwrap();
+    let message = site.run(run).proposed.unwrap().to_string();
     let reason = format!("no other server would do instead of {server}: db/hold-");
     assert!(message.starts_with(&reason), "{message}");
     captain.abort();
@@ -324,7 +325,7 @@ fn force(run: RunId, server: &ServerName, typed: Option<&str>) -> CommandKind {
 
 async fn expect_rejection(site: &TestSite, command: CommandKind) -> String {
     match site.submit(command).await {
-        CommandResult::Rejected(reason) => reason,
+        CommandResult::Rejected(reason) => reason.to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -397,7 +398,11 @@ async fn revert_answer_uncordons_and_keeps_server() {
     let captain = site.captain();
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
-    assert!(site.run(run).reverted[&server].contains("ops1@jump1"));
+    assert!(
+        site.run(run).reverted[&server]
+            .to_string()
+            .contains("ops1@jump1")
+    );
     assert!(site.pool("web").unwrap().members.contains_key(&server));
     let cordoned = site.rack.cluster("web", |cluster| {
         cluster.nodes[server.as_str()].cordoned.is_some()
@@ -418,7 +423,7 @@ async fn another_answer_proposes_alternative_server() {
     let captain = site.captain();
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
-    let proposed = site.run(run).proposed.unwrap();
+    let proposed = site.run(run).proposed.unwrap().to_string();
     assert!(
         proposed.contains(&format!("would do instead of {server}")),
         "{proposed}"

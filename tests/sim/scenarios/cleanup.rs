@@ -199,7 +199,7 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
     });
     let outcome = site.wait_for_outcome(run).await;
     assert!(
-        matches!(&outcome, Outcome::Failed(reason) if reason.contains("in use by now: containers")),
+        matches!(&outcome, Outcome::Failed(reason) if reason.to_string().contains("in use by now: containers")),
         "{outcome:?}"
     );
     let done = site.rack.applied(&server);
@@ -318,7 +318,7 @@ async fn cleanup_waits_while_server_is_disabled() {
     assert!(done.iter().all(|line| line.contains("by-hand")), "{done:?}");
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, CommandResult::Rejected(reason) if reason.contains("is not offered any more"))
+        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is not offered any more"))
     );
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = true);
     site.submit(CommandKind::Resume(run)).await;

@@ -22,7 +22,7 @@ use crate::{
 
 fn assert_rejected(answer: &CommandResult, reason: &str) {
     assert!(
-        matches!(answer, CommandResult::Rejected(text) if text.contains(reason)),
+        matches!(answer, CommandResult::Rejected(text) if text.to_string().contains(reason)),
         "{answer:?}"
     );
 }
@@ -70,7 +70,10 @@ async fn acknowledgement_records_author_and_expires() {
     };
     assert_rejected(&acknowledge(10, " ").await, "a reason is required");
     assert_rejected(&acknowledge(-1, "known").await, "in the past");
-    assert_rejected(&acknowledge(100 * 24 * 60, "known").await, "more than 90 days");
+    assert_rejected(
+        &acknowledge(100 * 24 * 60, "known").await,
+        "more than 90 days",
+    );
     let unacknowledge =
         || CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(problem.clone()));
     assert_rejected(&site.submit(unacknowledge()).await, "is not acknowledged");
@@ -193,6 +196,9 @@ async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
     let CommandResult::Rejected(reason) = answer else {
         panic!("{answer:?}");
     };
-    assert!(reason.contains("changed since the preview"), "{reason}");
+    assert!(
+        reason.message.contains("changed since the preview"),
+        "{reason}"
+    );
     next.abort();
 }

@@ -308,7 +308,7 @@ async fn resume_is_rejected_when_server_is_no_longer_spare() {
         panic!("{answer:?}");
     };
     let expected = format!("{server} is no longer spare: in use: ");
-    assert!(reason.contains(&expected), "{reason}");
+    assert!(reason.message.contains(&expected), "{reason}");
     assert!(site.run(run).paused.is_some());
     set_listeners(&[]);
     site.submit(CommandKind::Resume(run)).await;
@@ -362,7 +362,7 @@ async fn disabled_joining_server_waits_until_enabled() {
     assert_eq!(site.rack.applied(&server), done);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, CommandResult::Rejected(reason) if reason.contains("is not offered any more")),
+        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is not offered any more")),
         "{refused:?}"
     );
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = true);
@@ -455,7 +455,7 @@ async fn node_with_different_machine_id_is_not_drained() {
     site.wait_for_outcome(run).await;
     let failed = site.run(run).reverted;
     let reason = failed.get(&leaving).unwrap();
-    assert!(reason.contains("is another machine"), "{reason}");
+    assert!(reason.message.contains("is another machine"), "{reason}");
     assert_eq!(pods(&site), before);
     captain.abort();
 }
@@ -471,7 +471,7 @@ async fn joining_server_removed_from_inventory_waits() {
     let done = site.rack.applied(&server);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, CommandResult::Rejected(reason) if reason.contains("is not offered any more")),
+        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is not offered any more")),
         "{refused:?}"
     );
     tokio::time::sleep(Duration::from_mins(10)).await;

@@ -69,7 +69,11 @@ async fn server_claimed_by_another_fleet_is_skipped() {
     });
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![taken.clone()]));
-    assert!(site.run(run).skipped[&taken].contains("claimed by fleet feed"));
+    assert!(
+        site.run(run).skipped[&taken]
+            .to_string()
+            .contains("claimed by fleet feed")
+    );
     assert_eq!(site.rack.claim(&taken), Some(foreign_claim));
     assert!(!site.snapshot().fleet.pending_cleanups.contains_key(&taken));
     assert!(!captain.is_finished());
@@ -97,7 +101,7 @@ async fn undo_has_its_own_timeout() {
     let outcome = site.wait_for_outcome(run).await;
     let details = describe_run(&site.run(run));
     assert!(
-        matches!(&outcome, Outcome::Failed(reason) if reason.starts_with(&format!("init of {server}: it took longer"))),
+        matches!(&outcome, Outcome::Failed(reason) if reason.to_string().starts_with(&format!("init of {server}: it took longer"))),
         "{outcome:?}: {details}"
     );
     site.assert_consistent();

@@ -165,7 +165,7 @@ async fn lost_worker_that_returns_before_node_deletion_stays() {
     let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![dead.clone()]);
     assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
-    let reason = site.run(run).reverted[&dead].clone();
+    let reason = site.run(run).reverted[&dead].to_string();
     assert!(reason.contains("is Ready again"), "{reason}");
     assert!(site.pool("web").unwrap().members.contains_key(&dead));
     assert!(site.snapshot().fleet.pending_cleanups.is_empty());

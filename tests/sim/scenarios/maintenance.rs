@@ -44,7 +44,7 @@ pub async fn maintain(site: &TestSite, server: &ServerName, minutes: i64) -> Com
 
 fn assert_rejected(answer: &CommandResult, reason: &str) {
     assert!(
-        matches!(answer, CommandResult::Rejected(text) if text.contains(reason)),
+        matches!(answer, CommandResult::Rejected(text) if text.to_string().contains(reason)),
         "{answer:?}"
     );
 }

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     captain::InventoryProvider,
     model::{Epoch, PoolName, Role, ScriptVerb, ServerName, ServerState, server_state},
@@ -159,7 +161,10 @@ pub async fn finish_recovery(site: &TestSite, resolution: Resolution, context: &
         );
         let answer = match resolution {
             Resolution::Resume => site.submit(CommandKind::Resume(run.id())).await,
-            Resolution::Cancel => CommandResult::Rejected("a person wants it ended".to_owned()),
+            Resolution::Cancel => CommandResult::Rejected(Diagnostic::new(
+                ErrorKind::Cancelled,
+                "cancelled by the operator",
+            )),
         };
         if !matches!(answer, CommandResult::Run(_)) {
             let cancelled = site.submit(CommandKind::Cancel(run.id())).await;

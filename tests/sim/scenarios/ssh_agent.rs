@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     captain::{ControllerOptions, ExitReason, captain},
     model::{ConnectErrorKind, RunId, ServerName},
@@ -47,7 +48,7 @@ fn set_connect_error(site: &TestSite, error: Option<ConnectErrorKind>) {
 
 fn waiting_for_key(run: &Run) -> Vec<ServerName> {
     let parked = run.waiting.iter();
-    let wait = parked.filter(|(_, reason)| reason.starts_with("needs a key"));
+    let wait = parked.filter(|(_, reason)| reason.kind == ErrorKind::PermissionDenied);
     wait.map(|(server, _)| server.clone()).collect()
 }
 
@@ -108,10 +109,7 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
             world.problems
         );
         let advice = runbook::for_server(&world, server);
-        assert!(
-            advice[0].contains("reconnect your SSH agent"),
-            "{advice:?}"
-        );
+        assert!(advice[0].contains("reconnect your SSH agent"), "{advice:?}");
         let row = world.server(server).unwrap();
         assert!(!row.condition.contains("unreachable"), "{}", row.condition);
     }

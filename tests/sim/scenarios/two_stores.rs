@@ -125,7 +125,7 @@ async fn confirm_rejects_servers_claimed_since_preview() {
         .wait_for_step(run, Action::Claim, &server, &StepState::Verified)
         .await;
     match confirm(&other, same).await {
-        CommandResult::Rejected(reason) => assert_names_first_fleet(&reason),
+        CommandResult::Rejected(reason) => assert_names_first_fleet(&reason.to_string()),
         answer => panic!("{answer:?}"),
     }
     assert_eq!(other.snapshot().runs.len(), 0);
@@ -146,7 +146,7 @@ async fn claim_race_fails_the_second_run() {
     sleep(Duration::from_secs(20)).await;
     let run = accepted(&first, plan).await;
     match other.wait_for_outcome(late).await {
-        Outcome::Failed(reason) => assert_names_first_fleet(&reason),
+        Outcome::Failed(reason) => assert_names_first_fleet(&reason.to_string()),
         outcome => panic!("{outcome:?}: {}", describe_run(&other.run(late))),
     }
     assert_first_site_wins(&first, run, &other).await;

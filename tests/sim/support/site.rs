@@ -319,7 +319,7 @@ impl TestSite {
         self.wait_until("server awaiting operator", |snapshot| {
             let run = &snapshot.runs[&run];
             let awaiting = run.awaiting_operator.contains(server);
-            awaiting.then(|| run.waiting[server].clone())
+            awaiting.then(|| run.waiting[server].to_string())
         })
         .await
     }

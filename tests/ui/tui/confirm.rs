@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::RunId,
     plan::{Confirmation, IfBlocked, Request},
@@ -232,7 +234,7 @@ fn an_accepted_plan_leads_to_its_run_and_a_refused_one_says_why_in_its_place() {
     let reason = "changed since the preview: s24 left\nhint: look at it again";
     driver.see(answered(
         &driver,
-        CommandResult::Rejected(reason.to_owned()),
+        CommandResult::Rejected(Diagnostic::new(ErrorKind::Conflict, reason)),
     ));
     assert_eq!(driver.model.place(), KeyContext::Preview);
     assert!(driver.text().contains("s24 left"), "{}", driver.text());

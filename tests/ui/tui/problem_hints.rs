@@ -1,5 +1,7 @@
 //! Every kind of problem has a hint.
 
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::{
         Bytes, ConnectError, ConnectErrorKind, ExpectedHardware, Maintenance, Note, RunId,
@@ -119,10 +121,16 @@ const PLANTS: [(&str, Plant); 25] = [
         node(it).cordoned = true;
     }),
     ("run-12/stuck", |it| {
-        ended(it, Outcome::Stuck("no way".to_owned()));
+        ended(
+            it,
+            Outcome::Stuck(Diagnostic::new(ErrorKind::StepFailed, "no way")),
+        );
     }),
     ("run-12/failed", |it| {
-        ended(it, Outcome::Failed("no way".to_owned()));
+        ended(
+            it,
+            Outcome::Failed(Diagnostic::new(ErrorKind::StepFailed, "no way")),
+        );
     }),
     ("run-12/paused", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
@@ -130,11 +138,17 @@ const PLANTS: [(&str, Plant); 25] = [
     }),
     ("run-12/s15-waits", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
-        run.waiting.insert(name("s15"), "no ssh".to_owned());
+        run.waiting.insert(
+            name("s15"),
+            Diagnostic::new(ErrorKind::Unavailable, "no ssh"),
+        );
     }),
     ("s15/parked", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
-        run.waiting.insert(name("s15"), "no ssh".to_owned());
+        run.waiting.insert(
+            name("s15"),
+            Diagnostic::new(ErrorKind::Unavailable, "no ssh"),
+        );
     }),
     ("s26/not-as-expected", |it| {
         it.fleet.servers.get_mut("s26").unwrap().expected = ExpectedHardware {

@@ -1,5 +1,7 @@
 //! Editing and confirming prompts.
 
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     store::{
         record::{Command, CommandKind, CommandResult, key},
@@ -171,7 +173,7 @@ fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
         driver
     };
     let refused = answered(CommandResult::Rejected(
-        "somebody was faster\nhint: look".to_owned(),
+        Diagnostic::new(ErrorKind::Conflict, "somebody was faster").with_hint("look"),
     ));
     assert_eq!(refused.model.place(), KeyContext::Question);
     assert!(

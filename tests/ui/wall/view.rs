@@ -8,6 +8,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use pooldeck::model::Diagnostic;
+use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::{ConnectError, ConnectErrorKind, MachineId, Repos},
     status::Health,
@@ -84,7 +86,12 @@ fn room_of_canaries() -> FleetStatus {
     }
     snapshot.location = format!("/var/lib/{}/pooldeck.db", canary("place"));
     for run in snapshot.runs.values_mut() {
-        run.waiting.insert(name("s15"), everything());
+        run.waiting.insert(
+            name("s15"),
+            Diagnostic::new(ErrorKind::Unavailable, everything())
+                .with_cause(everything())
+                .with_hint(everything()),
+        );
         run.record.by = format!("ops1@jump1 from {}", "203.0.113.79");
         std::sync::Arc::make_mut(&mut run.record.plan).summary.title =
             format!("grow batch, {}", everything());

@@ -6,7 +6,7 @@ use ratatui::text::{Line, Span};
 use super::{summary::set, text};
 use crate::{
     plan::Step,
-    run::{BlockedPod, Run, StepState},
+    run::{Run, StepState},
     store::record,
     tui::model::Model,
 };
@@ -31,9 +31,9 @@ pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'stat
         Span::styled(format!("{rule}{right}"), look.dim()),
     ])];
     let (reason, after) = match &progress.state {
-        StepState::Failed { reason } | StepState::UndoFailed { reason } => (reason.as_str(), None),
+        StepState::Failed { reason } | StepState::UndoFailed { reason } => (reason, None),
         StepState::Retrying { reason, after } | StepState::UndoRetrying { reason, after } => {
-            (reason.as_str(), Some(*after))
+            (reason, Some(*after))
         }
         _ => return lines,
     };
@@ -45,14 +45,6 @@ pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'stat
         .map_or_else(String::new, |at| {
             format!("tried again from {} on: ", text::clock(at, &model.zone))
         });
-    // What budgets keep is said above.
-    let reason = reason
-        .lines()
-        .filter(|line| BlockedPod::parse_all(line).is_empty());
-    let reason = reason.collect::<Vec<_>>().join(
-        "
-",
-    );
     lines.extend(set(
         &format!("{again}{reason}"),
         usize::from(width),

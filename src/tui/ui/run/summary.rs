@@ -6,6 +6,7 @@ use ratatui::{
 };
 
 use super::{blockers, text, wrapped};
+use crate::model::Diagnostic;
 use crate::{
     model::{Bytes, Capacity, Role, ServerName},
     plan::{Action, MemberChange, PlanSummary, Step},
@@ -27,8 +28,8 @@ pub fn lines(
     if let Some((_, by)) = run.rollback.as_ref().filter(|_| run.is_open()) {
         news.extend(set(&format!("going back: {by}"), width, look.warn()));
     }
-    let note = |word: &str, all: &std::collections::BTreeMap<_, String>| {
-        let line = |(server, reason): (&ServerName, &String)| {
+    let note = |word: &str, all: &std::collections::BTreeMap<_, Diagnostic>| {
+        let line = |(server, reason): (&ServerName, &Diagnostic)| {
             set(&format!("▲ {server} {word}: {reason}"), width, look.warn())
         };
         all.iter().flat_map(line).collect::<Vec<_>>()
@@ -41,7 +42,7 @@ pub fn lines(
         news.extend(set(&said, width, look.dim()));
     }
     let proposed = run.proposed.iter();
-    news.extend(proposed.flat_map(|text| set(text, width, look.warn())));
+    news.extend(proposed.flat_map(|text| set(&text.to_string(), width, look.warn())));
     if let Some(came) = came(model, run) {
         lines.extend(set(&came, width, look.dim()));
     } else {
