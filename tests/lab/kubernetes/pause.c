@@ -1,4 +1,4 @@
-/* The process that holds a pod's namespaces: it reaps what its neighbours leave behind and ends when told. */
+/* The pause container: holds a pod's namespaces and reaps zombies. */
 #include <signal.h>
 #include <string.h>
 #include <sys/wait.h>
@@ -7,8 +7,8 @@
 static void stop(int signal) { (void)signal; _exit(0); }
 static void reap(int signal) { (void)signal; while (waitpid(-1, 0, WNOHANG) > 0); }
 
-int main(int count, char **words) {
-  if (count > 1 && !strcmp(words[1], "-v")) return 0; /* the health job of an upgrade asks for the version */
+int main(int argc, char **argv) {
+  if (argc > 1 && !strcmp(argv[1], "-v")) return 0; /* used by kubeadm's upgrade health check */
   signal(SIGINT, stop);
   signal(SIGTERM, stop);
   signal(SIGCHLD, reap);
