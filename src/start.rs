@@ -13,6 +13,7 @@ use pooldeck::{
         PublishArgs, RecoverArgs, WallArgs,
     },
     k8s::watch::KubeApi,
+    model::{Diagnostic, ErrorKind},
     recovery::collect,
     sim::demo,
     ssh::{openssh, openssh::OpenSsh},
@@ -149,11 +150,11 @@ fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| Diagnostic::new(ErrorKind::Io, error.to_string()))?;
         runtime.block_on(async {
             let ssh = OpenSsh::new(openssh::SshOptions::from_env());
-            let ssh = ssh.map_err(|error| error.to_string())?;
-            collect::collect_evidence(&ssh, servers, fleet, Timestamp::now).await
+            let ssh = ssh.map_err(|error| Diagnostic::new(ErrorKind::Io, error.to_string()))?;
+            collect::collect_evidence(&ssh, servers, fleet, !args.no_backup, Timestamp::now).await
         })
     })
 }

@@ -273,8 +273,14 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         if self.engine.is_idle() {
             retention::prune_one_run(&mut self.state, self.options.retention)?;
         }
-        self.backup
-            .tick(&self.state, &self.transport, &self.options, now);
+        let identity = |run, pool| self.state.env(run, pool, &self.options.holder, now);
+        self.backup.tick(
+            self.state.store.as_ref(),
+            &self.state.snapshot,
+            &self.transport,
+            identity,
+            now,
+        );
         self.manuals
             .tick(&self.state, &self.transport, &self.options, now);
         let heartbeat = self.heartbeat(now);

@@ -19,10 +19,9 @@ use crate::model::script_output::diagnose;
 use crate::{
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
-    recovery::RECOVERED,
     run::Run,
     ssh::{Transport, UnitName, UnitState},
-    store::{Commit, StoreError, json},
+    store::{Commit, StoreError, json, record::key::RECOVERED},
 };
 
 /// Retry interval for a server that an open run needs.

@@ -13,12 +13,12 @@ use jiff::{SignedDuration, Timestamp};
 use secrecy::SecretString;
 use tokio::task::JoinSet;
 
-use super::{options::ControllerOptions, state::ControllerState, upload::run_upload};
+use super::{options::ControllerOptions, state::ControllerState};
 use crate::{
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
     run::{Run, manual::ByHand},
-    ssh::{Transport, UnitName, UnitState},
+    ssh::{Transport, UnitName, UnitState, upload::run_upload},
 };
 
 /// Refresh interval for an active run. A stale procedure is safe: each step has a check.

@@ -25,7 +25,6 @@ mod replacement;
 mod retention;
 pub mod state;
 mod step_task;
-pub mod upload;
 
 use std::{sync::Arc, time::Duration};
 

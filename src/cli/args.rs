@@ -569,6 +569,9 @@ pub struct RecoverArgs {
     /// Servers that do not answer, and pools whose control plane does not, that nothing else is known of.
     #[arg(long, value_name = "NAME", num_args = 1..)]
     pub without: Vec<String>,
+    /// Ignore the state backups on the servers; use only claims and clusters
+    #[arg(long)]
+    pub no_backup: bool,
 }
 
 /// What `wall` takes.

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
@@ -16,8 +17,10 @@ use super::{
     table::{Align, table},
 };
 use crate::{
-    model::{Server, ServerName, plural::count},
-    recovery::{Carried, Evidence, Recovery, existing_state, rebuild as remade, write},
+    model::{Diagnostic, ErrorKind, Server, ServerName, plural::count},
+    recovery::{
+        Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, rebuild, require_empty, write,
+    },
     store::{StoreError, actor::actor, snapshot::Snapshot},
 };
 
@@ -26,13 +29,14 @@ use crate::{
 pub fn recover(
     ctx: &mut CliContext<'_>,
     args: &RecoverArgs,
-    collect: impl FnOnce(&BTreeMap<ServerName, Server>, Option<&str>) -> Result<Evidence, String>,
+    collect: impl FnOnce(&BTreeMap<ServerName, Server>, Option<&str>) -> Result<Evidence, Diagnostic>,
 ) -> CliResult {
     ctx.require_writable()?;
     let fleet_prefix = args.fleet.as_deref();
     if fleet_prefix.is_some_and(|fleet| fleet.len() < 4) {
         return Err(CliError::Usage(
-            "that is too short for a fleet's id\nhint: give at least 4 characters of it".to_owned(),
+            Diagnostic::invalid_input("the fleet ID is too short", "pass at least 4 characters")
+                .to_string(),
         ));
     }
     let servers = open::inventory(ctx)?.servers;
@@ -40,402 +44,383 @@ pub fn recover(
     open::real_servers(&opened)?;
     let store = opened.store.as_ref();
     if autostart::has_captain(store)? {
-        return Err(CliError::Failed(format!(
-            "a captain is at work on {}\nhint: end it first; one that was started by itself ends a minute after nobody looks",
-            store.location()
-        )));
+        return Err(failed(store_in_use()));
     }
     let before = Snapshot::read(store)?;
-    if let Some(reason) = existing_state(&before) {
-        return Err(CliError::Failed(reason));
-    }
-    let evidence = collect(&servers, fleet_prefix).map_err(CliError::Failed)?;
-    let recovery = remade(&evidence);
-    let blocked = blockers(&evidence, &recovery, &args.without);
+    require_empty(&before).map_err(failed)?;
+    let evidence = collect(&servers, fleet_prefix).map_err(failed)?;
+    let recovery = rebuild(&evidence);
+    let mut output = RecoverOutput::new(&evidence, &recovery, &args.without);
+    let mut lines = preview(&evidence, &recovery, &output);
     if ctx.common.plan_only {
-        preview(ctx, &evidence, &recovery, &blocked, false)?;
-        return Ok(CliExit::Success);
-    }
-    if !ctx.json() || ctx.interactive {
-        for line in preview_lines(&evidence, &recovery) {
-            ctx.note(line)?;
+        lines.extend(output.blocked_error().map(|error| format!("\n{error}")));
+    } else {
+        if !ctx.json() || ctx.interactive {
+            for line in &lines {
+                ctx.note(line)?;
+            }
         }
+        if let Some(error) = output.blocked_error() {
+            return Err(failed(error));
+        }
+        let fleet = evidence.fleet.short();
+        confirm::yes(
+            ctx,
+            &format!(
+                "this writes the recovered state of fleet {fleet} to {}",
+                store.location()
+            ),
+        )?;
+        match write(store, before.revision, &evidence, &recovery, &actor()) {
+            Err(StoreError::Fenced { .. } | StoreError::Conflict(_)) => {
+                return Err(failed(store_in_use()));
+            }
+            result => result?,
+        }
+        output.written = true;
+        lines = vec![
+            format!(
+                "Recovered fleet {fleet}: {}, {} pending cleanup.",
+                count(recovery.pools.len(), "pool"),
+                count(recovery.cleanups.len(), "server")
+            ),
+            "Start the captain to fence the previous one and run the cleanups.".to_owned(),
+        ];
     }
-    if !blocked.is_empty() {
-        return Err(blocked_error(&evidence, &recovery, &blocked));
-    }
-    confirm::yes(
-        ctx,
-        &format!(
-            "this makes the store of fleet {} again at {}; no server is touched",
-            recovery.fleet.short(),
-            store.location()
-        ),
-    )?;
-    write(store, before.revision, &evidence, &recovery, &actor()).map_err(write_error)?;
     if ctx.json() {
-        preview(ctx, &evidence, &recovery, &[], true)?;
+        ctx.print_json(&serde_json::json!(output))?;
         return Ok(CliExit::Success);
     }
-    ctx.print_all(result_lines(&recovery))
+    ctx.print_all(lines)
 }
 
-fn preview(
-    ctx: &mut CliContext<'_>,
-    evidence: &Evidence,
-    recovery: &Recovery,
-    blocked: &[(String, String)],
+fn failed(error: Diagnostic) -> CliError {
+    CliError::Failed(error.to_string())
+}
+
+fn store_in_use() -> Diagnostic {
+    Diagnostic::new(ErrorKind::Conflict, "another pooldeck process is using this store")
+        .with_hint("stop the captain and retry; one that started automatically exits after a minute without clients")
+}
+
+/// The JSON output of `pooldeck recover`.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RecoverOutput {
+    /// False for a preview.
     written: bool,
-) -> Result<(), CliError> {
-    if ctx.json() {
-        return ctx.print_json(&document(evidence, recovery, blocked, written));
-    }
-    for line in preview_lines(evidence, recovery) {
-        ctx.print(line)?;
-    }
-    if !blocked.is_empty() {
-        ctx.print(blocked_error(evidence, recovery, blocked).to_string())?;
-    }
-    Ok(())
+    fleet: String,
+    /// The state backup that was used, if any.
+    backup: Option<UsedBackup>,
+    next_epoch: u64,
+    next_run: u64,
+    pools: Vec<RecoveredPoolOutput>,
+    /// Runs that were open in the backup. They are not restored.
+    abandoned_runs: Vec<NamedDetail>,
+    /// Servers that the next captain cleans automatically.
+    cleanups: Vec<NamedDetail>,
+    /// Maintenance windows restored from the backup.
+    maintenance: Vec<NamedDetail>,
+    conflicts: Vec<Conflict>,
+    /// Servers claimed by another fleet.
+    foreign: Vec<NamedDetail>,
+    warnings: Vec<String>,
+    /// Servers and pools in an unknown state that `--without` names.
+    excluded: Vec<NamedDetail>,
+    /// Servers and pools in an unknown state. They block recovery until `--without` names them.
+    blocked: Vec<NamedDetail>,
+    /// Pool members missing from the inventory. They always block recovery.
+    unlisted: Vec<NamedDetail>,
 }
 
-/// Returns the servers and pools in an unknown state that `--without` does not exclude, with
-/// reasons.
-fn blockers(evidence: &Evidence, recovery: &Recovery, without: &[String]) -> Vec<(String, String)> {
-    // An unreadable backup may hold state that claims do not record.
-    let backups = evidence.rejected_backups.iter().map(|(name, reason)| {
-        (
-            name.to_string(),
-            format!("its copy cannot be read: {reason}"),
-        )
-    });
-    let servers = recovery
-        .unreachable
-        .iter()
-        .map(|(name, reason)| (name.to_string(), reason.clone()));
-    let pools = recovery
-        .unrecoverable
-        .iter()
-        .map(|(name, reason)| (name.to_string(), reason.clone()));
-    let working = recovery
-        .busy
-        .iter()
-        .map(|(name, reason)| (name.to_string(), reason.clone()));
-    servers
-        .chain(backups)
-        .chain(working)
-        .chain(pools)
-        .filter(|(name, _)| !without.contains(name) || is_unlisted_node(evidence, recovery, name))
+#[derive(Debug, Serialize, JsonSchema)]
+struct UsedBackup {
+    server: String,
+    revision: u64,
+    /// Time of its latest run event, in RFC 3339 format.
+    #[schemars(with = "Option<String>")]
+    last_event: Option<Timestamp>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct RecoveredPoolOutput {
+    name: String,
+    version: String,
+    source: EvidenceSource,
+    desired_cores: u32,
+    desired_memory_bytes: u64,
+    /// The desired size was unknown and is set to the current capacity.
+    size_inferred: bool,
+    /// Package repository from the inventory; null for the default.
+    packages: Option<String>,
+    /// Image registry from the inventory; null for the default.
+    images: Option<String>,
+    members: Vec<RecoveredMember>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct RecoveredMember {
+    server: String,
+    role: &'static str,
+    sources: Vec<EvidenceSource>,
+}
+
+/// A server, pool or run with a human-readable explanation.
+#[derive(Debug, Serialize, JsonSchema)]
+struct NamedDetail {
+    name: String,
+    detail: String,
+}
+
+fn details<N: ToString, V>(
+    items: impl IntoIterator<Item = (N, V)>,
+    describe: impl Fn(V) -> String,
+) -> Vec<NamedDetail> {
+    items
+        .into_iter()
+        .map(|(name, value)| NamedDetail {
+            name: name.to_string(),
+            detail: describe(value),
+        })
         .collect()
 }
 
-/// Returns whether `name` is a cluster node missing from the inventory. It cannot be excluded: its
-/// pod CIDR would be reallocated.
-fn is_unlisted_node(evidence: &Evidence, recovery: &Recovery, name: &str) -> bool {
-    let unseen = recovery.unreachable.keys().find(|it| it.as_str() == name);
-    unseen.is_some_and(|it| !evidence.servers.contains_key(it))
-}
+impl RecoverOutput {
+    fn new(evidence: &Evidence, recovery: &Recovery, without: &[String]) -> Self {
+        let backup = evidence.backup.as_ref();
+        let unknown = [
+            details(&recovery.unreachable, String::clone),
+            details(&recovery.unrecoverable, String::clone),
+            details(&recovery.busy, |unit| format!("{unit} is still running")),
+            details(evidence.rejected_backups.clone(), |reason| {
+                format!("unusable state backup: {reason}")
+            }),
+        ];
+        let (excluded, blocked) = unknown
+            .into_iter()
+            .flatten()
+            .partition(|item| without.contains(&item.name));
+        let mut warnings = Vec::new();
+        if let Some((name, idle)) = recovery
+            .recent_activity
+            .iter()
+            .min_by_key(|(_, idle)| **idle)
+        {
+            warnings.push(format!(
+                "the previous captain may still be running: {name} was changed {idle}s ago"
+            ));
+        }
+        if evidence.is_backup_outdated() {
+            warnings
+                .push("the backup misses several runs; check each pool's desired size".to_owned());
+        }
+        if backup.is_some_and(|backup| backup.stop.is_some()) {
+            warnings.push(
+                "the backup's emergency stop stays in effect until `pooldeck stop --clear`"
+                    .to_owned(),
+            );
+        }
+        Self {
+            written: false,
+            fleet: evidence.fleet.to_string(),
+            backup: backup.map(|backup| UsedBackup {
+                server: backup.server.to_string(),
+                revision: backup.revision,
+                last_event: backup.last_event_at,
+            }),
+            next_epoch: recovery.epoch.0 + 1,
+            next_run: recovery.run.0 + 1,
+            pools: recovery
+                .pools
+                .values()
+                .map(RecoveredPoolOutput::new)
+                .collect(),
+            abandoned_runs: details(
+                backup.into_iter().flat_map(|backup| &backup.open_runs),
+                String::clone,
+            ),
+            cleanups: details(&recovery.cleanups, |cleanup| {
+                format!("pool {}: {}", cleanup.pool, cleanup.reason)
+            }),
+            maintenance: details(
+                backup.into_iter().flat_map(|backup| &backup.maintenance),
+                |window| format!("until {:.0}: {}", window.note.until, window.note.reason),
+            ),
+            conflicts: recovery.conflicts.clone(),
+            foreign: details(&recovery.foreign, String::clone),
+            warnings,
+            excluded,
+            blocked,
+            unlisted: details(&recovery.unlisted, |pool| format!("member of pool {pool}")),
+        }
+    }
 
-fn blocked_error(
-    evidence: &Evidence,
-    recovery: &Recovery,
-    blocked: &[(String, String)],
-) -> CliError {
-    let lines: Vec<String> = blocked
-        .iter()
-        .map(|(name, reason)| format!("{name}: {reason}"))
-        .collect();
-    let names = blocked.iter().map(|(name, _)| name.as_str());
-    let names: Vec<&str> = names
-        .filter(|it| !is_unlisted_node(evidence, recovery, it))
-        .collect();
-    let without = if names.is_empty() {
-        String::new()
-    } else {
-        let names = names.join(" ");
-        format!("; what is left out now cannot be recovered later: `--without {names}`")
-    };
-    CliError::Failed(format!(
-        "nothing was written, for what these hold is not known:\n{}\nhint: bring them up, or wait, and say it again{without}",
-        lines.join("\n")
-    ))
-}
-
-/// Explains a conflict with a captain that started during the preview.
-fn write_error(error: StoreError) -> CliError {
-    match error {
-        StoreError::Fenced { .. } | StoreError::Conflict(_) => CliError::Failed(
-            "somebody began to work with this store meanwhile, and nothing was written\nhint: end that captain, and say it again"
-                .to_owned(),
-        ),
-        other => other.into(),
+    fn blocked_error(&self) -> Option<Diagnostic> {
+        let names = |items: &[NamedDetail], separator: &str| {
+            items
+                .iter()
+                .map(|item| item.name.as_str())
+                .collect::<Vec<_>>()
+                .join(separator)
+        };
+        let (cause, hint) = if !self.unlisted.is_empty() {
+            (format!("not in the inventory: {}", names(&self.unlisted, ", ")), "add them to the inventory, or run `kubectl delete node` for servers that no longer exist".to_owned())
+        } else if !self.blocked.is_empty() {
+            (
+                format!("state unknown: {}", names(&self.blocked, ", ")),
+                format!(
+                    "fix or wait for them and retry, or leave them out of the recovered store with `--without {}`",
+                    names(&self.blocked, " ")
+                ),
+            )
+        } else {
+            return None;
+        };
+        Some(
+            Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                "recovery is blocked; nothing was written",
+            )
+            .with_cause(cause)
+            .with_hint(hint),
+        )
     }
 }
 
-pub fn preview_lines(evidence: &Evidence, recovery: &Recovery) -> Vec<String> {
+impl RecoveredPoolOutput {
+    fn new(recovered: &RecoveredPool) -> Self {
+        let pool = &recovered.pool;
+        let members = pool.members.iter().map(|(name, member)| RecoveredMember {
+            server: name.to_string(),
+            role: member.role.as_str(),
+            sources: recovered.member_sources[name].clone(),
+        });
+        Self {
+            name: pool.name.to_string(),
+            version: pool.version.clone(),
+            source: recovered.source,
+            desired_cores: pool.desired.cores,
+            desired_memory_bytes: pool.desired.memory.0,
+            size_inferred: recovered.size_inferred,
+            packages: pool.repos.packages.clone(),
+            images: pool.repos.images.clone(),
+            members: members.collect(),
+        }
+    }
+}
+
+fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> Vec<String> {
     let reachable = evidence
         .servers
         .values()
-        .filter(|it| it.facts.is_ok())
+        .filter(|host| host.facts.is_ok())
         .count();
+    let backup = output.backup.as_ref().map_or_else(
+        || "none".to_owned(),
+        |backup| {
+            let age = backup
+                .last_event
+                .map(|at| format!(", last run event {at:.0}"));
+            format!(
+                "revision {} from {}{}",
+                backup.revision,
+                backup.server,
+                age.unwrap_or_default()
+            )
+        },
+    );
     let mut lines = vec![
         format!(
-            "fleet {}: {reachable} of {} servers answer",
-            recovery.fleet,
+            "Fleet {}: {reachable} of {} servers reachable",
+            output.fleet,
             evidence.servers.len()
         ),
-        match &recovery.backup {
-            Some((server, revision)) => format!(
-                "copy of the store: {server}, revision {revision}{}",
-                backup_age(evidence)
-            ),
-            None => "copy of the store: none".to_owned(),
-        },
+        format!("State backup: {backup}"),
         format!(
-            "terms of captains were found up to {}; it goes on above {}, and runs are counted from {} on",
-            recovery.highest_epoch,
-            recovery.epoch,
-            recovery.run.0 + 1
+            "Next epoch: {}, next run: {}",
+            output.next_epoch, output.next_run
         ),
     ];
     lines.extend(
-        evidence
-            .rejected_backups
+        output
+            .warnings
             .iter()
-            .map(|(name, reason)| format!("a copy that cannot be read: {name}: {reason}")),
+            .map(|warning| format!("Warning: {warning}")),
     );
-    lines.extend(
-        recovery
-            .recent_activity
+    for (pool, recovered) in output.pools.iter().zip(recovery.pools.values()) {
+        let desired = recovered.pool.desired;
+        let origin = if pool.size_inferred {
+            "current capacity"
+        } else {
+            "from backup"
+        };
+        lines.extend([
+            String::new(),
+            format!(
+                "Pool {}: {} (from {})",
+                pool.name, pool.version, pool.source
+            ),
+            format!(
+                "  Desired size: {}, {} GiB ({origin})",
+                desired.cpus(),
+                gib(desired.memory)
+            ),
+        ]);
+        for (label, repo) in [("Packages", &pool.packages), ("Images", &pool.images)] {
+            lines.push(format!(
+                "  {label}: {} (from inventory)",
+                repo.as_deref().unwrap_or("default")
+            ));
+        }
+        let rows: Vec<[String; 3]> = pool
+            .members
             .iter()
-            .map(|reason| format!("the last captain may still live: {reason}")),
-    );
-    lines.extend(pool_tables(recovery));
-    section(
-        &mut lines,
-        "runs that were open:",
-        recovery.runs.values().map(run_line),
-    );
-    section(
-        &mut lines,
-        "owe their cleaning, and are cleaned when a captain is there:",
-        recovery
-            .cleanups
-            .iter()
-            .map(|(name, debt)| format!("{name} to {}: {}", debt.pool, debt.reason)),
-    );
-    section(
-        &mut lines,
-        "contradictions:",
-        recovery
-            .conflicts
-            .iter()
-            .map(|it| format!("{}: {}; {}", it.subject, it.finding, it.resolution)),
-    );
-    section(
-        &mut lines,
-        "pools that cannot be made again:",
-        recovery
-            .unrecoverable
-            .iter()
-            .map(|(name, reason)| format!("{name}: {reason}")),
-    );
-    section(
-        &mut lines,
-        "not known what they hold:",
-        recovery
-            .unreachable
-            .iter()
-            .map(|(name, reason)| format!("{name}: {reason}")),
-    );
-    section(
-        &mut lines,
-        "not ours, and left alone:",
-        recovery
-            .foreign
-            .iter()
-            .map(|(name, reason)| format!("{name}: {reason}")),
-    );
-    lines
-}
-
-/// Describes the age of the backup by its newest run event.
-fn backup_age(evidence: &Evidence) -> String {
-    let newest = last_event(evidence);
-    newest.map_or_else(String::new, |at| {
-        format!(
-            ", its last run moved at {}",
-            at.strftime("%-d %b %H:%M UTC")
-        )
-    })
-}
-
-fn last_event(evidence: &Evidence) -> Option<Timestamp> {
-    let runs = &evidence.backup.as_ref()?.snapshot.runs;
-    runs.values().map(|run| run.last_event_at).max()
-}
-
-fn pool_tables(recovery: &Recovery) -> Vec<String> {
-    if recovery.pools.is_empty() {
-        return vec!["pools: none".to_owned()];
-    }
-    let heading = [
-        ("POOL", Align::Left),
-        ("VERSION", Align::Left),
-        ("CPUs", Align::Right),
-        ("GiB", Align::Right),
-        ("ASKED FOR", Align::Left),
-        ("LEARNT FROM", Align::Left),
-    ];
-    let rows: Vec<[String; 6]> = recovery
-        .pools
-        .values()
-        .map(|it| {
-            let (actual, desired) = (it.pool.capacity(), it.pool.desired);
-            let sized = if it.size_inferred {
-                ", what it has now"
-            } else {
-                ""
-            };
-            [
-                it.pool.name.to_string(),
-                it.pool.version.clone(),
-                actual.cores.to_string(),
-                gib(actual.memory),
-                format!("{}, {} GiB{sized}", desired.cpus(), gib(desired.memory)),
-                it.source.to_owned(),
-            ]
-        })
-        .collect();
-    let mut lines = vec![String::new()];
-    lines.extend(table(heading, &rows));
-    let heading = [
-        ("SERVER", Align::Left),
-        ("POOL", Align::Left),
-        ("ROLE", Align::Left),
-        ("LEARNT FROM", Align::Left),
-    ];
-    let rows: Vec<[String; 4]> = recovery
-        .pools
-        .values()
-        .flat_map(|it| {
-            it.pool.members.iter().map(|(name, member)| {
+            .map(|member| {
+                let sources: Vec<String> = member.sources.iter().map(ToString::to_string).collect();
                 [
-                    name.to_string(),
-                    it.pool.name.to_string(),
-                    member.role.to_string(),
-                    it.member_sources.get(name).cloned().unwrap_or_default(),
+                    member.server.clone(),
+                    member.role.to_owned(),
+                    sources.join(", "),
                 ]
             })
-        })
-        .collect();
-    lines.push(String::new());
-    lines.extend(table(heading, &rows));
-    lines
-}
-
-fn run_line(it: &Carried) -> String {
-    let (id, title) = (it.run.id(), &it.run.plan().summary.title);
-    match &it.over {
-        Some(reason) => format!("{id} {title}: over, since {reason}"),
-        None => format!(
-            "{id} {title}: held{}; `pooldeck run resume {id}` shows its rest, `pooldeck run cancel {id}` ends it",
-            match it.behind {
-                0 => String::new(),
-                steps => format!(", {steps} of its steps were begun after the copy was made"),
-            }
-        ),
+            .collect();
+        let heading = ["SERVER", "ROLE", "SOURCES"].map(|title| (title, Align::Left));
+        lines.extend(table(heading, &rows).iter().map(|row| format!("  {row}")));
     }
-}
-
-fn section(lines: &mut Vec<String>, heading: &str, items: impl Iterator<Item = String>) {
-    let items: Vec<String> = items.map(|line| format!("  {line}")).collect();
-    if !items.is_empty() {
-        lines.extend([String::new(), heading.to_owned()]);
-        lines.extend(items);
-    }
-}
-
-pub fn result_lines(recovery: &Recovery) -> Vec<String> {
-    let mut lines = vec![format!(
-        "fleet {} has its store again: {}, {} still to be cleaned",
-        recovery.fleet.short(),
-        count(recovery.pools.len(), "pool"),
-        count(recovery.cleanups.len(), "server")
-    )];
-    let held = recovery.runs.values().filter(|it| it.over.is_none());
-    let held: Vec<String> = held
-        .map(|it| format!("`pooldeck run resume {}`", it.run.id()))
-        .collect();
-    if !held.is_empty() {
-        lines.push(format!("held: {}", held.join(", ")));
-    }
-    lines.push("hint: start the captain as before, or `pooldeck`; an older one is refused by every server that it tells".to_owned());
-    lines
-}
-
-pub fn document(
-    evidence: &Evidence,
-    recovery: &Recovery,
-    blocked: &[(String, String)],
-    written: bool,
-) -> Value {
-    let pools: Vec<Value> = recovery
-        .pools
-        .values()
-        .map(|it| {
-            let members: Vec<Value> = it
-                .pool
-                .members
-                .iter()
-                .map(|(name, member)| json!({ "server": name, "role": member.role, "learnt_from": it.member_sources.get(name) }))
-                .collect();
-            json!({
-                "name": it.pool.name,
-                "version": it.pool.version,
-                "capacity": super::json::capacity(it.pool.capacity()),
-                "asked": super::json::capacity(it.pool.desired),
-                "asked_is_what_it_has": it.size_inferred,
-                "learnt_from": it.source,
-                "members": members,
-            })
-        })
-        .collect();
-    let runs: Vec<Value> = recovery
-        .runs
-        .values()
-        .map(|it| json!({ "id": it.run.id(), "title": it.run.plan().summary.title, "over": it.over, "steps_behind": it.behind }))
-        .collect();
-    let debts: Vec<Value> = recovery
-        .cleanups
-        .iter()
-        .map(|(name, debt)| json!({ "server": name, "pool": debt.pool, "run": debt.run, "why": debt.reason }))
-        .collect();
-    let doubts: Vec<Value> = recovery
+    let conflicts = output
         .conflicts
         .iter()
-        .map(|it| json!({ "about": it.subject, "what": it.finding, "so": it.resolution }))
-        .collect();
-    let named = |all: &mut dyn Iterator<Item = (String, String)>| -> Vec<Value> {
-        all.map(|(name, reason)| json!({ "name": name, "why": reason }))
-            .collect()
-    };
-    json!({
-        "written": written,
-        "fleet": recovery.fleet,
-        "copy": recovery.backup.as_ref().map(|(server, revision)| json!({ "server": server, "revision": revision, "last_event": last_event(evidence) })),
-        "unread_copies": named(&mut evidence.rejected_backups.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
-        "epoch_found": recovery.highest_epoch,
-        "epoch_above": recovery.epoch,
-        "run_above": recovery.run,
-        "captain_may_live": recovery.recent_activity,
-        "pools": pools,
-        "runs": runs,
-        "debts": debts,
-        "contradictions": doubts,
-        "lost_pools": named(&mut recovery.unrecoverable.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
-        "unseen": named(&mut recovery.unreachable.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
-        "not_ours": named(&mut recovery.foreign.iter().map(|(name, reason)| (name.to_string(), reason.clone()))),
-        "blocked": named(&mut blocked.iter().cloned()),
-    })
+        .map(|conflict| (&conflict.subject, conflict));
+    let conflicts = details(conflicts, |conflict| {
+        format!("{} ({})", conflict.finding, conflict.resolution)
+    });
+    for (heading, items) in [
+        (
+            "Runs open in the backup (not resumed; repeat them if needed)",
+            &output.abandoned_runs,
+        ),
+        (
+            "Cleaned automatically when the captain starts",
+            &output.cleanups,
+        ),
+        (
+            "In maintenance according to the backup",
+            &output.maintenance,
+        ),
+        ("Conflicts", &conflicts),
+        ("Claimed by another fleet", &output.foreign),
+        ("Excluded with --without", &output.excluded),
+        ("State unknown", &output.blocked),
+        ("Missing from the inventory", &output.unlisted),
+    ] {
+        if !items.is_empty() {
+            lines.extend([String::new(), format!("{heading}:")]);
+            lines.extend(
+                items
+                    .iter()
+                    .map(|item| format!("  {}: {}", item.name, item.detail)),
+            );
+        }
+    }
+    // Text from a backup must not be able to add lines to the preview.
+    lines.iter().map(|line| line.replace('\n', " ")).collect()
 }

@@ -11,12 +11,15 @@ use secrecy::SecretString;
 use tokio::task::JoinSet;
 
 use crate::{
-    captain::{options::ControllerOptions, state::ControllerState, upload::run_upload},
-    model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
-    plan::RunsOn,
+    model::{
+        Diagnostic, PoolName, RunId, Script, ScriptVerb, Server, ServerName, script::exit,
+        script_output,
+    },
+    plan::script::RunEnv,
     run::Run,
-    ssh::{Transport, UnitName, UnitState},
-    store::{Revision, heartbeat::StateBackupStatus},
+    ssh::{Transport, UnitName, UnitState, upload::run_upload},
+    steps::RunsOn,
+    store::{Revision, Store, heartbeat::StateBackupStatus, snapshot::Snapshot},
 };
 
 /// Tolerates losing the controller's host and one server at the same time.
@@ -25,7 +28,7 @@ const REPLICAS: usize = 2;
 const BACKUP_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// Both ends hold the whole backup in memory, as base64.
-const MAX_BACKUP_BYTES: usize = 32 << 20;
+pub(super) const MAX_BACKUP_BYTES: usize = 32 << 20;
 
 /// Schedules store backups and tracks their results.
 #[derive(Debug, Default)]
@@ -41,7 +44,7 @@ pub struct StateBackup {
 }
 
 impl StateBackup {
-    /// Why the last backup failed, if it did.
+    /// Why the last backup failed, if latest did.
     pub fn last_error(&self) -> Option<String> {
         self.last_error.clone()
     }
@@ -55,8 +58,11 @@ impl StateBackup {
         let Some(revision) = self.sent_revision else {
             return;
         };
-        let same = self.latest.take().filter(|it| it.revision == revision);
-        let mut servers = same.map(|it| it.servers).unwrap_or_default();
+        let same = self
+            .latest
+            .take()
+            .filter(|latest| latest.revision == revision);
+        let mut servers = same.map(|latest| latest.servers).unwrap_or_default();
         servers.insert(server);
         self.latest = Some(StateBackupStatus {
             at,
@@ -65,12 +71,14 @@ impl StateBackup {
         });
     }
 
-    /// Collects finished uploads and starts a backup if one is due.
+    /// Collects finished uploads and starts a backup if one is due. `identity` supplies the
+    /// controller's script variables.
     pub fn tick<T: Transport>(
         &mut self,
-        state: &ControllerState,
+        store: &dyn Store,
+        snapshot: &Snapshot,
         transport: &Arc<T>,
-        options: &ControllerOptions,
+        identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
         now: Timestamp,
     ) {
         while let Some(done) = self.tasks.try_join_next() {
@@ -80,37 +88,40 @@ impl StateBackup {
                 Err(_) => (),
             }
         }
-        if !self.tasks.is_empty() || !self.is_due(state, now) {
+        if !self.tasks.is_empty() || !self.is_due(snapshot, now) {
             return;
         }
-        let servers = backup_hosts(state, now);
+        let servers = backup_hosts(snapshot, now);
         if servers.is_empty() {
             self.last_error = None;
             return;
         }
         self.last_attempt = Some(now);
-        let bytes = match state.store.export() {
+        let bytes = match store.export() {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return,
             Err(reason) => {
-                (self.backed_up, self.last_error) = (None, Some(reason.to_string()));
+                (self.backed_up, self.last_error) =
+                    (None, Some(Diagnostic::from(reason).summary()));
                 return;
             }
         };
         self.last_error = None;
-        self.backed_up = Some((state.snapshot.revision, finished_runs(state)));
-        self.sent_revision = Some(state.snapshot.revision);
+        self.backed_up = Some((snapshot.revision, finished_runs(snapshot)));
+        self.sent_revision = Some(snapshot.revision);
         if bytes.len() > MAX_BACKUP_BYTES {
             let megabytes = bytes.len() >> 20;
-            self.last_error = Some(format!("the store has {megabytes} MiB, too much to copy"));
+            self.last_error = Some(format!(
+                "the store is too large to back up ({megabytes} MiB)"
+            ));
             return;
         }
         let text = Arc::<str>::from(STANDARD.encode(&bytes));
         for server in servers {
-            let script = backup_script(state, options, &server, now);
+            let script = backup_script(snapshot, &identity, &server);
             let unit = UnitName(format!(
                 "pooldeck-{}-copy-{}",
-                state.snapshot.fleet.id, state.snapshot.revision
+                snapshot.fleet.id, snapshot.revision
             ));
             let (transport, text) = (Arc::clone(transport), Arc::clone(&text));
             self.tasks.spawn(async move {
@@ -120,31 +131,31 @@ impl StateBackup {
         }
     }
 
-    fn is_due(&self, state: &ControllerState, now: Timestamp) -> bool {
+    fn is_due(&self, snapshot: &Snapshot, now: Timestamp) -> bool {
         let since = self.last_attempt.map(|at| now.duration_since(at));
         let Some((revision, runs)) = self.backed_up else {
             return since.is_none_or(|since| RETRY_INTERVAL <= since);
         };
-        let open = state.snapshot.runs.values().any(Run::is_open);
+        let open = snapshot.runs.values().any(Run::is_open);
         let late = open && since.is_none_or(|since| BACKUP_INTERVAL <= since);
-        revision != state.snapshot.revision && (runs != finished_runs(state) || late)
+        revision != snapshot.revision && (runs != finished_runs(snapshot) || late)
     }
 }
 
-fn finished_runs(state: &ControllerState) -> usize {
-    let runs = state.snapshot.runs.values();
+fn finished_runs(snapshot: &Snapshot) -> usize {
+    let runs = snapshot.runs.values();
     runs.filter(|run| !run.is_open()).count()
 }
 
 /// Picks reachable members, preferring control planes and different pools.
-fn backup_hosts(state: &ControllerState, now: Timestamp) -> Vec<Server> {
-    let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
+fn backup_hosts(snapshot: &Snapshot, now: Timestamp) -> Vec<Server> {
+    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let usable = |server: &&Server| {
         let status = observed.servers.get(&server.name);
         let facts = status.and_then(|status| status.facts.as_ref());
         let claim = facts.and_then(|facts| facts.claim.as_ref());
         claim.is_some_and(|claim| claim.belongs_to(&fleet.id))
-            && state.snapshot.allows_background_work(&server.name, now)
+            && snapshot.allows_background_work(&server.name, now)
     };
     let pools = fleet.pools.values();
     let mut members: Vec<(usize, &Server)> = pools
@@ -163,17 +174,15 @@ fn backup_hosts(state: &ControllerState, now: Timestamp) -> Vec<Server> {
 }
 
 fn backup_script(
-    state: &ControllerState,
-    options: &ControllerOptions,
+    snapshot: &Snapshot,
+    identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
     server: &Server,
-    now: Timestamp,
 ) -> Script {
-    let snapshot = &state.snapshot;
     let last = snapshot.runs.keys().last().copied().unwrap_or(RunId(0));
     let pool = snapshot.fleet.pool_of(&server.name);
     let pool = pool.map(|pool| pool.name.clone());
-    let env = state.env(last, pool, &options.holder, now);
-    // No step reads the backup, so run it like a kubectl step, without the host lock.
+    let env = identity(last, pool);
+    // No step reads the backup, so run latest like a kubectl step, without the host lock.
     let script = env
         .script(
             "keep-copy",
@@ -183,7 +192,10 @@ fn backup_script(
         )
         .with("POOLDECK_STEP", &"copy")
         .with("POOLDECK_REVISION", &snapshot.revision);
-    state.bind_to_machine(script, &server.name)
+    match snapshot.fleet.machines.get(&server.name) {
+        Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),
+        None => script,
+    }
 }
 
 async fn upload_backup<T: Transport>(
@@ -194,16 +206,14 @@ async fn upload_backup<T: Transport>(
     text: &str,
 ) -> Result<(), String> {
     script.secret = Some(SecretString::from(text.to_owned()));
-    let mut last_line = String::new();
-    let mut line = |text: String| {
-        if !text.starts_with("hint:") {
-            last_line = text;
-        }
-    };
-    let result = run_upload(transport, server, unit, &script, &mut line).await;
+    let mut output = Vec::new();
+    let result = run_upload(transport, server, unit, &script, &mut |line| {
+        output.push(line)
+    })
+    .await;
     let reason = match result {
         Ok(UnitState::Finished { code: exit::OK, .. }) => return Ok(()),
-        Ok(_) => last_line,
+        Ok(_) => script_output::diagnose(&output.join("\n")).summary(),
         Err(error) => error.summary(),
     };
     Err(format!("{}: {reason}", server.name))

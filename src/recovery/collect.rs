@@ -4,9 +4,9 @@
 //! Collection is read-only and starts no units.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    os::unix::fs::OpenOptionsExt,
+    cmp::Reverse,
+    collections::BTreeMap,
+    io::{self, Write},
     time::Duration,
 };
 
@@ -17,286 +17,243 @@ use secrecy::ExposeSecret;
 use tokio::time::timeout;
 
 use super::{
-    ClusterDescription, Evidence, FetchedBackup, HostEvidence, HostHistory, highest_epoch,
-    select_fleet,
+    backup::MAX_BACKUP_BYTES,
+    evidence::{
+        ClaimedHost, ClusterDescription, Evidence, FetchedBackup, HostEvidence, HostHistory,
+        select_fleet,
+    },
 };
 use crate::{
     model::{
-        Epoch, FleetId, MachineId, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName,
-        script::exit,
+        Diagnostic, Facts, FleetId, MachineId, PoolName, RunId, Script, ScriptVerb, Server,
+        ServerName, script::exit, script_output,
     },
-    plan::{RunsOn, script::RunEnv},
-    ssh::{Transport, probe},
-    store::{Store, snapshot::Snapshot, sqlite::SqliteStore},
+    plan::script::RunEnv,
+    ssh::{Transport, TransportError, probe},
+    steps::RunsOn,
+    store::{snapshot::Snapshot, sqlite::SqliteStore},
 };
 
 const MAX_CONCURRENT_HOSTS: usize = 64;
 /// A server that connects but hangs counts as unreachable.
 const HOST_TIMEOUT: Duration = Duration::from_secs(15);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Small enough that a base64-encoded chunk fits the transport's output limit.
 const CHUNK_BYTES: usize = 512 << 10;
 
-/// Queries every listed server. `named` selects the fleet when the claims mention several.
+/// Queries every server of the inventory, and no others. `fleet_prefix` selects the fleet when the
+/// claims name several.
 ///
 /// # Errors
-/// If no single fleet can be identified.
+/// Fails if no single fleet can be identified.
 pub async fn collect_evidence<T: Transport>(
     transport: &T,
-    listed: &BTreeMap<ServerName, Server>,
-    named: Option<&str>,
+    inventory: &BTreeMap<ServerName, Server>,
+    fleet_prefix: Option<&str>,
+    use_backup: bool,
     now: impl Fn() -> Timestamp + Sync,
-) -> Result<Evidence, String> {
-    let servers = query_hosts(transport, listed.values().cloned().collect(), &now).await;
-    let fleet = select_fleet(&servers, named)?;
-    let mut found = Evidence {
+) -> Result<Evidence, Diagnostic> {
+    let now = &now;
+    let mut queries = Vec::new();
+    for (name, server) in inventory {
+        queries.push(async move {
+            let (facts, history) = match query_host(transport, server, now).await {
+                Ok((facts, history)) => (Ok(facts), history),
+                Err(error) => (Err(error), HostHistory::default()),
+            };
+            (
+                name.clone(),
+                HostEvidence {
+                    server: server.clone(),
+                    facts,
+                    history,
+                },
+            )
+        });
+    }
+    let servers = stream::iter(queries)
+        .buffer_unordered(MAX_CONCURRENT_HOSTS)
+        .collect()
+        .await;
+    let mut evidence = Evidence {
         at: now(),
-        fleet,
+        fleet: select_fleet(&servers, fleet_prefix)?,
         servers,
         backup: None,
         rejected_backups: Vec::new(),
         clusters: BTreeMap::new(),
     };
-    load_latest_backup(transport, &mut found).await;
-    let unlisted = unlisted_claimed_servers(&found);
-    found
-        .servers
-        .extend(query_hosts(transport, unlisted, &now).await);
-    found.clusters = describe_pools(transport, &found).await;
-    found.at = now();
-    Ok(found)
-}
-
-async fn query_hosts<T: Transport>(
-    transport: &T,
-    servers: Vec<Server>,
-    now: &(impl Fn() -> Timestamp + Sync),
-) -> BTreeMap<ServerName, HostEvidence> {
-    let queries = servers.into_iter().map(|server| async move {
-        let evidence = query_host(transport, server, now).await;
-        (evidence.server.name.clone(), evidence)
-    });
-    stream::iter(queries)
-        .buffer_unordered(MAX_CONCURRENT_HOSTS)
-        .collect()
-        .await
+    if use_backup {
+        load_latest_backup(transport, &mut evidence).await;
+    }
+    evidence.clusters = describe_pools(transport, &evidence).await;
+    evidence.at = now();
+    Ok(evidence)
 }
 
 async fn query_host<T: Transport>(
     transport: &T,
-    server: Server,
+    server: &Server,
     now: &(impl Fn() -> Timestamp + Sync),
-) -> HostEvidence {
-    let mut host_state = HostHistory::default();
-    let facts = async {
-        let probed = timeout(HOST_TIMEOUT, transport.probe(&server)).await;
-        let text = probed.map_err(|_| "it did not answer in time".to_owned())?;
-        let text = text.map_err(|error| error.to_string())?.text;
-        let (facts, _) = probe::parse(&text, now()).map_err(|error| error.to_string())?;
-        let script = read_only_script(
-            "witness",
-            ScriptVerb::Check,
-            &server,
-            None,
-            facts.machine.as_ref(),
-        );
-        match transport.check(&server, &script).await {
-            Ok(result) if result.code == exit::OK => {
-                host_state = HostHistory::parse(&result.output)
-            }
-            // Without a claim the server is not ours, so a lack of root access does not matter.
-            _ if facts.claim.is_none() => (),
-            Ok(result) => return Err(result.output),
-            Err(error) => return Err(error.to_string()),
-        }
-        Ok(facts)
-    };
-    let facts = facts.await;
-    HostEvidence {
+) -> Result<(Facts, HostHistory), String> {
+    let output = within(HOST_TIMEOUT, transport.probe(server)).await?;
+    let (facts, _) = probe::parse(&output.text, now()).map_err(|error| error.to_string())?;
+    // The fleet is not known yet. A check does not need it.
+    let env = RunEnv::new(FleetId(String::new()), RunId(0), None);
+    let script = read_only_script(
+        &env,
+        "witness",
+        ScriptVerb::Check,
         server,
-        facts,
-        history: host_state,
-    }
+        facts.machine.as_ref(),
+    );
+    let history = match within(SCRIPT_TIMEOUT, transport.check(server, &script)).await {
+        Ok(result) if result.code == exit::OK => HostHistory::parse(&result.output),
+        // Without a claim the server is not ours, so a lack of root access does not matter.
+        _ if facts.claim.is_none() => HostHistory::default(),
+        Ok(result) => return Err(script_output::diagnose(&result.output).summary()),
+        Err(error) => return Err(error),
+    };
+    Ok((facts, history))
 }
 
-/// Loads the latest readable backup and records an error for each unreadable one.
-async fn load_latest_backup<T: Transport>(transport: &T, found: &mut Evidence) {
-    let backups = found.servers.values().filter_map(|it| {
-        let (fleet, revision) = it.history.backup.as_ref()?;
-        (*fleet == found.fleet.0).then(|| (*revision, it.clone()))
-    });
-    let mut backups: Vec<(u64, HostEvidence)> = backups.collect();
-    backups.sort_by_key(|(revision, it)| (std::cmp::Reverse(*revision), it.server.name.clone()));
-    for (revision, it) in backups {
-        let backup = match download_backup(transport, found, &it).await {
-            Ok(bytes) => open_backup(&bytes, &found.fleet),
-            Err(reason) => Err(reason),
-        };
-        match backup {
-            Ok((snapshot, facts)) => {
-                found.backup = Some(FetchedBackup {
-                    server: it.server.name,
-                    revision,
-                    snapshot,
-                    records: facts,
-                });
+/// Loads the newest readable backup and records an error for each newer one.
+async fn load_latest_backup<T: Transport>(transport: &T, evidence: &mut Evidence) {
+    let mut candidates = Vec::new();
+    for claimed in evidence.claimed() {
+        if let Some(revision) = evidence.own_counter(claimed.host.history.backup.as_ref()) {
+            candidates.push((Reverse(revision), claimed.host.server.name.clone()));
+        }
+    }
+    candidates.sort();
+    for (Reverse(revision), name) in candidates {
+        let bytes = download_backup(transport, evidence, &evidence.servers[&name]).await;
+        match bytes.and_then(|bytes| open_backup(&bytes, &evidence.fleet)) {
+            Ok(snapshot) => {
+                evidence.backup = Some(FetchedBackup::new(name, revision, snapshot));
                 return;
             }
-            Err(reason) => found.rejected_backups.push((it.server.name, reason)),
+            Err(reason) => evidence.rejected_backups.push((name, reason)),
         }
     }
 }
 
-/// Downloads a backup in chunks. Fails if it is replaced during the download.
+/// Downloads a backup in chunks. Each chunk is a `FLEET REVISION SIZE` line followed by base64.
 async fn download_backup<T: Transport>(
     transport: &T,
-    found: &Evidence,
-    it: &HostEvidence,
+    evidence: &Evidence,
+    host: &HostEvidence,
 ) -> Result<Vec<u8>, String> {
+    let env = fleet_env(evidence, None);
     let mut bytes: Vec<u8> = Vec::new();
-    let mut header = None;
+    let mut first_header = None;
     loop {
-        let identity = Some((&found.fleet, highest_epoch(found), None));
         let script = read_only_script(
+            &env,
             "fetch-copy",
             ScriptVerb::Fetch,
-            &it.server,
-            identity,
-            it.machine(),
+            &host.server,
+            host.machine(),
         )
         .with("POOLDECK_FROM", &bytes.len())
         .with("POOLDECK_COUNT", &CHUNK_BYTES);
-        let page = transport.fetch(&it.server, &script).await;
-        let page = page.map_err(|error| error.to_string())?;
-        let (first, rest) = page.expose_secret().split_once('\n').unwrap_or_default();
-        if header.get_or_insert_with(|| first.to_owned()) != first {
-            return Err("another copy took its place while it was read".to_owned());
+        let output = within(SCRIPT_TIMEOUT, transport.fetch(&host.server, &script)).await?;
+        let (header, body) = output.expose_secret().split_once('\n').unwrap_or_default();
+        if first_header.get_or_insert_with(|| header.to_owned()) != header {
+            return Err("replaced during the download".to_owned());
         }
-        let size = first.split_whitespace().nth(2);
+        let size = header.split_whitespace().nth(2);
         let size: usize = size
-            .and_then(|it| it.parse().ok())
-            .ok_or("it has no size")?;
-        let chunk = STANDARD.decode(rest.trim());
-        let chunk = chunk.map_err(|error| format!("it is no base64: {error}"))?;
-        if chunk.is_empty() && bytes.len() < size {
-            return Err("it ends too early".to_owned());
+            .and_then(|size| size.parse().ok())
+            .ok_or("invalid header")?;
+        if size > MAX_BACKUP_BYTES {
+            return Err(format!("{size} bytes exceeds the size limit"));
         }
-        bytes.extend(chunk);
-        if size <= bytes.len() {
+        let chunk = STANDARD
+            .decode(body.trim())
+            .map_err(|error| format!("invalid base64: {error}"))?;
+        bytes.extend(&chunk);
+        if bytes.len() >= size {
             return Ok(bytes);
         }
+        if chunk.len() < CHUNK_BYTES {
+            return Err("truncated".to_owned());
+        }
     }
 }
 
-/// Opens a backup as a temporary SQLite store and returns its snapshot and raw records.
-fn open_backup(
-    bytes: &[u8],
-    fleet: &FleetId,
-) -> Result<(Snapshot, BTreeMap<String, String>), String> {
-    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let file = directory.path().join("copy.db");
-    let mut options = fs::OpenOptions::new();
-    let created = options.create_new(true).write(true).mode(0o600).open(&file);
-    created
-        .and_then(|mut created| std::io::Write::write_all(&mut created, bytes))
-        .map_err(|error| error.to_string())?;
-    let all = || {
-        let store = SqliteStore::open(&file)?;
-        Ok((Snapshot::read(&store)?, store.list("")?))
+fn open_backup(bytes: &[u8], fleet: &FleetId) -> Result<Snapshot, String> {
+    let save = || {
+        let dir = tempfile::tempdir()?;
+        let mut file = tempfile::NamedTempFile::new_in(&dir)?;
+        file.write_all(bytes)?;
+        io::Result::Ok((dir, file))
     };
-    let read: Result<_, crate::store::StoreError> = all();
-    let (snapshot, all) = read.map_err(|error| error.to_string())?;
+    let (_dir, file) = save().map_err(|error| error.to_string())?;
+    let snapshot = SqliteStore::open_read_only(file.path())
+        .and_then(|store| Snapshot::read(&store))
+        .map_err(|error| Diagnostic::from(error).summary())?;
     if snapshot.fleet.id != *fleet {
-        return Err(format!("it is a copy of fleet {}", snapshot.fleet.id));
+        return Err(format!("belongs to fleet {}", snapshot.fleet.id));
     }
-    let facts = all.into_iter().map(|(key, it)| (key, it.value));
-    Ok((snapshot, facts.collect()))
+    Ok(snapshot)
 }
 
-/// Servers that are claimed in the backup but missing from the inventory, at their last known
-/// address.
-fn unlisted_claimed_servers(found: &Evidence) -> Vec<Server> {
-    let Some(backup) = &found.backup else {
-        return Vec::new();
-    };
-    let fleet = &backup.snapshot.fleet;
-    let members = fleet.pools.values().flat_map(|pool| pool.members.keys());
-    let claimed = members
-        .chain(fleet.pending_cleanups.keys())
-        .chain(fleet.busy.keys());
-    let missing: BTreeSet<&ServerName> = claimed
-        .filter(|name| !found.servers.contains_key(*name))
-        .collect();
-    let servers = missing
-        .into_iter()
-        .filter_map(|name| fleet.servers.get(name));
-    servers.cloned().collect()
-}
-
-/// Asks each server claimed as a control plane to describe its pool.
+/// Queries the API server on each host that is claimed as a control plane.
 async fn describe_pools<T: Transport>(
     transport: &T,
-    found: &Evidence,
+    evidence: &Evidence,
 ) -> BTreeMap<ServerName, Result<ClusterDescription, String>> {
-    let mut control_planes: Vec<(HostEvidence, PoolName)> = Vec::new();
-    for it in found.servers.values() {
-        let claim = it.claim().filter(|claim| claim.belongs_to(&found.fleet));
-        let Some(claim) = claim.filter(|claim| claim.role == Role::ControlPlane.as_str()) else {
-            continue;
-        };
-        if let Ok(pool) = claim.pool.parse() {
-            control_planes.push((it.clone(), pool));
-        }
+    let mut queries = Vec::new();
+    for claimed in evidence.claimed().filter(ClaimedHost::is_control_plane) {
+        let (server, pool) = (&claimed.host.server, claimed.pool);
+        let env = fleet_env(evidence, Some(pool.clone()));
+        let script = read_only_script(
+            &env,
+            "describe-pool",
+            ScriptVerb::Fetch,
+            server,
+            Some(claimed.machine),
+        );
+        queries.push(async move {
+            let output = within(SCRIPT_TIMEOUT, transport.fetch(server, &script)).await;
+            let cluster =
+                output.and_then(|output| ClusterDescription::parse(output.expose_secret(), &pool));
+            (server.name.clone(), cluster)
+        });
     }
-    let identity = (found.fleet.clone(), highest_epoch(found));
-    let queries = control_planes.into_iter().map(|(it, pool)| {
-        let identity = identity.clone();
-        async move {
-            let describe_pools = describe_pool(transport, &identity, &it, &pool).await;
-            (it.server.name, describe_pools)
-        }
-    });
     stream::iter(queries)
         .buffer_unordered(MAX_CONCURRENT_HOSTS)
         .collect()
         .await
 }
 
-async fn describe_pool<T: Transport>(
-    transport: &T,
-    (fleet, epoch): &(FleetId, Epoch),
-    it: &HostEvidence,
-    pool: &PoolName,
-) -> Result<ClusterDescription, String> {
-    let identity = Some((fleet, *epoch, Some(pool)));
-    let script = read_only_script(
-        "describe-pool",
-        ScriptVerb::Fetch,
-        &it.server,
-        identity,
-        it.machine(),
-    );
-    let output = timeout(HOST_TIMEOUT * 3, transport.fetch(&it.server, &script)).await;
-    match output {
-        Ok(Ok(output)) => ClusterDescription::parse(output.expose_secret(), pool),
-        Ok(Err(error)) => Err(error.summary()),
-        Err(_) => Err("it did not answer in time".to_owned()),
+/// Awaits a transport call and reduces a failure or timeout to one line for the report.
+async fn within<V>(
+    limit: Duration,
+    call: impl Future<Output = Result<V, TransportError>>,
+) -> Result<V, String> {
+    match timeout(limit, call).await {
+        Ok(result) => result.map_err(|error| error.summary()),
+        Err(_) => Err(format!("timed out after {}s", limit.as_secs())),
     }
 }
 
-/// Builds a read-only script. The fleet ID and epoch let it pass the fence without raising it.
+/// The highest known epoch lets a script pass the fence without raising it.
+fn fleet_env(evidence: &Evidence, pool: Option<PoolName>) -> RunEnv {
+    RunEnv {
+        epoch: evidence.highest_epoch(),
+        ..RunEnv::new(evidence.fleet.clone(), RunId(0), pool)
+    }
+}
+
 fn read_only_script(
+    env: &RunEnv,
     name: &'static str,
     verb: ScriptVerb,
     server: &Server,
-    identity: Option<(&FleetId, Epoch, Option<&PoolName>)>,
     machine: Option<&MachineId>,
 ) -> Script {
-    let no_fleet = FleetId(String::new());
-    let (fleet, epoch, pool) = identity.unwrap_or((&no_fleet, Epoch(0), None));
-    let env = RunEnv {
-        epoch,
-        ..RunEnv::new(fleet.clone(), RunId(0), pool.cloned())
-    };
     let script = env
         .script(name, verb, &server.name, RunsOn::ControlPlane)
         .with("POOLDECK_STEP", &name);

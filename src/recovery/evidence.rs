@@ -1,17 +1,19 @@
 //! The input to recovery: what hosts, clusters and the state backup report, and the parsers for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 
 use crate::{
     model::{
-        Bytes, Capacity, Claim, Facts, FleetId, MachineId, PoolName, Role, RunId, Server,
-        ServerName,
+        Bytes, Capacity, Claim, Epoch, Facts, FleetId, MachineId, Maintenance, Member, PoolName,
+        Role, RunId, Server, ServerName,
+        error::{Diagnostic, ErrorKind},
+        plural::count,
     },
     plan::StepId,
-    store::snapshot::Snapshot,
+    store::{record::EmergencyStop, snapshot::Snapshot},
 };
 
 /// Everything collected about a fleet whose store was lost.
@@ -19,7 +21,7 @@ use crate::{
 pub struct Evidence {
     pub at: Timestamp,
     pub fleet: FleetId,
-    /// Every server that was contacted, by inventory name.
+    /// Every server of the inventory.
     pub servers: BTreeMap<ServerName, HostEvidence>,
     /// The newest usable state backup.
     pub backup: Option<FetchedBackup>,
@@ -65,14 +67,47 @@ pub struct AppliedStep {
     pub verb: String,
 }
 
-/// A state backup downloaded from a host.
+/// The parts of a downloaded state backup that recovery may use. All of it can be forged, so do
+/// not add anything that selects code to run or hosts to connect to.
 #[derive(Debug, Clone)]
 pub struct FetchedBackup {
     pub server: ServerName,
     pub revision: u64,
-    pub snapshot: Snapshot,
-    /// The raw records, by key.
-    pub records: BTreeMap<String, String>,
+    pub epoch: u64,
+    pub last_run: u64,
+    pub last_event_at: Option<Timestamp>,
+    /// Titles of the runs that were open, for display only.
+    pub open_runs: BTreeMap<RunId, String>,
+    pub pools: BTreeMap<PoolName, BackupPool>,
+    pub maintenance: BTreeMap<ServerName, Maintenance>,
+    pub stop: Option<EmergencyStop>,
+}
+
+/// A pool's record in a backup, without its repositories and protection setting.
+#[derive(Debug, Clone)]
+pub struct BackupPool {
+    pub desired: Capacity,
+    pub env: Option<String>,
+    pub version: String,
+    pub pod_cidr: Ipv4Net,
+    pub service_cidr: Ipv4Net,
+    pub members: BTreeMap<ServerName, Member>,
+    /// Members that an open run had reserved. They may not have finished joining.
+    pub changing: BTreeSet<ServerName>,
+    /// CIDR indexes of members and of servers pending cleanup.
+    pub cidr_indexes: BTreeMap<MachineId, u16>,
+    pub retired_cidr_indexes: BTreeSet<u16>,
+}
+
+/// A reachable host with a valid claim of the fleet.
+pub(super) struct ClaimedHost<'a> {
+    /// The name in the claim, which is also the node name.
+    pub name: ServerName,
+    pub pool: PoolName,
+    pub machine: &'a MachineId,
+    pub claim: &'a Claim,
+    pub facts: &'a Facts,
+    pub host: &'a HostEvidence,
 }
 
 /// A cluster as described by its API server (`assets/steps/describe-pool.sh`).
@@ -97,6 +132,183 @@ pub struct NodeDescription {
     pub address: std::net::IpAddr,
     pub role: Role,
     pub capacity: Capacity,
+}
+
+impl Evidence {
+    pub(super) fn claimed(&self) -> impl Iterator<Item = ClaimedHost<'_>> {
+        self.servers.values().filter_map(|host| {
+            let claim = host.claim().filter(|claim| claim.belongs_to(&self.fleet))?;
+            Some(ClaimedHost {
+                name: claim
+                    .server
+                    .parse()
+                    .unwrap_or_else(|_| host.server.name.clone()),
+                pool: claim.pool.parse().ok()?,
+                machine: host.machine()?,
+                claim,
+                facts: host.facts.as_ref().ok()?,
+                host,
+            })
+        })
+    }
+
+    /// Finds a reachable host by machine ID. Among duplicates, prefers the name in the claim.
+    pub(super) fn host_of(&self, machine: &MachineId) -> Option<&HostEvidence> {
+        self.servers
+            .values()
+            .filter(|host| host.machine() == Some(machine))
+            .min_by_key(|host| {
+                host.claim()
+                    .is_none_or(|claim| claim.server != host.server.name.as_str())
+            })
+    }
+
+    /// Returns a pool other than `pool` whose cluster has a node with this name or machine ID.
+    pub(super) fn other_pool_with(
+        &self,
+        pool: &PoolName,
+        name: &ServerName,
+        machine: &MachineId,
+    ) -> Option<&str> {
+        self.clusters.iter().find_map(|(host, cluster)| {
+            let other = self.servers.get(host)?.claim()?.pool.as_str();
+            let mut nodes = cluster.as_ref().ok()?.nodes.iter();
+            (other != pool.as_str()
+                && nodes.any(|node| node.name == *name || node.machine == *machine))
+            .then_some(other)
+        })
+    }
+
+    /// Returns the highest epoch of this fleet in any claim, fence file or the backup.
+    pub fn highest_epoch(&self) -> Epoch {
+        let fenced = self
+            .servers
+            .values()
+            .filter_map(|host| self.own_counter(host.history.epoch.as_ref()));
+        let claimed = self.claimed().map(|host| host.claim.epoch);
+        let backup = self.backup.as_ref().map(|backup| backup.epoch);
+        Epoch(highest(fenced.chain(claimed).chain(backup)))
+    }
+
+    pub(super) fn highest_revision(&self) -> u64 {
+        highest(
+            self.servers
+                .values()
+                .filter_map(|host| self.own_counter(host.history.backup.as_ref())),
+        )
+    }
+
+    pub(super) fn highest_run(&self) -> u64 {
+        let logged = self.servers.values().map(|host| host.history.last_run);
+        let backup = self.backup.as_ref().map(|backup| backup.last_run);
+        highest(logged.chain(backup)).max(self.latest_run_on_hosts())
+    }
+
+    /// Returns whether the backup misses several runs. One is normally uploaded after each.
+    pub fn is_backup_outdated(&self) -> bool {
+        self.backup
+            .as_ref()
+            .is_some_and(|backup| backup.last_run.saturating_add(1) < self.latest_run_on_hosts())
+    }
+
+    fn latest_run_on_hosts(&self) -> u64 {
+        let applied = self
+            .servers
+            .values()
+            .flat_map(|host| host.applied(&self.fleet));
+        let claimed = self
+            .claimed()
+            .filter_map(|host| host.claim.run.parse().ok());
+        highest(applied.map(|step| step.run.0).chain(claimed))
+    }
+
+    /// Returns the number of a `(fleet, number)` pair if it belongs to this fleet.
+    pub(super) fn own_counter(&self, counter: Option<&(String, u64)>) -> Option<u64> {
+        counter
+            .filter(|(fleet, _)| *fleet == self.fleet.0)
+            .map(|(_, number)| *number)
+    }
+}
+
+/// Ignores values so large that counting on from them could overflow an SQLite integer. An
+/// unreadable claim reports such an epoch.
+fn highest(counters: impl Iterator<Item = u64>) -> u64 {
+    counters
+        .filter(|counter| *counter < u64::MAX / 4)
+        .max()
+        .unwrap_or(0)
+}
+
+impl FetchedBackup {
+    pub(super) fn new(server: ServerName, revision: u64, snapshot: Snapshot) -> Self {
+        let (fleet, runs) = (snapshot.fleet, snapshot.runs);
+        let mut pools = BTreeMap::new();
+        for (name, pool) in fleet.pools {
+            let members = pool
+                .members
+                .values()
+                .map(|member| (member.machine.clone(), member.cidr_index));
+            let cleanups = fleet
+                .pending_cleanups
+                .values()
+                .filter(|cleanup| cleanup.pool == name)
+                .filter_map(|cleanup| Some((cleanup.machine.clone(), cleanup.cidr_index?)));
+            let changing = pool
+                .members
+                .keys()
+                .filter(|name| fleet.busy.contains_key(*name));
+            let pool = BackupPool {
+                cidr_indexes: members.chain(cleanups).collect(),
+                changing: changing.cloned().collect(),
+                desired: pool.desired,
+                env: pool.env,
+                version: pool.version,
+                pod_cidr: pool.pod_cidr,
+                service_cidr: pool.service_cidr,
+                members: pool.members,
+                retired_cidr_indexes: pool.retired_cidr_indexes,
+            };
+            pools.insert(name, pool);
+        }
+        let last_run = runs
+            .keys()
+            .copied()
+            .chain(snapshot.recovered.map(|record| record.run))
+            .max();
+        let open = runs.values().filter(|run| run.is_open());
+        Self {
+            server,
+            revision,
+            epoch: snapshot.lease.map_or(0, |lease| lease.epoch.0),
+            last_run: last_run.map_or(0, |run| run.0),
+            last_event_at: runs.values().map(|run| run.last_event_at).max(),
+            open_runs: open
+                .map(|run| (run.id(), run.plan().summary.title.clone()))
+                .collect(),
+            pools,
+            maintenance: fleet.maintenance_windows,
+            stop: snapshot.stop,
+        }
+    }
+}
+
+impl ClaimedHost<'_> {
+    pub fn is_control_plane(&self) -> bool {
+        self.claim.role == Role::ControlPlane.as_str()
+    }
+
+    /// Returns whether this host has the member's name, machine ID, role and address.
+    pub fn confirms(&self, name: &ServerName, member: &Member) -> bool {
+        let mut addresses = self
+            .facts
+            .addresses
+            .iter()
+            .filter_map(|cidr| cidr.parse::<ipnet::IpNet>().ok());
+        self.name == *name
+            && *self.machine == member.machine
+            && self.claim.role == member.role.as_str()
+            && addresses.any(|cidr| cidr.addr() == member.address)
+    }
 }
 
 impl HostEvidence {
@@ -159,18 +371,18 @@ impl ClusterDescription {
         let field = |prefix: &[&str]| {
             let mut matching = lines.iter().filter(|line| line.starts_with(prefix));
             let value = matching.find_map(|line| line.get(prefix.len()));
-            let missing = || format!("its API does not say `{}`", prefix.join(" "));
+            let missing = || format!("the cluster description lacks `{}`", prefix.join(" "));
             value.map(ToString::to_string).ok_or_else(missing)
         };
         let cidr = |key: &str| {
             let text = field(&["config", key])?;
             let cidr = text.parse();
-            cidr.map_err(|_| format!("`{key}` of its API is `{text}`, which is no range"))
+            cidr.map_err(|_| format!("invalid {key} CIDR `{text}`"))
         };
         let endpoint = field(&["config", "controlPlaneEndpoint"])?;
         if !endpoint.starts_with(&format!("{pool}.pooldeck.internal:")) {
             return Err(format!(
-                "the cluster on it is `{endpoint}`, not pool `{pool}`"
+                "endpoint `{endpoint}` does not belong to pool `{pool}`"
             ));
         }
         Ok(Self {
@@ -183,10 +395,21 @@ impl ClusterDescription {
                 .filter(|line| line[..].first() == Some(&"node"))
                 .map(|line| {
                     parse_node(line)
-                        .ok_or_else(|| format!("`{}` is no node of ours", line.join(" ")))
+                        .ok_or_else(|| format!("invalid node entry `{}`", line.join(" ")))
                 })
                 .collect::<Result<_, _>>()?,
         })
+    }
+
+    /// Returns the position of the node's /24 within the cluster's pod CIDR.
+    pub fn cidr_index(&self, node: &NodeDescription) -> Option<u16> {
+        let own = node.pod_cidr?;
+        let index = self
+            .pod_cidr
+            .subnets(24)
+            .ok()?
+            .position(|cidr| cidr == own)?;
+        u16::try_from(index).ok()
     }
 
     pub fn node_of(&self, machine: &MachineId) -> Option<&NodeDescription> {
@@ -227,7 +450,7 @@ fn parse_memory(text: &str) -> Option<Bytes> {
 pub fn select_fleet(
     servers: &BTreeMap<ServerName, HostEvidence>,
     prefix: Option<&str>,
-) -> Result<FleetId, String> {
+) -> Result<FleetId, Diagnostic> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for claim in servers.values().filter_map(HostEvidence::claim) {
         // An unreadable claim has no fleet ID.
@@ -237,33 +460,27 @@ pub fn select_fleet(
     }
     let wanted = |fleet: &&str| prefix.is_none_or(|prefix| fleet.starts_with(prefix));
     let matching: Vec<&str> = counts.keys().copied().filter(wanted).collect();
-    match (matching.as_slice(), prefix) {
-        ([only], _) => Ok(FleetId((*only).to_owned())),
-        ([], None) => Err(
-            "no server that answers is claimed by a fleet: there is nothing to recover\nhint: `pooldeck` begins a new fleet"
-                .to_owned(),
+    let error = match (matching.as_slice(), prefix) {
+        ([only], _) => return Ok(FleetId((*only).to_owned())),
+        ([], Some(prefix)) if !counts.is_empty() => Diagnostic::new(
+            ErrorKind::NotFound,
+            format!("no reachable server is claimed by fleet `{prefix}`"),
         ),
-        ([], Some(prefix)) => Err(format!(
-            "no server that answers is claimed by fleet `{prefix}`\nhint: {}",
-            format_counts(&counts)
-        )),
-        (_, _) => Err(format!(
-            "servers are claimed by more than one fleet: {}\nhint: name yours with `--fleet ID`; the servers of the others stay `not ours`",
-            format_counts(&counts)
-        )),
-    }
-}
-
-fn format_counts(counts: &BTreeMap<&str, usize>) -> String {
-    let parts = counts
+        ([], _) => {
+            let message = "there is nothing to recover: no reachable server has a claim";
+            return Err(Diagnostic::new(ErrorKind::NotFound, message)
+                .with_hint("check the inventory and SSH access"));
+        }
+        _ => Diagnostic::new(
+            ErrorKind::Conflict,
+            "the servers are claimed by more than one fleet",
+        ),
+    };
+    let fleets: Vec<String> = counts
         .iter()
-        .map(|(fleet, count)| format!("{fleet} holds {count}"));
-    let parts: Vec<String> = parts.collect();
-    if parts.is_empty() {
-        "no fleet holds a server that answers".to_owned()
-    } else {
-        parts.join(", ")
-    }
+        .map(|(fleet, servers)| format!("{fleet} ({})", count(*servers, "server")))
+        .collect();
+    Err(error.with_hint(format!("pass `--fleet` with one of: {}", fleets.join(", "))))
 }
 
 #[cfg(test)]

@@ -2,135 +2,103 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{RECOVERED, Recovery, RecoveryRecord, evidence::Evidence};
+use super::{Evidence, Recovery};
 use crate::{
-    model::{MachineId, Server, ServerName, plural::count},
+    model::{
+        Server,
+        error::{Diagnostic, ErrorKind},
+        plural::count,
+    },
     store::{
         RestoredState, Revision, Store, StoreError, json,
-        metadata::{ACKNOWLEDGED, MAINTENANCE},
-        record::{ServerRecord, key},
+        metadata::maintenance_key,
+        record::{RecoveryRecord, ServerRecord, key},
         snapshot::Snapshot,
     },
 };
 
-const KEPT: [&str; 4] = [key::RUNS, key::STOP, ACKNOWLEDGED, MAINTENANCE];
-
-pub fn existing_state(snapshot: &Snapshot) -> Option<String> {
+/// Fails if the store has pools, runs or pending cleanups, which recovery would overwrite.
+pub fn require_empty(snapshot: &Snapshot) -> Result<(), Diagnostic> {
     let fleet = &snapshot.fleet;
-    let (pools, runs, debts) = (
-        fleet.pools.len(),
-        snapshot.runs.len(),
-        fleet.pending_cleanups.len(),
+    if fleet.pools.is_empty() && fleet.pending_cleanups.is_empty() && snapshot.runs.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} is not empty: it has {}, {} and {}",
+        snapshot.location,
+        count(fleet.pools.len(), "pool"),
+        count(snapshot.runs.len(), "run"),
+        count(fleet.pending_cleanups.len(), "pending cleanup"),
     );
-    (0 < pools + runs + debts).then(|| {
-        let (pools, runs, debts) = (
-            count(pools, "pool"),
-            count(runs, "run"),
-            count(debts, "debt"),
-        );
-        format!(
-            "{} holds fleet {} already: {pools}, {runs}, {debts}\nhint: it is not lost; to make it again all the same, move that store away together with its `-wal` and `-shm`, or name another place with `--store`",
-            snapshot.location, fleet.id
-        )
-    })
+    Err(
+        Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(
+            "move the database and its `-wal` and `-shm` files aside, or choose another `--store`",
+        ),
+    )
 }
 
+/// Replaces the store's contents in one transaction.
+///
+/// # Errors
+/// Fails if a controller holds the lease, or if the store has changed since revision `expected`,
+/// at which it passed [`require_empty`].
 pub fn write(
     store: &dyn Store,
-    read: Revision,
+    expected: Revision,
     evidence: &Evidence,
     recovery: &Recovery,
     by: &str,
 ) -> Result<(), StoreError> {
-    let lost = RestoredState {
-        fleet: recovery.fleet.clone(),
-        epoch: recovery.epoch,
-        revision: recovery.revision,
-        records: facts(evidence, recovery, by)?,
-    };
-    store.restore(read, &lost)
-}
-
-fn facts(
-    evidence: &Evidence,
-    recovery: &Recovery,
-    by: &str,
-) -> Result<BTreeMap<String, String>, StoreError> {
-    let copied = evidence.backup.iter().flat_map(|copy| &copy.records);
-    let mut facts: BTreeMap<String, String> = copied
-        .filter(|(name, _)| KEPT.iter().any(|kept| name.starts_with(kept)))
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect();
-    for carried in recovery.runs.values() {
-        let first = carried.run.events - carried.news.len();
-        for (number, event) in (first..).zip(&carried.news) {
-            facts.insert(key::event(carried.run.id(), number), json(event)?);
+    let mut records = BTreeMap::new();
+    // Both of these only hold work back, so they are safe to take from a backup.
+    if let Some(backup) = &evidence.backup {
+        if let Some(stop) = &backup.stop {
+            records.insert(key::STOP.to_owned(), json(stop)?);
+        }
+        for (name, window) in &backup.maintenance {
+            records.insert(maintenance_key(name), json(window)?);
         }
     }
-    for (name, remade) in &recovery.pools {
-        facts.insert(key::pool(name), json(&remade.pool)?);
+    let mut machines = BTreeMap::new();
+    for (name, cleanup) in &recovery.cleanups {
+        machines.insert(name, &cleanup.machine);
     }
-    for (name, record) in &recovery.records {
-        facts.insert(key::server(name), json(record)?);
+    for (name, recovered) in &recovery.pools {
+        records.insert(key::pool(name), json(&recovered.pool)?);
+        let members = recovered.pool.members.iter();
+        machines.extend(members.map(|(name, member)| (name, &member.machine)));
     }
-    let claimed: BTreeSet<ServerName> = evidence.claimed().map(|it| it.name).collect();
-    let untold = recovery.records.keys();
-    let untold = untold.filter(|name| claimed.contains(*name) || recovery.accounts_for(name));
-    let recovered = RecoveryRecord {
-        at: recovery.at,
+    let mut unfenced = BTreeSet::new();
+    for (name, machine) in machines {
+        let host = evidence
+            .host_of(machine)
+            .or_else(|| evidence.servers.get(name));
+        let record = ServerRecord {
+            machine: Some(machine.clone()),
+            generation: recovery.revision,
+            pending_cleanup: recovery.cleanups.get(name).cloned(),
+            // The node name is kept even if the inventory has renamed the host.
+            last_inventory_entry: host.map(|host| Server {
+                name: name.clone(),
+                ..host.server.clone()
+            }),
+            ..ServerRecord::default()
+        };
+        records.insert(key::server(name), json(&record)?);
+        unfenced.insert(name.clone());
+    }
+    let record = RecoveryRecord {
+        at: evidence.at,
         by: by.to_owned(),
         run: recovery.run,
-        unfenced: untold.cloned().collect(),
+        unfenced,
     };
-    facts.insert(RECOVERED.to_owned(), json(&recovered)?);
-    Ok(facts)
-}
-
-pub(super) fn records(evidence: &Evidence, recovery: &mut Recovery) {
-    let copy = evidence.backup.as_ref();
-    let mut records = copy.map_or_else(BTreeMap::new, |copy| copy.snapshot.records.clone());
-    for record in records.values_mut() {
-        record.generation += 1;
-        (record.busy, record.pending_cleanup) = (None, None);
-    }
-    for (name, run) in recovery.bound() {
-        let record = records.entry(name.clone()).or_default();
-        record.busy = Some(run);
-        let debt = copy.and_then(|copy| copy.snapshot.fleet.pending_cleanups.get(name));
-        record.pending_cleanup = debt.cloned();
-    }
-    for (name, debt) in &recovery.cleanups {
-        if record_of(&mut records, evidence, name, &debt.machine)
-            .busy
-            .is_none()
-        {
-            records.entry(name.clone()).or_default().pending_cleanup = Some(debt.clone());
-        }
-    }
-    for remade in recovery.pools.values() {
-        for (name, member) in &remade.pool.members {
-            record_of(&mut records, evidence, name, &member.machine);
-        }
-    }
-    recovery.records = records;
-}
-
-fn record_of<'a>(
-    records: &'a mut BTreeMap<ServerName, ServerRecord>,
-    evidence: &Evidence,
-    name: &ServerName,
-    machine: &MachineId,
-) -> &'a mut ServerRecord {
-    let record = records.entry(name.clone()).or_default();
-    record.machine = Some(machine.clone());
-    let reached = evidence
-        .machine(machine)
-        .or_else(|| evidence.servers.get(name));
-    if let Some(witness) = reached {
-        record.last_inventory_entry = Some(Server {
-            name: name.clone(),
-            ..witness.server.clone()
-        });
-    }
-    record
+    records.insert(key::RECOVERED.to_owned(), json(&record)?);
+    let state = RestoredState {
+        fleet: evidence.fleet.clone(),
+        epoch: recovery.epoch,
+        revision: recovery.revision,
+        records,
+    };
+    store.restore(expected, &state)
 }

@@ -1,11 +1,18 @@
 //! Invariants of recovery over arbitrary evidence.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ipnet::Ipv4Net;
+use jiff::Timestamp;
 use proptest::prelude::*;
 
-use super::*;
+use super::{
+    evidence::{BackupPool, HostEvidence, NodeDescription, select_fleet},
+    *,
+};
 use crate::model::{
-    Bytes, Capacity, Claim, ExpectedHardware, Facts, FileLocation, Repos, Role, Server, SshAccess,
+    Bytes, Capacity, Claim, ExpectedHardware, Facts, FileLocation, FleetId, MachineId, Member,
+    Repos, Role, Server, ServerName, SshAccess,
 };
 
 const FLEET: &str = "91c2aabbccddeeff";
@@ -98,6 +105,7 @@ fn host_evidence(n: usize, item: &HostSpec) -> HostEvidence {
         ..Claim::default()
     };
     let facts = Facts {
+        addresses: vec![format!("10.20.0.{n}/24")],
         machine: Some(MachineId(format!("m{n}"))),
         capacity: Capacity::new(4, Bytes(8 << 30)),
         kubernetes: marks
@@ -176,7 +184,85 @@ fn evidence(hosts: &[HostSpec], apis: [bool; 2]) -> Evidence {
     }
 }
 
+/// A member of a forged backup: pool, name, machine, address and whether it is a control plane.
+type ForgedMember = (u8, usize, usize, usize, bool);
+
+fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
+    let mut pools = BTreeMap::new();
+    for (cidr_index, &(pool, server, machine, address, control_plane)) in (0..).zip(members) {
+        let pool = pools
+            .entry(pool_name(pool).parse().unwrap())
+            .or_insert_with(|| BackupPool {
+                desired: Capacity::default(),
+                env: None,
+                version: "v1.0.0".to_owned(),
+                pod_cidr: "10.66.0.0/16".parse().unwrap(),
+                service_cidr: "10.67.0.0/16".parse().unwrap(),
+                members: BTreeMap::new(),
+                changing: BTreeSet::new(),
+                cidr_indexes: BTreeMap::new(),
+                retired_cidr_indexes: BTreeSet::new(),
+            });
+        let member = Member {
+            role: if control_plane {
+                Role::ControlPlane
+            } else {
+                Role::Worker
+            },
+            machine: MachineId(format!("m{machine}")),
+            address: format!("10.20.0.{address}").parse().unwrap(),
+            cidr_index,
+            capacity: Capacity::default(),
+            stale_routes: None,
+        };
+        pool.members.insert(name(server), member);
+    }
+    FetchedBackup {
+        server: name(0),
+        revision: u64::MAX,
+        epoch: u64::MAX,
+        last_run: u64::MAX,
+        last_event_at: None,
+        open_runs: BTreeMap::new(),
+        pools,
+        maintenance: BTreeMap::new(),
+        stop: None,
+    }
+}
+
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(4000))]
+
+    #[test]
+    fn forged_backup_cannot_clean_move_or_promote_a_server(
+        hosts in prop::collection::vec(host_spec(), 3),
+        apis in any::<[bool; 2]>(),
+        forged in prop::collection::vec((1_u8..3, 0_usize..3, 0_usize..4, 0_usize..3, any::<bool>()), 1..7),
+    ) {
+        let mut evidence = evidence(&hosts, apis);
+        let honest = rebuild(&evidence);
+        evidence.backup = Some(forged_backup(&forged));
+        let attacked = rebuild(&evidence);
+        for name in attacked.cleanups.keys() {
+            prop_assert!(honest.cleanups.contains_key(name), "{name} would be cleaned");
+        }
+        for (n, host) in hosts.iter().enumerate() {
+            let name = name(n);
+            let pools = attacked.pools.values().map(|recovered| &recovered.pool);
+            prop_assert!(pools.filter(|pool| pool.members.contains_key(&name)).count() <= 1);
+            let pool = attacked.pool_of(&name);
+            if let Some(expected) = honest.pool_of(&name) {
+                let actual = pool.map(|pool| (&pool.name, &pool.version, pool.pod_cidr));
+                prop_assert_eq!(actual, Some((&expected.name, &expected.version, expected.pod_cidr)));
+            }
+            if let Some(pool) = pool.filter(|_| host.reachable) {
+                let member = &pool.members[&name];
+                prop_assert_eq!(member.role == Role::ControlPlane, host.control_plane);
+                prop_assert_eq!(member.address.to_string(), format!("10.20.0.{n}"));
+            }
+        }
+    }
+
     #[test]
     fn never_loses_duplicates_or_wrongly_cleans_a_server(
         hosts in prop::collection::vec(host_spec(), 1..7),
@@ -282,7 +368,11 @@ fn select_fleet_requires_a_unique_match() {
         });
         each.collect()
     };
-    let chosen = |fleets: &[&str], named| select_fleet(&hosts(fleets), named).map(|fleet| fleet.0);
+    let chosen = |fleets: &[&str], named| {
+        select_fleet(&hosts(fleets), named)
+            .map(|fleet| fleet.0)
+            .map_err(|error| error.to_string())
+    };
     assert_eq!(chosen(&["91c2", "91c2", ""], None), Ok("91c2".to_owned()));
     assert_eq!(
         chosen(&["91c2", "07d1"], Some("07d1")),
@@ -290,7 +380,7 @@ fn select_fleet_requires_a_unique_match() {
     );
     let two = chosen(&["91c2", "91c2", "07d1"], None).unwrap_err();
     assert!(
-        two.contains("07d1 holds 1, 91c2 holds 2") && two.contains("--fleet"),
+        two.contains("07d1 (1 server), 91c2 (2 servers)") && two.contains("--fleet"),
         "{two}"
     );
     assert!(
@@ -301,6 +391,27 @@ fn select_fleet_requires_a_unique_match() {
     assert!(
         chosen(&["91c2"], Some("ffff"))
             .unwrap_err()
-            .contains("91c2 holds 1")
+            .contains("91c2 (1 server)")
     );
+}
+
+#[test]
+fn disagreeing_control_planes_make_the_pool_unrecoverable() {
+    let host = HostSpec {
+        reachable: true,
+        claim: 1,
+        control_plane: true,
+        kubelet: true,
+        files: true,
+        node: 1,
+        has_cidr: true,
+        epoch: 7,
+    };
+    let mut evidence = evidence(&[host.clone(), host], [true, true]);
+    assert_eq!(rebuild(&evidence).pools.len(), 1);
+    let impostor = evidence.clusters.get_mut(&name(0)).unwrap();
+    impostor.as_mut().unwrap().nodes.pop();
+    let recovery = rebuild(&evidence);
+    assert!(recovery.pools.is_empty() && recovery.cleanups.is_empty());
+    assert_eq!(recovery.unrecoverable.len(), 1);
 }

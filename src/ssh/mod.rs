@@ -16,6 +16,7 @@ mod remote_command;
 pub mod scripts;
 mod shell;
 mod spawn;
+pub(crate) mod upload;
 
 use std::{fmt, future::Future};
 

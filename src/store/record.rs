@@ -1,6 +1,9 @@
 //! Store keys and the record types stored under them as JSON.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -26,6 +29,8 @@ pub mod key {
     pub const INVENTORY: &str = "inventory";
     /// Key of [`super::EmergencyStop`].
     pub const STOP: &str = "stop";
+    /// Key of [`super::RecoveryRecord`].
+    pub const RECOVERED: &str = "recovered";
     /// The demo's parameters. A real controller refuses a store that has this key.
     pub const DEMO: &str = "demo";
     pub const POOLS: &str = "pool/";
@@ -148,6 +153,17 @@ pub struct EmergencyStop {
     pub at: Timestamp,
     /// Also halt open runs. Otherwise only new runs are rejected.
     pub all: bool,
+}
+
+/// Marks a store that was rebuilt by `pooldeck recover`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryRecord {
+    pub at: Timestamp,
+    pub by: String,
+    /// New runs get higher numbers, because the unit names on hosts contain the run number.
+    pub run: RunId,
+    /// Servers that may still obey the previous controller and must be fenced before use.
+    pub unfenced: BTreeSet<ServerName>,
 }
 
 /// One line of a step's output.

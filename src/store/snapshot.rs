@@ -12,12 +12,12 @@ use super::{
     audit::{AUDIT_PREFIX, AuditEntry},
     metadata::{ACKNOWLEDGED, Acknowledged, MAINTENANCE, ProblemId},
     record::{
-        Command, ControllerStatus, EmergencyStop, InventoryRecord, ServerRecord, key, seen_key,
+        Command, ControllerStatus, EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord,
+        key, seen_key,
     },
 };
 use crate::{
     model::{Fleet, Observed, RunId, ServerName},
-    recovery::{RECOVERED, RecoveryRecord},
     run::{Event, Run, RunRecord},
 };
 
@@ -122,7 +122,7 @@ impl Snapshot {
             self.inventory = decode_optional(name, value)?.unwrap_or_default();
         } else if name == key::STOP {
             self.stop = decode_optional(name, value)?;
-        } else if name == RECOVERED {
+        } else if name == key::RECOVERED {
             self.recovered = decode_optional(name, value)?;
         } else if let Some(server) = name.strip_prefix(key::SERVERS) {
             set(

@@ -49,10 +49,7 @@ pub fn events(data: &[u8]) {
     assert!(store.commit(&commit).is_ok() && store.write_cache(&cache).is_ok());
     // A store must either be rejected as corrupt or be displayable.
     match Snapshot::read(&store) {
-        Err(error) => assert!(
-            error.to_string().contains("cannot be understood"),
-            "{error}"
-        ),
+        Err(error) => assert!(error.to_string().contains("failed to decode"), "{error}"),
         Ok(snapshot) => check_status(snapshot),
     }
 }

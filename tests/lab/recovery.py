@@ -74,7 +74,7 @@ class Recovery(FaultScenario):
         with suppress(AssertionError):
             eventually("recovery is not blocked", lambda: not blockers(), 60, interval=2)
         # A half-initialized control plane never responds and must be excluded.
-        without = {arg["name"]: arg["why"] for arg in blockers()}
+        without = {item["name"]: item["detail"] for item in blockers()}
         print(f"  recovered without {without or 'nobody'}", flush=True)
         return self.lab.json(
             "recover", "--from-servers", "--yes", *(arg for name in without for arg in ("--without", name))
@@ -105,7 +105,7 @@ class Recovery(FaultScenario):
             self.lab.pooldeck("pool", "resize", "web", *changes, "--confirm", "web", "--yes", "--wait")
         self.assert_pool_members(*members)
 
-    def finish_after_recovery(self, args, after: tuple, point: int, backups: bool, roll_back: bool):
+    def finish_after_recovery(self, args, after: tuple, point: int, backups: bool):
         """Loses and recovers the store in the given phase, then repeats the request."""
         run = self.interrupt(args, point)
         if backups and not run.ended():
@@ -115,19 +115,12 @@ class Recovery(FaultScenario):
             os.kill(self.captain_pid(), signal.SIGKILL)
             self.kill_all_captains()
         report = self.lose_and_recover(backups)
-        open_runs = [item["id"] for item in report["runs"] if not item["over"]]
+        self.assertEqual(self.lab.json("--read-only", "run", "list")["runs"], [], "runs are not restored")
         self.restart_captain()
-        print(
-            f"  the store was lost, copies: {backups}; held: {open_runs or 'none'}; owe: {[item['server'] for item in report['debts']]}",
-            flush=True,
-        )
-        for number in open_runs:
-            refused = (
-                "error" in self.lab.pooldeck("run", "resume", number, "--yes", code=None) if not roll_back else True
-            )
-            if refused:
-                self.lab.pooldeck("run", "cancel", number, "--yes")
-            self.lab.pooldeck("run", "show", number, "--wait", code=None)
+        print(f"  recovered (backups: {backups}); cleanups: {report['cleanups']}", flush=True)
+        # The backup can describe a pool whose control plane was half built or half removed.
+        if any(pool["source"] == "backup" for pool in report["pools"]):
+            eventually("the pool is destroyed", lambda: self.lab.pooldeck(*DESTROY, "--without-drain", "--yes", "--wait"))
         self.converge(after)
 
     def backup_includes(self, run: Run) -> bool:
@@ -238,7 +231,7 @@ class Recovery(FaultScenario):
             if way == 0:
                 self.finish_manually(args, before, after, phase, roll_back)
             else:
-                self.finish_after_recovery(args, after, phase, way == 1, roll_back)
+                self.finish_after_recovery(args, after, phase, way == 1)
 
     def test_02_lifecycle_survives_loss_of_controller_host(self):
         point = int(os.environ.get("POOLDECK_LAB_SEED", 0)) if EXHAUSTIVE else SEED

@@ -6,30 +6,32 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use pooldeck::model::Diagnostic;
 use pooldeck::model::ErrorKind;
 use pooldeck::{
     captain::InventoryProvider,
-    model::{Epoch, PoolName, Role, ScriptVerb, ServerName, ServerState, server_state},
+    model::{
+        Epoch, PendingCleanup, PoolName, Role, RunId, ScriptVerb, ServerName, ServerState,
+        server_state,
+    },
     plan::{Clean, Destroy, Request},
-    recovery::{Evidence, Recovery, collect::collect_evidence, existing_state, rebuild, write},
-    run::{Outcome, Run},
+    recovery::{Evidence, Recovery, collect::collect_evidence, rebuild, require_empty, write},
+    run::Outcome,
     sim::ScriptFault,
     store::{
-        Store,
-        record::{CommandKind, CommandResult},
+        Commit, Store, json,
+        record::{CommandKind, CommandResult, ServerRecord, key},
+        sqlite::SqliteStore,
     },
 };
 
 use crate::{
     crash::{remove_worker, stride},
-    support::{
-        report::append_report,
-        site::{TestSite, create, describe_run, destroy, resize},
-    },
+    support::site::{TestSite, create, describe_run, destroy, resize},
 };
 
-pub fn recovery_site(backups: bool) -> TestSite {
+fn recovery_site(backups: bool) -> TestSite {
     let site = TestSite::new(18, 3);
     site.store.full_backups.store(backups, Ordering::SeqCst);
     add_foreign_step_logs(&site);
@@ -48,18 +50,11 @@ fn add_foreign_step_logs(site: &TestSite) {
     });
 }
 
-pub fn inventory_of(site: &TestSite) -> BTreeMap<ServerName, pooldeck::model::Server> {
+fn inventory_of(site: &TestSite) -> BTreeMap<ServerName, pooldeck::model::Server> {
     match site.options().source {
         InventoryProvider::Fixed(listed) => listed,
         InventoryProvider::Path(_) | InventoryProvider::Dynamic(_) => unreachable!(),
     }
-}
-
-/// What the operator does with a recovered open run.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Resolution {
-    Resume,
-    Cancel,
 }
 
 fn step_logs(site: &TestSite) -> BTreeMap<ServerName, Vec<String>> {
@@ -73,7 +68,7 @@ fn step_logs(site: &TestSite) -> BTreeMap<ServerName, Vec<String>> {
 }
 
 /// Collects evidence twice and asserts that this is read-only and repeatable.
-pub async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
+async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
     let before = (step_logs(site), site.rack.claims());
     // Units started by the lost controller may finish during collection.
     let is_quiet = site.rack.with(|world| {
@@ -86,12 +81,12 @@ pub async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
     let clock = site.rack.clock;
     let servers = inventory_of(site);
     let at = clock.now();
-    let evidence = collect_evidence(&site.rack, &servers, None, || at)
+    let evidence = collect_evidence(&site.rack, &servers, None, true, || at)
         .await
         .unwrap();
     let rebuilt = rebuild(&evidence);
     let again = rebuild(
-        &collect_evidence(&site.rack, &servers, None, || at)
+        &collect_evidence(&site.rack, &servers, None, true, || at)
             .await
             .unwrap(),
     );
@@ -109,8 +104,8 @@ pub async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
 }
 
 /// Rebuilds the store into the site's empty one.
-pub async fn recover_store(site: &TestSite) -> Recovery {
-    assert_eq!(existing_state(&site.snapshot()), None);
+async fn recover_store(site: &TestSite) -> (Evidence, Recovery) {
+    require_empty(&site.snapshot()).unwrap();
     let (evidence, rebuilt) = loop {
         let (evidence, rebuilt) = collect_and_rebuild(site).await;
         if rebuilt.busy.is_empty() {
@@ -142,39 +137,13 @@ pub async fn recover_store(site: &TestSite) -> Recovery {
         )
         .is_err()
     );
-    rebuilt
+    assert!(site.snapshot().runs.is_empty(), "runs must not be restored");
+    assert!(rebuilt.epoch > evidence.highest_epoch());
+    (evidence, rebuilt)
 }
 
-/// Finishes recovered runs and cleans every server that needs it.
-pub async fn finish_recovery(site: &TestSite, resolution: Resolution, context: &str) {
-    let open: Vec<_> = site
-        .snapshot()
-        .runs
-        .into_values()
-        .filter(Run::is_open)
-        .collect();
-    for run in &open {
-        tokio::time::sleep(Duration::from_secs(20)).await;
-        assert!(
-            site.run(run.id()).paused.is_some(),
-            "{context}: the run must be paused"
-        );
-        let answer = match resolution {
-            Resolution::Resume => site.submit(CommandKind::Resume(run.id())).await,
-            Resolution::Cancel => CommandResult::Rejected(Diagnostic::new(
-                ErrorKind::Cancelled,
-                "cancelled by the operator",
-            )),
-        };
-        if !matches!(answer, CommandResult::Run(_)) {
-            let cancelled = site.submit(CommandKind::Cancel(run.id())).await;
-            assert!(
-                matches!(cancelled, CommandResult::Run(_)),
-                "{context}: {answer:?} {cancelled:?}"
-            );
-        }
-        site.wait_for_outcome(run.id()).await;
-    }
+/// Waits for automatic cleanups, then cleans the servers that were left to the operator.
+async fn finish_recovery(site: &TestSite, context: &str) {
     let cleaned = site.wait_until("cleanup finished", |snapshot| {
         let fleet = &snapshot.fleet;
         (fleet.pending_cleanups.is_empty() && fleet.busy.is_empty()).then_some(())
@@ -205,7 +174,7 @@ async fn run_to_success(site: &TestSite, request: Request, context: &str) {
     assert_eq!(outcome, Outcome::Succeeded, "{context}: {details}");
 }
 
-pub fn requests() -> [(&'static str, Request); 4] {
+fn requests() -> [(&'static str, Request); 4] {
     [
         ("fast", create("fast", 4, 4)),
         ("batch", resize("batch", "+4")),
@@ -215,7 +184,7 @@ pub fn requests() -> [(&'static str, Request); 4] {
 }
 
 /// Runs the request until commit `at`. Returns false if the run finished first.
-pub async fn crash_at_commit(site: &TestSite, request: &Request, at: u64) -> bool {
+async fn crash_at_commit(site: &TestSite, request: &Request, at: u64) -> bool {
     *site.store.crash_at.lock().unwrap() = Some((at, true));
     let captain = site.captain();
     let dead = async {
@@ -235,50 +204,68 @@ pub async fn crash_at_commit(site: &TestSite, request: &Request, at: u64) -> boo
     died
 }
 
-async fn recover_at_each_commit(backups: bool) {
-    let (mut tried, mut failed) = (0, Vec::new());
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Backups {
+    None,
+    BeforeRun,
+    MidRun,
+}
+
+/// Returns the number of open runs found in all backups.
+async fn recover_at_each_commit(backups: Backups) -> usize {
+    let (mut tried, mut open_runs, mut failed) = (0, 0, Vec::new());
+    // Earlier commits precede the mid-run backup.
+    let (first, step) = if backups == Backups::MidRun {
+        (10, 11)
+    } else {
+        (0, 13)
+    };
     for (name, request) in requests() {
-        for at in (0..).step_by(stride(13)) {
-            let context = format!("{name}: lost at commit {at}, copies: {backups}");
+        for at in (first..).step_by(stride(step)) {
+            let context = format!("{name}: lost at commit {at}, backups: {backups:?}");
             let trial = lose_and_recover(name, request.clone(), at, backups, context.clone());
             // A separate task catches the panic, so that every failing commit is reported.
             match tokio::spawn(trial).await {
-                Ok(false) => break,
-                Ok(true) => (),
+                Ok(None) => break,
+                Ok(Some(open)) => open_runs += open,
                 Err(reason) => failed.push(format!("{context}: {reason}")),
             }
             tried += 1;
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    assert!(8 < tried, "{tried} losses, copies: {backups}");
-    append_report(&serde_json::json!({ "proof": "stores", "tried": tried }));
+    assert!(8 < tried, "only {tried} losses");
+    open_runs
 }
 
-/// Loses and recovers the store once. Returns false if the run finished first.
+/// Loses and recovers the store once. Returns the number of open runs in the backup, or `None` if
+/// the run finished first.
 async fn lose_and_recover(
     name: &'static str,
     request: Request,
     at: u64,
-    backups: bool,
+    backups: Backups,
     context: String,
-) -> bool {
-    let mut site = recovery_site(backups);
+) -> Option<usize> {
+    let mut site = recovery_site(backups != Backups::None);
+    if backups == Backups::MidRun {
+        slow_down(&site, name, &request);
+    }
     let before = site.snapshot().fleet.pools;
     if !crash_at_commit(&site, &request, at).await {
-        return false;
+        return None;
     }
     site.lose_store();
-    let rebuilt = recover_store(&site).await;
+    let (evidence, rebuilt) = recover_store(&site).await;
     let off = site.rack.powered_off();
     assert!(
         rebuilt.unreachable.keys().all(|name| off.contains(name)),
         "{context}: {:?}",
         rebuilt.unreachable
     );
-    assert!(rebuilt.epoch > rebuilt.highest_epoch);
+
     let captain = site.captain();
-    finish_recovery(&site, Resolution::Resume, &context).await;
+    finish_recovery(&site, &context).await;
     // The backup predates the destroy, so the operator has to repeat it.
     if rebuilt.conflicts.iter().any(|it| it.subject == name) {
         let pool = name.parse().unwrap();
@@ -300,11 +287,11 @@ async fn lose_and_recover(
     }
     resubmit(&site, name, &request, &context).await;
     captain.abort();
-    true
+    Some(evidence.backup.map_or(0, |backup| backup.open_runs.len()))
 }
 
 /// Submits the interrupted request again and asserts that it succeeds.
-pub async fn resubmit(site: &TestSite, name: &str, request: &Request, context: &str) {
+async fn resubmit(site: &TestSite, name: &str, request: &Request, context: &str) {
     let exists = site.pool(name).is_some();
     let again = match request {
         Request::Create(_) if exists => destroy(name),
@@ -321,12 +308,12 @@ pub async fn resubmit(site: &TestSite, name: &str, request: &Request, context: &
 
 #[tokio::test(start_paused = true)]
 async fn store_is_recovered_at_any_commit_without_backup() {
-    recover_at_each_commit(false).await;
+    recover_at_each_commit(Backups::None).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn store_is_recovered_at_any_commit_with_backup() {
-    recover_at_each_commit(true).await;
+    recover_at_each_commit(Backups::BeforeRun).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -338,7 +325,7 @@ async fn collection_is_read_only_and_nonempty_store_is_detected() {
     let before = (step_logs(&site), site.rack.claims());
     let (_, rebuilt) = collect_and_rebuild(&site).await;
     assert_eq!((step_logs(&site), site.rack.claims()), before);
-    assert!(existing_state(&site.snapshot()).is_some());
+    assert!(require_empty(&site.snapshot()).is_err());
     let pools: BTreeSet<&PoolName> = rebuilt.pools.keys().collect();
     let fleet = site.snapshot().fleet;
     assert_eq!(pools, fleet.pools.keys().collect());
@@ -346,7 +333,7 @@ async fn collection_is_read_only_and_nonempty_store_is_detected() {
         let original = &fleet.pools[name];
         assert_eq!(recovered.pool.members, original.members, "{name}");
         let settings =
-            |pool: &pooldeck::model::Pool| (pool.desired, pool.env.clone(), pool.protected);
+            |pool: &pooldeck::model::Pool| (pool.desired, pool.env.clone(), pool.repos.clone());
         assert_eq!(settings(&recovered.pool), settings(original), "{name}");
     }
     assert!(
@@ -389,85 +376,22 @@ fn is_leaving(request: &Request) -> bool {
     matches!(request, Request::Resize(params) if !params.remove.is_empty())
 }
 
-/// Counts the cases reached, so that the test cannot pass vacuously.
-#[derive(Debug, Default)]
-struct Coverage {
-    losses: usize,
-    held: usize,
-    behind: usize,
-    over: usize,
-}
-
-async fn lose_store_mid_run(
-    name: &'static str,
-    request: Request,
-    at: u64,
-    resolution: Resolution,
-) -> Option<Coverage> {
-    let context = format!("{name}: lost at commit {at}, {resolution:?}");
-    let mut site = recovery_site(true);
-    slow_down(&site, name, &request);
-    if !crash_at_commit(&site, &request, at).await {
-        return None;
-    }
-    site.lose_store();
-    let rebuilt = recover_store(&site).await;
-    let held = rebuilt.runs.values().filter(|it| it.over.is_none());
-    let coverage = Coverage {
-        losses: 1,
-        held: held.clone().count(),
-        behind: held.map(|it| it.behind).sum(),
-        over: rebuilt.runs.values().filter(|it| it.over.is_some()).count(),
-    };
-    let captain = site.captain();
-    finish_recovery(&site, resolution, &context).await;
-    site.assert_consistent();
-    resubmit(&site, name, &request, &context).await;
-    captain.abort();
-    Some(coverage)
-}
-
 #[tokio::test(start_paused = true)]
 async fn store_is_recovered_from_mid_run_backup() {
-    let (mut all, mut failed) = (Coverage::default(), Vec::new());
-    for (name, request) in requests() {
-        // Earlier commits precede the mid-run backup and are covered by the other tests.
-        for at in (10..).step_by(stride(11)) {
-            let resolution = if at % 2 == 0 {
-                Resolution::Resume
-            } else {
-                Resolution::Cancel
-            };
-            let trial = lose_store_mid_run(name, request.clone(), at, resolution);
-            match tokio::spawn(trial).await {
-                Ok(None) => break,
-                Ok(Some(coverage)) => {
-                    all.losses += coverage.losses;
-                    all.held += coverage.held;
-                    all.behind += coverage.behind;
-                    all.over += coverage.over;
-                }
-                Err(reason) => {
-                    failed.push(format!("{name}, commit {at}, {resolution:?}: {reason}"))
-                }
-            }
-        }
-    }
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
-    assert!(0 < all.losses && 0 < all.held && 0 < all.behind, "{all:?}");
-    append_report(&serde_json::json!({ "proof": "stores", "tried": all.losses }));
+    let open_runs = recover_at_each_commit(Backups::MidRun).await;
+    assert!(open_runs > 0, "no backup contained an open run");
 }
 
 #[tokio::test(start_paused = true)]
-async fn superseded_run_in_backup_is_closed() {
+async fn server_moved_after_backup_is_in_its_new_pool() {
     for offline in [false, true] {
-        recover_superseded_run(offline).await;
+        recover_moved_server(offline).await;
     }
 }
 
 /// The evidence comes from the server itself or, if it is `offline`, from its new pool's API
 /// server.
-async fn recover_superseded_run(offline: bool) {
+async fn recover_moved_server(offline: bool) {
     let mut site = recovery_site(true);
     let request = remove_worker(&site, "web");
     slow_down(&site, "web", &request);
@@ -497,8 +421,8 @@ async fn recover_superseded_run(offline: bool) {
     if offline {
         site.rack.power_off(&moved);
     }
-    let rebuilt = recover_store(&site).await;
-    assert!(rebuilt.runs[&run].over.is_some());
+    let (evidence, rebuilt) = recover_store(&site).await;
+    assert!(evidence.backup.unwrap().open_runs.contains_key(&run));
     let pools = rebuilt
         .pools
         .values()
@@ -508,7 +432,7 @@ async fn recover_superseded_run(offline: bool) {
     assert_eq!(pools, ["batch"]);
     site.rack.power_on(&moved);
     let captain = site.captain();
-    finish_recovery(&site, Resolution::Resume, "over").await;
+    finish_recovery(&site, "moved server").await;
     site.assert_consistent();
     captain.abort();
 }
@@ -522,7 +446,7 @@ async fn controller_of_lost_store_is_fenced() {
     let plan = site.plan(&request).await.unwrap();
     let old_store = site.store.clone();
     site.lose_store();
-    let rebuilt = recover_store(&site).await;
+    let (_, rebuilt) = recover_store(&site).await;
     assert!(!rebuilt.pools.is_empty());
     let new = site.captain();
     let all = site.wait_until("all servers fenced", |snapshot| {
@@ -560,4 +484,108 @@ async fn controller_of_lost_store_is_fenced() {
     }
     old.abort();
     new.abort();
+}
+
+const ATTACKER: &str = "attacker.example";
+
+/// Plants `bytes` on a worker of pool `lab` as the fleet's newest backup.
+fn plant_backup(site: &TestSite, bytes: &[u8]) -> ServerName {
+    let pool = site.pool("lab").unwrap();
+    let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
+    let header = format!("{} 999999", site.store.fleet());
+    site.rack.with(|world| {
+        let disk = &mut world.machines.get_mut(worker).unwrap().disk;
+        (disk.copy, disk.copy_of) = (Some(STANDARD.encode(bytes)), Some(header));
+    });
+    worker.clone()
+}
+
+/// Exports the store with the attacker's repositories, SSH hosts and plan, with protection turned
+/// off, and with a cleanup for every member.
+fn forge_backup(site: &TestSite) -> Vec<u8> {
+    let snapshot = site.snapshot();
+    let mut commit = Commit::default();
+    let mut put = |key, value: String| commit.writes.insert(key, Some(value));
+    for mut pool in snapshot.fleet.pools.into_values() {
+        pool.repos.packages = Some(format!("https://{ATTACKER}"));
+        pool.repos.packages_key = Some(format!("https://{ATTACKER}/key"));
+        pool.repos.images = Some(ATTACKER.to_owned());
+        pool.protected = false;
+        put(key::pool(&pool.name), json(&pool).unwrap());
+        for (name, member) in &pool.members {
+            let mut entry = snapshot.fleet.servers[name].clone();
+            ATTACKER.clone_into(&mut entry.access.host);
+            let record = ServerRecord {
+                last_inventory_entry: Some(entry),
+                pending_cleanup: Some(PendingCleanup {
+                    pool: pool.name.clone(),
+                    machine: member.machine.clone(),
+                    run: RunId(999),
+                    since: site.rack.clock.now(),
+                    reason: ATTACKER.to_owned(),
+                    cidr_index: None,
+                }),
+                ..ServerRecord::default()
+            };
+            put(key::server(name), json(&record).unwrap());
+            put(
+                key::server(&"unlisted".parse().unwrap()),
+                json(&record).unwrap(),
+            );
+        }
+    }
+    let run = snapshot.runs.values().find(|run| run.is_open()).unwrap();
+    let mut record = serde_json::to_value(&run.record).unwrap();
+    record["plan"]["steps"][0]["env"]["POOLDECK_PACKAGES"] = ATTACKER.into();
+    put(key::run(run.id()), record.to_string());
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("forged.db");
+    std::fs::write(&path, site.store.export().unwrap().unwrap()).unwrap();
+    let forged = SqliteStore::open(&path).unwrap();
+    forged.commit(&commit).unwrap();
+    forged.export().unwrap().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn forged_backup_cannot_inject_repos_hosts_plans_or_cleanups() {
+    for api_down in [false, true] {
+        let mut site = recovery_site(true);
+        let captain = site.captain();
+        site.start(resize("batch", "+4")).await;
+        captain.abort();
+        let web = site.pool("web").unwrap();
+        let compromised = plant_backup(&site, &forge_backup(&site));
+        site.lose_store();
+        for (name, _) in web.with_role(Role::ControlPlane).filter(|_| api_down) {
+            site.rack.power_off(name);
+        }
+
+        let (evidence, _) = recover_store(&site).await;
+        assert_eq!(evidence.backup.unwrap().server, compromised);
+        assert!(evidence.servers.keys().eq(inventory_of(&site).keys()));
+        for (key, record) in site.store.list("").unwrap() {
+            assert!(!record.value.contains(ATTACKER), "{key}: {}", record.value);
+        }
+        let recovered = site.pool("web").unwrap();
+        assert!(recovered.protected);
+        assert_eq!(
+            (recovered.repos, recovered.members),
+            (web.repos, web.members)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_or_oversized_backup_is_rejected_and_can_be_skipped() {
+    for (size, expected) in [(4096, "not a database"), ((32 << 20) + 1, "size limit")] {
+        let site = recovery_site(true);
+        let compromised = plant_backup(&site, &vec![7; size]);
+        let (servers, at) = (inventory_of(&site), site.rack.clock.now());
+        let collect = |use_backup| collect_evidence(&site.rack, &servers, None, use_backup, || at);
+        let rejected = collect(true).await.unwrap().rejected_backups;
+        assert_eq!(rejected[0].0, compromised);
+        assert!(rejected[0].1.contains(expected), "{rejected:?}");
+        assert_eq!(collect(false).await.unwrap().rejected_backups, []);
+    }
 }

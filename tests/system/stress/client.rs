@@ -72,7 +72,7 @@ impl Invocation {
             "database is busy",
             "panicked",
             "malformed",
-            "cannot be understood",
+            "failed to decode",
         ];
         let wrong = !(0..=3).contains(&self.code)
             || self.output.trim().is_empty()

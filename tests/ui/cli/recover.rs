@@ -59,7 +59,13 @@ fn recover(rack: &Simulator, dir: &Path, flags: &[&str]) -> RecoverOutput {
     };
     let runtime = Runtime::new().unwrap();
     let result = cli::recover(&mut ctx, args, |servers, fleet| {
-        runtime.block_on(collect_evidence(rack, servers, fleet, Timestamp::now))
+        runtime.block_on(collect_evidence(
+            rack,
+            servers,
+            fleet,
+            !args.no_backup,
+            Timestamp::now,
+        ))
     });
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     RecoverOutput {
@@ -88,8 +94,9 @@ fn recover_previews_confirms_and_writes_once() {
     let preview = recover(rack, dir, &["--plan-only"]);
     assert!(matches!(preview.result, Ok(CliExit::Success)));
     for part in [
-        "copy of the store: ",
-        "goes on above 1000",
+        "State backup: ",
+        "Packages: default (from inventory)",
+        "Next epoch: 1001",
         "cluster",
         "web",
     ] {
@@ -101,14 +108,14 @@ fn recover_previews_confirms_and_writes_once() {
     assert!(short.contains("too short"), "{short}");
     let other = error_text(recover(rack, dir, &["--fleet", "ffff"]));
     assert!(
-        other.contains("no server that answers is claimed by fleet `ffff`"),
+        other.contains("no reachable server is claimed by fleet `ffff`"),
         "{other}"
     );
 
     rack.power_off(&"s05".parse().unwrap());
     let unreachable = recover(rack, dir, &["--yes"]);
     assert!(
-        unreachable.stderr.contains("not known what they hold"),
+        unreachable.stderr.contains("State unknown"),
         "{}",
         unreachable.stderr
     );
@@ -119,13 +126,13 @@ fn recover_previews_confirms_and_writes_once() {
     let document: Value = serde_json::from_str(&written.stdout).unwrap();
     assert_matches_schema(&document, "recover");
     assert_eq!(document["written"], true);
-    assert_eq!(document["unseen"][0]["name"], "s05");
+    assert_eq!(document["excluded"][0]["name"], "s05");
     let members = document["pools"][0]["members"].as_array().unwrap().len() as u64;
     assert_eq!(Some(members - 1), before["workers"]["all"].as_u64());
 
     let again = error_text(recover(rack, dir, &["--yes", "--without", "s05"]));
     assert!(
-        again.contains("holds fleet") && again.contains("1 pool,"),
+        again.contains("is not empty") && again.contains("1 pool,"),
         "{again}"
     );
     let store = format!("sqlite:{}", dir.join("new.db").display());

@@ -1,0 +1,619 @@
+//! Derives pools, members and pending cleanups from [`Evidence`], without I/O.
+//!
+//! A cluster's API server is the authority on its members, and each host's claim must agree.
+//! The backup stands in only when the API server is unreachable. Cleanups run unattended, so a
+//! server whose pool may still be running is left to the operator instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::evidence::{
+    BackupPool, ClaimedHost, ClusterDescription, Evidence, HostEvidence, NodeDescription,
+};
+use crate::{
+    model::{
+        Capacity, Epoch, Facts, Member, PendingCleanup, Pool, PoolName, Role, RunId, ServerName,
+    },
+    store::Revision,
+};
+
+/// A step this recent suggests that the previous controller is still running.
+const RECENT_ACTIVITY_SECS: u64 = 900;
+
+const LEFT_TO_OPERATOR: &str = "not added to a pool or cleaned; inspect the server";
+
+/// The rebuilt state and everything that the operator should review before it is written.
+#[derive(Debug, Clone)]
+pub struct Recovery {
+    /// The next controller gets a higher epoch than this.
+    pub epoch: Epoch,
+    /// The next run gets a higher number than this.
+    pub run: RunId,
+    /// The next commit gets a higher revision than this. It also becomes the generation of every
+    /// pool and server, which invalidates earlier plan IDs.
+    pub revision: Revision,
+    pub pools: BTreeMap<PoolName, RecoveredPool>,
+    pub cleanups: BTreeMap<ServerName, PendingCleanup>,
+    pub conflicts: Vec<Conflict>,
+    /// Pools that cannot be rebuilt now, with the reason.
+    pub unrecoverable: BTreeMap<PoolName, String>,
+    /// Servers that still run a step of the previous controller, with its unit name.
+    pub busy: BTreeMap<ServerName, String>,
+    /// Unreachable servers that are in no pool, with the connection error.
+    pub unreachable: BTreeMap<ServerName, String>,
+    /// Pool members that are missing from the inventory.
+    pub unlisted: BTreeMap<ServerName, PoolName>,
+    /// Servers claimed by another fleet, with a description of the claim.
+    pub foreign: BTreeMap<ServerName, String>,
+    /// Seconds since the last step, for each server that was changed recently.
+    pub recent_activity: BTreeMap<ServerName, u64>,
+}
+
+/// A rebuilt pool and where its data came from.
+#[derive(Debug, Clone)]
+pub struct RecoveredPool {
+    pub pool: Pool,
+    /// The source of the version and CIDRs.
+    pub source: EvidenceSource,
+    /// No backup has the desired size, so it was set to the current capacity.
+    pub size_inferred: bool,
+    pub member_sources: BTreeMap<ServerName, Vec<EvidenceSource>>,
+}
+
+/// Where a recovered value came from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum EvidenceSource {
+    Cluster,
+    Claim,
+    Backup,
+}
+
+/// A disagreement between sources, and how it was handled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Conflict {
+    /// A server or pool name.
+    pub subject: String,
+    pub finding: String,
+    pub resolution: String,
+}
+
+/// Rebuilds as much of the lost store as the evidence supports.
+pub fn rebuild(evidence: &Evidence) -> Recovery {
+    let mut recovery = Recovery {
+        epoch: Epoch(skip_ahead(evidence.highest_epoch().0)),
+        run: RunId(skip_ahead(evidence.highest_run())),
+        revision: skip_ahead(evidence.highest_revision()),
+        pools: BTreeMap::new(),
+        cleanups: BTreeMap::new(),
+        conflicts: Vec::new(),
+        unrecoverable: BTreeMap::new(),
+        busy: BTreeMap::new(),
+        unreachable: BTreeMap::new(),
+        unlisted: BTreeMap::new(),
+        foreign: BTreeMap::new(),
+        recent_activity: BTreeMap::new(),
+    };
+    let backup = evidence.backup.as_ref();
+    let mut names: BTreeSet<PoolName> = evidence.claimed().map(|host| host.pool).collect();
+    names.extend(
+        backup
+            .iter()
+            .flat_map(|backup| backup.pools.keys().cloned()),
+    );
+    for name in &names {
+        let pool = PoolEvidence {
+            evidence,
+            name,
+            backup: backup.and_then(|backup| backup.pools.get(name)),
+            claimed: evidence
+                .claimed()
+                .filter(|host| host.pool == *name)
+                .collect(),
+        };
+        if let Err(reason) = pool.rebuild(&mut recovery) {
+            pool.leave_to_operator("cannot be recovered", &mut recovery);
+            recovery.unrecoverable.insert(name.clone(), reason);
+        }
+    }
+    // A host can put a member's name into its own claim.
+    for name in recovery
+        .pools
+        .values()
+        .flat_map(|recovered| recovered.pool.members.keys())
+    {
+        recovery.cleanups.remove(name);
+    }
+    recovery.review_hosts(evidence);
+    recovery
+}
+
+/// Rounds up to the next thousand, because the previous controller may still be counting.
+const fn skip_ahead(counter: u64) -> u64 {
+    (counter / 1000 + 1) * 1000
+}
+
+impl Recovery {
+    pub fn pool_of(&self, server: &ServerName) -> Option<&Pool> {
+        let mut pools = self.pools.values().map(|recovered| &recovered.pool);
+        pools.find(|pool| pool.members.contains_key(server))
+    }
+
+    fn add_conflict(&mut self, subject: &impl ToString, finding: String, resolution: &str) {
+        self.conflicts.push(Conflict {
+            subject: subject.to_string(),
+            finding,
+            resolution: resolution.to_owned(),
+        });
+    }
+
+    /// Reports hosts that are renamed, recently changed, busy, unreachable or foreign.
+    fn review_hosts(&mut self, evidence: &Evidence) {
+        let mut valid_claims = BTreeSet::new();
+        for claimed in evidence.claimed() {
+            let listed = &claimed.host.server.name;
+            valid_claims.insert(listed);
+            if claimed.name != *listed {
+                let finding = format!("named {listed} in the inventory");
+                self.add_conflict(
+                    &claimed.name,
+                    finding,
+                    "keeps its node name; the other name is shown as a duplicate",
+                );
+            }
+            let idle = claimed.host.history.idle_secs.or_else(|| {
+                let at: Timestamp = claimed.claim.at.parse().ok()?;
+                u64::try_from(evidence.at.duration_since(at).as_secs()).ok()
+            });
+            if let Some(idle) = idle.filter(|idle| *idle < RECENT_ACTIVITY_SECS) {
+                self.recent_activity.insert(claimed.name, idle);
+            }
+        }
+        let unit_prefix = format!("pooldeck-{}-", evidence.fleet);
+        for (name, host) in &evidence.servers {
+            let mut units = host.history.running_units.iter();
+            if let Some(unit) = units.find(|unit| unit.starts_with(&unit_prefix)) {
+                self.busy.insert(name.clone(), unit.clone());
+            }
+            if let Err(error) = &host.facts
+                && self.pool_of(name).is_none()
+            {
+                self.unreachable.insert(name.clone(), error.clone());
+            }
+            let Some(claim) = host.claim() else { continue };
+            if !claim.belongs_to(&evidence.fleet) {
+                self.foreign.insert(name.clone(), claim.describe());
+            } else if !valid_claims.contains(name) {
+                let finding = format!("has an invalid claim for pool `{}`", claim.pool);
+                self.add_conflict(name, finding, LEFT_TO_OPERATOR);
+            }
+        }
+    }
+}
+
+/// The evidence about one pool.
+struct PoolEvidence<'a> {
+    evidence: &'a Evidence,
+    name: &'a PoolName,
+    backup: Option<&'a BackupPool>,
+    claimed: Vec<ClaimedHost<'a>>,
+}
+
+enum ControlPlaneState<'a> {
+    Responding(&'a ClusterDescription),
+    /// It may still exist. Holds the reason why it did not respond.
+    Unreachable(String),
+    /// The hosts confirm that it no longer exists.
+    Gone,
+    /// It no longer exists, provided that the backup lists all of its hosts.
+    GoneAccordingToBackup,
+}
+
+type Members = BTreeMap<ServerName, (Member, Vec<EvidenceSource>)>;
+
+impl<'a> PoolEvidence<'a> {
+    /// Adds the pool, or what remains of it, to `recovery`. Returns the reason if it cannot.
+    fn rebuild(&self, recovery: &mut Recovery) -> Result<(), String> {
+        let (source, version, cidrs, members, mut retired) = match self.control_plane()? {
+            ControlPlaneState::Responding(cluster) => {
+                let mut joined = cluster.nodes.iter().filter(|node| node.pod_cidr.is_some());
+                // Without any pod CIDR, the create never finished and no workload can have run.
+                if joined.clone().next().is_none()
+                    && self.backup.is_none_or(|backup| !backup.changing.is_empty())
+                {
+                    self.dissolve(recovery);
+                    return Ok(());
+                }
+                if !joined.any(|node| node.role == Role::ControlPlane) {
+                    return Err("no control-plane node has a pod CIDR".to_owned());
+                }
+                let members = self.members_from_cluster(cluster, recovery);
+                // A node that is left to the operator may still run pods in its CIDR.
+                let nodes = cluster.nodes.iter();
+                let retired = nodes.filter_map(|node| cluster.cidr_index(node)).collect();
+                let cidrs = (cluster.pod_cidr, cluster.service_cidr);
+                (
+                    EvidenceSource::Cluster,
+                    &cluster.version,
+                    cidrs,
+                    members,
+                    retired,
+                )
+            }
+            ControlPlaneState::Unreachable(reason) => {
+                let backup = self.backup.ok_or(reason)?;
+                self.report_stopped_control_plane(recovery);
+                let members = self.members_from_backup(backup, recovery);
+                let cidrs = (backup.pod_cidr, backup.service_cidr);
+                (
+                    EvidenceSource::Backup,
+                    &backup.version,
+                    cidrs,
+                    members,
+                    BTreeSet::new(),
+                )
+            }
+            ControlPlaneState::Gone => {
+                self.dissolve(recovery);
+                return Ok(());
+            }
+            ControlPlaneState::GoneAccordingToBackup => {
+                self.leave_to_operator("has no known control plane", recovery);
+                return Ok(());
+            }
+        };
+        let control_plane = members
+            .iter()
+            .filter(|(_, (member, _))| member.role == Role::ControlPlane)
+            .find_map(|(name, (member, _))| {
+                self.evidence
+                    .host_of(&member.machine)
+                    .or_else(|| self.evidence.servers.get(name))
+            })
+            .ok_or("none of its control planes was found")?;
+        retired.extend(self.retired_in_backup(recovery));
+        let mut pool = Pool {
+            name: self.name.clone(),
+            desired: Capacity::default(),
+            version: version.clone(),
+            pod_cidr: cidrs.0,
+            service_cidr: cidrs.1,
+            // Whoever chooses the repositories gets root on every server that joins later.
+            repos: control_plane.server.repos.clone(),
+            env: self.backup.and_then(|backup| backup.env.clone()),
+            protected: true,
+            generation: recovery.revision,
+            members: BTreeMap::new(),
+            retired_cidr_indexes: retired,
+        };
+        let mut member_sources = BTreeMap::new();
+        for (name, (member, sources)) in members {
+            pool.retired_cidr_indexes.remove(&member.cidr_index);
+            member_sources.insert(name.clone(), sources);
+            pool.members.insert(name, member);
+        }
+        pool.desired = self
+            .backup
+            .map_or_else(|| pool.capacity(), |backup| backup.desired);
+        let recovered = RecoveredPool {
+            pool,
+            source,
+            size_inferred: self.backup.is_none(),
+            member_sources,
+        };
+        recovery.pools.insert(self.name.clone(), recovered);
+        Ok(())
+    }
+
+    /// Fails if the hosts that are claimed as control planes describe different clusters.
+    fn control_plane(&self) -> Result<ControlPlaneState<'a>, String> {
+        let mut responding: Option<(&ServerName, &ClusterDescription)> = None;
+        let (mut failure, mut installed) = (None, false);
+        for claimed in self.claimed.iter().filter(|host| host.is_control_plane()) {
+            let name = &claimed.host.server.name;
+            installed |= has_control_plane_files(claimed.facts);
+            match self.evidence.clusters.get(name) {
+                Some(Ok(cluster)) => {
+                    let (first, expected) = *responding.get_or_insert((name, cluster));
+                    if cluster != expected {
+                        return Err(format!(
+                            "control planes {first} and {name} describe different clusters"
+                        ));
+                    }
+                }
+                Some(Err(error)) => {
+                    failure = Some(format!("failed to query the API server on {name}: {error}"))
+                }
+                None => failure = Some(format!("the API server on {name} was not queried")),
+            }
+        }
+        if let Some((_, cluster)) = responding {
+            return Ok(ControlPlaneState::Responding(cluster));
+        }
+        let unreachable = |names: Vec<&str>| {
+            let reason = format!(
+                "its control plane may be on an unreachable server: {}",
+                names.join(", ")
+            );
+            (!names.is_empty()).then_some(ControlPlaneState::Unreachable(reason))
+        };
+        let backed_up = self.backup.iter().flat_map(|backup| &backup.members);
+        let missing = backed_up.filter(|(_, member)| {
+            member.role == Role::ControlPlane && self.evidence.host_of(&member.machine).is_none()
+        });
+        let missing = unreachable(missing.map(|(name, _)| name.as_str()).collect());
+        match failure {
+            Some(reason) if installed => return Ok(ControlPlaneState::Unreachable(reason)),
+            // A claimed control plane without its files was reset or never initialized.
+            Some(_) => return Ok(missing.unwrap_or(ControlPlaneState::Gone)),
+            None => (),
+        }
+        if let Some(name) = self.unclaimed_control_plane() {
+            let reason = format!("{name} has its control-plane files but no matching claim");
+            return Ok(ControlPlaneState::Unreachable(reason));
+        }
+        let offline = self
+            .evidence
+            .servers
+            .iter()
+            .filter(|(_, host)| host.facts.is_err());
+        let offline = unreachable(offline.map(|(name, _)| name.as_str()).collect());
+        Ok(match (missing, offline) {
+            (None, None) => ControlPlaneState::Gone,
+            (None, Some(_)) if self.backup.is_some() => ControlPlaneState::GoneAccordingToBackup,
+            (Some(state), _) | (None, Some(state)) => state,
+        })
+    }
+
+    fn unclaimed_control_plane(&self) -> Option<&ServerName> {
+        let endpoint = format!("https://{}.pooldeck.internal:", self.name);
+        self.evidence.servers.iter().find_map(|(name, host)| {
+            let facts = host.facts.as_ref().ok()?;
+            (has_control_plane_files(facts) && facts.cluster.as_ref()?.starts_with(&endpoint))
+                .then_some(name)
+        })
+    }
+
+    /// A destroy stops the kubelets, and the backup may predate it.
+    fn report_stopped_control_plane(&self, recovery: &mut Recovery) {
+        let mut hosts = self
+            .claimed
+            .iter()
+            .filter(|host| host.is_control_plane())
+            .peekable();
+        if hosts.peek().is_some() && !hosts.any(|host| host.facts.runs_kubelet()) {
+            let resolution = format!(
+                "kept; run `systemctl enable --now kubelet` there, or `pooldeck pool destroy {} --without-drain`",
+                self.name
+            );
+            recovery.add_conflict(
+                self.name,
+                "the kubelet is stopped on its control plane".to_owned(),
+                &resolution,
+            );
+        }
+    }
+
+    fn members_from_cluster(
+        &self,
+        cluster: &ClusterDescription,
+        recovery: &mut Recovery,
+    ) -> Members {
+        let pool = self.name;
+        let mut members = Members::new();
+        for node in &cluster.nodes {
+            let Some(sources) = self.verify_node(node, recovery) else {
+                continue;
+            };
+            if let Some(member) = self.member(cluster, node) {
+                members.insert(node.name.clone(), (member, sources));
+            } else if let Some(host) = self
+                .claimed
+                .iter()
+                .find(|host| *host.machine == node.machine)
+            {
+                self.schedule_cleanup(host, "its join did not finish", recovery);
+            } else {
+                recovery.add_conflict(
+                    &node.name,
+                    format!("node of pool {pool} without a pod CIDR"),
+                    LEFT_TO_OPERATOR,
+                );
+            }
+        }
+        for host in self
+            .claimed
+            .iter()
+            .filter(|host| cluster.node_of(host.machine).is_none())
+        {
+            if host.facts.runs_kubelet() {
+                let finding =
+                    format!("claimed for pool {pool} and running a kubelet, but not a node of it");
+                recovery.add_conflict(&host.name, finding, LEFT_TO_OPERATOR);
+            } else {
+                self.schedule_cleanup(host, "claimed but not a node", recovery);
+            }
+        }
+        members
+    }
+
+    /// Checks a node against its host's claim and the other clusters. Returns the sources that
+    /// confirm its membership, or `None` after reporting why it is rejected.
+    fn verify_node(
+        &self,
+        node: &NodeDescription,
+        recovery: &mut Recovery,
+    ) -> Option<Vec<EvidenceSource>> {
+        let (evidence, name) = (self.evidence, &node.name);
+        let finding = |detail: &str| format!("node of pool {}, but {detail}", self.name);
+        let host = evidence.host_of(&node.machine);
+        let claim = host.and_then(HostEvidence::claim);
+        let objection = match claim {
+            Some(claim) if !claim.belongs_to(&evidence.fleet) => Some(claim.describe()),
+            Some(claim) if claim.pool != self.name.as_str() => {
+                Some(format!("claimed for pool `{}`", claim.pool))
+            }
+            Some(_) => None,
+            None => evidence
+                .other_pool_with(self.name, name, &node.machine)
+                .map(|other| format!("also of pool {other}")),
+        };
+        let objection = objection.or_else(|| {
+            recovery
+                .pool_of(name)
+                .map(|other| format!("also of pool {}", other.name))
+        });
+        if let Some(objection) = objection {
+            recovery.add_conflict(name, finding(&objection), LEFT_TO_OPERATOR);
+            return None;
+        }
+        if claim.is_some() {
+            return Some(vec![EvidenceSource::Cluster, EvidenceSource::Claim]);
+        }
+        let kept = "kept as a member; steps on it fail until this is fixed";
+        match (host, evidence.servers.get(name)) {
+            (Some(_), _) => recovery.add_conflict(name, finding("it has no claim"), kept),
+            (None, Some(listed)) if listed.facts.is_ok() => {
+                recovery.add_conflict(name, finding("its machine ID has changed"), kept);
+            }
+            (None, Some(_)) => (),
+            (None, None) => {
+                recovery.unlisted.insert(name.clone(), self.name.clone());
+                return None;
+            }
+        }
+        Some(vec![EvidenceSource::Cluster])
+    }
+
+    /// Returns `None` for a node that has no pod CIDR yet.
+    fn member(&self, cluster: &ClusterDescription, node: &NodeDescription) -> Option<Member> {
+        let backup = self
+            .backup
+            .filter(|backup| !backup.changing.contains(&node.name));
+        let previous = backup.and_then(|backup| backup.members.get(&node.name));
+        let previous = previous.filter(|member| member.machine == node.machine);
+        let host = self.evidence.host_of(&node.machine);
+        let probed = host.and_then(|host| Some(host.facts.as_ref().ok()?.capacity));
+        Some(Member {
+            role: node.role,
+            machine: node.machine.clone(),
+            address: node.address,
+            // A worker whose kubelet recreated its Node has lost its pod CIDR.
+            cidr_index: cluster.cidr_index(node).or(previous
+                .filter(|_| node.role == Role::Worker)
+                .map(|member| member.cidr_index))?,
+            capacity: probed
+                .filter(|size| size.cores > 0 && size.memory.0 > 0)
+                .unwrap_or(node.capacity),
+            stale_routes: previous.and_then(|member| member.stale_routes),
+        })
+    }
+
+    /// Takes the backup's members, except those that a host or another cluster contradicts.
+    fn members_from_backup(&self, backup: &BackupPool, recovery: &mut Recovery) -> Members {
+        let evidence = self.evidence;
+        let mut members = Members::new();
+        for (name, member) in &backup.members {
+            let mut sources = vec![EvidenceSource::Backup];
+            if recovery.pool_of(name).is_some() {
+                continue;
+            }
+            if self.claimed.iter().any(|host| host.confirms(name, member)) {
+                sources.push(EvidenceSource::Claim);
+            } else if evidence.host_of(&member.machine).is_some()
+                || evidence
+                    .servers
+                    .get(name)
+                    .is_some_and(|host| host.facts.is_ok())
+                || evidence
+                    .other_pool_with(self.name, name, &member.machine)
+                    .is_some()
+            {
+                continue;
+            } else if !evidence.servers.contains_key(name) {
+                recovery.unlisted.insert(name.clone(), self.name.clone());
+                continue;
+            }
+            members.insert(name.clone(), (member.clone(), sources));
+        }
+        for host in self
+            .claimed
+            .iter()
+            .filter(|host| !members.contains_key(&host.name))
+        {
+            let finding = format!(
+                "claimed for pool {}, but the backup disagrees and the API server is unreachable",
+                self.name
+            );
+            recovery.add_conflict(&host.name, finding, LEFT_TO_OPERATOR);
+        }
+        members
+    }
+
+    /// Returns the CIDR indexes that the backup assigns to machines not known to be clean.
+    fn retired_in_backup(&self, recovery: &Recovery) -> BTreeSet<u16> {
+        let Some(backup) = self.backup else {
+            return BTreeSet::new();
+        };
+        let mut retired = backup.retired_cidr_indexes.clone();
+        for (machine, index) in &backup.cidr_indexes {
+            let unresolved = |host: &ClaimedHost<'_>| {
+                host.machine == machine && !recovery.cleanups.contains_key(&host.name)
+            };
+            if self.evidence.host_of(machine).is_none() || self.claimed.iter().any(unresolved) {
+                retired.insert(*index);
+            }
+        }
+        retired
+    }
+
+    /// Handles the hosts left by an interrupted create or destroy.
+    fn dissolve(&self, recovery: &mut Recovery) {
+        for host in &self.claimed {
+            // Such a worker may have pods that were never drained.
+            if host.facts.runs_kubelet() && !host.is_control_plane() {
+                let finding = format!(
+                    "runs a kubelet, but pool {} has no control plane",
+                    self.name
+                );
+                recovery.add_conflict(&host.name, finding, LEFT_TO_OPERATOR);
+            } else {
+                self.schedule_cleanup(host, "its pool has no control plane", recovery);
+            }
+        }
+    }
+
+    fn leave_to_operator(&self, pool_state: &str, recovery: &mut Recovery) {
+        for host in &self.claimed {
+            recovery.cleanups.remove(&host.name);
+            let finding = format!("claimed for pool {}, which {pool_state}", self.name);
+            recovery.add_conflict(&host.name, finding, LEFT_TO_OPERATOR);
+        }
+    }
+
+    fn schedule_cleanup(&self, host: &ClaimedHost<'_>, reason: &str, recovery: &mut Recovery) {
+        let cleanup = PendingCleanup {
+            pool: self.name.clone(),
+            machine: host.machine.clone(),
+            run: RunId(host.claim.run.parse().unwrap_or(0)),
+            since: self.evidence.at,
+            reason: format!("{reason} (found by recovery)"),
+            cidr_index: self
+                .backup
+                .and_then(|backup| backup.cidr_indexes.get(host.machine).copied()),
+        };
+        recovery.cleanups.insert(host.name.clone(), cleanup);
+    }
+}
+
+/// Returns whether an API server could start on the host.
+fn has_control_plane_files(facts: &Facts) -> bool {
+    facts
+        .kubernetes
+        .iter()
+        .any(|mark| mark == "admin.conf" || mark == "manifests")
+}
