@@ -149,7 +149,7 @@ async fn watch<T: Transport, C: ClusterApi>(
                     .watch(&pool, control_plane, kubeconfig, &mut update)
                     .await
             }
-            Err(error) => error.to_string(),
+            Err(error) => error.summary(),
         };
         failures += 1;
         if failures < control_planes.len() {

@@ -496,7 +496,7 @@ fn revalidate_plan(
         now,
         site,
     )
-    .map_err(|error| Diagnostic::new(ErrorKind::FailedPrecondition, error.to_string()))?;
+    .map_err(Diagnostic::from)?;
     if fresh.is_empty() {
         return Err(Diagnostic::new(
             ErrorKind::FailedPrecondition,

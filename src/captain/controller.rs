@@ -703,7 +703,7 @@ pub fn low_disk_warning(store: &dyn Store) -> Option<String> {
         location: store.location(),
         free_mb: free / 1_000_000,
     };
-    full.to_string().lines().next().map(str::to_owned)
+    Some(Diagnostic::from(full).message)
 }
 
 fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {

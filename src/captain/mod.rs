@@ -4,23 +4,23 @@
 //! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
 
 mod cache_writer;
-pub mod channel;
-pub mod cluster_watch;
-pub mod commands;
+mod channel;
+mod cluster_watch;
+mod commands;
 mod controller;
-pub mod engine;
+mod engine;
 mod external_change;
-pub mod fence;
+mod fence;
 mod finalize;
 pub mod gateway;
-pub mod inventory_watch;
+mod inventory_watch;
 mod lifecycle;
 mod manual_upload;
 mod metadata;
 pub mod options;
-pub mod partition;
-pub mod prober;
-pub mod reconcile;
+mod partition;
+mod prober;
+mod reconcile;
 mod replacement;
 mod retention;
 pub mod state;

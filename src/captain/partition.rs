@@ -41,9 +41,10 @@ pub fn detect_partition<'a>(
         .filter(|(_, count)| total * MIN_FRACTION.0 < count * MIN_FRACTION.1);
     let gateway_down =
         gateway.and_then(|it| Some((it.address, it.unreachable_since().filter(counts)?)));
-    let servers = burst.map(|(_, count)| format!("{count} of {total} servers vanished at once"));
+    let servers =
+        burst.map(|(_, count)| format!("{count} of {total} servers became unreachable at once"));
     let gateway_symptom =
-        gateway_down.map(|(address, _)| format!("this host's gateway {address} is silent"));
+        gateway_down.map(|(address, _)| format!("the captain's gateway {address} is unreachable"));
     let symptoms: Vec<String> = servers.into_iter().chain(gateway_symptom).collect();
     // The kernel takes about 30 seconds to notice a lost gateway, so backdate the start.
     let since = gateway_down.map(|(_, since)| since - WINDOW);
@@ -54,7 +55,7 @@ pub fn detect_partition<'a>(
         .min()?;
     let (symptoms, minutes) = (symptoms.join(", and "), MAX_DURATION.as_mins());
     let reason = format!(
-        "{symptoms}: look at this host's own network first; while others answer, work waits {minutes} min for it at most"
+        "{symptoms}: check the captain's network; steps resume within {minutes} min if other servers respond"
     );
     Some(SuspectedPartition { since, reason })
 }

@@ -31,13 +31,16 @@ pub fn start_next_run(
     });
     let cleanups = cleanable.map(|(server, _)| {
         let server = server.clone();
-        (Request::Clean(Clean { server }), "captain (owes clean)")
+        (
+            Request::Clean(Clean { server }),
+            "captain (pending cleanup)",
+        )
     });
     let stale_pools = fleet.pools.values();
     let stale_pools = stale_pools.filter(|pool| needs_route_sync(state, pool, now));
     let route_syncs = stale_pools.map(|pool| {
         let request = Request::Resize(Resize::unchanged(pool.name.clone()));
-        (request, "captain (owes routes)")
+        (request, "captain (route sync)")
     });
     // Skip requests that need the pool's API or a confirmation, so that they do not block the rest.
     let planned = |(request, by)| {

@@ -19,7 +19,7 @@ use crate::model::{ClusterStatus, Pool, Server};
 /// A source of cluster snapshots: the real API through an SSH tunnel, or the simulator.
 pub trait ClusterApi: Send + Sync + 'static {
     /// Watches `pool` through `control_plane` and passes a full snapshot to `on_update` after each
-    /// change, at most once a second. Completes only on failure, with the error.
+    /// change, at most once a second. Completes only on failure, with a summary.
     fn watch(
         &self,
         pool: &Pool,

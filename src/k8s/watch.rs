@@ -58,27 +58,29 @@ impl ClusterApi for KubeApi {
         let mut config = match sanitized_config(pool, &kubeconfig).await {
             Ok(config) => config,
             Err(error) => {
-                return format!("the kubeconfig of `{}` cannot be used: {error}", pool.name);
+                return format!("invalid kubeconfig for pool `{}`: {error}", pool.name);
             }
         };
         let port = config.cluster_url.port_u16().unwrap_or(6443);
         // kube-apiserver listens on all addresses, including loopback.
         let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
             Ok(forward) => forward,
-            Err(error) => return error.to_string(),
+            Err(error) => return error.summary(),
         };
         let url = format!("https://127.0.0.1:{}", forward.port).parse();
-        let client = url.map_err(|_| "no such port".to_owned()).and_then(|url| {
-            config.cluster_url = url;
-            Client::try_from(config).map_err(|error| error.to_string())
-        });
+        let client = url
+            .map_err(|_| "invalid tunnel URL".to_owned())
+            .and_then(|url| {
+                config.cluster_url = url;
+                Client::try_from(config).map_err(|error| error.to_string())
+            });
         let reason = match client {
             Ok(client) => stream_snapshots(client, || forward.is_alive(), on_update).await,
             Err(reason) => reason,
         };
         format!(
-            "the API of `{}` on `{}` does not answer: {reason}\nhint: look whether that server is up and `crictl ps` there shows kube-apiserver",
-            pool.name, control_plane.name
+            "API server on {} is unreachable: {reason}",
+            control_plane.name
         )
     }
 }
@@ -143,7 +145,7 @@ async fn stream_snapshots(
     let (mut changed, mut observed_at, mut last_response) =
         (false, Timestamp::now(), Instant::now());
     let mut due = true;
-    let mut reason = "it has not answered yet".to_owned();
+    let mut reason = "no response".to_owned();
     loop {
         let result = tokio::select! {
             event = node_events.try_next() => apply_event(&mut nodes, event, snapshot::summarize_node),
@@ -163,7 +165,7 @@ async fn stream_snapshots(
             _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
-                    return "the connection to its server ended".to_owned();
+                    return "the SSH connection closed".to_owned();
                 }
                 if last_response.elapsed() > UNREACHABLE_AFTER {
                     return reason;
@@ -230,6 +232,6 @@ async fn ping(client: &Client) -> Result<(), String> {
     match timeout(REQUEST_TIMEOUT, client.apiserver_version()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("timed out after {}s", REQUEST_TIMEOUT.as_secs())),
     }
 }

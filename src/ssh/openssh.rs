@@ -14,6 +14,7 @@ use super::{
     remote_command::{RemoteCommand, SessionError, new_marker},
     scripts, shell, spawn,
 };
+use crate::model::script_output;
 use crate::model::{
     BootId, ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit,
 };
@@ -226,14 +227,10 @@ impl Transport for OpenSsh {
         let invalid =
             |cause: &str| error::transport_error(server, ConnectErrorKind::InvalidResponse, cause);
         if code != exit::OK {
-            let last = stderr
-                .lines()
-                .rev()
-                .find(|cause| !cause.is_empty() && !cause.starts_with("hint:"));
             let cause = format!(
                 "{} exited with code {code}: {}",
                 script.name,
-                last.unwrap_or("no output")
+                script_output::diagnose(&stderr).message
             );
             return Err(invalid(&cause));
         }

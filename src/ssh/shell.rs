@@ -5,13 +5,13 @@
 /// Loads the HTTP proxy variables. Sent before [`EXEC`] and [`START`].
 pub(super) const PROXIES: &str = include_str!("../../assets/transport/proxies.sh");
 /// Runs a read-only script.
-pub(super) const EXEC: &str = include_str!("../../assets/transport/ask.sh");
+pub(super) const EXEC: &str = include_str!("../../assets/transport/exec.sh");
 /// Starts a unit unless it exists.
 pub(super) const START: &str = include_str!("../../assets/transport/start.sh");
 /// Streams a unit's output and result.
 pub(super) const FOLLOW: &str = include_str!("../../assets/transport/follow.sh");
 /// Stops and removes units.
-pub(super) const REMOVE: &str = include_str!("../../assets/transport/forget.sh");
+pub(super) const REMOVE: &str = include_str!("../../assets/transport/remove.sh");
 /// The wrapper that runs inside a unit.
 pub(super) const UNIT: &str = include_str!("../../assets/transport/unit.sh");
 

@@ -168,7 +168,7 @@ class Crash(FaultScenario):
         self.restart_captain()
         for server in slow:
             # The first connection is the slowest, and confirmation needs a recent probe.
-            eventually(f"{server} is probed", lambda: "looked at" in self.lab.pooldeck("server", "check", server), 120)
+            eventually(f"{server} is probed", lambda: "probed" in self.lab.pooldeck("server", "check", server), 120)
         run, suspended = self.start_run(*args), []
         on_slow_host = lambda phase: any(
             run.phases[step["id"]] == phase and self.host(run, step["id"]) in slow for step in run.steps

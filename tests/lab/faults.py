@@ -294,7 +294,7 @@ class Faults(Scenario):
         self.lab.ctl("off", "s04")
         self.lab.ctl("on", "s04")
         waits = lambda: (
-            "s04 waits: it was rebooted while run 3 worked on it" in self.lab.pooldeck("run", "show", number)
+            "s04 waits: server was rebooted during run 3" in self.lab.pooldeck("run", "show", number)
         )
         eventually("s04 awaits the operator", waits, 120)
         self.assert_rejected("run", "resume", number, expected=["run 3 goes on", "s04", "--yes"])
@@ -351,7 +351,7 @@ class Faults(Scenario):
         type(self).expected_runs = number = 6
         expected = "s03 waits: a newer captain (epoch 999999) has taken over"
         eventually("s03 waits", lambda: expected in self.lab.pooldeck("run", "show", number), 120)
-        self.assertIn("its claim was edited", self.lab.pooldeck("run", "show", number))
+        self.assertIn("an edited claim", self.lab.pooldeck("run", "show", number))
         self.lab.sh("s03", f"sed -i 's/^epoch=.*/epoch={epoch}/' /var/lib/pooldeck/claim")
         self.lab.pooldeck("run", "resume", number, "--yes")
         self.assertIn("succeeded", self.lab.pooldeck("run", "show", number, "--wait", timeout=600))

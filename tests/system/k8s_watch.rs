@@ -45,9 +45,6 @@ async fn watch_reports_closed_ssh_connection() {
         bench.kill_connections();
     };
     let (reason, ()) = tokio::join!(watch, disconnect);
-    assert!(
-        reason.contains("the connection to its server ended"),
-        "{reason}"
-    );
+    assert!(reason.contains("the SSH connection closed"), "{reason}");
     assert_eq!(snapshots, 0);
 }

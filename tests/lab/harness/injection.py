@@ -291,7 +291,7 @@ class FaultScenario(Scenario):
             "the plan matches the preview",
         )
         self.assertEqual(
-            {item["by"] for item in others()}, {"captain (owes routes)"} if late else set(), "unexpected follow-up run"
+            {item["by"] for item in others()}, {"captain (route sync)"} if late else set(), "unexpected follow-up run"
         )
         self.assert_no_violations(self.detector.overlaps, "two attempts of a step overlapped")
         missed = {item["server"] for item in late}

@@ -199,7 +199,7 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
     });
     let outcome = site.wait_for_outcome(run).await;
     assert!(
-        matches!(&outcome, Outcome::Failed(reason) if reason.to_string().contains("in use by now: containers")),
+        matches!(&outcome, Outcome::Failed(reason) if reason.to_string().contains("foreign workloads are now running: containers")),
         "{outcome:?}"
     );
     let done = site.rack.applied(&server);

@@ -40,8 +40,14 @@ async fn unprotect_requires_typed_pool_name() {
     };
     let is_protected = || site.pool("web").unwrap().protected;
     assert!(is_protected());
-    assert_rejected(&protect("web", false, None).await, "has to be typed");
-    assert_rejected(&protect("web", false, Some("lab")).await, "has to be typed");
+    assert_rejected(
+        &protect("web", false, None).await,
+        "requires typing the pool name",
+    );
+    assert_rejected(
+        &protect("web", false, Some("lab")).await,
+        "requires typing the pool name",
+    );
     assert!(is_protected(), "a wrong name removed the protection");
     let done = protect("web", false, Some("web")).await;
     assert!(matches!(done, CommandResult::Done(_)), "{done:?}");
@@ -51,7 +57,7 @@ async fn unprotect_requires_typed_pool_name() {
         CommandResult::Done(_)
     ));
     assert!(is_protected());
-    assert_rejected(&protect("nowhere", true, None).await, "there is no pool");
+    assert_rejected(&protect("nowhere", true, None).await, "not found");
     captain.abort();
 }
 
@@ -153,7 +159,7 @@ async fn audit_log_outlives_commands() {
         "ops1@jump1 done: protect lab".to_owned(),
         format!("ops1@jump1 done: put {spare} into maintenance until 5 Jan "),
         format!("ops1@jump1 done: end the maintenance of {spare}"),
-        format!("ops1@jump1 refused: forget the machine behind {member} (`{member}` is in pool"),
+        format!("ops1@jump1 refused: forget the machine ID of {member} (`{member}` is in pool"),
         "ops1@jump1 refused: pause run 99 (".to_owned(),
         "ops1@jump1 confirmed: ".to_owned(),
         "captain succeeded: ".to_owned(),

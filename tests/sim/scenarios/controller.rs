@@ -232,7 +232,7 @@ async fn forget_with_pending_cleanup_requires_replaced_machine_and_retires_cidr(
     let forget = || site.submit(CommandKind::Forget(dead.clone()));
     let refused = forget().await;
     assert!(
-        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("owes its cleaning"))
+        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("needs cleanup"))
     );
     // A different machine takes over the name and address.
     site.rack.machine(&dead, |it| {

@@ -213,7 +213,7 @@ async fn unexpected_reboot_awaits_operator() {
         1,
     );
     let reason = site.wait_until_awaiting_operator(run, &server).await;
-    let expected = format!("it was rebooted while run {run} worked on it\nhint: ");
+    let expected = format!("server was rebooted during run {run}\nhint: ");
     assert!(reason.starts_with(&expected), "{reason}");
     tokio::time::sleep(Duration::from_hours(1)).await;
     assert!(site.run(run).is_open());
@@ -259,7 +259,7 @@ async fn external_uncordon_awaits_operator_then_cordons_again() {
     });
     let reason = site.wait_until_awaiting_operator(run, &leaving).await;
     assert!(
-        reason.starts_with("it was uncordoned by somebody else"),
+        reason.starts_with("server was uncordoned outside pooldeck"),
         "{reason}"
     );
     tokio::time::sleep(Duration::from_hours(1)).await;
@@ -354,7 +354,7 @@ async fn disabled_joining_server_waits_until_enabled() {
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = false);
     let reason = site.wait_until_awaiting_operator(run, &server).await;
     assert!(
-        reason.starts_with("it was withdrawn in the inventory"),
+        reason.starts_with("server was disabled in the inventory"),
         "{reason}"
     );
     let done = site.rack.applied(&server);
@@ -405,10 +405,7 @@ async fn failing_fence_is_retried_until_timeout() {
     let site = TestSite::new(18, 3);
     let (outcome, details) = run_with_failing_fence(&site, u32::MAX).await;
     assert_ne!(outcome, Outcome::Succeeded, "{details}");
-    assert!(
-        details.contains("could not hear of this captain"),
-        "{details}"
-    );
+    assert!(details.contains("failed to fence"), "{details}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -419,7 +416,7 @@ async fn edited_claim_blocks_only_its_server() {
     let epoch = site.rack.claim(&server).unwrap().epoch;
     set_claim_epoch(&site, &server, 999_999);
     let reason = site.wait_until_awaiting_operator(run, &server).await;
-    assert!(reason.contains("its claim was edited"), "{reason}");
+    assert!(reason.contains("an edited claim"), "{reason}");
     let other = site.start(create("fast", 4, 4)).await;
     assert_eq!(site.wait_for_outcome(other).await, Outcome::Succeeded);
     assert!(!captain.is_finished());

@@ -133,9 +133,9 @@ async fn maintenance_update_rejects_members_and_disabled_servers() {
     let snapshot = site.snapshot();
     let mut servers = snapshot.fleet.servers.values();
     let other = servers.find(|it| !it.enabled).unwrap();
-    assert_rejected(&maintain(&site, &other.name, 60).await, "is not offered");
+    assert_rejected(&maintain(&site, &other.name, 60).await, "is not enabled");
     let unknown: ServerName = "nobody".parse().unwrap();
-    assert_rejected(&maintain(&site, &unknown, 60).await, "there is no server");
+    assert_rejected(&maintain(&site, &unknown, 60).await, "not found");
     captain.abort();
 }
 
@@ -281,7 +281,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     let prolonged = maintain(&site, &server, 600).await;
     assert!(matches!(prolonged, CommandResult::Done(_)), "{prolonged:?}");
     let end = CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server.clone()));
-    assert_rejected(&site.submit(end).await, "is cordoned");
+    assert_rejected(&site.submit(end).await, "is still cordoned");
     assert_eq!(
         site.snapshot().fleet.maintenance_windows[&server].run,
         Some(run)

@@ -122,7 +122,10 @@ async fn unreachable_gateway_is_reported_and_blocks_new_runs() {
     let message = fleet_status(&site).problems[0].message.clone();
     assert_eq!(message, "the captain's gateway 10.7.0.1 is silent");
     let reason = site.try_start(&resize("batch", "+4")).await.unwrap_err();
-    assert!(reason.contains("gateway 10.7.0.1 is silent"), "{reason}");
+    assert!(
+        reason.contains("gateway 10.7.0.1 is unreachable"),
+        "{reason}"
+    );
     site.gateway_off.store(false, Ordering::SeqCst);
     wait_for_partition(&site, false).await;
     site.start(resize("batch", "+4")).await;

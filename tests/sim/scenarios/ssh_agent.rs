@@ -102,7 +102,7 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
     let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
     for server in &servers {
         let mut problems = world.problems.iter();
-        let mentions_key = |text: &str| text.contains(&format!("{server} waits: needs a key"));
+        let mentions_key = |text: &str| text.contains(&format!("SSH authentication to {server}"));
         assert!(
             problems.any(|it| mentions_key(&it.message)),
             "{:?}",

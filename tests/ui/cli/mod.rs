@@ -235,7 +235,7 @@ fn stop_blocks_new_runs_until_cleared() {
     assert_eq!(fleet.run("stop").code, 0);
     let refused = fleet.run("pool create web --cores 8 --memory 16GiB --yes");
     assert_eq!(refused.code, 1);
-    assert!(refused.stderr.contains("said stop"), "{refused:?}");
+    assert!(refused.stderr.contains("were stopped by"), "{refused:?}");
     assert_eq!(fleet.run("stop --clear").code, 0);
     let accepted = fleet.run("pool create web --cores 8 --memory 16GiB --yes --wait");
     assert_eq!(accepted.code, 0, "{accepted:?}");
