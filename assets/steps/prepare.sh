@@ -19,12 +19,13 @@ apt_get() {
 configure_repository() {
     case $POOLDECK_PACKAGES in *' '*) from=$POOLDECK_PACKAGES ;; *) from="$POOLDECK_PACKAGES /" ;; esac
     if [ -n "$POOLDECK_PACKAGES_KEY" ]; then
-        packages_key
-        trust='[signed-by=/etc/apt/keyrings/pooldeck.asc]'
-    elif [ "$POOLDECK_PLAIN_HTTP" = 1 ]; then
+        download_key
+        # With a fingerprint, apt ignores every other key in the file (sources.list(5)).
+        trust="[signed-by=/etc/apt/keyrings/pooldeck.asc${POOLDECK_PACKAGES_KEY_FINGERPRINT:+,$POOLDECK_PACKAGES_KEY_FINGERPRINT}]"
+    elif [ "$POOLDECK_ALLOW_UNSIGNED" = 1 ]; then
         trust='[trusted=yes]'
     else
-        fail 'the package repository has no signing key' 'name its key in `pooldeck_kubernetes`, or allow plain http for a mirror of your own'
+        fail 'the package repository has no signing key' 'set `packages_key` or `allow_unsigned_packages` in `pooldeck_kubernetes`'
     fi
     put /etc/apt/sources.list.d/pooldeck.list 644 "# $MARK
 deb $trust $from"
@@ -35,28 +36,29 @@ install_ca_certificates() {
     [ -e /etc/ssl/certs/ca-certificates.crt ] || { apt_get update || :; apt_get install ca-certificates; } ||
         packages_failed 'failed to install ca-certificates, which HTTPS requires'
 }
-packages_key() {
-    [ ! -s /etc/apt/keyrings/pooldeck.asc ] || return 0
-    mkdir -p /etc/apt/keyrings
+# Downloads on every attempt, so that a bad copy does not persist.
+download_key() {
+    rm -f "$work/key"
     /usr/lib/apt/apt-helper download-file "$POOLDECK_PACKAGES_KEY" "$work/key" >"$work/apt" 2>&1 ||
-        later "the signing key $POOLDECK_PACKAGES_KEY cannot be fetched" "$(tail -n 1 "$work/apt")"
+        packages_failed "failed to download the signing key $POOLDECK_PACKAGES_KEY"
     put /etc/apt/keyrings/pooldeck.asc 644 "$(cat "$work/key")"
-    say "signing key of the repository: $(key_fingerprint "$work/key")"
 }
-# A version 4 fingerprint is SHA-1 over 0x99, a two-byte length and the key packet, which is how the first packet of a key file begins.
-key_fingerprint() {
-    sed -n '/^$/,/^=/p' "$1" | grep -v '^=' | base64 -di >"$work/raw" 2>/dev/null
-    # shellcheck disable=SC2046 # three numbers
-    set -- $(od -An -tu1 -N3 "$work/raw")
-    [ "${1:-0}" = 153 ] || { say unknown; return 0; }
-    head -c $(($2 * 256 + $3 + 3)) "$work/raw" | sha1sum | cut -d ' ' -f 1
+# Without Error-Mode=any, apt only warns about a bad signature and keeps using cached lists.
+update_repository() {
+    apt_get update -o APT::Update::Error-Mode=any -o APT::Get::List-Cleanup=0 \
+        -o Dir::Etc::sourcelist=/etc/apt/sources.list.d/pooldeck.list -o Dir::Etc::sourceparts=- && return 0
+    # GnuPG status codes. apt reports GOODSIG for a valid signature by a key other than the pinned one.
+    if signer=$(grep -m 1 -oE '(NO_PUBKEY|GOODSIG|EXPKEYSIG|REVKEYSIG) [0-9A-F]+' "$work/apt"); then
+        fail "signature verification failed for $POOLDECK_PACKAGES: $signer" \
+            'check `packages_key` and `packages_key_fingerprint`; the key may have expired, or the repository was tampered with'
+    fi
+    packages_failed "failed to fetch the package list from $POOLDECK_PACKAGES"
 }
 # packages_install NAME[=VERSION]...: first updates only the Kubernetes repository, because the distribution's
 # lists may be current already, or unreachable on an air-gapped site.
 packages_install() {
     if [ -z "${lists:-}" ]; then
-        apt_get update -o Dir::Etc::sourcelist=/etc/apt/sources.list.d/pooldeck.list -o Dir::Etc::sourceparts=- -o APT::Get::List-Cleanup=0 ||
-            packages_failed "the package list of $POOLDECK_PACKAGES cannot be fetched"
+        update_repository
         lists=kubernetes
     fi
     half=$(half_installed)
@@ -128,7 +130,7 @@ containerd_config() {
 }
 registry() { say "${POOLDECK_IMAGES%%/*}"; }
 # An insecure registry is tried over HTTPS first, then HTTP. registry.k8s.io always requires HTTPS.
-insecure_registry() { [ "$POOLDECK_PLAIN_HTTP" = 1 ] && [ "$(registry)" != registry.k8s.io ]; }
+insecure_registry() { [ "$POOLDECK_INSECURE_REGISTRY" = 1 ] && [ "$(registry)" != registry.k8s.io ]; }
 hosts_file() { say "/etc/containerd/certs.d/$(registry)/hosts.toml"; }
 hosts_toml() { printf '# %s\nserver = "http://%s"\n[host."https://%s"]\n  capabilities = ["pull", "resolve"]' "$MARK" "$(registry)" "$(registry)"; }
 # A root-only file: a proxy URL may contain a password, and any user can read unit properties.

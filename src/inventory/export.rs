@@ -184,16 +184,7 @@ fn repo_vars(server: &Server) -> Option<Value> {
     if *repos == crate::model::Repos::default() {
         return None;
     }
-    let mut map = Map::new();
-    let mut put = |key: &str, value: Option<&String>| {
-        if let Some(value) = value {
-            map.insert(key.to_owned(), json!(value));
-        }
-    };
-    put("version", repos.version.as_ref());
-    put("packages", repos.packages.as_ref());
-    put("packages_key", repos.packages_key.as_ref());
-    put("images", repos.images.as_ref());
-    map.insert("plain_http".to_owned(), json!(repos.plain_http));
-    Some(Value::Object(map))
+    let mut vars = json!(repos);
+    vars.as_object_mut()?.retain(|_, value| !value.is_null());
+    Some(vars)
 }

@@ -7,12 +7,14 @@ use super::{
 };
 use crate::model::Repos;
 
-const KEYS: [&str; 5] = [
+const KEYS: [&str; 7] = [
     "version",
     "packages",
     "packages_key",
+    "packages_key_fingerprint",
+    "allow_unsigned_packages",
     "images",
-    "plain_http",
+    "insecure_registry",
 ];
 
 /// Returns `None` if the value is null or not a mapping.
@@ -29,19 +31,35 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
             "packages" => repos.packages = text("packages", node, errors),
             "packages_key" => repos.packages_key = text("packages_key", node, errors),
             "images" => repos.images = text("images", node, errors),
-            "plain_http" => repos.plain_http = boolean("plain_http", node, errors).unwrap_or(false),
+            "packages_key_fingerprint" => {
+                // `gpg --fingerprint` prints the digits in groups of four.
+                repos.packages_key_fingerprint = text(&key.text, node, errors)
+                    .map(|hex| hex.replace(' ', "").to_ascii_uppercase());
+            }
+            "allow_unsigned_packages" => {
+                repos.allow_unsigned_packages = boolean(&key.text, node, errors).unwrap_or(false);
+            }
+            "insecure_registry" => {
+                repos.insecure_registry = boolean(&key.text, node, errors).unwrap_or(false);
+            }
             other => errors.push(InventoryError::new(
                 &key.at,
-                format!("`pooldeck_kubernetes` has no `{other}`"),
+                format!("unknown key `{other}` in `pooldeck_kubernetes`"),
                 match nearest(other, KEYS) {
                     Some(suggestion) => format!("did you mean `{suggestion}`?"),
-                    None => format!("it has {}", KEYS.map(|key| format!("`{key}`")).join(", ")),
+                    None => format!(
+                        "valid keys are {}",
+                        KEYS.map(|key| format!("`{key}`")).join(", ")
+                    ),
                 },
             )),
         }
     }
     validate_urls(&repos, &node.at, errors);
     reject_credentials(&repos, &node.at, errors);
+    if let Err(error) = repos.check_signing() {
+        errors.push(InventoryError::from_diagnostic(&node.at, error));
+    }
     Some(repos)
 }
 
@@ -59,8 +77,8 @@ fn reject_credentials(repos: &Repos, at: &Position, errors: &mut Errors) {
         if host.contains('@') {
             errors.push(InventoryError::new(
                 at,
-                format!("`{key}` has a login in it, which would be stored and shown"),
-                "leave it out here; apt takes logins from /etc/apt/auth.conf.d on the servers",
+                format!("`{key}` must not contain credentials"),
+                "this value is stored and displayed; put apt credentials in /etc/apt/auth.conf.d on the servers",
             ));
         }
     }
@@ -75,8 +93,8 @@ fn version(node: &YamlNode, errors: &mut Errors) -> Option<String> {
     }
     errors.push(InventoryError::new(
         &node.at,
-        format!("`{value}` is not a version of Kubernetes"),
-        "write it whole, such as `v1.33.13`",
+        format!("invalid Kubernetes version `{value}`"),
+        "use a full version, such as `v1.33.13`",
     ));
     None
 }
@@ -90,18 +108,12 @@ fn validate_urls(repos: &Repos, at: &Position, errors: &mut Errors) {
         .into_iter()
         .filter_map(|(key, url)| Some((key, url.as_ref()?)))
     {
-        let plain = url.starts_with("http://");
-        if plain && !repos.plain_http {
+        let has_scheme = url.starts_with("https://") || url.starts_with("http://");
+        if !has_scheme || url.contains(char::is_whitespace) {
             errors.push(InventoryError::new(
                 at,
-                format!("`{key}` is plain http: `{url}`"),
-                "use https, or allow it with `plain_http: true`",
-            ));
-        } else if !plain && !url.starts_with("https://") || url.contains(char::is_whitespace) {
-            errors.push(InventoryError::new(
-                at,
-                format!("`{key}` is not a URL: `{url}`"),
-                "write it with `https://` in front",
+                format!("`{key}` is not a valid URL"),
+                "use an `https://` or `http://` URL without spaces",
             ));
         }
     }

@@ -16,6 +16,7 @@ pub mod observed;
 pub mod plural;
 pub mod pods;
 pub mod pool;
+pub mod repos;
 pub mod script;
 pub mod script_output;
 pub mod server;
@@ -38,8 +39,9 @@ pub use self::{
     note::{Maintenance, Note},
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
     pool::{Member, Pool, Role},
+    repos::Repos,
     script::{Script, ScriptVerb},
-    server::{ExpectedHardware, FileLocation, Repos, Server, SshAccess},
+    server::{ExpectedHardware, FileLocation, Server, SshAccess},
     server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
 };
 

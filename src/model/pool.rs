@@ -13,7 +13,7 @@ use super::{
     capacity::Capacity,
     id::{MachineId, RunId},
     name::{PoolName, ServerName},
-    server::Repos,
+    repos::Repos,
 };
 
 /// A member's Kubernetes node role.

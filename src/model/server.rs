@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{capacity::Bytes, name::ServerName};
+use super::{Repos, capacity::Bytes, name::ServerName};
 
 /// A position in a configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -77,19 +77,4 @@ pub struct ExpectedHardware {
     pub cores: Option<u32>,
     /// `pooldeck_expect_memory`.
     pub memory: Option<Bytes>,
-}
-
-/// Package and image repositories. Unset values default to pkgs.k8s.io and registry.k8s.io.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Repos {
-    /// Kubernetes version for new pools, such as `v1.33.13`.
-    pub version: Option<String>,
-    /// apt repository URL.
-    pub packages: Option<String>,
-    /// URL of the repository's signing key.
-    pub packages_key: Option<String>,
-    /// Image registry with an optional path, such as `10.77.0.1:5000`.
-    pub images: Option<String>,
-    pub plain_http: bool,
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Confirmation, MemberChange, Plan, Warning, WarningKind};
-use crate::model::{Pool, Repos, ServerName};
+use crate::model::{Pool, ServerName};
 
 type Setting = fn(&Pool) -> String;
 
@@ -16,11 +16,7 @@ const SETTINGS: [(&str, Setting); 4] = [
     ("the pod CIDR", |pool| pool.pod_cidr.to_string()),
     ("the service CIDR", |pool| pool.service_cidr.to_string()),
     ("the package and image repositories", |pool| {
-        let of = |place: &Option<String>| place.clone().unwrap_or_else(|| "upstream".to_owned());
-        let Repos {
-            packages, images, ..
-        } = &pool.repos;
-        format!("{} and {}", of(packages), of(images))
+        pool.repos.to_string()
     }),
 ];
 

@@ -43,7 +43,12 @@ pub(crate) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> En
         ("PACKAGES", repos.packages.clone()),
         ("PACKAGES_KEY", repos.key.clone()),
         ("IMAGES", repos.images.clone()),
-        ("PLAIN_HTTP", u8::from(repos.plain_http).to_string()),
+        ("PACKAGES_KEY_FINGERPRINT", repos.fingerprint.clone()),
+        ("ALLOW_UNSIGNED", u8::from(repos.key.is_empty()).to_string()),
+        (
+            "INSECURE_REGISTRY",
+            u8::from(repos.insecure_registry).to_string(),
+        ),
         ("ENDPOINT", pool.endpoint()),
         ("ENDPOINT_IP", space_separated(pool.api_addresses(member))),
         // Empty: the script asks kubeadm for the image that matches the version.

@@ -12,6 +12,9 @@ const NO_CGROUP_V1: u64 = 35;
 /// The last minor that runs on containerd 1.x.
 const LAST_CONTAINERD_1: u64 = 35;
 const DEFAULT_REGISTRY: &str = "registry.k8s.io";
+/// The "isv:kubernetes OBS Project" key, which signs every repository on pkgs.k8s.io. To verify it,
+/// run `gpg --show-keys` on a repository's `Release.key`.
+const UPSTREAM_KEY_FINGERPRINT: &str = "DE15B14486CD377B9E876E1A234654DA9A296436";
 
 /// Package and image locations with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,8 +27,9 @@ pub(crate) struct ResolvedRepos {
     pub images: String,
     /// Whether `images` differs from kubeadm's default.
     pub custom_images: bool,
-    /// Plain http and an unsigned repository are allowed.
-    pub plain_http: bool,
+    /// Fingerprint that apt must verify. Empty if the key is not pinned.
+    pub fingerprint: String,
+    pub insecure_registry: bool,
 }
 
 /// Parses a version such as `v1.33.13`.
@@ -71,47 +75,36 @@ impl ResolvedRepos {
     /// Fills in the upstream defaults. pkgs.k8s.io has one repository per minor version.
     ///
     /// # Errors
-    /// If the repository is insecure and `sources` does not allow that.
-    pub fn of(sources: &Repos, version: &Version) -> Result<Self, PlanError> {
+    /// If the repository is insecure and `repos` does not allow that.
+    pub fn of(repos: &Repos, version: &Version) -> Result<Self, PlanError> {
+        repos.check_signing()?;
         let upstream = format!(
             "https://pkgs.k8s.io/core:/stable:/v1.{}/deb/",
             version.minor
         );
-        let packages = sources.packages.clone().unwrap_or_else(|| upstream.clone());
-        let key = match (&sources.packages_key, &sources.packages) {
-            (Some(key), _) => key.clone(),
-            (None, None) => format!("{upstream}Release.key"),
-            (None, Some(_)) => String::new(),
+        let packages = repos.packages.clone().unwrap_or_else(|| upstream.clone());
+        let (key, default_fingerprint) = match (&repos.packages_key, &repos.packages) {
+            (Some(key), _) => (key.clone(), ""),
+            (None, None) => (format!("{upstream}Release.key"), UPSTREAM_KEY_FINGERPRINT),
+            (None, Some(_)) => (String::new(), ""),
         };
-        if !sources.plain_http {
-            if key.is_empty() {
-                return Err(PlanError::invalid(
-                    format!("package repository {packages} has no signing key"),
-                    "set `packages_key` in `pooldeck_kubernetes`",
-                ));
-            }
-            if packages.starts_with("http://") {
-                return Err(PlanError::invalid(
-                    format!("package repository {packages} uses plain HTTP"),
-                    "use HTTPS, or set `plain_http: true` in `pooldeck_kubernetes`",
-                ));
-            }
-        }
+        let fingerprint = repos.packages_key_fingerprint.as_deref();
         Ok(Self {
             packages,
             key,
-            images: sources
+            images: repos
                 .images
                 .clone()
                 .unwrap_or_else(|| DEFAULT_REGISTRY.to_owned()),
-            custom_images: sources.images.is_some(),
-            plain_http: sources.plain_http,
+            custom_images: repos.images.is_some(),
+            fingerprint: fingerprint.unwrap_or(default_fingerprint).to_owned(),
+            insecure_registry: repos.insecure_registry,
         })
     }
 
     /// Returns the URLs that preflight must reach, separated by spaces.
     pub fn mirrors(&self) -> String {
-        let scheme = if self.plain_http && self.custom_images {
+        let scheme = if self.insecure_registry && self.custom_images {
             "http"
         } else {
             "https"
@@ -125,7 +118,7 @@ impl ResolvedRepos {
 
     pub fn describe(&self) -> String {
         let trust = if self.key.is_empty() {
-            ", unsigned as allowed"
+            " (unsigned)"
         } else {
             ""
         };

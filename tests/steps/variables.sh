@@ -30,7 +30,7 @@ variables() {
         preflight) say "POOLDECK_NOW=$(date +%s)" "POOLDECK_MIN_DISK=1000000000" "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:5000" "POOLDECK_VERSION=$version" | sed 's/ POOLDECK_/\nPOOLDECK_/g' ;;
         prepare)
             printf '%s\n' "POOLDECK_VERSION=$version" "POOLDECK_PACKAGES=http://$LAB_NET.1:8080 ./" "POOLDECK_PACKAGES_KEY=http://$LAB_NET.1:8080/Release.key" "POOLDECK_IMAGES=$LAB_NET.1:5000" \
-                POOLDECK_PLAIN_HTTP=1 "POOLDECK_ENDPOINT=$endpoint" "POOLDECK_ENDPOINT_IP=${address[s01]}" POOLDECK_SANDBOX_IMAGE= ;;
+                POOLDECK_INSECURE_REGISTRY=1 "POOLDECK_ENDPOINT=$endpoint" "POOLDECK_ENDPOINT_IP=${address[s01]}" POOLDECK_SANDBOX_IMAGE= ;;
         network) printf '%s\n' "POOLDECK_POD_CIDR=$pods.0.0/16" POOLDECK_SERVICE_CIDR=10.2.0.0/16 "POOLDECK_NODE_CIDR=$pods.${slot[$s]}.0/24" "POOLDECK_ROUTES=${routes_now:-$(routes "$s")}" ;;
         await-ready)
             printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_NODE_CIDR=$pods.${slot[$s]}.0/24" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \

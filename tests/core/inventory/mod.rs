@@ -61,14 +61,14 @@ fn describe(server: &Server) -> String {
     put("user", format!("{:?}", access.user));
     put("key", format!("{:?}", access.key_file));
     put("sudo", access.sudo.to_string());
-    put("offered", server.enabled.to_string());
+    put("enabled", server.enabled.to_string());
     put("zone", format!("{:?}", server.zone));
     put("labels", format!("{:?}", server.labels));
     put("cores", format!("{:?}", server.expected.cores));
     put("memory", format!("{:?}", server.expected.memory));
     put("address", format!("{:?}", server.node_address));
     if server.repos != Repos::default() {
-        put("sources", format!("{:?}", server.repos));
+        put("repos", format!("{:?}", server.repos));
     }
     text
 }
@@ -130,7 +130,7 @@ fn search_order_matches_documentation() {
         move |name: &str| set.contains(&name).then(|| home.clone().into_os_string())
     };
     let all: &[&str] = &["POOLDECK_INVENTORY", "HOME"];
-    let flag = Path::new("said");
+    let flag = Path::new("explicit");
     assert_eq!(
         inventory::find(Some(flag), env(all), &path("cwd")),
         Some(flag.into())
@@ -189,7 +189,7 @@ fn symlink_cycles_are_skipped_and_url_credentials_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let hosts = |packages: &str| {
         let text = format!(
-            "all:\n  hosts:\n    s01: {{pooldeck_kubernetes: {{packages: \"{packages}\"}}}}\n"
+            "all:\n  hosts:\n    s01: {{pooldeck_kubernetes: {{allow_unsigned_packages: true, packages: \"{packages}\"}}}}\n"
         );
         fs::write(dir.path().join("hosts.yaml"), text).unwrap();
         inventory::read(dir.path())
@@ -200,7 +200,7 @@ fn symlink_cycles_are_skipped_and_url_credentials_rejected() {
     assert_eq!(hosts("https://mirror/x").unwrap().files.len(), 1);
     let errors = hosts("https://u:secret@mirror/x").unwrap_err();
     assert!(
-        errors[0].message.contains("has a login in it"),
+        errors[0].message.contains("must not contain credentials"),
         "{errors:?}"
     );
     assert!(!format!("{errors:?}").contains("secret"), "{errors:?}");

@@ -29,18 +29,20 @@ fn ssh_argument() -> impl Strategy<Value = String> {
     "[a-z0-9~#:'\"!&*?|>%@`\\\\äß][a-z0-9~#:'\"!&*?|>%@`\\\\,\\[\\]-]{0,8}"
 }
 
-fn sources() -> impl Strategy<Value = Repos> {
+fn repos() -> impl Strategy<Value = Repos> {
     (
         option::of((1_u8..9, 0_u8..99)),
         option::of(value()),
         any::<bool>(),
     )
-        .prop_map(|(version, images, plain_http)| Repos {
+        .prop_map(|(version, images, mirror)| Repos {
             version: version.map(|(minor, patch)| format!("v1.{minor}.{patch}")),
-            packages: plain_http.then(|| "http://mirror.example/apt".to_owned()),
-            packages_key: plain_http.then(|| "https://mirror.example/key".to_owned()),
+            packages: mirror.then(|| "http://mirror.example/apt".to_owned()),
+            packages_key: mirror.then(|| "https://mirror.example/key".to_owned()),
             images,
-            plain_http,
+            packages_key_fingerprint: mirror.then(|| "0".repeat(40)),
+            allow_unsigned_packages: !mirror,
+            insecure_registry: mirror,
         })
 }
 
@@ -54,7 +56,7 @@ prop_compose! {
         labels in collection::btree_map(label(), value(), 0..3),
         cores in option::of(1_u32..4096),
         memory in option::of(1_u64..1 << 45),
-        sources in sources(),
+        repos in repos(),
     ) -> Server {
         Server {
             name: "x".parse().unwrap(),
@@ -64,7 +66,7 @@ prop_compose! {
             labels,
             expected: ExpectedHardware { cores, memory: memory.map(Bytes) },
             node_address: None,
-            repos: sources,
+            repos,
             location: FileLocation::default(),
         }
     }

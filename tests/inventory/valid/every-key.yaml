@@ -25,4 +25,6 @@ all:
         packages: http://10.77.0.1/apt
         packages_key: https://mirror.example/key
         images: 10.77.0.1:5000
-        plain_http: true
+        insecure_registry: true
+        packages_key_fingerprint: de15 b144 86cd 377b 9e87  6e1a 2346 54da 9a29 6436
+        allow_unsigned_packages: false

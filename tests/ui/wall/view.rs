@@ -53,7 +53,7 @@ fn room_of_canaries() -> FleetStatus {
             packages: Some(format!("https://{}/deb", canary("packages"))),
             packages_key: Some(canary("packageskey")),
             images: Some(canary("images")),
-            plain_http: true,
+            ..Repos::default()
         };
     }
     for (at, seen) in snapshot.observed.servers.values_mut().enumerate() {
