@@ -1,16 +1,15 @@
-# An example fleet: the names and addresses are made up, put your own in their place.
+# An example inventory. Replace the names and addresses with your own, then run
+# `pooldeck inventory check`. See docs/reference/configuration.md for all variables.
 #
-# Ansible reads this folder as well (`ansible-inventory -i inventory --list`). pooldeck reads what it needs
-# of it (how to reach a server, and the keys that begin with `pooldeck_`), leaves everything else alone and
-# never writes here. `pooldeck inventory check` names every mistake with its line.
+# Ansible reads the same directory: `ansible-inventory -i inventory --list`.
 all:
   children:
-    # Servers of one zone may fail together: a rack, a room, a power line.
     rack_a:
       vars:
+        # A failure domain, such as a rack or power circuit.
         pooldeck_zone: a
       hosts:
-        # A range, as in Ansible: example-a01, example-a02, example-a03.
+        # Expands to example-a01, example-a02 and example-a03.
         example-a[01:03]:
     rack_b:
       vars:
@@ -20,14 +19,14 @@ all:
           ansible_host: 192.0.2.21
         example-b02:
           ansible_host: 192.0.2.22
-          # The node's address, where it is not the one that SSH arrives at.
+          # The node IP, if it differs from the SSH address.
           pooldeck_address: 198.51.100.22
-          # Become labels of its node.
+          # Kubernetes node labels.
           pooldeck_labels:
             gpu: none
-    # Shown and watched, and never touched: it is not offered.
     services:
       hosts:
+        # Monitored, but never changed.
         example-ldap:
           ansible_host: 192.0.2.9
           pooldeck_use: false

@@ -1,17 +1,17 @@
-# For every server, unless its group or the server itself says otherwise.
+# Defaults for all servers. Group and host variables override them.
 
-# The only switch that makes a server a candidate. What runs on it keeps it out all the same.
+# Allow pooldeck to add these servers to pools. Servers that run other workloads are still skipped.
 pooldeck_use: true
 
-# How to log in. What is not said here is your ~/.ssh/config's to say: keys, jump hosts, agents.
+# Other SSH settings, such as keys and jump hosts, come from ~/.ssh/config.
 ansible_user: ops
-# sudo, without a password.
+# Requires passwordless sudo.
 ansible_become: true
 
-# Where Kubernetes comes from, for new pools. Without it: the community's repositories.
-# A site without internet names its mirrors:
+# Mirrors for new pools. The defaults are pkgs.k8s.io and registry.k8s.io.
 # pooldeck_kubernetes:
 #   version: v1.33.13
 #   packages: https://mirror.example/kubernetes/deb
-#   packages_key: https://mirror.example/kubernetes/key
+#   packages_key: https://mirror.example/kubernetes/deb/Release.key
+#   packages_key_fingerprint: DE15B14486CD377B9E876E1A234654DA9A296436
 #   images: mirror.example:5000

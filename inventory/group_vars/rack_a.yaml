@@ -1,4 +1,4 @@
-# What is expected is an expectation, never an override: a server that comes up with less is shown as a
-# problem (a dead DIMM), and counts with what it has.
+# Report a problem if a server has less hardware than this, for example after a DIMM failure.
+# Pools are always sized from the probed values.
 pooldeck_expect_cores: 32
 pooldeck_expect_memory: 128GB

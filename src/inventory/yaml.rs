@@ -13,6 +13,9 @@ use crate::model::FileLocation;
 const ALIAS_BUDGET: usize = 1_000_000;
 /// Nesting limit, including expanded aliases.
 const MAX_DEPTH: usize = 256;
+pub(super) const INI_HINT: &str =
+    "INI inventories are not supported; convert with `ansible-inventory -i FILE --list --yaml`";
+const BOOLEANS: [&str; 8] = ["y", "n", "yes", "no", "on", "off", "true", "false"];
 
 /// A [`FileLocation`] that is cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -294,9 +297,6 @@ fn resolve_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNo
     resolved
 }
 
-pub(super) const INI_HINT: &str =
-    "INI inventories are not supported; convert with `ansible-inventory -i FILE --list --yaml`";
-
 pub(super) fn syntax_hint(text: &str) -> &'static str {
     if is_ini(text) {
         INI_HINT
@@ -313,8 +313,6 @@ pub(super) fn is_ini(text: &str) -> bool {
         line.starts_with('[') && line.ends_with(']') || line.contains('=') && !line.contains(": ")
     })
 }
-
-const BOOLEANS: [&str; 8] = ["y", "n", "yes", "no", "on", "off", "true", "false"];
 
 /// A non-string type that YAML infers for an unquoted scalar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]

@@ -6,6 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use super::{Diagnostic, plural::count_formatted};
 
+const GIB: u64 = 1 << 30;
+const UNITS: [(&str, u64); 8] = [
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", GIB),
+    ("TiB", 1 << 40),
+    ("kB", 1_000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+    ("TB", 1_000_000_000_000),
+];
+
 /// Hardware capacity of one server or a group of servers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Capacity {
@@ -67,19 +79,6 @@ impl Sum for Capacity {
         iter.fold(Self::default(), Add::add)
     }
 }
-
-const GIB: u64 = 1 << 30;
-
-const UNITS: [(&str, u64); 8] = [
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", GIB),
-    ("TiB", 1 << 40),
-    ("kB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("TB", 1_000_000_000_000),
-];
 
 /// An amount of memory or disk space. Parsing requires a unit: `48GiB`, `48GB`.
 #[derive(

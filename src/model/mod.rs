@@ -45,6 +45,14 @@ pub use self::{
     server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
 };
 
+/// Fleet-wide probe rate limit: 1,000 servers are each probed every 20 seconds.
+const PROBES_PER_SECOND: i64 = 50;
+/// How many times less often a server is probed while a run is changing it. A probe takes about 0.1
+/// CPU-seconds (measured) and competes with apt and kubeadm.
+pub const BUSY_PROBE_FACTOR: i32 = 5;
+/// Long enough for a normal reboot.
+const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
+
 /// Desired state: the servers from the inventory and the pools from the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
@@ -145,14 +153,6 @@ impl Fleet {
         stale_after(self.servers.len(), busy)
     }
 }
-
-/// Fleet-wide probe rate limit: 1,000 servers are each probed every 20 seconds.
-const PROBES_PER_SECOND: i64 = 50;
-/// How many times less often a server is probed while a run is changing it. A probe takes about 0.1
-/// CPU-seconds (measured) and competes with apt and kubeadm.
-pub const BUSY_PROBE_FACTOR: i32 = 5;
-/// Long enough for a normal reboot.
-const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
 
 fn probe_interval(servers: usize, busy: bool) -> SignedDuration {
     let servers = i64::try_from(servers).unwrap_or(i64::MAX / 1000);

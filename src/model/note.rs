@@ -11,9 +11,12 @@ use super::{Diagnostic, RunId};
 
 /// A reason must fit in one table row.
 pub const MAX_REASON_CHARS: usize = 100;
-
 /// Allows for the time a command spends in the queue.
 const QUEUE_GRACE: SignedDuration = SignedDuration::from_mins(2);
+/// The longest a note can stay active.
+pub const MAX_DURATION: SignedDuration = SignedDuration::from_hours(90 * 24);
+/// Accepted expiry formats, for help text.
+pub const EXPIRY_EXAMPLES: &str = "2h, 30m, 3d, 18:30 or 2026-11-23 08:00";
 
 /// An operator's reason for a temporary exception.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,12 +92,6 @@ impl Note {
         self.by.split_once('@').map_or(&*self.by, |(user, _)| user)
     }
 }
-
-/// The longest a note can stay active.
-pub const MAX_DURATION: SignedDuration = SignedDuration::from_hours(90 * 24);
-
-/// Accepted expiry formats, for help text.
-pub const EXPIRY_EXAMPLES: &str = "2h, 30m, 3d, 18:30 or 2026-11-23 08:00";
 
 /// An error from [`parse_expiry`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

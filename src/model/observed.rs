@@ -20,6 +20,16 @@ use super::{
     pool::{Pool, Role},
 };
 
+/// Process names are truncated to 15 characters by the kernel.
+const KUBERNETES_PROCESSES: [&str; 6] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller",
+    "kube-proxy",
+    "kube-scheduler",
+    "kubelet",
+];
+
 /// The latest observations of all servers and clusters.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Observed {
@@ -253,16 +263,6 @@ impl NodeStatus {
         self.ready && !self.cordoned && pressures.all(|it| it.kind == PressureKind::Memory)
     }
 }
-
-/// Process names are truncated to 15 characters by the kernel.
-const KUBERNETES_PROCESSES: [&str; 6] = [
-    "etcd",
-    "kube-apiserver",
-    "kube-controller",
-    "kube-proxy",
-    "kube-scheduler",
-    "kubelet",
-];
 
 /// Extracts `slapd` from `tcp 389 slapd`. Returns the whole entry if the process is unknown.
 fn process_name(listener: &str) -> &str {

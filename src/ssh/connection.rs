@@ -43,6 +43,12 @@ const OPTIONS: [&str; 13] = [
     "VisualHostKey=no",
     "LogLevel=DEBUG1",
 ];
+/// Keeps ssh a child process regardless of the user's configuration.
+const NO_FORK: &str = "ForkAfterAuthentication=no";
+/// The option was added in OpenSSH 8.7 (release notes). Older clients exit on unknown options.
+const NO_FORK_MIN_VERSION: (u32, u32) = (8, 7);
+/// sshd starts dropping connections at ten concurrent logins (`MaxStartups 10:30:100`).
+pub(super) const MAX_PROXIED_LOGINS: usize = 8;
 
 /// An authenticated connection. Dropping it kills the ssh process.
 #[derive(Debug)]
@@ -248,14 +254,6 @@ async fn capture_stderr(stderr: ChildStderr, log: Arc<StderrLog>) {
     }
     log.closed.store(true, Ordering::Release);
 }
-
-/// Keeps ssh a child process regardless of the user's configuration.
-const NO_FORK: &str = "ForkAfterAuthentication=no";
-/// The option was added in OpenSSH 8.7 (release notes). Older clients exit on unknown options.
-const NO_FORK_MIN_VERSION: (u32, u32) = (8, 7);
-
-/// sshd starts dropping connections at ten concurrent logins (`MaxStartups 10:30:100`).
-pub(super) const MAX_PROXIED_LOGINS: usize = 8;
 
 /// Returns [`NO_FORK`] if the installed client supports it. The result is cached.
 pub(super) async fn no_fork_option() -> Option<&'static str> {

@@ -36,6 +36,8 @@ const PROXY_LOGIN_TIME: Duration = Duration::from_millis(1500);
 /// Each idle connection uses 1.3 MiB. Logging in for each of 50 probes per second would use more
 /// than two CPUs.
 const MAX_IDLE_CONNECTIONS: usize = 512;
+/// A socket path must be under 108 bytes, and ssh adds a 17-byte suffix while creating it.
+const MAX_DIR_PATH_BYTES: usize = 61;
 
 /// All SSH connections of this process.
 #[derive(Debug)]
@@ -284,9 +286,6 @@ impl HostConnection {
         }
     }
 }
-
-/// A socket path must be under 108 bytes, and ssh adds a 17-byte suffix while creating it.
-const MAX_DIR_PATH_BYTES: usize = 61;
 
 /// Private directory for control sockets, removed on drop.
 #[derive(Debug)]

@@ -12,6 +12,9 @@ use std::{
 use super::{TransportError, connection, error, known_hosts};
 use crate::model::{ConnectErrorKind, Server, ServerName};
 
+/// A scan costs a connection, but a reinstall changes the key.
+const SCAN_CACHE_TTL: Duration = Duration::from_mins(5);
+
 /// An unverified host key presented by a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostKey {
@@ -156,9 +159,6 @@ fn output(command: &mut Command) -> io::Result<(String, String)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok((text(&result.stdout), text(&result.stderr)))
 }
-
-/// A scan costs a connection, but a reinstall changes the key.
-const SCAN_CACHE_TTL: Duration = Duration::from_mins(5);
 
 /// Cache of the keys presented by untrusted servers. For display only.
 #[derive(Debug, Default)]

@@ -5,12 +5,12 @@
 use jiff::Timestamp;
 
 pub use self::{
-    answers::answers, claims::claims, events::events, inventory::inventory,
+    claims::claims, cluster_output::cluster_output, events::events, inventory::inventory,
     known_hosts::known_hosts, names::names, probe::probe,
 };
 
-mod answers;
 mod claims;
+mod cluster_output;
 mod events;
 mod inventory;
 mod known_hosts;
@@ -22,7 +22,7 @@ pub type Target = fn(&[u8]);
 
 /// All targets, by corpus directory name.
 pub const TARGETS: [(&str, Target); 7] = [
-    ("answers", answers),
+    ("cluster_output", cluster_output),
     ("claims", claims),
     ("events", events),
     ("inventory", inventory),

@@ -1,4 +1,4 @@
-//! The target `claims`, under libFuzzer.
+//! libFuzzer entry point for the `claims` target.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| targets::claims(data));

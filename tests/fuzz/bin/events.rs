@@ -1,4 +1,4 @@
-//! The target `events`, under libFuzzer.
+//! libFuzzer entry point for the `events` target.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| targets::events(data));

@@ -1,4 +1,4 @@
-//! The target `names`, under libFuzzer.
+//! libFuzzer entry point for the `names` target.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| targets::names(data));

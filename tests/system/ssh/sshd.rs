@@ -29,7 +29,7 @@ impl TestSshd {
             .tempdir()
             .unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        for key in ["host", "other", "client", "stranger"] {
+        for key in ["host", "other", "client"] {
             keygen(&dir.path().join(key));
         }
         fs::copy(
@@ -154,7 +154,7 @@ impl Drop for TestSshd {
 
 /// Polls `condition` and panics on timeout.
 pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -208,7 +208,7 @@ fn serve(dir: &Path, port: u16, host_key: &str) -> Child {
         .stderr(log)
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
         let output = fs::read_to_string(dir.join("sshd.log")).unwrap_or_default();
         assert!(

@@ -10,7 +10,7 @@ use pooldeck::{
 use super::{now, text};
 
 /// Feeds the input to every parser. A `---` line separates the node list from the pod list.
-pub fn answers(data: &[u8]) {
+pub fn cluster_output(data: &[u8]) {
     let text = text(data);
     let blocked = BlockedPod::parse_all(&text);
     let lines: Vec<String> = blocked.iter().map(BlockedPod::to_line).collect();

@@ -1,4 +1,4 @@
-# All of this is somebody else's: lists, templates, keys twice in a nested value.
+# Variables that pooldeck does not read may contain lists, templates and duplicate keys.
 all:
   vars:
     packages: [a, b, {c: d}]

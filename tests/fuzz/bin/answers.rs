@@ -1,4 +1,0 @@
-//! The target `answers`, under libFuzzer.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| targets::answers(data));

@@ -1,0 +1,4 @@
+# The smallest inventory with an enabled server.
+all:
+  hosts:
+    s01: {pooldeck_use: true}
