@@ -13,7 +13,7 @@ use crate::model::ErrorKind;
 use crate::{
     k8s::ClusterApi,
     model::{Pool, PoolName, RunId, ServerName},
-    plan::{Confirmation, Plan, Request, Site, compare, lint, plan},
+    plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
     ssh::Transport,
     store::{
@@ -248,9 +248,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 .with_hint(format!("run `pooldeck server check {name}`, then retry")),
             );
         }
-        // Destroying a pool without a drain does not need its API.
-        let needs_api =
-            !matches!(&plan.request, Request::Destroy(request) if request.without_drain);
+        let needs_api = !plan.policy.works_without_api;
         let pool = self.existing_pool(plan).filter(|_| needs_api);
         pool.is_some_and(|pool| self.last_api_attempt(pool, now).is_none())
             .then(|| {
@@ -271,7 +269,7 @@ fn unprobed_joiner<'a>(
     let CommandKind::Confirm { plan, .. } = &command.kind else {
         return None;
     };
-    let mut joining = plan.summary.incoming.iter().map(|it| &it.server);
+    let mut joining = plan.policy.joining.iter();
     joining.find(|name| unprobed.contains(*name))
 }
 

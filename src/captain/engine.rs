@@ -22,12 +22,9 @@ use crate::{
     plan::{Action, RunsOn, Step, StepId, script},
     run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepState},
     ssh::Transport,
+    steps::NodeEffect,
     store::Revision,
 };
-
-/// Per pool. More concurrent joins time out (kubernetes/kubeadm#3181,
-/// kubernetes/kubernetes#112170).
-const MAX_CONCURRENT_JOINS: usize = 24;
 
 /// Schedules step tasks and tracks the running ones.
 pub struct Engine<T> {
@@ -154,24 +151,31 @@ impl<T: Transport> Engine<T> {
         if suspended {
             return jobs;
         }
-        let mut joins = self.count(run, |step| step.action == Action::Join);
+        let mut by_action = BTreeMap::<Action, usize>::new();
+        for step in self.running_steps(run) {
+            *by_action.entry(step.action).or_default() += 1;
+        }
         let mut kubectl_steps =
             self.count(run, |step| step.action.runs_on() == RunsOn::ControlPlane);
         let mut busy = self.busy_targets(run);
         let step = |job: &Job| run.plan().step(job.step);
         let mut ready = run.ready(now);
         // Cordon first, so that evicted pods do not land on a node that is drained next.
-        ready.sort_by_key(|job| step(job).is_none_or(|step| step.action != Action::Cordon));
+        ready.sort_by_key(|job| step(job).is_none_or(|step| step.effect() != NodeEffect::Cordons));
         for job in ready {
             let Some(step) = step(&job) else { continue };
-            let is_join = step.action == Action::Join;
+            let same_action = by_action.entry(step.action).or_default();
             let uses_kubectl = step.action.runs_on() == RunsOn::ControlPlane;
-            let full = is_join && joins >= MAX_CONCURRENT_JOINS
+            let full = step
+                .action
+                .spec()
+                .max_parallel
+                .is_some_and(|max| *same_action >= max)
                 || uses_kubectl && kubectl_steps >= usize::from(MAX_KUBECTL_STEPS);
             if full || is_running(step.id) || !busy.insert(step.target.clone()) {
                 continue;
             }
-            joins += usize::from(is_join);
+            *same_action += 1;
             kubectl_steps += usize::from(uses_kubectl);
             jobs.push((job, false));
         }

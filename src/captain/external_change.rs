@@ -7,8 +7,8 @@ use crate::model::Diagnostic;
 use crate::model::ErrorKind;
 use crate::{
     model::{ClusterStatus, ServerName},
-    plan::Action,
-    run::{Direction, EventKind, Run, StepState},
+    run::{EventKind, Run, StepState},
+    steps::NodeEffect,
 };
 
 const INVESTIGATE_HINT: &str = "check whether someone is working on it";
@@ -29,7 +29,9 @@ pub fn rebooted(run: &Run, server: &ServerName) -> Option<EventKind> {
     });
     // No step runs on a force-removed server; node removal checks whether it came back.
     let managed = !run.is_force_removed(server);
-    (started && unfinished && managed).then_some(())?;
+    // A probe can notice a planned reboot long after its step was verified.
+    let planned = run.has_started(server, NodeEffect::Reboots);
+    (started && unfinished && managed && !planned).then_some(())?;
     hold(run, server, "was rebooted", INVESTIGATE_HINT)
 }
 
@@ -39,12 +41,13 @@ pub fn uncordoned(run: &Run, before: &ClusterStatus, now: &ClusterStatus) -> Vec
         status.nodes.get(server.as_str()).map(|node| node.cordoned)
     };
     let cordons = run.progress().filter(|(step, progress)| {
-        step.action == Action::Cordon && progress.state == StepState::Verified
+        step.effect() == NodeEffect::Cordons && progress.state == StepState::Verified
     });
     cordons
         .map(|(step, _)| &step.target)
         .filter(|server| is_cordoned(before, server) == Some(true))
         .filter(|server| is_cordoned(now, server) == Some(false))
+        .filter(|server| !run.has_started(server, NodeEffect::Uncordons))
         .filter_map(|server| {
             hold(
                 run,
@@ -70,14 +73,13 @@ pub fn disabled(run: &Run, server: &ServerName) -> Option<EventKind> {
 
 /// Returns the hold event, unless the server is being rolled back or is already on hold.
 fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<EventKind> {
-    let proceeding =
-        run.is_open() && run.rollback.is_none() && run.direction(server) == Direction::Forward;
+    let proceeding = run.is_open() && run.is_advancing(server);
     if !proceeding || run.awaiting_operator.contains(server) {
         return None;
     }
     let id = run.id();
-    let cancel_effect = if run.has_left(server) {
-        "completes its removal"
+    let cancel_effect = if run.is_committed(server) {
+        "completes its remaining steps"
     } else {
         "reverts it"
     };

@@ -10,14 +10,15 @@ use jiff::Timestamp;
 use super::state::ControllerState;
 use crate::{
     model::{Epoch, Maintenance, Note, PendingCleanup, RunId, ServerName},
-    plan::{Action, Request},
+    plan::{IfBlocked, PlanContext, StateChange},
     run::{
-        Departure, Direction, Event, EventKind, Outcome, Run,
+        Departure, Event, EventKind, Outcome, Reply, Run,
         StepState::{Undone, Verified},
     },
+    steps::NodeEffect,
     store::{
         Commit, StoreError, json, metadata,
-        record::{ServerRecord, key},
+        record::{ControllerStatus, ServerRecord, key},
     },
 };
 
@@ -39,10 +40,10 @@ impl ControllerState {
         let mut commit = Commit::default();
         let mut departures = Vec::new();
         for event in events {
-            for event in with_consequences(&run, event, now) {
+            for event in run.with_consequences(event, now) {
                 append_event(&mut run, event, now, self.epoch, &mut commit)?;
             }
-            departures.extend(departure_after(&run, event));
+            departures.extend(run.departure_after(event));
         }
         if let Some(outcome) = run.final_outcome() {
             if run.is_open() {
@@ -57,7 +58,7 @@ impl ControllerState {
                     &mut commit,
                 )?;
             }
-            departures.extend(run.at_end());
+            departures.extend(run.final_departures());
         }
         self.finalize(&run, &departures, now, &mut commit)?;
         let changed: Vec<String> = commit.writes.keys().cloned().collect();
@@ -66,6 +67,43 @@ impl ControllerState {
             commit.reads.entry(key).or_insert(revision);
         }
         Ok(commit)
+    }
+
+    /// Suggests another server to remove after a reverted drain, if the operator asked for one. The
+    /// suggestion is never executed automatically.
+    fn suggest_replacement(&self, run: &Run, now: Timestamp) -> Option<EventKind> {
+        let plan = run.plan();
+        let wanted = plan.policy.if_blocked == IfBlocked::Suggest
+            || run.answers.iter().any(|it| it.reply == Reply::Suggest);
+        if !wanted || run.rollback.is_some() || run.reverted.is_empty() {
+            return None;
+        }
+        // Plan against the fleet as it will be after this commit.
+        let mut fleet = self.snapshot.fleet.clone();
+        fleet.busy.retain(|_, by| *by != run.id());
+        fleet
+            .pools
+            .get_mut(plan.request.pool()?)?
+            .members
+            .retain(|name, _| !run.has_left(name));
+        let site = self
+            .snapshot
+            .captain
+            .as_ref()
+            .map(ControllerStatus::site)
+            .unwrap_or_default();
+        let context = PlanContext {
+            fleet: &fleet,
+            observed: &self.snapshot.observed,
+            now,
+            site: &site,
+        };
+        let retained = run.reverted.keys().cloned().collect();
+        let text = plan
+            .request
+            .operation()
+            .suggest_alternative(&context, plan, &retained)?;
+        Some(EventKind::Proposed { text })
     }
 
     /// Adds membership changes to `commit`, and releases the run's servers if it has ended.
@@ -163,51 +201,6 @@ impl ControllerState {
     }
 }
 
-/// Expands an event into the events to journal, which may add to it, replace it or drop it.
-fn with_consequences(run: &Run, event: &EventKind, now: Timestamp) -> Vec<EventKind> {
-    let mut events = vec![event.clone()];
-    match event {
-        EventKind::Failed { step, reason } => {
-            if let Some(step) = run.plan().step(*step) {
-                if let Some(replacement) = run.defer_failure(step, reason, now) {
-                    return replacement;
-                }
-                events.extend(run.after_failure(step, reason));
-                if events
-                    .iter()
-                    .any(|it| matches!(it, EventKind::RollingBack { .. }))
-                {
-                    events.extend(run.after_rollback_started());
-                }
-            }
-        }
-        EventKind::RollingBack { .. } => events.extend(run.after_rollback_started()),
-        // The step started before the rollback did. Waiting for access now would block the
-        // rollback.
-        EventKind::Waiting { server, .. }
-            if (run.rollback.is_some() || run.direction(server) != Direction::Forward)
-                && !run.is_undoing(server) =>
-        {
-            return Vec::new();
-        }
-        EventKind::Blocked { step, pods } if run.is_reported(*step, pods) => return Vec::new(),
-        EventKind::Blocked { step, pods } if !pods.is_empty() => {
-            events.extend(run.after_drain_blocked(*step));
-        }
-        _ => (),
-    }
-    events
-}
-
-fn departure_after(run: &Run, event: &EventKind) -> Option<Departure> {
-    let (step, undone) = match event {
-        EventKind::Verified { step } => (step, false),
-        EventKind::Undone { step } => (step, true),
-        _ => return None,
-    };
-    run.after_step(run.plan().step(*step)?, undone)
-}
-
 fn append_event(
     run: &mut Run,
     kind: EventKind,
@@ -228,38 +221,38 @@ fn append_event(
 
 /// Whether the run made the node schedulable, which makes earlier observations stale.
 fn became_schedulable(run: &Run, server: &ServerName) -> bool {
-    let mut steps = run.progress().filter(|(step, _)| step.target == *server);
-    steps.any(|(step, it)| match step.action {
-        Action::AwaitReady | Action::Uncordon => it.state == Verified,
-        Action::Cordon => it.state == Undone,
-        _ => false,
-    })
+    run.has_joined(server)
+        || run.steps_on(server).any(|(step, it)| match step.effect() {
+            NodeEffect::Uncordons => it.state == Verified,
+            NodeEffect::Cordons => it.state == Undone,
+            _ => false,
+        })
 }
 
-/// Sets maintenance after a drain and clears it after an uncordon.
+/// Writes the maintenance records that the run's verified steps call for.
 fn finalize_maintenance(run: &Run, commit: &mut Commit) -> Result<(), StoreError> {
-    let verified = |action: Action| {
-        let mut steps = run.progress();
-        steps.any(|(step, it)| step.action == action && it.state == Verified)
-    };
-    match &run.plan().request {
-        Request::Maintain(request) if run.outcome == Some(Outcome::Succeeded) => {
-            let note = Note {
-                by: run.record.by.clone(),
-                at: run.record.accepted,
-                until: request.until,
-                reason: request.reason.clone(),
-            };
-            let run = Some(run.id());
-            let value = json(&Maintenance { note, run })?;
-            let key = metadata::maintenance_key(&request.server);
-            commit.writes.insert(key, Some(value));
-        }
-        Request::Return(request) if verified(Action::Uncordon) => {
-            let key = metadata::maintenance_key(&request.server);
-            commit.writes.insert(key, None);
-        }
-        _ => (),
+    for (server, change) in run.state_changes() {
+        let value = match change {
+            StateChange::StartMaintenance { until, reason }
+                if run.outcome == Some(Outcome::Succeeded) =>
+            {
+                let note = Note {
+                    by: run.record.by.clone(),
+                    at: run.record.accepted,
+                    until: *until,
+                    reason: reason.clone(),
+                };
+                Some(json(&Maintenance {
+                    note,
+                    run: Some(run.id()),
+                })?)
+            }
+            StateChange::EndMaintenance => None,
+            _ => continue,
+        };
+        commit
+            .writes
+            .insert(metadata::maintenance_key(server), value);
     }
     Ok(())
 }

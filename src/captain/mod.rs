@@ -21,7 +21,6 @@ pub mod options;
 mod partition;
 mod prober;
 mod reconcile;
-mod replacement;
 mod retention;
 pub mod state;
 mod step_task;

@@ -31,15 +31,12 @@ pub fn start_next_run(
     });
     let cleanups = cleanable.map(|(server, _)| {
         let server = server.clone();
-        (
-            Request::Clean(Clean { server }),
-            "captain (pending cleanup)",
-        )
+        (Request::from(Clean { server }), "captain (pending cleanup)")
     });
     let stale_pools = fleet.pools.values();
     let stale_pools = stale_pools.filter(|pool| needs_route_sync(state, pool, now));
     let route_syncs = stale_pools.map(|pool| {
-        let request = Request::Resize(Resize::unchanged(pool.name.clone()));
+        let request = Request::from(Resize::unchanged(pool.name.clone()));
         (request, "captain (route sync)")
     });
     // Skip requests that need the pool's API or a confirmation, so that they do not block the rest.
@@ -98,7 +95,7 @@ fn can_auto_clean(
 /// Whether a reachable member has stale routes and attempts left.
 fn needs_route_sync(state: &ControllerState, pool: &Pool, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
-    let request = Request::Resize(Resize::unchanged(pool.name.clone()));
+    let request = Request::from(Resize::unchanged(pool.name.clone()));
     let failed_attempts = |name: &ServerName, since: RunId| {
         let later = snapshot.runs.range(since..);
         let syncs = later.filter(|(_, run)| run.plan().request == request);
@@ -126,8 +123,9 @@ fn cleanup_attempts(
     cleanup: &PendingCleanup,
     now: Timestamp,
 ) -> usize {
-    let is_cleanup =
-        |request: &Request| matches!(request, Request::Clean(clean) if clean.server == *server);
+    let request = Request::from(Clean {
+        server: server.clone(),
+    });
     let is_later = |run: &Run| {
         if clock_went_back(cleanup, now) {
             cleanup.run < run.id()
@@ -136,6 +134,6 @@ fn cleanup_attempts(
         }
     };
     let runs = state.snapshot.runs.values();
-    runs.filter(|run| is_cleanup(&run.plan().request) && is_later(run))
+    runs.filter(|run| run.plan().request == request && is_later(run))
         .count()
 }

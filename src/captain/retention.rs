@@ -97,8 +97,8 @@ fn referenced_runs(snapshot: &Snapshot) -> BTreeSet<RunId> {
     let mut claimed: BTreeSet<&ServerName> = claimed.collect();
     for run in snapshot.runs.values().rev() {
         let before = claimed.len();
-        for it in &run.plan().summary.incoming {
-            claimed.remove(&it.server);
+        for server in &run.plan().policy.joining {
+            claimed.remove(server);
         }
         if claimed.len() < before {
             referenced.insert(run.id());

@@ -26,9 +26,10 @@ use crate::model::script_output::RecordTag;
 use crate::model::script_output::diagnose;
 use crate::{
     model::{ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit},
-    plan::{Action, Phase, RunsOn, Step, script, script::RunEnv},
+    plan::{Phase, RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
+    steps::NodeEffect,
 };
 
 /// Delay before retrying after a temporary failure (exit code 75).
@@ -172,7 +173,7 @@ impl<T: Transport> StepTask<T> {
             || script_output::records(output, RecordTag::Pod)
                 .next()
                 .is_some();
-        let drains = self.step.action == Action::Drain && reached_pods;
+        let drains = self.step.evicts() && reached_pods;
         drains.then_some(EventKind::Blocked { step, pods })
     }
 
@@ -241,6 +242,8 @@ impl<T: Transport> StepTask<T> {
         let retryable = match code {
             Some(exit::RETRY) | None => true,
             Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
+            // The script can exit before the host goes down, or be killed by the shutdown (128 + signal).
+            Some(exit::OK | 129..) => self.step.effect() == NodeEffect::Reboots,
             _ => false,
         };
         match code {

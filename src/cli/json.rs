@@ -136,7 +136,7 @@ pub fn run(run: &Run) -> Value {
                 "server": step.target,
                 "action": step.action,
                 "phase": step.action.phase(),
-                "state": run.step_label(step, progress),
+                "state": run.step_status(step, progress),
                 "why": why(&progress.state),
                 "attempt": progress.attempt,
                 "began": progress.started_at,

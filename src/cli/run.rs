@@ -173,7 +173,7 @@ fn steps(run: &Run) -> Vec<String> {
                 step.id.0.to_string(),
                 step.target.to_string(),
                 step.action.name().to_owned(),
-                run.step_label(step, progress).to_owned(),
+                run.step_status(step, progress).to_string(),
                 or_empty(time.map(|(began, ended)| took(began, ended))),
                 or_empty(reason.or(again)),
             ]
@@ -381,9 +381,9 @@ pub fn resolve(
     follow::read(opened.store.as_ref(), id)?;
     let reply = match (action, budget) {
         (ResolveAction::KeepWaiting, None) => Reply::Wait,
-        (ResolveAction::PutBack, None) => Reply::Back,
-        (ResolveAction::Another, None) => Reply::Another,
-        (ResolveAction::GoOnWithout, None) => Reply::Without,
+        (ResolveAction::PutBack, None) => Reply::Revert,
+        (ResolveAction::Another, None) => Reply::Suggest,
+        (ResolveAction::GoOnWithout, None) => Reply::Skip,
         (ResolveAction::Evict, Some(budget)) => Reply::Force(budget.clone()),
         _ => {
             let reason = "`--budget` belongs to `evict`, and to nothing else";

@@ -9,14 +9,14 @@ pub mod destroy;
 pub mod maintain;
 pub mod resize;
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
 pub use self::resize::IfBlocked;
 use crate::{
-    model::{PoolName, ServerName},
-    plan::{PlanContext, PlanError, command::CommandLine, draft::Draft},
+    model::{Diagnostic, PoolName, ServerName},
+    plan::{Plan, PlanContext, PlanError, command::CommandLine, draft::Draft},
 };
 
 /// Implemented by the arguments of each operation.
@@ -39,6 +39,16 @@ pub(crate) trait Operation {
     fn activity(&self) -> &'static str {
         "changing"
     }
+
+    /// Suggests a follow-up request after a run of `plan` had to keep the `retained` servers.
+    fn suggest_alternative(
+        &self,
+        _context: &PlanContext<'_>,
+        _plan: &Plan,
+        _retained: &BTreeSet<ServerName>,
+    ) -> Option<Diagnostic> {
+        None
+    }
 }
 
 macro_rules! operations {
@@ -51,6 +61,12 @@ macro_rules! operations {
         pub enum Request {
             $($name($name),)*
         }
+
+        $(impl From<$name> for Request {
+            fn from(arguments: $name) -> Self {
+                Self::$name(arguments)
+            }
+        })*
 
         impl Request {
             pub(crate) fn operation(&self) -> &dyn Operation {

@@ -14,7 +14,7 @@ use crate::{
         error::{Diagnostic, ErrorKind},
     },
     plan::{
-        PlanError, Request, Step, builder,
+        Plan, PlanError, Request, Step, builder,
         builder::sync_routes,
         candidates::{Exclusion, Survey},
         cidr::allocate_node_cidr,
@@ -25,6 +25,7 @@ use crate::{
         error::Shortage,
         format, placement,
         placement::worker_option,
+        plan,
         pods::PodImpact,
         removal, repos,
         repos::ResolvedRepos,
@@ -104,6 +105,63 @@ impl Operation for Resize {
 
     fn pool(&self) -> Option<&PoolName> {
         Some(&self.pool)
+    }
+
+    /// Plans the same size again, with the retained servers pinned to the pool.
+    fn suggest_alternative(
+        &self,
+        context: &PlanContext<'_>,
+        original: &Plan,
+        retained: &BTreeSet<ServerName>,
+    ) -> Option<Diagnostic> {
+        let mut fleet = context.fleet.clone();
+        if let Some(pool) = fleet.pools.get_mut(&self.pool) {
+            // Workers are removed only if the request lowers the desired size.
+            pool.desired = pool.capacity();
+        }
+        let retry = Request::from(Self {
+            cores: Some(SizeChange::To(original.summary.desired.cores)),
+            memory: Some(SizeChange::To(original.summary.desired.memory)),
+            add: retained.clone(),
+            remove: BTreeSet::new(),
+            shrink: true,
+            ..self.clone()
+        });
+        let kept = format::list(retained, retained.len());
+        let cause = match plan(&fleet, context.observed, &retry, context.now, context.site) {
+            Ok(Plan {
+                policy,
+                summary,
+                steps,
+                ..
+            }) => {
+                let blocked = summary.all_blocked(1).into_iter().next();
+                if blocked.is_none() && !steps.is_empty() {
+                    let removed = format::list(&policy.leaving, policy.leaving.len());
+                    let request = Request::from(Self {
+                        add: policy.joining,
+                        remove: policy.leaving,
+                        cores: None,
+                        memory: None,
+                        shrink: false,
+                        ..self.clone()
+                    });
+                    let message = format!("{removed} can be removed instead of {kept}");
+                    return Some(
+                        Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                            .with_hint(format!("run `{request}`")),
+                    );
+                }
+                blocked.or(summary.cannot_shrink.map(|it| it.message))
+            }
+            Err(error) => Some(Diagnostic::from(error).message),
+        };
+        Some(Diagnostic {
+            kind: ErrorKind::FailedPrecondition,
+            message: format!("no other server can be removed instead of {kept}"),
+            cause,
+            hint: Some(format!("unblock its pods, then run `{}`", original.request)),
+        })
     }
 }
 

@@ -134,6 +134,36 @@ impl Plan {
             .is_some_and(|pool| pool.members.len() == leaving)
     }
 
+    /// Returns the plan with only its request, title, and added and removed servers.
+    #[must_use]
+    pub fn pruned(&self) -> Self {
+        let names = |moves: &[MemberChange]| {
+            let name = |it: &MemberChange| MemberChange {
+                reason: String::new(),
+                ..it.clone()
+            };
+            moves.iter().map(name).collect()
+        };
+        Self {
+            id: self.id.clone(),
+            request: self.request.clone(),
+            summary: PlanSummary {
+                title: self.summary.title.clone(),
+                incoming: names(&self.summary.incoming),
+                outgoing: names(&self.summary.outgoing),
+                ..PlanSummary::default()
+            },
+            steps: Vec::new(),
+            policy: RunPolicy {
+                joining: self.policy.joining.clone(),
+                ..RunPolicy::default()
+            },
+            generations: Generations::default(),
+            pool: None,
+            control_planes: Vec::new(),
+        }
+    }
+
     /// Returns the pool record after a successful run, or `None` if no member remains.
     pub fn pool_after(&self) -> Option<Pool> {
         let mut pool = self.pool.clone()?;

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::{BlockedDrain, Direction, RollbackCause, Run, StepProgress, StepState};
 use crate::{
     model::ServerName,
-    plan::{Action, RunsOn, Step},
+    plan::{RunsOn, Step},
 };
 
 /// A run without progress for this long continues only after a new preview.
@@ -22,6 +24,28 @@ pub enum RunActivity<'a> {
     Waiting(&'a ServerName),
     RollingBack,
     Running,
+}
+
+/// The state of a step as shown to operators.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum StepStatus {
+    Pending,
+    /// The step has not started and never will.
+    NotStarted,
+    Running,
+    Retrying,
+    Verified,
+    Failed,
+    Undoing,
+    UndoRetrying,
+    Undone,
+    UndoFailed,
+    /// Left unfinished because the run was cancelled.
+    Cancelled,
+    /// Left unfinished for another reason, such as its server being skipped.
+    Abandoned,
 }
 
 impl Run {
@@ -41,11 +65,9 @@ impl Run {
 
     /// Returns whether a step is running on a server that is not awaiting an operator.
     pub fn has_active_step(&self) -> bool {
-        let is_active =
-            |it: &StepProgress| matches!(it.state, StepState::Running | StepState::Undoing);
         let awaits_operator = |it: &ServerName| self.awaiting_operator.contains(it);
         self.progress().any(|(step, it)| {
-            is_active(it)
+            it.is_active()
                 && !awaits_operator(&step.target)
                 && !it.executor.as_ref().is_some_and(awaits_operator)
         })
@@ -53,9 +75,7 @@ impl Run {
 
     /// Returns the targets of all running steps.
     pub(super) fn busy_targets(&self) -> BTreeSet<&ServerName> {
-        let is_active =
-            |it: &StepProgress| matches!(it.state, StepState::Running | StepState::Undoing);
-        let active = self.progress().filter(|(_, it)| is_active(it));
+        let active = self.progress().filter(|(_, it)| it.is_active());
         active.map(|(step, _)| &step.target).collect()
     }
 
@@ -64,9 +84,8 @@ impl Run {
         let awaits_operator = |it: &ServerName| self.awaiting_operator.contains(it);
         let executors = &self.plan().control_planes;
         let all_await_operator = !executors.is_empty() && executors.iter().all(awaits_operator);
-        // A join needs a token from a control plane.
         let needs_control_plane = |step: &Step| {
-            step.action.runs_on() == RunsOn::ControlPlane || step.action == Action::Join
+            step.action.runs_on() == RunsOn::ControlPlane || step.action.spec().needs_token
         };
         let lacks_control_plane = |step: &Step| all_await_operator && needs_control_plane(step);
         let can_run = |step: &Step| !awaits_operator(&step.target) && !lacks_control_plane(step);
@@ -77,30 +96,30 @@ impl Run {
 
     /// Returns a step's display state. Steps that will never run are not shown as pending or
     /// retrying.
-    pub fn step_label(&self, step: &Step, progress: &StepProgress) -> &'static str {
+    pub fn step_status(&self, step: &Step, progress: &StepProgress) -> StepStatus {
         let ended = !self.is_open();
-        let over = ended || self.direction(&step.target) != Direction::Forward;
+        let over = ended || self.step_direction(step) != Direction::Forward;
         let abandoned = match self.rollback {
-            Some((RollbackCause::Cancel, _)) => "cancelled",
-            _ => "given-up",
+            Some((RollbackCause::Cancel, _)) => StepStatus::Cancelled,
+            _ => StepStatus::Abandoned,
         };
         match progress.state {
-            StepState::Pending if over => "not-begun",
-            StepState::Pending => "waiting",
+            StepState::Pending if over => StepStatus::NotStarted,
+            StepState::Pending => StepStatus::Pending,
             // The initial check was inconclusive, so nothing was applied.
-            StepState::Retrying { .. } if over && progress.attempt == 0 => "not-begun",
+            StepState::Retrying { .. } if over && progress.attempt == 0 => StepStatus::NotStarted,
             StepState::Retrying { .. } if over => abandoned,
             StepState::Running | StepState::Undoing | StepState::UndoRetrying { .. } if ended => {
                 abandoned
             }
-            StepState::Running => "running",
-            StepState::Retrying { .. } => "retrying",
-            StepState::Verified => "proved",
-            StepState::Failed { .. } => "failed",
-            StepState::Undoing => "undoing",
-            StepState::UndoRetrying { .. } => "undo-retrying",
-            StepState::Undone => "undone",
-            StepState::UndoFailed { .. } => "undo-failed",
+            StepState::Running => StepStatus::Running,
+            StepState::Retrying { .. } => StepStatus::Retrying,
+            StepState::Verified => StepStatus::Verified,
+            StepState::Failed { .. } => StepStatus::Failed,
+            StepState::Undoing => StepStatus::Undoing,
+            StepState::UndoRetrying { .. } => StepStatus::UndoRetrying,
+            StepState::Undone => StepStatus::Undone,
+            StepState::UndoFailed { .. } => StepStatus::UndoFailed,
         }
     }
 }

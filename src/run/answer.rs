@@ -5,13 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{BlockedDrain, BlockedPod, EventKind, RollbackCause, Run, drain::budgets};
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
-use crate::{
-    model::{RunId, ServerName},
-    plan::Request,
-};
+use super::{BlockedDrain, EventKind, RollbackCause, Run, drain::budgets, rollback::revert};
+use crate::model::{Diagnostic, ErrorKind, RunId, ServerName};
 
 /// The choices an operator has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,13 +15,13 @@ pub enum Reply {
     /// Restart the drain's timeout, and wait for an operator when it expires.
     Wait,
     /// Uncordon the server and keep it in the pool.
-    Back,
-    /// Like `Back`, and suggest another server to remove.
-    Another,
+    Revert,
+    /// Like `Revert`, and suggest another server to remove.
+    Suggest,
     /// Delete the pods blocked by this PDB (`namespace/name`). Applies to one server in one run.
     Force(String),
     /// Continue without this new server.
-    Without,
+    Skip,
 }
 
 /// An answer submitted by an operator.
@@ -68,12 +63,12 @@ impl Reply {
     pub fn describe(&self) -> String {
         match self {
             Self::Wait => "keep waiting".to_owned(),
-            Self::Back => "put it back".to_owned(),
-            Self::Another => "put it back, and name another that would do".to_owned(),
+            Self::Revert => "revert the removal".to_owned(),
+            Self::Suggest => "revert the removal and suggest another server".to_owned(),
             Self::Force(budget) => {
-                format!("evict by force the pods that the disruption budget {budget} keeps")
+                format!("force-delete the pods blocked by PDB {budget}")
             }
-            Self::Without => "go on without it".to_owned(),
+            Self::Skip => "skip the server".to_owned(),
         }
     }
 
@@ -103,33 +98,30 @@ impl Run {
         let AnswerRequest { server, reply, .. } = answer;
         let id = self.id();
         if let Some(outcome) = &self.outcome {
-            return Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("run {id} has ended: {}", outcome.label()),
-            )
-            .with_hint(format!("`pooldeck run show {id}` shows how")));
+            return Err(self.rejection(format!("run {id} has ended: {}", outcome.label())));
         }
-        if let Some((_, by)) = &self.rollback {
-            return Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("run {id} goes back already: {by}"),
-            )
-            .with_hint(format!("`pooldeck run show {id}` shows how far it is")));
+        if self.rollback.is_some() {
+            return Err(self.rejection(format!("run {id} is already rolling back")));
         }
         let consequences = match reply {
-            Reply::Wait => self.blocked_pods(server).map(|_| Vec::new()),
-            Reply::Back => self.revert_removal(server, by),
-            Reply::Another => self
-                .blocked_pods(server)
-                .and_then(|_| self.revert_for_another(server, by)),
-            Reply::Force(budget) => self
-                .check_override(server, budget)
-                .and_then(|()| {
-                    check_confirmation(answer, reply.required_confirmation(self, protected))
-                })
-                .map(|()| Vec::new()),
-            Reply::Without => self.skip_joining(server, by),
-        }?;
+            Reply::Wait => self.require_blocked(server).map(|_| Vec::new())?,
+            Reply::Revert => self.revert_removal(server, by)?,
+            Reply::Suggest => {
+                self.require_blocked(server)?;
+                if !self.can_suggest_another() {
+                    return Err(self.rejection(format!(
+                        "no other server can take the place of {server} in run {id}"
+                    )));
+                }
+                self.revert_removal(server, by)?
+            }
+            Reply::Force(budget) => {
+                self.check_override(server, budget)?;
+                check_confirmation(answer, reply.required_confirmation(self, protected))?;
+                Vec::new()
+            }
+            Reply::Skip => self.skip_joining(server, by)?,
+        };
         let answered = EventKind::Answered {
             server: server.clone(),
             by: by.to_owned(),
@@ -165,26 +157,26 @@ impl Run {
 
     /// Returns whether another server could be removed instead of a blocked one.
     pub fn can_suggest_another(&self) -> bool {
-        matches!(self.record.plan.request, Request::Resize(_))
+        self.plan().policy.has_alternatives
     }
 
-    /// Lists the `run answer` commands available for a blocked drain.
+    /// Lists the `run resolve` commands available for a blocked drain.
     pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> String {
         let can_revert = self.can_revert(drain.server);
         let plain = [
-            ("put-back", can_revert),
-            ("keep-waiting", true),
-            ("another", can_revert && self.can_suggest_another()),
+            ("revert", can_revert),
+            ("wait", true),
+            ("suggest", can_revert && self.can_suggest_another()),
         ];
         let plain = plain.into_iter().filter(|(_, allowed)| *allowed);
         let plain = plain.map(|(answer, _)| answer.to_owned());
         let evict = budgets(drain.pods).into_iter();
-        let evict = evict.map(|budget| format!("evict --budget {budget}"));
+        let evict = evict.map(|budget| format!("force --pdb {budget}"));
         let mut all = plain.chain(evict);
         let first = all.next().unwrap_or_default();
         let others = all.collect::<Vec<_>>().join(", ");
         let (id, server) = (self.id(), drain.server);
-        format!("`pooldeck run answer {id} {server} {first}`, or {others}")
+        format!("`pooldeck run resolve {id} {server} {first}`, or {others}")
     }
 
     /// Returns whether the server's removal can still be reverted.
@@ -192,54 +184,42 @@ impl Run {
         self.rollback.is_none() && self.revert_removal(server, "").is_ok()
     }
 
-    fn blocked_pods(&self, server: &ServerName) -> Result<Vec<BlockedPod>, Diagnostic> {
-        let drain = self.blocked_drain(server);
-        drain.map(|it| it.pods.to_vec()).ok_or_else(|| {
-            let id = self.id();
-            Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("no drain of {server} waits in run {id}"),
-            )
-            .with_hint(format!("`pooldeck run show {id}` shows what it waits for"))
+    fn rejection(&self, message: String) -> Diagnostic {
+        Diagnostic::new(ErrorKind::FailedPrecondition, message)
+            .with_hint(format!("see `pooldeck run show {}`", self.id()))
+    }
+
+    fn require_blocked(&self, server: &ServerName) -> Result<BlockedDrain<'_>, Diagnostic> {
+        self.blocked_drain(server).ok_or_else(|| {
+            self.rejection(format!(
+                "{server} has no blocked drain in run {}",
+                self.id()
+            ))
         })
     }
 
     fn check_override(&self, server: &ServerName, budget: &str) -> Result<(), Diagnostic> {
-        let pods = self.blocked_pods(server)?;
-        if pods.iter().any(|it| it.budget == budget) {
+        let blocking = budgets(self.require_blocked(server)?.pods);
+        if blocking.contains(&budget) {
             return Ok(());
         }
-        let names: Vec<&str> = pods.iter().map(|it| it.budget.as_str()).collect();
-        let names = names.join(", ");
-        Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            format!("the disruption budget {budget} keeps no pod on {server}"),
-        )
-        .with_hint(format!("the drain waits for {names}")))
+        Err(self
+            .rejection(format!("PDB {budget} blocks no pod on {server}"))
+            .with_hint(format!("the drain is blocked by {}", blocking.join(", "))))
     }
 
     fn revert_removal(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
         let id = self.id();
         if !self.is_leaving(server) || self.reverted.contains_key(server) {
-            return Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("{server} does not leave with run {id}"),
-            )
-            .with_hint(format!("`pooldeck run show {id}` shows who does")));
+            return Err(self.rejection(format!("run {id} is not removing {server}")));
         }
-        if self.has_left(server) || self.is_force_removed(server) || self.leaves_without_drain() {
-            return Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("{server} cannot stay: it is past its line"),
-            )
-            .with_hint(format!("`pooldeck run show {id}` shows how far it is")));
+        if self.has_left(server) || self.is_force_removed(server) || self.must_leave(server) {
+            return Err(self.rejection(format!(
+                "cannot revert {server}: its removal is past the point of no return"
+            )));
         }
-        let mut events = vec![EventKind::RemovalReverted {
-            server: server.clone(),
-            reason: Diagnostic::new(ErrorKind::Cancelled, format!("{by} put it back")),
-        }];
-        // A remaining worker needs its control plane.
-        if matches!(self.plan().request, Request::Destroy(_)) {
+        let mut events = vec![revert(server, &format!("reverted by {by}"))];
+        if self.is_required(server) {
             events.push(EventKind::RollingBack {
                 by: by.to_owned(),
                 cause: RollbackCause::Cancel,
@@ -248,43 +228,21 @@ impl Run {
         Ok(events)
     }
 
-    fn revert_for_another(
-        &self,
-        server: &ServerName,
-        by: &str,
-    ) -> Result<Vec<EventKind>, Diagnostic> {
-        if self.can_suggest_another() {
-            return self.revert_removal(server, by);
-        }
-        Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            "every server of this pool goes: there is no other one to take",
-        )
-        .with_hint("put it back, and the pool stays"))
-    }
-
     fn skip_joining(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
         let id = self.id();
-        let joining = self.role_of_newcomer(server).is_some()
-            && !self.has_joined(server)
-            && !self.skipped.contains_key(server);
-        if !joining {
-            return Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("{server} is not on its way into a pool with run {id}"),
-            )
-            .with_hint(format!("`pooldeck run show {id}` shows who is")));
+        if !self.is_joining(server) || self.has_joined(server) || self.is_excluded(server) {
+            return Err(self.rejection(format!("{server} is not waiting to join in run {id}")));
         }
         if self.is_required(server) {
-            return Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("run {id} cannot do without {server}: there would be no pool"),
-            )
-            .with_hint(format!("`pooldeck run cancel {id}` ends it")));
+            return Err(self
+                .rejection(format!(
+                    "cannot skip {server}: run {id} cannot succeed without it"
+                ))
+                .with_hint(format!("cancel the run with `pooldeck run cancel {id}`")));
         }
         Ok(self.skip(
             server,
-            &Diagnostic::new(ErrorKind::Cancelled, format!("{by} went on without it")),
+            Diagnostic::new(ErrorKind::Cancelled, format!("skipped by {by}")),
         ))
     }
 }
@@ -293,9 +251,9 @@ fn check_confirmation(answer: &AnswerRequest, required: Option<String>) -> Resul
     match required {
         Some(required) if answer.typed.as_ref() != Some(&required) => Err(Diagnostic::new(
             ErrorKind::FailedPrecondition,
-            format!("pods are deleted although their budget says no: `{required}` has to be typed"),
+            format!("overriding a PDB requires typing `{required}`"),
         )
-        .with_hint(format!("`--confirm \"{required}\"`"))),
+        .with_hint(format!("pass `--confirm \"{required}\"`"))),
         _ => Ok(()),
     }
 }

@@ -3,12 +3,12 @@
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Direction, EventKind, Reply, Run, StepState};
+use super::{EventKind, Reply, Run, StepState};
 use crate::model::script_output;
 use crate::model::script_output::RecordTag;
 use crate::{
     model::{ClusterStatus, ServerName},
-    plan::{Action, IfBlocked, Request, Step, StepId},
+    plan::{IfBlocked, OnFailure, Step, StepId},
 };
 
 /// A pod whose eviction a PDB refuses.
@@ -122,10 +122,10 @@ pub fn budgets(pods: &[BlockedPod]) -> Vec<&str> {
 }
 
 impl BlockedDrain<'_> {
-    /// `s11 drain waits for db/pg`.
+    /// `s11 drain blocked by db/pg`.
     pub fn describe(&self) -> String {
         let budgets = budgets(self.pods).join(", ");
-        format!("{} drain waits for {budgets}", self.server)
+        format!("{} drain blocked by {budgets}", self.server)
     }
 
     /// Describes each pod that overriding `budget` would delete.
@@ -133,7 +133,10 @@ impl BlockedDrain<'_> {
         let covered = self.pods.iter().filter(|it| it.budget == budget);
         let line = |it: &BlockedPod| {
             let (pod, owner) = (&it.pod, &it.owner);
-            format!("{pod} of {owner} is deleted, though {}", it.describe())
+            format!(
+                "{pod} of {owner} will be deleted although {}",
+                it.describe()
+            )
         };
         covered.map(line).collect()
     }
@@ -142,10 +145,10 @@ impl BlockedDrain<'_> {
     pub fn timeout_effect(&self) -> String {
         let server = self.server;
         match self.on_timeout {
-            IfBlocked::Wait => format!("{server} waits for a person"),
+            IfBlocked::Wait => format!("{server} waits for an operator"),
             IfBlocked::Revert => format!("{server} is uncordoned and stays in its pool"),
             IfBlocked::Suggest => {
-                format!("{server} is uncordoned and stays, and another server is named")
+                format!("{server} is uncordoned and another server is suggested")
             }
         }
     }
@@ -164,7 +167,7 @@ impl BlockedDrain<'_> {
                 .any(|blocked| blocked.has_same_owner(&it.object))
         })?;
         let (object, reason) = (&found.object, &found.message);
-        Some(format!("{object} finds no place: {reason}"))
+        Some(format!("{object} is unschedulable: {reason}"))
     }
 }
 
@@ -177,9 +180,7 @@ impl Run {
                 progress.state,
                 StepState::Running | StepState::Retrying { .. }
             );
-            let forward = self.is_open()
-                && self.rollback.is_none()
-                && self.direction(&step.target) == Direction::Forward;
+            let forward = self.is_open() && self.is_advancing(&step.target);
             let unattended =
                 self.paused.is_none() && !self.awaiting_operator.contains(&step.target);
             // A deadline that overflows is treated as no deadline.
@@ -193,7 +194,7 @@ impl Run {
                 since: blocked.since,
                 pods: &blocked.pods,
                 until: unattended.then(until).flatten(),
-                on_timeout: self.on_timeout(&step.target),
+                on_timeout: self.on_timeout(step),
             })
         })
     }
@@ -202,16 +203,16 @@ impl Run {
         self.blocked_drains().find(|it| it.server == server)
     }
 
-    /// Returns what happens when the server's drain times out. An operator's answer overrides the
-    /// plan.
-    pub fn on_timeout(&self, server: &ServerName) -> IfBlocked {
-        let waits = |it: &&super::RecordedAnswer| it.server == *server && it.reply == Reply::Wait;
-        if self.answers.iter().any(|it| waits(&it)) {
-            return IfBlocked::Wait;
-        }
-        match &self.plan().request {
-            Request::Resize(wish) => wish.if_blocked,
-            _ => IfBlocked::Revert,
+    /// Returns what happens when a drain times out. An operator's answer overrides the plan.
+    pub(super) fn on_timeout(&self, drain: &Step) -> IfBlocked {
+        let chose_wait = self
+            .answers
+            .iter()
+            .any(|it| it.server == drain.target && it.reply == Reply::Wait);
+        if chose_wait || drain.policy.on_failure == OnFailure::Pause {
+            IfBlocked::Wait
+        } else {
+            self.plan().policy.if_blocked
         }
     }
 
@@ -250,9 +251,7 @@ impl Run {
         match kind {
             EventKind::Blocked { step, pods } => self.record_blocked(*step, pods, at),
             EventKind::Answered { server, by, reply } => {
-                let drain =
-                    |(step, _): &(&Step, _)| step.action == Action::Drain && step.target == *server;
-                let drain = self.progress().find(drain);
+                let drain = self.steps_on(server).find(|(step, _)| step.evicts());
                 let attempts = drain.map_or(0, |(_, progress)| progress.attempt_times.len());
                 let drain = drain.map(|(step, _)| step.id);
                 self.answers.push(super::RecordedAnswer {
@@ -288,7 +287,7 @@ impl Run {
         let since = |it: &super::RecordedAnswer| {
             it.server == step.target && it.reply.restarts_timeout() && it.attempts == attempts
         };
-        step.action == Action::Drain && self.answers.iter().any(since)
+        self.answers.iter().any(since)
     }
 }
 
@@ -340,7 +339,7 @@ mod tests {
         };
         let actual =
             drain.unschedulable_replacement(&cluster(1, "pod db/pg-0", "FailedScheduling"));
-        let expected = "pod db/pg-0 finds no place: 0/3 nodes are available: 3 Insufficient cpu";
+        let expected = "pod db/pg-0 is unschedulable: 0/3 nodes are available: 3 Insufficient cpu";
         assert_eq!(actual.as_deref(), Some(expected));
         // Already scheduled, another namespace, another owner, the blocked pod itself, an unrelated
         // warning.

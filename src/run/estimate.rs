@@ -67,8 +67,8 @@ impl StepTimings {
             if progress.state == StepState::Verified
                 && progress.grace < MAX_SAMPLE_GRACE
                 // A retried drain was waiting for a PDB.
-                && (step.action != Action::Drain || progress.attempt == 1)
-                && (progress.changes || only_waits(step.action))
+                && (!step.evicts() || progress.attempt == 1)
+                && (progress.changes || step.action.spec().waits_only)
                 && let (Some(started_at), Some(ended)) = (progress.started_at, progress.ended_at)
             {
                 let all = samples.entry(step.action).or_default();
@@ -86,13 +86,18 @@ impl StepTimings {
     /// Formats a plan's estimate with its basis: `6-11 min, from 9 earlier drains`.
     pub fn describe(&self, plan: &Plan) -> Option<String> {
         let Some(span) = self.for_plan(plan).map(Estimate::describe) else {
-            let unknown = "not known: nothing like it was done here yet";
+            let unknown = "unknown: no similar run yet";
             return (!plan.is_empty()).then(|| unknown.to_owned());
         };
-        let has = |action| plan.steps.iter().any(|step| step.action == action);
-        let kinds = [(Action::Drain, "drain"), (Action::Join, "join")];
-        let from = kinds.into_iter().find(|(action, _)| has(*action));
-        let from = from.map_or_else(String::new, |(action, label)| {
+        // Drains and joins dominate the duration.
+        let drain = plan.steps.iter().find(|step| step.evicts());
+        let join = || {
+            plan.steps
+                .iter()
+                .find(|step| step.action.spec().needs_token)
+        };
+        let from = drain.or_else(join).map_or_else(String::new, |step| {
+            let (action, label) = (step.action, step.action.name());
             let count = self.samples.get(&action).map_or(0, Vec::len);
             let plural = if count == 1 { "" } else { "s" };
             format!(", from {count} earlier {label}{plural}")
@@ -158,14 +163,6 @@ impl StepTimings {
             max: max.unwrap_or(total.max),
         })
     }
-}
-
-/// Steps that only check or wait yield a valid sample even when they change nothing.
-const fn only_waits(action: Action) -> bool {
-    matches!(
-        action,
-        Action::Preflight | Action::AwaitReady | Action::ProveClean | Action::VerifyPool
-    )
 }
 
 /// Concurrent steps per control-plane host. Stays below sshd's default `MaxSessions` of 10.

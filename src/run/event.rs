@@ -175,7 +175,7 @@ impl Outcome {
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Succeeded => "succeeded",
-            Self::SucceededWithout(_) => "ended without some",
+            Self::SucceededWithout(_) => "partially succeeded",
             Self::Failed(_) => "failed",
             Self::RolledBack => "rolled back",
             Self::Cancelled => "cancelled",

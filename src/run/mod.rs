@@ -8,6 +8,7 @@ pub mod drain;
 pub mod estimate;
 pub mod event;
 pub mod manual;
+mod membership;
 mod policy;
 mod prune;
 mod resume;
@@ -24,21 +25,23 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    activity::{RunActivity, STALE_AFTER},
+    activity::{RunActivity, STALE_AFTER, StepStatus},
     answer::{AnswerRequest, RecordedAnswer, Reply},
     drain::{BlockedDrain, BlockedPod, DrainReport},
     estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
     event::{Event, EventKind, Outcome, RollbackCause},
-    policy::Departure,
+    membership::Departure,
     prune::PRUNED,
     resume::ResumePreview,
-    schedule::{Direction, Job, MAX_RETRY_DELAY},
+    rollback::Direction,
+    schedule::{Job, MAX_RETRY_DELAY},
     state::IllegalEvent,
 };
 use crate::model::Diagnostic;
 use crate::{
     model::{Epoch, FleetId, RunId, ServerName},
     plan::{Plan, Step, StepId, script::RunEnv},
+    steps::NodeEffect,
 };
 
 /// The immutable part of a run, stored when its plan is accepted.
@@ -78,7 +81,7 @@ pub struct Run {
     pub paused_at: Option<Timestamp>,
     /// The cause of the rollback, and who started it.
     pub rollback: Option<(RollbackCause, String)>,
-    /// The first permanent step failure. Kept even after that step is undone.
+    /// The first permanent step failure. Kept after that step is undone, cleared if it is retried.
     pub failure: Option<Diagnostic>,
     /// Pauses, resumes, answers and cancellations, oldest first.
     pub interventions: Vec<Intervention>,
@@ -156,14 +159,14 @@ impl Intervention {
             EventKind::Paused { by, .. } => (by, "paused".to_owned()),
             EventKind::Resumed { by } => (by, "resumed".to_owned()),
             EventKind::Answered { server, by, reply } => {
-                (by, format!("answered for {server}, {}", reply.describe()))
+                (by, format!("resolved {server}: {}", reply.describe()))
             }
             EventKind::RollingBack { by, cause } => (
                 by,
                 match cause {
                     RollbackCause::Cancel => "cancelled",
                     RollbackCause::Rollback => "rolled back",
-                    RollbackCause::Failure => "failed, undone",
+                    RollbackCause::Failure => "rolled back after a failure",
                 }
                 .to_owned(),
             ),
@@ -216,6 +219,18 @@ impl Run {
         self.record.plan.steps.iter().zip(&self.steps)
     }
 
+    /// Iterates over the steps that target `server`, in plan order.
+    pub fn steps_on(&self, server: &ServerName) -> impl Iterator<Item = (&Step, &StepProgress)> {
+        self.progress()
+            .filter(move |(step, _)| step.target == *server)
+    }
+
+    /// Returns whether a step with the given effect has started on `server`.
+    pub fn has_started(&self, server: &ServerName, effect: NodeEffect) -> bool {
+        self.steps_on(server)
+            .any(|(step, progress)| step.effect() == effect && progress.attempt > 0)
+    }
+
     pub fn progress_of(&self, step: StepId) -> Option<&StepProgress> {
         self.steps.get(step.0 as usize)
     }
@@ -229,4 +244,11 @@ impl Run {
             .count();
         (verified, self.steps.len())
     }
+}
+
+/// Adds the step and its server to the reason for a failure.
+fn step_failure(step: &Step, reason: &Diagnostic) -> Diagnostic {
+    reason
+        .clone()
+        .context(format!("{} failed on {}", step.action.name(), step.target))
 }

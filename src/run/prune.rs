@@ -1,45 +1,15 @@
 //! Reduces an old run to its history entry: the request, servers, operator actions and outcome.
 
 use super::{Event, EventKind, Run, RunRecord};
-use crate::plan::{Generations, MemberChange, Plan, PlanSummary, RunPolicy};
 
 /// Shown in place of a pruned run's details.
-pub const PRUNED: &str = "its details were pruned: of old runs only the history's line is kept";
+pub const PRUNED: &str = "details were pruned; only the history entry of old runs is kept";
 
 impl RunRecord {
-    /// Returns the record without steps, keeping only the title and the added and removed servers
-    /// of its summary.
+    /// Returns the record with its plan reduced to what the history shows.
     pub fn pruned(&self) -> Self {
-        let names = |moves: &[MemberChange]| {
-            let name = |it: &MemberChange| MemberChange {
-                reason: String::new(),
-                ..it.clone()
-            };
-            moves.iter().map(name).collect()
-        };
-        let Plan {
-            id,
-            request,
-            summary: effects,
-            ..
-        } = &*self.plan;
-        let plan = Plan {
-            id: id.clone(),
-            request: request.clone(),
-            summary: PlanSummary {
-                title: effects.title.clone(),
-                incoming: names(&effects.incoming),
-                outgoing: names(&effects.outgoing),
-                ..PlanSummary::default()
-            },
-            steps: Vec::new(),
-            policy: RunPolicy::default(),
-            generations: Generations::default(),
-            pool: None,
-            control_planes: Vec::new(),
-        };
         Self {
-            plan: plan.into(),
+            plan: self.plan.pruned().into(),
             ..self.clone()
         }
     }

@@ -6,10 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use super::{Direction, Run, StepState};
-use crate::{
-    model::{Fleet, Observed, ServerName, ServerState, server_state},
-    plan::MemberChange,
-};
+use crate::model::{Fleet, Observed, ServerName, ServerState, server_state};
 
 /// `MemTotal` varies slightly between boots and kernels. A missing DIMM exceeds this tolerance.
 const MIN_MEMORY_PERCENT: u64 = 98;
@@ -49,20 +46,19 @@ impl Run {
             .filter(|name| self.direction(name) == Direction::Forward);
         for name in forward {
             let status = observed.servers.get(name);
-            let mut incoming = self.plan().summary.incoming.iter();
-            let joining = incoming.any(|it| it.server == *name);
+            let joining = self.is_joining(name);
             let must_be_enabled = self.plan().must_be_enabled().any(|it| it == name);
             if must_be_enabled && !self.has_joined(name) && !enabled(name) {
                 preview
                     .blockers
-                    .push(format!("{name} is not offered any more"));
+                    .push(format!("{name} is no longer enabled"));
                 continue;
             }
             match status.and_then(|status| status.error.as_ref()) {
                 // The confirmed plan already assumed that it is unreachable.
                 Some(_) if self.is_force_removed(name) => (),
                 None if self.is_force_removed(name) => preview.blockers.push(format!(
-                    "{name} was to be given up, and can be reached again"
+                    "{name} was to be force-removed but is reachable again"
                 )),
                 Some(error) => {
                     let text = format!("{name}: {}", error.kind.label());
@@ -84,10 +80,13 @@ impl Run {
         let mut found: BTreeMap<&ServerName, Vec<&str>> = BTreeMap::new();
         for (step, progress) in self.progress() {
             let remains = match self.direction(&step.target) {
-                Direction::Forward => !matches!(
-                    progress.state,
-                    StepState::Verified | StepState::Failed { .. }
-                ),
+                Direction::Forward => match progress.state {
+                    StepState::Verified => false,
+                    StepState::Failed { .. } => {
+                        self.paused_failures().any(|(it, _)| it.id == step.id)
+                    }
+                    _ => true,
+                },
                 Direction::Back => progress.attempt > 0 && progress.state != StepState::Undone,
                 Direction::Halted => false,
             };
@@ -98,7 +97,7 @@ impl Run {
         }
         let line = |(server, steps): (&ServerName, Vec<&str>)| {
             let back = self.direction(server) == Direction::Back;
-            let prefix = if back { "take back " } else { "" };
+            let prefix = if back { "undo " } else { "" };
             (server.clone(), format!("{prefix}{}", steps.join(", ")))
         };
         found.into_iter().map(line).collect()
@@ -121,10 +120,11 @@ impl Run {
         if let (Some(expected), Some(actual)) = (planned.map(|member| &member.machine), machine)
             && expected != actual
         {
-            preview.blockers.push(format!("{name} is another machine"));
+            preview
+                .blockers
+                .push(format!("{name} has a different machine ID"));
         }
-        let joining = |it: &&MemberChange| it.server == *name;
-        let Some(joining) = self.plan().summary.incoming.iter().find(joining) else {
+        let Some(joining) = planned.filter(|_| self.is_joining(name)) else {
             return;
         };
         if let Some(facts) = facts
@@ -132,7 +132,7 @@ impl Run {
                 || facts.capacity.memory.0 < joining.capacity.memory.0 / 100 * MIN_MEMORY_PERCENT)
         {
             preview.blockers.push(format!(
-                "{name} has {} and {}, not {} and {}",
+                "{name} has {} and {}, expected {} and {}",
                 facts.capacity.cpus(),
                 facts.capacity.memory,
                 joining.capacity.cores,

@@ -1,203 +1,260 @@
-//! Rollback: which steps are undone, in what order, and which servers stay in the pool.
+//! Rollback: which servers are undone or finished, and in what order steps are undone.
+//!
+//! A server's first irreversible step is its point of no return, after which a rollback finishes
+//! the server instead of undoing it. A drain is a special case: evictions cannot be undone, but the
+//! server can still be reverted by uncordoning it.
 
-use super::{Direction, EventKind, Run, StepState};
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
+use super::{EventKind, Run, StepProgress, StepState};
 use crate::{
-    model::ServerName,
-    plan::{Action, Step, StepId, Undo},
+    model::{Diagnostic, ErrorKind, ServerName},
+    plan::{StateChange, Step, StepId, StepScope, Undo, UndoRule},
+    steps::NodeEffect,
 };
 
+const CANCELLED_WHILE_BLOCKED: &str = "the run was cancelled while a PDB blocked the drain";
+
+/// Whether a server's steps are applied or undone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Back,
+    /// Neither. The server was skipped after its point of no return, or after it became a Ready
+    /// node that may run pods.
+    Halted,
+}
+
 impl Run {
-    pub(super) fn may_undo(&self, step: &Step) -> bool {
-        self.needs_undo(step)
-            && !self
-                .progress()
-                .any(|(other, _)| self.undoes_before(other, step) && self.blocks_undo(other))
-    }
-
-    /// Returns whether `other` must be undone before `step`.
-    ///
-    /// The order is the reverse of the plan, except that a Node is deleted only after its kubelet
-    /// has stopped. A running kubelet registers again within seconds.
-    pub(super) fn undoes_before(&self, other: &Step, step: &Step) -> bool {
-        let same = other.target == step.target;
-        match (other.action, step.action) {
-            (Action::Join, Action::AwaitReady) if same => return true,
-            (Action::AwaitReady, Action::Join) if same => return false,
-            // Deleting a Node needs the API server, which undoing init removes.
-            (Action::AwaitReady, Action::Init) => return true,
-            _ => (),
+    /// Returns whether a server's steps are currently applied or undone.
+    pub fn direction(&self, server: &ServerName) -> Direction {
+        // Lazy, because this function runs for every step and rarely needs the scan.
+        let exempt = || self.rollback.is_none() || self.survives_rollback(server);
+        if self.reverted.contains_key(server) {
+            Direction::Back
+        } else if self.skipped.contains_key(server) {
+            if self.is_irreversible(server) || exempt() && self.has_joined(server) {
+                Direction::Halted
+            } else {
+                Direction::Back
+            }
+        } else if exempt() || self.is_irreversible(server) || self.must_finish() {
+            Direction::Forward
+        } else {
+            Direction::Back
         }
-        let needs = |id: &StepId| {
-            let need = self.record.plan.step(*id);
-            *id == step.id
-                || step.action == Action::Join
-                    && need.is_some_and(|need| {
-                        need.action == Action::AwaitReady && need.target == step.target
-                    })
-        };
-        same && other.id > step.id || other.needs.iter().any(needs)
     }
 
-    /// Returns whether the step has changes that are not undone yet.
-    fn needs_undo(&self, step: &Step) -> bool {
-        // Even a failed join can create the Node, which the undo of await-ready deletes.
-        let by_join = step.action == Action::AwaitReady && self.has_begun_to_join(&step.target);
-        self.progress_of(step.id).is_some_and(|progress| {
-            step.action.undo() == Undo::Reversible
-                && match progress.state {
-                    StepState::Pending => by_join,
-                    StepState::Verified
-                    | StepState::Failed { .. }
-                    | StepState::Retrying { .. }
-                    | StepState::UndoRetrying { .. } => by_join || progress.changes,
-                    _ => false,
-                }
-        })
-    }
-
-    fn has_failed_to_undo(&self, server: &ServerName) -> bool {
-        self.progress().any(|(step, progress)| {
-            step.target == *server && matches!(progress.state, StepState::UndoFailed { .. })
-        })
-    }
-
-    pub(super) fn has_begun_to_join(&self, server: &ServerName) -> bool {
-        self.progress().any(|(step, progress)| {
-            step.target == *server && step.action == Action::Join && progress.changes
-        })
-    }
-
-    /// Returns whether the step prevents undoing its dependencies.
-    fn blocks_undo(&self, step: &Step) -> bool {
-        let running = self.progress_of(step.id).is_some_and(|progress| {
-            // After a failed undo, earlier steps stay in place and the server keeps its claim.
-            matches!(
-                progress.state,
-                StepState::Running | StepState::Undoing | StepState::UndoFailed { .. }
-            )
-        });
-        running || (self.direction(&step.target) == Direction::Back && self.needs_undo(step))
-    }
-
-    /// Returns whether all undo work is finished and the run is not rolling back. Until then the
-    /// cluster can have extra nodes.
-    pub(super) fn no_undo_pending(&self) -> bool {
-        self.rollback.is_none()
-            && self.progress().all(|(step, progress)| {
-                let is_active = matches!(progress.state, StepState::Running | StepState::Undoing);
-                // After a failed undo the rest is left for a later cleanup.
-                let pending = self.needs_undo(step) && !self.has_failed_to_undo(&step.target);
-                self.direction(&step.target) != Direction::Back || !pending && !is_active
-            })
-    }
-
-    /// A step follows its server's direction, except for the final pool verification.
     pub(super) fn step_direction(&self, step: &Step) -> Direction {
-        if step.action == Action::VerifyPool && self.rollback.is_none() {
+        if step.policy.scope == StepScope::Pool && self.rollback.is_none() {
             return Direction::Forward;
         }
         self.direction(&step.target)
     }
 
-    /// Returns the events that accompany [`EventKind::RollingBack`].
-    ///
-    /// Removals that wait for an operator or a PDB are reverted if possible. All other waits end.
-    pub fn after_rollback_started(&self) -> Vec<EventKind> {
-        let awaiting = self.awaiting_operator.iter().map(|server| {
-            let stays = self.try_revert(server, "the run was ended while it waited for a person");
-            stays.unwrap_or_else(|| EventKind::WaitEnded {
-                server: server.clone(),
-            })
-        });
-        let blocked = self.blocked_drains().map(|it| it.server);
-        let blocked = blocked.filter(|it| !self.awaiting_operator.contains(*it));
-        let blocked = blocked.filter_map(|it| self.try_revert(it, CANCELLED_WHILE_BLOCKED));
-        let waiting = self
-            .waiting
-            .keys()
-            .filter(|it| !self.awaiting_operator.contains(*it));
-        let resumed = waiting
-            .cloned()
-            .map(|server| EventKind::WaitEnded { server });
-        let emptied = self
-            .emptied()
-            .into_iter()
-            .map(|server| EventKind::RemovalReverted {
-                server: server.clone(),
-                reason: Diagnostic::new(ErrorKind::Cancelled, "maintenance was cancelled"),
-            });
-        awaiting
-            .chain(blocked)
-            .chain(resumed)
-            .chain(emptied)
-            .collect()
+    fn irreversible_steps(&self) -> impl Iterator<Item = &Step> {
+        self.progress()
+            .filter(|(step, progress)| progress.changes && step.action.undo() == Undo::Irreversible)
+            .map(|(step, _)| step)
     }
 
-    /// Reverts a removal whose drain becomes blocked during a rollback, instead of waiting for its
-    /// timeout.
-    pub fn after_drain_blocked(&self, drain: StepId) -> Option<EventKind> {
-        self.rollback.as_ref()?;
-        let server = &self.plan().step(drain)?.target;
-        let decided = self.reverted.contains_key(server) || self.skipped.contains_key(server);
-        self.try_revert(server, CANCELLED_WHILE_BLOCKED)
-            .filter(|_| !decided)
+    /// Returns whether the server is past its point of no return.
+    pub fn is_irreversible(&self, server: &ServerName) -> bool {
+        self.irreversible_steps().any(|step| step.target == *server)
     }
 
-    fn try_revert(&self, server: &ServerName, reason: &str) -> Option<EventKind> {
-        let can_stay = self.is_leaving(server) && !self.has_left(server) && !self.must_finish();
-        can_stay.then(|| EventKind::RemovalReverted {
-            server: server.clone(),
-            reason: Diagnostic::new(ErrorKind::Cancelled, reason),
-        })
+    /// Returns whether any server is past its point of no return.
+    pub fn any_irreversible(&self) -> bool {
+        self.irreversible_steps().next().is_some()
+    }
+
+    /// Returns whether an irreversible step other than a drain has started on the server.
+    pub fn is_committed(&self, server: &ServerName) -> bool {
+        if self.is_force_removed(server) {
+            // Nothing runs on the server, so it is a member until its Node is deleted.
+            return self.has_recorded(server, &StateChange::ForceRemove);
+        }
+        self.irreversible_steps()
+            .any(|step| step.target == *server && !step.evicts())
+    }
+
+    /// Returns whether the run as a whole is past its point of no return.
+    pub(super) fn must_finish(&self) -> bool {
+        let decisive = &self.plan().policy.decisive;
+        !decisive.is_empty()
+            && self
+                .irreversible_steps()
+                .any(|step| decisive.contains(&step.target))
+    }
+
+    pub(super) fn is_revertible(&self, server: &ServerName) -> bool {
+        !self.is_committed(server) && !self.must_finish()
+    }
+
+    fn has_irreversible_removal(&self) -> bool {
+        self.irreversible_steps()
+            .any(|step| self.is_leaving(&step.target))
     }
 
     /// Returns whether the server is exempt from rollback because a removal in the same run is
-    /// irreversible.
-    ///
-    /// Ready replacements then stay, so the pool never loses both the old and the new server.
+    /// irreversible. Ready replacements then stay, so the pool never loses both servers.
     pub(super) fn survives_rollback(&self, server: &ServerName) -> bool {
-        let effects = &self.record.plan.summary;
-        let mut leaves = effects.outgoing.iter();
-        !effects.incoming.is_empty()
-            && leaves.any(|it| self.is_irreversible(&it.server))
+        !self.plan().policy.joining.is_empty()
             && !self.is_leaving(server)
-            && (self.role_of_newcomer(server).is_none() || self.has_joined(server))
+            && self.has_irreversible_removal()
+            && (!self.is_joining(server) || self.has_joined(server))
     }
 
     /// Returns the new Ready nodes that a rollback would now reset without a drain, losing their
     /// pods' local data.
     pub fn nodes_lost_on_rollback(&self) -> Vec<&ServerName> {
-        let effects = &self.record.plan.summary;
-        if effects
-            .outgoing
-            .iter()
-            .any(|it| self.is_irreversible(&it.server))
-        {
+        if self.has_irreversible_removal() {
             return Vec::new();
         }
-        let joining = effects.incoming.iter().map(|it| &it.server);
+        let joining = self.plan().policy.joining.iter();
         joining.filter(|name| self.has_joined(name)).collect()
     }
 
-    /// Returns the outcome's label, distinguishing a replacement that completed despite being
-    /// cancelled.
+    /// Returns the outcome's label, distinguishing a replacement that completed despite a cancel.
     pub fn outcome_label(&self) -> Option<&'static str> {
         let outcome = self.outcome.as_ref()?;
-        let effects = &self.record.plan.summary;
-        let (joining, leaving) = (&effects.incoming, &effects.outgoing);
-        let is_done = self.rollback.is_some()
-            && !joining.is_empty()
-            && !leaving.is_empty()
-            && joining.iter().all(|it| self.has_joined(&it.server))
-            && leaving.iter().all(|it| self.has_left(&it.server));
-        Some(if is_done {
+        let policy = &self.plan().policy;
+        let completed = self.rollback.is_some()
+            && !policy.joining.is_empty()
+            && !policy.leaving.is_empty()
+            && policy.joining.iter().all(|it| self.has_joined(it))
+            && policy.leaving.iter().all(|it| self.has_left(it));
+        Some(if completed {
             "cancelled too late"
         } else {
             outcome.label()
         })
     }
+
+    /// Returns the events that accompany [`EventKind::RollingBack`], which must not be applied yet.
+    ///
+    /// All waits end. Removals that wait for an operator or a PDB are reverted if possible, and so
+    /// are members that were only drained temporarily.
+    pub fn after_rollback_started(&self) -> Vec<EventKind> {
+        let end_wait = |server: &ServerName| EventKind::WaitEnded {
+            server: server.clone(),
+        };
+        let unattended = |server: &&ServerName| !self.awaiting_operator.contains(*server);
+        let mut events = Vec::new();
+        for server in &self.awaiting_operator {
+            let reverted =
+                self.try_revert_removal(server, "the run was cancelled while awaiting an operator");
+            events.push(reverted.unwrap_or_else(|| end_wait(server)));
+        }
+        for server in self.blocked_drains().map(|it| it.server).filter(unattended) {
+            events.extend(self.try_revert_removal(server, CANCELLED_WHILE_BLOCKED));
+        }
+        events.extend(self.waiting.keys().filter(unattended).map(end_wait));
+
+        let failures: Vec<_> = self.paused_failures().collect();
+        events.extend(
+            failures
+                .iter()
+                .map(|(step, reason)| EventKind::RemovalReverted {
+                    server: step.target.clone(),
+                    reason: (*reason).clone().context(step.action.name()),
+                }),
+        );
+        for step in &self.plan().steps {
+            let server = &step.target;
+            if step.effect() == NodeEffect::Cordons
+                && !self.is_leaving(server)
+                && self.has_needs_met(step)
+                && self.is_revertible(server)
+                && failures.iter().all(|(failed, _)| failed.target != *server)
+            {
+                events.push(revert(server, "the run was rolled back"));
+            }
+        }
+        events
+    }
+
+    /// Reverts a removal whose drain becomes blocked during a rollback, instead of waiting for its
+    /// timeout.
+    pub(super) fn after_drain_blocked(&self, drain: StepId) -> Option<EventKind> {
+        let server = &self.plan().step(drain)?.target;
+        if self.rollback.is_none() || self.is_excluded(server) {
+            return None;
+        }
+        self.try_revert_removal(server, CANCELLED_WHILE_BLOCKED)
+    }
+
+    fn try_revert_removal(&self, server: &ServerName, message: &str) -> Option<EventKind> {
+        (self.is_leaving(server) && self.is_revertible(server)).then(|| revert(server, message))
+    }
+
+    pub(super) fn may_undo(&self, step: &Step) -> bool {
+        self.needs_undo(step)
+            && !self.progress().any(|(other, progress)| {
+                self.undoes_before(other, step) && self.blocks_undo(other, progress)
+            })
+    }
+
+    /// Returns whether `first` must be undone before `second`.
+    pub(super) fn undoes_before(&self, first: &Step, second: &Step) -> bool {
+        let cleans_up = |step: &Step| step.policy.undo == UndoRule::CleansUpAfter(second.id);
+        match &second.policy.undo {
+            UndoRule::CleansUpAfter(creator) if *creator == first.id => true,
+            UndoRule::After(steps) if steps.contains(&first.id) => true,
+            _ if cleans_up(first) => false,
+            // Depending on a step's cleanup step counts as depending on the step itself.
+            _ => {
+                first.target == second.target && first.id > second.id
+                    || first.needs.iter().any(|need| {
+                        *need == second.id || self.plan().step(*need).is_some_and(cleans_up)
+                    })
+            }
+        }
+    }
+
+    /// Returns whether the step is reversible and made a change, or has to clean up after one.
+    pub(super) fn has_undo_work(&self, step: &Step) -> bool {
+        let changed = |id| self.progress_of(id).is_some_and(|it| it.changes);
+        step.action.undo() == Undo::Reversible
+            && match step.policy.undo {
+                UndoRule::Never => false,
+                UndoRule::CleansUpAfter(creator) => changed(creator) || changed(step.id),
+                UndoRule::InReverse | UndoRule::After(_) => changed(step.id),
+            }
+    }
+
+    fn needs_undo(&self, step: &Step) -> bool {
+        self.has_undo_work(step)
+            && self.progress_of(step.id).is_some_and(|it| {
+                !it.is_active()
+                    && !matches!(it.state, StepState::Undone | StepState::UndoFailed { .. })
+            })
+    }
+
+    fn blocks_undo(&self, step: &Step, progress: &StepProgress) -> bool {
+        // After a failed undo, earlier steps stay in place and the server keeps its claim.
+        progress.is_active()
+            || matches!(progress.state, StepState::UndoFailed { .. })
+            || self.needs_undo(step) && self.direction(&step.target) == Direction::Back
+    }
+
+    /// Returns whether all undo work is finished and the run is not rolling back. Until then the
+    /// cluster can have extra nodes.
+    pub(super) fn no_undo_pending(&self) -> bool {
+        // After a failed undo the rest is left for a later cleanup.
+        let abandoned = |server| {
+            self.steps_on(server)
+                .any(|(_, it)| matches!(it.state, StepState::UndoFailed { .. }))
+        };
+        self.rollback.is_none()
+            && !self.progress().any(|(step, progress)| {
+                self.direction(&step.target) == Direction::Back
+                    && (progress.is_active() || self.needs_undo(step) && !abandoned(&step.target))
+            })
+    }
 }
 
-const CANCELLED_WHILE_BLOCKED: &str = "the run was ended while a disruption budget kept its pods";
+pub(super) fn revert(server: &ServerName, message: &str) -> EventKind {
+    EventKind::RemovalReverted {
+        server: server.clone(),
+        reason: Diagnostic::new(ErrorKind::Cancelled, message),
+    }
+}

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Outcome, RollbackCause, Run, StepProgress, StepState};
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
+use super::{Direction, Outcome, RollbackCause, Run, StepProgress, StepState};
 use crate::{
-    model::{Role, ScriptVerb, ServerName},
-    plan::{Action, Request, Step, StepId, Undo},
+    model::{Diagnostic, ErrorKind, ScriptVerb, ServerName},
+    plan::{Step, StepId, StepScope},
+    steps::NodeEffect,
 };
 
 /// Upper bound of a retry delay. A later retry time means that the clock was set back, so the retry
@@ -26,78 +25,7 @@ pub struct Job {
     pub attempt: u32,
 }
 
-/// Whether a server's steps are applied or undone.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
-    Forward,
-    Back,
-    /// Neither. The server was skipped after its point of no return, or after it became a Ready
-    /// node that may run pods.
-    Halted,
-}
-
 impl Run {
-    /// Returns whether a server's steps are currently applied or undone.
-    pub fn direction(&self, server: &ServerName) -> Direction {
-        if self.reverted.contains_key(server) {
-            return Direction::Back;
-        }
-        // Lazy, because this function runs for every step and rarely needs the scan.
-        let irreversible = || self.is_irreversible(server);
-        if self.skipped.contains_key(server) {
-            let keeps = self.rollback.is_none() || self.survives_rollback(server);
-            let stays = irreversible() || keeps && self.has_joined(server);
-            return if stays {
-                Direction::Halted
-            } else {
-                Direction::Back
-            };
-        }
-        match self.rollback {
-            Some(_)
-                if !irreversible() && !self.must_finish() && !self.survives_rollback(server) =>
-            {
-                Direction::Back
-            }
-            _ => Direction::Forward,
-        }
-    }
-
-    /// Returns whether this run added the server and saw its node Ready.
-    pub fn has_joined(&self, server: &ServerName) -> bool {
-        self.progress().any(|(step, progress)| {
-            step.target == *server
-                && step.action == Action::AwaitReady
-                && progress.state == StepState::Verified
-        })
-    }
-
-    /// Returns the new servers that were skipped before they became Ready nodes.
-    pub fn failed_to_join(&self) -> impl Iterator<Item = &ServerName> {
-        let incoming = &self.record.plan.summary.incoming;
-        self.skipped.keys().filter(|server| {
-            incoming.iter().any(|new| new.server == **server) && !self.has_joined(server)
-        })
-    }
-
-    /// Returns whether an irreversible step has started on the server, so that a rollback finishes
-    /// it instead.
-    pub fn is_irreversible(&self, server: &ServerName) -> bool {
-        self.progress().any(|(step, progress)| {
-            step.target == *server
-                && step.action.undo() == Undo::Irreversible
-                && progress.changes
-                && progress.state != StepState::Undone
-        })
-    }
-
-    pub fn any_irreversible(&self) -> bool {
-        let targets = self.record.plan.targets();
-        targets
-            .into_iter()
-            .any(|server| self.is_irreversible(server))
-    }
-
     /// Returns the jobs that can start at `now`, at most one per target.
     pub fn ready(&self, now: Timestamp) -> Vec<Job> {
         if self.outcome.is_some() || self.paused.is_some() {
@@ -140,15 +68,15 @@ impl Run {
         if self.outcome.is_some() {
             return self.outcome.clone();
         }
-        let is_active =
-            |state: &StepState| matches!(state, StepState::Running | StepState::Undoing);
-        if self.steps.iter().any(|step| is_active(&step.state)) || self.runnable().next().is_some()
+        if self.steps.iter().any(StepProgress::is_active)
+            || self.runnable().next().is_some()
+            || self.paused_failures().next().is_some()
         {
             return None;
         }
         if let Some((step, reason)) = self.stuck_undo() {
             let text = reason.clone().context(format!(
-                "{} of {} could not be undone",
+                "failed to undo {} on {}",
                 step.action.name(),
                 step.target
             ));
@@ -174,7 +102,7 @@ impl Run {
                 StepState::Failed { reason } => reason.clone().context(step.action.name()),
                 _ => Diagnostic::new(
                     ErrorKind::FailedPrecondition,
-                    format!("{} of {} cannot continue", step.action.name(), step.target),
+                    format!("{} cannot continue on {}", step.action.name(), step.target),
                 ),
             }),
             None if self
@@ -239,17 +167,19 @@ impl Run {
         matches!(
             progress.state,
             StepState::Pending | StepState::Retrying { .. }
-        ) && step.needs.iter().all(|need| self.is_met(*need))
-            && (step.action != Action::VerifyPool || self.no_undo_pending())
+        ) && self.has_needs_met(step)
+            && (step.policy.scope == StepScope::Server || self.no_undo_pending())
     }
 
-    /// A dependency is met when it is verified or its server no longer moves forward.
-    fn is_met(&self, need: StepId) -> bool {
-        let (Some(step), Some(progress)) = (self.record.plan.step(need), self.progress_of(need))
-        else {
-            return false;
-        };
-        progress.state == StepState::Verified || self.direction(&step.target) != Direction::Forward
+    /// A dependency is met when it is verified or no longer moves forward.
+    pub(super) fn has_needs_met(&self, step: &Step) -> bool {
+        step.needs.iter().all(|id| {
+            let need = self.plan().step(*id).zip(self.progress_of(*id));
+            need.is_some_and(|(need, progress)| {
+                progress.state == StepState::Verified
+                    || self.step_direction(need) != Direction::Forward
+            })
+        })
     }
 
     pub fn is_undoing(&self, server: &ServerName) -> bool {
@@ -278,50 +208,15 @@ impl Run {
         failure.unwrap_or_else(|| Diagnostic::new(ErrorKind::Internal, "no failure was recorded"))
     }
 
-    /// Returns whether the server is unreachable and is removed only by deleting its Node.
-    pub fn is_force_removed(&self, server: &ServerName) -> bool {
-        let plan = self.plan();
-        let leaves = plan.summary.outgoing.iter();
-        let released = |step: &Step| step.target == *server && step.action == Action::Release;
-        leaves.map(|it| &it.server).any(|name| name == server) && !plan.steps.iter().any(released)
-    }
-
-    /// Returns whether the removal is past the drain and can no longer be reverted.
-    pub fn has_left(&self, server: &ServerName) -> bool {
-        if self.is_force_removed(server) {
-            // Nothing runs on the server, so it is a member until its Node is deleted.
-            return self.progress().any(|(step, progress)| {
-                step.target == *server
-                    && step.action == Action::RemoveNode
-                    && progress.state == StepState::Verified
-            });
-        }
-        self.progress().any(|(step, progress)| {
-            step.target == *server
-                && step.action.undo() == Undo::Irreversible
-                && step.action != Action::Drain
-                && progress.changes
-        })
-    }
-
-    /// Returns whether a control plane can serve the API: it predates this run or was verified by
-    /// it.
+    /// Returns `false` for a control plane that this run has yet to start, or is restarting.
     pub fn serves_api(&self, control_plane: &ServerName) -> bool {
-        let made = |step: &Step| matches!(step.action, Action::Init | Action::Join);
-        self.progress()
-            .filter(|(step, _)| step.target == *control_plane && made(step))
-            .all(|(_, progress)| progress.state == StepState::Verified)
-    }
-
-    /// Returns whether destroying the pool has gone too far for any server to stay.
-    pub(super) fn must_finish(&self) -> bool {
-        let mut leaves = self.record.plan.summary.outgoing.iter();
-        match &self.record.plan.request {
-            Request::Destroy(wish) if wish.without_drain => self.any_irreversible(),
-            Request::Destroy(_) => {
-                leaves.any(|it| it.role == Role::ControlPlane && self.is_irreversible(&it.server))
-            }
-            _ => false,
-        }
+        self.steps_on(control_plane)
+            .all(|(step, progress)| match step.effect() {
+                NodeEffect::Starts => progress.state == StepState::Verified,
+                NodeEffect::Reboots => {
+                    matches!(progress.state, StepState::Pending | StepState::Verified)
+                }
+                _ => true,
+            })
     }
 }

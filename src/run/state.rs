@@ -8,19 +8,17 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     Event, EventKind, Intervention, RollbackCause, Run, RunRecord, StepProgress, StepState,
+    step_failure,
 };
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
 use crate::{
-    model::{Epoch, ServerName},
-    plan::{Action, Step, StepId},
+    model::{Diagnostic, Epoch, ErrorKind, ServerName},
+    plan::{StepId, Undo},
+    steps::NodeEffect,
 };
 
 /// An event that is invalid in the run's state. The store is corrupt or had two writers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "run {run}: event {number} cannot follow: {reason}\nhint: keep the store as it is and report this"
-)]
+#[error("run {run}: invalid journal event {number}: {reason}")]
 pub struct IllegalEvent {
     pub run: u64,
     /// Sequence number of the event, from 0.
@@ -104,7 +102,7 @@ impl Run {
             }
             EventKind::Verified { step } => {
                 let progress =
-                    self.transition(*step, "proved", |state| *state == StepState::Running)?;
+                    self.transition(*step, "verified", |state| *state == StepState::Running)?;
                 progress.state = StepState::Verified;
                 progress.ended_at = Some(event.at);
             }
@@ -112,9 +110,9 @@ impl Run {
                 step,
                 reason,
                 after,
-                unreachable_for: away,
+                unreachable_for,
             } => {
-                let progress = self.transition(*step, "to be tried again", |state| {
+                let progress = self.transition(*step, "retried", |state| {
                     // A pending step is retried when its initial check is inconclusive.
                     matches!(
                         state,
@@ -126,7 +124,7 @@ impl Run {
                 })?;
                 let (reason, after) = (reason.clone(), *after);
                 progress.started_at.get_or_insert(event.at);
-                progress.extend_deadline(*away);
+                progress.extend_deadline(*unreachable_for);
                 progress.state = if progress.state == StepState::Undoing {
                     StepState::UndoRetrying { reason, after }
                 } else {
@@ -175,8 +173,9 @@ impl Run {
                 progress.ended_at = Some(event.at);
             }
             EventKind::UndoFailed { step, reason } => {
-                let progress =
-                    self.transition(*step, "not undone", |state| *state == StepState::Undoing)?;
+                let progress = self.transition(*step, "marked as undo-failed", |state| {
+                    *state == StepState::Undoing
+                })?;
                 progress.state = StepState::UndoFailed {
                     reason: reason.clone(),
                 };
@@ -196,10 +195,18 @@ impl Run {
 
     fn record_failure(&mut self, step: StepId, reason: &Diagnostic) {
         if let (Some(step), None) = (self.record.plan.step(step), &self.failure) {
-            let text = reason
-                .clone()
-                .context(format!("{} of {}", step.action.name(), step.target));
-            self.failure = Some(text);
+            self.failure = Some(step_failure(step, reason));
+        }
+    }
+
+    fn retry_paused_failures(&mut self, at: Timestamp) {
+        let failures: Vec<_> = self
+            .paused_failures()
+            .map(|(step, reason)| (step.id, reason.clone()))
+            .collect();
+        for (step, reason) in failures {
+            self.steps[step.0 as usize].reopen(reason, at);
+            self.failure = None;
         }
     }
 
@@ -222,6 +229,7 @@ impl Run {
             }
             EventKind::Resumed { .. } => {
                 self.paused = None;
+                self.retry_paused_failures(at);
                 self.restart_timeouts(None, at);
             }
             EventKind::RollingBack { by, cause } => {
@@ -330,33 +338,44 @@ impl Run {
     }
 
     /// Repeats cordon and drain, since the node may have been uncordoned while the run waited.
-    pub(super) fn repeat_drain(&mut self, server: &ServerName, at: Timestamp) {
-        let stopped = |(step, progress): (&Step, &StepProgress)| {
-            step.target == *server
-                && step.action == Action::StopKubelet
-                && progress.state != StepState::Pending
-        };
-        if self.progress().any(stopped) {
+    fn repeat_drain(&mut self, server: &ServerName, at: Timestamp) {
+        let leaving = self.is_leaving(server);
+        let too_late = self.steps_on(server).any(|(step, progress)| {
+            let removes = leaving && step.action.undo() == Undo::Irreversible && !step.evicts();
+            progress.state != StepState::Pending
+                && (removes || step.effect() == NodeEffect::Uncordons)
+        });
+        if too_late {
             return;
         }
         for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
-            let repeats = matches!(step.action, Action::Cordon | Action::Drain);
-            if step.target == *server && repeats && progress.state == StepState::Verified {
-                let reason = Diagnostic::new(
-                    ErrorKind::FailedPrecondition,
-                    "repeated after waiting for the operator",
-                );
-                progress.state = StepState::Retrying { reason, after: at };
-                progress.grace = at.duration_since(progress.started_at.unwrap_or(at));
-                progress.ended_at = None;
+            let cordons = step.effect() == NodeEffect::Cordons;
+            if step.target == *server
+                && (cordons || step.evicts())
+                && progress.state == StepState::Verified
+            {
+                let message = "repeated after waiting for the operator";
+                progress.reopen(Diagnostic::new(ErrorKind::FailedPrecondition, message), at);
                 // This run owns the new cordon, even if it did not own the first.
-                progress.changes |= step.action == Action::Cordon;
+                progress.changes |= cordons;
             }
         }
     }
 }
 
 impl StepProgress {
+    /// Returns whether an apply or undo attempt is running.
+    pub const fn is_active(&self) -> bool {
+        matches!(self.state, StepState::Running | StepState::Undoing)
+    }
+
+    /// Schedules a finished step again, with a fresh timeout.
+    fn reopen(&mut self, reason: Diagnostic, at: Timestamp) {
+        self.state = StepState::Retrying { reason, after: at };
+        self.ended_at = None;
+        self.restart_timeout(at);
+    }
+
     /// Extends the deadline by the time a due retry waited to be scheduled.
     pub(super) fn credit_queue_time(&mut self, at: Timestamp) {
         self.extend_deadline(self.queue_time(at));

@@ -356,13 +356,13 @@ fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
     if run.can_revert(server) {
         items.push(item(
             format!("put {server} back: uncordon it, the rest goes on"),
-            answer(run, server, Reply::Back),
+            answer(run, server, Reply::Revert),
         ));
     }
     if run.can_revert(server) && run.can_suggest_another() {
         items.push(item(
             format!("put {server} back; at its end the run names another that would do"),
-            answer(run, server, Reply::Another),
+            answer(run, server, Reply::Suggest),
         ));
     }
     for budget in budgets(it.pods) {
@@ -392,7 +392,7 @@ fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuI
     (waited_for && run.can_skip(server)).then(|| {
         item(
             format!("go on without {server}: what was begun on it is taken back"),
-            answer(run, server, Reply::Without),
+            answer(run, server, Reply::Skip),
         )
     })
 }

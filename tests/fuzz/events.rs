@@ -78,7 +78,7 @@ fn check_run(run: &Run) {
         );
     }
     drop(run.final_outcome());
-    drop(run.at_end());
+    drop(run.final_departures());
     assert!(run.blocked_drains().count() <= run.plan().steps.len());
     let (verified, total) = run.step_counts();
     assert!(verified <= total);

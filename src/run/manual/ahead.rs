@@ -39,7 +39,7 @@ pub(super) fn is_before(run: &Run, other: &Step, step: &Step) -> bool {
 /// member that stays wants its routes and its proof, also where the run itself goes on without it.
 fn goes_on(run: &Run, step: &Step) -> bool {
     let is_of_members = matches!(step.action, Action::Routes | Action::VerifyPool);
-    let stays = run.role_of_newcomer(&step.target).is_none() && run.rollback.is_none();
+    let stays = !run.is_joining(&step.target) && run.rollback.is_none();
     match run.direction(&step.target) {
         Direction::Forward | Direction::Halted => true,
         Direction::Back => is_of_members && stays,
@@ -48,7 +48,7 @@ fn goes_on(run: &Run, step: &Step) -> bool {
 
 /// As the captain decides it, and also what is at work just now or could not be taken back: a person has to see to that.
 fn is_to_be_undone(run: &Run, step: &Step) -> bool {
-    let by_join = step.action == Action::AwaitReady && run.has_begun_to_join(&step.target);
+    let by_join = step.action == Action::AwaitReady && run.has_undo_work(step);
     let Some(progress) = run
         .progress_of(step.id)
         .filter(|_| step.action.undo() == Undo::Reversible)

@@ -70,29 +70,16 @@ impl RunDriver {
     pub fn record(&mut self, events: Vec<EventKind>) {
         let mut leaving = Vec::new();
         for kind in events {
-            let mut all = vec![kind.clone()];
-            if let EventKind::Failed { step, reason } = &kind {
-                all.extend(
-                    self.run
-                        .after_failure(self.run.plan().step(*step).unwrap(), reason),
-                );
+            for event in self.run.with_consequences(&kind, self.now) {
+                self.apply(event);
             }
-            for kind in all {
-                self.apply(kind);
-            }
-            if let EventKind::Verified { step } | EventKind::Undone { step } = kind {
-                let undone = matches!(kind, EventKind::Undone { .. });
-                leaving.extend(
-                    self.run
-                        .after_step(self.run.plan().step(step).unwrap(), undone),
-                );
-            }
+            leaving.extend(self.run.departure_after(&kind));
         }
         if let Some(outcome) = self.run.final_outcome() {
             if self.run.is_open() {
                 self.apply(EventKind::Ended { outcome });
             }
-            leaving.extend(self.run.at_end());
+            leaving.extend(self.run.final_departures());
         }
         for end in leaving {
             let (name, membership) = match end {

@@ -14,7 +14,8 @@ use pooldeck::{
     model::{Epoch, RunId},
     plan::{Action, Plan, Request, StepId},
     run::{
-        Estimate, Event, EventKind, Outcome, RollbackCause, Run, RunRecord, StepState, StepTimings,
+        Estimate, Event, EventKind, Outcome, RollbackCause, Run, RunRecord, StepState, StepStatus,
+        StepTimings,
     },
 };
 use proptest::prelude::*;
@@ -367,12 +368,16 @@ fn estimates_are_rounded_by_magnitude() {
 fn cancelled_run_shows_no_pending_steps() {
     let mut driver = RunDriver::new(plans().swap_remove(1));
     let step = driver.run.plan().steps[0].id;
-    let labels = |driver: &RunDriver| -> Vec<&str> {
+    let labels = |driver: &RunDriver| -> Vec<StepStatus> {
         let all = driver.run.progress();
-        all.map(|(step, progress)| driver.run.step_label(step, progress))
+        all.map(|(step, progress)| driver.run.step_status(step, progress))
             .collect()
     };
-    assert!(labels(&driver).iter().all(|label| *label == "waiting"));
+    assert!(
+        labels(&driver)
+            .iter()
+            .all(|label| *label == StepStatus::Pending)
+    );
     let reason = Diagnostic::new(ErrorKind::StepFailed, "no route");
     let after = driver.now;
     driver.apply(EventKind::Started {
@@ -382,18 +387,18 @@ fn cancelled_run_shows_no_pending_steps() {
         executor: None,
     });
     driver.apply(EventKind::retrying(step, reason, after));
-    assert_eq!(labels(&driver)[0], "retrying");
+    assert_eq!(labels(&driver)[0], StepStatus::Retrying);
     let by = "ops1@jump1".to_owned();
     driver.apply(EventKind::RollingBack {
         by,
         cause: RollbackCause::Cancel,
     });
     for _ in 0..2 {
-        assert_eq!(labels(&driver)[0], "cancelled");
+        assert_eq!(labels(&driver)[0], StepStatus::Cancelled);
         assert!(
             labels(&driver)[1..]
                 .iter()
-                .all(|label| *label == "not-begun")
+                .all(|label| *label == StepStatus::NotStarted)
         );
         let outcome = driver.run.final_outcome();
         if let Some(outcome) = outcome.filter(|_| driver.run.is_open()) {

@@ -5,8 +5,8 @@ mod rules;
 use pooldeck::{plan::Action, ssh::scripts};
 
 use self::rules::{
-    Files, embedded, forbidden_imports, ignored_tests, impure, missing_module_docs, read,
-    stale_patches,
+    Files, embedded, engine_special_cases, forbidden_imports, ignored_tests, impure,
+    missing_module_docs, read, stale_patches,
 };
 
 #[test]
@@ -35,6 +35,15 @@ fn modules_import_only_allowed_layers() {
     assert!(forbidden_imports(&sample("src/store/deep/x.rs", good)).is_empty());
 
     assert_none(&forbidden_imports(&read("src", &["rs"])));
+}
+
+#[test]
+fn engine_is_independent_of_operations_and_steps() {
+    let bad = "matches!(request, Request::Destroy(_));\nAction::Drain;\nplan.summary.incoming;";
+    assert_eq!(engine_special_cases(&sample("src/run/a.rs", bad)).len(), 3);
+    assert!(engine_special_cases(&sample("src/ops/a.rs", bad)).is_empty());
+
+    assert_none(&engine_special_cases(&read("src", &["rs"])));
 }
 
 #[test]

@@ -153,6 +153,33 @@ pub fn impure(files: &Files) -> Vec<String> {
     violations
 }
 
+/// Reports engine code that depends on a particular operation or step, or on the plan's preview.
+/// Such decisions belong in the plan's policy or the step's spec.
+pub fn engine_special_cases(files: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, text) in files {
+        if !path.starts_with("src/run/") && !path.starts_with("src/captain/")
+            || path.starts_with("src/run/manual")
+        {
+            continue;
+        }
+        let code = code(text)
+            .replace("Request::from", "")
+            .replace(".summary.title", "")
+            .replace(".summary.confirm", "")
+            .replace(".summary()", "");
+        for needle in ["Request::", "Action::", ".summary"] {
+            violations.extend(lines_with(
+                path,
+                &code,
+                needle,
+                &format!("`{needle}` in the engine"),
+            ));
+        }
+    }
+    violations
+}
+
 pub fn missing_module_docs(files: &Files) -> Vec<String> {
     let undocumented = files.iter().filter(|(_, text)| !text.starts_with("//! "));
     undocumented

@@ -392,7 +392,7 @@ async fn revert_answer_uncordons_and_keeps_server() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
-    site.submit(answer_command(run, &server, Reply::Back, None))
+    site.submit(answer_command(run, &server, Reply::Revert, None))
         .await;
     captain.abort();
     let captain = site.captain();
@@ -417,7 +417,7 @@ async fn another_answer_proposes_alternative_server() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
-    site.submit(answer_command(run, &server, Reply::Another, None))
+    site.submit(answer_command(run, &server, Reply::Suggest, None))
         .await;
     captain.abort();
     let captain = site.captain();
@@ -442,7 +442,7 @@ async fn force_requires_typed_pdb_name_and_survives_restart() {
     for typed in [None, Some("db"), Some("db/hold ")] {
         let reason = expect_rejection(&site, force(run, &server, typed)).await;
         assert!(
-            reason.contains(&format!("`{wanted}` has to be typed")),
+            reason.contains(&format!("requires typing `{wanted}`")),
             "{reason}"
         );
     }
@@ -477,14 +477,14 @@ async fn force_overrides_only_the_named_pdb() {
         Some("db/none"),
     );
     let reason = expect_rejection(&site, reason).await;
-    assert!(reason.contains("keeps no pod on"), "{reason}");
+    assert!(reason.contains("blocks no pod on"), "{reason}");
     let protected = site.pool("web").unwrap().protected;
     let wanted = if protected { "web db/hold" } else { "db/hold" };
     let firm = pods_on(&site, &server, "db/firm");
     site.submit(force(run, &server, Some(wanted))).await;
     site.wait_until("blocked only by the other PDB", |snapshot| {
         let blocked = snapshot.runs[&run].blocked_drain(&server)?;
-        let only = blocked.describe() == format!("{server} drain waits for db/firm");
+        let only = blocked.describe() == format!("{server} drain blocked by db/firm");
         (only && pods_on(&site, &server, "db/hold") == 0).then_some(())
     })
     .await;
@@ -528,17 +528,17 @@ async fn inapplicable_answers_are_rejected() {
     let remaining = remaining.members.keys().find(|it| **it != server).unwrap();
     let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Wait, None)).await;
     assert!(
-        reason.contains(&format!("no drain of {remaining} waits")),
+        reason.contains(&format!("{remaining} has no blocked drain")),
         "{reason}"
     );
-    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Back, None)).await;
-    assert!(reason.contains("does not leave with run"), "{reason}");
-    let reason = expect_rejection(&site, answer_command(run, &server, Reply::Without, None)).await;
-    assert!(reason.contains("is not on its way into a pool"), "{reason}");
+    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Revert, None)).await;
+    assert!(reason.contains("is not removing"), "{reason}");
+    let reason = expect_rejection(&site, answer_command(run, &server, Reply::Skip, None)).await;
+    assert!(reason.contains("is not waiting to join"), "{reason}");
     site.submit(CommandKind::Cancel(run)).await;
     let reason = expect_rejection(&site, force(run, &server, Some("db/hold"))).await;
     assert!(
-        reason.contains("goes back already") || reason.contains("has ended"),
+        reason.contains("is already rolling back") || reason.contains("has ended"),
         "{reason}"
     );
     captain.abort();
@@ -562,7 +562,7 @@ async fn skip_answer_drops_joining_server_without_sudo() {
         site.run(run).is_open(),
         "the run must wait while sudo is denied"
     );
-    site.submit(answer_command(run, &server, Reply::Without, None))
+    site.submit(answer_command(run, &server, Reply::Skip, None))
         .await;
     captain.abort();
     let captain = site.captain();
@@ -585,7 +585,7 @@ async fn skip_answer_drops_powered_off_joining_server() {
     site.wait_for_step(run, Action::Claim, &server, &StepState::Verified)
         .await;
     site.rack.power_off(&server);
-    site.submit(answer_command(run, &server, Reply::Without, None))
+    site.submit(answer_command(run, &server, Reply::Skip, None))
         .await;
     assert!(site.run(run).skipped.contains_key(&server));
     // The undo is retried until the step's timeout.

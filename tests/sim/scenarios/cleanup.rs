@@ -318,7 +318,7 @@ async fn cleanup_waits_while_server_is_disabled() {
     assert!(done.iter().all(|line| line.contains("by-hand")), "{done:?}");
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is not offered any more"))
+        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled"))
     );
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = true);
     site.submit(CommandKind::Resume(run)).await;

@@ -362,7 +362,7 @@ async fn disabled_joining_server_waits_until_enabled() {
     assert_eq!(site.rack.applied(&server), done);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is not offered any more")),
+        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled")),
         "{refused:?}"
     );
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = true);
@@ -468,7 +468,7 @@ async fn joining_server_removed_from_inventory_waits() {
     let done = site.rack.applied(&server);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
-        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is not offered any more")),
+        matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled")),
         "{refused:?}"
     );
     tokio::time::sleep(Duration::from_mins(10)).await;

@@ -291,9 +291,9 @@ fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> CommandKind
     let budget = ["shop/api", "db/pg"][random_index(prng, 2)].to_owned();
     let replies = [
         Reply::Wait,
-        Reply::Back,
-        Reply::Another,
-        Reply::Without,
+        Reply::Revert,
+        Reply::Suggest,
+        Reply::Skip,
         Reply::Force(budget),
     ];
     let reply = replies[random_index(prng, replies.len())].clone();

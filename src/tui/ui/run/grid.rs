@@ -7,7 +7,7 @@ use super::text;
 use crate::{
     model::ServerName,
     plan::{Phase, Step},
-    run::{Run, StepProgress},
+    run::{Run, StepProgress, StepStatus},
     status::Health,
     tui::{list::window, model::Model},
 };
@@ -169,37 +169,37 @@ fn phases(run: &Run) -> Vec<Phase> {
 fn cell(run: &Run, server: &ServerName, phase: Phase, now: Timestamp) -> GridCell {
     let here =
         |(step, _): &(&Step, &StepProgress)| step.target == *server && step.action.phase() == phase;
-    let steps: Vec<(&str, &StepProgress)> = run
+    let steps: Vec<(StepStatus, &StepProgress)> = run
         .progress()
         .filter(here)
-        .map(|(step, progress)| (run.step_label(step, progress), progress))
+        .map(|(step, progress)| (run.step_status(step, progress), progress))
         .collect();
     let is = |symbol: &str, word: &str, health| GridCell {
         text: format!("{symbol} {word}").trim_end().to_owned(),
         short: symbol.to_owned(),
         health,
     };
-    let any = |words: &[&str]| steps.iter().find(|(word, _)| words.contains(word));
+    let any = |words: &[StepStatus]| steps.iter().find(|(word, _)| words.contains(word));
     if steps.is_empty() {
         return GridCell::default();
     }
-    if any(&["failed", "undo-failed"]).is_some() {
+    if any(&[StepStatus::Failed, StepStatus::UndoFailed]).is_some() {
         return is("✖", "failed", Some(Health::Down));
     }
-    if let Some((_, progress)) = any(&["retrying", "undo-retrying"]) {
+    if let Some((_, progress)) = any(&[StepStatus::Retrying, StepStatus::UndoRetrying]) {
         let word = format!("try {}", progress.attempt + 1);
         return is("▲", &word, Some(Health::Degraded));
     }
-    if let Some((_, progress)) = any(&["running", "undoing"]) {
+    if let Some((_, progress)) = any(&[StepStatus::Running, StepStatus::Undoing]) {
         let took = progress
             .started_at
             .map(|at| text::elapsed(at.duration_until(now)));
         return is("◐", &took.unwrap_or_default(), Some(Health::Changing));
     }
-    if let Some((word, _)) = any(&["cancelled", "given-up"]) {
-        return is("·", &word.replace('-', " "), None);
+    if let Some((word, _)) = any(&[StepStatus::Cancelled, StepStatus::Abandoned]) {
+        return is("·", &word.to_string(), None);
     }
-    if steps.iter().all(|(word, _)| *word == "proved") {
+    if steps.iter().all(|(word, _)| *word == StepStatus::Verified) {
         let began = steps.iter().filter_map(|(_, it)| it.started_at).min();
         let ended = steps.iter().filter_map(|(_, it)| it.ended_at).max();
         let took = began
@@ -208,7 +208,7 @@ fn cell(run: &Run, server: &ServerName, phase: Phase, now: Timestamp) -> GridCel
         let long = took.filter(|took| took.as_secs() >= 5).map(text::elapsed);
         return is("✓", &long.unwrap_or_default(), Some(Health::Ok));
     }
-    if any(&["undone"]).is_some() {
+    if any(&[StepStatus::Undone]).is_some() {
         return is("·", "undone", None);
     }
     is("·", "", None)

@@ -6,6 +6,7 @@ use ratatui::text::{Line, Span};
 use super::{summary::set, text};
 use crate::{
     plan::Step,
+    run::StepStatus,
     run::{Run, StepState},
     store::record,
     tui::model::Model,
@@ -39,7 +40,10 @@ pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'stat
     };
     // A person who is waited for is said above.
     let held = run.waiting.contains_key(&step.target) || run.paused.is_some();
-    let tried = matches!(run.step_label(step, progress), "retrying" | "undo-retrying");
+    let tried = matches!(
+        run.step_status(step, progress),
+        StepStatus::Retrying | StepStatus::UndoRetrying
+    );
     let again = after
         .filter(|_| tried && !held)
         .map_or_else(String::new, |at| {
@@ -58,8 +62,8 @@ pub fn tries(model: &Model, run: &Run, step: &Step) -> String {
     let Some(progress) = run.progress_of(step.id).filter(|it| it.attempt > 0) else {
         return "not begun".to_owned();
     };
-    let word = match run.step_label(step, progress) {
-        word @ ("cancelled" | "given-up") => format!(", {}", word.replace('-', " ")),
+    let word = match run.step_status(step, progress) {
+        word @ (StepStatus::Cancelled | StepStatus::Abandoned) => format!(", {word}"),
         _ => String::new(),
     };
     let until = if run.is_open() {
