@@ -10,8 +10,9 @@ use pooldeck::{
         Bytes, Capacity, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
         Observed, Repos, Server, ServerName, ServerStatus, SshAccess, Usage,
     },
+    status::FleetStatus,
     store::{record::InventoryRecord, snapshot::Snapshot},
-    tui::{Appearance, FleetStatus, Model, Msg, Theme, update, view},
+    tui::{Appearance, Model, Msg, Theme, update, view},
 };
 use ratatui::{Terminal, backend::TestBackend};
 

@@ -21,8 +21,9 @@ use std::{
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use pooldeck::{
+    status::FleetStatus,
     store::{memory::MemoryStore, snapshot::Snapshot},
-    tui::{Appearance, BufferedBackend, FleetStatus, FrameBuffer, Model, Msg, Theme, update, view},
+    tui::{Appearance, BufferedBackend, FrameBuffer, Model, Msg, Theme, update, view},
 };
 use ratatui::{Terminal, layout::Size};
 

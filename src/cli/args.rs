@@ -47,7 +47,9 @@ pub struct DisplayArgs {
 }
 
 fn theme(name: &str) -> Result<String, String> {
-    Theme::of_name(name).map(|_| name.to_owned())
+    Theme::of_name(name)
+        .map(|_| name.to_owned())
+        .map_err(|error| error.to_string())
 }
 
 /// Who is asked before what; `tests/cli/table.rs` holds each verb to it.

@@ -8,8 +8,8 @@ use super::{CliContext, CliError, CliExit, CliResult, format::age, open, open::O
 use crate::{
     model::ServerName,
     status::{
-        FleetStatus,
-        doctor::{Finding, LocalChecks, findings, unreadable},
+        FleetStatus, Problem,
+        doctor::{LocalChecks, findings, unreadable},
     },
     store::{
         Store, StoreError, disk, disk::StoreFile, heartbeat::StateBackupStatus, record::key,
@@ -26,7 +26,7 @@ pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
             let results = findings(&status, &inspection, now);
             (Some((status, inspection)), results)
         }
-        Err(CliError::Store(error)) => (None, vec![unreadable(&error.to_string())]),
+        Err(CliError::Store(error)) => (None, vec![unreadable(&error.into())]),
         Err(other) => return Err(other),
     };
     if ctx.json() {
@@ -167,12 +167,12 @@ fn summary(status: &FleetStatus, inspection: &LocalChecks, now: Timestamp) -> Ve
     ]
 }
 
-fn finding_lines(results: &[Finding]) -> Vec<String> {
+fn finding_lines(results: &[Problem]) -> Vec<String> {
     if results.is_empty() {
         return vec!["nothing is silently wrong".to_owned()];
     }
     let lines = results.iter().flat_map(|it| {
-        let (severity, subject, text) = (it.severity.as_str(), &it.subject, &it.message);
+        let (severity, subject, text) = (it.severity().as_str(), &it.subject, &it.message);
         [
             format!("{severity:<9}{subject}: {text}"),
             format!("{:9}do: {}", "", it.hint),
@@ -183,15 +183,15 @@ fn finding_lines(results: &[Finding]) -> Vec<String> {
 
 fn document(
     inspected: Option<&(FleetStatus, LocalChecks)>,
-    results: &[Finding],
+    results: &[Problem],
     now: Timestamp,
 ) -> Value {
     let findings: Vec<Value> = results
         .iter()
         .map(|it| {
             json!({
-                "severity": it.severity,
-                "area": it.area.label(),
+                "severity": it.severity(),
+                "area": it.kind.area().label(),
                 "subject": it.subject,
                 "text": it.message,
                 "todo": it.hint,

@@ -14,9 +14,9 @@ use super::{
 use crate::{
     model::{Capacity, Fleet, Pool, PoolName, plural::count},
     plan::{Create, Destroy, Request, Resize},
+    status::format::amount,
     status::{PoolRow, ResourceTotals, Total},
     store::{Commit, record::key, snapshot},
-    tui::ui::text::amount,
 };
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
@@ -150,7 +150,7 @@ fn cells(row: &PoolRow) -> [String; 13] {
     [
         row.name.to_string(),
         or_empty(row.env.as_ref()),
-        row.state.to_owned(),
+        row.state.to_string(),
         up(row.control_planes_ready, row.control_planes),
         up(row.workers_ready, row.workers),
         cpu_used,
@@ -190,7 +190,7 @@ fn row_document(row: &PoolRow) -> Value {
     json!({
         "name": row.name,
         "env": row.env,
-        "state": row.state,
+        "state": row.state.label(),
         "control_planes": { "ready": row.control_planes_ready, "all": row.control_planes },
         "workers": { "ready": row.workers_ready, "all": row.workers },
         "cpu": four(&row.cpus, "millicores"),
@@ -223,7 +223,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         ctx.print_json(&value)?;
         return Ok(CliExit::Success);
     }
-    let state = status.pool(name).map_or("unknown", |row| row.state);
+    let state = status.pool(name).map_or("unknown", |row| row.state.label());
     let env = or_empty(pool.env.as_ref().map(|env| format!("  {env}")));
     ctx.print(format!("{name}{env}  {state}"))?;
     let hw = pool.capacity();

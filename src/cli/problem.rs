@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     model::Note,
-    status::{Health, Problem, ProblemTarget},
+    status::{Problem, ProblemTarget},
     store::{
         metadata::{MetadataUpdate, ProblemId, Severity},
         record::ControllerStatus,
@@ -112,7 +112,13 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
 fn no_captain(last: Option<&ControllerStatus>) -> Problem {
     let text = "no captain is there, nothing is watched and nothing goes on";
     let hint = "start one with `pooldeck captain`";
-    let problem = Problem::new(Health::Down, ProblemTarget::Fleet, "no captain", text, hint);
+    let problem = Problem::new(
+        ProblemTarget::Fleet,
+        crate::status::ProblemKind::NoCaptain,
+        text,
+        hint,
+    )
+    .critical();
     problem.since(last.map(|last| last.at))
 }
 

@@ -9,7 +9,6 @@ mod files;
 mod groups;
 mod host_pattern;
 mod repos;
-mod settings;
 mod value;
 mod vars;
 mod yaml;
@@ -21,10 +20,7 @@ use std::{
     sync::Arc,
 };
 
-pub use self::{
-    files::{find, ignored_files},
-    settings::{Setting, settings},
-};
+pub use self::files::{find, ignored_files};
 use self::{
     groups::{GroupTree, VarResolver},
     value::Errors,

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Health, Problem, ProblemTarget};
+use super::Health;
 use crate::{
     model::{Pool, Role, ServerName, cluster_health::Certificate},
     store::snapshot::Snapshot,
@@ -47,9 +47,9 @@ impl CertificateExpiry {
             days => format!("{days} days"),
         };
         if remaining.is_negative() {
-            format!("ended {span} ago")
+            format!("expired {span} ago")
         } else {
-            format!("ends in {span}")
+            format!("expires in {span}")
         }
     }
 }
@@ -76,19 +76,6 @@ pub fn certificate_expiries(snapshot: &Snapshot, pool: &Pool) -> Vec<Certificate
     expiries
 }
 
-pub(super) fn problems(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
-    let of_pool = |pool: &Pool| {
-        let expiry = certificate_expiries(snapshot, pool).into_iter().next()?;
-        let health = expiry.health(now);
-        let text = format!("certificate on {} {}", expiry.server, expiry.describe(now));
-        let target = ProblemTarget::Pool(pool.name.clone());
-        let bad = matches!(health, Health::Degraded | Health::Down);
-        let hint = "`kubeadm certs renew all`, then restart its static pods";
-        bad.then(|| Problem::new(health, target, "certificate", text, hint))
-    };
-    snapshot.fleet.pools.values().filter_map(of_pool).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,13 +85,13 @@ mod tests {
         let now: Timestamp = "2026-11-21T12:00:00Z".parse().unwrap();
         let day = SignedDuration::from_hours(24);
         for (days, health, text) in [
-            (300, Health::Ok, "ends in 300 days"),
-            (31, Health::Ok, "ends in 31 days"),
-            (30, Health::Degraded, "ends in 30 days"),
-            (8, Health::Degraded, "ends in 8 days"),
-            (7, Health::Down, "ends in 7 days"),
-            (1, Health::Down, "ends in 1 day"),
-            (-2, Health::Down, "ended 2 days ago"),
+            (300, Health::Ok, "expires in 300 days"),
+            (31, Health::Ok, "expires in 31 days"),
+            (30, Health::Degraded, "expires in 30 days"),
+            (8, Health::Degraded, "expires in 8 days"),
+            (7, Health::Down, "expires in 7 days"),
+            (1, Health::Down, "expires in 1 day"),
+            (-2, Health::Down, "expired 2 days ago"),
         ] {
             let expiry = CertificateExpiry {
                 server: "s01".parse().unwrap(),

@@ -58,7 +58,7 @@ fn audit_entry(name: &str, audit: &AuditEntry) -> HistoryEntry {
     let (description, health) = match &audit.rejection {
         None => (format!("done: {}", audit.action), Health::Ok),
         Some(reason) => (
-            format!("refused: {} ({reason})", audit.action),
+            format!("rejected: {} ({reason})", audit.action),
             Health::Maintenance,
         ),
     };
@@ -107,7 +107,7 @@ fn run_entries(run: &Run) -> Vec<HistoryEntry> {
                     .iter()
                     .map(crate::model::ServerName::as_str)
                     .collect();
-                format!("ended without {}: {title}", names.join(" "))
+                format!("succeeded without {}: {title}", names.join(" "))
             }
             _ => format!(
                 "{}: {title}",

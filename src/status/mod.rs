@@ -2,9 +2,9 @@
 //!
 //! Nothing here depends on a terminal, and the current time is always a parameter.
 
-mod backup;
 mod certificates;
 pub mod doctor;
+pub mod format;
 mod health;
 mod history;
 pub mod onboarding;
@@ -24,10 +24,10 @@ pub use self::{
     health::Health,
     history::{HistoryEntry, HistoryKey, outcome_health},
     onboarding::{OnboardingRow, Readiness, onboarding_rows},
-    pools::{PoolRow, ResourceTotals, Total},
-    problems::{Problem, ProblemTarget},
-    runs::{current_step, step_to_follow},
-    servers::{ServerRow, is_recent},
+    pools::{PoolRow, PoolState, ResourceTotals, Total},
+    problems::{Area, Problem, ProblemKind, ProblemTarget},
+    runs::{current_step, run_activity, run_health, step_to_follow},
+    servers::{ServerCondition, ServerRow, is_recent},
 };
 use crate::{
     model::{Capacity, PoolName, RunId, ServerName, ServerState},
@@ -77,12 +77,12 @@ pub const MAX_NAMED: usize = 12;
 impl FleetStatus {
     /// Derives all rows from `snapshot` as of `now`.
     pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
-        let activities = servers::at_work(&snapshot);
+        let activities = servers::activities(&snapshot);
         let servers: Vec<ServerRow> = snapshot
             .fleet
             .servers
             .keys()
-            .map(|name| ServerRow::new(&snapshot, &activities, name, now))
+            .map(|name| ServerRow::new(&snapshot, activities.get(name).copied(), name, now))
             .collect();
         let pools: Vec<PoolRow> = snapshot
             .fleet
@@ -115,7 +115,7 @@ impl FleetStatus {
         let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
         let name_width = u16::try_from(name_width).unwrap_or(24);
         let history = history::entries(&snapshot);
-        let problems = problems::all(&snapshot, &servers, &pools, now);
+        let problems = problems::detect(&snapshot, &servers, &pools, now);
         let mut runs: Vec<RunId> = snapshot.runs.keys().rev().copied().collect();
         runs.sort_by_key(|id| !snapshot.runs[id].is_open());
         let step_times = StepTimings::from_runs(&snapshot.runs, None);
@@ -174,8 +174,7 @@ impl FleetStatus {
     }
 
     pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
-        self.open_runs()
-            .find(|run| run.plan().request.pool() == Some(pool))
+        runs::open_run_of(&self.snapshot, pool)
     }
 
     /// Returns the runs of a pool, newest first.

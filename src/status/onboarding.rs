@@ -32,14 +32,14 @@ pub enum Readiness {
 impl Readiness {
     pub const fn label(self) -> &'static str {
         match self {
-            Self::Ready => "can be",
-            Self::Enabled => "is",
-            Self::UntrustedHostKey => "host key first",
-            Self::NeedsSudo => "sudo first",
-            Self::NotProbed => "not seen",
+            Self::Ready => "available",
+            Self::Enabled => "enabled",
+            Self::UntrustedHostKey => "untrusted key",
+            Self::NeedsSudo => "needs sudo",
+            Self::NotProbed => "not probed",
             Self::InUse => "in use",
-            Self::Foreign => "not ours",
-            Self::Ineligible => "no",
+            Self::Foreign => "foreign",
+            Self::Ineligible => "ineligible",
         }
     }
 

@@ -1,8 +1,10 @@
 //! Pool status: state, node readiness and resource totals.
 
+use std::fmt;
+
 use jiff::Timestamp;
 
-use super::{Health, ServerRow, servers::is_recent};
+use super::{Health, ServerRow, runs::open_run_of, servers::is_recent};
 use crate::{
     model::{BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role},
     plan::Request,
@@ -33,6 +35,63 @@ pub struct ResourceTotals {
     pub capacity: Option<Total>,
 }
 
+/// The state of a pool, or of its open run if it has one. `Display` gives its table label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PoolState {
+    Ok,
+    /// Not observed yet, or behind a suspected network partition.
+    Unknown,
+    /// A member is unhealthy or pods are Pending.
+    Degraded,
+    ApiUnreachable,
+    /// A finished change has not been observed yet.
+    Changing,
+    Growing,
+    Shrinking,
+    /// Any other operation is running. Holds its label, such as `creating`.
+    Operation(&'static str),
+    RollingBack,
+    DrainBlocked,
+    Waiting,
+    /// Paused, but a step is still finishing.
+    Pausing,
+    Paused,
+}
+
+impl PoolState {
+    pub const fn health(self) -> Health {
+        self.describe().0
+    }
+
+    pub const fn label(self) -> &'static str {
+        self.describe().1
+    }
+
+    const fn describe(self) -> (Health, &'static str) {
+        match self {
+            Self::Ok => (Health::Ok, "ok"),
+            Self::Unknown => (Health::Unknown, "unknown"),
+            Self::Degraded => (Health::Degraded, "degraded"),
+            Self::ApiUnreachable => (Health::Down, "no API"),
+            Self::Changing => (Health::Changing, "changing"),
+            Self::Growing => (Health::Changing, "growing"),
+            Self::Shrinking => (Health::Changing, "shrinking"),
+            Self::Operation(label) => (Health::Changing, label),
+            Self::RollingBack => (Health::Changing, "rollback"),
+            Self::DrainBlocked => (Health::Degraded, "blocked"),
+            Self::Waiting => (Health::Degraded, "waiting"),
+            Self::Pausing => (Health::Maintenance, "pausing"),
+            Self::Paused => (Health::Maintenance, "paused"),
+        }
+    }
+}
+
+impl fmt::Display for PoolState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.label())
+    }
+}
+
 /// Derived status of one pool.
 #[derive(Debug, Clone)]
 pub struct PoolRow {
@@ -40,7 +99,7 @@ pub struct PoolRow {
     /// Environment tag, such as `prod`.
     pub env: Option<String>,
     pub health: Health,
-    pub state: &'static str,
+    pub state: PoolState,
     /// `None` while the API server is unreachable.
     pub control_planes_ready: Option<usize>,
     pub control_planes: usize,
@@ -63,8 +122,8 @@ impl PoolRow {
         // Without quorum the API server is down, which is reported separately.
         let tolerance = ready.checked_sub(all / 2 + 1)?;
         let consequence = match tolerance {
-            0 => "with one more lost its API stops".to_owned(),
-            _ => format!("{tolerance} more may be lost"),
+            0 => "one more failure loses etcd quorum".to_owned(),
+            _ => format!("etcd quorum tolerates {tolerance} more down"),
         };
         (ready < all).then(|| format!("{ready} of {all} control planes are Ready: {consequence}"))
     }
@@ -90,10 +149,7 @@ impl PoolRow {
                     .count()
             })
         };
-        let run = snapshot
-            .runs
-            .values()
-            .find(|run| run.is_open() && run.plan().request.pool() == Some(&pool.name));
+        let run = open_run_of(snapshot, &pool.name);
         let members: Vec<&ServerRow> = servers
             .iter()
             .filter(|row| row.pool.as_ref() == Some(&pool.name))
@@ -105,12 +161,12 @@ impl PoolRow {
         let partitioned = api_unreachable
             && control_planes.clone().count() > 0
             && control_planes.into_iter().all(|row| row.partitioned);
-        let (health, state) = pool_state(run, cluster, &members, partitioned);
+        let state = pool_state(run, cluster, &members, partitioned);
         let (cpus, memory) = resource_totals(pool, recent, &members);
         Self {
             name: pool.name.clone(),
             env: pool.env.clone(),
-            health,
+            health: state.health(),
             state,
             control_planes_ready: ready(Role::ControlPlane),
             control_planes: pool.with_role(Role::ControlPlane).count(),
@@ -130,52 +186,49 @@ fn pool_state(
     cluster: Option<&ClusterStatus>,
     members: &[&ServerRow],
     partitioned: bool,
-) -> (Health, &'static str) {
+) -> PoolState {
     if let Some(run) = run {
         return state_during_run(run);
     }
     let Some(cluster) = cluster else {
-        return (Health::Unknown, "unknown");
+        return PoolState::Unknown;
     };
     if cluster.error.is_some() && !partitioned {
-        return (Health::Down, "no API");
+        return PoolState::ApiUnreachable;
     }
     let visible = members.iter().filter(|row| !row.partitioned);
     let worst = visible.map(|row| row.health).max();
     if worst.is_some_and(|worst| worst >= Health::Unknown) || cluster.pending > 0 {
-        return (Health::Degraded, "degraded");
+        return PoolState::Degraded;
     }
     if members.iter().any(|row| row.partitioned) {
-        return (Health::Unknown, "unknown");
+        return PoolState::Unknown;
     }
     // A new node takes about a second to appear in the watch cache.
     if worst == Some(Health::Changing) {
-        return (Health::Changing, "changing");
+        return PoolState::Changing;
     }
-    (Health::Ok, "ok")
+    PoolState::Ok
 }
 
-fn state_during_run(run: &Run) -> (Health, &'static str) {
+fn state_during_run(run: &Run) -> PoolState {
+    let plan = run.plan();
     match run.activity() {
-        RunActivity::DrainBlocked(_) => return (Health::Degraded, "waits"),
-        RunActivity::Paused(_) if run.has_active_step() => return (Health::Maintenance, "pausing"),
-        RunActivity::Paused(_) => return (Health::Maintenance, "paused"),
-        RunActivity::Waiting(_) => return (Health::Degraded, "parked"),
-        RunActivity::RollingBack => return (Health::Changing, "undoing"),
-        RunActivity::Running => (),
-    }
-    let effects = &run.plan().summary;
-    let word = match &run.plan().request {
-        Request::Create(_) => "creating",
-        Request::Destroy(_) => "ending",
-        Request::Maintain(_) | Request::Return(_) => "changing",
-        _ => match (effects.incoming.is_empty(), effects.outgoing.is_empty()) {
-            (false, true) => "growing",
-            (true, false) => "shrinking",
-            _ => "changing",
+        RunActivity::DrainBlocked(_) => PoolState::DrainBlocked,
+        RunActivity::Paused(_) if run.has_active_step() => PoolState::Pausing,
+        RunActivity::Paused(_) => PoolState::Paused,
+        RunActivity::Waiting(_) => PoolState::Waiting,
+        RunActivity::RollingBack => PoolState::RollingBack,
+        RunActivity::Running => match (
+            &plan.request,
+            &*plan.summary.incoming,
+            &*plan.summary.outgoing,
+        ) {
+            (Request::Resize(_), [_, ..], []) => PoolState::Growing,
+            (Request::Resize(_), [], [_, ..]) => PoolState::Shrinking,
+            (request, ..) => PoolState::Operation(request.activity()),
         },
-    };
-    (Health::Changing, word)
+    }
 }
 
 /// Sums the known parts; `None` if there are none.
@@ -199,7 +252,7 @@ fn resource_totals(
         .iter()
         .filter(|row| row.role == Some(Role::Worker))
         .collect();
-    let hw = pool.capacity();
+    let hardware = pool.capacity();
     let exact = |value| {
         (value > 0).then_some(Total {
             value,
@@ -238,7 +291,7 @@ fn resource_totals(
                 0
             })
         }),
-        capacity: exact(u64::from(hw.cores) * 1000),
+        capacity: exact(u64::from(hardware.cores) * 1000),
     };
     let memory = ResourceTotals {
         used: total(schedulable().map(|row| row.memory_used.map(|used| used.0))),
@@ -250,7 +303,7 @@ fn resource_totals(
                 0
             })
         }),
-        capacity: exact(hw.memory.0),
+        capacity: exact(hardware.memory.0),
     };
     (cpus, memory)
 }

@@ -1,171 +1,143 @@
-//! What to do next: for each kind of trouble and each step that failed, in the order in which one would look.
-//! Must never name a command that does not exist, and never one that loses data without saying so.
+//! Troubleshooting steps for connection errors, server states and failed steps.
 
-use super::FleetStatus;
+use super::{FleetStatus, ServerCondition};
 use crate::{
-    model::{ConnectErrorKind, Server, ServerName, ServerState},
+    model::{ConnectErrorKind, Server, ServerName, ServerState, cluster_health::PressureKind},
     plan::Action,
 };
 
-/// What to do about a server that cannot be seen; the first line alone is enough for a list.
+/// Returns the steps for a server's connection error, or else for its state.
+pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<String> {
+    let observed = status.snapshot.observed.servers.get(name);
+    let error = observed.and_then(|it| it.error.as_ref());
+    if let Some((error, server)) = error.zip(status.snapshot.fleet.servers.get(name)) {
+        return for_connect_error(error.kind, server);
+    }
+    status
+        .server(name)
+        .map_or_else(Vec::new, |row| for_state(&row.state, name))
+}
+
+/// Returns steps in the order to try them. The first one also serves as the problem's hint.
 pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String> {
-    let (name, access) = (&server.name, &server.access);
-    let (host, user) = (&access.host, access.user.as_deref().unwrap_or("USER"));
-    let ssh = ssh(server);
-    let whose = access
-        .user
-        .is_none()
-        .then(|| format!("USER is whom `ssh -G {host}` names as `user`; `ansible_user` sets it"));
+    let (name, host) = (&server.name, &server.access.host);
+    let user = server.access.user.as_deref();
+    let ssh = ssh_arguments(server);
     let mut steps = match kind {
         ConnectErrorKind::Unreachable => vec![
-            "look whether it is on".to_owned(),
-            format!("`{ssh} true` from the captain's host says the same in ssh's own words"),
-            "a timeout is a firewall, or a machine that is off; no route is a network, or an address that is wrong".to_owned(),
+            "check power and network".to_owned(),
+            format!("run `ssh {ssh} true` on the captain's host"),
+            "a timeout suggests a firewall or no power; no route, a wrong address".to_owned(),
         ],
         ConnectErrorKind::Refused => vec![
-            "start sshd there (`systemctl start ssh` at its console)".to_owned(),
-            "another port is `ansible_port` in the inventory".to_owned(),
+            "start sshd from the console: `systemctl start ssh`".to_owned(),
+            "if sshd uses another port, set `ansible_port` in the inventory".to_owned(),
         ],
         ConnectErrorKind::Authentication => vec![
-            format!("`{ssh} true` must log in without a question"),
-            format!("add the captain's public key: `ssh-copy-id {user}@{host}`, from the captain's host"),
-            "`ansible_user` and `ansible_ssh_private_key_file` say whom and with what".to_owned(),
+            format!("check that `ssh {ssh} true` logs in without a prompt"),
+            format!("run `ssh-copy-id {ssh}` on the captain's host to install its key"),
+            "check `ansible_user` and `ansible_ssh_private_key_file`".to_owned(),
         ],
         ConnectErrorKind::CredentialsLost => vec![
-            "the key worked before: log in with your agent again, or `ssh-add` it".to_owned(),
-            "what waits for it goes on by itself".to_owned(),
+            "reconnect your SSH agent, or load the key with `ssh-add`".to_owned(),
+            "waiting runs then continue automatically".to_owned(),
         ],
         ConnectErrorKind::HostKeyUnknown => vec![
-            format!("`pooldeck server trust {name}` shows the key and asks; it is written to your known_hosts"),
-            "compare it first, at the machine: `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`".to_owned(),
-            "many at once: `pooldeck inventory hosts import-keys FILE` takes a known_hosts file that you trust".to_owned(),
-            "a certificate authority's line (`@cert-authority *.example.org ssh-ed25519 …`) in known_hosts counts".to_owned(),
-            "so does DNS with DNSSEC: SSHFP records, and `VerifyHostKeyDNS yes` in your ssh configuration".to_owned(),
+            format!("run `pooldeck server trust {name}` to review the key and trust it"),
+            "verify it on the console: `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`".into(),
+            "for many servers, run `pooldeck inventory import-host-keys FILE`".to_owned(),
+            "`@cert-authority` lines in known_hosts are also accepted".to_owned(),
+            "so are SSHFP records, with DNSSEC and `VerifyHostKeyDNS yes`".to_owned(),
         ],
         ConnectErrorKind::HostKeyChanged => vec![
-            "find out why first: somebody may be in between".to_owned(),
-            format!("if it was installed anew: `pooldeck server trust {name}` says which old key has to go first"),
+            "find out why: this could be a man-in-the-middle attack".to_owned(),
+            format!("after a reinstall, `pooldeck server trust {name}` names the key to remove"),
         ],
         ConnectErrorKind::SudoRefused => vec![
-            "root's rights are needed without a password: by `visudo -f /etc/sudoers.d/pooldeck` on it, this line:".to_owned(),
-            sudoers_line(access.user.as_deref()),
-            "or set `ansible_user: root` for it in the inventory".to_owned(),
+            "allow passwordless sudo with `visudo -f /etc/sudoers.d/pooldeck`".to_owned(),
+            sudoers_line(user),
+            "or set `ansible_user: root` in the inventory".to_owned(),
         ],
         ConnectErrorKind::Disconnected => vec![
-            "nothing: it is tried again, and what runs there goes on".to_owned(),
-            format!("when it comes back often, look at the network: `{ssh} uptime`"),
+            "wait for the automatic reconnect; running steps continue".to_owned(),
+            format!("if it happens often, check the network and `ssh {ssh} uptime`"),
         ],
         ConnectErrorKind::InvalidResponse => vec![
-            format!("`{ssh} true` must print nothing: a login shell that talks or ends by itself does this"),
-            "a key file or an ssh configuration that ssh itself complains of is the other cause".to_owned(),
+            format!("check that `ssh {ssh} true` succeeds and prints nothing"),
+            "check the login scripts, the key file and the SSH configuration".to_owned(),
         ],
         ConnectErrorKind::MachineIdMismatch => vec![
-            "another machine has its name: look which one has its address now".to_owned(),
-            format!("if it was replaced on purpose: `pooldeck server forget {name}`"),
+            "check which machine has this address now".to_owned(),
+            format!("if the server was replaced, run `pooldeck server forget {name}`"),
         ],
     };
-    let names_user = matches!(
+    if matches!(
         kind,
         ConnectErrorKind::SudoRefused | ConnectErrorKind::Authentication
-    );
-    steps.extend(whose.filter(|_| names_user));
-    if names_user {
+    ) {
+        if user.is_none() {
+            steps.push(format!("`ssh -G {host}` shows the login USER"));
+        }
         steps.push(format!(
-            "then `pooldeck server check {name}` looks at once; by itself it is tried again within 3 min"
+            "then run `pooldeck server check {name}`, or wait up to 3 minutes for a retry"
         ));
     }
     steps
 }
 
-/// The line that lets a login have root's rights without a password.
+/// Returns the sudoers line that grants `user` passwordless root.
 pub fn sudoers_line(user: Option<&str>) -> String {
     format!("{} ALL=(ALL:ALL) NOPASSWD: ALL", user.unwrap_or("USER"))
 }
 
-/// What to do about a server, whatever is against it now.
-pub fn for_server(world: &FleetStatus, name: &ServerName) -> Vec<String> {
-    let snapshot = &world.snapshot;
-    let seen = snapshot.observed.servers.get(name);
-    let trouble = seen.and_then(|seen| seen.error.as_ref());
-    let server = snapshot.fleet.servers.get(name);
-    if let Some((trouble, server)) = trouble.zip(server) {
-        return for_connect_error(trouble.kind, server);
-    }
-    let standing = world.server(name).map(|row| &row.state);
-    standing.map_or_else(Vec::new, |standing| for_state(standing, name))
-}
-
-/// `ssh -p 2222 ops@10.0.0.5`, as a person types it.
-fn ssh(server: &Server) -> String {
+/// Formats the port and destination, for example `-p 2222 ops@10.0.0.5`.
+fn ssh_arguments(server: &Server) -> String {
     let access = &server.access;
-    let port = access
-        .port
-        .map(|port| format!(" -p {port}"))
-        .unwrap_or_default();
-    let user = access
-        .user
-        .as_ref()
-        .map(|user| format!("{user}@"))
-        .unwrap_or_default();
-    format!("ssh{port} {user}{}", access.host)
+    let port = access.port.map(|port| format!("-p {port} "));
+    let user = access.user.as_ref().map(|user| format!("{user}@"));
+    port.unwrap_or_default() + &user.unwrap_or_default() + &access.host
 }
 
-/// What to do about a server that could be seen and cannot be taken.
-pub fn for_state(standing: &ServerState, name: &ServerName) -> Vec<String> {
-    match standing {
-        ServerState::Maintenance(_) => vec![
-            "it is free again when its time is over, or when somebody ends it (`A`)".to_owned(),
-        ],
-        ServerState::InUse(_) => vec![
-            "leave it alone, or stop and remove what runs there by hand; pooldeck never does"
-                .to_owned(),
-        ],
-        ServerState::Foreign(_) => vec![
-            "leave it to those whose it is, or have it taken out there; pooldeck never cleans it"
-                .to_owned(),
-        ],
-        ServerState::NeedsCleanup(_) => vec![format!(
-            "`pooldeck server clean {name}` shows what would be removed, and asks"
-        )],
-        ServerState::Ineligible(_) => {
-            vec!["put right what is named above; it is looked at again by itself".to_owned()]
+/// Returns the steps that make a reachable server available; empty if none are needed.
+pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
+    let step = match state {
+        ServerState::Maintenance(_) => {
+            &format!("wait for the window to end, or run `pooldeck server return {name}`")
         }
-        ServerState::Disabled => vec![
-            "`O` offers servers; or write `pooldeck_use: true` where it stands in the inventory"
-                .to_owned(),
-        ],
+        ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does",
+        ServerState::Foreign(_) => "ask its owner to release it; pooldeck never cleans it",
+        ServerState::NeedsCleanup(_) => &format!("run `pooldeck server clean {name}`"),
+        ServerState::Ineligible(_) => "fix the failed requirement; the next probe checks it again",
+        ServerState::Disabled => "set `pooldeck_use: true` for the server in the inventory",
         ServerState::Unknown(_)
         | ServerState::Member(_)
         | ServerState::Busy(_)
-        | ServerState::Spare => Vec::new(),
-    }
-}
-
-/// What to do first about a node that its cluster or its run calls so.
-pub fn of_node(state: &str, server: &ServerName) -> String {
-    let what = match state {
-        "not Ready" => "read `journalctl -u kubelet` on it",
-        "no node" => "see `systemctl status kubelet` on it",
-        "cordoned" => "`kubectl uncordon` it, unless somebody works there",
-        "not cordoned" => "`kubectl cordon` it, or end its maintenance",
-        "not listed" => "write it into the inventory again, or take it out of its pool",
-        "parked" => "its run names what it waits for",
-        "low memory" => "pods are evicted: add a server, or limit them",
-        "low disk" => "see `du -xhd1 /var/lib` on it",
-        "low on PIDs" => "see `ps -eLf` on it: something starts without end",
-        "no network" => "see `ip route` and /etc/pooldeck on it",
-        _ => return format!("`pooldeck server show {server}` says more"),
+        | ServerState::Spare => return Vec::new(),
     };
-    what.to_owned()
+    vec![step.to_owned()]
 }
 
-/// What to do about a step that failed for good.
-pub fn for_step(action: Action, server: &ServerName) -> Vec<String> {
-    let clean = format!("`pooldeck server clean {server}` when it is left over");
-    let leaves = action.spec().applies_to == crate::steps::AppliesTo::Leaving;
-    std::iter::once(action.spec().hint.to_owned())
-        .chain(leaves.then_some(clean))
-        .collect()
+/// Returns the first thing to try for a reachable server in this condition.
+pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> String {
+    let step = match condition {
+        ServerCondition::NotReady => "check `journalctl -u kubelet`",
+        ServerCondition::NodeMissing => "check `systemctl status kubelet`",
+        ServerCondition::Cordoned => "run `kubectl uncordon` unless this is intended",
+        ServerCondition::NotCordoned => "run `kubectl cordon`, or end the maintenance",
+        ServerCondition::NotListed => "add it back to the inventory, or remove it from its pool",
+        ServerCondition::Waiting => "see its run for the cause",
+        ServerCondition::Pressure(PressureKind::Memory) => "add a server, or set memory limits",
+        ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
+        ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
+        ServerCondition::Pressure(PressureKind::Network) => "check `ip route` and /etc/pooldeck",
+        _ => return format!("see `pooldeck server show {name}`"),
+    };
+    step.to_owned()
+}
+
+/// Returns the steps to try after `action` failed permanently.
+pub fn for_step(action: Action) -> Vec<String> {
+    vec![action.spec().hint.to_owned()]
 }
 
 #[cfg(test)]
@@ -194,9 +166,9 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_trouble_and_every_step_has_something_to_do() {
+    fn every_connect_error_and_step_has_advice() {
         let kinds = ConnectErrorKind::ALL.map(|kind| for_connect_error(kind, &server(Some("ops"))));
-        let steps = Action::ALL.map(|action| for_step(action, &"s01".parse().unwrap()));
+        let steps = Action::ALL.map(for_step);
         for all in kinds.iter().chain(&steps) {
             assert!((1..=6).contains(&all.len()), "{all:?}");
             for line in all {
@@ -210,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sudoers_line_and_the_logins_name_the_real_user() {
+    fn advice_names_the_configured_user() {
         let all = for_connect_error(ConnectErrorKind::SudoRefused, &server(Some("ops")));
         assert!(
             all.contains(&"ops ALL=(ALL:ALL) NOPASSWD: ALL".to_owned()),

@@ -1,8 +1,11 @@
 //! Run status: health, current activity and the step to display.
 
+use super::{Health, outcome_health};
 use crate::{
+    model::PoolName,
     plan::StepId,
-    run::{Run, StepState},
+    run::{Run, RunActivity, StepState},
+    store::snapshot::Snapshot,
 };
 
 /// Returns the most relevant step: a blocked drain, else an active step, else the last one started.
@@ -35,7 +38,7 @@ pub fn step_to_follow(run: &Run, selected: Option<StepId>) -> Option<StepId> {
         .or_else(|| current_step(run))
 }
 
-const fn is_active(state: &StepState) -> bool {
+pub(super) const fn is_active(state: &StepState) -> bool {
     matches!(
         state,
         StepState::Running
@@ -43,4 +46,39 @@ const fn is_active(state: &StepState) -> bool {
             | StepState::Undoing
             | StepState::UndoRetrying { .. }
     )
+}
+
+/// Returns the health of an open or finished run.
+pub fn run_health(run: &Run) -> Health {
+    if let Some(outcome) = &run.outcome {
+        return outcome_health(outcome);
+    }
+    match run.activity() {
+        RunActivity::DrainBlocked(_) | RunActivity::Waiting(_) => Health::Degraded,
+        RunActivity::Paused(_) => Health::Maintenance,
+        RunActivity::RollingBack | RunActivity::Running => Health::Changing,
+    }
+}
+
+/// Describes what an open run is doing, for example `join s15`.
+pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
+    if let Some(stop) = snapshot.stopped() {
+        return format!("stopped by {}", stop.by);
+    }
+    match run.activity() {
+        RunActivity::DrainBlocked(drain) => drain.describe(),
+        RunActivity::Paused(by) => format!("paused by {by}"),
+        RunActivity::Waiting(server) => format!("waiting for {server}"),
+        RunActivity::RollingBack | RunActivity::Running => {
+            let step = current_step(run).and_then(|id| run.plan().step(id));
+            step.map_or_else(String::new, |step| {
+                format!("{} {}", step.action.phase().label(), step.target)
+            })
+        }
+    }
+}
+
+pub(super) fn open_run_of<'a>(snapshot: &'a Snapshot, pool: &PoolName) -> Option<&'a Run> {
+    let mut runs = snapshot.runs.values();
+    runs.find(|run| run.is_open() && run.plan().request.pool() == Some(pool))
 }

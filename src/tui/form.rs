@@ -286,7 +286,7 @@ impl Form {
             wish.add = self.ticked.difference(&self.workers).cloned().collect();
             wish.remove = self.workers.difference(&self.ticked).cloned().collect();
             if wish.add.is_empty() && wish.remove.is_empty() {
-                return Err("no server would come or go".to_owned());
+                return Err("no servers would be added or removed".to_owned());
             }
         } else {
             if self.cores.is_empty() && self.memory.is_empty() {
@@ -298,7 +298,7 @@ impl Form {
             // The dialog shows both totals, so a smaller number is meant.
             wish.shrink = asked.cores < now.cores || asked.memory < now.memory;
             if wish.cores.is_none() && wish.memory.is_none() {
-                return Err("that is what the pool has now".to_owned());
+                return Err("the pool already has this size".to_owned());
             }
         }
         Ok(Request::Resize(wish))

@@ -154,7 +154,10 @@ impl Menu {
                 MenuAction::Resize(row.name.clone(), chosen.clone()),
             )
         });
-        let new = item("new pool of these …", MenuAction::Create(chosen.clone()));
+        let new = item(
+            "new pool from selection …",
+            MenuAction::Create(chosen.clone()),
+        );
         Self::titled(names(chosen), pools.chain([new]).collect()).naming(chosen)
     }
 
@@ -212,7 +215,7 @@ impl Menu {
         let same = item.does == MenuAction::Ask(what.clone());
         (!same).then(|| Self {
             pool,
-            ..Self::titled("take it back".to_owned(), vec![item])
+            ..Self::titled("revert".to_owned(), vec![item])
         })
     }
 }
@@ -283,7 +286,7 @@ pub fn title(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) ->
     let waits = run.and_then(|run| blockade(run, looked_at));
     waits.map_or_else(
         || format!("run {id}"),
-        |it| format!("run {id}: what becomes of {}?", it.server),
+        |it| format!("run {id}: resolve {}", it.server),
     )
 }
 
@@ -309,17 +312,17 @@ pub fn run(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> V
     }
     if run.paused.is_none() {
         items.push(item(
-            format!("pause run {id}: start nothing new"),
+            format!("pause run {id}: start no new steps"),
             MenuAction::Ask(CommandKind::Pause(id)),
         ));
     }
     if run.rollback.is_none() {
         let what = match run.nodes_lost_on_rollback()[..] {
-            [] => "undo each server, or finish it where it is too late for that".to_owned(),
-            [one] => format!("undo each server; pods on {one} end, with their data"),
+            [] => "roll back each server, or finish it if irreversible".to_owned(),
+            [one] => format!("roll back; deletes pods and their data on {one}"),
             [one, ref more @ ..] => {
                 let more = more.len();
-                format!("undo each server; pods on {one} and {more} more end, with their data")
+                format!("roll back; deletes pods and their data on {one} and {more} more")
             }
         };
         items.push(item(
@@ -329,7 +332,7 @@ pub fn run(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> V
         // Nothing undoes what is past its line.
         if !run.any_irreversible() {
             items.push(item(
-                format!("roll run {id} back: undo what it changed"),
+                format!("roll back run {id}: undo its changes"),
                 MenuAction::Ask(CommandKind::Rollback(id)),
             ));
         }
@@ -350,18 +353,18 @@ fn answer(run: &Run, server: &ServerName, reply: Reply) -> MenuAction {
 fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
     let server = it.server;
     let mut items = vec![item(
-        format!("keep waiting for {server}: its whole time again, then for you"),
+        format!("keep waiting for {server}: restart the drain timeout"),
         answer(run, server, Reply::Wait),
     )];
     if run.can_revert(server) {
         items.push(item(
-            format!("put {server} back: uncordon it, the rest goes on"),
+            format!("revert {server}: uncordon it and continue the run"),
             answer(run, server, Reply::Revert),
         ));
     }
     if run.can_revert(server) && run.can_suggest_another() {
         items.push(item(
-            format!("put {server} back; at its end the run names another that would do"),
+            format!("revert {server} and suggest another server to remove"),
             answer(run, server, Reply::Suggest),
         ));
     }
@@ -372,7 +375,7 @@ fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
             budget: budget.to_owned(),
         };
         items.push(item(
-            format!("evict by force what {budget} keeps on {server} …"),
+            format!("force-evict pods of PDB {budget} on {server} …"),
             MenuAction::Question(topic),
         ));
     }
@@ -391,7 +394,7 @@ fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuI
         || run.progress().any(tried);
     (waited_for && run.can_skip(server)).then(|| {
         item(
-            format!("go on without {server}: what was begun on it is taken back"),
+            format!("skip {server}: roll back its changes and continue"),
             answer(run, server, Reply::Skip),
         )
     })
@@ -404,7 +407,7 @@ fn ahead(run: &Run) -> String {
         .into_iter()
         .map(|(server, _)| server)
         .collect();
-    format!("steps of {} are ahead", names(&servers))
+    format!("steps remain on {}", names(&servers))
 }
 
 /// What can be done with these servers.
@@ -418,7 +421,7 @@ fn servers(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Vec<MenuItem>
         let these = names(chosen);
         let all = chosen.iter().cloned().collect();
         items.push(item(
-            format!("look at {these} now"),
+            format!("probe {these} now"),
             MenuAction::Ask(CommandKind::Check(all)),
         ));
     }
@@ -426,13 +429,13 @@ fn servers(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Vec<MenuItem>
     let workers = rows.iter().all(|row| row.role == Some(Role::Worker));
     if let ([pool], true) = (&pools.into_iter().collect::<Vec<_>>()[..], workers) {
         items.push(item(
-            format!("take {} out of {pool} …", names(chosen)),
+            format!("remove {} from {pool} …", names(chosen)),
             MenuAction::Resize((*pool).clone(), chosen.clone()),
         ));
     }
     if !rows.is_empty() && rows.iter().all(|row| row.is_spare()) {
         items.push(item(
-            "new pool of these …",
+            "new pool from selection …",
             MenuAction::Create(chosen.clone()),
         ));
     }
@@ -462,14 +465,12 @@ fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
     match trouble.kind {
         ConnectErrorKind::HostKeyUnknown => {
             items.push(item(
-                format!(
-                    "look at {name} again: its key was trusted with `pooldeck server trust {name}`"
-                ),
+                format!("probe {name} again after `pooldeck server trust {name}`"),
                 MenuAction::Ask(CommandKind::Trust(name.clone())),
             ));
         }
         ConnectErrorKind::MachineIdMismatch => items.push(item(
-            format!("forget the machine that {name} was"),
+            format!("forget the old machine ID of {name}"),
             MenuAction::Ask(CommandKind::Forget(name.clone())),
         )),
         _ => (),
@@ -494,7 +495,7 @@ fn protection(status: &FleetStatus, name: &PoolName) -> MenuItem {
     let pool = status.snapshot.fleet.pools.get(name);
     if pool.is_some_and(|pool| pool.protected) {
         return item(
-            format!("take the protection of {name} away …"),
+            format!("unprotect {name} …"),
             MenuAction::Question(PromptTopic::Unprotect(name.clone())),
         );
     }
@@ -504,7 +505,7 @@ fn protection(status: &FleetStatus, name: &PoolName) -> MenuItem {
         typed: None,
     };
     item(
-        format!("protect {name}: who takes servers away types its name"),
+        format!("protect {name}: require its name to remove servers"),
         MenuAction::Ask(on),
     )
 }
@@ -540,7 +541,7 @@ fn acknowledgement(problem: &Problem) -> MenuItem {
     let id = &problem.id;
     if problem.acknowledged.is_some() {
         return item(
-            format!("take the acknowledgement of {id} back: it counts again"),
+            format!("unacknowledge {id}"),
             MenuAction::Ask(CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(
                 id.clone(),
             ))),
@@ -561,13 +562,13 @@ pub fn maintenance(row: &ServerRow) -> Vec<MenuItem> {
     let name = &row.name;
     let begin = |label, topic| item(label, MenuAction::Question(topic));
     let prolong = || {
-        let label = format!("prolong maintenance of {name} …");
+        let label = format!("extend maintenance of {name} …");
         begin(label, PromptTopic::Maintain(name.clone()))
     };
     let label = format!("put {name} into maintenance …");
     let end = || {
         item(
-            format!("end maintenance of {name}: it may be taken again"),
+            format!("end maintenance of {name}: make it available"),
             MenuAction::Ask(CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(
                 name.clone(),
             ))),

@@ -29,4 +29,3 @@ pub use self::{
     ui::{Appearance, Theme, view},
     update::update,
 };
-pub use crate::status::FleetStatus;

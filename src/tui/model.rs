@@ -46,7 +46,7 @@ pub struct Model {
     /// Which keys mean what.
     pub keys: KeyMap,
     /// What is wrong in the person's own files.
-    pub mistakes: Vec<String>,
+    pub config_errors: Vec<crate::model::Diagnostic>,
     /// Where the person is; the last is shown. Never empty.
     pub stack: Vec<Screen>,
     /// Home's lists.
@@ -156,7 +156,7 @@ impl Model {
             read_only,
             appearance,
             keys: KeyMap::default(),
-            mistakes: Vec::new(),
+            config_errors: Vec::new(),
             stack: vec![Screen::Pools],
             home: Home::default(),
             servers: ServerList::default(),

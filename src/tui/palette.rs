@@ -131,7 +131,7 @@ impl Palette {
             .any(|entry| entry.command == UiCommand::Actions && entry.on.contains(&below));
         let items = acts.then(|| Menu::of(model).items).into_iter().flatten();
         let items = items.map(|item| Suggestion {
-            note: "A  in the menu of actions".to_owned(),
+            note: "A  in the action menu".to_owned(),
             also: match &item.does {
                 MenuAction::Preview(request) if matches!(**request, Request::Destroy(_)) => END,
                 _ => "",
@@ -185,13 +185,13 @@ fn named(status: &FleetStatus) -> impl Iterator<Item = Suggestion> {
     let pools = status.pools.iter().map(|row| Suggestion {
         label: format!("pool {}", row.name),
         also: "",
-        note: row.state.to_owned(),
+        note: row.state.to_string(),
         leads: PaletteTarget::Pool(row.name.clone()),
     });
     let servers = status.servers.iter().map(|row| Suggestion {
         label: format!("server {}", row.name),
         also: "",
-        note: row.condition.clone(),
+        note: row.condition.to_string(),
         leads: PaletteTarget::Server(row.name.clone()),
     });
     let runs = status.runs.iter().filter_map(|id| status.run(*id));
@@ -204,13 +204,13 @@ fn named(status: &FleetStatus) -> impl Iterator<Item = Suggestion> {
     let ends = status.pools.iter().map(|row| Suggestion {
         label: format!("destroy {} …", row.name),
         also: END,
-        note: "shows first what would be lost".to_owned(),
+        note: "opens a preview first".to_owned(),
         leads: PaletteTarget::End(row.name.clone()),
     });
     let maintenance = status.servers.iter().flat_map(|row| {
         menu::maintenance(row).into_iter().map(|item| Suggestion {
             also: "",
-            note: "in the menu of that server".to_owned(),
+            note: "in the server's action menu".to_owned(),
             leads: PaletteTarget::Of(row.name.clone(), item.label.clone()),
             label: item.label,
         })

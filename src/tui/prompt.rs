@@ -84,15 +84,15 @@ impl Prompt {
     pub fn new(topic: PromptTopic, status: &FleetStatus, now: Timestamp) -> Self {
         let (title, consequence, fields) = match &topic {
             PromptTopic::Unprotect(pool) => (
-                format!("take the protection of {pool} away"),
+                format!("unprotect {pool}"),
                 format!(
-                    "From then on a key press is enough to take servers out of {pool}, unless they are a quarter of its workers, CPUs or memory, or more."
+                    "Removing servers from {pool} will need only a key press, unless they make up at least a quarter of its workers, CPUs or memory."
                 ),
                 vec![PromptField::new("name", PromptFieldKind::Name(pool.to_string()))],
             ),
             PromptTopic::Empty(pool, server) => (
-                format!("maintenance of {server} of {pool}"),
-                "Its pods go elsewhere first, and it stays in its pool. Nothing changes before the preview of that."
+                format!("maintenance of {server} in {pool}"),
+                "The node is drained and stays in its pool. A preview is shown before anything changes."
                     .to_owned(),
                 vec![
                     PromptField::new("until", PromptFieldKind::Until),
@@ -101,7 +101,7 @@ impl Prompt {
             ),
             PromptTopic::Maintain(server) => (
                 format!("maintenance of {server}"),
-                "Until then it is left alone: nothing takes it, and what is wrong with it does not count."
+                "During maintenance the server is not added to pools and raises no problems."
                     .to_owned(),
                 vec![
                     PromptField::new("until", PromptFieldKind::Until),
@@ -110,7 +110,7 @@ impl Prompt {
             ),
             PromptTopic::Acknowledge { problem, text, .. } => (
                 format!("acknowledge {problem}: {text}"),
-                "Until then it does not count. It comes back at once when it is another or a worse one."
+                "The problem is silenced until then, unless its kind changes or its severity rises."
                     .to_owned(),
                 vec![
                     PromptField::new("until", PromptFieldKind::Until),
@@ -122,7 +122,7 @@ impl Prompt {
                 server,
                 budget,
             } => (
-                format!("evict by force what {budget} keeps on {server}"),
+                format!("force-evict pods of PDB {budget} on {server}"),
                 force(status, *run, server, budget),
                 vec![PromptField::new("name", PromptFieldKind::Name(wanted(status, *run, budget)))],
             ),
@@ -263,11 +263,11 @@ fn force(status: &FleetStatus, run: RunId, server: &ServerName, budget: &str) ->
     let breaks = blockade.map_or_else(Vec::new, |it| it.override_effects(budget));
     let more = match breaks.len().saturating_sub(NAMED) {
         0 => String::new(),
-        n => format!("; and {n} more of the same budget"),
+        n => format!("; and {n} more under the same PDB"),
     };
     let named = breaks.into_iter().take(NAMED).collect::<Vec<_>>();
     format!(
-        "{}{more}. Every other budget keeps its pods; so does this one in every other run.",
+        "{}{more}. Only this PDB is overridden, and only in this run.",
         named.join("; ")
     )
 }
@@ -320,13 +320,17 @@ impl PromptField {
     /// Why these words are not what is wanted.
     pub fn trouble(&self, now: Timestamp, zone: &TimeZone) -> Option<String> {
         match &self.kind {
-            PromptFieldKind::Words => self.text.trim().is_empty().then(|| "say why".to_owned()),
+            PromptFieldKind::Words => self
+                .text
+                .trim()
+                .is_empty()
+                .then(|| "a reason is required".to_owned()),
             PromptFieldKind::Until => parse_expiry(&self.text, now, zone).err().map(|error| {
                 let reason = error.to_string();
                 reason.lines().next().unwrap_or_default().to_owned()
             }),
             PromptFieldKind::Name(name) => {
-                (*name != self.text).then(|| "this is not the name that is wanted".to_owned())
+                (*name != self.text).then(|| "the name does not match".to_owned())
             }
         }
     }
@@ -334,7 +338,7 @@ impl PromptField {
     /// What the field takes, in a few words; of a time that is there, which it is.
     pub fn hint(&self, now: Timestamp, zone: &TimeZone) -> String {
         match &self.kind {
-            PromptFieldKind::Words => "a few words for the others".to_owned(),
+            PromptFieldKind::Words => "shown to other operators".to_owned(),
             PromptFieldKind::Until => match parse_expiry(&self.text, now, zone) {
                 Ok(at) => {
                     let ahead = at.duration_since(now) + SignedDuration::from_secs(30);

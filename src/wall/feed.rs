@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::view::{MAX_VIEW_BYTES, WallView};
+use crate::model::{Diagnostic, ErrorKind};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A message is sent at least this often, so that a remote wall can detect a dead connection.
@@ -31,7 +32,7 @@ pub struct FeedMessage {
     pub view: Option<WallView>,
     /// Why the file cannot be read.
     #[serde(default)]
-    pub trouble: Option<String>,
+    pub error: Option<Diagnostic>,
 }
 
 /// Polls `paths` until `on_message` returns false.
@@ -49,7 +50,7 @@ pub fn follow(
             let feed = FeedMessage {
                 sent: now(),
                 view,
-                trouble: reader.error.clone(),
+                error: reader.error.clone(),
             };
             if !on_message(feed) {
                 return;
@@ -69,7 +70,7 @@ pub struct ViewReader {
     paths: Vec<PathBuf>,
     stamp: Option<FileStamp>,
     /// Why the last read failed.
-    pub error: Option<String>,
+    pub error: Option<Diagnostic>,
 }
 
 impl ViewReader {
@@ -104,25 +105,25 @@ impl ViewReader {
                     Some(view)
                 }
                 Err(reason) => {
-                    self.error = Some(format!("`{}`: {reason}", self.file_name()));
+                    self.error = Some(reason.context(self.file_name()));
                     None
                 }
             },
             Err(error) => {
                 self.stamp = None;
                 let hint = match error.kind() {
-                    io::ErrorKind::NotFound => {
-                        "is a captain there? it writes the view; `--view FILE` names another place"
-                    }
+                    io::ErrorKind::NotFound => "start a captain, or pass `--view FILE`",
                     io::ErrorKind::PermissionDenied => {
-                        "`pooldeck captain --view-group GROUP` writes it for a group of readers"
+                        "start the captain with `--view-group GROUP` and join that group"
                     }
-                    _ => "`--view FILE` names another place",
+                    _ => "pass another path with `--view FILE`",
                 };
-                self.error = Some(format!(
-                    "`{}` cannot be read: {error}\nhint: {hint}",
-                    self.file_name()
-                ));
+                let message = format!("failed to read `{}`", self.file_name());
+                self.error = Some(
+                    Diagnostic::new(ErrorKind::Io, message)
+                        .with_cause(error)
+                        .with_hint(hint),
+                );
                 None
             }
         }
@@ -137,7 +138,7 @@ impl ViewReader {
             .open(self.file())?;
         let meta = file.metadata()?;
         if !meta.is_file() {
-            return Err(io::Error::other("it is no file"));
+            return Err(io::Error::other("not a regular file"));
         }
         let stamp = (meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec());
         if self.stamp == Some(stamp) {
@@ -147,7 +148,7 @@ impl ViewReader {
         let limit = u64::try_from(MAX_VIEW_BYTES).unwrap_or(u64::MAX);
         let read = file.take(limit + 1).read_to_string(&mut text)?;
         if read > MAX_VIEW_BYTES {
-            return Err(io::Error::other("it is larger than any view"));
+            return Err(io::Error::other("file exceeds the 1 MiB limit"));
         }
         self.stamp = Some(stamp);
         Ok(Some(text))

@@ -7,7 +7,7 @@
 pub mod draw;
 pub mod feed;
 pub mod model;
-pub mod notify;
+mod notify;
 pub mod publish;
 pub mod redact;
 pub mod remote;

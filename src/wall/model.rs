@@ -8,7 +8,11 @@ use super::{
     schedule,
     view::{WallPool, WallView},
 };
-use crate::{status::HEARTBEAT_TIMEOUT, tui, tui::Appearance};
+use crate::{
+    model::Diagnostic,
+    status::HEARTBEAT_TIMEOUT,
+    tui::{self, Appearance},
+};
 
 /// Three missed view heartbeats.
 const VIEW_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
@@ -23,7 +27,7 @@ pub struct WallModel {
     pub source: String,
     pub view: Option<WallView>,
     /// The current feed error, if any.
-    pub error: Option<String>,
+    pub error: Option<Diagnostic>,
     /// Local clock minus the publisher's clock.
     pub clock_offset: SignedDuration,
     /// Local time of the last feed message.
@@ -108,7 +112,7 @@ impl WallModel {
             }
             Some(_) => (),
         }
-        let observed = view.pools.iter().filter_map(|pool| pool.seen).max();
+        let observed = view.pools.iter().filter_map(|pool| pool.last_seen).max();
         match observed {
             Some(observed) if view.pools.iter().all(|pool| self.stale_age(pool).is_some()) => {
                 Freshness::StalePools(observed)
@@ -119,22 +123,24 @@ impl WallModel {
 
     /// Returns the age of the pool's data if it is stale.
     pub fn stale_age(&self, pool: &WallPool) -> Option<SignedDuration> {
-        let interval = i64::from(pool.source_seconds);
+        let interval = i64::from(pool.interval_seconds);
         let limit = SignedDuration::from_secs(interval * STALE_INTERVALS);
-        pool.seen.map(|at| self.age(at)).filter(|age| *age > limit)
+        pool.last_seen
+            .map(|at| self.age(at))
+            .filter(|age| *age > limit)
     }
 
     /// Returns whether the pool's values are too old to show at all.
     pub fn is_expired(&self, pool: &WallPool) -> bool {
         let view = self.view.as_ref().map(|view| view.at);
-        let oldest = pool.seen.into_iter().chain(view).min();
+        let oldest = pool.last_seen.into_iter().chain(view).min();
         oldest.is_none_or(|at| self.age(at) > HIDE_AFTER)
     }
 
     /// Returns the age of the oldest data: the view, the heartbeat or a pool.
     pub fn oldest(&self) -> Option<SignedDuration> {
         let view = self.view.as_ref()?;
-        let observed = view.pools.iter().filter_map(|pool| pool.seen);
+        let observed = view.pools.iter().filter_map(|pool| pool.last_seen);
         let captain = view.captain.iter().map(|captain| captain.at);
         let all = observed.chain(captain).chain([view.at]);
         all.min().map(|at| self.age(at))
@@ -148,7 +154,7 @@ pub enum WallMsg {
     Key(KeyEvent),
     Feed(Box<FeedMessage>),
     /// The remote feed disconnected, with the reason.
-    Disconnected(String),
+    Disconnected(Diagnostic),
     Ignored,
 }
 
@@ -183,7 +189,7 @@ pub fn update(model: &mut WallModel, msg: WallMsg) -> Option<WallEffect> {
         WallMsg::Feed(feed) => {
             model.last_message = Some(model.now);
             model.clock_offset = model.now.duration_since(feed.sent);
-            model.error = feed.trouble;
+            model.error = feed.error;
             if let Some(view) = feed.view {
                 model.view = Some(view);
             }

@@ -1,69 +1,64 @@
-//! What a service's own process tells systemd (`sd_notify(3)`): that it is ready, and that it is alive. Told from where frames reach the
-//! terminal: a wall that does not draw any more is started again.
+//! systemd readiness and watchdog notifications; see `sd_notify(3)`.
 
-use std::{
-    io,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::net::{SocketAddr, UnixDatagram},
-    },
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-/// Whom to tell, and how often.
-#[derive(Debug)]
-pub struct Notify {
-    socket: UnixDatagram,
-    to: SocketAddr,
-    every: Option<Duration>,
-    ready: bool,
-    told: Option<Instant>,
+use sd_notify::NotifyState;
+
+/// Notifies systemd only when frames reach the terminal, so that a frozen wall is restarted.
+pub struct Watchdog {
+    /// `WatchdogSec=` of the unit, if set.
+    timeout: Option<Duration>,
+    last_sent: Option<Instant>,
 }
 
-impl Notify {
-    /// As the environment says; none where nobody waits to be told, or where it cannot be reached.
-    pub fn of(environment: impl Fn(&str) -> Option<String>, pid: u32) -> Option<Self> {
-        let to = address(&environment("NOTIFY_SOCKET")?).ok()?;
-        let number = |name: &str| environment(name).and_then(|text| text.parse::<u64>().ok());
-        // A watchdog that was meant for the process that started us.
-        let ours = number("WATCHDOG_PID").is_none_or(|of| of == u64::from(pid));
-        let micros = number("WATCHDOG_USEC").filter(|micros| ours && *micros > 0);
-        Some(Self {
-            socket: UnixDatagram::unbound().ok()?,
-            to,
-            every: micros.map(|micros| Duration::from_micros(micros / 2)),
-            ready: false,
-            told: None,
-        })
+impl Watchdog {
+    pub fn from_env() -> Self {
+        Self {
+            timeout: sd_notify::watchdog_enabled(),
+            last_sent: None,
+        }
     }
 
-    /// A frame has reached the terminal. systemd that is away is not waited for.
-    pub fn frame_arrived(&mut self, now: Instant) {
-        if !self.ready {
-            self.ready = true;
-            self.say(b"READY=1");
+    pub fn frame_written(&mut self, now: Instant) {
+        if let Some(state) = self.due(now)
+            && let Err(error) = sd_notify::notify(&[state])
+        {
+            tracing::warn!("failed to notify systemd: {error}");
         }
-        let due = |every| {
-            self.told
-                .is_none_or(|told| now.duration_since(told) >= every)
+    }
+
+    fn due(&mut self, now: Instant) -> Option<NotifyState<'static>> {
+        let state = match self.last_sent {
+            None => NotifyState::Ready,
+            Some(at) if now.duration_since(at) >= self.timeout? / 2 => NotifyState::Watchdog,
+            Some(_) => return None,
         };
-        if self.every.is_some_and(due) {
-            self.told = Some(now);
-            self.say(b"WATCHDOG=1");
-        }
-    }
-
-    fn say(&self, text: &[u8]) {
-        if self.socket.set_nonblocking(true).is_ok() {
-            drop(self.socket.send_to_addr(text, &self.to));
-        }
+        self.last_sent = Some(now);
+        Some(state)
     }
 }
 
-/// A path, or `@` and a name that is in no file system.
-fn address(text: &str) -> io::Result<SocketAddr> {
-    match text.strip_prefix('@') {
-        Some(name) => SocketAddr::from_abstract_name(name),
-        None => SocketAddr::from_pathname(text),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_ready_once_then_pings_at_half_the_timeout() {
+        let sent = |timeout| -> Vec<String> {
+            let mut watchdog = Watchdog {
+                timeout,
+                last_sent: None,
+            };
+            let start = Instant::now();
+            (0..12)
+                .filter_map(|second| watchdog.due(start + Duration::from_secs(second)))
+                .map(|state| state.to_string())
+                .collect()
+        };
+        assert_eq!(
+            sent(Some(Duration::from_secs(10))),
+            ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]
+        );
+        assert_eq!(sent(None), ["READY=1"]);
     }
 }

@@ -21,16 +21,14 @@ use jiff::Timestamp;
 
 use super::view::{WallCaptain, WallView};
 use crate::{
+    status::FleetStatus,
     store::{
-        Store, StoreError, atomic_write,
-        atomic_write::WriteOptions,
-        location,
-        location::{DefaultLocations, StoreLocation},
+        Store, StoreError,
+        atomic_write::{self, WriteOptions},
+        location::{self, DefaultLocations, StoreLocation},
         record::{ControllerStatus, seen_key},
-        snapshot,
-        snapshot::Snapshot,
+        snapshot::{self, Snapshot},
     },
-    tui::FleetStatus,
 };
 
 const READ_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,7 +60,7 @@ impl ViewFile {
     /// `AlreadyExists` if the path holds something other than a view, or any I/O error.
     pub fn write(&self, view: &WallView) -> io::Result<()> {
         if !self.is_replaceable()? {
-            let reason = "something else lies there, and is left as it is";
+            let reason = "refusing to overwrite a file that is not a wall view";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
         }
         let options = WriteOptions {
@@ -253,10 +251,10 @@ pub fn start(
         Ok(handle) => Ok(Some(handle)),
         Err(error) if explicit => Err(StoreError::location(
             format!(
-                "the wall's view cannot be written to `{}`: {error}",
+                "failed to write the wall view to `{}`: {error}",
                 file.display()
             ),
-            "`--view FILE` names another place; its folder must be there, and the captain able to write to it",
+            "pass `--view FILE` with a path in a directory that the captain can write",
         )),
         Err(error) => {
             tracing::warn!("not publishing the wall view: {error}");
@@ -286,8 +284,8 @@ pub fn view_paths(file: Option<PathBuf>, store: Option<&str>) -> Result<Vec<Path
 fn group_id(group: &str) -> Result<u32, StoreError> {
     location::group_id(group).ok_or_else(|| {
         StoreError::location(
-            format!("there is no group `{group}` that could read the wall's view"),
-            format!("`groupadd --system {group}`"),
+            format!("group `{group}` does not exist"),
+            format!("create it with `groupadd --system {group}`"),
         )
     })
 }
@@ -295,8 +293,10 @@ fn group_id(group: &str) -> Result<u32, StoreError> {
 /// Returns the view path in `dir`, creating the directory for `group` if needed.
 fn shared_path(dir: &Path, group: u32) -> Result<PathBuf, StoreError> {
     create_group_dir(dir, group).map_err(|error| {
-        StoreError::location(format!("`{}` cannot be made for those who read the wall's view: {error}",
-            dir.display()), "`RuntimeDirectory=pooldeck-wall` in the captain's unit makes it, or `--view FILE` names another place")
+        StoreError::location(
+            format!("failed to create `{}`: {error}", dir.display()),
+            "set `RuntimeDirectory=pooldeck-wall` in the captain's unit, or pass `--view FILE`",
+        )
     })?;
     Ok(dir.join(FILE_NAME))
 }
@@ -420,7 +420,7 @@ mod tests {
         assert_eq!(mode & 0o7777, 0o750);
         assert!(shared_path(&folder, gid).is_ok());
         let error = shared_path(&dir.path().join("not/there"), gid).unwrap_err();
-        assert!(error.to_string().contains("hint: `RuntimeDirectory="));
+        assert!(error.to_string().contains("`RuntimeDirectory="));
     }
 
     #[test]

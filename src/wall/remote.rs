@@ -15,7 +15,10 @@ use std::{
 use super::{
     feed::FeedMessage, model::WallMsg, redact::Redactor, runtime::ExitOnDrop, view::MAX_VIEW_BYTES,
 };
-use crate::tui::runtime::UiEvent;
+use crate::{
+    model::{Diagnostic, ErrorKind},
+    tui::runtime::UiEvent,
+};
 
 /// Four missed heartbeats mean a dead connection, even if TCP has not noticed.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,13 +36,11 @@ impl FromStr for Via {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let host = text
-            .strip_prefix("ssh:")
-            .ok_or("it is written `ssh:HOST`")?;
+        let host = text.strip_prefix("ssh:").ok_or("expected `ssh:HOST`")?;
         let is_invalid = |c: char| c.is_whitespace() || c.is_control();
         // ssh would parse a leading `-` as an option, and options can run commands.
         if host.is_empty() || host.starts_with('-') || host.contains(is_invalid) {
-            return Err(format!("`{host}` is no host's name"));
+            return Err(format!("invalid host name `{host}`"));
         }
         Ok(Self(host.to_owned()))
     }
@@ -84,13 +85,15 @@ pub fn start(via: Via, events: Sender<UiEvent<WallMsg>>) -> std::io::Result<()> 
 }
 
 /// Reads from one `ssh` process until it exits or times out, and returns the reason.
-fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> String {
+fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> Diagnostic {
     // User names and addresses must not appear on the wall.
     let name = via.0.rsplit('@').next().unwrap_or_default();
     let host = Redactor::default().redact(name);
     let mut child = match spawn(&via.0) {
         Ok(child) => child,
-        Err(error) => return format!("`ssh` cannot be started: {error}"),
+        Err(error) => {
+            return Diagnostic::new(ErrorKind::Io, "failed to start ssh").with_cause(error);
+        }
     };
     let (lines, stderr) = (stdout_lines(&mut child), last_stderr_line(&mut child));
     let reason = loop {
@@ -102,21 +105,20 @@ fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> S
                     }
                     thread::sleep(MIN_READ_INTERVAL);
                 }
-                Err(error) => break format!("`{host}` says what is no view: {error}"),
+                Err(error) => break format!("invalid feed from `{host}`: {error}"),
             },
-            Err(RecvTimeoutError::Timeout) => break format!("`{host}` says nothing"),
-            Err(RecvTimeoutError::Disconnected) => break format!("the line to `{host}` ended"),
+            Err(RecvTimeoutError::Timeout) => break format!("connection to `{host}` timed out"),
+            Err(RecvTimeoutError::Disconnected) => break format!("connection to `{host}` closed"),
         }
     };
     // The process may have exited already.
     drop(child.kill());
     drop(child.wait());
+    let error = Diagnostic::new(ErrorKind::Unavailable, reason);
     match stderr.recv_timeout(Duration::from_secs(1)) {
         // ssh errors contain addresses.
-        Ok(stderr) if !stderr.is_empty() => {
-            format!("{reason}: {}", Redactor::default().redact(&stderr))
-        }
-        _ => reason,
+        Ok(line) if !line.is_empty() => error.with_cause(Redactor::default().redact(&line)),
+        _ => error,
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     path::PathBuf,
-    process,
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     thread,
     time::{Duration, Instant},
@@ -14,11 +13,11 @@ use jiff::Timestamp;
 use super::{
     draw, feed,
     model::{WallEffect, WallModel, WallMsg, update},
-    notify::Notify,
-    remote,
-    remote::Via,
+    notify::Watchdog,
+    remote::{self, Via},
 };
 use crate::{
+    model::{Diagnostic, ErrorKind},
     status::time_zone,
     tui::{
         Appearance,
@@ -58,7 +57,8 @@ pub struct WallOptions {
 pub fn wall(options: WallOptions) -> Result<()> {
     if !terminal::is_interactive() {
         return Err(eyre!(
-            "the wall needs a terminal\nhint: `pooldeck wall --feed` prints the view without one"
+            Diagnostic::new(ErrorKind::Io, "the wall needs a terminal")
+                .with_hint("`pooldeck wall --feed` prints the view as JSON")
         ));
     }
     // `NO_COLOR` is handled by the theme, as in the dashboard.
@@ -69,18 +69,14 @@ pub fn wall(options: WallOptions) -> Result<()> {
         .spawn(move || WallApp::open(options)?.run())?;
     let result = app.join();
     terminal::restore();
-    result.unwrap_or_else(|_| {
-        Err(eyre!(
-            "the wall ended by a fault of its own\nhint: open it again"
-        ))
-    })
+    result.unwrap_or_else(|_| Err(eyre!("internal error: the wall panicked")))
 }
 
 struct WallApp {
     model: WallModel,
     screen: TerminalScreen,
     events: Receiver<UiEvent<WallMsg>>,
-    notify: Option<Notify>,
+    watchdog: Watchdog,
     now: fn() -> Timestamp,
 }
 
@@ -107,7 +103,7 @@ impl WallApp {
             model,
             screen: TerminalScreen::open(sender.clone())?,
             events,
-            notify: Notify::of(|name| std::env::var(name).ok(), process::id()),
+            watchdog: Watchdog::from_env(),
             now: options.now,
         };
         signals::start(sender.clone(), PendingWrites::default())?;
@@ -166,11 +162,7 @@ impl WallApp {
                 return Ok(update(&mut self.model, msg) == Some(WallEffect::Quit));
             }
             UiEvent::Resized => self.screen.resize()?,
-            UiEvent::FrameWritten(_) => {
-                if let Some(notify) = &mut self.notify {
-                    notify.frame_arrived(Instant::now());
-                }
-            }
+            UiEvent::FrameWritten(_) => self.watchdog.frame_written(Instant::now()),
             UiEvent::Continued => {
                 terminal::acquire()?;
                 self.screen.reset()?;

@@ -13,10 +13,10 @@ use serde::{
 
 use super::redact::Redactor;
 use crate::{
+    model::{Diagnostic, ErrorKind},
     run::Run,
-    status::{FleetStatus, Health, PoolRow, ResourceTotals},
+    status::{FleetStatus, Health, PoolRow, ResourceTotals, run_activity, run_health},
     store::record::ControllerStatus,
-    tui::ui,
 };
 
 /// Incremented only when an older wall would misread the view. Adding a field is compatible.
@@ -34,7 +34,7 @@ pub struct WallView {
     pub at: Timestamp,
     /// Title shown in the header.
     #[serde(default)]
-    pub room: Option<String>,
+    pub title: Option<String>,
     /// `None` if no captain has ever run.
     #[serde(default)]
     pub captain: Option<WallCaptain>,
@@ -51,10 +51,10 @@ pub struct WallView {
     pub runs: Vec<WallRun>,
     /// Number of problems and runs that were truncated.
     #[serde(default)]
-    pub left_out: usize,
+    pub omitted: usize,
 }
 
-const fn ten() -> u32 {
+const fn default_interval() -> u32 {
     10
 }
 
@@ -70,10 +70,10 @@ pub struct WallCaptain {
 #[serde(default)]
 pub struct ServerCounts {
     pub all: usize,
-    pub offered: usize,
+    pub enabled: usize,
     pub spare: usize,
     /// Enabled servers outside pools whose state is unknown.
-    pub unseen: usize,
+    pub unknown: usize,
 }
 
 /// The content of a pool tile.
@@ -83,15 +83,15 @@ pub struct WallPool {
     /// Environment tag, such as `prod`.
     #[serde(default)]
     pub env: Option<String>,
-    #[serde(deserialize_with = "light")]
-    pub light: Health,
+    #[serde(deserialize_with = "lenient_health")]
+    pub health: Health,
     pub state: String,
     /// The older of the last API response and the last member probe; `None` if either is missing.
     #[serde(default)]
-    pub seen: Option<Timestamp>,
+    pub last_seen: Option<Timestamp>,
     /// Expected interval between observations, in seconds.
-    #[serde(default = "ten")]
-    pub source_seconds: u32,
+    #[serde(default = "default_interval")]
+    pub interval_seconds: u32,
     #[serde(default)]
     pub cpu_milli: Utilization,
     #[serde(default)]
@@ -104,7 +104,7 @@ pub struct WallPool {
 pub struct Utilization {
     pub used: Option<u64>,
     /// Allocatable resources of schedulable nodes.
-    pub max: Option<u64>,
+    pub allocatable: Option<u64>,
     /// At least one server did not report.
     pub partial: bool,
 }
@@ -123,8 +123,10 @@ impl Utilization {
     /// Classifies the utilization. Unknown values count as no pressure.
     pub fn pressure(self) -> MemoryLevel {
         // Truncated rather than rounded, to match the dashboard.
-        let values = self.used.zip(self.max);
-        match values.and_then(|(used, max)| used.saturating_mul(100).checked_div(max)) {
+        let values = self.used.zip(self.allocatable);
+        match values
+            .and_then(|(used, allocatable)| used.saturating_mul(100).checked_div(allocatable))
+        {
             Some(95..) => MemoryLevel::Full,
             Some(85..) => MemoryLevel::High,
             _ => MemoryLevel::None,
@@ -133,19 +135,19 @@ impl Utilization {
 
     /// Returns the rounded percentage; `None` if a value is unknown or nothing is allocatable.
     pub fn percent(self) -> Option<u64> {
-        let (used, max) = (self.used?, self.max?);
-        let half = max / 2;
+        let (used, allocatable) = (self.used?, self.allocatable?);
+        let half = allocatable / 2;
         used.saturating_mul(100)
             .saturating_add(half)
-            .checked_div(max)
+            .checked_div(allocatable)
     }
 }
 
 /// A problem with a redacted message and no hint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WallProblem {
-    #[serde(deserialize_with = "light")]
-    pub light: Health,
+    #[serde(deserialize_with = "lenient_health")]
+    pub health: Health,
     pub subject: String,
     pub text: String,
     #[serde(default)]
@@ -155,8 +157,8 @@ pub struct WallProblem {
 /// Progress of an open run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WallRun {
-    #[serde(deserialize_with = "light")]
-    pub light: Health,
+    #[serde(deserialize_with = "lenient_health")]
+    pub health: Health,
     pub title: String,
     /// The operator who submitted the run.
     pub by: String,
@@ -174,7 +176,7 @@ pub struct WallRun {
 }
 
 /// Maps health levels added by a newer release to `Unknown`.
-fn light<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Health, D::Error> {
+fn lenient_health<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Health, D::Error> {
     let name = String::deserialize(deserializer)?;
     let known: Result<Health, value::Error> =
         Health::deserialize(name.as_str().into_deserializer());
@@ -186,16 +188,17 @@ impl WallView {
     ///
     /// # Errors
     /// If the JSON is invalid or has a newer [`FORMAT`].
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, Diagnostic> {
         #[derive(Deserialize)]
         struct Header {
             format: u32,
         }
         let header: Header = serde_json::from_str(text).map_err(|error| parse_error(&error))?;
         if header.format > FORMAT {
-            return Err(format!(
-                "the view has format {} and this pooldeck knows {FORMAT}\nhint: use the captain's version of pooldeck here, too",
-                header.format
+            let message = format!("unsupported view format {}", header.format);
+            return Err(Diagnostic::invalid_input(
+                message,
+                "use the same pooldeck version as the captain",
             ));
         }
         serde_json::from_str(text).map_err(|error| parse_error(&error))
@@ -204,10 +207,10 @@ impl WallView {
     /// Compares two views, ignoring their heartbeat timestamps.
     pub fn has_same_content(&self, other: &Self) -> bool {
         let captain = |view: &Self| view.captain.as_ref().map(|captain| captain.host.clone());
-        let counts = |view: &Self| (view.servers, view.left_out);
+        let counts = |view: &Self| (view.servers, view.omitted);
         captain(self) == captain(other)
             && counts(self) == counts(other)
-            && self.room == other.room
+            && self.title == other.title
             && self.problems == other.problems
             && self.runs == other.runs
             && self.pools == other.pools
@@ -221,7 +224,7 @@ impl WallView {
             .iter()
             .map(|row| wall_pool(status, row))
             .collect();
-        let severity = |pool: &WallPool| Reverse((pool.light, pool.memory_bytes.pressure()));
+        let severity = |pool: &WallPool| Reverse((pool.health, pool.memory_bytes.pressure()));
         pools.sort_by(|a, b| (severity(a), &a.name).cmp(&(severity(b), &b.name)));
         let unacknowledged = || {
             status
@@ -230,7 +233,7 @@ impl WallView {
                 .filter(|it| it.acknowledged.is_none())
         };
         let problems = unacknowledged().map(|problem| WallProblem {
-            light: problem.health,
+            health: problem.health,
             subject: problem.subject.clone(),
             text: redactor.redact(&problem.message),
             since: problem.since,
@@ -239,13 +242,13 @@ impl WallView {
         Self {
             format: FORMAT,
             at: now,
-            room: title,
+            title,
             captain: status.snapshot.captain.as_ref().map(WallCaptain::new),
             servers: ServerCounts {
                 all: status.servers.len(),
-                offered: status.enabled,
+                enabled: status.enabled,
                 spare: status.spare.0,
-                unseen: status.unknown_count(),
+                unknown: status.unknown_count(),
             },
             pools,
             problems: problems.take(MAX_ITEMS).collect(),
@@ -254,19 +257,14 @@ impl WallView {
                 .take(MAX_ITEMS)
                 .map(|run| wall_run(status, run, &redactor))
                 .collect(),
-            left_out: unacknowledged().count().saturating_sub(MAX_ITEMS)
+            omitted: unacknowledged().count().saturating_sub(MAX_ITEMS)
                 + open.saturating_sub(MAX_ITEMS),
         }
     }
 }
 
-fn parse_error(error: &serde_json::Error) -> String {
-    let what = if error.is_eof() {
-        "is cut off"
-    } else {
-        "is no view"
-    };
-    format!("what was read {what}: {error}")
+fn parse_error(error: &serde_json::Error) -> Diagnostic {
+    Diagnostic::new(ErrorKind::InvalidInput, "invalid view").with_cause(error)
 }
 
 /// Limit on problems and, separately, on runs.
@@ -298,12 +296,12 @@ fn wall_pool(status: &FleetStatus, row: &PoolRow) -> WallPool {
     WallPool {
         name: row.name.to_string(),
         env: row.env.clone(),
-        light: row.health,
-        state: row.state.to_owned(),
-        seen: observed
+        health: row.health,
+        state: row.state.to_string(),
+        last_seen: observed
             .and_then(|cluster| cluster.last_seen)
             .min(last_probe),
-        source_seconds: u32::try_from(interval).unwrap_or(u32::MAX),
+        interval_seconds: u32::try_from(interval).unwrap_or(u32::MAX),
         cpu_milli: utilization(row.cpus),
         memory_bytes: utilization(row.memory),
     }
@@ -313,7 +311,7 @@ fn utilization(totals: ResourceTotals) -> Utilization {
     let values = [totals.used, totals.allocatable];
     Utilization {
         used: totals.used.map(|total| total.value),
-        max: totals.allocatable.map(|total| total.value),
+        allocatable: totals.allocatable.map(|total| total.value),
         partial: values.into_iter().flatten().any(|total| total.partial),
     }
 }
@@ -322,11 +320,11 @@ fn wall_run(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>) -> WallRun
     let (done, all) = run.step_counts();
     let operator = run.record.by.split_whitespace().next();
     WallRun {
-        light: ui::light(run).0,
+        health: run_health(run),
         title: redactor.redact(&run.plan().summary.title),
         // Drops the client address that follows the name.
         by: operator.unwrap_or_default().to_owned(),
-        phase: redactor.redact(&ui::now_doing(&status.snapshot, run)),
+        phase: redactor.redact(&run_activity(&status.snapshot, run)),
         done,
         all,
         since: run.record.accepted,

@@ -19,11 +19,6 @@ pub fn inventory(data: &[u8]) {
         let dir = dir.as_ref().expect("create temporary directory");
         let file = dir.path().join("hosts.yaml");
         let text = str::from_utf8(data);
-        if let Ok(text) = text
-            && let Err(errors) = inventory::settings(&file, text)
-        {
-            assert_located(&errors, &file);
-        }
         match read(&file, data) {
             Ok(servers) => assert_round_trips(&file, servers),
             Err(errors) if text.is_ok() => assert_located(&errors, &file),

@@ -121,8 +121,8 @@ const SCREENS: &[(&str, &[&str], &[&str])] = &[
     ("Runs › 1 ", &["3", "Enter"], &[":run 1"]),
     ("Runs › 1 › log", &["3", "Enter", "l"], &[":run 1", ":log"]),
     ("Keys  ", &["?"], &[":help"]),
-    ("Offer  ", &["O"], &[":offer"]),
-    ("Offer › lines", &["O", "*", "w"], &[":offer", ":lines"]),
+    ("Enable  ", &["O"], &[":enable"]),
+    ("Enable › lines", &["O", "*", "w"], &[":enable", ":lines"]),
     ("Resize  ", &["R"], &[":resize"]),
     (
         "Preview  ",
@@ -135,7 +135,7 @@ const SCREENS: &[(&str, &[&str], &[&str])] = &[
 ];
 
 #[test]
-fn every_screen_is_reached_by_keys_and_by_the_palette_in_tmux_and_the_shell_is_as_it_was() {
+fn every_screen_is_reachable_and_the_shell_is_restored() {
     let tmux = Tmux::start();
     tmux.until_text("ready:");
     tmux.press(&["echo before", "Enter"]);

@@ -1,70 +1,99 @@
-//! What is wrong with the fleet as a whole: somebody said stop, the captain cannot see or keep what it should, the files are broken.
+//! Fleet-wide problems: emergency stop, inventory errors, the store and network partitions.
 
-use super::{Health, Problem, ProblemTarget};
+use super::{Problem, ProblemKind, ProblemTarget::Fleet};
 use crate::{
-    status::ServerRow,
+    status::{Health, ServerRow, format::first_line},
     store::{FREE_TO_START, heartbeat::ControllerStatus, snapshot::Snapshot},
 };
 
-/// With less free space than this where the store is, somebody should look before nothing starts any more.
-const NEARLY_FULL: u64 = 1_000_000_000;
+const MB: u64 = 1_000_000;
+/// Warns well before [`FREE_TO_START`] blocks new runs.
+const LOW_DISK_BYTES: u64 = 1_000 * MB;
 
-pub(super) fn all(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Problem> {
-    let mut found = Vec::new();
-    let mut say = |light, kind, text: String, todo: &str| {
-        found.push(Problem::new(light, ProblemTarget::Fleet, kind, text, todo));
-    };
+pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Problem> {
+    let mut problems = Vec::new();
     if let Some(stop) = &snapshot.stop {
-        let text = format!("{} said stop, nothing new starts", stop.by);
-        let todo = "`pooldeck stop --clear` lifts it";
-        say(Health::Maintenance, "stopped", text, todo);
+        let message = format!("stopped by {}, no new work starts", stop.by);
+        let hint = "resume with `pooldeck stop --clear`";
+        let problem = Problem::new(Fleet, ProblemKind::Stopped, message, hint);
+        problems.push(problem.with_health(Health::Maintenance));
     }
-    if let Some(first) = snapshot.inventory.problems.first() {
-        let first = first.lines().next().unwrap_or_default();
-        let text = format!("the inventory cannot be read, the last good one counts: {first}");
-        let todo = "`pooldeck inventory check` names every mistake";
-        say(Health::Degraded, "inventory", text, todo);
-    }
+    problems.extend(invalid_inventory(&snapshot.inventory.problems));
     if let Some(captain) = &snapshot.captain {
-        if let Some(reason) = &captain.backup_error {
-            let text = format!("the store has no new copy on a server: {reason}");
-            let todo = "where it names a server, look there; it is tried again by itself";
-            say(Health::Degraded, "no copy", text, todo);
+        if let Some(error) = &captain.backup_error {
+            let message = format!("state backup failed: {error}");
+            let hint = "fix the cause; the backup is retried automatically";
+            problems.push(Problem::new(Fleet, ProblemKind::StateBackup, message, hint));
         }
-        if let Some(free) = captain.store_free.filter(|free| free.0 < NEARLY_FULL) {
-            let (megabytes, place) = (free.0 / 1_000_000, &snapshot.location);
-            let is_full = free.0 < FREE_TO_START;
-            let light = if is_full {
-                Health::Down
-            } else {
-                Health::Degraded
-            };
-            let least = FREE_TO_START / 1_000_000;
-            let text =
-                format!("{megabytes} MB are free at {place}, below {least} MB nothing new starts");
-            say(light, "store full", text, "free some space there");
-        }
-        found.extend(storm(captain, servers));
+        problems.extend(
+            captain
+                .store_free
+                .and_then(|free| low_disk(snapshot, free.0)),
+        );
+        problems.extend(partition(captain, servers));
     }
-    found
+    problems
 }
 
-/// One line for all that the captain is blind to.
-fn storm(captain: &ControllerStatus, servers: &[ServerRow]) -> Option<Problem> {
+pub fn invalid_inventory(errors: &[String]) -> Option<Problem> {
+    let message = format!("invalid inventory: {}", first_line(errors.first()?));
+    let hint = "run `pooldeck inventory check`; the last valid inventory stays in effect";
+    Some(Problem::new(Fleet, ProblemKind::Inventory, message, hint))
+}
+
+pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Problem> {
+    let health = match free_bytes {
+        ..FREE_TO_START => Health::Down,
+        FREE_TO_START..LOW_DISK_BYTES => Health::Degraded,
+        _ => return None,
+    };
+    let message = format!("only {} MB free at {}", free_bytes / MB, snapshot.location);
+    let hint = format!("free disk space; runs need {} MB", FREE_TO_START / MB);
+    Some(Problem::new(Fleet, ProblemKind::StoreFull, message, hint).with_health(health))
+}
+
+/// Reports a suspected partition once, instead of once per unreachable server.
+fn partition(captain: &ControllerStatus, servers: &[ServerRow]) -> Option<Problem> {
     captain.partition.as_ref()?;
     let gateway = captain.gateway.as_ref();
-    let silent = gateway.and_then(|it| Some((it.address, it.unreachable_since()?)));
-    let blind = servers.iter().filter(|row| row.partitioned);
-    let text = match (blind.clone().count(), silent) {
-        (0, Some((address, _))) => format!("the captain's gateway {address} is silent"),
-        (count, _) => format!("{count} of {} servers are silent", servers.len()),
+    let gateway_down = gateway.and_then(|it| Some((it.address, it.unreachable_since()?)));
+    let affected = servers.iter().filter(|row| row.partitioned);
+    let message = match (affected.clone().count(), gateway_down) {
+        (0, Some((address, _))) => format!("the captain's gateway {address} is unreachable"),
+        (count, _) => format!("{count} of {} servers are unreachable", servers.len()),
     };
-    let first = silent.map_or_else(String::new, |(address, _)| {
+    let gateway = gateway_down.map_or_else(String::new, |(address, _)| {
         format!(", gateway {address} first")
     });
-    let todo = format!("check the captain's network{first}; nothing new starts until then");
-    let since = blind.filter_map(|row| row.since);
-    let since = since.chain(silent.map(|(_, since)| since)).min();
-    let problem = Problem::new(Health::Down, ProblemTarget::Fleet, "network", text, todo);
-    Some(problem.since(since))
+    let hint = format!("check the captain's network{gateway}; runs are suspended");
+    let since = affected
+        .filter_map(|row| row.since)
+        .chain(gateway_down.map(|(_, since)| since))
+        .min();
+    Some(
+        Problem::new(Fleet, ProblemKind::Partition, message, hint)
+            .critical()
+            .since(since),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{model::Bytes, store::memory::MemoryStore};
+
+    #[test]
+    fn low_disk_space_warns_before_it_is_critical() {
+        let mut snapshot = Snapshot::read(&MemoryStore::new().unwrap()).unwrap();
+        let mut health = |megabytes: u64| {
+            snapshot.captain = Some(ControllerStatus {
+                store_free: Some(Bytes(megabytes * MB)),
+                ..ControllerStatus::default()
+            });
+            detect(&snapshot, &[]).first().map(|problem| problem.health)
+        };
+        assert_eq!(health(1_500), None);
+        assert_eq!(health(900), Some(Health::Degraded));
+        assert_eq!(health(150), Some(Health::Down));
+    }
 }

@@ -1,77 +1,178 @@
-//! Everything that is wrong now, worst first, each with its next action.
+//! Problems: conditions that need an operator's attention, each with a suggested action.
+//!
+//! These rules run on every status update. [`super::doctor`] adds consistency checks on demand.
 
-mod fleet;
+pub(super) mod fleet;
 mod pools;
 mod runs;
 mod servers;
-#[cfg(test)]
-mod tests;
 
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
 
-use super::{Health, PoolRow, ServerRow, backup, certificates};
+use super::{Health, PoolRow, ServerCondition, ServerRow};
 use crate::{
     model::{Note, PoolName, RunId, ServerName},
     store::{
-        metadata::{Acknowledged, ProblemId, Severity},
+        metadata::{ProblemId, Severity},
         snapshot::Snapshot,
     },
 };
 
-/// What a problem is about, so that Enter can open it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// The object that a problem concerns. `Display` gives its name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
 pub enum ProblemTarget {
-    /// The fleet as a whole.
+    #[strum(to_string = "fleet")]
     Fleet,
-    /// A pool.
+    #[strum(to_string = "{0}")]
     Pool(PoolName),
-    /// A server.
+    #[strum(to_string = "{0}")]
     Server(ServerName),
-    /// A run.
+    #[strum(to_string = "run {0}")]
     Run(RunId),
 }
 
-/// One thing that is wrong.
+/// The rule that raised a problem. `Display` gives the second half of the [`ProblemId`].
+#[derive(Debug, Clone, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum ProblemKind {
+    StoreCorrupt,
+    StoreUnreadable,
+    StorePermissions,
+    StoreFull,
+    LargeWal,
+    NoCaptain,
+    CaptainClock,
+    Stopped,
+    Partition,
+    StateBackup,
+    Inventory,
+    ProbeOverdue,
+
+    Stuck,
+    Failed,
+    Paused,
+    Stalled,
+    #[strum(to_string = "{0}-blocked")]
+    DrainBlocked(ServerName),
+    #[strum(to_string = "{0}-waiting")]
+    Waiting(ServerName),
+
+    ApiUnreachable,
+    Quorum,
+    PodsPending,
+    MemoryOveruse,
+    BelowDesired,
+    Certificate,
+    Backup,
+    UnmanagedNode,
+
+    #[strum(to_string = "{0}")]
+    Server(ServerCondition),
+    MaintenanceExpired,
+    HardwareMismatch,
+    StaleRoutes,
+    NodeAddress,
+    ClaimMismatch,
+    DuplicateHost,
+    LeftoverConfig,
+    OrphanedUnit,
+    ClockSkew,
+}
+
+impl ProblemKind {
+    pub const fn area(&self) -> Area {
+        match self {
+            Self::StoreCorrupt
+            | Self::StoreUnreadable
+            | Self::StorePermissions
+            | Self::StoreFull
+            | Self::LargeWal => Area::Store,
+            Self::NoCaptain | Self::CaptainClock | Self::Stopped | Self::Partition => Area::Captain,
+            Self::StateBackup => Area::Backups,
+            Self::Inventory => Area::Inventory,
+            Self::ProbeOverdue => Area::Probes,
+            Self::Stuck
+            | Self::Failed
+            | Self::Paused
+            | Self::Stalled
+            | Self::DrainBlocked(_)
+            | Self::Waiting(_) => Area::Runs,
+            Self::ApiUnreachable
+            | Self::Quorum
+            | Self::PodsPending
+            | Self::MemoryOveruse
+            | Self::BelowDesired
+            | Self::Certificate
+            | Self::Backup
+            | Self::UnmanagedNode => Area::Pools,
+            Self::Server(_)
+            | Self::MaintenanceExpired
+            | Self::HardwareMismatch
+            | Self::StaleRoutes
+            | Self::NodeAddress
+            | Self::ClaimMismatch
+            | Self::DuplicateHost
+            | Self::LeftoverConfig
+            | Self::OrphanedUnit
+            | Self::ClockSkew => Area::Servers,
+        }
+    }
+}
+
+/// The subsystem that a problem belongs to, in the order that `pooldeck doctor` reports them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Area {
+    Store,
+    Captain,
+    /// Copies of the store on pool members.
+    Backups,
+    Inventory,
+    Probes,
+    Runs,
+    Pools,
+    Servers,
+}
+
+impl Area {
+    pub fn label(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// A condition that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// How bad.
-    pub health: Health,
-    /// About what.
-    pub target: ProblemTarget,
-    /// The name that stands in front.
-    pub subject: String,
-    /// What is wrong.
-    pub message: String,
-    /// What to do next.
-    pub hint: String,
-    /// Since when, where that is known.
-    pub since: Option<Timestamp>,
-    /// Its name: the same as long as it is the same problem.
+    /// Stable for as long as the target and kind stay the same. Acknowledgements refer to it.
     pub id: ProblemId,
-    /// Somebody knows of it: it does not count.
+    pub kind: ProblemKind,
+    pub health: Health,
+    pub target: ProblemTarget,
+    /// Display name of the target.
+    pub subject: String,
+    pub message: String,
+    /// The operator's next action.
+    pub hint: String,
+    pub since: Option<Timestamp>,
+    /// Set while an operator has silenced the problem.
     pub acknowledged: Option<Note>,
 }
 
 impl Problem {
-    /// A problem of a kind (a word or three that stay the same while it lasts), and the way out of it: there is none without one.
+    /// Creates a problem with [`Health::Degraded`], which is a warning.
     pub fn new(
-        health: Health,
         target: ProblemTarget,
-        kind: &str,
+        kind: ProblemKind,
         message: impl Into<String>,
         hint: impl Into<String>,
     ) -> Self {
-        let subject = match &target {
-            ProblemTarget::Fleet => "fleet".to_owned(),
-            ProblemTarget::Pool(pool) => pool.to_string(),
-            ProblemTarget::Server(server) => server.to_string(),
-            ProblemTarget::Run(run) => format!("run {run}"),
-        };
+        let subject = target.to_string();
         Self {
-            health,
-            id: ProblemId::new(&subject, kind),
+            id: ProblemId::new(&subject, &kind.to_string()),
+            kind,
+            health: Health::Degraded,
             target,
             subject,
             message: message.into(),
@@ -81,65 +182,77 @@ impl Problem {
         }
     }
 
-    /// How bad it is to a monitoring check.
+    #[must_use]
+    pub fn with_health(self, health: Health) -> Self {
+        Self { health, ..self }
+    }
+
+    #[must_use]
+    pub fn critical(self) -> Self {
+        self.with_health(Health::Down)
+    }
+
+    #[must_use]
+    pub fn since(self, since: Option<Timestamp>) -> Self {
+        Self { since, ..self }
+    }
+
+    /// Returns the severity reported to monitoring checks.
     pub fn severity(&self) -> Severity {
-        if self.health >= Health::Down {
+        if self.health == Health::Down {
             Severity::Critical
         } else {
             Severity::Warning
         }
     }
 
-    /// What to do, as it stands behind what is wrong: `: look whether it is on`.
+    /// Returns the hint with a separator, for appending to the message.
     pub fn hint_suffix(&self) -> String {
-        // A sentence has one colon.
-        let mark = if self.message.contains(": ") {
-            ';'
-        } else {
-            ':'
-        };
-        format!("{mark} {}", self.hint)
-    }
-
-    /// Since when it is so.
-    pub fn since(mut self, at: Option<Timestamp>) -> Self {
-        self.since = at;
-        self
+        format!("; {}", self.hint)
     }
 }
 
-pub(super) fn all(
+/// Evaluates every rule. Returns unacknowledged problems first, each group by descending severity.
+pub(super) fn detect(
     snapshot: &Snapshot,
     servers: &[ServerRow],
     pools: &[PoolRow],
     now: Timestamp,
 ) -> Vec<Problem> {
-    let mut found = fleet::all(snapshot, servers);
-    found.extend(pools.iter().flat_map(|pool| pools::of(snapshot, pool)));
-    found.extend(servers.iter().filter_map(|row| servers::of(snapshot, row)));
-    found.extend(
+    let mut problems = fleet::detect(snapshot, servers);
+    problems.extend(
+        pools
+            .iter()
+            .flat_map(|row| pools::detect(snapshot, row, now)),
+    );
+    problems.extend(
         servers
             .iter()
-            .flat_map(|row| servers::network(snapshot, row)),
+            .flat_map(|row| servers::detect(snapshot, row)),
     );
-    found.extend(runs::all(snapshot, now));
-    found.extend(certificates::problems(snapshot, now));
-    found.extend(backup::problems(snapshot, now));
-    for problem in &mut found {
-        let known = snapshot.acknowledged.get(&problem.id);
-        // What became worse is not what somebody knew of.
-        let holds =
-            |it: &&Acknowledged| it.note.is_active(now) && problem.severity() <= it.severity;
-        problem.acknowledged = known.filter(holds).map(|it| it.note.clone());
+    problems.extend(
+        snapshot
+            .runs
+            .values()
+            .flat_map(|run| runs::detect(snapshot, run, now)),
+    );
+    for problem in &mut problems {
+        // An acknowledgement does not cover a problem that has become more severe.
+        problem.acknowledged = snapshot
+            .acknowledged
+            .get(&problem.id)
+            .filter(|ack| ack.note.is_active(now) && problem.severity() <= ack.severity)
+            .map(|ack| ack.note.clone());
     }
-    let key = |it: &Problem| {
+    problems.sort_by_cached_key(|problem| {
+        // An overdue backup is less urgent than anything that is already broken.
+        let can_wait = problem.kind == ProblemKind::Backup;
         (
-            it.acknowledged.is_some(),
-            Reverse(it.health),
-            backup::can_wait(&it.id),
-            it.target.clone(),
+            problem.acknowledged.is_some(),
+            Reverse(problem.health),
+            can_wait,
+            problem.target.clone(),
         )
-    };
-    found.sort_by_cached_key(key);
-    found
+    });
+    problems
 }

@@ -1,120 +1,167 @@
-//! What is wrong with a pool as a whole.
+//! Pool problems: API availability, quorum, capacity, certificates and backups.
 
-use super::{Health, Problem, ProblemTarget};
+use jiff::{SignedDuration, Timestamp};
+
+use super::{Problem, ProblemKind, ProblemTarget};
 use crate::{
-    model::{Bytes, ClusterStatus, Role},
+    model::{BackupStatus, Bytes, ClusterStatus, Pool, Role},
     plan::Request,
-    run::Run,
-    status::PoolRow,
+    status::{Health, PoolRow, certificate_expiries, format, runs::open_run_of},
     store::snapshot::Snapshot,
 };
 
-pub(super) fn of(snapshot: &Snapshot, row: &PoolRow) -> Vec<Problem> {
-    let below = below_asked(snapshot, row);
-    let mut found: Vec<Problem> = below.into_iter().collect();
-    let Some(cluster) = snapshot.observed.pools.get(&row.name) else {
-        return found;
-    };
-    found.extend(silent(snapshot, row, cluster));
-    found.extend(lost_controls(snapshot, row));
-    let pods = match cluster.pending {
-        // What it said before it fell silent is no news.
-        _ if cluster.error.is_some() => None,
-        0 => None,
-        1 => Some("1 pod waits for a place".to_owned()),
-        n => Some(format!("{n} pods wait for a place")),
-    };
-    let todo = "add a server, or see `kubectl get events`";
-    if !is_made_or_ended(snapshot, row) {
-        found.extend(pods.map(|text| degraded(row, "pods wait", text, todo)));
-        found.extend(memory(row));
+/// A new pool is assumed to be in setup, with nothing worth backing up, for this long.
+const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
+const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
+
+pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Problem> {
+    let pool = &snapshot.fleet.pools[&row.name];
+    let request = open_run_of(snapshot, &row.name).map(|run| &run.plan().request);
+    let mut problems = Vec::new();
+    if request.is_none() {
+        problems.extend(below_desired(pool));
     }
-    found
-}
-
-fn degraded(row: &PoolRow, kind: &str, text: String, todo: &str) -> Problem {
-    let target = ProblemTarget::Pool(row.name.clone());
-    Problem::new(Health::Degraded, target, kind, text, todo)
-}
-
-/// Its API does not answer, where it should, and where that is not the captain's own network.
-fn silent(snapshot: &Snapshot, row: &PoolRow, cluster: &ClusterStatus) -> Option<Problem> {
-    let trouble = cluster.error.as_ref().filter(|_| !row.partitioned)?;
-    if is_made_or_ended(snapshot, row) {
-        return None;
+    // A cluster is expected to be incomplete while it is created or destroyed.
+    if !matches!(request, Some(Request::Create(_) | Request::Destroy(_)))
+        && let Some(cluster) = snapshot.observed.pools.get(&row.name)
+    {
+        if !row.api_unreachable {
+            problems.extend(quorum(pool, row));
+            problems.extend(pending_pods(pool, cluster));
+            problems.extend(memory_overuse(pool, row));
+        } else if !row.partitioned {
+            problems.extend(api_unreachable(snapshot, pool, cluster));
+        }
     }
-    let trouble = trouble.lines().next().unwrap_or_default();
-    let text = format!("its API is not heard: {trouble}");
-    let pool = snapshot.fleet.pools.get(&row.name);
-    let control = pool.and_then(|pool| pool.with_role(Role::ControlPlane).next());
-    let off = control.filter(|(name, _)| {
-        let seen = snapshot.observed.servers.get(*name);
-        seen.is_some_and(|seen| seen.error.is_some())
-    });
-    let on = control.map_or_else(String::new, |(name, _)| format!(" on {name}"));
-    let todo = match off {
-        Some((name, _)) => format!("bring {name} back first: it cannot be reached either"),
-        None => format!("see `crictl ps -a` and `journalctl -u kubelet`{on}"),
+    problems.extend(certificate(snapshot, pool, now));
+    if let Some(message) = backup_overdue(&row.backup, now) {
+        let hint = format!("run `pooldeck pool backup {} --to DIR`", pool.name);
+        problems.push(problem(pool, ProblemKind::Backup, message, &hint));
+    }
+    problems
+}
+
+fn problem(pool: &Pool, kind: ProblemKind, message: String, hint: &str) -> Problem {
+    Problem::new(ProblemTarget::Pool(pool.name.clone()), kind, message, hint)
+}
+
+fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) -> Option<Problem> {
+    let error = cluster.error.as_ref()?;
+    let message = format!("API server unreachable: {}", format::first_line(error));
+    let observed = &snapshot.observed.servers;
+    let hint = match pool.with_role(Role::ControlPlane).next() {
+        Some((name, _)) if observed.get(name).is_some_and(|it| it.error.is_some()) => {
+            format!("restore SSH access to {name} first")
+        }
+        Some((name, _)) => format!("see `crictl ps -a` and `journalctl -u kubelet` on {name}"),
+        None => "check the control plane".to_owned(),
     };
-    let target = ProblemTarget::Pool(row.name.clone());
-    let problem = Problem::new(Health::Down, target, "api silent", text, todo);
-    Some(problem.since(cluster.last_seen))
+    Some(
+        problem(pool, ProblemKind::ApiUnreachable, message, &hint)
+            .critical()
+            .since(cluster.last_seen),
+    )
 }
 
-/// Then it is no wonder that a part of it is not there.
-fn is_made_or_ended(snapshot: &Snapshot, row: &PoolRow) -> bool {
-    snapshot.runs.values().any(|run| {
-        let request = &run.plan().request;
-        let of_it = run.is_open() && request.pool() == Some(&row.name);
-        of_it && matches!(request, Request::Create(_) | Request::Destroy(_))
-    })
-}
-
-/// One of several control planes is lost, and the pool goes on.
-fn lost_controls(snapshot: &Snapshot, row: &PoolRow) -> Option<Problem> {
-    let text = row.quorum_warning()?;
-    let todo = "bring the lost one back";
-    (!is_made_or_ended(snapshot, row)).then(|| degraded(row, "control planes", text, todo))
-}
-
-/// Pods that use more than they said, where little is left: the next step is an eviction.
-fn memory(row: &PoolRow) -> Option<Problem> {
-    if row.api_unreachable {
-        return None;
-    }
-    let (used, req, max) = (
-        row.memory.used?,
-        row.memory.requested?,
-        row.memory.allocatable?,
+fn quorum(pool: &Pool, row: &PoolRow) -> Option<Problem> {
+    let message = row.quorum_warning()?;
+    let hint = format!(
+        "restore the NotReady node; see `pooldeck pool show {}`",
+        pool.name
     );
-    let over = 0 < req.value && req.value < used.value;
-    let high = max.value * 85 < used.value * 100;
-    let gib = |value: u64| Bytes(value).as_gib();
-    (over && high).then(|| {
-        let text = format!(
-            "{:.0} GiB of memory are in use, and pods requested only {:.0}",
-            gib(used.value),
-            gib(req.value)
-        );
-        let todo = "add a server, or have them request what they use";
-        degraded(row, "memory over", text, todo)
+    Some(problem(pool, ProblemKind::Quorum, message, &hint))
+}
+
+fn pending_pods(pool: &Pool, cluster: &ClusterStatus) -> Option<Problem> {
+    let message = match cluster.pending {
+        0 => return None,
+        1 => "1 pod is Pending".to_owned(),
+        count => format!("{count} pods are Pending"),
+    };
+    let hint = "add a server, or see `kubectl get events`";
+    Some(problem(pool, ProblemKind::PodsPending, message, hint))
+}
+
+/// Usage above both the requests and 85% of allocatable memory tends to end in evictions.
+fn memory_overuse(pool: &Pool, row: &PoolRow) -> Option<Problem> {
+    let (used, requested) = (row.memory.used?.value, row.memory.requested?.value);
+    let nearly_full = row.memory.allocatable?.value * 85 < used * 100;
+    (0 < requested && requested < used && nearly_full).then(|| {
+        let (used, requested) = (Bytes(used).as_gib(), Bytes(requested).as_gib());
+        let message = format!("{used:.0} GiB of memory in use, only {requested:.0} GiB requested");
+        let hint = "add a server, or raise the pods' memory requests";
+        problem(pool, ProblemKind::MemoryOveruse, message, hint)
     })
 }
 
-/// A pool that lost a server has less than was asked; up to 5 % less may be what was accepted.
-fn below_asked(snapshot: &Snapshot, row: &PoolRow) -> Option<Problem> {
-    let pool = snapshot.fleet.pools.get(&row.name)?;
-    let changes = |run: &Run| run.is_open() && run.plan().request.pool() == Some(&row.name);
-    if snapshot.runs.values().any(changes) {
-        return None;
-    }
-    let (hw, asked) = (pool.capacity(), pool.desired);
-    let short = |has: u64, asked: u64| has.saturating_mul(100) < asked.saturating_mul(95);
-    let is_short = short(hw.cores.into(), asked.cores.into()) || short(hw.memory.0, asked.memory.0);
+/// Tolerates a shortfall of 5%, which the operator may have accepted when sizing the pool.
+fn below_desired(pool: &Pool) -> Option<Problem> {
+    let (actual, desired) = (pool.capacity(), pool.desired);
+    let short = |actual: u64, desired: u64| actual.saturating_mul(100) < desired.saturating_mul(95);
+    let is_short = short(actual.cores.into(), desired.cores.into())
+        || short(actual.memory.0, desired.memory.0);
     is_short.then(|| {
-        let asked = asked.format_desired();
-        let text = format!("has {}, {}, and {asked} were asked", hw.cpus(), hw.memory);
-        let todo = "add a server, or ask for less";
-        degraded(row, "below asked", text, todo)
+        let (cpus, memory, desired) = (actual.cpus(), actual.memory, desired.format_desired());
+        let message = format!("has {cpus}, {memory}, below the desired {desired}");
+        let hint = "add a server, or lower the desired size";
+        problem(pool, ProblemKind::BelowDesired, message, hint)
     })
+}
+
+fn certificate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Problem> {
+    let expiry = certificate_expiries(snapshot, pool).into_iter().next()?;
+    let health = expiry.health(now);
+    (health >= Health::Degraded).then(|| {
+        let message = format!("certificate on {} {}", expiry.server, expiry.describe(now));
+        let hint = "run `kubeadm certs renew all`, then restart the static pods";
+        problem(pool, ProblemKind::Certificate, message, hint).with_health(health)
+    })
+}
+
+/// Describes an overdue backup. An unknown backup status is not treated as overdue.
+fn backup_overdue(backup: &BackupStatus, now: Timestamp) -> Option<String> {
+    match backup {
+        BackupStatus::Never { since } if FIRST_BACKUP_DUE < now.duration_since(*since) => {
+            Some("never backed up".to_owned())
+        }
+        BackupStatus::Taken { at, .. } if MAX_BACKUP_AGE < now.duration_since(*at) => {
+            let days = now.duration_since(*at).as_hours() / 24;
+            Some(format!("last backup {days} days ago"))
+        }
+        // A wrong clock would otherwise suppress the warning until that date.
+        BackupStatus::Taken { at, .. } if FIRST_BACKUP_DUE < at.duration_since(now) => {
+            Some("last backup is dated in the future".to_owned())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_due_after_first_day_then_weekly() {
+        let now: Timestamp = "2026-11-21T12:00:00Z".parse().unwrap();
+        let ago = |hours| now - SignedDuration::from_hours(hours);
+        let never = |hours| BackupStatus::Never { since: ago(hours) };
+        let taken = |hours| BackupStatus::Taken {
+            at: ago(hours),
+            size: 1,
+            sha256: String::new(),
+        };
+        for (backup, expected) in [
+            (BackupStatus::Unknown, None),
+            (never(24), None),
+            (never(25), Some("never backed up")),
+            (taken(24 * 7), None),
+            (taken(24 * 9), Some("last backup 9 days ago")),
+        ] {
+            assert_eq!(
+                backup_overdue(&backup, now).as_deref(),
+                expected,
+                "{backup:?}"
+            );
+        }
+    }
 }

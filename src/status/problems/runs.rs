@@ -1,90 +1,83 @@
-//! What is wrong with runs: those that wait for somebody, those that stand still, those that ended badly of late.
+//! Run problems: open runs that are blocked or paused, and recent failures.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Health, Problem, ProblemTarget};
+use super::{Problem, ProblemKind, ProblemTarget};
 use crate::{
     run::{Outcome, Run, StepState},
+    status::{Health, outcome_health},
     store::snapshot::Snapshot,
 };
 
-/// A stuck or failed run is a problem for a week; then it is history.
-const REMEMBERED: SignedDuration = SignedDuration::from_hours(24 * 7);
+/// How long a failed or stuck run is reported.
+const FAILURE_RETENTION: SignedDuration = SignedDuration::from_hours(24 * 7);
 
-pub(super) fn all(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
-    let mut found = Vec::new();
-    for run in snapshot.runs.values() {
-        if run.is_open() {
-            found.extend(waits(run));
-        }
-        let bad = match &run.outcome {
-            Some(Outcome::Stuck(reason)) => Some((Health::Down, "stuck", reason)),
-            Some(Outcome::Failed(reason)) => Some((Health::Degraded, "failed", reason)),
-            _ => None,
-        };
-        if let Some((light, kind, reason)) = bad
-            && now.duration_since(run.last_event_at) < REMEMBERED
-            && !is_mended(snapshot, run)
-        {
-            let target = ProblemTarget::Run(run.id());
-            let text = format!("{kind}: {}", reason.message);
-            let id = run.id();
-            let todo = format!(
-                "`pooldeck run show {id}` names the step; once it is seen to, `pooldeck problem ack run-{id}/{kind} --until 7d --reason WHY`"
-            );
-            let problem = Problem::new(light, target, kind, text, todo);
-            found.push(problem.since(Some(run.last_event_at)));
-        }
+pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Problem> {
+    let Some(outcome) = &run.outcome else {
+        return blockers(run);
+    };
+    let (kind, error) = match outcome {
+        Outcome::Stuck(error) => (ProblemKind::Stuck, error),
+        Outcome::Failed(error) => (ProblemKind::Failed, error),
+        _ => return Vec::new(),
+    };
+    if now.duration_since(run.last_event_at) >= FAILURE_RETENTION || was_cleaned_up(snapshot, run) {
+        return Vec::new();
     }
-    found
+    let id = run.id();
+    let message = format!("{kind}: {}", error.summary());
+    let hint = format!(
+        "see `pooldeck run show {id}`; once fixed, run \
+         `pooldeck problem ack run-{id}/{kind} --until 7d --reason TEXT`"
+    );
+    let problem = Problem::new(ProblemTarget::Run(id), kind, message, hint)
+        .with_health(outcome_health(outcome))
+        .since(Some(run.last_event_at));
+    vec![problem]
 }
 
-/// What it could not take back was cleaned since, by another run.
-fn is_mended(snapshot: &Snapshot, run: &Run) -> bool {
-    let stuck = run.progress();
-    let mut stuck = stuck
-        .filter(|(_, it)| matches!(it.state, StepState::UndoFailed { .. }))
-        .peekable();
+/// Returns whether later runs have cleaned every server that this run failed to roll back.
+fn was_cleaned_up(snapshot: &Snapshot, run: &Run) -> bool {
     let fleet = &snapshot.fleet;
-    stuck.peek().is_some()
-        && stuck.all(|(step, _)| {
-            let freed = fleet.released_at.get(&step.target);
-            freed.is_some_and(|at| run.last_event_at < *at)
+    let mut failed = run
+        .progress()
+        .filter(|(_, progress)| matches!(progress.state, StepState::UndoFailed { .. }))
+        .peekable();
+    failed.peek().is_some()
+        && failed.all(|(step, _)| {
+            let released = fleet.released_at.get(&step.target);
+            released.is_some_and(|at| run.last_event_at < *at)
                 && !fleet.pending_cleanups.contains_key(&step.target)
         })
 }
 
-/// What an open run waits for, each with the next action.
-fn waits(run: &Run) -> Vec<Problem> {
+fn blockers(run: &Run) -> Vec<Problem> {
     let id = run.id();
-    let target = || ProblemTarget::Run(id);
-    let mut found = Vec::new();
-    for it in run.blocked_drains() {
-        let text = it.describe();
-        let kind = format!("{} blocked", it.server);
-        let todo = run.answer_hint(&it);
-        let problem = Problem::new(Health::Degraded, target(), &kind, text, todo);
-        found.push(problem.since(Some(it.since)));
+    let problem = |kind, message, hint| Problem::new(ProblemTarget::Run(id), kind, message, hint);
+    let mut problems = Vec::new();
+    for drain in run.blocked_drains() {
+        let kind = ProblemKind::DrainBlocked(drain.server.clone());
+        let hint = run.answer_hint(&drain);
+        problems.push(problem(kind, drain.describe(), hint).since(Some(drain.since)));
     }
-    let blocked = |server| run.blocked_drain(server).is_some();
-    for (server, reason) in run.waiting.iter().filter(|(server, _)| !blocked(server)) {
-        let reason = &reason.message;
-        let text = format!("{server} waits: {reason}");
-        let kind = format!("{server} waits");
-        let goes = if run.awaiting_operator.contains(server) {
-            format!("`pooldeck run resume {id}` once that is seen to")
+    for (server, reason) in &run.waiting {
+        if run.blocked_drain(server).is_some() {
+            continue;
+        }
+        let message = format!("waiting for {server}: {}", reason.summary());
+        let next = if run.awaiting_operator.contains(server) {
+            format!("fix the cause, then run `pooldeck run resume {id}`")
         } else {
-            "it goes on by itself once that is right".to_owned()
+            "the run continues once this clears".to_owned()
         };
-        let todo = format!("{goes}; `pooldeck run cancel {id}` ends it");
-        found.push(Problem::new(Health::Degraded, target(), &kind, text, todo));
+        let hint = format!("{next}; `pooldeck run cancel {id}` cancels it");
+        problems.push(problem(ProblemKind::Waiting(server.clone()), message, hint));
     }
     if let Some((by, reason)) = &run.paused {
-        let text = format!("paused by {by}: {reason}");
-        let todo =
-            format!("`pooldeck run resume {id}` goes on, `pooldeck run cancel {id}` ends it");
-        let problem = Problem::new(Health::Maintenance, target(), "paused", text, todo);
-        found.push(problem.since(run.paused_at));
+        let message = format!("paused by {by}: {reason}");
+        let hint = format!("run `pooldeck run resume {id}` or `pooldeck run cancel {id}`");
+        let paused = problem(ProblemKind::Paused, message, hint);
+        problems.push(paused.with_health(Health::Maintenance).since(run.paused_at));
     }
-    found
+    problems
 }

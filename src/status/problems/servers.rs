@@ -1,147 +1,155 @@
-//! What is wrong with a server. What somebody works on, or was never offered, is nobody's problem.
+//! Server problems. Disabled servers and servers in maintenance raise none.
 
 use std::net::IpAddr;
 
-use super::{Health, Problem, ProblemTarget};
+use super::{Problem, ProblemKind, ProblemTarget};
 use crate::{
-    model::{ConnectErrorKind, Facts, Role, ServerName, ServerState},
-    status::ServerRow,
+    model::{ConnectErrorKind, Facts, PoolName, Role, ServerName, ServerState},
+    status::{Health, ServerCondition, ServerRow, runbook},
     store::snapshot::Snapshot,
 };
 
-pub(super) fn of(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
-    let target = ProblemTarget::Server(row.name.clone());
-    match (&row.state, row.health) {
-        (ServerState::Disabled, _) | (_, Health::Maintenance) => None,
-        // Who worked on it has gone, or forgot it: nobody lifts the cordon but a person.
-        (ServerState::Member(_), _) if row.maintenance.is_some() && row.condition == "cordoned" => {
-            let text = "its maintenance is over, still cordoned";
-            let todo = format!("`pooldeck server return {}`", row.name);
-            let over = row.maintenance.as_ref().map(|it| it.note.until);
-            let kind = "maintenance over";
-            Some(Problem::new(row.health, target, kind, text, todo).since(over))
+pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow) -> Vec<Problem> {
+    if row.in_maintenance() {
+        return Vec::new();
+    }
+    let problems = [
+        unhealthy(snapshot, row),
+        stale_routes(snapshot, row),
+        changed_address(snapshot, row),
+    ];
+    problems.into_iter().flatten().collect()
+}
+
+fn problem(row: &ServerRow, kind: ProblemKind, message: &str, hint: &str) -> Problem {
+    Problem::new(ProblemTarget::Server(row.name.clone()), kind, message, hint)
+}
+
+fn unhealthy(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
+    let kind = ProblemKind::Server(match row.condition {
+        // A host in a reboot loop alternates between timeouts and refusals. Use one problem ID, so
+        // that an acknowledgement covers both.
+        ServerCondition::ConnectFailed(kind) if kind.is_offline() => {
+            ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable)
+        }
+        condition => condition,
+    });
+    Some(match (&row.state, &row.maintenance) {
+        (ServerState::Disabled, _) => return None,
+        // An expired window does not uncordon the node, because the work may be unfinished.
+        (ServerState::Member(_), Some(window)) if row.condition == ServerCondition::Cordoned => {
+            let message = "maintenance expired, still cordoned";
+            let hint = format!("run `pooldeck server return {}`", row.name);
+            problem(row, ProblemKind::MaintenanceExpired, message, &hint)
+                .since(Some(window.note.until))
         }
         (ServerState::NeedsCleanup(reason), _) => {
-            let todo = way_to_clean(snapshot, &row.name);
-            Some(Problem::new(
-                Health::Unavailable,
-                target,
-                "leftovers",
-                reason,
-                todo,
-            ))
+            let kind = ProblemKind::Server(ServerCondition::NeedsCleanup);
+            let hint = cleanup_hint(snapshot, &row.name);
+            problem(row, kind, reason, &hint).with_health(Health::Unavailable)
         }
-        (_, Health::Degraded | Health::Down) => {
-            let pool = row
-                .pool
-                .as_ref()
-                .map(|pool| format!("of {pool}: "))
-                .unwrap_or_default();
-            let (text, todo) = (format!("{pool}{}", row.condition), row.way_out(snapshot));
-            Some(Problem::new(row.health, target, kind(row), text, todo).since(row.since))
+        _ if row.health >= Health::Degraded => {
+            let message = match &row.pool {
+                Some(pool) => format!("in {pool}: {}", row.condition),
+                None => row.condition.to_string(),
+            };
+            problem(row, kind, &message, &repair_hint(snapshot, row))
+                .with_health(row.health)
+                .since(row.since)
         }
-        _ => expectation(snapshot, row).map(|text| {
-            let todo = "look for a part that died, or set what is expected right";
-            Problem::new(Health::Degraded, target, "not as expected", text, todo)
-        }),
-    }
+        _ => {
+            let message = hardware_mismatch(snapshot, row)?;
+            let hint = "check for failed hardware, or correct the inventory";
+            problem(row, ProblemKind::HardwareMismatch, &message, hint)
+        }
+    })
 }
 
-/// Under which an acknowledgement is kept: a machine that boots again and again is refused in turns with silence, and one problem.
-fn kind(row: &ServerRow) -> &str {
-    let silent = ConnectErrorKind::ALL
-        .into_iter()
-        .filter(|kind| kind.is_offline());
-    let is_silent = silent
-        .map(ConnectErrorKind::label)
-        .any(|words| words == row.condition);
-    if is_silent {
-        ConnectErrorKind::Unreachable.label()
-    } else {
-        &row.condition
-    }
+/// Returns the server's pool if the server is a worker and not the only one.
+fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a PoolName> {
+    let pool = snapshot.fleet.pool_of(&row.name)?;
+    let removable = row.role == Some(Role::Worker) && pool.with_role(Role::Worker).count() > 1;
+    removable.then_some(&pool.name)
 }
 
-/// Who is silent or was withdrawn is cleaned by nobody's command.
-fn way_to_clean(snapshot: &Snapshot, name: &ServerName) -> String {
-    let seen = snapshot.observed.servers.get(name);
-    let facts = seen.and_then(|seen| seen.facts.as_ref());
-    let debt = snapshot.fleet.pending_cleanups.get(name).zip(facts);
-    if !snapshot.is_enabled(name) {
-        "offer it again, so that it can be cleaned".to_owned()
-    } else if seen.is_none_or(|seen| seen.error.is_some()) {
-        "it can be cleaned once it answers".to_owned()
-    } else if debt.is_some_and(|(debt, facts)| debt.may_be_obsolete(facts)) {
-        format!("a later run has taken it since: see `kubectl get node {name}` before you clean it")
-    } else {
-        format!("`pooldeck server clean {name}` shows what would go")
-    }
-}
-
-/// What keeps a member's pods from the others', while it looks well by itself.
-pub(super) fn network(snapshot: &Snapshot, row: &ServerRow) -> Vec<Problem> {
-    let (name, pool) = (&row.name, snapshot.fleet.pool_of(&row.name));
-    let member = pool.and_then(|pool| Some((&pool.name, pool.members.get(name)?)));
-    let Some((pool, member)) = member.filter(|_| row.health != Health::Maintenance) else {
-        return Vec::new();
-    };
-    let problem = |kind, text: String, todo: String| {
-        let target = ProblemTarget::Server(name.clone());
-        Problem::new(Health::Degraded, target, kind, text, todo)
-    };
-    let seen = snapshot.observed.servers.get(name);
-    let seen = seen.filter(|seen| seen.error.is_none());
-    let missed = member.stale_routes.map(|run| {
-        let text = format!("has missed the routes of {pool} that run {run} sent");
-        let now = match seen {
-            Some(_) if snapshot.is_enabled(name) => {
-                format!("; `pooldeck pool resize {pool}` sends them now")
-            }
-            _ => String::new(),
-        };
-        let todo = format!("they are sent when it answers{now}");
-        problem("routes missed", text, todo)
-    });
-    let moved = seen.and_then(|seen| seen.facts.as_ref());
-    let moved = moved.filter(|facts| has_lost(facts, member.address));
-    let moved = moved.map(|_| {
-        let text = format!("has no longer its node address {}", member.address);
-        let workers = snapshot.fleet.pools[pool].with_role(Role::Worker).count();
-        let anew = match member.role {
-            Role::Worker if workers > 1 => format!(
-                ", or take it out and add it anew: `pooldeck pool resize {pool} --remove {name}`"
-            ),
-            _ => String::new(),
-        };
-        problem(
-            "node address",
-            text,
-            format!("give it that one again, for good{anew}"),
-        )
-    });
-    missed.into_iter().chain(moved).collect()
-}
-
-/// True when addresses were found on it, and that one is not among them.
-fn has_lost(facts: &Facts, address: IpAddr) -> bool {
-    let is = |text: &String| {
-        let own = text.split('/').next().and_then(|own| own.parse().ok());
-        own == Some(address)
-    };
-    !facts.addresses.is_empty() && !facts.addresses.iter().any(is)
-}
-
-/// What the operator expects and what was found: a dead DIMM shows itself here.
-fn expectation(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
-    let expect = snapshot.fleet.servers.get(&row.name)?.expected;
-    let found = row.capacity?;
-    if let Some(cores) = expect.cores
-        && cores != found.cores
+fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> String {
+    let name = &row.name;
+    if let Some(pool) = removable_from(snapshot, row)
+        && row.active_run().is_none()
+        && snapshot.observed.is_lost(pool, name)
     {
-        return Some(format!("{} found, {cores} expected", found.cpus()));
+        return format!("restore it, or run `pooldeck pool resize {pool} --remove {name}`");
     }
-    let memory = expect.memory?;
-    // The kernel keeps a few percent of the installed memory for itself.
-    let short = found.memory.0 * 100 < memory.0 * 94;
-    short.then(|| format!("{} found, {memory} expected", found.memory))
+    let observed = snapshot.observed.servers.get(name);
+    let error = observed.and_then(|it| it.error.as_ref());
+    error
+        .zip(snapshot.fleet.servers.get(name))
+        .and_then(|(error, server)| {
+            runbook::for_connect_error(error.kind, server)
+                .into_iter()
+                .next()
+        })
+        .unwrap_or_else(|| runbook::for_condition(row.condition, name))
+}
+
+fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
+    let observed = snapshot.observed.servers.get(name);
+    let facts = observed.and_then(|it| it.facts.as_ref());
+    let cleanup = snapshot.fleet.pending_cleanups.get(name).zip(facts);
+    if !snapshot.is_enabled(name) {
+        "enable the server so that it can be cleaned".to_owned()
+    } else if observed.is_none_or(|it| it.error.is_some()) {
+        "restore SSH access so that it can be cleaned".to_owned()
+    } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
+        format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
+    } else {
+        format!("run `pooldeck server clean {name}`")
+    }
+}
+
+fn stale_routes(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
+    let (name, pool) = (&row.name, row.pool.as_ref()?);
+    let run = snapshot.fleet.pools[pool].members.get(name)?.stale_routes?;
+    let observed = snapshot.observed.servers.get(name);
+    let hint = if snapshot.is_enabled(name) && observed.is_some_and(|it| it.error.is_none()) {
+        format!("run `pooldeck pool resize {pool}` to sync routes now")
+    } else {
+        "routes are synced once the server is enabled and reachable".to_owned()
+    };
+    let message = format!("missed the route update for {pool} in run {run}");
+    Some(problem(row, ProblemKind::StaleRoutes, &message, &hint))
+}
+
+/// A node that lost its address looks healthy, but pods on other nodes cannot reach it.
+fn changed_address(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
+    let (name, pool) = (&row.name, row.pool.as_ref()?);
+    let address = snapshot.fleet.pools[pool].members.get(name)?.address;
+    let observed = snapshot.observed.servers.get(name)?;
+    if observed.error.is_some() || !lacks_address(observed.facts.as_ref()?, address) {
+        return None;
+    }
+    let alternative = removable_from(snapshot, row).map_or_else(String::new, |pool| {
+        format!(", or run `pooldeck pool resize {pool} --remove {name}` and add it again")
+    });
+    let message = format!("no longer has its node address {address}");
+    let hint = format!("assign that address statically{alternative}");
+    Some(problem(row, ProblemKind::NodeAddress, &message, &hint))
+}
+
+fn lacks_address(facts: &Facts, address: IpAddr) -> bool {
+    let parse = |cidr: &String| cidr.split('/').next()?.parse::<IpAddr>().ok();
+    !facts.addresses.is_empty() && facts.addresses.iter().all(|it| parse(it) != Some(address))
+}
+
+/// Compares the probed hardware with the inventory, which reveals faults such as a dead DIMM.
+fn hardware_mismatch(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
+    let expected = snapshot.fleet.servers.get(&row.name)?.expected;
+    let actual = row.capacity?;
+    if let Some(cores) = expected.cores.filter(|cores| *cores != actual.cores) {
+        return Some(format!("{} found, {cores} expected", actual.cpus()));
+    }
+    let memory = expected.memory?;
+    // The kernel reserves a few percent of the installed memory.
+    let short = actual.memory.0 * 100 < memory.0 * 94;
+    short.then(|| format!("{} found, {memory} expected", actual.memory))
 }

@@ -1,144 +1,113 @@
-//! A key map: commands of the table to keys of a person's own.
-//! Must never let one key do two things, nor let the key that opens something be the one that says yes to it.
+//! Parses and validates `keys.yaml`, which overrides the default key bindings.
 
-use std::{collections::HashMap, path::Path};
+use std::collections::HashMap;
 
 use crossterm::event::KeyCode;
 
-use super::clash::{conflicts, unsafe_yes};
+use super::{parse_settings, unknown};
 use crate::{
-    inventory::{InventoryError, Setting, nearest, settings},
-    model::FileLocation,
-    tui::keymap::{Binding, Key, KeyContext as At, KeyMap, TABLE, UiCommand},
+    model::Diagnostic,
+    tui::keymap::{Binding, Key, KeyContext, KeyMap, TABLE, UiCommand},
 };
 
-/// Keys that mean the same in every deck there is, whatever a file says.
-const FIXED: [(&str, UiCommand); 4] = [
+/// Bindings that cannot be removed or reassigned.
+const RESERVED: [(&str, UiCommand); 4] = [
     ("esc", UiCommand::Back),
     ("q", UiCommand::Close),
     ("enter", UiCommand::Open),
     ("ctrl-c", UiCommand::Quit),
 ];
 
-/// What tmux, screen, zellij or a shell may take before it comes here.
-const TAKEN: &str = "abgqsotpnhwz";
+/// Letters that tmux, screen, zellij or the tty may intercept when pressed with Ctrl.
+const INTERCEPTED: &str = "abgqsotpnhwz";
 
-/// Reads a key map.
+/// Parses a mapping of command names to keys.
 ///
 /// # Errors
-/// Every mistake and conflict; nothing of the file counts then.
-pub fn keys(file: &Path, text: &str) -> Result<KeyMap, Vec<InventoryError>> {
-    let found = settings(file, text)?;
-    let mut problems = Vec::new();
-    let mut others = HashMap::new();
-    let mut places = HashMap::new();
-    for setting in &found {
-        let Some(entry) = TABLE.iter().find(|entry| entry.name == setting.name) else {
-            problems.push(no_such(setting));
-            continue;
-        };
-        match of(entry, setting) {
-            Ok(keys) => {
-                others.insert(entry.command, keys);
-                places.insert(entry.command, setting.place.clone());
+/// The first unknown name, conflict or unsafe binding.
+pub fn parse_keys(text: &str) -> Result<KeyMap, Diagnostic> {
+    let mut overrides = HashMap::new();
+    let mut changed = Vec::new();
+    for (name, values) in parse_settings(text)? {
+        let binding = TABLE
+            .iter()
+            .find(|binding| binding.name == name)
+            .ok_or_else(|| unknown("command", &name, TABLE.iter().map(|it| it.name)))?;
+        let keys = parse_binding(binding, &values).map_err(|error| error.context(&name))?;
+        overrides.insert(binding.command, keys);
+        changed.push(binding);
+    }
+    let map = KeyMap::with(overrides);
+    for binding in changed {
+        for other in TABLE.iter().filter(|other| must_differ(binding, other)) {
+            if let Some(key) = map.of(binding).iter().find(|it| map.of(other).contains(it)) {
+                let (first, second) = (binding.name, other.name);
+                let message = format!("`{first}` and `{second}` are error bound to {key}");
+                return Err(Diagnostic::invalid_input(message, "rebind one of them"));
             }
-            Err(problem) => problems.push(problem),
         }
     }
-    let keys = KeyMap::with(others);
-    if problems.is_empty() {
-        problems.extend(conflicts(&keys, &places));
-        problems.extend(unsafe_yes(&keys, &places));
-    }
-    if problems.is_empty() {
-        Ok(keys)
-    } else {
-        problems.sort();
-        problems.dedup();
-        Err(problems)
-    }
+    Ok(map)
 }
 
-/// The keys that a line gives to a command, and those that nobody can take from it.
-fn of(entry: &Binding, setting: &Setting) -> Result<Vec<Key>, InventoryError> {
-    let problem = |place: &FileLocation, text: String, hint: &str| InventoryError {
-        location: place.clone(),
-        message: text,
-        hint: hint.to_owned(),
-    };
-    let mut keys = Vec::new();
-    for (word, place) in &setting.values {
-        let Some(key) = Key::named(word) else {
-            return Err(problem(
-                place,
-                format!("`{word}` is no key"),
-                "keys are written `k`, `K`, `ctrl-r`, `space`, `tab`, `pgup`, `f5`",
-            ));
-        };
-        let fixed = FIXED.iter().find(|(name, _)| Key::named(name) == Some(key));
-        if fixed.is_some_and(|(_, command)| *command != entry.command) {
-            return Err(problem(
-                place,
-                format!("`{word}` means the same everywhere and cannot be given away"),
-                "esc, q, enter and ctrl-c stay as they are",
-            ));
-        }
-        keys.push(key);
+/// Commands need different keys if they share a screen, or if a repeated key press could open a
+/// dialog and then confirm it.
+fn must_differ(a: &Binding, b: &Binding) -> bool {
+    use UiCommand::{Actions, Agree, Confirm, Lines, Open, Resize};
+
+    let opens_then_confirms =
+        |pair| matches!(pair, (Open | Resize | Actions | Lines, Confirm | Agree));
+    a.command != b.command
+        && (a.on.iter().any(|context| b.on.contains(context))
+            || opens_then_confirms((a.command, b.command))
+            || opens_then_confirms((b.command, a.command)))
+}
+
+fn parse_binding(binding: &Binding, names: &[String]) -> Result<Vec<Key>, Diagnostic> {
+    let keys = names.iter().map(|name| parse_key(binding, name));
+    let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
+    let is_intercepted =
+        |key: &Key| matches!(key.code, KeyCode::Char(c) if key.ctrl && INTERCEPTED.contains(c));
+    if keys.iter().all(is_intercepted) {
+        let message = "tmux, screen or the tty may intercept every key";
+        return Err(Diagnostic::invalid_input(message, "add another key"));
     }
-    if keys.iter().all(|key| is_taken(*key)) {
-        return Err(problem(
-            &setting.place,
-            format!(
-                "tmux, screen or a shell may take every key of `{}`",
-                entry.name
-            ),
-            "give it another key as well",
-        ));
-    }
-    let digit = |key: &&Key| matches!(key.code, KeyCode::Char(c) if c.is_ascii_digit());
-    if let Some(key) = keys.iter().find(digit).filter(|_| in_dialogs(entry)) {
-        return Err(problem(
-            &setting.place,
-            format!(
-                "{key} is typed into the fields of a dialog, where `{}` is",
-                entry.name
-            ),
-            "take a letter or a sign",
-        ));
-    }
-    let own = FIXED
-        .iter()
-        .filter(|(_, command)| *command == entry.command);
-    let missing: Vec<Key> = own
-        .filter_map(|(name, _)| Key::named(name))
-        .filter(|key| !keys.contains(key))
-        .collect();
-    keys.extend(missing);
+    let reserved = RESERVED.iter().find(|it| it.1 == binding.command);
+    let reserved = reserved.and_then(|(name, _)| Key::named(name));
+    keys.extend(reserved.filter(|key| !keys.contains(key)));
     Ok(keys)
 }
 
-fn in_dialogs(entry: &Binding) -> bool {
-    let dialogs = [At::Resize, At::Create];
-    entry.on.iter().any(|at| dialogs.contains(at))
-}
-
-fn is_taken(key: Key) -> bool {
-    match key.code {
-        KeyCode::Char(c) => key.ctrl && TAKEN.contains(c),
-        _ => false,
-    }
-}
-
-fn no_such(setting: &Setting) -> InventoryError {
-    let names = TABLE.iter().map(|entry| entry.name);
-    let hint = nearest(&setting.name, names).map_or_else(
-        || "the commands are named in `?`, in the middle column".to_owned(),
-        |near| format!("did you mean `{near}`?"),
-    );
-    InventoryError {
-        location: setting.place.clone(),
-        message: format!("`{}` is no command", setting.name),
-        hint,
+fn parse_key(binding: &Binding, name: &str) -> Result<Key, Diagnostic> {
+    let invalid = |problem: &str, hint: &str| {
+        Err(Diagnostic::invalid_input(
+            format!("`{name}` {problem}"),
+            hint,
+        ))
+    };
+    let Some(key) = Key::named(name) else {
+        return invalid("is not a key", "examples: k, K, ctrl-r, space, pgup, f5");
+    };
+    let types =
+        |class: fn(&char) -> bool| matches!(key.code, KeyCode::Char(c) if !key.ctrl && class(&c));
+    let in_form =
+        binding.on.contains(&KeyContext::Resize) || binding.on.contains(&KeyContext::Create);
+    let reserved = RESERVED.iter().find(|it| Key::named(it.0) == Some(key));
+    match binding.command {
+        command if reserved.is_some_and(|it| it.1 != command) => {
+            invalid("is reserved", "esc, q, enter and ctrl-c cannot be rebound")
+        }
+        // Typed confirmations are lower case, so typing one cannot press this key.
+        UiCommand::Confirm if !types(char::is_ascii_uppercase) => {
+            invalid("cannot confirm", "use a capital letter")
+        }
+        UiCommand::Agree if !types(char::is_ascii_alphabetic) => {
+            invalid("cannot confirm", "use a letter")
+        }
+        _ if in_form && types(char::is_ascii_digit) => {
+            invalid("is needed for numeric input", "use a letter or a symbol")
+        }
+        _ => Ok(key),
     }
 }
 
@@ -147,11 +116,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<KeyMap, String> {
-        let said = |all: Vec<InventoryError>| {
-            let all: Vec<String> = all.iter().map(ToString::to_string).collect();
-            all.join("\n")
-        };
-        keys(Path::new("keys.yaml"), text).map_err(said)
+        parse_keys(text).map_err(|error| error.to_string())
     }
 
     fn shown(keys: &KeyMap, command: UiCommand) -> String {
@@ -161,21 +126,21 @@ mod tests {
     }
 
     #[test]
-    fn a_key_map_overrides_only_what_it_names_and_fixed_keys_stay() {
-        let mine = read("up: [p, up]\nback: backspace\nconfirm: W\n").unwrap();
-        assert_eq!(shown(&mine, UiCommand::Up), "p ↑");
-        assert_eq!(shown(&mine, UiCommand::Back), "Backspace Esc");
-        assert_eq!(shown(&mine, UiCommand::Confirm), "W");
-        assert_eq!(shown(&mine, UiCommand::Down), "↓ j");
+    fn overrides_keep_defaults_and_reserved_keys() {
+        let map = read("up: [p, up]\nback: backspace\nconfirm: W\n").unwrap();
+        assert_eq!(shown(&map, UiCommand::Up), "p ↑");
+        assert_eq!(shown(&map, UiCommand::Back), "Backspace Esc");
+        assert_eq!(shown(&map, UiCommand::Confirm), "W");
+        assert_eq!(shown(&map, UiCommand::Down), "↓ j");
         assert_eq!(read(""), Ok(KeyMap::default()));
     }
 
     #[test]
-    fn two_commands_at_one_place_cannot_have_one_key_and_at_two_places_they_can() {
-        let both = read("sort: v").unwrap_err();
+    fn keys_conflict_only_on_the_same_screen() {
+        let error = read("sort: v").unwrap_err();
         assert!(
-            both.contains("keys.yaml:1:1: `sort` and `group` would both be on v"),
-            "{both}"
+            error.contains("`sort` and `group` are error bound to v"),
+            "{error}"
         );
         assert!(
             read("sort: v\ngroup: s").is_ok(),
@@ -188,27 +153,24 @@ mod tests {
     }
 
     #[test]
-    fn fixed_keys_and_keys_that_others_take_are_refused_with_their_place() {
-        for (text, place, reason) in [
-            ("sort: q", "1:7", "cannot be given away"),
-            ("up: [k, enter]", "1:9", "cannot be given away"),
-            ("help: ctrl-c", "1:7", "cannot be given away"),
-            ("sort: ctrl-b", "1:1", "may take every key"),
-            ("sort: hyper-x", "1:7", "is no key"),
-            ("more: '7'", "1:1", "is typed into the fields"),
-            ("srt: x", "1:1", "did you mean `sort`?"),
+    fn invalid_bindings_are_rejected() {
+        for (text, expected) in [
+            ("sort: q", "sort: `q` is reserved"),
+            ("up: [k, enter]", "up: `enter` is reserved"),
+            ("help: ctrl-c", "is reserved"),
+            ("sort: ctrl-b", "may intercept every key"),
+            ("sort: hyper-x", "is not a key"),
+            ("more: '7'", "numeric input"),
+            ("srt: x", "did you mean `sort`?"),
         ] {
-            let said = read(text).unwrap_err();
-            assert!(
-                said.contains(&format!("keys.yaml:{place}: ")) && said.contains(reason),
-                "{said}"
-            );
+            let error = read(text).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
         assert!(read("page up: [ctrl-b, pgup]").is_ok());
     }
 
     #[test]
-    fn what_says_yes_is_a_key_of_its_own_that_no_name_has() {
+    fn unsafe_confirmation_keys_are_rejected() {
         for bad in [
             "agree: A",
             "agree: R",

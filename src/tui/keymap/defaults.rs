@@ -27,7 +27,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         "mark",
         &[ch(' ')],
         &[P::Servers, P::Resize, P::Create, P::Offer],
-        "mark a server, tick it in a dialog",
+        "mark a server, or select it in a dialog",
     )
     .foot(&[
         (P::Servers, "mark"),
@@ -40,7 +40,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         "more",
         &[ch('+')],
         DIALOGS,
-        "more, by the size of one server",
+        "increase by the size of one server",
     )
     .foot(&[(P::Resize, "more"), (P::Create, "more")]),
     entry(
@@ -48,7 +48,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         "less",
         &[ch('-')],
         DIALOGS,
-        "less, by the size of one server",
+        "decrease by the size of one server",
     )
     .foot(&[(P::Resize, "less"), (P::Create, "less")]),
     entry(
@@ -56,7 +56,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         "suggestion",
         &[ch('=')],
         DIALOGS,
-        "the servers that fit the numbers best",
+        "select the best-fitting servers",
     )
     .foot(&[(P::Resize, "best"), (P::Create, "best")]),
     entry(
@@ -64,7 +64,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         "confirm",
         &[ch('Y')],
         &[P::Preview, P::Text, P::Question, P::Menu, P::Lines],
-        "say yes to what is shown; Enter never does",
+        "confirm the change (Enter never confirms)",
     )
     .foot(&[(P::Question, "confirm")]),
     entry(
@@ -72,15 +72,15 @@ const ACTION_BINDINGS: &[Binding] = &[
         "agree",
         &[ch('y')],
         &[P::Menu, P::Lines],
-        "say yes to what is shown",
+        "accept the selected action",
     )
-    .foot(&[(P::Lines, "write them")]),
+    .foot(&[(P::Lines, "write")]),
     entry(
         C::Lines,
         "lines",
         &[ch('w')],
         &[P::Offer],
-        "the lines that offer what is ticked",
+        "preview the inventory file for the selection",
     )
     .foot(&[(P::Offer, "lines")]),
     entry(
@@ -88,7 +88,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         "open",
         &[key(KeyCode::Enter)],
         &P::ALL,
-        "open it; in a dialog, the next step",
+        "open the selection, or continue a dialog",
     )
     .foot(&[
         (P::Pools, "open"),
@@ -101,7 +101,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         (P::Resize, "preview"),
         (P::Create, "preview"),
         (P::Menu, "choose"),
-        (P::Palette, "do it"),
+        (P::Palette, "run"),
         (P::Text, "done"),
     ]),
     entry(
@@ -117,7 +117,7 @@ const ACTION_BINDINGS: &[Binding] = &[
             P::Run,
             P::Problems,
         ],
-        "another size for a pool: by numbers or servers",
+        "resize a pool by capacity or by server",
     )
     .also("shrink grow smaller larger")
     .foot(&[
@@ -139,7 +139,7 @@ const ACTION_BINDINGS: &[Binding] = &[
             P::Problems,
             P::Offer,
         ],
-        "the menu of everything that changes something",
+        "open the action menu",
     )
     .foot(&[
         (P::Offer, "host keys, sudo …"),
@@ -149,40 +149,40 @@ const ACTION_BINDINGS: &[Binding] = &[
         (P::Servers, "actions"),
         (P::Server, "actions"),
         (P::Runs, "actions"),
-        (P::Run, "answer, pause, cancel …"),
+        (P::Run, "resolve, pause, cancel …"),
     ]),
     entry(
         C::TakeBack,
-        "take back",
+        "undo",
         &[ch('u')],
         P::VIEWS,
-        "the question that undoes what was just done",
+        "undo the last action, after confirmation",
     )
-    .also("undo"),
+    .also("revert"),
     entry(
         C::Log,
         "log",
         &[ch('l')],
         &[P::Run],
-        "all that the step printed",
+        "show the step's full output",
     )
-    .foot(&[(P::Run, "whole log")]),
+    .foot(&[(P::Run, "full log")]),
     entry(
         C::Replan,
         "plan again",
         &[ch('r')],
         &[P::Preview],
-        "plan again on what is known now",
+        "plan again with the current state",
     )
     .foot(&[(P::Preview, "plan again")]),
     entry(
         C::Blocked,
-        "if held up",
+        "if blocked",
         &[ch('b')],
         &[P::Preview],
-        "when a drain is held up: put the server back, wait, name another",
+        "policy for a blocked drain: revert, wait or suggest",
     )
-    .foot(&[(P::Preview, "if held up")]),
+    .foot(&[(P::Preview, "if blocked")]),
     entry(
         C::Next,
         "next",
@@ -202,7 +202,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         "previous",
         &[key(KeyCode::BackTab)],
         FIELDS,
-        "list or field before",
+        "previous list or field",
     ),
 ];
 
@@ -260,7 +260,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "group",
         &[ch('v')],
         &[P::Servers],
-        "group by pool, by zone, not at all",
+        "group by pool, zone or nothing",
     )
     .foot(&[(P::Servers, "group")]),
     entry(
@@ -285,21 +285,21 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "problems",
         &[ch('4')],
         P::VIEWS,
-        "everything that is wrong, worst first",
+        "all problems, most severe first",
     ),
     entry(
         C::ShowHistory,
         "history",
         &[ch('5')],
         P::VIEWS,
-        "who did what, and how it ended",
+        "audit history",
     ),
     entry(
         C::Palette,
         "find",
         &[ch(':')],
         P::VIEWS,
-        "any command, pool, server or run, by typing its name",
+        "search commands, pools, servers and runs",
     )
     .foot(&[
         (P::Pools, "find"),
@@ -315,7 +315,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "k9s",
         &[ch('o')],
         &[P::Pools, P::Pool, P::Servers, P::Server, P::Runs, P::Run],
-        "k9s on this pool, else a shell with kubectl",
+        "open k9s, or a shell with kubectl",
     )
     .also("kubectl shell")
     .foot(&[(P::Pool, "k9s")]),
@@ -324,7 +324,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "copy",
         &[ch('c')],
         COPIED,
-        "what is selected, into the terminal's clipboard",
+        "copy the selection to the clipboard",
     )
     .foot(&[
         (P::Preview, "copy the command"),
@@ -335,21 +335,21 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "mouse",
         &[ch('m')],
         P::VIEWS,
-        "the wheel for the deck, or the mouse for the terminal",
+        "toggle mouse wheel scrolling",
     ),
     entry(
         C::Offer,
-        "offer",
+        "enable",
         &[ch('O')],
         P::VIEWS,
-        "which servers may be used at all",
+        "enable inventory servers",
     ),
     entry(
         C::Filter,
         "filter",
         &[ch('/')],
         SEARCHED,
-        "show only what holds a text; in a log, go there",
+        "filter a list or search a log",
     )
     .foot(&[
         (P::Servers, "filter"),
@@ -364,15 +364,15 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "next match",
         &[ch('n')],
         SEARCHED,
-        "the next row or line that holds the text",
+        "go to the next match",
     )
     .foot(&[(P::Log, "next match")]),
     entry(
         C::MatchBefore,
-        "match before",
+        "previous match",
         &[ch('N')],
         SEARCHED,
-        "the row or line before that holds it",
+        "go to the previous match",
     ),
     entry(
         C::MarkAll,
@@ -394,7 +394,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "clear marks",
         &[ch('C')],
         &[P::Servers, P::Offer],
-        "take all marks away",
+        "clear all marks",
     ),
     entry(
         C::ShowHidden,
@@ -408,40 +408,46 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "clear hidden",
         &[ch('H')],
         &[P::Servers],
-        "take the marks away that the filter hides",
+        "clear marks hidden by the filter",
     ),
     entry(
         C::Reverse,
         "reverse",
         &[ch('S')],
         &[P::Servers],
-        "sort the other way round: the smallest first",
+        "reverse the sort order",
     ),
     entry(
         C::Hold,
         "hold",
         &[ch('f')],
         &[P::Servers],
-        "hold the rows where they are, or let them go",
+        "freeze or unfreeze the row order",
     ),
     entry(
         C::Theme,
         "colours",
         &[ch('t')],
         P::VIEWS,
-        "the next set of colours, as long as this deck is open",
+        "switch theme for this session",
     ),
 ];
 
 /// Its part of the table.
 pub const NAVIGATION_BINDINGS: &[Binding] = &[
-    entry(C::Up, "up", &[key(KeyCode::Up), ch('k')], &P::ALL, "one up"),
+    entry(
+        C::Up,
+        "up",
+        &[key(KeyCode::Up), ch('k')],
+        &P::ALL,
+        "move up",
+    ),
     entry(
         C::Down,
         "down",
         &[key(KeyCode::Down), ch('j')],
         &P::ALL,
-        "one down",
+        "move down",
     )
     .foot(&[
         (P::Help, "down"),
@@ -469,14 +475,14 @@ pub const NAVIGATION_BINDINGS: &[Binding] = &[
         "top",
         &[ch('g'), key(KeyCode::Home)],
         P::NOT_TEXT,
-        "to the first",
+        "go to the first row",
     ),
     entry(
         C::Bottom,
         "bottom",
         &[ch('G'), key(KeyCode::End)],
         P::NOT_TEXT,
-        "to the last; in a log, follow it",
+        "go to the last row, or follow a log",
     )
     .foot(&[(P::Log, "follow")]),
     entry(
@@ -484,7 +490,7 @@ pub const NAVIGATION_BINDINGS: &[Binding] = &[
         "back",
         &[key(KeyCode::Esc), key(KeyCode::Backspace)],
         &P::ALL,
-        "one level back",
+        "go back",
     )
     .foot(&[
         (P::Pool, "back"),
@@ -513,15 +519,15 @@ pub const NAVIGATION_BINDINGS: &[Binding] = &[
         "close",
         &[ch('q')],
         P::NOT_TEXT,
-        "one level back; at home, leave the deck",
+        "go back, or quit from the home screen",
     )
-    .foot(&[(P::Pools, "leave")]),
+    .foot(&[(P::Pools, "quit")]),
     entry(
         C::Help,
         "help",
         &[ch('?')],
         P::NOT_TEXT,
-        "the keys of this screen",
+        "show key bindings",
     )
     .foot(&[
         (P::Pools, "help"),
@@ -537,31 +543,24 @@ pub const NAVIGATION_BINDINGS: &[Binding] = &[
         (P::Preview, "help"),
     ]),
     entry(
-        C::Reload,
-        "reload",
-        &[],
-        P::NOT_TEXT,
-        "read your theme and keys again, as happens by itself",
-    ),
-    entry(
         C::Repaint,
         "repaint",
         &[ctrl('l')],
         &P::ALL,
-        "draw all anew",
+        "redraw the screen",
     ),
     entry(
         C::Suspend,
         "suspend",
         &[ctrl('z')],
         &P::ALL,
-        "back to the shell for a while; `fg` returns",
+        "suspend to the shell; `fg` resumes",
     ),
     entry(
         C::Quit,
         "quit",
         &[ctrl('c')],
         &P::ALL,
-        "leave the deck; what runs goes on",
+        "quit the dashboard; runs continue",
     ),
 ];

@@ -108,8 +108,6 @@ pub enum UiCommand {
     Lines,
     /// The keys.
     Help,
-    /// Read the person's theme and keys again.
-    Reload,
     /// Draw all anew.
     Repaint,
     /// Leave the terminal to the shell for a while.

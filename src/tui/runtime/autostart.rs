@@ -49,7 +49,7 @@ impl CaptainStarter {
                 drop(events.send(UiEvent::Msg(Msg::AutostartFailed(reason))));
             }
         };
-        let builder = thread::Builder::new().name("deck-summon".to_owned());
+        let builder = thread::Builder::new().name("tui-summon".to_owned());
         drop(builder.spawn(task));
     }
 }

@@ -5,6 +5,7 @@ use std::{io, path::Path};
 
 use crate::{
     inventory::enable::{EnableFile, generate},
+    model::{Diagnostic, ErrorKind},
     store::{atomic_write, atomic_write::WriteOptions},
     tui::effect::ConfirmedFragment,
 };
@@ -13,29 +14,27 @@ use crate::{
 ///
 /// # Errors
 /// If the inventory changed since the preview, or the file cannot be written.
-pub fn write(path: &Path, confirmed: &ConfirmedFragment) -> Result<EnableFile, String> {
-    let lines = generate(path, confirmed.names()).map_err(|error| error.to_string())?;
-    if lines != *confirmed.lines() {
-        return Err(
-            "the inventory changed since these lines were made: nothing was written\nhint: go back, and `w` makes them anew"
-                .to_owned(),
-        );
+pub fn write(path: &Path, confirmed: &ConfirmedFragment) -> Result<EnableFile, Diagnostic> {
+    let fragment = generate(path, confirmed.names())?;
+    if fragment != *confirmed.lines() {
+        let message = "the inventory changed since the preview: nothing was written";
+        return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint("preview it again"));
     }
     let write_error = |error: io::Error| {
-        format!(
-            "`{}` cannot be written: {error}\nhint: `pooldeck inventory offer NAME…` prints the lines, to be put there by hand",
-            lines.file.display()
-        )
+        let message = format!("failed to write `{}`", fragment.file.display());
+        Diagnostic::new(ErrorKind::Io, message)
+            .with_cause(error)
+            .with_hint("`pooldeck inventory enable NAME` prints the lines to add manually")
     };
     let options = WriteOptions {
         // The captain may run as another user, and the file holds no secrets.
         mode: 0o644,
         group: None,
-        overwrite: lines.previous.is_some(),
+        overwrite: fragment.previous.is_some(),
         sync: true,
     };
-    atomic_write::write(&lines.file, lines.text.as_bytes(), options).map_err(write_error)?;
-    Ok(lines)
+    atomic_write::write(&fragment.file, fragment.text.as_bytes(), options).map_err(write_error)?;
+    Ok(fragment)
 }
 
 #[cfg(test)]
@@ -59,11 +58,11 @@ mod tests {
         all.iter().map(|name| name.parse().unwrap()).collect()
     }
 
-    fn enable(path: &Path, all: &[&str]) -> Result<EnableFile, String> {
-        let lines = generate(path, &names(all)).map_err(|error| error.to_string())?;
+    fn enable(path: &Path, all: &[&str]) -> Result<EnableFile, Diagnostic> {
+        let fragment = generate(path, &names(all))?;
         write(
             path,
-            &ConfirmedFragment::new(false, names(all), lines).unwrap(),
+            &ConfirmedFragment::new(false, names(all), fragment).unwrap(),
         )
     }
 
@@ -103,11 +102,11 @@ mod tests {
     #[test]
     fn stale_preview_is_rejected() {
         let (_dir, path) = inventory_dir();
-        let lines = generate(&path, &names(&["s01"])).unwrap();
-        let read = ConfirmedFragment::new(false, names(&["s01"]), lines).unwrap();
+        let fragment = generate(&path, &names(&["s01"])).unwrap();
+        let read = ConfirmedFragment::new(false, names(&["s01"]), fragment).unwrap();
         enable(&path, &["s02"]).unwrap();
         let reason = write(&path, &read).unwrap_err();
-        assert!(reason.contains("nothing was written"), "{reason}");
+        assert!(reason.kind == ErrorKind::Conflict, "{reason}");
         assert_eq!(enabled(&path), ["s02"]);
     }
 
@@ -128,13 +127,13 @@ mod tests {
     fn fragment_is_flagged_for_single_file_inventory() {
         let (_dir, path) = inventory_dir();
         let file = path.join("hosts.yaml");
-        let lines = enable(&file, &["s01"]).unwrap();
-        assert_eq!(lines.single_file.as_deref(), Some(&*file));
+        let fragment = enable(&file, &["s01"]).unwrap();
+        assert_eq!(fragment.single_file.as_deref(), Some(&*file));
         assert_eq!(enabled(&file), Vec::<String>::new());
         assert_eq!(
             enabled(&path),
-            ["the directory includes the fragment"],
-            "and are a fragment all the same"
+            ["s01"],
+            "the directory includes the fragment"
         );
     }
 }

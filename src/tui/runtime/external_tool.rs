@@ -44,7 +44,7 @@ pub fn remove_kubeconfig() {
 pub fn start(pool: PoolName, fetch: Vec<OsString>, events: Sender<UiEvent>) -> io::Result<()> {
     RUNNING.store(true, Ordering::SeqCst);
     thread::Builder::new()
-        .name("deck-visit".to_owned())
+        .name("tui-visit".to_owned())
         .spawn(move || {
             let result = run_tool(&pool, &fetch);
             remove_kubeconfig();
@@ -64,29 +64,32 @@ fn run_tool(pool: &PoolName, fetch: &[OsString]) -> Result<(), String> {
             "a shell with kubectl",
         )
     } else {
-        return Err("neither k9s nor kubectl is installed here; `pooldeck pool kubeconfig` prints what others need".to_owned());
+        return Err(
+            "neither k9s nor kubectl is in PATH; use `pooldeck pool kubeconfig` with other tools"
+                .to_owned(),
+        );
     };
     // The caller of the dashboard may hold the `io::stdout` lock.
     let mut out = terminal::open().map_err(|error| error.to_string())?;
     drop(writeln!(
         out,
-        "{tool} on pool {pool}; when it ends, the deck comes back"
+        "{tool} on pool {pool}; exit to return to the dashboard"
     ));
     let path = fetch_kubeconfig(pool, fetch)?;
     let status = command.env("KUBECONFIG", &path).status();
-    let status = status.map_err(|error| format!("{tool} cannot be started: {error}"))?;
+    let status = status.map_err(|error| format!("failed to start {tool}: {error}"))?;
     // A shell exits with the status of its last command, which is not an error here.
     if tool == "k9s" && !status.success() {
-        return Err(format!("k9s ended with a failure: {status}"));
+        return Err(format!("k9s failed: {status}"));
     }
     Ok(())
 }
 
 /// Writes the kubeconfig to a mode 0600 file, in `XDG_RUNTIME_DIR` (a tmpfs) if that is set.
 fn fetch_kubeconfig(pool: &PoolName, fetch: &[OsString]) -> Result<PathBuf, String> {
-    let failed = |error: io::Error| format!("the kubeconfig of {pool} was not fetched: {error}");
+    let failed = |error: io::Error| format!("failed to fetch the kubeconfig of {pool}: {error}");
     let [program, args @ ..] = fetch else {
-        return Err("there is nothing that fetches a kubeconfig".to_owned());
+        return Err("no kubeconfig command is configured".to_owned());
     };
     let output = Command::new(program)
         .args(args)

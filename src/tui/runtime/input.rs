@@ -43,7 +43,7 @@ impl InputThread {
         let input = Self::default();
         let gate = input.clone();
         thread::Builder::new()
-            .name("deck-input".to_owned())
+            .name("tui-input".to_owned())
             .spawn(move || {
                 let mut timeout = ACTIVE_POLL;
                 loop {

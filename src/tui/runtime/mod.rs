@@ -10,7 +10,6 @@ mod clipboard;
 mod enable_servers;
 mod external_tool;
 pub mod input;
-mod own;
 mod pacing;
 pub mod screen;
 pub mod signals;
@@ -36,7 +35,6 @@ use jiff::Timestamp;
 use self::{
     autostart::CaptainStarter,
     input::InputThread,
-    own::Own,
     pacing::{DisplayLag, FramePacer, RedrawCause},
     screen::TerminalScreen,
     store_watcher::WatcherRequest,
@@ -46,12 +44,16 @@ pub use self::{
     backend::{BufferedBackend, FrameBuffer},
     worker::PendingWrites,
 };
-use super::{Appearance, Effect, FleetStatus, Model, Msg, update, view};
+use super::{Appearance, Effect, Model, Msg, update, view};
 use crate::{
-    model::PoolName,
+    model::{
+        PoolName,
+        error::{Diagnostic, ErrorKind},
+    },
     plan::command::{PROGRAM, with_program},
-    status::time_zone,
+    status::{FleetStatus, time_zone},
     store::{Store, snapshot::Snapshot},
+    tui::config::UserConfig,
 };
 
 /// Time for SIGTSTP to stop every thread.
@@ -70,7 +72,8 @@ const MIN_WAIT: Duration = Duration::from_millis(1);
 pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()> {
     if !terminal::is_interactive() {
         return Err(eyre!(
-            "the deck needs a terminal\nhint: `pooldeck server list` and `pooldeck pool list` print the same without one"
+            Diagnostic::new(ErrorKind::Io, "the dashboard needs a terminal")
+                .with_hint("use `pooldeck pool list` or `pooldeck server list` instead")
         ));
     }
     // `NO_COLOR` is handled by the theme. crossterm 0.29 would emit a bare reset, which also clears
@@ -79,7 +82,7 @@ pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()>
     terminal::install_panic_hook();
     let status = FleetStatus::new(Snapshot::read_parallel(&*store)?, (options.now)());
     let app = thread::Builder::new()
-        .name("deck-ui".to_owned())
+        .name("tui-ui".to_owned())
         .spawn(move || {
             let mut app = App::open(store, options, status)?;
             let result = app.run();
@@ -92,7 +95,11 @@ pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()>
     terminal::restore();
     result.unwrap_or_else(|_| {
         Err(eyre!(
-            "the deck ended by a fault of its own\nhint: what runs goes on; open it again"
+            Diagnostic::new(
+                ErrorKind::Internal,
+                "internal error: the dashboard panicked"
+            )
+            .with_hint("runs are not affected; start the dashboard again")
         ))
     })
 }
@@ -125,7 +132,7 @@ impl App {
     ) -> Result<Self> {
         let (sender, events) = channel();
         let screen = TerminalScreen::open(sender.clone())?;
-        let (model, own) = options.initial_model(status, screen.rows());
+        let model = options.initial_model(status, screen.rows());
         let pending = PendingWrites::default();
         let worker = Worker::start(
             Arc::clone(&store),
@@ -155,8 +162,7 @@ impl App {
         app.repaint()?;
         terminal::restore_on_kill();
         app.input = InputThread::start(sender.clone())?;
-        app.watcher =
-            store_watcher::start(store, options.now, options.read_only, own, sender.clone())?;
+        app.watcher = store_watcher::start(store, options.now, options.read_only, sender.clone())?;
         app.starter = options
             .autostart
             .take()
@@ -275,10 +281,9 @@ impl App {
     }
 
     /// Performs an effect and returns whether to quit.
-    pub(crate) fn perform(&mut self, effect: &Effect) -> Result<bool> {
+    fn perform(&mut self, effect: &Effect) -> Result<bool> {
         match effect {
             Effect::Quit => return Ok(true),
-            Effect::Reload => drop(self.watcher.send(WatcherRequest::Reload)),
             Effect::Repaint => {
                 self.screen.clear()?;
                 self.pacer.request(RedrawCause::Input);
@@ -347,12 +352,12 @@ impl App {
 
     fn launch_tool(&mut self, pool: &PoolName) -> Result<()> {
         if self.kubeconfig.is_empty() {
-            self.show_error("a simulated pool has no API that k9s could speak to");
+            self.show_error("k9s is not available for simulated pools");
         } else if self.input.pause() {
             terminal::restore();
             external_tool::start(pool.clone(), self.kubeconfig.clone(), self.sender.clone())?;
         } else {
-            self.show_error("the terminal cannot be handed over now");
+            self.show_error("failed to release the terminal; try again");
         }
         Ok(())
     }
@@ -366,7 +371,7 @@ impl App {
     }
 
     /// Reclaims the terminal after a suspend or an external tool.
-    pub(crate) fn reclaim_terminal(&mut self) -> Result<()> {
+    fn reclaim_terminal(&mut self) -> Result<()> {
         terminal::acquire()?;
         if self.model.mouse {
             self.screen.write(terminal::MOUSE)?;
@@ -375,7 +380,7 @@ impl App {
     }
 
     /// Redraws everything, assuming nothing about the terminal's state.
-    pub(crate) fn repaint(&mut self) -> Result<()> {
+    fn repaint(&mut self) -> Result<()> {
         self.screen.reset()?;
         self.pacer.request(RedrawCause::Input);
         if self.screen.is_busy() {
@@ -385,7 +390,7 @@ impl App {
     }
 
     /// Draws a frame if one is due and the terminal is free.
-    pub(crate) fn draw(&mut self) -> Result<()> {
+    fn draw(&mut self) -> Result<()> {
         if external_tool::is_running() {
             return Ok(());
         }
@@ -402,7 +407,7 @@ impl App {
 
     /// Tells the model when the display lags, so that a key cannot confirm something not yet
     /// visible.
-    pub(crate) fn check_lag(&mut self) {
+    fn check_lag(&mut self) {
         if self
             .lag
             .skipped(self.pacer.since_last_frame(Instant::now()))
@@ -411,7 +416,7 @@ impl App {
         }
     }
 
-    pub(crate) fn draw_now(&mut self) -> Result<()> {
+    fn draw_now(&mut self) -> Result<()> {
         let mut end = None;
         self.screen
             .draw_now(|frame| end = view(&self.model, frame))?;
@@ -484,7 +489,7 @@ impl DashboardOptions {
     }
 
     /// Builds the initial model for a terminal of `rows` rows.
-    pub(crate) fn initial_model(&self, status: FleetStatus, rows: u16) -> (Model, Own) {
+    fn initial_model(&self, status: FleetStatus, rows: u16) -> Model {
         let (now, zone) = ((self.now)(), time_zone::local());
         let mut model = Model::new(Arc::new(status), now, zone, self.read_only, self.appearance);
         model.rows = rows;
@@ -492,14 +497,10 @@ impl DashboardOptions {
         model.slow = self.slow_link;
         model.autostarted = self.autostart.is_some().then_some(now);
         let environment = |name: &str| std::env::var(name).ok();
-        let mut own = Own::new(self.appearance, self.theme.as_deref(), environment);
-        let config = own.read();
-        let silent = config.errors.is_empty();
+        let config = UserConfig::load(self.appearance.theme, self.theme.as_deref(), environment);
+        model.notice.clone_from(&self.greeting);
         drop(update(&mut model, Msg::Config(Box::new(config))));
-        if silent {
-            model.notice.clone_from(&self.greeting);
-        }
-        (model, own)
+        model
     }
 }
 

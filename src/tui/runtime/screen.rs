@@ -152,7 +152,7 @@ impl FrameWriter {
         let busy = Arc::new(AtomicBool::new(false));
         let idle = Arc::clone(&busy);
         thread::Builder::new()
-            .name("deck-tty".to_owned())
+            .name("tui-tty".to_owned())
             .spawn(move || {
                 for frame in queue {
                     let start = Instant::now();

@@ -54,11 +54,11 @@ pub fn start<M: Send + 'static>(
     };
     let pending_on_hangup = pending.clone();
     thread::Builder::new()
-        .name("deck-signals".to_owned())
+        .name("tui-signals".to_owned())
         .spawn(move || runtime.block_on(wait(fatal, others, &events, &pending)))?;
     // SIGHUP is not always delivered (a lost tmux pane, for example), but POLLHUP is.
     thread::Builder::new()
-        .name("deck-hangup".to_owned())
+        .name("tui-hangup".to_owned())
         .spawn(move || {
             let input = std::io::stdin();
             loop {

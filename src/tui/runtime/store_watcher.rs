@@ -13,17 +13,18 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::{UiEvent, own::Own};
+use super::UiEvent;
 use crate::{
     model::RunId,
     plan::StepId,
     run::Run,
+    status::FleetStatus,
     store::{
-        Store, StoreError, record,
-        record::{OutputLine, seen_key},
+        Store, StoreError,
+        record::{self, OutputLine, seen_key},
         snapshot::SnapshotReader,
     },
-    tui::{FleetStatus, Msg},
+    tui::Msg,
 };
 
 /// A read takes about 5 ms on a slow machine, and many dashboards may stay open for days.
@@ -46,7 +47,6 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 pub enum WatcherRequest {
     /// Also read this step's output.
     Follow(Option<(RunId, StepId)>),
-    Reload,
     /// Poll quickly for ten seconds, because a command result is expected.
     PollFast,
 }
@@ -56,7 +56,6 @@ pub fn start(
     store: Arc<dyn Store>,
     now: fn() -> Timestamp,
     read_only: bool,
-    own: Own,
     events: Sender<UiEvent>,
 ) -> std::io::Result<Sender<WatcherRequest>> {
     let (sender, requests) = channel();
@@ -72,10 +71,9 @@ pub fn start(
         fast_until: None,
         follow: None,
         lines: None,
-        own,
     };
     thread::Builder::new()
-        .name("deck-store".to_owned())
+        .name("tui-store".to_owned())
         .spawn(move || watcher.run(&requests, read_only))?;
     Ok(sender)
 }
@@ -93,7 +91,6 @@ struct StoreWatcher {
     fast_until: Option<Instant>,
     follow: Option<(RunId, StepId)>,
     lines: Option<(RunId, StepId, Vec<OutputLine>)>,
-    own: Own,
 }
 
 impl StoreWatcher {
@@ -105,15 +102,11 @@ impl StoreWatcher {
                     self.follow = step;
                     self.follow_lines();
                 }
-                Ok(WatcherRequest::Reload) => self.like(),
                 Ok(WatcherRequest::PollFast) => {
                     self.fast_until = Some(Instant::now() + 10 * RUN_INTERVAL)
                 }
                 Err(RecvTimeoutError::Timeout) => self.poll(),
                 Err(RecvTimeoutError::Disconnected) => break,
-            }
-            if self.own.changed() {
-                self.like();
             }
             if !read_only && last_heartbeat.is_none_or(|at| at.elapsed() > HEARTBEAT_INTERVAL) {
                 last_heartbeat = Some(Instant::now());
@@ -199,11 +192,6 @@ impl StoreWatcher {
             none => none.insert(SnapshotReader::new(&*self.store)?),
         };
         Ok(FleetStatus::new(reader.snapshot().clone(), (self.now)()))
-    }
-
-    fn like(&mut self) {
-        let taste = self.own.read();
-        self.send(Msg::Config(Box::new(taste)));
     }
 
     fn follow_lines(&mut self) {

@@ -24,7 +24,7 @@ pub const NO_MOUSE: &[u8] = b"\x1b[?1006l\x1b[?1000l";
 /// Resets every mode that may be on, including an interrupted synchronized update.
 const LEAVE: &str = "\x1b[?2026l\x1b[0m\x1b[?1006l\x1b[?1000l\x1b[?2004l\x1b[?25h\x1b[?1049l";
 /// A panic in one of these threads ends the UI.
-pub const UI_THREADS: [&str; 4] = ["deck-ui", "deck-tty", "deck-input", "wall-ui"];
+pub const UI_THREADS: [&str; 4] = ["tui-ui", "tui-tty", "tui-input", "wall-ui"];
 
 static ACQUIRED: AtomicBool = AtomicBool::new(false);
 

@@ -19,12 +19,13 @@ use crate::{
     inventory::enable::generate,
     model::ServerName,
     plan::{Request, Site, plan},
+    status::FleetStatus,
     store::{
         Store, StoreError,
         record::{Command, ControllerStatus},
     },
     tui::{
-        FleetStatus, Msg,
+        Msg,
         effect::{ConfirmedCommand, ConfirmedFragment},
     },
 };
@@ -86,7 +87,7 @@ impl Worker {
         let (work, queue) = channel();
         let done = pending.clone();
         thread::Builder::new()
-            .name("deck-work".to_owned())
+            .name("tui-work".to_owned())
             .spawn(move || {
                 for work in queue {
                     let msg = match work {
@@ -103,11 +104,11 @@ impl Worker {
                             Msg::Submitted(result)
                         }
                         WorkerJob::Withdraw(key) => {
-                            let back = catch_panic(|| {
+                            let withdrawn = catch_panic(|| {
                                 Command::withdraw(&*store, &key).map_err(|error| error.to_string())
                             });
                             done.add(-1);
-                            Msg::Withdrawn(back)
+                            Msg::Withdrawn(withdrawn)
                         }
                         WorkerJob::Compose(path, names) => {
                             let lines = catch_panic(|| {
@@ -118,9 +119,12 @@ impl Worker {
                             Msg::Composed(names, lines)
                         }
                         WorkerJob::Write(path, fragment) => {
-                            let done_so = catch_panic(|| enable_servers::write(&path, &fragment));
+                            let written = catch_panic(|| {
+                                enable_servers::write(&path, &fragment)
+                                    .map_err(|error| error.to_string())
+                            });
                             done.add(-1);
-                            Msg::Written(done_so.map(Box::new))
+                            Msg::Written(written.map(Box::new))
                         }
                     };
                     if events.send(UiEvent::Msg(msg)).is_err() {
@@ -148,7 +152,7 @@ impl Worker {
 /// Turns a panic into an error, so that later jobs still run.
 fn catch_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        Err("a fault in pooldeck ended this; nothing is known to be asked\nhint: look at the runs before you ask again".to_owned())
+        Err("internal error: the task panicked; check the run list before retrying".to_owned())
     })
 }
 

@@ -2,8 +2,7 @@
 
 use ratatui::text::{Line, Span};
 
-use super::text;
-use crate::{model::BackupStatus, tui::model::Model};
+use crate::{model::BackupStatus, status::format, tui::model::Model};
 
 /// Every pool and its age, as many as `width` has room for; how many more there are is said.
 pub fn line(model: &Model, width: u16) -> Line<'static> {
@@ -31,7 +30,7 @@ pub fn age(model: &Model, backup: &BackupStatus) -> String {
     match backup {
         BackupStatus::Unknown => "-".to_owned(),
         BackupStatus::Never { .. } => "never".to_owned(),
-        BackupStatus::Taken { at, .. } => text::age(model.now.duration_since(*at)),
+        BackupStatus::Taken { at, .. } => format::age(model.now.duration_since(*at)),
     }
 }
 
@@ -41,8 +40,8 @@ pub fn words(model: &Model, backup: &BackupStatus) -> String {
     match backup {
         BackupStatus::Taken { size, sha256, .. } => format!(
             "{age} ago, {} MB, SHA-256 {}",
-            text::amount(*size, 1_000_000),
-            text::cut(sha256, 13)
+            format::amount(*size, 1_000_000),
+            format::cut(sha256, 13)
         ),
         BackupStatus::Unknown | BackupStatus::Never { .. } => age,
     }

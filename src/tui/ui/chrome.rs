@@ -6,12 +6,11 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{table::put, text};
+use super::table::put;
 use crate::{
-    status::Health,
+    status::{Health, format},
     tui::{
-        keymap,
-        keymap::UiCommand,
+        keymap::{self, UiCommand},
         model::{Model, Screen},
         update::done,
     },
@@ -49,9 +48,9 @@ fn place(model: &Model) -> String {
         Screen::Preview(_) => "Preview".to_owned(),
         Screen::Menu(_) | Screen::Question(_) => "Actions".to_owned(),
         Screen::Palette(_) => "Find".to_owned(),
-        Screen::Offer => "Offer".to_owned(),
-        Screen::ToDo(_) => "Offer › to do".to_owned(),
-        Screen::Lines(_) => "Offer › lines".to_owned(),
+        Screen::Offer => "Enable".to_owned(),
+        Screen::ToDo(_) => "Enable › to do".to_owned(),
+        Screen::Lines(_) => "Enable › lines".to_owned(),
     }
 }
 
@@ -64,12 +63,12 @@ fn counts(model: &Model) -> String {
         }
         Screen::Pools | Screen::Servers => {
             let offered = model.status.enabled;
-            format!("{offered} of {all} offered")
+            format!("{offered} of {all} enabled")
         }
         Screen::Offer if model.status.enabled == 0 && model.status.pools.is_empty() => {
-            "nothing is touched yet".to_owned()
+            "no servers enabled yet".to_owned()
         }
-        Screen::Offer => format!("{} of {all} offered", model.status.enabled),
+        Screen::Offer => format!("{} of {all} enabled", model.status.enabled),
         _ => String::new(),
     }
 }
@@ -84,7 +83,7 @@ pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
     let (width, place) = (usize::from(area.width), place(model));
     let least = badge.len() + place.chars().count() + 1;
     let mut right = captain(model, "");
-    for more in ["not current ", "nothing below is current "] {
+    for more in ["stale ", "the data below is stale "] {
         let longer = captain(model, more);
         if longer.width() + least <= width {
             right = longer;
@@ -93,7 +92,7 @@ pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
     let room = width.saturating_sub(right.width()).max(badge.len());
     let mut left = vec![Span::styled(badge, look.warn())];
     let name = model.status.snapshot.inventory.name().unwrap_or("pooldeck");
-    let name = format!("{} › ", text::short(name, 16));
+    let name = format!("{} › ", format::short(name, 16));
     if name.chars().count() + least <= room {
         left.push(Span::styled(name, look.dim()));
     }
@@ -117,7 +116,7 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
     let clock = if model.slow {
         "slow link".to_owned()
     } else {
-        text::clock(model.now, &model.zone)
+        format::clock(model.now, &model.zone)
     };
     let said = |what: &str, style| {
         let colon = if means.is_empty() { "" } else { ":" };
@@ -126,10 +125,10 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
     };
     let alarm = |what: &str| said(what, look.alarm());
     if model.trouble.is_some() {
-        return alarm("STORE NOT READ");
+        return alarm("STORE READ ERROR");
     }
     if model.unsaid.is_some() {
-        return alarm("STORE NOT WRITTEN");
+        return alarm("STORE WRITE ERROR");
     }
     if model.is_summoning() {
         return said("starting a captain", look.warn());
@@ -145,7 +144,7 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
             Span::raw(format!("  {clock}")),
         ]),
         (Some(Some(since)), _) => {
-            let since = text::moment(since, model.now, &model.zone);
+            let since = format::moment(since, model.now, &model.zone);
             alarm(&format!("NO CAPTAIN since {since}"))
         }
         _ => alarm("NO CAPTAIN yet"),
@@ -157,7 +156,7 @@ fn oldest(model: &Model) -> String {
     let Some(at) = model.status.oldest else {
         return String::new();
     };
-    match text::staleness(Some(at), model.now) {
+    match format::staleness(Some(at), model.now) {
         fresh if fresh.is_empty() => fresh,
         age => format!("  oldest {age}"),
     }
@@ -170,17 +169,17 @@ const NOTICE: usize = 4;
 fn notice(model: &Model, width: u16) -> Vec<String> {
     let back = done(model).filter(|it| it.is_said).map(|_| {
         let key = model.keys.word(UiCommand::TakeBack);
-        format!("   {key} takes it back")
+        format!("   {key} to undo")
     });
     let back = back.unwrap_or_default();
     let words = model.notice.iter().map(|words| format!("{words}{back}"));
     let mut lines: Vec<String> = words
-        .flat_map(|words| text::wrap(&words, width.into()))
+        .flat_map(|words| format::wrap(&words, width.into()))
         .collect();
     if lines.len() > NOTICE {
         lines.truncate(NOTICE);
         let last = format!("{} …", lines[NOTICE - 1]);
-        lines[NOTICE - 1] = text::cut(&last, width.into());
+        lines[NOTICE - 1] = format::cut(&last, width.into());
     }
     lines
 }
@@ -210,7 +209,7 @@ pub fn footer(model: &Model, frame: &mut Frame, area: Rect) {
 /// `12 of 118 (filter: web)`: nobody must take a part of a list for all of it.
 fn filtered(model: &Model) -> Option<String> {
     let (shown, all) = model.let_through()?;
-    let text = text::cut(model.filter(), 20);
+    let text = format::cut(model.filter(), 20);
     Some(format!("{shown} of {all} (filter: {text})"))
 }
 
@@ -224,8 +223,8 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
     let of_place: Vec<(String, &str)> = keymap::footer(&model.keys, model.place()).collect();
     match model.screen() {
         Screen::Menu(menu) if menu.armed => keys(&[
-            (word(UiCommand::Agree), "does it now"),
-            (word(UiCommand::Back), "keeps things as they are"),
+            (word(UiCommand::Agree), "applies it"),
+            (word(UiCommand::Back), "cancels"),
         ]),
         Screen::Question(it) if it.is_first_of_two() && it.field().is_none() => keys(&[
             (word(UiCommand::Open), "preview"),
@@ -235,7 +234,7 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
         Screen::Preview(it) if it.is_in_field() => keys(&[
             (word(UiCommand::Confirm), "confirm"),
             (word(UiCommand::PageDown), "page"),
-            (word(UiCommand::Next), "to the other keys"),
+            (word(UiCommand::Next), "leave the field"),
             (word(UiCommand::Back), "back"),
         ]),
         Screen::Preview(it) if !it.has_drains() => {

@@ -5,9 +5,9 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::text;
 use crate::{
     plan::{Confirmation, Plan, command::with_program},
+    status::format,
     store::record::COMMAND_TTL,
     tui::{
         keymap::UiCommand,
@@ -22,14 +22,14 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
     let mut lines = vec![Line::default()];
     let command = with_program(&model.program, &plan.command_line());
     lines.extend(
-        text::wrap(&command, width)
+        format::wrap(&command, width)
             .into_iter()
             .map(|line| Line::styled(line, look.dim())),
     );
     lines.push(Line::default());
     if !preview.stale.is_empty() {
         let text = format!("CHANGED since this preview: {}", preview.stale.join("; "));
-        let wrapped = text::wrap(&text, width);
+        let wrapped = format::wrap(&text, width);
         lines.extend(
             wrapped
                 .into_iter()
@@ -61,17 +61,17 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
 
 /// What was asked and has no answer yet.
 pub(super) fn asked(model: &Model, waiting: &PendingCommand) -> String {
-    let took = text::elapsed(model.now.duration_since(waiting.since));
-    format!("asked the captain, {took}: {}", void())
+    let took = format::elapsed(model.now.duration_since(waiting.since));
+    format!("submitted, {took}: {}", void())
 }
 
 /// What becomes of a question without a captain.
 pub(super) fn nobody_takes_it() -> String {
-    format!("no captain: nobody would take it, and it is {}", void())
+    format!("no captain is running; the command {}", void())
 }
 
 fn void() -> String {
-    format!("void after {} s", COMMAND_TTL.as_secs())
+    format!("expires after {} s", COMMAND_TTL.as_secs())
 }
 
 fn confirm(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
@@ -99,7 +99,7 @@ fn confirm(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<L
             } else {
                 ("", Style::new(), format!("   {next} goes to the field"))
             };
-            let reason = text::wrap(reason, width).into_iter();
+            let reason = format::wrap(reason, width).into_iter();
             let mut lines: Vec<_> = reason.map(|line| Line::styled(line, look.warn())).collect();
             lines.push(Line::from(vec![
                 cancel,

@@ -7,12 +7,9 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{
-    table::{Cells, Column, TableView, position, row},
-    text,
-};
+use super::table::{Cells, Column, TableView, position, row};
 use crate::{
-    status::{OnboardingRow, Readiness},
+    status::{OnboardingRow, Readiness, format},
     tui::{enable::FragmentPreview, list::window, model::Model},
 };
 
@@ -23,7 +20,7 @@ fn columns(longest: u16) -> [Column; 6] {
         Column::number("GiB", 4, 2),
         Column::text("SSH", 14, 0),
         Column::text("SUDO", 7, 1),
-        Column::text("FOUND ON IT", 16, 0).growing(150),
+        Column::text("FINDINGS", 16, 0).growing(150),
     ]
 }
 
@@ -31,7 +28,7 @@ fn columns(longest: u16) -> [Column; 6] {
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let (look, offer) = (model.appearance, &model.offer);
     let names = &offer.names;
-    let servers = text::count(offer.rows.len(), "server");
+    let servers = format::count(offer.rows.len(), "server");
     let question = Line::styled(
         format!("Which of your {servers} may pooldeck use?"),
         look.bold(),
@@ -87,7 +84,7 @@ fn cells(model: &Model, it: &OnboardingRow) -> Cells {
         (format!("{mark} {}", it.name), style),
         (size.map_or_else(unknown, |it| it.cores.to_string()), style),
         (
-            size.map_or_else(unknown, |it| text::amount(it.memory.0, 1 << 30)),
+            size.map_or_else(unknown, |it| format::amount(it.memory.0, 1 << 30)),
             style,
         ),
         (it.ssh.to_owned(), style),
@@ -106,16 +103,16 @@ fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
     };
     let apart = [
         part(Readiness::Ready, "free"),
-        part(Readiness::Enabled, "offered already"),
+        part(Readiness::Enabled, "already enabled"),
         part(Readiness::InUse, "in use"),
-        part(Readiness::Foreign, "not ours"),
-        part(Readiness::Ineligible, "unfit"),
+        part(Readiness::Foreign, "foreign"),
+        part(Readiness::Ineligible, "ineligible"),
     ];
     let apart: Vec<String> = apart.into_iter().flatten().collect();
     let todo = [
         part(Readiness::UntrustedHostKey, "host key"),
         part(Readiness::NeedsSudo, "sudo"),
-        part(Readiness::NotProbed, "not seen"),
+        part(Readiness::NotProbed, "not probed"),
     ];
     let todo: Vec<String> = todo.into_iter().flatten().collect();
     let all = offer
@@ -127,7 +124,7 @@ fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
         "{} ticked: {}, {} GiB",
         offer.ticked.len(),
         hw.cpus(),
-        text::amount(hw.memory.0, 1 << 30)
+        format::amount(hw.memory.0, 1 << 30)
     );
     let apart = apart.join("   ");
     let room = ticked.chars().count() + 3 + apart.chars().count() <= width;
@@ -154,30 +151,32 @@ pub fn lines(model: &Model, draft: &FragmentPreview, frame: &mut Frame, area: Re
     let width = usize::from(area.width);
     let mut said = Vec::new();
     let mut say = |text: &str, style: Style| {
-        let lines = text.lines().flat_map(|line| text::wrap(line, width));
+        let lines = text.lines().flat_map(|line| format::wrap(line, width));
         said.extend(lines.map(|line| Line::styled(line, style)));
     };
     match &draft.lines {
-        None => say("The inventory is read once more …", look.dim()),
+        None => say("Reading the inventory …", look.dim()),
         Some(Err(reason)) => say(reason, look.warn()),
         Some(Ok(lines)) => {
             let file = lines.file.display();
             let what = match (draft.written, &lines.previous) {
                 (true, _) => format!("Written to {file}:"),
-                (false, Some(_)) => format!("{file} would be written anew, with these lines:"),
-                (false, None) => format!("{file} would be a new file of these lines:"),
+                (false, Some(_)) => format!("{file} will be replaced with:"),
+                (false, None) => format!("{file} will be created with:"),
             };
             say(&what, look.bold());
             if let Some(edited) = &lines.edited_file {
                 say(
-                    &format!("{} was edited and is left alone.", edited.display()),
+                    &format!(
+                        "{} was edited manually and is not changed.",
+                        edited.display()
+                    ),
                     look.warn(),
                 );
             }
             if let Some(single) = &lines.single_file {
                 let single = format!(
-                    "Your inventory is the one file {}: this one beside it is not read. Add the `pooldeck_use: true` of each \
-                     server where it stands there, or name the folder with `--inventory`.",
+                    "The inventory is the single file {}, so the new file is not read. Set `pooldeck_use: true` on each server there, or pass the directory to `--inventory`.",
                     single.display()
                 );
                 say(&single, look.warn());

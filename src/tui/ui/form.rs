@@ -10,10 +10,10 @@ use ratatui::{
 use super::{
     Appearance, form_notes, form_rows,
     table::{TableView, position, row},
-    text,
 };
 use crate::{
     model::{Capacity, ServerName},
+    status::format,
     tui::{
         form::{Form, FormFocus},
         list::window,
@@ -84,7 +84,7 @@ fn title(model: &Model, form: &Form) -> Line<'static> {
         }
     };
     spans.push(Span::styled(
-        format!("   {}", text::spares(&model.status)),
+        format!("   {}", format::spares(&model.status)),
         look.dim(),
     ));
     Line::from(spans)
@@ -130,7 +130,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
     let (look, status) = (model.appearance, &model.status);
     let (now, asked) = (form.now(status), form.asked(status));
     let sum = form.would_be(status);
-    let gib = |capacity: Capacity| text::amount(capacity.memory.0, 1 << 30);
+    let gib = |capacity: Capacity| format::amount(capacity.memory.0, 1 << 30);
     let (any_cores, any_memory) = form.any(status);
     // A new pool that was asked for one of the two wants nothing of the other.
     let follows = |any: bool, number: String| match (any, &*number) {
@@ -169,16 +169,16 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
                 (false, _) => String::new(),
                 (true, None) => "   any".to_owned(),
                 (true, Some(_)) if asked < now => "   shrinks too".to_owned(),
-                (true, Some(_)) => "   as now".to_owned(),
+                (true, Some(_)) => "   unchanged".to_owned(),
             };
             // Less than half a unit is no overshoot: what is typed is whole. Counted as the numbers beside it are shown.
             let whole = |it: u64| (it + unit / 2) / unit * unit;
             let over = whole(would).saturating_sub(whole(asked));
             if would < asked {
-                let short = text::amount(asked - would, unit);
+                let short = format::amount(asked - would, unit);
                 Span::styled(format!("   {short} short{from}"), look.warn())
             } else if asked > 0 && over * 2 >= unit {
-                let over = text::amount(over, unit);
+                let over = format::amount(over, unit);
                 Span::styled(format!("   {over} over{from}"), look.dim())
             } else {
                 Span::styled(from, look.dim())
@@ -187,7 +187,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
     [
         Line::styled(
             format!(
-                "  {:<14}{:>6}       asked    would be   (hardware)",
+                "  {:<14}{:>6}     desired      result   (hardware)",
                 "", "now"
             ),
             look.dim(),
@@ -250,7 +250,7 @@ fn moves(model: &Model, form: &Form, width: u16) -> String {
             format!(
                 ": {}, {} GiB",
                 sum.cpus(),
-                text::amount(sum.memory.0, 1 << 30)
+                format::amount(sum.memory.0, 1 << 30)
             )
         } else {
             String::new()
@@ -259,8 +259,8 @@ fn moves(model: &Model, form: &Form, width: u16) -> String {
     };
     let said = |how: (usize, bool), between: &str| {
         let parts = [
-            part(&come, "comes", "come", how),
-            part(&go, "goes", "go", how),
+            part(&come, "joins", "join", how),
+            part(&go, "leaves", "leave", how),
         ];
         parts
             .into_iter()
@@ -270,6 +270,6 @@ fn moves(model: &Model, form: &Form, width: u16) -> String {
     };
     let whole = [usize::MAX, 3].map(|most| said((most, true), "; "));
     let fits = |line: &String| line.chars().count() <= room;
-    let few = || text::cut(&said((3, false), ", "), room);
+    let few = || format::cut(&said((3, false), ", "), room);
     whole.into_iter().find(fits).unwrap_or_else(few)
 }

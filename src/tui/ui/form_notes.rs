@@ -2,9 +2,9 @@
 
 use ratatui::text::{Line, Span};
 
-use super::text;
 use crate::{
     model::{Bytes, Capacity, ServerName},
+    status::format,
     tui::{
         form::{Form, PlanAttempt},
         model::Model,
@@ -19,19 +19,19 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let mut notes = Vec::new();
     let mut warn = |words: &str| {
-        let lines = words.lines().flat_map(|line| text::wrap(line, width));
+        let lines = words.lines().flat_map(|line| format::wrap(line, width));
         notes.extend(lines.map(|line| Line::styled(line, look.warn())));
     };
     if let (Some(run), Some(pool)) = (form.in_the_way(&model.status), &form.pool) {
         warn(&format!(
-            "run {run} is at work on {pool}: no other size before it ends; Enter shows it"
+            "run {run} is changing {pool} and must finish first; Enter shows it"
         ));
     }
     match &form.thought {
         _ if form.by_hand => notes.push(Line::from(vec![
-            Span::raw("ticked by hand: the numbers do not count   "),
+            Span::raw("manual selection: the sizes are ignored   "),
             Span::styled("=", look.bold()),
-            Span::raw(" goes back to them"),
+            Span::raw(" uses them again"),
         ])),
         // The run that is at work there is named already.
         PlanAttempt::Refused(_) if form.in_the_way(&model.status).is_some() => (),
@@ -111,12 +111,12 @@ fn survives(model: &Model, form: &Form) -> Option<String> {
     let short_cpus = cpus.value.saturating_sub(left(|it| it.0));
     let short_memory = memory.value.saturating_sub(left(|it| it.1));
     Some(match (short_cpus, short_memory) {
-        _ if all.len() == 1 => "without its only worker nothing runs".to_owned(),
+        _ if all.len() == 1 => "a single worker has no redundancy".to_owned(),
         (0, 0) => "survives the loss of its largest".to_owned(),
         (0, bytes) => format!("without its largest {} short", Bytes(bytes)),
         (cpus, _) => format!(
             "without its largest {} short",
-            text::count_formatted(&text::amount(cpus, 1000), "CPU")
+            format::count_formatted(&format::amount(cpus, 1000), "CPU")
         ),
     })
 }

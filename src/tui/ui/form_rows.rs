@@ -2,13 +2,10 @@
 
 use ratatui::style::Style;
 
-use super::{
-    table::{Cells, Column},
-    text,
-};
+use super::table::{Cells, Column};
 use crate::{
     model::{Role, ServerName},
-    status::{Health, ServerRow},
+    status::{Health, ServerRow, format},
     tui::{
         form::{Form, PlanAttempt},
         model::Model,
@@ -62,7 +59,7 @@ pub fn cells(model: &Model, form: &Form, name: &ServerName) -> Cells {
         ),
         (size.map_or_else(unknown, |it| it.cores.to_string()), style),
         (
-            size.map_or_else(unknown, |it| text::amount(it.memory.0, 1 << 30)),
+            size.map_or_else(unknown, |it| format::amount(it.memory.0, 1 << 30)),
             style,
         ),
         (server.zone.clone().unwrap_or_default(), style),
@@ -102,10 +99,10 @@ fn why(form: &Form, server: &ServerRow, member: bool) -> String {
     let ticked = form.ticked.contains(&server.name);
     match (member, ticked) {
         // Who is left alone, or not well, stays for now, and is no help to the pool.
-        (true, true) if server.health != Health::Ok => server.condition.clone(),
+        (true, true) if server.health != Health::Ok => server.condition.to_string(),
         (true, true) => String::new(),
         (true, false) => "leaves the pool".to_owned(),
-        (false, true) => "joins by hand".to_owned(),
+        (false, true) => "added manually".to_owned(),
         (false, false) if server.is_spare() => String::new(),
         (false, false) => server.state.to_string(),
     }

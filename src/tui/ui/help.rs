@@ -6,9 +6,8 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::text;
 use crate::{
-    status::Health,
+    status::{Health, format},
     tui::{
         keymap::{KeyContext, UiCommand},
         model::Model,
@@ -43,7 +42,7 @@ pub fn draw(
             Span::styled(format!("{:<KEYS$}", keys.join("  ")), look.bold()),
             Span::raw(format!("{:<NAME$}", entry.name)),
         ];
-        for text in text::wrap(entry.help, room) {
+        for text in format::wrap(entry.help, room) {
             left.push(Span::styled(text, look.dim()));
             said.push(Line::from(left));
             left = vec![Span::raw(" ".repeat(KEYS + NAME))];
@@ -61,7 +60,7 @@ pub fn draw(
         (Health::Down, "down"),
         (Health::Unknown, "unknown"),
         (Health::Maintenance, "paused"),
-        (Health::Unavailable, "leftovers, in use, not ours"),
+        (Health::Unavailable, "unavailable"),
     ];
     // Two lines, so that the narrowest screen shows them whole.
     for lights in lights.chunks(4) {
@@ -74,27 +73,27 @@ pub fn draw(
         said.push(legend.collect());
     }
     for text in [
-        "used   burning now on the nodes that max counts; of CPUs the load average, at most the server's CPUs",
-        "req    promised to pods by their requests",
-        "max    what pods may have: allocatable of the nodes that take pods",
-        "hw     hardware of the workers",
-        "-      not known",
-        "41?    at least 41: a part of it is not known",
-        "8!     memory is tight: 85 % of max in use, or 90 % of it promised",
+        "used   usage on schedulable nodes; for CPUs, the load average capped at the core count",
+        "req    sum of pod requests",
+        "max    allocatable resources of schedulable nodes",
+        "hw     hardware capacity of the workers",
+        "-      unknown",
+        "41?    at least 41: some servers did not report",
+        "8!     memory is tight: 85% of allocatable used, or 90% requested",
     ] {
-        said.extend(text::wrap(text, width).into_iter().map(Line::raw));
+        said.extend(format::wrap(text, width).into_iter().map(Line::raw));
     }
     said.push(Line::default());
     let word = |command| model.keys.word(command);
     let rule = format!(
-        "Nothing changes the world but {} and {}, and both show first what would happen. {} writes a file beside the inventory, once you have read its lines.",
+        "Only {} and {} change the fleet, and both ask for confirmation. {} adds an inventory file after showing its content.",
         word(UiCommand::Actions),
         word(UiCommand::Resize),
         word(UiCommand::Offer),
     );
-    said.extend(text::wrap(&rule, width).into_iter().map(Line::raw));
-    for mistake in &model.mistakes {
-        let lines = mistake.lines().flat_map(|line| text::wrap(line, width));
+    said.extend(format::wrap(&rule, width).into_iter().map(Line::raw));
+    for error in model.config_errors.iter().map(ToString::to_string) {
+        let lines = error.lines().flat_map(|line| format::wrap(line, width));
         said.push(Line::default());
         said.extend(lines.map(|line| Line::styled(line, look.warn())));
     }

@@ -2,12 +2,9 @@
 
 use ratatui::{Frame, layout::Rect, style::Style, text::Line};
 
-use super::{
-    table::{Cells, Column, TableView, row},
-    text,
-};
+use super::table::{Cells, Column, TableView, row};
 use crate::{
-    status::{Health, HistoryEntry, HistoryKey},
+    status::{Health, HistoryEntry, HistoryKey, format},
     tui::{list::window, model::Model},
 };
 
@@ -28,8 +25,8 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let acts = model.acts();
     if acts.is_empty() {
-        let none = "Nothing was done yet: what people confirm and how it ended stands here.";
-        for (y, line) in (0..).zip(text::wrap(none, area.width.into())) {
+        let none = "No history yet.";
+        for (y, line) in (0..).zip(format::wrap(none, area.width.into())) {
             row(
                 frame.buffer_mut(),
                 area,
@@ -70,7 +67,7 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
         .iter()
         .find(|act| Some(&act.key) == selected);
     let Some(act) = act else { return Vec::new() };
-    let when = text::moment(act.at, model.now, &model.zone);
+    let when = format::moment(act.at, model.now, &model.zone);
     // The confirmation is the only act of a run that names its plan.
     let of = match (&act.key, &act.plan) {
         (HistoryKey::Run(run, 0), Some(plan)) => format!(" (run {run}, plan {plan})"),
@@ -79,7 +76,7 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     };
     let said = format!("{when}  {}  {}{of}", act.by, act.description);
     let rule = Line::styled("─".repeat(width), model.appearance.dim());
-    let wrapped = text::wrap(&said, width).into_iter().map(Line::raw);
+    let wrapped = format::wrap(&said, width).into_iter().map(Line::raw);
     [rule].into_iter().chain(wrapped).collect()
 }
 
@@ -97,7 +94,7 @@ fn cells(model: &Model, act: &HistoryEntry) -> Cells {
         format!("{symbol} ")
     });
     vec![
-        (text::moment(act.at, model.now, &model.zone), Style::new()),
+        (format::moment(act.at, model.now, &model.zone), Style::new()),
         (
             act.key.run().map(|run| run.to_string()).unwrap_or_default(),
             look.dim(),

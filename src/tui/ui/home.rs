@@ -10,10 +10,9 @@ use ratatui::{
 use super::{
     Appearance, home_lists, onboarding,
     table::{Cells, Column, TableView, position, row},
-    text,
 };
 use crate::{
-    status::{MAX_NAMED, PoolRow, ResourceTotals, Total},
+    status::{MAX_NAMED, PoolRow, ResourceTotals, Total, format},
     tui::{
         list::window,
         model::{HomeSection, Model},
@@ -86,7 +85,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         put(frame, &line, None);
     }
     if room.legend {
-        let legend = "used: now   req: promised   max: what pods may have   hw: hardware   ! tight";
+        let legend = "used: now   req: requested   max: allocatable   hw: capacity   ! tight";
         put(frame, &Line::styled(legend, look.dim()), None);
     }
     // Above the names, where the line that gathers numbers is empty.
@@ -142,7 +141,7 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
         plain
     };
     let figures = [(used, plain), (req, last), (max, last), (hw, plain)];
-    cells.extend(figures.map(|(figure, style)| (text::cpus(figure), style)));
+    cells.extend(figures.map(|(figure, style)| (format::cpus(figure), style)));
     cells.push((bar(&pool.cpus), look.dim()));
     let trend = model.trends.get(&pool.name);
     let trend = trend.filter(|_| !model.slow);
@@ -157,11 +156,11 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
     // As the wall has it. That more is in use than pods asked for is ordinary: the system needs some, and many pods ask for none.
     cells.push(filled(look, used, max, 85, 95));
     cells.push(if pool.api_unreachable {
-        (text::gib(req), last)
+        (format::gib(req), last)
     } else {
         filled(look, req, max, 90, 100)
     });
-    cells.extend([(max, last), (hw, plain)].map(|(figure, style)| (text::gib(figure), style)));
+    cells.extend([(max, last), (hw, plain)].map(|(figure, style)| (format::gib(figure), style)));
     cells.push((bar(&pool.memory), look.dim()));
     cells
 }
@@ -174,7 +173,7 @@ fn filled(
     high: u64,
     full: u64,
 ) -> (String, Style) {
-    let said = text::gib(part);
+    let said = format::gib(part);
     let of = |(part, whole): (Total, Total)| (part.value * 100).checked_div(whole.value);
     match part.zip(whole).and_then(of) {
         Some(percent) if percent >= full => (format!("{said}!"), look.alarm()),
@@ -204,14 +203,14 @@ fn spare(model: &Model) -> Cells {
     let (count, hw) = model.status.spare;
     let mut cells: Cells = vec![(String::new(), Style::new()); COLUMNS.len()];
     cells[0] = ("spare".to_owned(), model.appearance.dim());
-    cells[2].0 = text::count(count, "server");
+    cells[2].0 = format::count(count, "server");
     for at in [5, 6, 7, 8, 11, 12, 13, 14] {
         "-".clone_into(&mut cells[at].0);
     }
     // Who could not be seen may be spare, too: nothing is no number then.
     if count > 0 || model.status.unknown_count() == 0 {
         cells[8].0 = hw.cores.to_string();
-        cells[14].0 = text::amount(hw.memory.0, 1 << 30);
+        cells[14].0 = format::amount(hw.memory.0, 1 << 30);
     }
     cells
 }
@@ -228,7 +227,7 @@ fn maintenance(model: &Model, width: u16) -> Option<Line<'static>> {
     let said = all.iter().take(MAX_NAMED).filter_map(|name| {
         let row = model.status.server(name)?;
         let until = row.maintenance.as_ref()?.note.until;
-        let until = text::moment(until, model.now, &model.zone);
+        let until = format::moment(until, model.now, &model.zone);
         let of = row.pool.as_ref().map(|pool| format!(" of {pool}"));
         Some(format!("{name}{} until {until}", of.unwrap_or_default()))
     });
@@ -248,7 +247,7 @@ fn named_servers(
     (!said.is_empty()).then(|| {
         Line::from(vec![
             Span::styled(label, model.appearance.dim()),
-            Span::raw(text::listed(said, all, room)),
+            Span::raw(format::listed(said, all, room)),
         ])
     })
 }

@@ -6,12 +6,10 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{backups, run_lines::RunLines, table::row, text};
+use super::{backups, run_lines::RunLines, table::row};
 use crate::{
-    run::{Run, RunActivity},
-    status,
-    status::{Health, Problem},
-    store::snapshot::Snapshot,
+    run::Run,
+    status::{self, Health, Problem, format},
     tui::{
         keymap::UiCommand,
         list::window,
@@ -212,7 +210,7 @@ pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
 pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
     let look = model.appearance;
     if let Some(known) = &problem.acknowledged {
-        let until = text::moment(known.until, model.now, &model.zone);
+        let until = format::moment(known.until, model.now, &model.zone);
         let (symbol, id) = (problem.health.symbol(), &problem.id);
         let said = format!(
             "{symbol} {id}  acknowledged by {} until {until}: {}",
@@ -234,44 +232,18 @@ pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
 pub fn in_words<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, String) {
     let since = problem
         .since
-        .map(|at| text::moment(at, model.now, &model.zone));
+        .map(|at| format::moment(at, model.now, &model.zone));
     let since = since.map_or_else(String::new, |at| format!(" since {at}"));
     (&problem.message, since, problem.hint_suffix())
 }
 
 /// How a run is, as a symbol.
-pub fn light(run: &Run) -> (Health, &'static str) {
-    match &run.outcome {
-        None => {
-            let light = match run.activity() {
-                RunActivity::DrainBlocked(_) | RunActivity::Waiting(_) => Health::Degraded,
-                RunActivity::Paused(_) => Health::Maintenance,
-                RunActivity::RollingBack | RunActivity::Running => Health::Changing,
-            };
-            (light, light.symbol())
-        }
-        Some(outcome) => match status::outcome_health(outcome) {
-            Health::Ok => (Health::Ok, "✓"),
-            Health::Maintenance => (Health::Maintenance, "·"),
-            light => (light, light.symbol()),
-        },
-    }
-}
-
-/// What a run does now, in two or three words.
-pub fn now_doing(snapshot: &Snapshot, run: &Run) -> String {
-    if let Some(stop) = snapshot.stopped() {
-        return format!("stopped by {}", stop.by);
-    }
-    match run.activity() {
-        RunActivity::DrainBlocked(blockade) => blockade.describe(),
-        RunActivity::Paused(by) => format!("paused by {by}"),
-        RunActivity::Waiting(server) => format!("{server} waits"),
-        RunActivity::RollingBack | RunActivity::Running => {
-            let step = status::current_step(run).and_then(|id| run.plan().step(id));
-            step.map_or_else(String::new, |step| {
-                format!("{} {}", step.action.phase().label(), step.target)
-            })
-        }
-    }
+pub fn run_badge(run: &Run) -> (Health, &'static str) {
+    let health = status::run_health(run);
+    let symbol = match health {
+        Health::Ok => "✓",
+        Health::Maintenance if !run.is_open() => "·",
+        _ => health.symbol(),
+    };
+    (health, symbol)
 }

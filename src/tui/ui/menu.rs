@@ -7,9 +7,10 @@ use ratatui::{
     widgets::{Block, Clear, Widget},
 };
 
-use super::{table::row, text};
+use super::table::row;
 use crate::{
     model::ServerName,
+    status::format,
     tui::{
         keymap::UiCommand,
         list::window,
@@ -36,13 +37,13 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
         .unwrap_or(area.width)
         .min(area.width);
     let named: Vec<&str> = menu.named.iter().map(ServerName::as_str).collect();
-    let named = text::names(
+    let named = format::names(
         &named,
         usize::from(width.saturating_sub(4)),
         usize::from(area.height / 4),
     );
     // What has no room in its row stands whole below the list once the cursor is on it: its end may say what is lost.
-    let wrapped = |item: &MenuItem| text::wrap(&item.label, usize::from(width.saturating_sub(4)));
+    let wrapped = |item: &MenuItem| format::wrap(&item.label, usize::from(width.saturating_sub(4)));
     let whole = menu.items.iter().map(|item| wrapped(item).len());
     let whole = whole.max().filter(|rows| *rows > 1).unwrap_or(0);
     let height = u16::try_from(named.len() + menu.items.len() + whole + 4)
@@ -107,11 +108,11 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
     let say = if menu.armed {
         Line::from(vec![
             Span::styled(model.keys.word(UiCommand::Agree), look.bold()),
-            Span::styled(" does it now   ", look.warn()),
-            Span::styled("Esc keeps things as they are", look.dim()),
+            Span::styled(" applies it   ", look.warn()),
+            Span::styled("Esc cancels", look.dim()),
         ])
     } else if model.read_only {
-        Line::styled("read only: nothing can be asked here", look.dim())
+        Line::styled("read only: actions are disabled", look.dim())
     } else {
         Line::styled(OPENS, look.dim())
     };

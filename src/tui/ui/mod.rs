@@ -30,7 +30,6 @@ mod servers;
 mod setup_tasks;
 mod sizes;
 pub mod table;
-pub mod text;
 pub mod theme;
 mod zones;
 
@@ -41,10 +40,7 @@ use ratatui::{
 };
 
 use self::run::log;
-pub use self::{
-    home_lists::{light, now_doing},
-    theme::{Appearance, StyleRole, Theme, to_ascii},
-};
+pub use self::theme::{Appearance, StyleRole, Theme, to_ascii};
 use super::model::{Model, Screen};
 use crate::model::PoolName;
 
@@ -72,7 +68,7 @@ pub fn view(model: &Model, frame: &mut Frame) -> Option<usize> {
 fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option<usize> {
     // The servers' list says it itself, with what is marked below it.
     if matches!(model.let_through(), Some((0, _))) && !matches!(screen, Screen::Servers) {
-        let none = format!("Nothing holds `{}`; Esc shows all.", model.filter());
+        let none = format!("No match for `{}`; Esc shows all.", model.filter());
         table::row(frame.buffer_mut(), area, 0, &Line::raw(none), None);
         return None;
     }

@@ -6,10 +6,9 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::text;
 use crate::{
     model::Capacity,
-    status::ServerRow,
+    status::{ServerRow, format},
     tui::{keymap::UiCommand, model::Model},
 };
 
@@ -17,8 +16,8 @@ use crate::{
 pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     if model.is_summoning() {
-        let words = "A captain is being started: it reads the inventory and looks at every server.";
-        let words = text::wrap(words, area.width.into());
+        let words = "Starting a captain to read the inventory and probe the servers.";
+        let words = format::wrap(words, area.width.into());
         let said: Vec<Line> = words.into_iter().map(Line::raw).collect();
         super::lines(model, &said, 0, frame, area);
         return;
@@ -32,12 +31,12 @@ pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
     let what = "An inventory is a YAML file, or a folder of them, that names your servers and how to reach them; \
         Ansible reads the same. Only servers with `pooldeck_use: true` are ever used. \
         Point at it with `pooldeck --inventory DIR`.";
-    said.extend(text::wrap(what, width).into_iter().map(Line::raw));
+    said.extend(format::wrap(what, width).into_iter().map(Line::raw));
     said.push(Line::default());
     said.push(Line::from(vec![
         Span::raw("Without hardware: "),
         Span::styled("pooldeck demo", look.bold()),
-        Span::raw(" opens a living simulated room."),
+        Span::raw(" opens a simulated fleet."),
     ]));
     for problem in &model.status.snapshot.inventory.problems {
         said.push(Line::default());
@@ -63,14 +62,13 @@ pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
         let hw: Capacity = workers.iter().filter_map(|row| row.capacity).sum();
         let names: Vec<&str> = workers.iter().map(|row| row.name.as_str()).collect();
         let what = format!(
-            "A first one could be: {} as control plane, the smallest that is fit, and {} to work: \
-             {} and {} GiB for pods.",
+            "Suggestion: {} as control plane (the smallest eligible server) and {} as workers, with {} and {} GiB for pods.",
             control.name,
             names.join(" "),
             hw.cpus(),
-            text::amount(hw.memory.0, 1 << 30)
+            format::amount(hw.memory.0, 1 << 30)
         );
-        let wrapped = text::wrap(&what, usize::from(area.width));
+        let wrapped = format::wrap(&what, usize::from(area.width));
         said.extend(wrapped.into_iter().map(Line::raw));
         said.push(Line::from(vec![
             Span::styled(model.keys.word(UiCommand::Actions), look.bold()),
@@ -78,14 +76,14 @@ pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
         ]));
     } else if model.status.enabled == 0 {
         said.push(Line::from(vec![
-            Span::raw("None of your servers is offered, so nothing is touched. "),
+            Span::raw("No servers are enabled, so none will be changed. "),
             Span::styled("O", look.bold()),
-            Span::raw(" asks which may be used."),
+            Span::raw(" enables servers."),
         ]));
     } else {
         said.push(Line::raw(format!(
-            "{}; a pool wants two: one to control, one to work.",
-            text::spares(&model.status)
+            "{}; a pool needs at least a control plane and a worker.",
+            format::spares(&model.status)
         )));
     }
     said

@@ -7,11 +7,11 @@ use ratatui::{
     widgets::{Clear, Widget},
 };
 
-use super::{
-    table::{Column, TableView, row},
-    text,
+use super::table::{Column, TableView, row};
+use crate::{
+    status::format,
+    tui::{list::window, model::Model, palette::Palette},
 };
-use crate::tui::{list::window, model::Model, palette::Palette};
 
 /// So many suggestions at once; the next letter finds better than the eye.
 const ROWS: u16 = 10;
@@ -29,9 +29,9 @@ pub fn draw(model: &Model, palette: &Palette, frame: &mut Frame, area: Rect) {
     Clear.render(at, frame.buffer_mut());
     let all = palette.found.len();
     let count = match all {
-        0 => "nothing that can be done now is called so".to_owned(),
+        0 => "no matches".to_owned(),
         n if n > usize::from(rows) => format!("{n} found, the first are shown"),
-        n => text::count(n, "choice"),
+        n => format::count(n, "choice"),
     };
     let title = Line::from(vec![
         Span::styled(":", look.focus()),

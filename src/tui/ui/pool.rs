@@ -12,11 +12,11 @@ use ratatui::{
 use super::{
     backups, pool_events, servers,
     table::{Cells, Column, TableView, position, row},
-    text, zones,
+    zones,
 };
 use crate::{
     model::{ClusterStatus, Pool, PoolName, Role, ServerName},
-    status::{Health, PoolRow, ResourceTotals, ServerRow, certificate_expiries, is_recent},
+    status::{Health, PoolRow, ResourceTotals, ServerRow, certificate_expiries, format, is_recent},
     tui::{
         list::{List, window},
         model::Model,
@@ -52,7 +52,7 @@ pub fn draw(
 ) {
     let pool = model.status.snapshot.fleet.pools.get(name);
     let (Some(pool), Some(found)) = (pool, model.status.pool(name)) else {
-        let gone = Line::raw(format!("There is no pool {name} any more."));
+        let gone = Line::raw(format!("Pool {name} no longer exists."));
         row(frame.buffer_mut(), area, 0, &gone, None);
         return;
     };
@@ -120,7 +120,7 @@ fn member(model: &Model, server: &ServerRow, cluster: Option<&ClusterStatus>) ->
     let node = cluster.and_then(|cluster| cluster.nodes.get(server.name.as_str()));
     let unknown = || "-".to_owned();
     let number = |text: Option<String>| (text.unwrap_or_else(unknown), Style::new());
-    let gib = |bytes: crate::model::Bytes| text::amount(bytes.0, 1 << 30);
+    let gib = |bytes: crate::model::Bytes| format::amount(bytes.0, 1 << 30);
     let [load, used, age] = servers::doing(model, server, Style::new());
     let pods = node.filter(|_| cluster.is_some_and(|it| counts(model, it)));
     vec![
@@ -184,17 +184,17 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
         fact(
             "CPUs",
             format!(
-                "{}   asked {}",
-                four(&row.cpus, text::cpus),
+                "{}   desired {}",
+                four(&row.cpus, format::cpus),
                 asked.0.map_or_else(any, |cores| cores.to_string())
             ),
         ),
         fact(
             "GiB",
             format!(
-                "{}   asked {}",
-                four(&row.memory, text::gib),
-                asked.1.map_or_else(any, |it| text::amount(it.0, 1 << 30))
+                "{}   desired {}",
+                four(&row.memory, format::gib),
+                asked.1.map_or_else(any, |it| format::amount(it.0, 1 << 30))
             ),
         ),
         fact(
@@ -214,7 +214,7 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
     if !small {
         lines.push(fact("backup", backups::words(model, &row.backup)));
         let ranges = format!("pods {}, services {}", pool.pod_cidr, pool.service_cidr);
-        lines.push(fact("ranges", ranges));
+        lines.push(fact("CIDRs", ranges));
     }
     if let Some(run) = model.status.open_run_of(&pool.name) {
         let (done, all) = run.step_counts();
@@ -249,7 +249,7 @@ fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
         // The day, not the days: what stands here does not change by itself. The problem counts them.
         let day = ending.earliest.as_ref().map_or("-".to_owned(), |first| {
             let day = model.zone.to_datetime(first.expires);
-            format!("end {}", day.strftime("%-d %b %Y"))
+            format!("expire {}", day.strftime("%-d %b %Y"))
         });
         spans.push(Span::styled(day, style));
     }
@@ -284,20 +284,23 @@ fn cluster(model: &Model, pool: &Pool) -> String {
     let what = format!("{}, API {}:6443", pool.version, pool.endpoint());
     let seen = model.status.snapshot.observed.pools.get(&pool.name);
     let Some(seen) = seen else {
-        return format!("{what}, never heard");
+        return format!("{what}, never reached");
     };
     let waits = match seen.pending {
         _ if !counts(model, seen) => String::new(),
         0 => String::new(),
-        1 => "; 1 pod waits for a place".to_owned(),
-        n => format!("; {n} pods wait for a place"),
+        1 => "; 1 pod is Pending".to_owned(),
+        n => format!("; {n} pods are Pending"),
     };
     match &seen.error {
         None => format!("{what}{waits}"),
         Some(reason) => {
-            let age = |at| text::age(model.now.duration_since(at));
+            let age = |at| format::age(model.now.duration_since(at));
             let last = seen.last_seen.map_or_else(|| "-".to_owned(), age);
-            format!("{what}, not heard for {last}: {}", text::sentence(reason))
+            format!(
+                "{what}, unreachable for {last}: {}",
+                format::sentence(reason)
+            )
         }
     }
 }

@@ -3,11 +3,11 @@
 use jiff::SignedDuration;
 use ratatui::text::{Line, Span};
 
-use super::{run_lines::RunLines, text};
+use super::run_lines::RunLines;
 use crate::{
     model::{Pool, cluster_health::WarningEvent},
     run::Run,
-    status::Health,
+    status::{Health, format},
     tui::model::Model,
 };
 
@@ -28,7 +28,7 @@ pub fn news(model: &Model, pool: &Pool, rows: u16, width: u16) -> Vec<Line<'stat
         let warned = recent(model, pool).map_or("-".to_owned(), |all| all.len().to_string());
         let note = format!(
             "in the last hour   {} of this pool",
-            text::count(runs.len(), "run")
+            format::count(runs.len(), "run")
         );
         return vec![head(model, &format!("WARNINGS {warned}"), &note)];
     }
@@ -76,7 +76,7 @@ fn warnings(model: &Model, pool: &Pool, rows: usize) -> Vec<Line<'static>> {
         return Vec::new();
     }
     let Some(all) = recent(model, pool) else {
-        return vec![head(model, "WARNINGS -", "its events are not heard")];
+        return vec![head(model, "WARNINGS -", "events unavailable")];
     };
     let shown = all.len().min(rows - 1);
     let hidden = match all.len() - shown {
@@ -96,7 +96,7 @@ fn warning(model: &Model, it: &WarningEvent) -> Line<'static> {
     } else {
         String::new()
     };
-    let at = text::moment(it.last, model.now, &model.zone);
+    let at = format::moment(it.last, model.now, &model.zone);
     Line::from(vec![
         Span::styled(Health::Degraded.symbol(), look.health(Health::Degraded)),
         Span::raw(format!(" {at} {}{times}  {}", it.reason, it.object)),

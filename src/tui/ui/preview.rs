@@ -7,9 +7,10 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{confirm, sizes, table::row, text};
+use super::{confirm, sizes, table::row};
 use crate::{
     plan::{MemberChange, Plan, PlanSummary},
+    status::format,
     tui::{model::Model, preview::Preview},
 };
 
@@ -29,10 +30,10 @@ pub fn draw(model: &Model, preview: &Preview, frame: &mut Frame, area: Rect) -> 
             Vec::new(),
         ),
         Some(Err(reason)) => (
-            Line::styled("This cannot be done", look.bold()),
+            Line::styled("Planning failed", look.bold()),
             reason
                 .lines()
-                .flat_map(|line| text::wrap(line, width))
+                .flat_map(|line| format::wrap(line, width))
                 .map(Line::raw)
                 .collect(),
             Vec::new(),
@@ -74,8 +75,8 @@ fn last<'l>(foot: &'l [Line<'l>], room: usize) -> &'l [Line<'l>] {
 
 const fn nothing(plan: &Plan) -> &'static str {
     match plan.summary.cannot_shrink {
-        Some(_) => "Nothing to do: no server can go",
-        None => "Nothing to do: it is as was asked",
+        Some(_) => "Nothing to do: no server can be removed",
+        None => "Nothing to do: already in the desired state",
     }
 }
 
@@ -84,7 +85,7 @@ fn why_nothing(plan: &Plan, width: usize) -> Vec<Line<'static>> {
     reason
         .iter()
         .flat_map(|reason| reason.lines())
-        .flat_map(|line| text::wrap(line, width))
+        .flat_map(|line| format::wrap(line, width))
         .map(Line::raw)
         .collect()
 }
@@ -92,7 +93,7 @@ fn why_nothing(plan: &Plan, width: usize) -> Vec<Line<'static>> {
 fn title(model: &Model, preview: &Preview, plan: &Plan) -> Line<'static> {
     let look = model.appearance;
     let mut spans = vec![Span::styled(
-        text::sentence(&plan.summary.title),
+        format::sentence(&plan.summary.title),
         look.bold(),
     )];
     let name = plan.request.pool();
@@ -104,7 +105,7 @@ fn title(model: &Model, preview: &Preview, plan: &Plan) -> Line<'static> {
             spans.push(Span::styled("  protected", look.dim()));
         }
     }
-    let age = text::age(model.now.duration_since(preview.planned));
+    let age = format::age(model.now.duration_since(preview.planned));
     spans.push(Span::styled(
         format!("     plan {}, {age} old", plan.id.short()),
         look.dim(),
@@ -115,7 +116,7 @@ fn title(model: &Model, preview: &Preview, plan: &Plan) -> Line<'static> {
 /// A label, and its text wrapped beside it.
 fn said(label: &str, tone: Style, text: &str, width: usize) -> Vec<Line<'static>> {
     let room = width.saturating_sub(LABEL).max(20);
-    let wrapped = text.lines().flat_map(|line| text::wrap(line, room));
+    let wrapped = text.lines().flat_map(|line| format::wrap(line, room));
     wrapped
         .enumerate()
         .map(|(n, line)| {
@@ -157,7 +158,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
     say("OUT", moved(&effects.outgoing));
     say("UNKNOWN", effects.unknown.clone());
     say(
-        "OFFER",
+        "OPTION",
         effects
             .near_match
             .iter()
@@ -170,7 +171,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
     );
     say("UNDO", effects.rollback.clone());
     say("NOTE", effects.notes.clone());
-    say("LEFT OUT", left_out(effects).into_iter().collect());
+    say("EXCLUDED", left_out(effects).into_iter().collect());
     say("BY NAME", by_name(effects));
     lines
 }
@@ -207,7 +208,7 @@ fn left_out(effects: &PlanSummary) -> Option<String> {
 fn moved(moves: &[MemberChange]) -> Vec<String> {
     let mut said: Vec<(String, Vec<&str>)> = Vec::new();
     for it in moves {
-        let (hw, gib) = (it.capacity, text::amount(it.capacity.memory.0, 1 << 30));
+        let (hw, gib) = (it.capacity, format::amount(it.capacity.memory.0, 1 << 30));
         let what = format!("{}, {}, {gib} GiB: {}", it.role, hw.cpus(), it.reason);
         match said.iter_mut().find(|(same, _)| *same == what) {
             Some((_, servers)) => servers.push(it.server.as_str()),

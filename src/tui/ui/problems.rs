@@ -6,10 +6,10 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{home_lists, table::row, text};
+use super::{home_lists, table::row};
 use crate::{
     plan::command::replace_program,
-    status::ProblemTarget,
+    status::{ProblemTarget, format},
     tui::{list::window, model::Model},
 };
 
@@ -21,7 +21,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let problems = model.problems();
     if problems.is_empty() {
-        let none = Line::styled("Nothing is wrong.", look.dim());
+        let none = Line::styled("No problems.", look.dim());
         row(frame.buffer_mut(), area, 0, &none, None);
         return;
     }
@@ -54,7 +54,7 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     // Typed elsewhere, it is to reach this fleet; above, where a line is all there is, the short command stands for it.
     let advice = replace_program(&model.program, &advice);
     let said = format!("{}: {what}{since}{advice}", problem.subject);
-    lines.extend(text::wrap(&said, width).into_iter().map(Line::raw));
+    lines.extend(format::wrap(&said, width).into_iter().map(Line::raw));
     let opens = match &problem.target {
         ProblemTarget::Fleet => return lines,
         ProblemTarget::Pool(name) => format!("pool {name}"),
@@ -65,7 +65,7 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
         Span::styled("Enter", look.bold()),
         Span::styled(format!(" opens {opens}   "), look.dim()),
         Span::styled("A", look.bold()),
-        Span::styled(" what can be done", look.dim()),
+        Span::styled(" actions", look.dim()),
     ]));
     lines
 }

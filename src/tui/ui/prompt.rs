@@ -8,11 +8,14 @@ use ratatui::{
     widgets::{Block, Clear, Widget},
 };
 
-use super::{confirm, text};
-use crate::tui::{
-    keymap::UiCommand,
-    model::Model,
-    prompt::{Prompt, PromptField},
+use super::confirm;
+use crate::{
+    status::format,
+    tui::{
+        keymap::UiCommand,
+        model::Model,
+        prompt::{Prompt, PromptField},
+    },
 };
 
 /// A sentence is read best in lines of no more.
@@ -50,11 +53,11 @@ pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
 fn content(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let said = |text: &str, style: Style| {
-        let lines = text::wrap(text, width).into_iter();
+        let lines = format::wrap(text, width).into_iter();
         lines.map(move |line| Line::styled(line, style))
     };
     let mut lines: Vec<Line<'static>> =
-        said(&text::sentence(&question.title), look.bold()).collect();
+        said(&format::sentence(&question.title), look.bold()).collect();
     lines.extend(said(&question.consequence, Style::new()));
     lines.push(Line::default());
     let labels = question.fields.iter().map(|field| field.label.len());
@@ -94,7 +97,7 @@ fn words(
     };
     if let Some((text, style)) = below {
         let indent = label + 2;
-        let wrapped = text::wrap(&text, width.saturating_sub(indent).max(1));
+        let wrapped = format::wrap(&text, width.saturating_sub(indent).max(1));
         lines.extend(
             wrapped
                 .into_iter()
@@ -118,14 +121,14 @@ fn tail(text: &str, width: usize) -> String {
 fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let said = |text: &str, style: Style| -> Vec<Line<'static>> {
-        let lines = text::wrap(text, width).into_iter();
+        let lines = format::wrap(text, width).into_iter();
         lines.map(|line| Line::styled(line, style)).collect()
     };
     if let (Some(waiting), true) = (&model.waiting, question.asked) {
         return said(&confirm::asked(model, waiting), look.focus());
     }
     if model.read_only {
-        return said("read only: nothing can be asked here", look.dim());
+        return said("read only: actions are disabled", look.dim());
     }
     let mut lines = Vec::new();
     if model.status.no_captain_since(model.now).is_some() {
@@ -138,7 +141,7 @@ fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
             Span::styled("[ Preview ]", style),
             Span::raw("   "),
             Span::styled("Enter", look.bold()),
-            Span::styled(" shows what it means", look.dim()),
+            Span::styled(" opens the preview", look.dim()),
         ]));
         return lines;
     }

@@ -5,11 +5,12 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{
-    home_lists::{light, now_doing},
-    text,
+use super::home_lists::run_badge;
+use crate::{
+    run::Run,
+    status::{format, run_activity},
+    tui::model::Model,
 };
-use crate::{run::Run, tui::model::Model};
 
 /// Columns for what and for who, the widest first. How far a run is counts more than who asked for it, and that more than the end of a
 /// long title: the run's own screen says both.
@@ -63,24 +64,24 @@ impl RunLines {
             0 => String::new(),
             who => format!("  {:<who$}", "WHO"),
         };
-        format!(" {number} {:<1$}{who}  HOW", "WHAT", self.what)
+        format!(" {number} {:<1$}{who}  STATUS", "WHAT", self.what)
     }
 
     /// A run.
     pub fn line(&self, model: &Model, run: &Run) -> Line<'static> {
         let look = model.appearance;
-        let (state, symbol) = light(run);
+        let (state, symbol) = run_badge(run);
         let (what, who) = (self.what, self.who);
         let number = if self.numbered {
-            format!(" {:>4} ", text::cut(&run.id().to_string(), 4))
+            format!(" {:>4} ", format::cut(&run.id().to_string(), 4))
         } else {
             String::new()
         };
         let who = match who {
             0 => String::new(),
-            who => format!("  {:<who$}", text::cut(&run.record.by, who)),
+            who => format!("  {:<who$}", format::cut(&run.record.by, who)),
         };
-        let title = text::cut(&run.plan().summary.title, what);
+        let title = format::cut(&run.plan().summary.title, what);
         Line::from(vec![
             Span::styled(symbol, look.health(state)),
             Span::styled(number, look.dim()),
@@ -93,12 +94,12 @@ impl RunLines {
 
 /// How far it is, or how it ended, and the time.
 fn how(model: &Model, run: &Run) -> String {
-    let took = |until| text::elapsed(run.record.accepted.duration_until(until));
+    let took = |until| format::elapsed(run.record.accepted.duration_until(until));
     if let Some(ending) = run.outcome_label() {
-        let at = text::moment(run.last_event_at, model.now, &model.zone);
+        let at = format::moment(run.last_event_at, model.now, &model.zone);
         return format!("{ending}, {}, {at}", took(run.last_event_at));
     }
-    let doing = now_doing(&model.status.snapshot, run);
+    let doing = run_activity(&model.status.snapshot, run);
     if run.blocked_drains().next().is_some() {
         // Who is waited for counts more than how far it is.
         return doing;

@@ -16,7 +16,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let runs = &model.run_rows();
     if runs.is_empty() {
-        let none = Line::styled("No run yet: a confirmed plan becomes one.", look.dim());
+        let none = Line::styled("No runs yet.", look.dim());
         row(frame.buffer_mut(), area, 0, &none, None);
         return;
     }

@@ -7,10 +7,10 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{server_diagnosis, server_facts::facts_of, servers, text};
+use super::{server_diagnosis, server_facts::facts_of, servers};
 use crate::{
     model::{Maintenance, Server, ServerName, ServerState, connect::ConnectStage},
-    status::{Health, ServerRow},
+    status::{Health, ServerRow, format},
     tui::model::Model,
 };
 
@@ -48,17 +48,17 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
     ])];
     said.push(fact(model, "role", to_us(model, row)));
     if let Some(Maintenance { note, .. }) = &row.maintenance {
-        let until = text::moment(note.until, model.now, &model.zone);
+        let until = format::moment(note.until, model.now, &model.zone);
         let over = if note.is_active(model.now) {
             ""
         } else {
-            ", over"
+            ", expired"
         };
         let text = format!("until {until}{over}, by {}: {}", note.by, note.reason);
         said.push(fact(model, "maintenance", text));
     }
     if let Some(run) = row.active_run() {
-        said.push(fact(model, "run", format!("{run} works on it")));
+        said.push(fact(model, "run", format!("in use by {run}")));
     }
     said.extend(three_facts(model, row));
     said.extend(server_diagnosis::wrong(model, row, width));
@@ -71,7 +71,7 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
     if let Some(facts) = seen.and_then(|seen| seen.facts.as_ref()) {
         let beside = usize::from(width).saturating_sub(LABEL);
         for (mut label, value) in facts_of(facts) {
-            for line in text::wrap(&value, beside) {
+            for line in format::wrap(&value, beside) {
                 said.push(fact(model, std::mem::take(&mut label), line));
             }
         }
@@ -84,10 +84,10 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
         } else {
             format!("   {age} ago")
         };
-        let up = text::age(up);
+        let up = format::age(up);
         let mut doing = fact(
             model,
-            "doing",
+            "usage",
             format!("load {load}, {used} GiB in use, up {up}{ago}"),
         );
         doing.spans[1].style = style;
@@ -107,7 +107,7 @@ fn to_us(model: &Model, row: &ServerRow) -> String {
         .get(&row.name)
         .filter(|_| row.pool.is_some());
     let debt = debt
-        .map(|debt| format!("; owes clean to {}", debt.pool))
+        .map(|debt| format!("; cleanup pending from {}", debt.pool))
         .unwrap_or_default();
     // Until when, by whom and why stands below, in the person's own time.
     let standing = match &row.state {
@@ -122,7 +122,7 @@ fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
     let look = model.appearance;
     let seen = model.status.snapshot.observed.servers.get(&row.name);
     let trouble = seen.and_then(|seen| seen.error.as_ref());
-    let ago = |at| text::age(model.now.duration_since(at));
+    let ago = |at| format::age(model.now.duration_since(at));
     let line = |label: &str, health: Health, value: String| {
         Line::from(vec![
             Span::styled(format!("{label:<12}"), look.dim()),
@@ -136,8 +136,8 @@ fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
             (Health::Unknown, "not tried yet".to_owned()),
         ),
         (None, Some(at)) => (
-            (Health::Ok, "answers".to_owned()),
-            (Health::Ok, format!("ok{}", text::ago(at, model.now))),
+            (Health::Ok, "reachable".to_owned()),
+            (Health::Ok, format!("ok{}", format::ago(at, model.now))),
         ),
         (Some(trouble), last) => {
             let (reach, how) = trouble.stage();
@@ -147,13 +147,13 @@ fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
             let since = ago(trouble.since);
             let network = match reach {
                 ConnectStage::NoResponse => {
-                    (Health::Degraded, format!("no answer for {since}: {how}"))
+                    (Health::Degraded, format!("unreachable for {since}: {how}"))
                 }
                 ConnectStage::Host => (
                     Health::Ok,
-                    "answers, nothing listens at that port".to_owned(),
+                    "reachable, but the SSH port is closed".to_owned(),
                 ),
-                _ => (Health::Ok, "answers".to_owned()),
+                _ => (Health::Ok, "reachable".to_owned()),
             };
             let ssh = match reach {
                 ConnectStage::NoResponse => (Health::Unknown, format!("-   {last}")),
@@ -180,38 +180,35 @@ fn node(model: &Model, row: &ServerRow) -> (Health, String) {
     let Some(cluster) = cluster.filter(|cluster| cluster.last_seen.is_some()) else {
         return (
             Health::Unknown,
-            "-   its cluster was never heard".to_owned(),
+            "-   the API server was never reached".to_owned(),
         );
     };
     let Some(node) = cluster.nodes.get(row.name.as_str()) else {
-        return (
-            Health::Degraded,
-            "none of that name in its cluster".to_owned(),
-        );
+        return (Health::Degraded, "not registered in the cluster".to_owned());
     };
     let (health, ready) = match (&cluster.error, node.ready) {
         (Some(_), true) => (Health::Unknown, "was Ready"),
-        (Some(_), false) => (Health::Unknown, "was not Ready"),
+        (Some(_), false) => (Health::Unknown, "was NotReady"),
         (None, true) if node.cordoned => (Health::Degraded, "Ready, cordoned"),
         (None, true) => (Health::Ok, "Ready"),
-        (None, false) => (Health::Degraded, "not Ready"),
+        (None, false) => (Health::Degraded, "NotReady"),
     };
     let since = match node.not_ready_since {
         _ if node.ready => String::new(),
-        Some(at) => format!(" for {}", text::age(model.now.duration_since(at))),
+        Some(at) => format!(" for {}", format::age(model.now.duration_since(at))),
         None => " for -".to_owned(),
     };
-    let amount = text::amount;
+    let amount = format::amount;
     let asked = format!(
         "req {} of {}, {} of {} GiB",
         amount(node.requested_millicores, 1000),
-        text::count_formatted(&amount(node.allocatable_millicores, 1000), "CPU"),
+        format::count_formatted(&amount(node.allocatable_millicores, 1000), "CPU"),
         amount(node.requested_memory.0, 1 << 30),
         amount(node.allocatable_memory.0, 1 << 30),
     );
-    let pods = text::count(node.pods as usize, "pod");
+    let pods = format::count(node.pods as usize, "pod");
     let heard = cluster.last_seen;
-    let heard = heard.map_or_else(String::new, |at| text::ago(at, model.now));
+    let heard = heard.map_or_else(String::new, |at| format::ago(at, model.now));
     (
         health,
         format!("{ready}{since}   {pods}, {asked}{heard}   {}", node.version),
@@ -233,12 +230,12 @@ fn written(model: &Model, server: &Server) -> Vec<Line<'static>> {
     let sudo = if access.sudo { ", sudo" } else { "" };
     let mut said = vec![fact(
         model,
-        "reached at",
+        "address",
         format!("{user}{}{port}{sudo}", access.host),
     )];
     // What the demo makes up is written nowhere.
     let place = Some(server.location.to_string()).filter(|place| !place.is_empty());
-    said.extend(place.map(|place| fact(model, "written in", place)));
+    said.extend(place.map(|place| fact(model, "defined in", place)));
     said.extend(server.zone.clone().map(|zone| fact(model, "zone", zone)));
     said
 }

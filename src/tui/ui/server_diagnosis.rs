@@ -2,12 +2,12 @@
 
 use ratatui::text::{Line, Span};
 
-use super::{run_lines::RunLines, server::fact, text};
+use super::{run_lines::RunLines, server::fact};
 use crate::{
     model::eligibility::checks,
     plan::command::replace_program,
     run::Run,
-    status::{ServerRow, last_failure_on, runbook},
+    status::{ServerRow, format, last_failure_on, runbook},
     tui::model::Model,
 };
 
@@ -22,7 +22,7 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
     let mut said = Vec::new();
     let trouble = seen.and_then(|seen| seen.error.as_ref());
     if let Some(trouble) = trouble {
-        let since = text::moment(trouble.since, model.now, &model.zone);
+        let since = format::moment(trouble.since, model.now, &model.zone);
         head(
             model,
             &mut said,
@@ -41,13 +41,13 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
         );
     }
     if let Some(debt) = snapshot.fleet.pending_cleanups.get(&row.name) {
-        let since = text::moment(debt.since, model.now, &model.zone);
+        let since = format::moment(debt.since, model.now, &model.zone);
         head(
             model,
             &mut said,
-            "OWES",
+            "CLEANUP",
             format!(
-                "clean to {}, since {since}, left by run {}",
+                "pending from {} since {since}, left by run {}",
                 debt.pool, debt.run
             ),
         );
@@ -61,7 +61,7 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
             format!("{} in run {run}", step.script()),
         );
         prose(&mut said, reason.lines().next().unwrap_or_default(), width);
-        to_do(model, &mut said, &runbook::for_step(step, &row.name), width);
+        to_do(model, &mut said, &runbook::for_step(step), width);
     }
     said.extend(rules(model, row));
     said
@@ -103,9 +103,9 @@ pub fn history(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>>
         n => format!("   and {n} older"),
     };
     let count = if runs.is_empty() {
-        "no run touched it".to_owned()
+        "no runs".to_owned()
     } else {
-        format!("{}{more}", text::count(runs.len(), "run"))
+        format!("{}{more}", format::count(runs.len(), "run"))
     };
     said.push(fact(model, "HISTORY", count));
     let shown = runs.into_iter().take(RUNS);
@@ -125,7 +125,7 @@ fn head(model: &Model, said: &mut Vec<Line<'static>>, label: &str, value: String
 fn prose(said: &mut Vec<Line<'static>>, words: &str, width: u16) {
     let lines = words
         .lines()
-        .flat_map(|line| text::wrap(line, width.into()));
+        .flat_map(|line| format::wrap(line, width.into()));
     said.extend(lines.map(Line::raw));
 }
 
@@ -134,7 +134,7 @@ fn to_do(model: &Model, said: &mut Vec<Line<'static>>, steps: &[String], width: 
     for (at, step) in steps.iter().enumerate() {
         let label = if at == 0 { "WHAT TO DO" } else { "" };
         let step = replace_program(&model.program, step);
-        let lines = text::wrap(&step, usize::from(width).saturating_sub(12));
+        let lines = format::wrap(&step, usize::from(width).saturating_sub(12));
         for (line, words) in lines.into_iter().enumerate() {
             let label = if line == 0 { label } else { "" };
             let style = model.appearance.bold();

@@ -1,7 +1,6 @@
 //! Probe results on the server screen.
 
-use super::text;
-use crate::model::Facts;
+use crate::{model::Facts, status::format};
 
 /// Every fact that there is.
 pub fn facts_of(facts: &Facts) -> Vec<(&'static str, String)> {
@@ -13,7 +12,7 @@ pub fn facts_of(facts: &Facts) -> Vec<(&'static str, String)> {
             format!(
                 "{} in {}, {}",
                 facts.capacity.cpus(),
-                text::count(facts.sockets as usize, "socket"),
+                format::count(facts.sockets as usize, "socket"),
                 facts.capacity.memory
             ),
         ),
@@ -42,7 +41,7 @@ pub fn facts_of(facts: &Facts) -> Vec<(&'static str, String)> {
     add("addresses", list(&facts.addresses));
     add("listens", list(&facts.listeners));
     add("kubernetes", list(&facts.kubernetes));
-    add("our marks", list(&facts.marks));
+    add("markers", list(&facts.marks));
     add(
         "claim",
         facts
@@ -60,11 +59,11 @@ pub fn facts_of(facts: &Facts) -> Vec<(&'static str, String)> {
     if facts.clock_ahead.abs() > 2.0 {
         add(
             "clock",
-            format!("{:+.0} s against the captain's", facts.clock_ahead),
+            format!("{:+.0} s relative to the captain", facts.clock_ahead),
         );
     }
     if facts.reboot_required {
-        add("reboot", "wanted by the system".to_owned());
+        add("reboot", "required".to_owned());
     }
     all
 }

@@ -66,7 +66,7 @@ pub fn lines(servers: &ServerList, height: usize) -> GroupedRows {
             let words = format!(
                 "{}   {}",
                 heads[head].1,
-                super::text::count(ends - at, "server")
+                crate::status::format::count(ends - at, "server")
             );
             rows.push(GroupedRow::Head(words));
         }

@@ -10,11 +10,10 @@ use ratatui::{
 use super::{
     Appearance, server_groups,
     table::{Cells, Column, TableView, row},
-    text,
 };
 use crate::{
     model::ServerName,
-    status::{Health, ServerRow},
+    status::{Health, ServerRow, format},
     tui::{
         keymap::UiCommand,
         model::{GroupBy, Model, SortBy},
@@ -74,7 +73,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         );
     }
     if shown.is_empty() {
-        let none = Line::styled("no server holds that text; Esc shows all", look.dim());
+        let none = Line::styled("no matching servers; Esc shows all", look.dim());
         row(frame.buffer_mut(), area, 1, &none, None);
     }
     let top = area
@@ -122,7 +121,7 @@ fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
         ),
         load,
         (
-            capacity.map_or_else(unknown, |it| text::amount(it.memory.0, 1 << 30)),
+            capacity.map_or_else(unknown, |it| format::amount(it.memory.0, 1 << 30)),
             secondary,
         ),
         used,
@@ -141,12 +140,14 @@ pub fn doing(model: &Model, server: &ServerRow, fresh: Style) -> [(String, Style
         .fleet
         .probe_interval(server.active_run().is_some())
         * 2;
-    let old = text::older(server.last_seen, model.now, two_looks);
+    let old = format::older(server.last_seen, model.now, two_looks);
     let dim = model.appearance.dim();
     let style = if old.is_empty() { fresh } else { dim };
     let unknown = || "-".to_owned();
     let load = server.load.map(|load| format!("{load:.1}"));
-    let used = server.memory_used.map(|used| text::amount(used.0, 1 << 30));
+    let used = server
+        .memory_used
+        .map(|used| format::amount(used.0, 1 << 30));
     [
         (load.unwrap_or_else(unknown), style),
         (used.unwrap_or_else(unknown), style),
@@ -159,13 +160,13 @@ pub fn state(model: &Model, server: &ServerRow) -> String {
     let since = server
         .since
         .filter(|_| server.health != Health::Disabled)
-        .map(|since| format!(" {}", text::age(model.now.duration_since(since))))
+        .map(|since| format!(" {}", format::age(model.now.duration_since(since))))
         .unwrap_or_default();
     let until = server
         .maintenance
         .as_ref()
         .filter(|_| server.health == Health::Maintenance)
-        .map(|it| text::moment(it.note.until, model.now, &model.zone))
+        .map(|it| format::moment(it.note.until, model.now, &model.zone))
         .map(|until| format!(" until {until}"));
     let how = until.unwrap_or(since);
     format!("{} {}{how}", server.health.symbol(), server.condition)
@@ -184,13 +185,13 @@ fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
         let names: Vec<&str> = servers.marks.iter().map(ServerName::as_str).collect();
         let head = format!("marked {}: ", names.len());
         let room = width.saturating_sub(head.len());
-        for (n, said) in text::names(&names, room, NAMED).into_iter().enumerate() {
+        for (n, said) in format::names(&names, room, NAMED).into_iter().enumerate() {
             let front = if n == 0 { head.as_str() } else { "" };
             let front = format!("{front:wide$}", wide = head.len());
             let front = Span::styled(front, look.bold());
             lines.push(Line::from(vec![front, Span::raw(said)]));
         }
-        let gib = text::amount(hw.memory.0, 1 << 30);
+        let gib = format::amount(hw.memory.0, 1 << 30);
         let sum = format!("   {}, {gib} GiB in all", hw.cpus());
         let sum = Span::styled(sum, look.dim());
         // Behind the names, or below them where they take the whole line.
@@ -205,7 +206,7 @@ fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
             Span::styled(
                 format!(
                     "{} hidden by the filter: ",
-                    text::count(hidden.len(), "mark")
+                    format::count(hidden.len(), "mark")
                 ),
                 look.warn(),
             ),
@@ -242,15 +243,15 @@ fn order(look: Appearance, model: &Model) -> Line<'static> {
     let (shown, all) = (model.servers.shown.len(), model.status.servers.len());
     let filter = match &*model.servers.filter {
         "" => String::new(),
-        text => format!("   {shown} of {all} (filter: {})", text::cut(text, 20)),
+        text => format!("   {shown} of {all} (filter: {})", format::cut(text, 20)),
     };
     let held = if model.servers.held {
         format!(
-            "   rows held, {} lets them go",
+            "   order frozen, {} unfreezes",
             model.keys.word(UiCommand::Hold)
         )
     } else if model.servers.resort_due {
-        "   order held while marks exist".to_owned()
+        "   order frozen while marks exist".to_owned()
     } else {
         String::new()
     };

@@ -6,8 +6,11 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::text;
-use crate::{model::ServerName, status::onboarding::SetupTasks, tui::model::Model};
+use crate::{
+    model::ServerName,
+    status::{format, onboarding::SetupTasks},
+    tui::model::Model,
+};
 
 /// Draws it.
 pub fn draw(model: &Model, scroll: usize, frame: &mut Frame, area: Rect) -> usize {
@@ -20,7 +23,10 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
     let look = model.appearance;
     let mut said = Vec::new();
     let plain = |text: &str| -> Vec<Line<'static>> {
-        text::wrap(text, width).into_iter().map(Line::raw).collect()
+        format::wrap(text, width)
+            .into_iter()
+            .map(Line::raw)
+            .collect()
     };
     let head = |word: &str, n: usize, then: &str| {
         Line::from(vec![
@@ -34,7 +40,7 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
     };
     // A line that is to be typed, or copied, whole: no word of it may be mistaken for one of ours.
     let command = |text: &str| -> Vec<Line<'static>> {
-        let lines = text::wrap(text, width.saturating_sub(2)).into_iter();
+        let lines = format::wrap(text, width.saturating_sub(2)).into_iter();
         let line = |text| Line::styled(format!("  {text}"), look.bold());
         lines.map(line).collect()
     };
@@ -42,11 +48,11 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
         said.push(head(
             "HOST KEYS",
             todo.untrusted_keys.len(),
-            "compare each at its machine:",
+            "verify each on the server's console:",
         ));
         said.extend(command("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"));
         for (name, shown) in &todo.untrusted_keys {
-            let shown = shown.as_deref().unwrap_or("-   its key was not seen yet");
+            let shown = shown.as_deref().unwrap_or("-   no host key received yet");
             let line = format!("{:<8} {shown}", name.as_str());
             // A fingerprint that is cut, or broken, cannot be compared.
             let (above, below) = match line.split_once(" SHA256:") {
@@ -57,36 +63,34 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
             };
             said.extend([Some(above), below].into_iter().flatten().map(Line::raw));
         }
-        said.extend(plain(
-            "This shows them again, asks, and adds them to your known_hosts:",
-        ));
+        said.extend(plain("To review the keys and add them to known_hosts:"));
         said.extend(command(&trust));
         said.extend(plain(
             "Or all at once, from a known_hosts file that you trust:",
         ));
-        said.extend(command("pooldeck inventory hosts import-keys FILE"));
+        said.extend(command("pooldeck inventory import-host-keys FILE"));
         said.push(Line::default());
     }
     if !todo.changed_keys.is_empty() {
-        let then = "find out why: somebody may be in between";
+        let then = "possible man-in-the-middle attack";
         said.push(head("CHANGED KEYS", todo.changed_keys.len(), then));
         said.extend(plain(&names(&todo.changed_keys)));
         said.push(Line::default());
     }
     for (line, servers) in &todo.sudoers {
-        let then = "on each, by `visudo -f /etc/sudoers.d/pooldeck`:";
+        let then = "add with `visudo -f /etc/sudoers.d/pooldeck`:";
         said.push(head("SUDO", servers.len(), then));
         said.extend(command(line));
         said.extend(plain(&names(servers)));
         said.push(Line::default());
     }
     if !todo.not_probed.is_empty() {
-        let then = "Enter on each says why";
-        said.push(head("NOT SEEN", todo.not_probed.len(), then));
+        let then = "Enter on a server shows the cause";
+        said.push(head("NOT PROBED", todo.not_probed.len(), then));
         said.extend(plain(&names(&todo.not_probed)));
     }
     if said.is_empty() {
-        said.push(Line::styled("Nothing is to be done by hand.", look.dim()));
+        said.push(Line::styled("No setup tasks.", look.dim()));
     }
     said
 }

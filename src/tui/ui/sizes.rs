@@ -2,10 +2,11 @@
 
 use ratatui::text::{Line, Span};
 
-use super::{Appearance, text};
+use super::Appearance;
 use crate::{
     model::Capacity,
     plan::{Plan, PlanSummary, Quorum},
+    status::format,
 };
 
 /// Before, after, asked: hardware, what pods ask for of what they may have, and whether the largest worker could be lost.
@@ -48,11 +49,11 @@ fn capacity(effects: &PlanSummary, of: &str, look: Appearance) -> Vec<Line<'stat
     let line = |label: &str, before: u64, after: u64, asked: u64, unit: u64| {
         let gap = match after.cmp(&asked) {
             _ if asked == 0 => String::new(),
-            std::cmp::Ordering::Greater => format!("{} over", text::amount(after - asked, unit)),
-            std::cmp::Ordering::Less => format!("{} short", text::amount(asked - after, unit)),
-            std::cmp::Ordering::Equal => "as asked".to_owned(),
+            std::cmp::Ordering::Greater => format!("{} over", format::amount(after - asked, unit)),
+            std::cmp::Ordering::Less => format!("{} short", format::amount(asked - after, unit)),
+            std::cmp::Ordering::Equal => "as desired".to_owned(),
         };
-        let amount = |value| text::amount(value, unit);
+        let amount = |value| format::amount(value, unit);
         Line::from(vec![
             Span::styled(format!("{label:<16}"), look.dim()),
             Span::raw(format!("{:>10}", amount(before))),
@@ -70,7 +71,7 @@ fn capacity(effects: &PlanSummary, of: &str, look: Appearance) -> Vec<Line<'stat
     };
     vec![
         Line::styled(
-            format!("{:16}{:>10}{:>10}{:>10}", "", "before", "after", "asked"),
+            format!("{:16}{:>10}{:>10}{:>10}", "", "before", "after", "desired"),
             look.dim(),
         ),
         line(
@@ -102,8 +103,8 @@ pub fn quorum(quorum: Quorum) -> Option<String> {
             .then(|| format!("{} of {} control planes throughout", after.0, after.1));
     }
     match (before.1, after.1) {
-        (0, 1) => return Some("1 control plane: nobody else can stand in for it".to_owned()),
-        (0, n) => return Some(format!("{n} control planes: {} may be lost", (n - 1) / 2)),
+        (0, 1) => return Some("1 control plane: no redundancy".to_owned()),
+        (0, n) => return Some(format!("{n} control planes: {} may fail", (n - 1) / 2)),
         (_, 0) => return None,
         _ => (),
     }

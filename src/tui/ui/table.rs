@@ -7,10 +7,8 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{
-    Appearance,
-    text::{cut, short},
-};
+use super::Appearance;
+use crate::status::format::{cut, short};
 
 /// One column.
 #[derive(Debug, Clone, Copy)]

@@ -5,7 +5,7 @@ use ratatui::{
     style::{Color, Modifier, Style},
 };
 
-use crate::{inventory::nearest, status::Health};
+use crate::{model::Diagnostic, status::Health, tui::config};
 
 /// The look of every role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Theme {
     ///
     /// # Errors
     /// A sentence with the names that there are.
-    pub fn of_name(name: &str) -> Result<Option<Self>, String> {
+    pub fn of_name(name: &str) -> Result<Option<Self>, Diagnostic> {
         if let Some(theme) = Self::named(name) {
             return Ok(Some(theme));
         }
@@ -69,16 +69,7 @@ impl Theme {
             return Ok(None);
         }
         let names = Self::NAMED.map(|(name, _)| name);
-        let hint = nearest(name, names).map_or_else(
-            || {
-                format!(
-                    "there are {}; a file is named with its ending",
-                    names.join(", ")
-                )
-            },
-            |near| format!("did you mean `{near}`?"),
-        );
-        Err(format!("`{name}` is no set of colours\nhint: {hint}"))
+        Err(config::unknown("theme", name, names))
     }
 
     /// The colours of well, changing, degraded and down, of the focus, and what is secondary.
@@ -295,7 +286,7 @@ impl StyleRole {
             Self::Degraded => "degraded",
             Self::Down => "down",
             Self::Unknown => "unknown",
-            Self::Apart => "apart",
+            Self::Apart => "unavailable",
             Self::Maintenance => "maintenance",
             Self::Dim => "dim",
             Self::Strong => "strong",

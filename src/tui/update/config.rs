@@ -2,23 +2,15 @@
 
 use crate::tui::{config::UserConfig, keymap::UiCommand, model::Model, ui::Theme};
 
-/// What a person likes counts from now on; what is wrong with it is said, and what was stays.
-pub fn liked(model: &mut Model, taste: UserConfig) {
-    model.notice = match taste.errors.as_slice() {
-        [] => Some("your theme and keys were read".to_owned()),
-        [first, ..] => {
-            let what = first.lines().next().unwrap_or_default();
-            Some(format!(
-                "{what}   {} says more",
-                model.keys.word(UiCommand::Help)
-            ))
-        }
-    };
-    model.appearance = taste.appearance.unwrap_or(model.appearance);
-    model.mistakes = taste.errors;
-    if let Some(keys) = taste.keys {
-        model.keys = keys;
+/// Applies the configuration. Errors appear in the footer, and in full on the help screen.
+pub fn apply(model: &mut Model, config: UserConfig) {
+    model.appearance.theme = config.theme;
+    model.keys = config.keys;
+    if let Some(error) = config.errors.first() {
+        let help = model.keys.word(UiCommand::Help);
+        model.notice = Some(format!("{}   {help} for details", error.message));
     }
+    model.config_errors = config.errors;
 }
 
 /// `t`: the next set of colours, for as long as this deck is open.

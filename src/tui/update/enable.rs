@@ -60,7 +60,10 @@ pub fn arrived(model: &mut Model) {
         .map(ServerName::as_str)
         .collect();
     if !gone.is_empty() {
-        model.notice = Some(format!("no longer ticked, look why: {}", gone.join(" ")));
+        model.notice = Some(format!(
+            "deselected, no longer eligible: {}",
+            gone.join(" ")
+        ));
     }
 }
 
@@ -103,16 +106,16 @@ fn refusal(model: &Model, row: &OnboardingRow) -> String {
             let place = place
                 .map(|server| server.location.to_string())
                 .unwrap_or_default();
-            format!("{name} is offered already; only its file takes that back: {place}")
+            format!("{name} is already enabled; to disable it, edit {place}")
         }
         Readiness::UntrustedHostKey => {
-            format!("{name}: compare its host key first; Enter says how")
+            format!("{name}: verify its host key first; Enter shows how")
         }
-        Readiness::NeedsSudo => format!("{name}: root's rights are missing; Enter says how"),
+        Readiness::NeedsSudo => format!("{name}: passwordless sudo is required; Enter shows how"),
         Readiness::NotProbed => {
-            format!("{name} was not seen: nobody knows what runs on it; Enter says why")
+            format!("{name} has not been probed; Enter shows why")
         }
-        _ => format!("{name} cannot be offered: {found}"),
+        _ => format!("{name} cannot be enabled: {found}"),
     }
 }
 
@@ -177,9 +180,12 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
 pub fn written(model: &mut Model, result: Result<Box<EnableFile>, String>) {
     model.notice = Some(match &result {
         Ok(lines) if lines.single_file.is_some() => {
-            format!("written to {}; move the lines now", lines.file.display())
+            format!(
+                "written to {}; copy the lines into the inventory",
+                lines.file.display()
+            )
         }
-        Ok(lines) => format!("written to {}; it is read now", lines.file.display()),
+        Ok(lines) => format!("written to {}; reloading", lines.file.display()),
         Err(_) => "not written".to_owned(),
     });
     if let Some(draft) = draft(model) {

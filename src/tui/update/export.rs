@@ -6,11 +6,10 @@ use super::menu;
 use crate::{
     model::PoolName,
     plan::command::{replace_program, with_program},
-    status::{ProblemTarget, onboarding::SetupTasks},
+    status::{ProblemTarget, format::cut, onboarding::SetupTasks},
     tui::{
         effect::Effect,
         model::{Model, Screen},
-        ui::text::cut,
     },
 };
 
@@ -76,7 +75,7 @@ fn selected(model: &Model) -> Option<String> {
 /// administrator's key of a cluster, so a deck that only reads does not.
 pub fn visit(model: &mut Model) -> Vec<Effect> {
     if model.read_only {
-        model.notice = Some("read only: k9s could change what it shows".to_owned());
+        model.notice = Some("read only: k9s is disabled".to_owned());
         return Vec::new();
     }
     if menu::hidden(model) {
@@ -85,7 +84,7 @@ pub fn visit(model: &mut Model) -> Vec<Effect> {
     if let Some(pool) = pool(model) {
         return vec![Effect::LaunchTool(pool)];
     }
-    model.notice = Some("no pool is meant here: select one, or a server of one".to_owned());
+    model.notice = Some("select a pool or one of its servers".to_owned());
     Vec::new()
 }
 
@@ -110,9 +109,9 @@ pub fn pool(model: &Model) -> Option<PoolName> {
 pub fn mouse(model: &mut Model) -> Vec<Effect> {
     model.mouse = !model.mouse;
     let now = if model.mouse {
-        "the wheel moves here; to mark and copy with the mouse, press m again"
+        "mouse scrolling on; press m again to select text"
     } else {
-        "the mouse is the terminal's again"
+        "mouse scrolling off"
     };
     model.notice = Some(now.to_owned());
     vec![Effect::Mouse(model.mouse)]

@@ -26,7 +26,7 @@ pub fn keep(model: &mut Model) {
 pub fn seek(model: &mut Model, forward: bool) -> Vec<Effect> {
     if model.filter().is_empty() {
         let filter = model.keys.word(UiCommand::Filter);
-        model.notice = Some(format!("{filter} takes what to look for"));
+        model.notice = Some(format!("{filter} starts a search"));
         return Vec::new();
     }
     if matches!(model.screen(), Screen::Log(..)) {

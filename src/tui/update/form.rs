@@ -30,9 +30,7 @@ pub fn arrived(model: &mut Model) {
         let fresh = Form::resize(&status, &pool);
         if fresh.workers != it.workers {
             *it = fresh;
-            model.notice = Some(format!(
-                "{pool} changed meanwhile: look again, and ask anew"
-            ));
+            model.notice = Some(format!("{pool} has changed: review it and try again"));
             return;
         }
     }
@@ -45,7 +43,7 @@ pub fn arrived(model: &mut Model) {
     if !gone.is_empty() {
         let names: Vec<&str> = gone.iter().map(ServerName::as_str).collect();
         model.notice = Some(format!(
-            "no longer ticked, because taken: {}",
+            "deselected, no longer available: {}",
             names.join(" ")
         ));
     }
@@ -168,7 +166,7 @@ fn toggle(model: &mut Model) {
     if !can {
         let reason = status.server(&name).map(|row| row.state.to_string());
         model.notice = Some(format!(
-            "{name} cannot be taken: {}",
+            "{name} is unavailable: {}",
             reason.unwrap_or_default()
         ));
         return;

@@ -41,7 +41,7 @@ pub fn seek(model: &mut Model, forward: bool) {
     let mut found = ahead.filter(|n| lines[*n].text.to_lowercase().contains(&wanted));
     match found.next() {
         Some(line) => *at = Some(line),
-        None => model.notice = Some(format!("no line holds `{wanted}`")),
+        None => model.notice = Some(format!("no line matches `{wanted}`")),
     }
 }
 

@@ -92,7 +92,7 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
         .iter()
         .find(|row| row.pool.is_none() && !row.is_spare());
     if let Some(odd) = odd {
-        model.notice = Some(format!("{} cannot be taken: {}", odd.name, odd.state));
+        model.notice = Some(format!("{} is unavailable: {}", odd.name, odd.state));
         return Vec::new();
     }
     match pools.into_iter().collect::<Vec<_>>()[..] {
@@ -119,7 +119,7 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
             if let Some(row) = rows.iter().copied().find(controls) {
                 let name = &row.name;
                 model.notice = Some(format!(
-                    "{name} is a control plane: only workers come and go"
+                    "{name} is a control plane: only workers can be removed"
                 ));
                 return Vec::new();
             }
@@ -147,7 +147,7 @@ fn no_pool(model: &Model) -> String {
         Some(ProblemTarget::Pool(name)) => {
             format!("{name} is not there any more: nothing to resize")
         }
-        Some(ProblemTarget::Fleet) => "this is about no pool: nothing to resize".to_owned(),
+        Some(ProblemTarget::Fleet) => "no pool is selected: nothing to resize".to_owned(),
         None if model.status.pools.is_empty() => "there is no pool yet: `A` makes one".to_owned(),
         None => "nothing is selected: move to select".to_owned(),
     }

@@ -79,7 +79,7 @@ pub fn update(model: &mut Model, msg: Msg) -> Vec<Effect> {
         Msg::ToolExited(Err(reason)) => model.notice = Some(reason.replace('\n', "  ")),
         Msg::ToolExited(Ok(())) => (),
         Msg::Copied(kept) => export::copied(model, kept),
-        Msg::Config(taste) => config::liked(model, *taste),
+        Msg::Config(loaded) => config::apply(model, *loaded),
         Msg::Composed(names, lines) => enable::composed(model, &names, lines),
         Msg::Written(lines) => enable::written(model, lines),
         Msg::Link { slow, dropped } => (model.slow, model.dropped) = (slow, dropped),
@@ -184,11 +184,9 @@ fn type_key(model: &mut Model, key: &KeyEvent) {
 pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<Effect> {
     match command {
         UiCommand::Confirm | UiCommand::Agree if !model.is_seen() => {
-            model.notice =
-                Some("not yet: what this would confirm was on its way to you".to_owned());
+            model.notice = Some("key ignored: the display was not up to date".to_owned());
         }
         UiCommand::Quit => return vec![Effect::Quit],
-        UiCommand::Reload => return vec![Effect::Reload],
         UiCommand::Repaint => return vec![Effect::Repaint],
         UiCommand::Suspend => return vec![Effect::Suspend],
         UiCommand::Up => return cursor::step(model, -1),
@@ -268,6 +266,6 @@ fn paste(model: &mut Model, text: &str) {
     } else if matches!(model.screen(), Screen::Palette(_)) {
         palette::type_text(model, text);
     } else if !prompt::paste(model, text) {
-        model.notice = Some("a paste is ignored here: it is not a row of keys".to_owned());
+        model.notice = Some("paste is ignored outside text fields".to_owned());
     }
 }

@@ -77,7 +77,7 @@ pub fn back(model: &mut Model) -> Vec<Effect> {
     let answers = model.status.no_captain_since(model.now).is_none();
     if model.waiting.is_some() && asks && answers {
         // It is asked and cannot be taken back by looking away: its run can be cancelled.
-        model.notice = Some("the captain was asked: its answer comes here".to_owned());
+        model.notice = Some("waiting for the captain".to_owned());
         return Vec::new();
     }
     if let Some(Screen::Menu(menu)) = model.stack.last_mut()
@@ -112,7 +112,7 @@ pub fn back(model: &mut Model) -> Vec<Effect> {
             _ => Vec::new(),
         };
     }
-    model.notice = Some("this is home: q leaves the deck".to_owned());
+    model.notice = Some("this is the home screen: q quits".to_owned());
     Vec::new()
 }
 

@@ -67,7 +67,7 @@ pub fn perform(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     };
     let Some(chosen) = palette.chosen().cloned() else {
-        model.notice = Some(format!("nothing is called `{}`", palette.typed));
+        model.notice = Some(format!("no match for `{}`", palette.typed));
         return Vec::new();
     };
     let below = palette.below;

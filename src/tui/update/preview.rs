@@ -125,7 +125,7 @@ pub fn another_answer(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     };
     if !may {
-        model.notice = Some("no drain is ahead that could be held up".to_owned());
+        model.notice = Some("this plan drains no nodes".to_owned());
         return Vec::new();
     }
     wish.if_blocked = match wish.if_blocked {

@@ -90,7 +90,7 @@ pub fn enter(model: &mut Model) -> Vec<Effect> {
         (true, true) => end(model),
         (true, false) if question.is_written() => {
             let yes = model.keys.word(UiCommand::Confirm);
-            model.notice = Some(format!("{yes} confirms, Esc drops what was written"));
+            model.notice = Some(format!("{yes} confirms, Esc discards"));
             Vec::new()
         }
         (true, false) => super::navigation::back(model),
@@ -108,7 +108,7 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
     }
     if writing(model).is_some() {
         let yes = model.keys.word(UiCommand::Confirm);
-        model.notice = Some(format!("that was too quick to have been read: {yes} again"));
+        model.notice = Some(format!("review the dialog, then press {yes} again"));
     }
     Vec::new()
 }
@@ -127,7 +127,7 @@ fn end(model: &mut Model) -> Vec<Effect> {
                 field.left = true;
             }
             question.go(wrong, now);
-            model.notice = Some("not yet: see the field".to_owned());
+            model.notice = Some("correct the invalid field first".to_owned());
             return Vec::new();
         }
     };

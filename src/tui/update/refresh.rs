@@ -27,7 +27,7 @@ pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
         .map(ToString::to_string)
         .collect();
     let marked =
-        (!gone.is_empty()).then(|| format!("no longer marked, because gone: {}", gone.join(" ")));
+        (!gone.is_empty()).then(|| format!("unmarked removed servers: {}", gone.join(" ")));
     if marked.is_some() {
         model
             .servers

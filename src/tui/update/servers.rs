@@ -164,7 +164,7 @@ fn heads(model: &Model) -> Vec<(usize, String)> {
                 (GroupBy::Zone, _, zone) => format!("zone {zone}"),
                 (GroupBy::Pool, 0, pool) => format!("pool {pool}"),
                 (GroupBy::Pool, 1, _) => "in no pool".to_owned(),
-                (GroupBy::Pool, ..) => "not offered".to_owned(),
+                (GroupBy::Pool, ..) => "not enabled".to_owned(),
             };
             heads.push((at, word));
             last = Some(key);
@@ -200,7 +200,7 @@ fn holds(row: &ServerRow, filter: &str) -> bool {
         zone,
         spare,
         &row.os,
-        &row.condition,
+        row.condition.label(),
     ]
     .iter()
     .any(|text| text.to_lowercase().contains(filter))

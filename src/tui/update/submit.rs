@@ -13,11 +13,11 @@ use crate::{
 /// Asks. One question at a time, so that every answer is read.
 pub fn ask(model: &mut Model, what: CommandKind, about: &str) -> Vec<Effect> {
     if model.waiting.is_some() {
-        model.notice = Some("still waiting for the captain's last answer".to_owned());
+        model.notice = Some("the previous command is still pending".to_owned());
         return Vec::new();
     }
     let Some(asked) = ConfirmedCommand::new(model.read_only, what.clone()) else {
-        model.notice = Some("read only: nothing can be asked here".to_owned());
+        model.notice = Some("read only: actions are disabled".to_owned());
         return Vec::new();
     };
     model.waiting = Some(PendingCommand {
@@ -55,7 +55,7 @@ pub fn turn_away(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     };
     waiting.left = true;
-    model.notice = Some("taking it back".to_owned());
+    model.notice = Some("withdrawing the command".to_owned());
     waiting
         .key
         .clone()
@@ -72,12 +72,12 @@ pub fn withdrawn(model: &mut Model, result: Result<bool, String>) {
     let about = &waiting.about;
     let back = result == Ok(true);
     model.notice = Some(match result {
-        Ok(true) => format!("{about}: taken back, nobody does it"),
-        Ok(false) => format!("{about}: not taken back, a captain has answered by now"),
+        Ok(true) => format!("{about}: withdrawn"),
+        Ok(false) => format!("{about}: not withdrawn, the captain already processed it"),
         Err(reason) => {
             let rest = COMMAND_TTL - model.now.duration_since(waiting.since);
             let (rest, reason) = (rest.as_secs().max(0), reason.replace('\n', "  "));
-            format!("not taken back, a captain that comes within {rest} s does it: {reason}")
+            format!("not withdrawn, a captain may still run it within {rest} s: {reason}")
         }
     });
     if back {
@@ -114,7 +114,7 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
             model.notice = Some(if confirmed {
                 model.servers.marks.clear();
                 let steer = model.keys.word(UiCommand::Actions);
-                format!("accepted: run {id} does it; {steer} pauses or cancels it")
+                format!("accepted: run {id} started; {steer} pauses or cancels it")
             } else {
                 format!("{}: accepted", waiting.about)
             });
@@ -146,7 +146,7 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
                 let seconds = COMMAND_RESULT_TIMEOUT.as_secs();
                 refused(
                     model,
-                    &format!("no captain answered within {seconds} s: it is void"),
+                    &format!("no captain responded within {seconds} s: the command expired"),
                 );
             }
             Vec::new()

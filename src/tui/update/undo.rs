@@ -33,7 +33,7 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
     let menu = done(model).and_then(|it| Menu::back(&model.status, &it.what));
     model.done = None;
     let Some(mut menu) = menu else {
-        model.notice = Some("nothing was done just now that could be taken back".to_owned());
+        model.notice = Some("nothing to undo".to_owned());
         return Vec::new();
     };
     if let Some(MenuAction::Question(topic)) = menu.chosen().map(|item| item.does.clone()) {

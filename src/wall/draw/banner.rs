@@ -10,7 +10,7 @@ use ratatui::{
 
 use super::{bars::Page, draw_line, font, tile};
 use crate::{
-    tui::ui::text,
+    status::format,
     wall::{
         model::{Freshness, WallModel},
         view::{Utilization, WallPool},
@@ -25,19 +25,19 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
         || "YET".to_owned(),
         |at| {
             let at = at.checked_add(model.clock_offset).unwrap_or(at);
-            let moment = text::moment(at, model.now, &model.zone);
+            let moment = format::moment(at, model.now, &model.zone);
             format!("SINCE {}", moment.to_uppercase())
         },
     );
     let pools = model.view.iter().flat_map(|view| &view.pools);
     let pools: Vec<&WallPool> = pools.filter(|pool| !model.is_expired(pool)).collect();
-    let wrapped = |text: &str| text::wrap(text, usize::from(area.width.max(1)));
-    let error_lines: Vec<String> = model
+    let wrapped = |text: &str| format::wrap(text, usize::from(area.width.max(1)));
+    let error = model
         .error
-        .iter()
-        .flat_map(|error_lines| error_lines.lines())
-        .flat_map(wrapped)
-        .collect();
+        .as_ref()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let error_lines: Vec<String> = error.lines().flat_map(wrapped).collect();
     let below = 2 + error_lines.len() + pools.len().min(usize::from(area.height / 4));
     let below = u16::try_from(below).unwrap_or(u16::MAX);
     let caption = wrapped(&format!(
@@ -95,7 +95,7 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
     for (n, pool) in pools.iter().enumerate() {
         let remaining = pools.len() - n;
         if y + 1 == area.height && remaining > 1 {
-            let more = format!("and {}", text::count(remaining, "pool more"));
+            let more = format!("and {}", format::count(remaining, "more pool"));
             draw_line(buffer, area, y, &Line::styled(more, model.appearance.dim()));
             break;
         }
@@ -108,14 +108,14 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
 /// Returns the headline, the start of the outage and an explanation.
 fn banner_text(freshness: Freshness) -> (&'static str, Option<Timestamp>, &'static str) {
     match freshness {
-        Freshness::NoView(since) => ("NO VIEW", since, "nothing is known of the room"),
+        Freshness::NoView(since) => ("NO VIEW", since, "no fleet data is available"),
         Freshness::StaleView(at) => (
-            "NO NEW VIEW",
+            "STALE VIEW",
             Some(at),
-            "its captain is gone, or cannot write it; nothing below is current",
+            "the captain is down or cannot write the view; the data below is stale",
         ),
-        Freshness::NoCaptain(since) => ("NO CAPTAIN", since, "nothing below is current"),
-        Freshness::StalePools(at) => ("NOTHING SEEN", Some(at), "the captain reaches no pool"),
+        Freshness::NoCaptain(since) => ("NO CAPTAIN", since, "the data below is stale"),
+        Freshness::StalePools(at) => ("STALE POOLS", Some(at), "the captain cannot reach any pool"),
         Freshness::Current => ("", None, ""),
     }
 }
@@ -125,7 +125,7 @@ fn banner_text(freshness: Freshness) -> (&'static str, Option<Timestamp>, &'stat
 fn fit_text(content: &str, area: Rect, below: u16) -> (u16, Vec<String>) {
     let wrap_at = |scale: u16| {
         let letters = (area.width + scale) / (font::COLUMNS * scale);
-        (scale, text::wrap(content, usize::from(letters.max(1))))
+        (scale, format::wrap(content, usize::from(letters.max(1))))
     };
     let available_rows = area.height.saturating_sub(below + 1);
     let fits = |(scale, lines): &(u16, Vec<String>)| {
@@ -147,7 +147,7 @@ fn last_known(model: &WallModel, pool: &WallPool) -> Line<'static> {
         percent.unwrap_or_else(|| "-".to_owned())
     };
     let (cpu, memory) = (percent(pool.cpu_milli), percent(pool.memory_bytes));
-    let name = text::cut(&pool.name, 16);
+    let name = format::cut(&pool.name, 16);
     let mut spans = vec![Span::raw(format!(
         "{name:<16} CPU {cpu:>4} %   memory {memory:>4} %   "
     ))];

@@ -9,8 +9,7 @@ use ratatui::{
 
 use super::draw_line;
 use crate::{
-    status::Health,
-    tui::ui::text,
+    status::{Health, format},
     wall::{
         model::{Freshness, WallModel},
         schedule,
@@ -44,12 +43,12 @@ impl Page {
 
 pub fn header(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: Rect) {
     let appearance = model.appearance;
-    let room = model.view.as_ref().and_then(|view| view.room.clone());
+    let title = model.view.as_ref().and_then(|view| view.title.clone());
     let mut left = vec![Span::styled(
-        room.unwrap_or_else(|| "pooldeck".to_owned()),
+        title.unwrap_or_else(|| "pooldeck".to_owned()),
         appearance.bold(),
     )];
-    let clock = text::clock(model.now, &model.zone);
+    let clock = format::clock(model.now, &model.zone);
     let mut right = captain(model, freshness);
     right.push(Span::raw("  "));
     right.push(Span::styled(clock, appearance.bold()));
@@ -57,8 +56,8 @@ pub fn header(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area
     let right_width = u16::try_from(right.width()).unwrap_or(area.width);
     let space = area.width.saturating_sub(right_width);
     let used: usize = left.iter().map(Span::width).sum();
-    let room = usize::from(space).saturating_sub(used + 6);
-    let counts = counts(model).into_iter().find(|it| it.len() <= room);
+    let title = usize::from(space).saturating_sub(used + 6);
+    let counts = counts(model).into_iter().find(|it| it.len() <= title);
     left.extend(counts.map(|it| Span::styled(format!("   {it}"), appearance.dim())));
     draw_line(
         buffer,
@@ -82,15 +81,15 @@ fn counts(model: &WallModel) -> Vec<String> {
     let Some(it) = model.view.as_ref().map(|view| view.servers) else {
         return Vec::new();
     };
-    let unknown = match it.unseen {
+    let unknown = match it.unknown {
         0 => String::new(),
-        n => format!(", {n} not seen"),
+        n => format!(", {n} unknown"),
     };
-    let all = text::count(it.all, "server");
+    let all = format::count(it.all, "server");
     vec![
         format!(
-            "{} of {all} offered, {} spare{unknown}",
-            it.offered, it.spare
+            "{} of {all} enabled, {} spare{unknown}",
+            it.enabled, it.spare
         ),
         format!("{all}, {} spare{unknown}", it.spare),
         format!("{} spare{unknown}", it.spare),
@@ -102,16 +101,16 @@ fn captain(model: &WallModel, freshness: Freshness) -> Vec<Span<'static>> {
     let appearance = model.appearance;
     let alert = match freshness {
         Freshness::NoView(_) => "NO VIEW",
-        Freshness::StaleView(_) => "NO NEW VIEW",
+        Freshness::StaleView(_) => "STALE VIEW",
         Freshness::NoCaptain(_) => "NO CAPTAIN",
-        Freshness::StalePools(_) => "NOTHING SEEN",
+        Freshness::StalePools(_) => "STALE POOLS",
         Freshness::Current => "",
     };
     let captain = model.view.as_ref().and_then(|view| view.captain.as_ref());
     let mut spans = match captain {
         Some(captain) if alert.is_empty() => vec![
             Span::styled("captain ", appearance.dim()),
-            Span::raw(text::cut(&captain.host, MAX_HOST_WIDTH)),
+            Span::raw(format::cut(&captain.host, MAX_HOST_WIDTH)),
             Span::raw(" "),
             Span::styled(Health::Ok.symbol(), appearance.health(Health::Ok)),
         ],
@@ -121,7 +120,7 @@ fn captain(model: &WallModel, freshness: Freshness) -> Vec<Span<'static>> {
         let (age, style) = if oldest < FRESH {
             (format!("< {}s", FRESH.as_secs()), appearance.dim())
         } else {
-            (text::age(oldest), appearance.warn())
+            (format::age(oldest), appearance.warn())
         };
         spans.push(Span::styled("  oldest ", appearance.dim()));
         spans.push(Span::styled(age, style));
@@ -133,19 +132,19 @@ pub fn footer(model: &WallModel, page: &Page, buffer: &mut Buffer, area: Rect) {
     let appearance = model.appearance;
     let mut label = format!("page {} of {}", page.index + 1, page.count);
     if page.pinned {
-        label += ", held: something is down";
+        label += ", pinned by an outage";
     } else if page.count > 1 {
         // A fixed time, unlike a countdown, needs no redraw.
         let next = schedule::next_page(model.now, model.page_seconds);
-        label = format!("{label} until {}", text::clock(next, &model.zone));
+        label = format!("{label} until {}", format::clock(next, &model.zone));
     }
     let mut spans = vec![Span::styled(label, appearance.dim())];
     if let Some(error) = model.error.as_ref().filter(|_| !page.shows_error) {
         let used: usize = spans.iter().map(Span::width).sum();
-        let error = error.lines().next().unwrap_or_default();
+        let error = &error.summary();
         let available = usize::from(area.width).saturating_sub(used + 3);
         spans.push(Span::styled(
-            format!("   {}", text::cut(error, available)),
+            format!("   {}", format::cut(error, available)),
             appearance.warn(),
         ));
     }

@@ -6,8 +6,7 @@ use ratatui::{
 };
 
 use crate::{
-    status::Health,
-    tui::ui::text,
+    status::{Health, format},
     wall::{
         model::WallModel,
         view::{WallProblem, WallRun, WallView},
@@ -32,10 +31,10 @@ pub fn items(model: &WallModel, view: &WallView, width: u16) -> Vec<ListItem> {
         .map(|it| problem_item(model, it, width));
     let runs = view.runs.iter().map(|it| run_item(model, it, width));
     let mut all: Vec<ListItem> = problems.chain(runs).collect();
-    let message = match (all.is_empty(), view.left_out) {
-        (true, _) => Some("nothing is wrong, and nothing runs".to_owned()),
+    let message = match (all.is_empty(), view.omitted) {
+        (true, _) => Some("no problems, no active runs".to_owned()),
         (_, 0) => None,
-        (_, n) => Some(format!("and {n} more in the deck")),
+        (_, n) => Some(format!("and {n} more in the dashboard")),
     };
     all.extend(message.map(|message| ListItem {
         lines: vec![Line::styled(message, model.appearance.dim())],
@@ -47,12 +46,12 @@ pub fn items(model: &WallModel, view: &WallView, width: u16) -> Vec<ListItem> {
 fn problem_item(model: &WallModel, problem: &WallProblem, width: usize) -> ListItem {
     let since = problem.since.map_or_else(String::new, |at| {
         let at = at.checked_add(model.clock_offset).unwrap_or(at);
-        format!(" since {}", text::moment(at, model.now, &model.zone))
+        format!(" since {}", format::moment(at, model.now, &model.zone))
     });
     let name = format!("{:<NAME_WIDTH$}", problem.subject);
     render_item(
         model,
-        problem.light,
+        problem.health,
         &name,
         &format!("{}{since}", problem.text),
         width,
@@ -60,7 +59,7 @@ fn problem_item(model: &WallModel, problem: &WallProblem, width: usize) -> ListI
 }
 
 fn run_item(model: &WallModel, run: &WallRun, width: usize) -> ListItem {
-    let age = text::age(model.age(run.since));
+    let age = format::age(model.age(run.since));
     let WallRun {
         title,
         by,
@@ -70,7 +69,7 @@ fn run_item(model: &WallModel, run: &WallRun, width: usize) -> ListItem {
         ..
     } = run;
     let message = format!("{title}   {by}   {phase}   {done} of {all}   {age}");
-    render_item(model, run.light, "", &message, width)
+    render_item(model, run.health, "", &message, width)
 }
 
 /// Renders a health symbol, a name and a message wrapped to [`MAX_ROWS`].
@@ -85,10 +84,10 @@ fn render_item(
     let gap = if name.is_empty() { "" } else { " " };
     let indent = 2 + name.chars().count() + gap.len();
     let available = width.saturating_sub(indent).max(1);
-    let mut rows = text::wrap(message, available);
+    let mut rows = format::wrap(message, available);
     if rows.len() > MAX_ROWS {
         let rest = rows.split_off(MAX_ROWS - 1).join(" ");
-        rows.push(text::cut(&rest, available));
+        rows.push(format::cut(&rest, available));
     }
     let lines = rows.iter().enumerate().map(|(n, row)| {
         let row = row.trim();

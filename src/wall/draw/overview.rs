@@ -56,7 +56,7 @@ pub fn draw(model: &WallModel, buffer: &mut Buffer, area: Rect) -> Page {
     let tile_pages = view.pools.len().div_ceil(grid.tiles_per_page()).max(1);
     let list_pages = list::pages(&items, usize::from(below.height));
     let pages = tile_pages.max(list_pages.len());
-    let down = view.pools.iter().filter(|it| it.light == Health::Down);
+    let down = view.pools.iter().filter(|it| it.health == Health::Down);
     let alarms = items.iter().rposition(|item| item.alarm);
     let alarms = alarms.map_or(0, |index| {
         1 + list_pages

@@ -12,8 +12,8 @@ use super::{
     grid::{HEADER_ROWS, TileGrid, height, number_width, width},
 };
 use crate::{
-    status::Health,
-    tui::ui::{Appearance, text},
+    status::{Health, format},
+    tui::ui::Appearance,
     wall::{
         model::WallModel,
         view::{MemoryLevel, Utilization, WallPool},
@@ -49,7 +49,7 @@ fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer
     let style = |fresh: Style| if is_stale { appearance.dim() } else { fresh };
     let tag = pool.env.as_ref().map_or(0, |env| env.chars().count() + 1);
     let mut name = vec![Span::styled(
-        text::cut(&pool.name, available.saturating_sub(tag)),
+        format::cut(&pool.name, available.saturating_sub(tag)),
         style(appearance.bold()),
     )];
     name.extend(
@@ -109,15 +109,15 @@ pub fn state_line(model: &WallModel, pool: &WallPool) -> Line<'static> {
     let appearance = model.appearance;
     let stale = model.stale_age(pool);
     let style = match stale {
-        Some(_) if pool.light < Health::Down => appearance.dim(),
-        _ => appearance.health(pool.light),
+        Some(_) if pool.health < Health::Down => appearance.dim(),
+        _ => appearance.health(pool.health),
     };
     let mut spans = vec![Span::styled(
-        format!("{} {}", pool.light.symbol(), pool.state),
+        format!("{} {}", pool.health.symbol(), pool.state),
         style,
     )];
     spans.extend(stale.map(|age| {
-        let label = format!("  STALE {}", text::age(age));
+        let label = format!("  STALE {}", format::age(age));
         Span::styled(label, appearance.bold())
     }));
     Line::from(spans)

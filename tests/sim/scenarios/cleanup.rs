@@ -7,12 +7,12 @@ use pooldeck::{
     plan::{Clean, Confirmation, Request},
     run::{Outcome, Run},
     sim::{ApiFault, ScriptFault},
+    status::FleetStatus,
     store::{
         Commit, Store,
         record::{CommandKind, CommandResult, key},
         snapshot::Snapshot,
     },
-    tui::FleetStatus,
 };
 
 use super::interference::edit_inventory;
@@ -237,9 +237,12 @@ async fn stale_routes_are_reported_until_synced() {
     let found = problems(&site, worker);
     let missed = found
         .iter()
-        .find(|(text, _)| text.contains("missed the routes"));
+        .find(|(text, _)| text.contains("missed the route update"));
     let (_, hint) = missed.unwrap();
-    assert_eq!(hint, "they are sent when it answers");
+    assert_eq!(
+        hint,
+        "routes are synced once the server is enabled and reachable"
+    );
     assert_eq!(site.snapshot().runs.len(), 1);
     site.rack.set_connect_error(worker, None);
     site.wait_until("routes synced", |snapshot| {
@@ -296,7 +299,7 @@ async fn changed_node_address_is_reported() {
     let [(text, hint)] = &found[..] else {
         panic!("{found:?}");
     };
-    let lost = format!("has no longer its node address {}", member.address);
+    let lost = format!("no longer has its node address {}", member.address);
     assert_eq!(*text, lost);
     assert!(
         hint.contains("`pooldeck pool resize web --remove "),

@@ -7,11 +7,11 @@ use pooldeck::{
     model::{Role, RunId},
     plan::{Confirmation, Request},
     sim::ApiFault,
+    status::FleetStatus,
     store::{
         metadata::{MetadataUpdate, ProblemId, Severity},
         record::{CommandKind, CommandResult},
     },
-    tui::FleetStatus,
 };
 use tokio::time::sleep;
 
@@ -65,7 +65,7 @@ async fn unprotect_requires_typed_pool_name() {
 async fn acknowledgement_records_author_and_expires() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let problem: ProblemId = "web/pods-wait".parse().unwrap();
+    let problem: ProblemId = "web/pods-pending".parse().unwrap();
     let acknowledge = |minutes: i64, reason: &str| {
         site.submit(CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
             problem: problem.clone(),
@@ -159,8 +159,8 @@ async fn audit_log_outlives_commands() {
         "ops1@jump1 done: protect lab".to_owned(),
         format!("ops1@jump1 done: put {spare} into maintenance until 5 Jan "),
         format!("ops1@jump1 done: end the maintenance of {spare}"),
-        format!("ops1@jump1 refused: forget the machine ID of {member} (`{member}` is in pool"),
-        "ops1@jump1 refused: pause run 99 (".to_owned(),
+        format!("ops1@jump1 rejected: forget the machine ID of {member} (`{member}` is in pool"),
+        "ops1@jump1 rejected: pause run 99 (".to_owned(),
         "ops1@jump1 confirmed: ".to_owned(),
         "captain succeeded: ".to_owned(),
     ];

@@ -16,13 +16,12 @@ use pooldeck::{
     plan::IfBlocked,
     run::Outcome,
     sim::host::SimDisk,
-    status::HistoryEntry,
+    status::{FleetStatus, HistoryEntry},
     store::{
         Store,
         record::{CommandKind, CommandResult, key},
         snapshot::Snapshot,
     },
-    tui::FleetStatus,
 };
 use tokio::time::{sleep, timeout};
 

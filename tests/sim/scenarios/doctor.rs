@@ -1,13 +1,16 @@
 //! `pooldeck doctor` reports nothing on a healthy fleet and identifies each injected fault.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Claim, MachineId, NodeStatus, PendingCleanup, RunId, ServerName},
     run::Outcome,
     ssh::UnitName,
-    status::doctor::{Finding, LocalChecks, findings},
+    status::{
+        FleetStatus, Problem, ProblemKind,
+        doctor::{LocalChecks, findings},
+    },
     store::{
         Lease, Store,
         disk::StoreFile,
@@ -16,13 +19,12 @@ use pooldeck::{
         record::{CommandResult, EmergencyStop},
         snapshot::Snapshot,
     },
-    tui::FleetStatus,
 };
 
 use super::maintenance::{maintain, maintenance_request};
 use crate::support::site::{TestSite, create, describe_run, destroy, resize};
 
-fn run_doctor(site: &TestSite, snapshot: Snapshot, inspection: &LocalChecks) -> Vec<Finding> {
+fn run_doctor(site: &TestSite, snapshot: Snapshot, inspection: &LocalChecks) -> Vec<Problem> {
     let now = site.rack.clock.now();
     findings(&FleetStatus::new(snapshot, now), inspection, now)
 }
@@ -36,7 +38,7 @@ fn inspect_store(site: &TestSite) -> LocalChecks {
 }
 
 /// Waits for fresh probes and returns the findings.
-async fn fresh_findings(site: &TestSite) -> Vec<Finding> {
+async fn fresh_findings(site: &TestSite) -> Vec<Problem> {
     tokio::time::sleep(Duration::from_secs(90)).await;
     run_doctor(site, site.snapshot(), &inspect_store(site))
 }
@@ -50,7 +52,9 @@ async fn no_findings_before_during_or_after_successful_runs() {
     unseen.observed.servers.clear();
     let found = run_doctor(&site, unseen, &inspect_store(&site));
     assert!(
-        found.iter().any(|it| it.message.contains("ever seen")),
+        found
+            .iter()
+            .any(|it| it.message.contains("has been probed")),
         "{found:?}"
     );
     let requests = [
@@ -129,9 +133,7 @@ async fn reports_stray_unit_and_unexpected_claim() {
     assert_eq!(unit_found.len(), 1, "{unit_found:?}");
     assert!(unit_found[0].message.contains(&unit.0) && unit_found[0].subject == spare.as_str());
     assert!(
-        unit_found[0]
-            .message
-            .contains("run 812, which this store does not know"),
+        unit_found[0].message.contains("unknown run 812"),
         "{unit_found:?}"
     );
     site.rack
@@ -151,11 +153,11 @@ async fn reports_stray_unit_and_unexpected_claim() {
     let found = fresh_findings(&site).await;
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(
-        (found[0].subject.as_str(), found[0].severity),
+        (found[0].subject.as_str(), found[0].severity()),
         (disabled.as_str(), Severity::Critical)
     );
     assert!(
-        found[0].message.contains("our claim of pool web"),
+        found[0].message.contains("claimed for pool web"),
         "{found:?}"
     );
     captain.abort();
@@ -165,53 +167,51 @@ type InjectFault = fn(&mut Snapshot, &mut LocalChecks);
 
 /// Each fault with a fragment of the finding it must produce.
 const FAULTS: [(&str, InjectFault); 21] = [
-    ("no server has a copy of the store", |it, inspection| {
+    ("no state backup", |it, inspection| {
         inspection.backups = None;
         it.runs
             .values_mut()
             .for_each(|run| run.last_event_at -= SignedDuration::from_mins(20));
     }),
-    ("integrity check fails: row 3", |_, it| {
+    ("integrity check failed: row 3", |_, it| {
         it.integrity_errors.push("row 3".to_owned());
     }),
-    ("everybody may read or write `/x`", |_, it| {
+    ("`/x` is accessible to all users", |_, it| {
         it.files.push(file("/x", 1, 0o644));
     }),
-    ("log `/x-wal` has 70 MB", |_, it| {
+    ("WAL `/x-wal` is 70 MB", |_, it| {
         it.files.push(file("/x-wal", 70_000_000, 0o600));
     }),
-    ("900 MB are free", |_, it| it.free_bytes = Some(900_000_000)),
-    ("cannot be read: hosts.yaml:3:1", |_, it| {
+    ("900 MB free", |_, it| it.free_bytes = Some(900_000_000)),
+    ("invalid inventory: hosts.yaml:3:1", |_, it| {
         it.inventory_errors
             .push("hosts.yaml:3:1: a tab\nhint: no".to_owned());
     }),
-    ("nobody holds the lease", |it, _| {
+    ("no captain holds the lease", |it, _| {
         lease(it).age = Duration::from_secs(11);
     }),
-    ("has not said a word", |it, _| it.captain = None),
-    ("has been silent for 360", |it, _| {
-        shift_heartbeat(it, -3600)
-    }),
+    ("has never sent a heartbeat", |it, _| it.captain = None),
+    ("no heartbeat for 360", |it, _| shift_heartbeat(it, -3600)),
     ("s ahead of this clock", |it, _| shift_heartbeat(it, 3600)),
-    ("said stop", |it, _| {
+    ("stopped by ops1", |it, _| {
         let (by, at) = ("ops1".to_owned(), it.captain.as_ref().unwrap().at);
         it.stop = Some(EmergencyStop { by, at, all: false });
     }),
-    ("not looked at for five minutes", |it, _| {
+    ("not probed for 5 minutes", |it, _| {
         let (name, at) = (first_member(it), it.captain.as_ref().unwrap().at);
         it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
         it.observed.servers.get_mut(&name).unwrap().last_attempt = None;
     }),
-    ("its API was not asked", |it, _| {
+    ("API server not polled", |it, _| {
         let at = it.captain.as_ref().unwrap().at;
         it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
         let pool = it.observed.pools.values_mut().next().unwrap();
         (pool.last_seen, pool.last_attempt) = (None, None);
     }),
-    ("carries no claim", |it, _| {
+    ("without a claim", |it, _| {
         edit_facts(it, first_member, |it| it.claim = None);
     }),
-    ("its claim says other", |it, _| {
+    ("claimed for pool other", |it, _| {
         edit_facts(it, first_member, |it| {
             it.claim.as_mut().unwrap().pool = String::from("other");
         });
@@ -221,10 +221,10 @@ const FAULTS: [(&str, InjectFault); 21] = [
             it.claim.as_mut().unwrap().fleet = String::from("feedfeed");
         });
     }),
-    ("is of epoch 99", |it, _| {
+    ("has epoch 99", |it, _| {
         edit_facts(it, first_member, |it| it.claim.as_mut().unwrap().epoch = 99);
     }),
-    ("has a node `stranger`", |it, _| {
+    ("node `stranger` is in the cluster", |it, _| {
         let pool = it.observed.pools.values_mut().next().unwrap();
         let node = NodeStatus {
             ready: true,
@@ -242,10 +242,10 @@ const FAULTS: [(&str, InjectFault); 21] = [
             .nodes
             .remove(name.as_str());
     }),
-    ("traces of a pool are on it: hosts", |it, _| {
+    ("leftover pool configuration: hosts", |it, _| {
         edit_facts(it, clean_spare, |it| it.marks.push("hosts".to_owned()));
     }),
-    ("its clock is 7 s behind", |it, _| {
+    ("clock is 7 s behind", |it, _| {
         edit_facts(it, first_member, |it| it.clock_ahead = -7.2);
     }),
 ];
@@ -311,7 +311,7 @@ async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
     assert!(
         found[0]
             .message
-            .contains(&format!("the same machine as {own}")),
+            .contains(&format!("the same machine ID as {own}")),
         "{found:?}"
     );
 
@@ -330,7 +330,7 @@ async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
     let found = run_doctor(&site, snapshot, &inspect_store(&site));
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].message.contains("owes clean to web"), "{found:?}");
-    assert!(found[0].hint.contains("offer it again"), "{found:?}");
+    assert!(found[0].hint.contains("enable the server"), "{found:?}");
 
     let mut snapshot = site.snapshot();
     for observed in snapshot.observed.servers.values_mut() {
@@ -340,8 +340,8 @@ async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
             .for_each(|facts| facts.clock_ahead = 20.0);
     }
     let found = run_doctor(&site, snapshot, &inspect_store(&site));
-    let subjects: BTreeSet<&str> = found.iter().map(|it| it.subject.as_str()).collect();
-    assert_eq!(subjects, BTreeSet::from(["captain"]), "{found:?}");
+    let kinds: Vec<_> = found.iter().map(|it| &it.kind).collect();
+    assert_eq!(kinds, [&ProblemKind::CaptainClock]);
     captain.abort();
 }
 
@@ -360,7 +360,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
             .any(|it| it.message.contains(text) || it.hint.contains(text))
     };
     assert!(
-        mentions("nobody holds the lease") && mentions("nothing has happened in it"),
+        mentions("no captain holds the lease") && mentions("no progress for"),
         "{found:?}"
     );
     assert!(mentions(&format!("pooldeck run resume {run}")), "{found:?}");

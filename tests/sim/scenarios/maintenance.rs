@@ -8,13 +8,12 @@ use pooldeck::{
     plan::{Action, Maintain, Request, Return},
     run::{Outcome, StepState},
     sim::cluster::{PodController, SimCluster, SimPod},
-    status::Health,
+    status::{FleetStatus, Health},
     store::{
         metadata::MetadataUpdate,
         record::{CommandKind, CommandResult},
         snapshot::Snapshot,
     },
-    tui::FleetStatus,
 };
 
 use crate::support::site::{TestSite, describe_run, resize};
@@ -231,7 +230,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
         let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
         let row = world.server(&server).unwrap();
         assert_eq!(
-            (row.health, row.condition.as_str()),
+            (row.health, row.condition.label()),
             (Health::Maintenance, "maintenance")
         );
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
@@ -239,7 +238,8 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
     let pool = world.pool(&"web".parse().unwrap()).unwrap();
     assert_eq!(
-        pool.state, "maintenance must not degrade the pool",
+        pool.state.label(),
+        "maintenance must not degrade the pool",
         "maintenance is no degradation"
     );
     let hardware = world.server(&server).unwrap().capacity.unwrap();
@@ -263,7 +263,11 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     tokio::time::sleep(std::time::Duration::from_mins(1)).await;
     let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
     let row = world.server(&server).unwrap();
-    assert_eq!(row.condition, "not cordoned", "somebody lifted the cordon");
+    assert_eq!(
+        row.condition.label(),
+        "not cordoned",
+        "somebody lifted the cordon"
+    );
     site.rack.cluster("web", |cluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
         node.cordoned = Some(run.to_string());

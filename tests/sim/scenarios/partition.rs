@@ -5,9 +5,8 @@ use std::{sync::atomic::Ordering, time::Duration};
 use pooldeck::{
     model::{ConnectErrorKind, ServerName},
     run::{Outcome, Run},
-    status::{Health, ProblemTarget},
+    status::{FleetStatus, Health, ProblemTarget},
     store::snapshot::Snapshot,
-    tui::FleetStatus,
 };
 use tokio::time::sleep;
 
@@ -70,7 +69,7 @@ async fn partition_is_one_problem_and_blocks_new_steps() {
         .collect();
     assert_eq!(message.len(), 1, "{message:?}");
     assert!(
-        message[0].starts_with(&format!("{} of 24 servers are silent: ", cut.len())),
+        message[0].starts_with(&format!("{} of 24 servers are unreachable; ", cut.len())),
         "{message:?}"
     );
     let others = observed.problems.iter().filter(|it| !is_fleet(&it.target));

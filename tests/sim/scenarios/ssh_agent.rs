@@ -8,9 +8,8 @@ use pooldeck::{
     model::{ConnectErrorKind, RunId, ServerName},
     plan::{Plan, plan},
     run::{Outcome, Run},
-    status::runbook,
+    status::{FleetStatus, runbook},
     store::{Store, StoreError, snapshot::Snapshot},
-    tui::FleetStatus,
 };
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -111,7 +110,11 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
         let advice = runbook::for_server(&world, server);
         assert!(advice[0].contains("reconnect your SSH agent"), "{advice:?}");
         let row = world.server(server).unwrap();
-        assert!(!row.condition.contains("unreachable"), "{}", row.condition);
+        assert!(
+            !row.condition.label().contains("unreachable"),
+            "{}",
+            row.condition
+        );
     }
     set_connect_error(&site, None);
     sleep(Duration::from_mins(1)).await;

@@ -7,8 +7,8 @@ use pooldeck::{
     plan::{Action, Destroy, Request, Site as Place, plan},
     run::{Outcome, StepState},
     sim::ScriptFault,
+    status::FleetStatus,
     store::record::{CommandKind, CommandResult},
-    tui::FleetStatus,
 };
 
 use crate::support::site::{TestSite, create, describe_run, joining_server, resize};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Bytes, ServerName, Usage},
-    tui::{BufferedBackend, FleetStatus, FrameBuffer, Model, Msg, view},
+    status::FleetStatus,
+    tui::{BufferedBackend, FrameBuffer, Model, Msg, view},
 };
 use proptest::prelude::*;
 use ratatui::{
@@ -103,7 +104,7 @@ fn servers() -> Driver {
 }
 
 #[test]
-fn a_whole_screen_is_at_most_four_thousand_bytes_and_a_big_one_eleven() {
+fn full_screen_fits_its_byte_budget() {
     for keys in [
         "",
         "2",
@@ -125,7 +126,7 @@ fn a_whole_screen_is_at_most_four_thousand_bytes_and_a_big_one_eleven() {
 }
 
 #[test]
-fn nothing_is_written_while_nothing_changes() {
+fn unchanged_frame_writes_nothing() {
     for keys in ["", "2", "j j Enter", "3 Enter", "j j R 7 2 Enter", "?"] {
         let mut driver = Driver::new();
         driver.press(keys);
@@ -136,7 +137,7 @@ fn nothing_is_written_while_nothing_changes() {
 }
 
 #[test]
-fn without_a_clock_nothing_is_written_while_nothing_changes_however_late_it_gets() {
+fn idle_screen_without_clock_writes_nothing() {
     let mut driver = Driver::new();
     let mut world = fixture::world();
     world.snapshot.runs.clear();
@@ -159,7 +160,7 @@ fn without_a_clock_nothing_is_written_while_nothing_changes_however_late_it_gets
 }
 
 #[test]
-fn the_clock_alone_costs_at_most_forty_bytes_a_second() {
+fn clock_costs_at_most_40_bytes_per_second() {
     let mut driver = servers();
     let mut scales = ByteCounter::of(80, 24);
     scales.weigh(&driver.model);
@@ -175,7 +176,7 @@ fn the_clock_alone_costs_at_most_forty_bytes_a_second() {
 }
 
 #[test]
-fn a_tenth_of_the_rows_changing_costs_at_most_150_bytes_a_second_and_all_of_them_450() {
+fn changing_rows_fit_their_byte_budget() {
     let mut driver = servers();
     let few = driver.model.servers.shown.clone();
     let bytes = ByteCounter::of(80, 24).a_second(&mut driver, |world, second| {
@@ -197,7 +198,7 @@ fn a_tenth_of_the_rows_changing_costs_at_most_150_bytes_a_second_and_all_of_them
 }
 
 #[test]
-fn the_cursor_goes_one_row_for_less_than_two_rows_of_text() {
+fn cursor_move_costs_less_than_two_rows() {
     let mut driver = servers();
     let mut scales = ByteCounter::of(80, 24);
     scales.weigh(&driver.model);
@@ -223,7 +224,7 @@ proptest! {
 
     /// However few bytes: what stands on the terminal is what was drawn, in every cell.
     #[test]
-    fn the_terminal_shows_what_was_drawn(keys in proptest::collection::vec(
+    fn terminal_matches_the_drawn_buffer(keys in proptest::collection::vec(
         prop::sample::select(vec!["j", "k", "Enter", "Esc", "1", "2", "3", "Space", "G", "g", "Tab", "s", "v", "?", "A", "R", "7"]),
         1..25,
     )) {
@@ -250,7 +251,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_known_well_enough_has_no_age_that_would_change_by_the_second() {
+fn fresh_data_shows_no_ticking_age() {
     let mut driver = servers();
     let text = driver.text();
     driver.model.now += SignedDuration::from_secs(9);

@@ -7,11 +7,12 @@ use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::RunId,
     plan::{Confirmation, IfBlocked, Request},
+    status::FleetStatus,
     store::{
         record::{COMMAND_RESULT_TIMEOUT, Command, CommandKind, CommandResult, key},
         snapshot::Snapshot,
     },
-    tui::{Effect, FleetStatus, Msg, keymap::KeyContext, model::Screen},
+    tui::{Effect, Msg, keymap::KeyContext, model::Screen},
 };
 
 use super::{driver::Driver, fixture, prompt::choose};
@@ -32,7 +33,7 @@ fn a_plan_is_confirmed_by_its_capital_y_and_the_ask_carries_what_was_read() {
         panic!("{:?}", driver.asked);
     };
     assert_eq!(plan.summary.after.cores, 112);
-    assert!(driver.text().contains("asked the captain"));
+    assert!(driver.text().contains("submitted"));
 }
 
 #[test]
@@ -79,7 +80,11 @@ fn enter_never_confirms_and_a_name_that_is_wanted_has_to_be_typed() {
 fn a_name_that_is_wanted_is_typed_at_once_and_no_letter_of_it_changes_the_plan() {
     let mut driver = Driver::new();
     driver.press("j j R 7 2 Enter");
-    assert!(driver.text().contains("other keys"), "{}", driver.text());
+    assert!(
+        driver.text().contains("leave the field"),
+        "{}",
+        driver.text()
+    );
     let planned = driver.effects.len();
     driver.press("w e b");
     assert_eq!(driver.effects.len(), planned, "a letter planned again");
@@ -166,7 +171,7 @@ fn what_becomes_of_a_drain_that_is_held_up_is_chosen_in_the_preview_and_planned_
     let mut driver = Driver::on(fixture::marked());
     driver.press(fixture::TO_A_LOSS);
     driver.press("Tab");
-    assert!(driver.text().contains("b if held up"), "{}", driver.text());
+    assert!(driver.text().contains("b if blocked"), "{}", driver.text());
     assert!(driver.text().contains("back into the pool"));
     driver.press("b");
     let text = driver.text_at(132, 43);
@@ -186,7 +191,7 @@ fn what_becomes_of_a_drain_that_is_held_up_is_chosen_in_the_preview_and_planned_
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter b");
     assert!(
-        driver.text().contains("no drain is ahead"),
+        driver.text().contains("drains no nodes"),
         "{}",
         driver.text()
     );
@@ -245,7 +250,7 @@ fn an_accepted_plan_leads_to_its_run_and_a_refused_one_says_why_in_its_place() {
 #[test]
 fn an_answer_takes_nobody_away_who_has_gone_on_and_no_marks() {
     let mut driver = Driver::new();
-    choose(&mut driver, "3", "pause run 12: start nothing new");
+    choose(&mut driver, "3", "pause run 12: start no new steps");
     driver.press("y");
     driver.say(Msg::Submitted(Ok(key::command("1"))));
     driver.press("2 Space");
@@ -258,13 +263,9 @@ fn an_answer_takes_nobody_away_who_has_gone_on_and_no_marks() {
 #[test]
 fn whoever_turns_away_from_what_no_captain_has_taken_takes_it_back() {
     let said = [
-        (Ok(true), false, "taken back, nobody does it"),
-        (Ok(false), true, "a captain has answered by now"),
-        (
-            Err("locked".to_owned()),
-            true,
-            "within 29 s does it: locked",
-        ),
+        (Ok(true), false, ": withdrawn"),
+        (Ok(false), true, "the captain already processed it"),
+        (Err("locked".to_owned()), true, "within 29 s: locked"),
     ];
     for (result, waits, said) in said {
         let mut driver = Driver::new();
@@ -326,20 +327,20 @@ fn an_ask_that_no_captain_answers_is_void() {
     driver.wait((COMMAND_RESULT_TIMEOUT.as_secs() + 1) * 1000);
     driver.see(fixture::world());
     assert!(driver.model.waiting.is_none());
-    assert!(driver.text().contains("void"), "{}", driver.text());
+    assert!(driver.text().contains("expired"), "{}", driver.text());
 }
 
 #[test]
 fn ticking_by_hand_counts_and_the_suggestion_comes_back_with_one_key() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Down Down Space");
-    assert!(driver.text().contains("joins by hand"), "{}", driver.text());
-    driver.press("=");
     assert!(
-        driver.text().contains("the closest fit"),
+        driver.text().contains("added manually"),
         "{}",
         driver.text()
     );
+    driver.press("=");
+    assert!(driver.text().contains("closest fit"), "{}", driver.text());
     driver.press("Space Enter Y");
     let [CommandKind::Confirm { plan, .. }] = confirmed(&driver)[..] else {
         panic!("{}", driver.text());

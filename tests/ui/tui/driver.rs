@@ -5,8 +5,9 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     plan::{Plan, Request, Site, plan},
+    status::FleetStatus,
     store::record::ControllerStatus,
-    tui::{Effect, FleetStatus, Model, Msg, effect::ConfirmedCommand, update, view},
+    tui::{Effect, Model, Msg, effect::ConfirmedCommand, update, view},
 };
 use ratatui::{Terminal, backend::TestBackend};
 

@@ -33,7 +33,7 @@ fn files(folder: &tempfile::TempDir) -> Vec<PathBuf> {
 }
 
 #[test]
-fn k9s_has_the_terminal_and_every_key_until_it_ends_and_no_kubeconfig_stays() {
+fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
     let folder = with_k9s();
     let mut pty = Pty::start(deck(&folder));
     pty.until("PROBLEMS");
@@ -58,7 +58,7 @@ fn k9s_has_the_terminal_and_every_key_until_it_ends_and_no_kubeconfig_stays() {
 }
 
 #[test]
-fn a_terminal_that_vanishes_during_a_visit_leaves_no_kubeconfig() {
+fn hangup_during_k9s_removes_the_kubeconfig() {
     let folder = with_k9s();
     let mut pty = Pty::start(deck(&folder));
     pty.until("PROBLEMS");
@@ -72,7 +72,7 @@ fn a_terminal_that_vanishes_during_a_visit_leaves_no_kubeconfig() {
 }
 
 #[test]
-fn a_kubeconfig_that_cannot_be_fetched_is_a_sentence_in_the_deck() {
+fn kubeconfig_failure_is_reported() {
     let folder = with_k9s();
     let mut command = deck(&folder);
     command.env("DECK_KUBECONFIG", "echo error: nobody answers >&2; exit 1");
@@ -86,7 +86,7 @@ fn a_kubeconfig_that_cannot_be_fetched_is_a_sentence_in_the_deck() {
 }
 
 #[test]
-fn a_copy_goes_to_the_terminal_as_osc_52_and_the_mouse_is_asked_for_only_by_m() {
+fn copy_uses_osc52_and_mouse_is_opt_in() {
     let (mut command, folder) = (pty::deck("room"), tempfile::tempdir().unwrap());
     command.env("XDG_RUNTIME_DIR", folder.path());
     let mut pty = Pty::start(command);
@@ -100,7 +100,7 @@ fn a_copy_goes_to_the_terminal_as_osc_52_and_the_mouse_is_asked_for_only_by_m() 
     let kept = std::fs::read_to_string(folder.path().join("pooldeck-copied"));
     assert_eq!(kept.unwrap(), "batch\n");
     pty.press("m");
-    pty.until("the wheel moves here");
+    pty.until("mouse scrolling on");
     assert!(written(&pty).contains("\x1b[?1000h\x1b[?1006h"));
     // One notch down: three rows, and a click that means nothing.
     pty.press("2");
@@ -116,7 +116,7 @@ fn a_copy_goes_to_the_terminal_as_osc_52_and_the_mouse_is_asked_for_only_by_m() 
 }
 
 #[test]
-fn whoever_leaves_is_told_in_the_last_line_what_goes_on_without_the_deck() {
+fn exit_message_lists_open_runs() {
     let without = [
         ("q", true, "goes on: grow batch"),
         (

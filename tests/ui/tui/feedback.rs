@@ -2,8 +2,8 @@
 
 use pooldeck::{
     model::{Bytes, Capacity, RunId},
+    status::FleetStatus,
     tui::{
-        FleetStatus,
         form::Form,
         keymap::KeyContext,
         menu::MenuAction,
@@ -12,7 +12,11 @@ use pooldeck::{
 };
 use proptest::prelude::*;
 
-use super::{driver::Driver, fixture, fixture::blocked_drain, onboarding};
+use super::{
+    driver::Driver,
+    fixture::{self, blocked_drain},
+    onboarding,
+};
 
 fn form(driver: &Driver) -> &Form {
     let Screen::Form(form) = driver.model.screen() else {
@@ -27,7 +31,7 @@ fn the_dialog_of_a_pool_that_a_run_works_on_says_so_at_once_and_enter_leads_to_t
         let mut driver = Driver::new();
         driver.press("R");
         let text = driver.text_at(width, height);
-        assert!(text.contains("run 12 is at work on batch"), "{text}");
+        assert!(text.contains("run 12 is changing batch"), "{text}");
         assert!(text.contains("Enter run 12"), "{text}");
         driver.press("1 2 Enter");
         assert!(matches!(driver.model.screen(), Screen::Run(RunId(12), _)));
@@ -138,13 +142,7 @@ fn space_on_a_row_that_cannot_be_offered_says_why_in_whole_words() {
 fn the_line_below_names_the_keys_that_count_there() {
     let mut driver = Driver::new();
     driver.press("A");
-    while !driver
-        .text()
-        .lines()
-        .last()
-        .unwrap()
-        .contains("does it now")
-    {
+    while !driver.text().lines().last().unwrap().contains("applies it") {
         driver.press("Esc A");
         let Screen::Menu(menu) = driver.model.screen() else {
             panic!("{}", driver.text());
@@ -230,7 +228,7 @@ fn an_answer_that_wants_nothing_typed_does_not_sound_as_if_it_did() {
     let mut driver = Driver::on(blocked_drain::Story::blocked().model());
     driver.press("3 g Enter A");
     let text = driver.text();
-    assert!(text.contains("what becomes of s11?"), "{text}");
+    assert!(text.contains("resolve s11"), "{text}");
     assert!(
         text.contains("the run names another") && !text.contains("name one"),
         "{text}"

@@ -52,7 +52,7 @@ fn soon(is_so: impl Fn() -> bool) {
 }
 
 #[test]
-fn after_a_kill_the_shell_has_its_terminal_and_edits_its_line() {
+fn sigkill_restores_the_terminal() {
     for words in [&["bash", "--norc", "--noprofile", "-i"][..], &["sh", "-i"]] {
         let (mut pty, pid) = shell(words);
         signal("KILL", &pid);
@@ -74,7 +74,7 @@ fn after_a_kill_the_shell_has_its_terminal_and_edits_its_line() {
 }
 
 #[test]
-fn a_terminal_that_is_another_programs_by_then_is_left_to_it() {
+fn guard_leaves_another_programs_terminal_alone() {
     let (mut pty, pid) = shell(&["bash", "--norc", "--noprofile", "-i"]);
     signal("STOP", &pid);
     pty.until("shell>");
@@ -92,7 +92,7 @@ fn a_terminal_that_is_another_programs_by_then_is_left_to_it() {
 }
 
 #[test]
-fn a_terminal_that_was_given_back_is_left_alone_afterwards() {
+fn guard_does_nothing_after_normal_exit() {
     let mut pty = Pty::start(pty::deck("room"));
     pty.until("PROBLEMS");
     pty.press("qq");

@@ -5,7 +5,8 @@ use pooldeck::{
     model::{Bytes, Epoch, Maintenance, Note, RunId},
     plan::StepId,
     run::{Event, EventKind},
-    tui::{Effect, FleetStatus, Msg, model::Screen},
+    status::FleetStatus,
+    tui::{Effect, Msg, model::Screen},
 };
 
 use super::{driver::Driver, fixture};
@@ -127,7 +128,7 @@ fn a_runs_screen_goes_with_the_step_that_is_at_work_until_somebody_moves() {
 fn the_next_match_is_the_next_row_that_a_filter_leaves() {
     let mut driver = Driver::new();
     driver.press("2 n");
-    assert!(driver.text().contains("/ takes what to look for"));
+    assert!(driver.text().contains("/ starts a search"));
     driver.press("/ s 1 Enter n n N");
     let shown = &driver.model.servers.shown;
     assert_eq!(driver.model.servers.list.selected(), shown.get(1));

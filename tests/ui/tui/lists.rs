@@ -18,7 +18,7 @@ fn on_every_list_a_filter_shows_what_holds_its_text_and_how_many_of_how_many() {
         ("3", "batch", "\nrun"),
         ("4", "s17", "batch"),
         ("5", "confirmed", "succeeded"),
-        ("?", "pool", "one down"),
+        ("?", "pool", "move down"),
     ] {
         let mut driver = Driver::new();
         driver.press(list);
@@ -64,7 +64,7 @@ fn what_is_opened_from_a_filtered_list_is_what_the_cursor_stands_on() {
 fn in_a_log_the_text_is_gone_to_and_nothing_is_hidden() {
     let mut driver = Driver::new();
     driver.press("3 Enter l n");
-    assert!(driver.text().contains("takes what to look for"));
+    assert!(driver.text().contains("starts a search"));
     let at = |driver: &Driver| match driver.model.screen() {
         Screen::Log(_, _, at) => *at,
         _ => panic!("{}", driver.text()),
@@ -80,7 +80,11 @@ fn in_a_log_the_text_is_gone_to_and_nothing_is_hidden() {
     driver.press("n N");
     assert_eq!(at(&driver), Some(first));
     driver.press("/ q q Enter");
-    assert!(driver.text().contains("no line holds"), "{}", driver.text());
+    assert!(
+        driver.text().contains("no line matches"),
+        "{}",
+        driver.text()
+    );
 }
 
 #[test]
@@ -190,11 +194,7 @@ fn rows_that_are_held_stay_until_they_are_let_go() {
         Some(&fixture::name("s03")),
         "a row moved"
     );
-    assert!(
-        driver.text().contains("f lets them go"),
-        "{}",
-        driver.text()
-    );
+    assert!(driver.text().contains("f unfreezes"), "{}", driver.text());
     driver.press("f");
     assert_eq!(shown(&driver), before);
 }
@@ -220,10 +220,7 @@ fn marks_that_vanish_leave_the_set_and_are_named() {
     ])));
     assert_eq!(driver.model.servers.marks.len(), before - 2);
     let text = driver.text();
-    assert!(
-        text.contains("no longer marked, because gone: s21 s22"),
-        "{text}"
-    );
+    assert!(text.contains("unmarked removed servers: s21 s22"), "{text}");
 }
 
 #[test]

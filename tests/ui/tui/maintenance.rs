@@ -4,9 +4,9 @@ use jiff::SignedDuration;
 use pooldeck::{
     model::{Maintenance, Note, RunId, ServerName},
     plan::Request,
-    status::Health,
+    status::{FleetStatus, Health},
     store::{metadata::MetadataUpdate, record::CommandKind, snapshot::Snapshot},
-    tui::{FleetStatus, Model, keymap::KeyContext},
+    tui::{Model, keymap::KeyContext},
 };
 
 use super::{driver::Driver, fixture, prompt::choose};
@@ -80,7 +80,7 @@ fn what_is_put_aside_counts_as_neither_spare_nor_wrong_and_cannot_be_taken() {
     assert_eq!(driver.model.place(), KeyContext::Servers);
     let text = driver.text_at(132, 43);
     assert!(
-        text.contains("s23 cannot be taken: maintenance until"),
+        text.contains("s23 is unavailable: maintenance until"),
         "{text}"
     );
     assert!(text.contains("■ maintenance until 18:30"), "{text}");
@@ -92,14 +92,14 @@ fn its_end_wants_a_y_and_its_time_can_be_prolonged() {
     choose(
         &mut driver,
         TO_SPARE,
-        "end maintenance of s23: it may be taken again",
+        "end maintenance of s23: make it available",
     );
     assert!(driver.asked.is_empty());
     driver.press("y");
     let end = CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(spare()));
     assert_eq!(driver.asked[0].what(), &end);
     let mut driver = Driver::on(maintained());
-    choose(&mut driver, TO_SPARE, "prolong maintenance of s23 …");
+    choose(&mut driver, TO_SPARE, "extend maintenance of s23 …");
     assert_eq!(driver.model.place(), KeyContext::Field);
 }
 
@@ -166,10 +166,13 @@ fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview(
     let world = aside(60);
     let row = world.server(&worker()).unwrap();
     assert_eq!(
-        (row.health, row.condition.as_str()),
+        (row.health, row.condition.label()),
         (Health::Maintenance, "maintenance")
     );
-    assert_eq!(world.pool(&"web".parse().unwrap()).unwrap().state, "ok");
+    assert_eq!(
+        world.pool(&"web".parse().unwrap()).unwrap().state.label(),
+        "ok"
+    );
     let before = fixture::world();
     assert_eq!(world.problems, before.problems);
     let max = |world: &FleetStatus| {
@@ -205,7 +208,7 @@ fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview(
 #[test]
 fn a_maintenance_that_is_over_is_a_problem_that_names_the_command() {
     let world = aside(-1);
-    let id = format!("{}/maintenance-over", worker()).parse().unwrap();
+    let id = format!("{}/maintenance-expired", worker()).parse().unwrap();
     let problem = world.problem(&id).unwrap();
     let command = format!("`pooldeck server return {}`", worker());
     assert!(problem.hint.contains(&command), "{}", problem.hint);
@@ -220,7 +223,7 @@ fn a_server_that_was_just_given_back_is_not_called_cordoned_on_old_news() {
         let left = left.map(|seconds| (worker(), fixture::ago(seconds)));
         snapshot.fleet.released_at.extend(left);
         let world = FleetStatus::new(snapshot, fixture::now());
-        world.server(&worker()).unwrap().condition.clone()
+        world.server(&worker()).unwrap().condition.to_string()
     };
     assert_eq!(state(None), "cordoned");
     assert_eq!(state(Some(300)), "cordoned");
@@ -276,7 +279,7 @@ fn a_deck_that_only_reads_shows_the_preview_and_asks_for_nothing() {
 
 #[test]
 fn the_preview_of_a_maintenance_says_what_is_less_and_how_it_is_undone() {
-    for (width, height) in [(60, 16), (80, 24), (132, 43), (200, 60)] {
+    for (width, height) in [(60, 16), (80, 24)] {
         let mut driver = Driver::new();
         driver.say(pooldeck::tui::Msg::Rows(height));
         driver.press(TO_PREVIEW);

@@ -64,7 +64,7 @@ fn a_name_alone_leads_to_what_is_called_so_before_what_can_be_done_with_it() {
 fn the_palette_finds_what_people_call_otherwise_under_its_own_name() {
     for word in ["shrink", "grow", "smaller", "larger"] {
         let text = typed(word).text();
-        assert!(text.contains("another size for a pool"), "{word}: {text}");
+        assert!(text.contains("resize a pool by"), "{word}: {text}");
     }
     for (from, word) in [("", "destroy"), ("", "delete lab"), ("2", "delete lab")] {
         let mut driver = Driver::new();
@@ -115,7 +115,7 @@ fn letters_in_the_palette_are_text_and_what_it_opens_still_wants_its_confirmatio
     let mut driver = typed("qRAoY");
     assert_eq!(driver.model.place(), KeyContext::Palette);
     driver.press("Enter");
-    assert!(driver.text().contains("nothing is called `qRAoY`"));
+    assert!(driver.text().contains("no match for `qRAoY`"));
     let mut driver = Driver::new();
     driver.press(":");
     driver.type_text("pause run");
@@ -190,7 +190,7 @@ fn esc_at_home_says_how_to_leave_and_leaves_nothing() {
     let mut driver = Driver::new();
     driver.press("Esc Backspace");
     assert!(!driver.effects.contains(&Effect::Quit));
-    assert!(driver.text().contains("q leaves the deck"));
+    assert!(driver.text().contains("q quits"));
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn rows_that_came_while_something_else_was_looked_at_stand_in_their_place_afterw
     assert_ne!(driver.model.servers.shown, before, "no row moves meanwhile");
     driver.press("2");
     assert_eq!(driver.model.servers.shown, before);
-    assert!(!driver.text().contains("order held"));
+    assert!(!driver.text().contains("order frozen"));
 }
 
 #[test]
@@ -313,7 +313,7 @@ fn the_help_of_every_place_is_whole_on_the_narrowest_screen() {
         }
         let cut = text.lines().find(|line| line.ends_with('…'));
         assert_eq!(cut, None, "{place:?}");
-        assert!(flat.contains("both show first what would"), "{text}");
+        assert!(flat.contains("both ask for confirmation"), "{text}");
     }
 }
 
@@ -321,10 +321,10 @@ fn the_help_of_every_place_is_whole_on_the_narrowest_screen() {
 fn an_item_that_was_chosen_and_cannot_be_done_any_more_is_not_done() {
     let mut driver = Driver::new();
     driver.press("A j j Enter");
-    assert!(driver.text().contains("does it now"), "{}", driver.text());
+    assert!(driver.text().contains("applies it"), "{}", driver.text());
     driver.see(fixture::world());
     assert!(
-        driver.text().contains("does it now"),
+        driver.text().contains("applies it"),
         "an unchanged world disarmed it"
     );
     driver.see(fixture::world_without_runs());
@@ -340,7 +340,7 @@ fn no_other_item_slides_under_a_cursor_whose_own_is_gone_and_keys_on_their_way_a
     let mut driver = Driver::new();
     driver.press("A j j");
     driver.see(fixture::world_without_runs());
-    assert!(!driver.text().contains("does it now"));
+    assert!(!driver.text().contains("applies it"));
     let before = driver.model.stack.len();
     driver.say(Msg::Key(fixture::key_of("Enter")));
     driver.press("Enter y");
@@ -396,7 +396,7 @@ fn a_captain_whose_word_is_from_the_future_is_not_believed_to_be_there() {
         )],
     );
     let snapshot = pooldeck::store::snapshot::Snapshot::read(&store).unwrap();
-    let world = pooldeck::tui::FleetStatus::new(snapshot, fixture::now());
+    let world = pooldeck::status::FleetStatus::new(snapshot, fixture::now());
     let text = Driver::on(fixture::model_of(world, fixture::PALETTE)).text();
     assert!(text.contains("NO CAPTAIN since"), "{text}");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pooldeck::tui::FleetStatus;
+use pooldeck::status::FleetStatus;
 
 use super::{driver::Driver, fixture};
 
@@ -265,7 +265,7 @@ fn spare_and_not_usable_are_the_same_two_counts_everywhere() {
     let first = lines(&driver);
     let said = first
         .iter()
-        .find(|line| line.contains("a pool wants two"))
+        .find(|line| line.contains("a pool needs"))
         .unwrap();
     assert_eq!(
         after(said, "spare"),

@@ -3,13 +3,12 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use pooldeck::{
-    inventory,
-    inventory::enable,
+    inventory::{self, enable},
     model::{ConnectError, ConnectErrorKind, ServerName, ServerState, ServerStatus, server_state},
-    status::Readiness,
+    status::{FleetStatus, Readiness},
     store::{memory::MemoryStore, record::key, snapshot::Snapshot},
     tui::{
-        Effect, FleetStatus, Model, Msg,
+        Effect, Model, Msg,
         keymap::{KeyContext, TABLE},
         model::Screen,
         update::perform,
@@ -17,7 +16,11 @@ use pooldeck::{
 };
 use proptest::prelude::*;
 
-use super::{driver::Driver, fixture, pty, pty::Pty};
+use super::{
+    driver::Driver,
+    fixture,
+    pty::{self, Pty},
+};
 
 /// The room as it was before anybody offered anything: seen, and with all that a room has on it.
 pub fn world() -> FleetStatus {
@@ -101,7 +104,7 @@ fn what_is_in_use_or_not_ours_cannot_be_ticked_and_says_why() {
         ("s27", "old-a"),
         ("s24", "host key"),
         ("s25", "root"),
-        ("s17", "not seen"),
+        ("s17", "not probed"),
     ] {
         driver.model.offer.list.select(fixture::name(row));
         driver.press("Space");
@@ -160,11 +163,7 @@ fn a_tick_stays_on_its_name_and_goes_when_something_is_found_there() {
     let after = &driver.model.offer.ticked;
     let gone: Vec<&ServerName> = before.difference(after).collect();
     assert_eq!(gone, [&fixture::name("s01")]);
-    assert!(
-        driver.text().contains("no longer ticked"),
-        "{}",
-        driver.text()
-    );
+    assert!(driver.text().contains("deselected"), "{}", driver.text());
 }
 
 /// The room's inventory as a folder, and a deck that looks at it.
@@ -233,7 +232,7 @@ fn on_a_terminal_the_question_is_there_at_once_and_its_lines_reach_the_disk() {
     let took = pty.until("Which of your 60 servers");
     assert!(took < Duration::from_millis(900), "{took:?}");
     pty.press(" w");
-    pty.until("would be a new file");
+    pty.until("will be created");
     assert!(!file.exists(), "shown first");
     std::thread::sleep(std::time::Duration::from_millis(600));
     pty.press("y");
@@ -300,7 +299,7 @@ fn what_is_to_be_done_by_hand_is_named_with_keys_and_whole_commands() {
             "s24      ED25519",
             " SHA256:Vw3kQmZt5yT1uB8sXo2pLr9cNf6hJd4aGe7iKq0vEzM\n",
             "\n  pooldeck server trust s24\n",
-            "\n  pooldeck inventory hosts import-keys FILE\n",
+            "\n  pooldeck inventory import-host-keys FILE\n",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }

@@ -8,20 +8,17 @@ use pooldeck::{
         cluster_health::{Pressure, PressureKind},
     },
     run::Outcome,
+    status::FleetStatus,
     store::{
         heartbeat::{GatewayStatus, SuspectedPartition},
         record::EmergencyStop,
         snapshot::Snapshot,
     },
-    tui::FleetStatus,
 };
 
-use super::{
-    fixture,
-    fixture::{ago, blocked_drain::Story, name},
-};
+use super::fixture::{self, ago, blocked_drain::Story, name};
 
-type Plant = fn(&mut Snapshot);
+type Fault = fn(&mut Snapshot);
 
 fn node(it: &mut Snapshot) -> &mut pooldeck::model::NodeStatus {
     let lab = it.observed.pools.get_mut("lab").unwrap();
@@ -46,8 +43,8 @@ fn maintained(it: &mut Snapshot, until: i64) {
         .insert(name("s22"), Maintenance { note, run });
 }
 
-/// What goes wrong, and the name of the problem that it becomes.
-const PLANTS: [(&str, Plant); 25] = [
+/// Each expected problem ID, with the fault that causes it.
+const FAULTS: [(&str, Fault); 25] = [
     ("fleet/stopped", |it| {
         let by = "ops1".to_owned();
         it.stop = Some(EmergencyStop {
@@ -56,7 +53,7 @@ const PLANTS: [(&str, Plant); 25] = [
             all: true,
         });
     }),
-    ("fleet/network", |it| {
+    ("fleet/partition", |it| {
         let captain = it.captain.as_mut().unwrap();
         captain.partition = Some(SuspectedPartition {
             since: ago(60),
@@ -68,7 +65,7 @@ const PLANTS: [(&str, Plant); 25] = [
             last_seen: Some(ago(60)),
         });
     }),
-    ("fleet/no-copy", |it| {
+    ("fleet/state-backup", |it| {
         it.captain.as_mut().unwrap().backup_error = Some("s01 is full".to_owned());
     }),
     ("fleet/store-full", |it| {
@@ -77,22 +74,22 @@ const PLANTS: [(&str, Plant); 25] = [
     ("fleet/inventory", |it| {
         it.inventory.problems = vec!["a.yaml:3:1: a tab".to_owned()];
     }),
-    ("lab/below-asked", |it| {
+    ("lab/below-desired", |it| {
         it.fleet.pools.get_mut("lab").unwrap().desired.cores = 500;
     }),
-    ("lab/api-silent", |it| {
-        it.observed.pools.get_mut("lab").unwrap().error = Some("no way to s19".to_owned());
+    ("lab/api-unreachable", |it| {
+        it.observed.pools.get_mut("lab").unwrap().error = Some("no route to s19".to_owned());
     }),
-    ("lab/pods-wait", |_| ()),
-    ("web/memory-over", |it| {
+    ("lab/pods-pending", |_| ()),
+    ("web/memory-overuse", |it| {
         for n in 4..=11 {
             let seen = it.observed.servers.get_mut(&name(&format!("s{n:02}")));
             seen.unwrap().usage.as_mut().unwrap().memory = Some(Bytes::gib(45));
         }
     }),
     ("web/certificate", |_| ()),
-    ("s18/leftovers", |_| ()),
-    ("s22/not-ready", |it| node(it).ready = false),
+    ("s18/needs-cleanup", |_| ()),
+    ("s22/notready", |it| node(it).ready = false),
     ("s22/cordoned", |it| node(it).cordoned = true),
     ("s22/no-node", |it| {
         it.observed
@@ -107,16 +104,16 @@ const PLANTS: [(&str, Plant); 25] = [
     }),
     ("s22/down", |it| {
         node(it).ready = false;
-        trouble(it, ConnectErrorKind::Unreachable);
+        fail_ssh(it, ConnectErrorKind::Unreachable);
     }),
-    ("s22/not-as-expected", |it| {
+    ("s22/hardware-mismatch", |it| {
         it.fleet.servers.get_mut("s22").unwrap().expected = ExpectedHardware {
             cores: Some(64),
             memory: None,
         };
     }),
     ("s22/not-cordoned", |it| maintained(it, -60)),
-    ("s22/maintenance-over", |it| {
+    ("s22/maintenance-expired", |it| {
         maintained(it, 60);
         node(it).cordoned = true;
     }),
@@ -136,21 +133,21 @@ const PLANTS: [(&str, Plant); 25] = [
         let run = it.runs.get_mut(&RunId(12)).unwrap();
         run.paused = Some(("ops1".to_owned(), "lunch".to_owned()));
     }),
-    ("run-12/s15-waits", |it| {
+    ("run-12/s15-waiting", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
         run.waiting.insert(
             name("s15"),
             Diagnostic::new(ErrorKind::Unavailable, "no ssh"),
         );
     }),
-    ("s15/parked", |it| {
+    ("s15/waiting", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
         run.waiting.insert(
             name("s15"),
             Diagnostic::new(ErrorKind::Unavailable, "no ssh"),
         );
     }),
-    ("s26/not-as-expected", |it| {
+    ("s26/hardware-mismatch", |it| {
         it.fleet.servers.get_mut("s26").unwrap().expected = ExpectedHardware {
             cores: None,
             memory: Some(Bytes::gib(900)),
@@ -158,12 +155,12 @@ const PLANTS: [(&str, Plant); 25] = [
     }),
 ];
 
-fn trouble(it: &mut Snapshot, kind: ConnectErrorKind) {
+fn fail_ssh(it: &mut Snapshot, kind: ConnectErrorKind) {
     let seen = it.observed.servers.get_mut("s22").unwrap();
     seen.error = Some(ConnectError::new(kind, "Connection timed out", ago(40)));
 }
 
-fn todo(snapshot: Snapshot, id: &str) -> String {
+fn hint(snapshot: Snapshot, id: &str) -> String {
     let world = FleetStatus::new(snapshot, fixture::now());
     let found = world.problems.iter().find(|it| it.id.as_str() == id);
     let all: Vec<&str> = world.problems.iter().map(|it| it.id.as_str()).collect();
@@ -171,44 +168,44 @@ fn todo(snapshot: Snapshot, id: &str) -> String {
     found.hint.clone()
 }
 
-fn is_an_action(id: &str, todo: &str) {
-    assert!(8 < todo.len() && !todo.ends_with('.'), "{id}: `{todo}`");
-    assert!(todo.matches('`').count().is_multiple_of(2), "{id}: {todo}");
+fn assert_actionable(id: &str, hint: &str) {
+    assert!(8 < hint.len() && !hint.ends_with('.'), "{id}: `{hint}`");
+    assert!(hint.matches('`').count().is_multiple_of(2), "{id}: {hint}");
     assert!(
-        !todo.contains("says more"),
-        "{id} has none of its own: {todo}"
+        !hint.contains("pooldeck server show"),
+        "{id} has none of its own: {hint}"
     );
 }
 
 #[test]
 fn every_kind_of_problem_has_a_next_action() {
-    let calm = fixture::world().snapshot;
-    for (id, plant) in PLANTS {
-        let mut snapshot = calm.clone();
-        plant(&mut snapshot);
-        is_an_action(id, &todo(snapshot, id));
+    let baseline = fixture::world().snapshot;
+    for (id, inject) in FAULTS {
+        let mut snapshot = baseline.clone();
+        inject(&mut snapshot);
+        assert_actionable(id, &hint(snapshot, id));
     }
     for kind in ConnectErrorKind::ALL {
-        let mut snapshot = calm.clone();
-        trouble(&mut snapshot, kind);
-        // One that boots again and again is refused in turns with silence: one problem, of which somebody knows.
+        let mut snapshot = baseline.clone();
+        fail_ssh(&mut snapshot, kind);
+        // All offline errors share one problem ID.
         let one = if kind.is_offline() {
             ConnectErrorKind::Unreachable
         } else {
             kind
         };
         let id = format!("s22/{}", one.label().replace(' ', "-"));
-        is_an_action(&id, &todo(snapshot, &id));
+        assert_actionable(&id, &hint(snapshot, &id));
     }
     for kind in PressureKind::ALL {
-        let mut snapshot = calm.clone();
+        let mut snapshot = baseline.clone();
         node(&mut snapshot).pressures = vec![Pressure { kind, since: None }];
         let id = format!("s22/{}", kind.label().replace(' ', "-").to_lowercase());
-        is_an_action(&id, &todo(snapshot, &id));
+        assert_actionable(&id, &hint(snapshot, &id));
     }
     let blocked = Story::blocked().model().status.problems.clone();
     let blocked = blocked
         .iter()
         .find(|it| it.id.as_str().ends_with("-blocked"));
-    is_an_action("blocked", &blocked.unwrap().hint);
+    assert_actionable("blocked", &blocked.unwrap().hint);
 }

@@ -5,18 +5,19 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 use pooldeck::{
     model::{ConnectErrorKind, Note},
+    status::FleetStatus,
     store::{
         metadata::{Acknowledged, MetadataUpdate, ProblemId, Severity},
         record::CommandKind,
         snapshot::Snapshot,
     },
-    tui::{FleetStatus, Model, model::Screen},
+    tui::{Model, model::Screen},
 };
 
 use super::{driver::Driver, fixture, prompt::choose};
 
 fn silent() -> ProblemId {
-    "s17/no-ssh".parse().unwrap()
+    "s17/unreachable".parse().unwrap()
 }
 
 fn known(severity: Severity) -> Acknowledged {
@@ -59,14 +60,14 @@ fn is_known(world: &FleetStatus) -> bool {
 }
 
 #[test]
-fn every_problem_has_a_name_of_its_own() {
+fn problem_ids_are_unique() {
     let world = fixture::world();
     let names: BTreeSet<&ProblemId> = world.problems.iter().map(|it| &it.id).collect();
     assert_eq!(names.len(), world.problems.len(), "{:?}", world.problems);
 }
 
 #[test]
-fn what_somebody_knows_of_stands_last_and_is_counted_apart_until_its_time_is_over() {
+fn acknowledged_problem_sorts_last_until_expiry() {
     let before = fixture::world().problem_counts();
     let world = told(&room(), 0);
     assert_eq!(world.problem_counts(), (before.0 - 1, 1));
@@ -76,7 +77,7 @@ fn what_somebody_knows_of_stands_last_and_is_counted_apart_until_its_time_is_ove
 }
 
 #[test]
-fn a_problem_that_became_another_or_a_worse_one_is_not_the_one_that_was_known() {
+fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
     let mut other = room();
     let seen = other.observed.servers.get_mut("s17").unwrap();
     seen.error.as_mut().unwrap().kind = ConnectErrorKind::HostKeyChanged;
@@ -105,7 +106,7 @@ fn a_problem_that_became_another_or_a_worse_one_is_not_the_one_that_was_known() 
 }
 
 #[test]
-fn a_problem_is_acknowledged_from_its_menu_with_a_time_and_a_reason() {
+fn menu_acknowledges_with_time_and_reason() {
     let mut driver = Driver::new();
     let way = |driver: &Driver| {
         let at = driver.model.problem_keys();
@@ -113,7 +114,7 @@ fn a_problem_is_acknowledged_from_its_menu_with_a_time_and_a_reason() {
         format!("Tab {}", "j ".repeat(at))
     };
     let keys = way(&driver);
-    choose(&mut driver, &keys, "acknowledge s17/no-ssh …");
+    choose(&mut driver, &keys, "acknowledge s17/unreachable …");
     driver.wait(1000);
     driver.type_text("1h");
     driver.press("Enter N e w Space Y Enter Y");
@@ -136,14 +137,10 @@ fn a_problem_is_acknowledged_from_its_menu_with_a_time_and_a_reason() {
 }
 
 #[test]
-fn what_is_known_can_be_made_to_count_again_and_nothing_is_acknowledged_twice() {
+fn menu_unacknowledges() {
     let mut driver = Driver::on(acknowledged());
     driver.press("Tab G");
-    choose(
-        &mut driver,
-        "",
-        "take the acknowledgement of s17/no-ssh back: it counts again",
-    );
+    choose(&mut driver, "", "unacknowledge s17/unreachable");
     assert!(driver.asked.is_empty(), "Enter asked");
     driver.press("y");
     let back = CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(silent()));
@@ -151,7 +148,7 @@ fn what_is_known_can_be_made_to_count_again_and_nothing_is_acknowledged_twice() 
 }
 
 #[test]
-fn the_menu_of_a_problem_is_about_what_it_is_about_and_about_nothing_else() {
+fn problem_menu_acts_on_its_target() {
     let mut driver = Driver::new();
     driver.press("Tab");
     for at in 0..driver.model.problem_keys().len() {
@@ -170,7 +167,7 @@ fn the_menu_of_a_problem_is_about_what_it_is_about_and_about_nothing_else() {
 }
 
 #[test]
-fn the_menu_of_home_is_about_the_row_under_the_cursor_in_whichever_list_it_is() {
+fn home_menu_follows_the_cursor() {
     let title = |keys: &str| {
         let mut driver = Driver::new();
         driver.press(keys);
@@ -185,7 +182,7 @@ fn the_menu_of_home_is_about_the_row_under_the_cursor_in_whichever_list_it_is() 
 }
 
 #[test]
-fn a_menu_that_is_longer_than_its_box_shows_the_row_under_its_cursor_and_how_many_there_are() {
+fn long_menu_scrolls() {
     let mut driver = Driver::new();
     driver.press("A");
     let Some(Screen::Menu(menu)) = driver.model.stack.last_mut() else {
@@ -206,11 +203,15 @@ fn a_menu_that_is_longer_than_its_box_shows_the_row_under_its_cursor_and_how_man
 }
 
 #[test]
-fn a_servers_menu_offers_to_acknowledge_what_is_wrong_with_it() {
+fn server_menu_offers_acknowledgement() {
     let mut driver = Driver::new();
-    choose(&mut driver, "2 / s 1 7 Enter", "acknowledge s17/no-ssh …");
+    choose(
+        &mut driver,
+        "2 / s 1 7 Enter",
+        "acknowledge s17/unreachable …",
+    );
     assert!(matches!(driver.model.screen(), Screen::Question(_)));
     let mut driver = Driver::new();
-    choose(&mut driver, "j", "acknowledge lab/pods-wait …");
+    choose(&mut driver, "j", "acknowledge lab/pods-pending …");
     assert!(matches!(driver.model.screen(), Screen::Question(_)));
 }

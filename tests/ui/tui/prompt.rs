@@ -3,11 +3,12 @@
 use pooldeck::model::Diagnostic;
 use pooldeck::model::ErrorKind;
 use pooldeck::{
+    status::FleetStatus,
     store::{
         record::{Command, CommandKind, CommandResult, key},
         snapshot::Snapshot,
     },
-    tui::{FleetStatus, Msg, keymap::KeyContext, model::Screen},
+    tui::{Msg, keymap::KeyContext, model::Screen},
 };
 use proptest::prelude::*;
 
@@ -16,7 +17,7 @@ use super::{driver::Driver, fixture};
 /// To the question that takes the protection of web away.
 fn unprotecting() -> Driver {
     let mut driver = Driver::new();
-    choose(&mut driver, "j j", "take the protection of web away …");
+    choose(&mut driver, "j j", "unprotect web …");
     driver
 }
 
@@ -50,7 +51,7 @@ fn words_are_typed_and_confirmed_by_y_on_the_last_line_only() {
             typed: Some("web".to_owned())
         }
     );
-    assert!(driver.text().contains("asked the captain"));
+    assert!(driver.text().contains("submitted"));
 }
 
 #[test]
@@ -140,7 +141,7 @@ fn a_name_that_is_wanted_cannot_be_pasted() {
     driver.wait(1000);
     driver.say(Msg::Paste("web".to_owned()));
     assert!(
-        driver.text().contains("a paste is ignored"),
+        driver.text().contains("paste is ignored"),
         "{}",
         driver.text()
     );
@@ -195,7 +196,7 @@ fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
 #[test]
 fn a_pool_without_protection_is_protected_by_one_y() {
     let mut driver = Driver::new();
-    let label = "protect batch: who takes servers away types its name";
+    let label = "protect batch: require its name to remove servers";
     let unprotected = |world: FleetStatus| {
         let mut snapshot = world.snapshot;
         snapshot.fleet.pools.get_mut("batch").unwrap().protected = false;

@@ -9,15 +9,19 @@ use std::{
 };
 
 use pooldeck::{
+    status::FleetStatus,
     store::{snapshot::Snapshot, sqlite::SqliteStore},
-    tui::FleetStatus,
 };
 use portable_pty::CommandBuilder;
 
-use super::{demo::Demo, driver::Driver, pty, pty::Pty};
+use super::{
+    demo::Demo,
+    driver::Driver,
+    pty::{self, Pty},
+};
 
 #[test]
-fn a_reader_that_stalls_and_comes_back_finds_the_newest_picture_and_what_it_missed() {
+fn stalled_terminal_resumes_with_the_latest_frame() {
     let mut pty = Pty::mute(pty::deck("room"));
     thread::sleep(Duration::from_millis(700));
     // Each is a whole screen, and the kernel holds ten at most: the rest is left out, not queued.
@@ -39,7 +43,7 @@ fn a_reader_that_stalls_and_comes_back_finds_the_newest_picture_and_what_it_miss
 }
 
 #[test]
-fn on_a_slow_link_no_clock_costs_a_byte_and_a_key_is_still_answered() {
+fn slow_link_hides_clock_and_handles_keys() {
     let mut pty = Pty::start(pty::deck("slow"));
     pty.until("slow link");
     thread::sleep(Duration::from_millis(1500));
@@ -51,23 +55,23 @@ fn on_a_slow_link_no_clock_costs_a_byte_and_a_key_is_still_answered() {
 }
 
 #[test]
-fn a_bomb_of_pasted_text_is_ignored_whole() {
+fn huge_paste_is_ignored() {
     let mut pty = Pty::start(pty::deck("room"));
     pty.until("PROBLEMS");
     let bomb = "RAyY\r\x03q\x1b[A".repeat(20_000);
     pty.press(&format!("\x1b[200~{bomb}\x1b[201~"));
-    pty.until("a paste is ignored");
+    pty.until("paste is ignored");
     pty.press("2");
     pty.until("ZONE");
 }
 
 #[test]
-fn a_fault_in_the_work_is_the_works_answer_and_the_next_work_is_done() {
+fn worker_survives_a_panicking_job() {
     let mut pty = Pty::start(pty::deck("unwritable"));
     pty.until("PROBLEMS");
     for _ in 0..2 {
         pty.press("1jjR112");
-        pty.until("the closest fit");
+        pty.until("closest fit");
         pty.press("\r");
         pty.until("Y confirms");
         // The room's clock stands still, and so do the 400 ms in which nothing can be confirmed.
@@ -75,12 +79,12 @@ fn a_fault_in_the_work_is_the_works_answer_and_the_next_work_is_done() {
         thread::sleep(Duration::from_millis(200));
     }
     pty.press("3\rA\r");
-    pty.until("y does it now");
+    pty.until("y applies it");
     thread::sleep(Duration::from_millis(600));
     pty.press("y");
-    pty.until("a fault in pooldeck ended this");
+    pty.until("the task panicked");
     pty.press("1jjR112");
-    pty.until("the closest fit");
+    pty.until("closest fit");
     assert!(!pty.screen().contents().contains("panicked"));
 }
 
@@ -106,7 +110,7 @@ fn numbers(text: &str, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_login_that_ends_in_the_middle_of_a_run_ends_nothing_and_the_next_one_shows_it() {
+fn run_survives_a_lost_session() {
     let demo = Demo::start();
     let mut first = Pty::start(demo.deck());
     first.until("web");
@@ -164,11 +168,11 @@ fn first_login(folder: &Path) -> Pty {
 }
 
 #[test]
-fn the_first_picture_waits_for_no_captain_and_says_that_one_is_started() {
+fn first_frame_does_not_wait_for_the_captain() {
     let folder = tempfile::tempdir().unwrap();
     let deck = first_login(folder.path());
     deck.until("starting a captain");
-    deck.until("ssh refused");
+    deck.until("SSH refused");
     let text = deck.screen().contents();
     assert!(
         !text.contains("NO CAPTAIN") && !text.contains("starting"),
@@ -181,7 +185,7 @@ fn the_first_picture_waits_for_no_captain_and_says_that_one_is_started() {
 }
 
 #[test]
-fn a_captain_that_was_started_and_then_fell_silent_is_none_and_not_one_that_still_starts() {
+fn dead_autostarted_captain_is_reported() {
     let mut driver = Driver::new();
     let spoke = driver.model.status.snapshot.clone();
     let mut silent = spoke.clone();
@@ -199,7 +203,7 @@ fn a_captain_that_was_started_and_then_fell_silent_is_none_and_not_one_that_stil
 }
 
 #[test]
-fn a_captain_that_cannot_be_started_is_said_in_the_deck_which_shows_what_there_is() {
+fn autostart_failure_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("captain.log")).unwrap();
     let deck = first_login(folder.path());

@@ -2,8 +2,8 @@
 
 use pooldeck::{
     model::Role,
+    status::FleetStatus,
     tui::{
-        FleetStatus,
         form::{Form, FormFocus},
         model::Screen,
     },
@@ -135,7 +135,7 @@ fn on_a_server_more_and_less_tick_it_and_say_that_the_numbers_do_not_count() {
     assert_ne!(form(&driver).ticked.contains(&name), ticked);
     assert!(form(&driver).cores.is_empty() && form(&driver).by_hand);
     assert!(
-        driver.text().contains("ticked by hand"),
+        driver.text().contains("manual selection"),
         "{}",
         driver.text()
     );

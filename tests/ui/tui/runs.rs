@@ -23,7 +23,10 @@ fn snapshots(name: &str, model: impl Fn() -> pooldeck::tui::Model, keys: &str) {
         driver.say(Msg::Rows(height));
         driver.press(keys);
         let size = format!("{name}_{width}x{height}");
-        insta::assert_snapshot!(size, picture(&driver, width, height));
+        let picture = picture(&driver, width, height);
+        if super::screens::has_snapshot(name, width) {
+            insta::assert_snapshot!(size, picture);
+        }
     }
 }
 
@@ -86,7 +89,7 @@ fn a_run_that_ended_without_a_server_says_what_its_pool_has_instead() {
     let came = "ended without some: capacity ✖ 84 CPUs, 329 GiB  took 3m07s";
     assert!(text.contains(came), "{text}");
     assert!(
-        text.contains("▲ s11 stays in the pool: ops2@jump1 put it back"),
+        text.contains("▲ s11 stays in the pool: reverted by ops2@jump1"),
         "{text}"
     );
 }
@@ -104,15 +107,15 @@ fn a_run_that_was_cancelled_before_it_changed_anything_says_of_nothing_that_it_i
     driver.press("3 G Enter");
     let text = driver.text();
     assert!(text.contains("cancelled: took"), "{text}");
-    assert!(!text.contains("going back"), "{text}");
+    assert!(!text.contains("rolling back"), "{text}");
     assert!(!text.contains("pause, cancel"), "{text}");
 }
 
 #[test]
 fn without_a_captain_a_run_says_whether_it_goes_on_by_itself() {
     for (seconds, then) in [
-        (300, "The next captain goes on with it by itself."),
-        (1200, "Nothing goes on by itself: a captain that starts now"),
+        (300, "The next captain resumes the run automatically."),
+        (1200, "The next captain will wait for an operator"),
     ] {
         let store = Story::blocked().store();
         let mut captain = fixture::captain();
@@ -175,7 +178,7 @@ fn an_answer_stands_on_the_run_with_who_gave_it_and_back_leads_to_where_it_was_o
     let mut driver = Driver::on(blocked_drain::model_at(&store, fixture::now()));
     driver.press("3 g Enter A Enter y");
     driver.say(Msg::Submitted(Ok(key::command("1"))));
-    let mut world = pooldeck::tui::FleetStatus::clone(&driver.model.status);
+    let mut world = pooldeck::status::FleetStatus::clone(&driver.model.status);
     let ask = Command {
         by: "ops1@jump1".to_owned(),
         at: fixture::now(),
@@ -292,7 +295,7 @@ fn a_step_without_lines_says_why() {
     let text = driver.text();
     assert!(text.contains("s01 proof of the pool"), "{text}");
     assert!(
-        text.contains("It comes after s10 release, s11 release."),
+        text.contains("Runs after s10 release, s11 release."),
         "{text}"
     );
 }
@@ -315,7 +318,7 @@ fn the_cursor_in_a_log_stays_on_its_line_while_others_come_and_go() {
     say(&mut driver, 0, 200);
     let text = driver.text();
     assert!(
-        text.contains("line 199") && text.contains("follows its end"),
+        text.contains("line 199") && text.contains("following"),
         "{text}"
     );
     assert!(
@@ -330,11 +333,7 @@ fn the_cursor_in_a_log_stays_on_its_line_while_others_come_and_go() {
     driver.press("g");
     assert!(driver.text().contains("line 1 of 200"), "{}", driver.text());
     driver.press("G");
-    assert!(
-        driver.text().contains("follows its end"),
-        "{}",
-        driver.text()
-    );
+    assert!(driver.text().contains("following"), "{}", driver.text());
     driver.press("q");
     assert!(driver.text().contains("s11 drain"), "{}", driver.text());
 }

@@ -2,17 +2,38 @@
 
 use pooldeck::{
     inventory::enable::{EnableFile, render},
+    status::FleetStatus,
     store::{
         record::{key, seen_key},
         snapshot::Snapshot,
     },
-    tui::{Appearance, FleetStatus, Msg, Theme},
+    tui::{Appearance, Msg, Theme},
 };
 use ratatui::style::{Color, Modifier};
 
 use super::{driver::Driver, fixture, maintenance, onboarding, problems, random_keys};
 
 pub const SIZES: [(u16, u16); 4] = [(60, 16), (80, 24), (132, 43), (200, 60)];
+
+/// Every screen has snapshots at the small sizes. Only those whose layout changes have large ones.
+pub fn has_snapshot(name: &str, width: u16) -> bool {
+    matches!(
+        (name, width),
+        (_, ..=80)
+            | (
+                "pools"
+                    | "pool"
+                    | "servers"
+                    | "server"
+                    | "resize"
+                    | "preview"
+                    | "run"
+                    | "wall_problems",
+                132
+            )
+            | ("pools" | "wall_crowded", 200)
+    )
+}
 
 /// The screen, and below it which cells are reversed, coloured, bold or dim.
 pub fn picture(driver: &Driver, width: u16, height: u16) -> String {
@@ -44,7 +65,9 @@ pub fn snapshots(name: &str, model: impl Fn() -> pooldeck::tui::Model, keys: &st
         driver.say(Msg::Rows(height));
         driver.press(keys);
         let size = format!("{name}_{width}x{height}");
-        insta::assert_snapshot!(size, picture(&driver, width, height));
+        if has_snapshot(name, width) {
+            insta::assert_snapshot!(size, picture(&driver, width, height));
+        }
         looks(&driver, width, height);
     }
 }

@@ -106,17 +106,17 @@ fn picture(name: &str, model: Model, keys: &str, width: u16, height: u16) {
     let kept = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         kept == drawn,
-        "`{path}` shows another deck\nhint: POOLDECK_PICTURES=write cargo test --test deck pictures"
+        "`{path}` is outdated; run POOLDECK_PICTURES=write cargo test --test ui screenshots"
     );
 }
 
 #[test]
-fn the_readme_shows_the_pools_as_they_are_drawn() {
+fn pools_screenshot_is_current() {
     picture("pools", fixture::model(), "", 112, 22);
 }
 
 #[test]
-fn the_readme_shows_a_preview_and_a_run_as_they_are_drawn() {
+fn preview_and_run_screenshots_are_current() {
     picture("preview", fixture::marked(), fixture::TO_A_LOSS, 84, 34);
     picture("run", fixture::model(), "3 Enter", 84, 24);
 }

@@ -12,7 +12,7 @@ const BYTES: usize = 8000;
 const LATE: Duration = Duration::from_millis(300);
 
 #[test]
-fn on_a_narrow_line_keys_are_answered_no_backlog_grows_and_the_deck_says_that_it_is_slow() {
+fn slow_link_is_detected_and_builds_no_backlog() {
     let demo = Demo::start();
     let mut deck = Pty::mute(demo.deck());
     deck.read_slowly(BYTES, LATE);

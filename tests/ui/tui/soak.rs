@@ -9,8 +9,9 @@ use std::{
 };
 
 use pooldeck::{
+    status::FleetStatus,
     store::{record::seen_key, snapshot::SnapshotReader},
-    tui::{FleetStatus, view},
+    tui::view,
 };
 use ratatui::{Terminal, backend::TestBackend};
 
@@ -53,7 +54,7 @@ const DAY: usize = 24;
 const READINGS: usize = 28 * DAY;
 
 #[test]
-fn a_month_at_the_deck_leaves_nothing_behind_in_memory() {
+fn month_of_use_leaks_no_memory() {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["tui::soak::month", "--exact", "--nocapture"]);
     let out = command.env("DECK_SOAK", "1").output().unwrap();
@@ -106,7 +107,7 @@ fn month() {
 }
 
 #[test]
-fn whoever_opens_everything_again_and_again_leaves_no_thread_and_no_file_open() {
+fn repeated_navigation_leaks_no_threads_or_files() {
     let demo = Demo::start();
     let mut deck = Pty::start(demo.deck());
     deck.until("spare         7 servers");

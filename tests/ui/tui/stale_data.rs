@@ -2,20 +2,19 @@
 
 use pooldeck::{
     model::{ConnectError, ConnectErrorKind},
-    status::ResourceTotals,
+    status::{FleetStatus, ResourceTotals},
     store::{
         audit::AuditEntry,
         heartbeat::{GatewayStatus, SuspectedPartition},
         snapshot::Snapshot,
     },
-    tui::{FleetStatus, Model, Msg},
+    tui::{Model, Msg},
 };
 use ratatui::style::{Color, Style};
 
 use super::{
     driver::Driver,
-    fixture,
-    fixture::{ago, blocked_drain::Story, name},
+    fixture::{self, ago, blocked_drain::Story, name},
     screens::{SIZES, snapshots},
 };
 
@@ -34,9 +33,9 @@ fn in_a_storm() -> Model {
         ));
     }
     let web = snapshot.observed.pools.get_mut("lab").unwrap();
-    web.error = Some("no way to s19".to_owned());
+    web.error = Some("no route to s19".to_owned());
     let captain = snapshot.captain.as_mut().unwrap();
-    let reason = "this host's gateway 10.7.0.1 is silent: look at this host's own network first";
+    let reason = "the captain's gateway 10.7.0.1 is unreachable";
     captain.blocked_reason = Some(reason.to_owned());
     captain.partition = Some(SuspectedPartition {
         since: ago(180),
@@ -66,7 +65,7 @@ fn in_a_storm_one_line_says_so_and_whoever_is_silent_is_unknown_and_not_lost() {
     driver.press("3 Enter");
     let run = driver.text();
     assert!(
-        run.contains("HELD BACK") && run.contains("gateway 10.7.0.1"),
+        run.contains("SUSPENDED") && run.contains("gateway 10.7.0.1"),
         "{run}"
     );
     assert!(run.contains("goes on by itself when that is over"), "{run}");
@@ -111,12 +110,12 @@ fn a_store_that_cannot_be_read_is_an_alarm_until_it_can() {
         for (width, height) in SIZES {
             let text = driver.text_at(width, height);
             let top = text.lines().next().unwrap();
-            assert!(top.contains("STORE NOT READ"), "{width}: {top}");
+            assert!(top.contains("STORE READ ERROR"), "{width}: {top}");
         }
     }
-    assert!(driver.text().contains("nothing below is current"));
+    assert!(driver.text().contains("the data below is stale"));
     driver.see(fixture::world());
-    assert!(!driver.text().contains("STORE NOT READ"));
+    assert!(!driver.text().contains("STORE READ ERROR"));
 }
 
 /// The room in which s20, of lab, was seen last so many seconds ago.
@@ -226,7 +225,7 @@ fn a_servers_node_is_a_fact_of_its_own() {
         ),
         (
             |it| drop(it.observed.pools.remove("web")),
-            "? - its cluster was never heard",
+            "? - the API server was never reached",
         ),
     ];
     for (change, said) in cases {
@@ -242,7 +241,7 @@ fn a_server_whose_pool_does_not_answer_is_not_called_well() {
         change(&mut snapshot);
         let world = FleetStatus::new(snapshot, fixture::now());
         let row = world.servers.iter().find(|it| it.name.as_str() == "s04");
-        row.unwrap().condition.clone()
+        row.unwrap().condition.to_string()
     };
     assert_eq!(state(|_| ()), "ok");
     let silent = |it: &mut Snapshot| {

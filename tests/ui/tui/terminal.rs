@@ -131,7 +131,7 @@ fn child() {
 }
 
 #[test]
-fn the_first_picture_comes_at_once_on_a_terminal_that_answers_nothing_and_is_asked_nothing() {
+fn first_frame_needs_no_terminal_queries() {
     let pty = Pty::start(pty::deck("room"));
     let took = pty.until("PROBLEMS");
     assert!(took < Duration::from_millis(900), "{took:?}");
@@ -150,7 +150,7 @@ fn the_first_picture_comes_at_once_on_a_terminal_that_answers_nothing_and_is_ask
 }
 
 #[test]
-fn keys_go_to_screens_and_quitting_gives_the_terminal_back() {
+fn quit_restores_the_terminal() {
     let mut pty = Pty::start(pty::deck("room"));
     pty.until("PROBLEMS");
     assert!(!pty.is_cooked());
@@ -159,7 +159,7 @@ fn keys_go_to_screens_and_quitting_gives_the_terminal_back() {
     pty.press("/s17\r");
     pty.until("1 of 60 shown");
     pty.press("\x1b[200~RRqqAA\x1b[201~");
-    pty.until("a paste is ignored");
+    pty.until("paste is ignored");
     pty.press("qqq");
     let (status, _) = pty.ended();
     assert!(status.success());
@@ -167,7 +167,7 @@ fn keys_go_to_screens_and_quitting_gives_the_terminal_back() {
 }
 
 #[test]
-fn no_byte_is_written_while_nothing_changes() {
+fn idle_dashboard_writes_nothing() {
     let pty = Pty::start(pty::deck("room"));
     pty.until("PROBLEMS");
     thread::sleep(Duration::from_millis(300));
@@ -177,7 +177,7 @@ fn no_byte_is_written_while_nothing_changes() {
 }
 
 #[test]
-fn a_ticking_clock_costs_at_most_forty_bytes_a_second() {
+fn clock_costs_at_most_40_bytes_per_second() {
     let pty = Pty::start(pty::deck("clock"));
     pty.until("NO CAPTAIN");
     thread::sleep(Duration::from_millis(1200));
@@ -191,7 +191,7 @@ fn a_ticking_clock_costs_at_most_forty_bytes_a_second() {
 }
 
 #[test]
-fn a_storm_of_sizes_leaves_the_right_picture() {
+fn rapid_resizes_end_with_a_correct_frame() {
     let mut pty = Pty::start(pty::deck("room"));
     pty.until("PROBLEMS");
     for n in 1..60_u16 {
@@ -214,7 +214,7 @@ fn a_storm_of_sizes_leaves_the_right_picture() {
 }
 
 #[test]
-fn a_terminal_of_a_size_that_cannot_be_costs_no_memory_and_the_next_one_is_drawn_right() {
+fn absurd_terminal_size_is_capped() {
     let mut pty = Pty::start(pty::deck("room"));
     pty.until("PROBLEMS");
     for (cols, rows) in [
@@ -237,7 +237,7 @@ fn a_terminal_of_a_size_that_cannot_be_costs_no_memory_and_the_next_one_is_drawn
 }
 
 #[test]
-fn a_hangup_ends_it_within_300_ms_by_signal_or_by_a_terminal_that_is_gone() {
+fn hangup_exits_promptly() {
     let mut pty = Pty::start(pty::deck("room"));
     pty.until("PROBLEMS");
     pty.signal("HUP");
@@ -263,7 +263,7 @@ fn a_hangup_ends_it_within_300_ms_by_signal_or_by_a_terminal_that_is_gone() {
 }
 
 #[test]
-fn whatever_signal_ends_it_gives_the_terminal_back() {
+fn fatal_signals_restore_the_terminal() {
     for (name, code) in [("TERM", 143), ("ALRM", 142), ("XCPU", 152), ("ABRT", 134)] {
         let mut pty = Pty::start(pty::deck("room"));
         pty.until("PROBLEMS");
@@ -276,7 +276,7 @@ fn whatever_signal_ends_it_gives_the_terminal_back() {
 }
 
 #[test]
-fn a_terminal_that_stops_reading_does_not_hold_up_the_end() {
+fn stalled_terminal_does_not_block_exit() {
     let mut pty = Pty::mute(pty::deck("room"));
     thread::sleep(Duration::from_millis(700));
     for _ in 0..40 {
@@ -289,7 +289,7 @@ fn a_terminal_that_stops_reading_does_not_hold_up_the_end() {
 }
 
 #[test]
-fn a_fault_in_the_deck_gives_the_terminal_back_and_says_so() {
+fn ui_panic_restores_the_terminal() {
     let mut pty = Pty::start(pty::deck("panic"));
     pty.until("PROBLEMS");
     for _ in 0..12 {
@@ -299,11 +299,11 @@ fn a_fault_in_the_deck_gives_the_terminal_back_and_says_so() {
     let (status, _) = pty.ended();
     assert_eq!(status.exit_code(), 9);
     pty.assert_restored();
-    assert!(pty.screen().contents().contains("a fault of its own"));
+    assert!(pty.screen().contents().contains("the dashboard panicked"));
 }
 
 #[test]
-fn a_fault_in_another_thread_leaves_the_living_screen_alone() {
+fn background_panic_keeps_the_screen() {
     let mut pty = Pty::start(pty::deck("faulty"));
     pty.until("PROBLEMS");
     thread::sleep(Duration::from_millis(400));
@@ -314,7 +314,7 @@ fn a_fault_in_another_thread_leaves_the_living_screen_alone() {
 }
 
 #[test]
-fn ctrl_z_gives_the_terminal_to_the_shell_and_fg_brings_the_picture_back() {
+fn suspend_and_resume() {
     let mut command = CommandBuilder::new("bash");
     command.args(["--norc", "--noprofile", "-i"]);
     let deck = pty::deck("room");
@@ -347,7 +347,7 @@ fn ctrl_z_gives_the_terminal_to_the_shell_and_fg_brings_the_picture_back() {
 }
 
 #[test]
-fn under_no_color_the_cursor_row_stays_reversed_and_nothing_is_coloured() {
+fn no_color_keeps_the_cursor_reversed() {
     let mut command = pty::deck("room");
     command.env("NO_COLOR", "1");
     let mut pty = Pty::start(command);

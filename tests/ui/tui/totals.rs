@@ -87,7 +87,9 @@ fn what_is_ticked_in_the_first_hour_adds_up_and_so_does_what_is_to_do() {
     ];
     let [keys, sudo, unseen] = parts;
     assert!(
-        left.contains(&format!("{keys} host key, {sudo} sudo, {unseen} not seen")),
+        left.contains(&format!(
+            "{keys} host key, {sudo} sudo, {unseen} not probed"
+        )),
         "{left}"
     );
 }
@@ -145,7 +147,7 @@ fn a_run_is_as_far_at_home_in_the_list_and_on_its_own_screen() {
     assert_eq!(words(listed)[1], after(title, "run"), "{title}");
 
     // What it makes of the pool is what home shows once its servers count there.
-    let foretold = line(&own, "foretold:");
+    let foretold = line(&own, "planned:");
     let batch = &table(&home, "POOL")["batch"];
     assert_eq!(
         before(foretold, "CPUs").to_string(),

@@ -3,14 +3,12 @@
 use pooldeck::{
     model::{Epoch, RunId},
     run::{Event, EventKind},
+    status::FleetStatus,
     store::{
         record::{Command, CommandKind, CommandResult, key},
         snapshot::Snapshot,
     },
-    tui::{
-        FleetStatus,
-        keymap::{KeyContext, TABLE, UiCommand},
-    },
+    tui::keymap::{KeyContext, TABLE, UiCommand},
 };
 
 use super::{driver::Driver, fixture, maintenance::maintained, prompt::choose};
@@ -39,7 +37,7 @@ fn done(driver: &mut Driver, answer: CommandResult, does: impl FnOnce(&mut Snaps
 /// Run 12 was paused a moment ago.
 fn paused() -> Driver {
     let mut driver = Driver::new();
-    choose(&mut driver, "", "pause run 12: start nothing new");
+    choose(&mut driver, "", "pause run 12: start no new steps");
     driver.press("y");
     done(&mut driver, CommandResult::Run(RunId(12)), |snapshot| {
         let run = snapshot.runs.get_mut(&RunId(12)).unwrap();
@@ -61,7 +59,7 @@ fn paused() -> Driver {
 #[test]
 fn a_key_opens_the_reverse_of_what_was_just_done_and_does_not_do_it() {
     let mut driver = paused();
-    let said = format!("{} takes it back", key_back());
+    let said = format!("{} to undo", key_back());
     assert!(driver.text().contains(&said), "{}", driver.text());
     // The `y` that was on its way is no answer to it.
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of(&key_back())));
@@ -69,7 +67,7 @@ fn a_key_opens_the_reverse_of_what_was_just_done_and_does_not_do_it() {
     assert_eq!(driver.asked.len(), 1, "{}", driver.text());
     let text = driver.text();
     assert!(
-        text.contains("resume run 12") && text.contains("does it now"),
+        text.contains("resume run 12") && text.contains("applies it"),
         "{text}"
     );
     driver.press("y");
@@ -82,7 +80,7 @@ fn a_maintenance_that_was_prolonged_is_not_ended_in_passing() {
     choose(
         &mut driver,
         "2 / s 2 3 Enter",
-        "prolong maintenance of s23 …",
+        "extend maintenance of s23 …",
     );
     driver.wait(1000);
     driver.type_text("9h");
@@ -94,7 +92,7 @@ fn a_maintenance_that_was_prolonged_is_not_ended_in_passing() {
     );
     let text = driver.text();
     assert!(
-        text.contains("it is so") && !text.contains("takes it back"),
+        text.contains("it is so") && !text.contains("to undo"),
         "{text}"
     );
     driver.press(&key_back());
@@ -115,14 +113,10 @@ fn esc_keeps_what_was_done_and_after_ten_seconds_the_key_takes_nothing_back() {
     assert_eq!(driver.model.place(), before);
     let mut driver = paused();
     driver.wait(10_000);
-    assert!(
-        !driver.text().contains("takes it back"),
-        "{}",
-        driver.text()
-    );
+    assert!(!driver.text().contains("to undo"), "{}", driver.text());
     driver.press(&key_back());
     assert_eq!(driver.model.place(), before);
-    assert!(driver.text().contains("nothing was done just now"));
+    assert!(driver.text().contains("nothing to undo"));
 }
 
 #[test]
@@ -135,13 +129,13 @@ fn what_wants_words_to_be_taken_back_asks_for_them() {
     };
     web(&mut snapshot, false);
     driver.see(FleetStatus::new(snapshot, fixture::now()));
-    let label = "protect web: who takes servers away types its name";
+    let label = "protect web: require its name to remove servers";
     choose(&mut driver, "j j", label);
     driver.press("y");
     let answer = CommandResult::Done("web is protected from now on".to_owned());
     done(&mut driver, answer, |snapshot| web(snapshot, true));
     driver.press(&key_back());
     assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
-    assert!(driver.text().contains("Take the protection of web away"));
+    assert!(driver.text().contains("Unprotect web"));
     assert_eq!(driver.asked.len(), 1);
 }

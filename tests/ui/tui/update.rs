@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use pooldeck::{
     model::ServerName,
+    status::FleetStatus,
     tui::{
-        Effect, FleetStatus, keymap,
-        keymap::{KeyContext, KeyMap, TABLE, UiCommand},
+        Effect,
+        keymap::{self, KeyContext, KeyMap, TABLE, UiCommand},
         model::Screen,
     },
 };
@@ -270,11 +271,7 @@ fn the_dialog_of_a_pool_that_changed_meanwhile_begins_anew_and_says_so() {
         form.cores.is_empty(),
         "what was typed was about another size"
     );
-    assert!(
-        driver.text().contains("changed meanwhile"),
-        "{}",
-        driver.text()
-    );
+    assert!(driver.text().contains("has changed"), "{}", driver.text());
 }
 
 #[test]
@@ -289,11 +286,7 @@ fn a_server_that_is_taken_meanwhile_is_no_longer_ticked() {
     form.ticked.insert(spare.clone());
     let gone = BTreeSet::from([spare.to_string()]);
     driver.see(fixture::without(&gone));
-    assert!(
-        driver.text().contains("no longer ticked"),
-        "{}",
-        driver.text()
-    );
+    assert!(driver.text().contains("deselected"), "{}", driver.text());
 }
 
 #[test]

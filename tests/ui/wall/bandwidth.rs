@@ -6,9 +6,9 @@ use pooldeck::{
 };
 use ratatui::{Terminal, layout::Size};
 
-use super::{hear, shows, view, wait};
+use super::{model_with, receive, view, wait};
 
-fn spent(
+fn bytes_written(
     terminal: &mut Terminal<BufferedBackend>,
     frames: &FrameBuffer,
     model: &WallModel,
@@ -18,25 +18,25 @@ fn spent(
 }
 
 #[test]
-fn a_second_in_which_nothing_happens_costs_the_clocks_digits_and_the_same_second_nothing() {
+fn idle_wall_writes_only_the_clock() {
     crossterm::style::force_color_output(true);
     for (width, height) in [(80, 24), (200, 60)] {
         let frames = FrameBuffer::default();
         let size = Size { width, height };
         let mut terminal = Terminal::new(BufferedBackend::new(frames.clone(), size)).unwrap();
-        let mut model = shows(view());
-        assert!(spent(&mut terminal, &frames, &model) > 1000);
-        assert_eq!(spent(&mut terminal, &frames, &model), 0);
+        let mut model = model_with(view());
+        assert!(bytes_written(&mut terminal, &frames, &model) > 1000);
+        assert_eq!(bytes_written(&mut terminal, &frames, &model), 0);
         let before = model.clone();
         for _ in 0..9 {
             wait(&mut model, 1);
-            assert!(spent(&mut terminal, &frames, &model) <= 40);
+            assert!(bytes_written(&mut terminal, &frames, &model) <= 40);
         }
-        // A view that says the same is no news.
+        // An identical view causes no redraw.
         let mut same = view();
         same.at = model.now;
         same.captain.iter_mut().for_each(|it| it.at = before.now);
-        hear(&mut model, Some(same), None);
-        assert_eq!(spent(&mut terminal, &frames, &model), 0);
+        receive(&mut model, Some(same), None);
+        assert_eq!(bytes_written(&mut terminal, &frames, &model), 0);
     }
 }

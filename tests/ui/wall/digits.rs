@@ -3,10 +3,10 @@
 use pooldeck::wall::draw::font;
 use ratatui::{buffer::Buffer, layout::Rect, style::Style};
 
-use super::{shows, text, view};
+use super::{model_with, text, view};
 use crate::tui::numbers::{POOLS, after, line, screen, table, words};
 
-/// Large letters between two columns of five lines, each as its blocks stand.
+/// Extracts the pixels of each large glyph between two columns.
 fn letters(lines: &[Vec<char>], from: usize, to: usize) -> Vec<Vec<bool>> {
     let block = |x: usize, y: usize| lines[y].get(x) == Some(&'█');
     let drawn = |x: &usize| (0..5).any(|y| block(*x, y));
@@ -24,7 +24,7 @@ fn letters(lines: &[Vec<char>], from: usize, to: usize) -> Vec<Vec<bool>> {
     found
 }
 
-/// The number that these letters say.
+/// Decodes the large digits between two columns.
 fn read(lines: &[Vec<char>], from: usize, to: usize) -> u64 {
     let area = Rect::new(0, 0, 39, 5);
     let mut buffer = Buffer::empty(area);
@@ -44,9 +44,9 @@ fn read(lines: &[Vec<char>], from: usize, to: usize) -> u64 {
 }
 
 #[test]
-fn a_pools_large_numbers_are_the_parts_that_the_deck_shows() {
+fn large_digits_match_the_dashboard() {
     let home = table(&screen(""), "POOL");
-    let wall = text(&shows(view()), 80, 24);
+    let wall = text(&model_with(view()), 80, 24);
     let lines: Vec<Vec<char>> = wall.lines().map(|line| line.chars().collect()).collect();
     let heads = wall
         .lines()
@@ -76,7 +76,7 @@ fn a_pools_large_numbers_are_the_parts_that_the_deck_shows() {
                     .unwrap()
             };
             let (used, max) = (number("used"), number("max"));
-            // Both are rounded: the number by a half, or a twentieth below ten, the part by one.
+            // Allow for rounding: 0.5 for amounts (0.05 below ten) and 1 for the percentage.
             let off = 100.0 * 0.5 / max + 1.0;
             let part = 100.0 * used / max;
             assert!(
@@ -90,13 +90,13 @@ fn a_pools_large_numbers_are_the_parts_that_the_deck_shows() {
 }
 
 #[test]
-fn the_walls_counts_and_its_run_are_those_of_the_deck() {
-    let (home, wall) = (screen(""), text(&shows(view()), 132, 43));
+fn counts_and_runs_match_the_dashboard() {
+    let (home, wall) = (screen(""), text(&model_with(view()), 132, 43));
     let wall: Vec<String> = wall.lines().map(str::to_owned).collect();
-    let offered = words(&home[0])[3..6].join(" ");
+    let enabled = words(&home[0])[3..6].join(" ");
     let spare = format!("{} spare", after(line(&home, "spare"), "spare"));
     assert!(
-        wall[0].contains(&offered) && wall[0].contains(&spare),
+        wall[0].contains(&enabled) && wall[0].contains(&spare),
         "{}",
         wall[0]
     );

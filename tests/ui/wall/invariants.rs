@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
+    model::{Diagnostic, ErrorKind},
     status::Health,
     wall::{
         Freshness, WallEffect, WallModel, WallMsg, WallView,
@@ -15,10 +16,10 @@ use pooldeck::{
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
-use super::{deaf, hear, look, shows, text, view, wait, well};
+use super::{appearance, empty_model, healthy_view, model_with, receive, text, view, wait};
 use crate::tui::{fixture, fixture::ago};
 
-const LIGHTS: [Health; 8] = [
+const HEALTH_LEVELS: [Health; 8] = [
     Health::Ok,
     Health::Disabled,
     Health::Maintenance,
@@ -35,39 +36,58 @@ fn part() -> impl Strategy<Value = Utilization> {
         option::of(any::<u64>()),
         any::<bool>(),
     )
-        .prop_map(|(used, max, partial)| Utilization { used, max, partial })
+        .prop_map(|(used, allocatable, partial)| Utilization {
+            used,
+            allocatable,
+            partial,
+        })
 }
 
-fn seen() -> impl Strategy<Value = Option<Timestamp>> {
+fn last_seen() -> impl Strategy<Value = Option<Timestamp>> {
     option::of((-1000_i64..100_000).prop_map(ago))
 }
 
 fn pool() -> impl Strategy<Value = WallPool> {
     let names = ("[a-z0-9-]{1,63}", option::of("[A-Z]{0,9}"), "[a-z ]{0,20}");
-    let sources = (seen(), any::<u32>());
-    (names, select(LIGHTS.as_slice()), sources, part(), part()).prop_map(
-        |((name, env, state), light, (seen, source_seconds), cpu_milli, memory_bytes)| WallPool {
-            source_seconds,
-            name,
-            env,
-            light,
-            state,
-            seen,
-            cpu_milli,
-            memory_bytes,
-        },
+    let sources = (last_seen(), any::<u32>());
+    (
+        names,
+        select(HEALTH_LEVELS.as_slice()),
+        sources,
+        part(),
+        part(),
     )
+        .prop_map(
+            |(
+                (name, env, state),
+                health,
+                (last_seen, interval_seconds),
+                cpu_milli,
+                memory_bytes,
+            )| {
+                WallPool {
+                    interval_seconds,
+                    name,
+                    env,
+                    health,
+                    state,
+                    last_seen,
+                    cpu_milli,
+                    memory_bytes,
+                }
+            },
+        )
 }
 
 fn problem() -> impl Strategy<Value = WallProblem> {
     (
         "\\PC{0,12}",
         "\\PC{0,300}",
-        select(LIGHTS.as_slice()),
-        seen(),
+        select(HEALTH_LEVELS.as_slice()),
+        last_seen(),
     )
-        .prop_map(|(subject, text, light, since)| WallProblem {
-            light,
+        .prop_map(|(subject, text, health, since)| WallProblem {
+            health,
             subject,
             text,
             since,
@@ -77,7 +97,7 @@ fn problem() -> impl Strategy<Value = WallProblem> {
 fn run() -> impl Strategy<Value = WallRun> {
     ("\\PC{0,60}", "\\PC{0,30}", 0_i64..90_000, any::<usize>()).prop_map(
         |(title, by, age, done)| WallRun {
-            light: Health::Changing,
+            health: Health::Changing,
             title,
             by,
             phase: "join s15".to_owned(),
@@ -94,9 +114,9 @@ prop_compose! {
         problems in vec(problem(), 0..12),
         runs in vec(run(), 0..5),
         at in -1000_i64..100_000,
-        left_out in 0_usize..3,
+        omitted in 0_usize..3,
     ) -> WallView {
-        WallView { at: ago(at), pools, problems, runs, left_out, ..view() }
+        WallView { at: ago(at), pools, problems, runs, omitted, ..view() }
     }
 }
 
@@ -104,12 +124,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(160))]
 
     #[test]
-    fn no_view_size_or_time_breaks_the_picture(
+    fn any_view_renders_at_any_size(
         view in any_view(), width in 0_u16..420, height in 0_u16..120,
         later in 0_i64..100_000, colour: bool, ascii: bool, dim: bool,
     ) {
-        let mut model = shows(view);
-        model.appearance = look(colour, ascii);
+        let mut model = model_with(view);
+        model.appearance = appearance(colour, ascii);
         model.dim = dim;
         wait(&mut model, later);
         let text = text(&model, width, height);
@@ -120,36 +140,36 @@ proptest! {
     }
 
     #[test]
-    fn a_value_older_than_a_quarter_of_an_hour_is_nowhere_on_the_wall(
+    fn values_older_than_15_minutes_are_hidden(
         one in part(), other in part(), age in 901_i64..90_000, dead: bool,
     ) {
         let picture = |part: Utilization| {
             let mut view = view();
             for pool in &mut view.pools {
-                (pool.cpu_milli, pool.memory_bytes, pool.seen) = (part, part, Some(ago(age)));
+                (pool.cpu_milli, pool.memory_bytes, pool.last_seen) = (part, part, Some(ago(age)));
             }
-            view.pools[0].seen = if dead { view.pools[0].seen } else { Some(ago(1)) };
+            view.pools[0].last_seen = if dead { view.pools[0].last_seen } else { Some(ago(1)) };
             (view.pools[0].cpu_milli, view.pools[0].memory_bytes) = Default::default();
             view.at = if dead { ago(age) } else { view.at };
-            text(&shows(view), 80, 24)
+            text(&model_with(view), 80, 24)
         };
         let without_mark = |part: Utilization| Utilization { partial: false, ..part };
         prop_assert_eq!(picture(without_mark(one)), picture(without_mark(other)));
     }
 
     #[test]
-    fn a_captain_or_a_view_that_is_gone_is_said_as_what_it_is_at_every_size_and_before_every_value(
+    fn missing_captain_or_view_is_always_announced(
         view in any_view(), width in 60_u16..400, height in 16_u16..100, age in 16_i64..90_000,
         of_the_view: bool, unread: bool,
     ) {
         let mut view = WallView { at: ago(if of_the_view { age } else { 1 }), ..view };
         view.captain.iter_mut().for_each(|it| it.at = ago(age + 1));
-        let mut model = shows(view);
+        let mut model = model_with(view);
         let reason = "`view.json` cannot be read: Permission denied (os error 13)";
-        hear(&mut model, None, unread.then_some(reason));
+        receive(&mut model, None, unread.then(|| Diagnostic::new(ErrorKind::Unavailable, reason)));
         let word = match (of_the_view, unread) {
             (true, true) => "NO VIEW",
-            (true, false) => "NO NEW VIEW",
+            (true, false) => "STALE VIEW",
             (false, _) => "NO CAPTAIN",
         };
         let text = text(&model, width, height);
@@ -159,7 +179,7 @@ proptest! {
     }
 
     #[test]
-    fn tiles_stand_inside_and_are_never_smaller_than_they_could_be(
+    fn tiles_fit_at_the_largest_possible_scale(
         tiles in 0_usize..60, columns in 59_u16..400, rows in 8_u16..100,
     ) {
         let grid = TileGrid::fit(tiles, columns, rows);
@@ -174,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn every_page_has_its_turn_unless_something_is_down(
+    fn all_pages_rotate_unless_pinned(
         second in 0_i64..4_000_000_000, every in 1_u32..3600, pages in 1_usize..20, held in 0_usize..20,
     ) {
         let at = |turn: usize| {
@@ -190,7 +210,7 @@ proptest! {
     }
 
     #[test]
-    fn the_picture_moves_by_one_cell_and_comes_back(second in 0_i64..4_000_000_000) {
+    fn display_shifts_by_one_cell_cyclically(second in 0_i64..4_000_000_000) {
         let at = |moves: i64| {
             let later = second + moves * schedule::SHIFT_SECONDS;
             schedule::origin(Timestamp::from_second(later).unwrap())
@@ -201,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn a_line_that_is_lost_is_tried_again_within_a_minute_and_not_within_a_second(
+    fn reconnect_backoff_is_between_1_and_60_seconds(
         tries: u32, chance: u64,
     ) {
         let pause = backoff(tries, chance).as_millis();
@@ -211,16 +231,16 @@ proptest! {
     }
 
     #[test]
-    fn a_clock_that_is_wrong_makes_nothing_old_and_nothing_young(
+    fn clock_offset_does_not_affect_ages(
         wrong in -100_000_i64..100_000, age in 0_i64..3000,
     ) {
-        let mut here = deaf(fixture::now() + SignedDuration::from_secs(wrong), fixture::PALETTE);
-        let mut there = well();
-        there.pools[0].seen = Some(ago(age));
+        let mut here = empty_model(fixture::now() + SignedDuration::from_secs(wrong), fixture::PALETTE);
+        let mut there = healthy_view();
+        there.pools[0].last_seen = Some(ago(age));
         let feed = pooldeck::wall::feed::FeedMessage {
             sent: fixture::now(),
             view: Some(there.clone()),
-            trouble: None,
+            error: None,
         };
         update(&mut here, WallMsg::Feed(Box::new(feed)));
         prop_assert_eq!(here.freshness(), Freshness::Current);
@@ -230,9 +250,9 @@ proptest! {
 }
 
 #[test]
-fn at_night_a_dim_wall_is_dark_but_for_alarms() {
+fn night_mode_dims_all_but_alarms() {
     use ratatui::style::{Color, Modifier};
-    let mut model = shows(view());
+    let mut model = model_with(view());
     model.dim = true;
     let bright = |model: &WallModel| {
         let terminal = super::draw(model, 80, 24);
@@ -246,13 +266,13 @@ fn at_night_a_dim_wall_is_dark_but_for_alarms() {
     wait(&mut model, 10 * 3600);
     let now = model.now;
     let fresh = WallView { at: now, ..view() };
-    hear(&mut model, Some(fresh), None);
+    receive(&mut model, Some(fresh), None);
     assert_eq!(bright(&model), 0);
 }
 
 #[test]
-fn the_clock_stands_above_in_one_hour_and_below_in_the_next() {
-    let mut model = shows(view());
+fn header_and_footer_swap_hourly() {
+    let mut model = model_with(view());
     let row_of_the_clock = |model: &WallModel| {
         let clock = model.now.strftime("%H:%M:%S").to_string();
         let text = text(model, 80, 24);
@@ -267,20 +287,20 @@ fn the_clock_stands_above_in_one_hour_and_below_in_the_next() {
     assert!(row_of_the_clock(&model) < 2);
 }
 
-/// What a person could measure of the model, in bytes.
-fn weight(model: &WallModel) -> usize {
+/// Approximates the model's size in bytes.
+fn model_size(model: &WallModel) -> usize {
     format!("{model:?}").len()
 }
 
 #[test]
-fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
-    let mut model = deaf(fixture::now(), fixture::PALETTE);
+fn model_does_not_grow_over_a_month() {
+    let mut model = empty_model(fixture::now(), fixture::PALETTE);
     let first = view();
-    hear(&mut model, Some(first.clone()), None);
-    let (begin, before) = (fixture::now(), weight(&model));
+    receive(&mut model, Some(first.clone()), None);
+    let (begin, before) = (fixture::now(), model_size(&model));
     let (mut repaints, mut corners, mut conditions) = (0, BTreeSet::new(), BTreeSet::new());
     let mut heaviest = 0;
-    // Every half minute of 30 days: a view that came, a beat, a silence, or a line that is lost.
+    // Every 30 s for 30 days: a new view, a heartbeat, nothing, or a disconnect.
     for half in 1..=30 * 24 * 120_i64 {
         let now = begin + SignedDuration::from_secs(half * 30);
         if update(&mut model, WallMsg::Time(now)) == Some(WallEffect::Repaint) {
@@ -290,9 +310,12 @@ fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
             900..940 => (),
             940..990 => drop(update(
                 &mut model,
-                WallMsg::Disconnected(format!("the line ended, try {half}")),
+                WallMsg::Disconnected(Diagnostic::new(
+                    ErrorKind::Unavailable,
+                    format!("disconnect {half}"),
+                )),
             )),
-            990..1000 => hear(&mut model, None, None),
+            990..1000 => receive(&mut model, None, None),
             _ => {
                 let mut view = first.clone();
                 let shift = now.duration_since(fixture::now());
@@ -300,8 +323,8 @@ fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
                 view.captain.iter_mut().for_each(|it| it.at = now);
                 view.pools
                     .iter_mut()
-                    .for_each(|it| it.seen = it.seen.map(|at| at + shift));
-                hear(&mut model, Some(view), None);
+                    .for_each(|it| it.last_seen = it.last_seen.map(|at| at + shift));
+                receive(&mut model, Some(view), None);
             }
         }
         corners.insert(schedule::origin(now));
@@ -313,7 +336,7 @@ fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
                 .to_owned(),
         );
         if half % 50 == 0 {
-            heaviest = heaviest.max(weight(&model));
+            heaviest = heaviest.max(model_size(&model));
             let text = text(&model, 80, 24);
             let page = text.split("page ").nth(1).unwrap();
             let (at, of) = page.split_once(" of ").unwrap();
@@ -325,15 +348,15 @@ fn a_month_on_the_wall_leaves_the_model_as_large_as_it_was() {
     assert_eq!(corners.len(), 4);
     assert_eq!(
         conditions.into_iter().collect::<Vec<_>>(),
-        ["Fine", "NoNewView", "NoView"]
+        ["Current", "NoView", "StaleView"]
     );
     assert!(heaviest < before + 200, "{before} grew to {heaviest}");
 }
 
 #[test]
-fn a_wall_that_ignores_keys_is_left_by_none() {
+fn ignore_keys_disables_quit_keys() {
     for (ignores, left) in [(false, Some(WallEffect::Quit)), (true, None)] {
-        let mut model = deaf(fixture::now(), look(true, false));
+        let mut model = empty_model(fixture::now(), appearance(true, false));
         model.ignore_keys = ignores;
         for key in ["q", "Ctrl-c"] {
             let key = WallMsg::Key(fixture::key_of(key));

@@ -2,20 +2,14 @@
 
 use std::{
     fs,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::{
-            fs::PermissionsExt,
-            net::{SocketAddr, UnixDatagram},
-        },
-    },
+    os::unix::{fs::PermissionsExt, net::UnixDatagram},
     path::Path,
     thread,
     time::{Duration, Instant},
 };
 
 use jiff::Timestamp;
-use pooldeck::wall::{WallView, feed::FeedMessage, notify::Notify};
+use pooldeck::wall::{WallView, feed::FeedMessage};
 use portable_pty::CommandBuilder;
 
 use super::view;
@@ -43,12 +37,14 @@ fn wall(file: &Path) -> CommandBuilder {
     pooldeck(&["wall", "--view", file.to_str().unwrap()])
 }
 
-/// The room as it is now.
+/// The fixture view with current timestamps.
 fn fresh() -> WallView {
     let now = Timestamp::now();
     let mut view = WallView { at: now, ..view() };
     view.captain.iter_mut().for_each(|it| it.at = now);
-    view.pools.iter_mut().for_each(|it| it.seen = Some(now));
+    view.pools
+        .iter_mut()
+        .for_each(|it| it.last_seen = Some(now));
     view
 }
 
@@ -59,7 +55,7 @@ fn put(file: &Path) {
 }
 
 #[test]
-fn a_wall_without_a_view_opens_at_once_and_shows_it_when_it_comes() {
+fn starts_without_a_view_and_picks_it_up() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("view.json");
     let mut pty = Pty::start(wall(&file));
@@ -68,10 +64,10 @@ fn a_wall_without_a_view_opens_at_once_and_shows_it_when_it_comes() {
     pty.until("captain jump1");
     pty.until("grow batch by 2 servers");
     assert!(!pty.is_cooked());
-    // Every other key is nobody's.
+    // Keys other than the quit keys are ignored.
     pty.press("jRAy\r:2 ?\x1b[A\x1b[200~q\x1b[201~");
     fs::write(&file, "{\"format\": 9}").unwrap();
-    pty.until("the view has format 9");
+    pty.until("unsupported view format 9");
     pty.press("q");
     let (status, _) = pty.ended();
     assert!(status.success());
@@ -79,7 +75,7 @@ fn a_wall_without_a_view_opens_at_once_and_shows_it_when_it_comes() {
 }
 
 #[test]
-fn a_wall_never_opens_the_store_whose_view_it_shows() {
+fn never_opens_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let store = dir.path().join("room.db");
     let place = format!("sqlite:{}", store.display());
@@ -94,7 +90,7 @@ fn a_wall_never_opens_the_store_whose_view_it_shows() {
 }
 
 #[test]
-fn a_terminal_that_is_gone_ends_it_with_a_failure_so_that_it_is_started_again() {
+fn hangup_exits_with_failure() {
     let dir = tempfile::tempdir().unwrap();
     let mut pty = Pty::mute(wall(&dir.path().join("view.json")));
     thread::sleep(Duration::from_millis(700));
@@ -107,7 +103,7 @@ fn a_terminal_that_is_gone_ends_it_with_a_failure_so_that_it_is_started_again() 
 }
 
 #[test]
-fn sigterm_gives_the_terminal_back() {
+fn sigterm_restores_the_terminal() {
     let dir = tempfile::tempdir().unwrap();
     let mut pty = Pty::start(wall(&dir.path().join("view.json")));
     pty.until("NO VIEW yet");
@@ -116,12 +112,12 @@ fn sigterm_gives_the_terminal_back() {
     pty.assert_restored();
 }
 
-/// A program that stands for ssh: says one line, notes that it was called, and goes.
-fn false_ssh(dir: &Path) -> CommandBuilder {
+/// Installs a fake `ssh` that prints one feed line, records the call and exits.
+fn fake_ssh(dir: &Path) -> CommandBuilder {
     let feed = FeedMessage {
         sent: Timestamp::now(),
         view: Some(fresh()),
-        trouble: None,
+        error: None,
     };
     fs::write(
         dir.join("line"),
@@ -142,11 +138,11 @@ fn false_ssh(dir: &Path) -> CommandBuilder {
 }
 
 #[test]
-fn a_line_that_ends_is_called_again_by_itself_and_never_ends_the_wall() {
+fn remote_feed_reconnects() {
     let dir = tempfile::tempdir().unwrap();
-    let mut pty = Pty::start(false_ssh(dir.path()));
+    let mut pty = Pty::start(fake_ssh(dir.path()));
     pty.until("captain jump1");
-    pty.until("the line to `jump1` ended");
+    pty.until("connection to `jump1` closed");
     let calls = || fs::read_to_string(dir.path().join("calls")).unwrap_or_default();
     let end = Instant::now() + Duration::from_secs(10);
     while calls().lines().count() < 2 {
@@ -163,16 +159,16 @@ fn a_line_that_ends_is_called_again_by_itself_and_never_ends_the_wall() {
 }
 
 #[test]
-fn a_host_that_ssh_would_take_for_an_option_is_refused() {
+fn option_like_host_is_rejected() {
     for via in ["ssh:-oProxyCommand=true", "ssh:", "jump1", "ssh:a b"] {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_pooldeck"));
-        let said = command.args(["wall", "--via", via]).output().unwrap();
-        assert_eq!(said.status.code(), Some(2), "{via}");
+        let output = command.args(["wall", "--via", via]).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{via}");
     }
 }
 
 #[test]
-fn the_feed_prints_the_view_as_one_line_and_ends_with_its_reader() {
+fn feed_prints_json_lines_until_stdout_closes() {
     use std::io::{BufRead, BufReader};
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("view.json");
@@ -189,7 +185,7 @@ fn the_feed_prints_the_view_as_one_line_and_ends_with_its_reader() {
     fs::remove_file(&file).unwrap();
     put(&file);
     let second: FeedMessage = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
-    assert!(second.view.is_some() || second.trouble.is_some());
+    assert!(second.view.is_some() || second.error.is_some());
     drop(lines);
     let end = Instant::now() + Duration::from_secs(20);
     loop {
@@ -202,70 +198,33 @@ fn the_feed_prints_the_view_as_one_line_and_ends_with_its_reader() {
     }
 }
 
-fn environment<'a>(pairs: &'a [(&str, &str)]) -> impl Fn(&str) -> Option<String> + 'a {
-    |name| {
-        let found = pairs.iter().find(|(key, _)| *key == name);
-        found.map(|(_, value)| (*value).to_owned())
-    }
-}
-
-fn heard(socket: &UnixDatagram) -> Vec<String> {
+fn received(socket: &UnixDatagram) -> Vec<String> {
     socket.set_nonblocking(true).unwrap();
     let mut bytes = [0; 64];
     let next = || {
         let n = socket.recv(&mut bytes).ok()?;
-        Some(String::from_utf8_lossy(&bytes[..n]).into_owned())
+        Some(String::from_utf8_lossy(&bytes[..n]).trim_end().to_owned())
     };
     std::iter::from_fn(next).collect()
 }
 
 #[test]
-fn systemd_hears_of_frames_that_arrived_and_of_nothing_else() {
-    let name = format!("pooldeck-wall-test-{}", std::process::id());
-    let address = SocketAddr::from_abstract_name(&name).unwrap();
-    let socket = UnixDatagram::bind_addr(&address).unwrap();
-    let to = format!("@{name}");
-    let said = [
-        ("NOTIFY_SOCKET", to.as_str()),
-        ("WATCHDOG_USEC", "10000000"),
-        ("WATCHDOG_PID", "7"),
-    ];
-    let mut notify = Notify::of(environment(&said), 7).unwrap();
-    assert!(heard(&socket).is_empty());
-    let begin = Instant::now();
-    for second in 0..12 {
-        notify.frame_arrived(begin + Duration::from_secs(second));
-    }
-    assert_eq!(
-        heard(&socket),
-        ["READY=1", "WATCHDOG=1", "WATCHDOG=1", "WATCHDOG=1"]
-    );
-    // A watchdog of another process, and none at all.
-    for said in [&said[..1], &said] {
-        let mut notify = Notify::of(environment(said), 8).unwrap();
-        notify.frame_arrived(begin);
-        assert_eq!(heard(&socket), ["READY=1"]);
-    }
-    assert!(Notify::of(environment(&[]), 7).is_none());
-}
-
-#[test]
-fn a_wall_that_draws_feeds_its_watchdog() {
+fn drawing_notifies_the_watchdog() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     let file = dir.path().join("view.json");
-    let told = |mut command: CommandBuilder| {
+    let with_watchdog = |mut command: CommandBuilder| {
         command.env("NOTIFY_SOCKET", path.to_str().unwrap());
         command.env("WATCHDOG_USEC", "400000");
         command
     };
-    let pty = Pty::start(told(wall(&file)));
+    let pty = Pty::start(with_watchdog(wall(&file)));
     pty.until("NO VIEW yet");
     let end = Instant::now() + Duration::from_secs(10);
     let mut all = Vec::new();
     while all.iter().filter(|it| *it == "WATCHDOG=1").count() < 2 {
-        all.extend(heard(&socket));
+        all.extend(received(&socket));
         assert!(Instant::now() < end, "{all:?}");
         thread::sleep(Duration::from_millis(20));
     }

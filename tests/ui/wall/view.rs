@@ -12,9 +12,8 @@ use pooldeck::model::Diagnostic;
 use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::{ConnectError, ConnectErrorKind, MachineId, Repos},
-    status::Health,
+    status::{FleetStatus, Health},
     store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot},
-    tui::FleetStatus,
     wall::{
         WallView,
         feed::{FeedMessage, ViewReader},
@@ -23,19 +22,16 @@ use pooldeck::{
     },
 };
 
-use super::{hear, shows, text, view};
-use crate::tui::{
-    fixture,
-    fixture::{ago, name},
-};
+use super::{model_with, receive, text, view};
+use crate::tui::fixture::{self, ago, name};
 
-/// A word that must never hang on a wall, and looks like a word.
+/// A sensitive value that no pattern would recognize.
 fn canary(of: &str) -> String {
     format!("canary{of}")
 }
 
-/// The room with a canary in each field that says how to reach a server, and in all that a server says of itself.
-fn room_of_canaries() -> FleetStatus {
+/// The fixture fleet with a canary in every connection setting and probed identifier.
+fn fleet_with_canaries() -> FleetStatus {
     let mut snapshot = Snapshot::read(&fixture::store()).unwrap();
     let all = [&mut snapshot.inventory.servers, &mut snapshot.fleet.servers];
     for server in all
@@ -67,40 +63,40 @@ fn room_of_canaries() -> FleetStatus {
         if at % 2 == 0 {
             seen.error = Some(ConnectError::new(
                 ConnectErrorKind::Unreachable,
-                &everything(),
+                &leaky_message(),
                 ago(40),
             ));
         }
     }
     for cluster in snapshot.observed.pools.values_mut() {
-        cluster.error = Some(everything());
+        cluster.error = Some(leaky_message());
     }
-    snapshot.inventory.problems = vec![everything()];
+    snapshot.inventory.problems = vec![leaky_message()];
     if let Some(captain) = &mut snapshot.captain {
         captain.holder = format!("{} on jump1", canary("holder"));
         captain.networks = vec!["203.0.113.0/24".to_owned()];
         captain.machine = Some(MachineId(canary("captain")));
-        captain.blocked_reason = Some(everything());
-        captain.backup_error = Some(everything());
+        captain.blocked_reason = Some(leaky_message());
+        captain.backup_error = Some(leaky_message());
         captain.store_free = Some(pooldeck::model::Bytes(1_000_000));
     }
     snapshot.location = format!("/var/lib/{}/pooldeck.db", canary("place"));
     for run in snapshot.runs.values_mut() {
         run.waiting.insert(
             name("s15"),
-            Diagnostic::new(ErrorKind::Unavailable, everything())
-                .with_cause(everything())
-                .with_hint(everything()),
+            Diagnostic::new(ErrorKind::Unavailable, leaky_message())
+                .with_cause(leaky_message())
+                .with_hint(leaky_message()),
         );
         run.record.by = format!("ops1@jump1 from {}", "203.0.113.79");
         std::sync::Arc::make_mut(&mut run.record.plan).summary.title =
-            format!("grow batch, {}", everything());
+            format!("grow batch, {}", leaky_message());
     }
     FleetStatus::new(snapshot, fixture::now())
 }
 
-/// A sentence that says all of it at once, in one line, as errors do.
-fn everything() -> String {
+/// An error message that contains every canary.
+fn leaky_message() -> String {
     let words = [
         "host",
         "user",
@@ -124,8 +120,8 @@ fn everything() -> String {
 }
 
 #[test]
-fn nothing_that_leads_to_a_server_hangs_on_the_wall() {
-    let view = WallView::new(&room_of_canaries(), fixture::now(), None);
+fn view_contains_no_sensitive_values() {
+    let view = WallView::new(&fleet_with_canaries(), fixture::now(), None);
     let text = serde_json::to_string(&view).unwrap();
     assert!(view.problems.len() > 10 && !view.runs.is_empty());
     for secret in ["canary", "203.0.113", "fe80", "ssh -i", "key`"] {
@@ -140,10 +136,10 @@ fn nothing_that_leads_to_a_server_hangs_on_the_wall() {
 }
 
 #[test]
-fn what_people_may_read_is_read_as_it_is() {
+fn redaction_keeps_harmless_text() {
     let world = fixture::world();
     let view = view();
-    let pools = |light| view.pools.iter().filter(move |pool| pool.light == light);
+    let pools = |health| view.pools.iter().filter(move |pool| pool.health == health);
     assert_eq!(pools(Health::Degraded).next().unwrap().name, "lab");
     let has_no_path = |problem: &&pooldeck::status::Problem| !problem.message.contains("`/");
     for problem in world.problems.iter().filter(has_no_path) {
@@ -161,28 +157,31 @@ fn what_people_may_read_is_read_as_it_is() {
 }
 
 #[test]
-fn the_walls_numbers_are_the_decks() {
+fn view_matches_fleet_status() {
     let world = fixture::world();
     for pool in view().pools {
         let row = world.pool(&pool.name.parse().unwrap()).unwrap();
         let value = |figure: Option<pooldeck::status::Total>| figure.map(|it| it.value);
         assert_eq!(
-            (pool.cpu_milli.used, pool.cpu_milli.max),
+            (pool.cpu_milli.used, pool.cpu_milli.allocatable),
             (value(row.cpus.used), value(row.cpus.allocatable))
         );
         assert_eq!(
-            (pool.memory_bytes.used, pool.memory_bytes.max),
+            (pool.memory_bytes.used, pool.memory_bytes.allocatable),
             (value(row.memory.used), value(row.memory.allocatable))
         );
-        assert_eq!((pool.light, pool.state.as_str()), (row.health, row.state));
+        assert_eq!(
+            (pool.health, pool.state.as_str()),
+            (row.health, row.state.label())
+        );
     }
 }
 
 #[test]
-fn a_view_of_this_release_can_be_read_by_every_later_one() {
+fn view_matches_golden_file() {
     let golden = include_str!("view-1.json");
     if std::env::var("POOLDECK_GOLDEN").is_ok_and(|it| it == "write") {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/deck/wall/view-1.json");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ui/wall/view-1.json");
         fs::write(path, serde_json::to_string_pretty(&view()).unwrap() + "\n").unwrap();
         return;
     }
@@ -191,28 +190,25 @@ fn a_view_of_this_release_can_be_read_by_every_later_one() {
     let text = serde_json::to_string_pretty(&view).unwrap() + "\n";
     assert_eq!(
         golden, text,
-        "a format is additive: a later release writes more, and this file stays"
+        "the view changed; regenerate with POOLDECK_GOLDEN=write"
     );
 }
 
 #[test]
-fn a_later_release_may_say_more_and_use_words_that_are_new() {
+fn unknown_fields_and_health_levels_are_tolerated() {
     let mut later: serde_json::Value = serde_json::from_str(include_str!("view-1.json")).unwrap();
     later["mood"] = "good".into();
-    later["pools"][0]["light"] = "haunted".into();
+    later["pools"][0]["health"] = "haunted".into();
     later.as_object_mut().unwrap().remove("servers");
     let view = WallView::parse(&later.to_string()).unwrap();
-    assert_eq!(view.pools[0].light, Health::Unknown);
+    assert_eq!(view.pools[0].health, Health::Unknown);
     later["format"] = (FORMAT + 1).into();
     let reason = WallView::parse(&later.to_string()).unwrap_err();
-    assert_eq!(
-        reason,
-        "the view has format 2 and this pooldeck knows 1\nhint: use the captain's version of pooldeck here, too"
-    );
+    assert_eq!(reason.message, "unsupported view format 2");
 }
 
 #[test]
-fn a_file_that_is_no_view_is_a_sentence_on_the_wall_and_the_last_view_stays() {
+fn invalid_file_is_reported_and_last_view_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("room.wall.json");
     let whole = include_str!("view-1.json");
@@ -223,9 +219,10 @@ fn a_file_that_is_no_view_is_a_sentence_on_the_wall_and_the_last_view_stays() {
             .error
             .as_ref()
             .unwrap()
-            .contains("hint: is a captain there?")
+            .to_string()
+            .contains("hint: start a captain")
     );
-    // Every way to cut it off, and things that are not it.
+    // Truncated views and other invalid documents.
     let cuts = (0..whole.trim_end().len())
         .step_by(29)
         .map(|at| whole[..at].to_owned());
@@ -240,11 +237,11 @@ fn a_file_that_is_no_view_is_a_sentence_on_the_wall_and_the_last_view_stays() {
         drop(fs::remove_file(&file));
         fs::write(&file, &text).unwrap();
         assert_eq!(reader.poll(), None, "{text}");
-        let trouble = reader.error.clone().unwrap();
-        assert!(trouble.contains("what was read is "), "{trouble}");
-        let mut model = shows(view());
-        hear(&mut model, None, Some(&trouble));
-        assert!(model.view.is_some() && self::text(&model, 80, 24).contains("what was read"));
+        let error = reader.error.clone().unwrap();
+        assert!(error.message.contains("invalid view"), "{error}");
+        let mut model = model_with(view());
+        receive(&mut model, None, Some(error));
+        assert!(model.view.is_some() && self::text(&model, 80, 24).contains("invalid view"));
     }
     fs::write(&file, vec![b'x'; (1 << 20) + 1]).unwrap();
     assert_eq!(reader.poll(), None);
@@ -253,7 +250,8 @@ fn a_file_that_is_no_view_is_a_sentence_on_the_wall_and_the_last_view_stays() {
             .error
             .as_ref()
             .unwrap()
-            .contains("larger than any view")
+            .summary()
+            .contains("exceeds the 1 MiB limit")
     );
     fs::remove_file(&file).unwrap();
     fs::write(&file, whole).unwrap();
@@ -267,13 +265,13 @@ fn a_file_that_is_no_view_is_a_sentence_on_the_wall_and_the_last_view_stays() {
 }
 
 #[test]
-fn the_view_is_found_also_where_a_captain_that_comes_later_writes_it() {
+fn reader_follows_the_newest_path() {
     let dir = tempfile::tempdir().unwrap();
     let places = ["readers", "beside"].map(|name| dir.path().join(name));
     let [readers, beside] = places.clone();
     let mut reader = ViewReader::new(places.to_vec());
     assert_eq!(reader.poll(), None);
-    assert!(reader.error.as_ref().unwrap().starts_with("`beside`"));
+    assert!(reader.error.as_ref().unwrap().message.ends_with("`beside`"));
     let write = |file: &PathBuf, age: u64| {
         fs::write(file, include_str!("view-1.json")).unwrap();
         let then = SystemTime::now() - Duration::from_secs(age);
@@ -281,7 +279,7 @@ fn the_view_is_found_also_where_a_captain_that_comes_later_writes_it() {
     };
     write(&readers, 60);
     assert_eq!(reader.poll(), Some(view()));
-    // Started in another way since.
+    // The captain restarted with different options.
     write(&beside, 10);
     assert_eq!(reader.poll(), Some(view()));
     assert_eq!(reader.poll(), None, "the same again");
@@ -290,33 +288,33 @@ fn the_view_is_found_also_where_a_captain_that_comes_later_writes_it() {
 }
 
 #[test]
-fn a_line_of_the_feed_is_one_line() {
+fn feed_message_is_one_line() {
     let feed = FeedMessage {
         sent: fixture::now(),
         view: Some(view()),
-        trouble: None,
+        error: None,
     };
     let line = serde_json::to_string(&feed).unwrap();
     assert!(!line.contains('\n'));
     assert_eq!(serde_json::from_str::<FeedMessage>(&line).unwrap(), feed);
     let beat: FeedMessage = serde_json::from_str("{\"sent\":\"2026-11-21T12:41:07Z\"}").unwrap();
-    assert_eq!((beat.view, beat.trouble), (None, None));
+    assert_eq!((beat.view, beat.error), (None, None));
 }
 
 #[test]
-fn the_view_is_renamed_into_place_for_its_group_to_read_and_nobody_else() {
+fn view_is_replaced_atomically_and_group_readable() {
     let dir = tempfile::tempdir().unwrap();
-    let hook = ViewFile {
+    let target = ViewFile {
         path: dir.path().join("view.json"),
         group: Some(rustix::process::getegid().as_raw()),
         title: None,
     };
-    hook.write(&view()).unwrap();
-    let first = fs::File::open(&hook.path).unwrap();
-    hook.write(&view()).unwrap();
-    let mode = fs::metadata(&hook.path).unwrap().permissions().mode();
+    target.write(&view()).unwrap();
+    let first = fs::File::open(&target.path).unwrap();
+    target.write(&view()).unwrap();
+    let mode = fs::metadata(&target.path).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o640);
-    // Whoever had opened the first one reads that to its end.
+    // An open handle still reads the complete previous view.
     let old: WallView = serde_json::from_reader(first).unwrap();
     assert_eq!(old, view());
     assert_eq!(
@@ -326,31 +324,31 @@ fn the_view_is_renamed_into_place_for_its_group_to_read_and_nobody_else() {
     );
     let nowhere = ViewFile {
         path: dir.path().join("not/there.json"),
-        ..hook
+        ..target
     };
     assert!(nowhere.write(&view()).is_err());
 }
 
 #[test]
-fn a_view_hangs_before_the_captain_acts_and_nobody_writes_it_after_its_end() {
+fn publisher_writes_immediately_and_stops_on_drop() {
     let dir = tempfile::tempdir().unwrap();
-    let hook = ViewFile {
+    let target = ViewFile {
         path: dir.path().join("view.json"),
         group: None,
         title: Some("room7".to_owned()),
     };
     let store: Arc<MemoryStore> = Arc::new(fixture::store());
-    let hanging = spawn(
+    let publisher = spawn(
         Arc::clone(&store) as Arc<dyn Store>,
-        hook.clone(),
+        target.clone(),
         fixture::now,
     )
     .unwrap();
-    let text = fs::read_to_string(&hook.path).unwrap();
+    let text = fs::read_to_string(&target.path).unwrap();
     assert_eq!(WallView::parse(&text).unwrap(), view());
     let before = store.revision().unwrap();
-    drop(hanging);
+    drop(publisher);
     assert_eq!(store.revision().unwrap(), before);
     assert!(store.get(key::STOP).unwrap().is_none());
-    assert_eq!(fs::read_to_string(&hook.path).unwrap(), text);
+    assert_eq!(fs::read_to_string(&target.path).unwrap(), text);
 }

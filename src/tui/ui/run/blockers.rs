@@ -3,15 +3,11 @@
 use jiff::Timestamp;
 use ratatui::text::Line;
 
-use super::{
-    summary::{below, set},
-    text,
-};
+use super::summary::{below, set};
 use crate::{
     plan::{Step, command::replace_program},
     run::{BlockedDrain, Run, STALE_AFTER, StepState},
-    status,
-    status::Health,
+    status::{self, Health, format},
     tui::model::Model,
 };
 
@@ -23,7 +19,7 @@ pub fn lines(
     width: usize,
 ) -> Vec<Line<'static>> {
     let look = model.appearance;
-    let by_hand = format!("without pooldeck: `pooldeck run by-hand {}`", run.id());
+    let by_hand = format!("manual procedure: `pooldeck run manual {}`", run.id());
     let by_hand = replace_program(&model.program, &by_hand);
     let by_hand = || set(&by_hand, width, look.dim());
     if !run.is_open() {
@@ -39,8 +35,8 @@ pub fn lines(
         let ahead = run.remaining_steps().into_iter();
         let ahead: Vec<String> = ahead.map(|(server, it)| format!("{server} {it}")).collect();
         if !ahead.is_empty() {
-            let text = format!("ahead: {}", ahead.join("; "));
-            lines.extend(set(&text::cut(&text, width * 2), width, look.dim()));
+            let text = format!("remaining: {}", ahead.join("; "));
+            lines.extend(set(&format::cut(&text, width * 2), width, look.dim()));
         }
     }
     // The one that is looked at in full, since it is the one that is answered; each other in a line.
@@ -58,7 +54,7 @@ pub fn lines(
         );
     }
     for it in run.blocked_drains().filter(|it| Some(it) != full.as_ref()) {
-        let since = text::elapsed(model.now.duration_since(it.since));
+        let since = format::elapsed(model.now.duration_since(it.since));
         let text = format!("{} {} ({since})", Health::Degraded.symbol(), it.describe());
         lines.extend(set(&text, width, look.warn()));
     }
@@ -80,11 +76,11 @@ fn stopped(model: &Model, run: &Run) -> Option<String> {
     let at = at.map_or_else(String::new, |step| {
         format!(" in {} {}", step.target, step.action.name())
     });
-    let since = |at: Timestamp| text::age(model.now.duration_since(at));
+    let since = |at: Timestamp| format::age(model.now.duration_since(at));
     if let Some(stop) = model.status.snapshot.stopped() {
         let (since, by) = (since(stop.at), &stop.by);
         let text = format!(
-            "STOPPED for {since}{at}: {by} said stop to every run\nWhat works on a server still ends, and nothing new begins until `pooldeck stop --clear`."
+            "STOPPED for {since}{at}: {by} stopped all runs\nRunning steps finish; no new steps start until `pooldeck stop --clear`."
         );
         return Some(replace_program(&model.program, &text));
     }
@@ -97,10 +93,10 @@ fn stopped(model: &Model, run: &Run) -> Option<String> {
         let (stops, then) = match at_work.next() {
             Some((step, _)) => {
                 let (server, name) = (&step.target, step.action.name());
-                let then = format!("{server} {name} still ends, and nothing new begins.");
+                let then = format!("{server} {name} is finishing; no new steps start.");
                 ("STOPPING", then)
             }
-            None => ("STOPPED", "Nothing goes on by itself.".to_owned()),
+            None => ("STOPPED", "Waiting for an operator.".to_owned()),
         };
         return Some(format!(
             "{stops} for {since}{at}, by {by}: {reason}\n{then}   A  resume, cancel, roll back"
@@ -110,18 +106,18 @@ fn stopped(model: &Model, run: &Run) -> Option<String> {
         let captain = model.status.snapshot.captain.as_ref()?;
         let reason = captain.blocked_reason.as_ref()?;
         return Some(format!(
-            "HELD BACK{at}: {reason}\nNothing new starts; it goes on by itself when that is over."
+            "SUSPENDED{at}: {reason}\nThe run continues automatically when this clears."
         ));
     };
     let since_when = gone.unwrap_or(run.last_event_at);
     let still = STALE_AFTER < model.now.duration_since(since_when);
     let then = if still {
-        "Nothing goes on by itself: a captain that starts now waits for a new preview of the rest."
+        "The next captain will wait for an operator to review and resume the run."
     } else {
-        "The next captain goes on with it by itself."
+        "The next captain resumes the run automatically."
     };
     let since = since(since_when);
-    Some(format!("NO CAPTAIN for {since}: stands still{at}\n{then}"))
+    Some(format!("NO CAPTAIN for {since}: stalled{at}\n{then}"))
 }
 
 fn blockade(model: &Model, it: &BlockedDrain<'_>, width: usize) -> Vec<Line<'static>> {
@@ -130,7 +126,7 @@ fn blockade(model: &Model, it: &BlockedDrain<'_>, width: usize) -> Vec<Line<'sta
     let Some(first) = it.pods.first() else {
         return lines;
     };
-    let since = text::elapsed(model.now.duration_since(it.since));
+    let since = format::elapsed(model.now.duration_since(it.since));
     let more = match it.pods.len() - 1 {
         0 => String::new(),
         n => format!(" and {n} more"),
@@ -144,13 +140,13 @@ fn blockade(model: &Model, it: &BlockedDrain<'_>, width: usize) -> Vec<Line<'sta
     lines.extend(set(&what, width, look.warn()));
     let then = match it.until {
         Some(until) => {
-            let until = text::moment(until, model.now, &model.zone);
-            format!("no answer by {until}: {}", it.timeout_effect())
+            let until = format::moment(until, model.now, &model.zone);
+            format!("unless resolved by {until}: {}", it.timeout_effect())
         }
-        None => "nothing more is tried until a person answers".to_owned(),
+        None => "waiting for an operator to resolve it".to_owned(),
     };
     lines.extend(below(&then, width, ratatui::style::Style::new()));
-    let keys = format!("A  keep waiting, put {server} back, have another named, evict by force …");
+    let keys = format!("A  keep waiting, revert {server}, suggest another, force-evict …");
     lines.extend(below(&keys, width, look.dim()));
     lines
 }

@@ -3,12 +3,11 @@
 use jiff::Timestamp;
 use ratatui::text::{Line, Span};
 
-use super::text;
 use crate::{
     model::ServerName,
     plan::{Phase, Step},
     run::{Run, StepProgress, StepStatus},
-    status::Health,
+    status::{Health, format},
     tui::{list::window, model::Model},
 };
 
@@ -73,7 +72,7 @@ pub fn lines(
     for (server, cells) in shown.iter().zip(&cells) {
         let mut spans = vec![Span::raw(format!(
             "{:<name$}",
-            text::cut(server.as_str(), name - 2)
+            format::cut(server.as_str(), name - 2)
         ))];
         for at in fit.shown.clone() {
             let cell = &cells[at];
@@ -193,7 +192,7 @@ fn cell(run: &Run, server: &ServerName, phase: Phase, now: Timestamp) -> GridCel
     if let Some((_, progress)) = any(&[StepStatus::Running, StepStatus::Undoing]) {
         let took = progress
             .started_at
-            .map(|at| text::elapsed(at.duration_until(now)));
+            .map(|at| format::elapsed(at.duration_until(now)));
         return is("◐", &took.unwrap_or_default(), Some(Health::Changing));
     }
     if let Some((word, _)) = any(&[StepStatus::Cancelled, StepStatus::Abandoned]) {
@@ -205,7 +204,7 @@ fn cell(run: &Run, server: &ServerName, phase: Phase, now: Timestamp) -> GridCel
         let took = began
             .zip(ended)
             .map(|(began, ended)| began.duration_until(ended));
-        let long = took.filter(|took| took.as_secs() >= 5).map(text::elapsed);
+        let long = took.filter(|took| took.as_secs() >= 5).map(format::elapsed);
         return is("✓", &long.unwrap_or_default(), Some(Health::Ok));
     }
     if any(&[StepStatus::Undone]).is_some() {

@@ -6,10 +6,11 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{output, text};
+use super::output;
 use crate::{
     model::RunId,
     plan::StepId,
+    status::format,
     store::{MAX_OUTPUT_LINES, record},
     tui::{list::window, model::Model, ui::table::row},
 };
@@ -39,7 +40,7 @@ pub fn draw(
         y += 1;
     };
     let how = match at {
-        None => "follows its end".to_owned(),
+        None => "following".to_owned(),
         Some(at) => format!("line {} of {}, G follows", at + 1, printed.len()),
     };
     let name = format!("{} {}", step.target, step.action.name());
@@ -66,7 +67,7 @@ pub fn draw(
     let room = usize::from(area.width).saturating_sub(TEXT);
     for (n, part, text) in around(printed, cursor, height, room) {
         let time = match part {
-            0 => text::clock(printed[n].at, &model.zone),
+            0 => format::clock(printed[n].at, &model.zone),
             _ => String::new(),
         };
         let line = Line::from(vec![
@@ -86,7 +87,7 @@ fn around(
     room: usize,
 ) -> Vec<(usize, usize, String)> {
     let rows = |n: usize| {
-        let parts = text::wrap(&printed[n].text, room).into_iter().enumerate();
+        let parts = format::wrap(&printed[n].text, room).into_iter().enumerate();
         parts.map(move |(part, text)| (n, part, text))
     };
     let first = window(cursor, height, printed.len());

@@ -8,11 +8,12 @@ mod summary;
 
 use ratatui::{Frame, layout::Rect, text::Line};
 
-use super::{table::row, text};
+use super::table::row;
 use crate::{
     model::RunId,
     plan::StepId,
     run::PRUNED,
+    status::format,
     tui::{list::List, model::Model},
 };
 
@@ -57,7 +58,7 @@ pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, a
 /// A text in as many lines as it needs, each but the first set in.
 fn wrapped(text: &str, width: usize, inset: usize) -> Vec<String> {
     let room = width.saturating_sub(inset).max(20);
-    let lines = text.lines().flat_map(|line| text::wrap(line, room));
+    let lines = text.lines().flat_map(|line| format::wrap(line, room));
     let set_in = |(n, line): (usize, String)| {
         let inset = if n == 0 { 0 } else { inset };
         format!("{:inset$}{line}", "")

@@ -3,11 +3,12 @@
 use jiff::Timestamp;
 use ratatui::text::{Line, Span};
 
-use super::{summary::set, text};
+use super::summary::set;
 use crate::{
     plan::Step,
     run::StepStatus,
     run::{Run, StepState},
+    status::format,
     store::record,
     tui::model::Model,
 };
@@ -47,7 +48,7 @@ pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'stat
     let again = after
         .filter(|_| tried && !held)
         .map_or_else(String::new, |at| {
-            format!("tried again from {} on: ", text::clock(at, &model.zone))
+            format!("retry at {}: ", format::clock(at, &model.zone))
         });
     lines.extend(set(
         &format!("{again}{reason}"),
@@ -60,7 +61,7 @@ pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'stat
 /// `attempt 3 of 1m40s`.
 pub fn tries(model: &Model, run: &Run, step: &Step) -> String {
     let Some(progress) = run.progress_of(step.id).filter(|it| it.attempt > 0) else {
-        return "not begun".to_owned();
+        return "not started".to_owned();
     };
     let word = match run.step_status(step, progress) {
         word @ (StepStatus::Cancelled | StepStatus::Abandoned) => format!(", {word}"),
@@ -74,7 +75,7 @@ pub fn tries(model: &Model, run: &Run, step: &Step) -> String {
     let until = progress.ended_at.unwrap_or(until);
     let took = progress
         .started_at
-        .map(|at| format!(", {}", text::elapsed(at.duration_until(until))))
+        .map(|at| format!(", {}", format::elapsed(at.duration_until(until))))
         .unwrap_or_default();
     format!("attempt {}{took}{word}", progress.attempt)
 }
@@ -100,8 +101,8 @@ pub fn lines(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'sta
             lines.push(mark(model, n + 1, *at));
         }
         lines.push(Line::from(vec![
-            Span::styled(text::clock(line.at, &model.zone), look.dim()),
-            Span::raw(format!("  {}", text::cut(&line.text, room))),
+            Span::styled(format::clock(line.at, &model.zone), look.dim()),
+            Span::raw(format!("  {}", format::cut(&line.text, room))),
         ]));
     }
     lines
@@ -109,9 +110,9 @@ pub fn lines(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'sta
 
 /// Where a further try began.
 fn mark(model: &Model, number: usize, at: Timestamp) -> Line<'static> {
-    let at = text::clock(at, &model.zone);
+    let at = format::clock(at, &model.zone);
     Line::styled(
-        format!("{at}  attempt {number} begins"),
+        format!("{at}  attempt {number} started"),
         model.appearance.dim(),
     )
 }
@@ -141,15 +142,15 @@ fn nothing(run: &Run, step: &Step) -> String {
                 .map(|it| format!("{} {}", it.target, it.action.name()))
                 .collect();
             match names.as_slice() {
-                [] => "It begins when its server is free.".to_owned(),
-                names => format!("It comes after {}.", names.join(", ")),
+                [] => "Waiting for the server to be free.".to_owned(),
+                names => format!("Runs after {}.", names.join(", ")),
             }
         }
-        StepState::Pending => "It never began.".to_owned(),
+        StepState::Pending => "Never started.".to_owned(),
         StepState::Verified if !progress.changes => {
-            "It was so already: nothing was done, and its check said nothing.".to_owned()
+            "Already satisfied; nothing was changed.".to_owned()
         }
-        _ if progress.ended_at.is_some() => "It printed nothing.".to_owned(),
-        _ => "It has printed nothing yet.".to_owned(),
+        _ if progress.ended_at.is_some() => "No output.".to_owned(),
+        _ => "No output yet.".to_owned(),
     }
 }

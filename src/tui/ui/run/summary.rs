@@ -5,12 +5,12 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{blockers, text, wrapped};
-use crate::model::Diagnostic;
+use super::{blockers, wrapped};
 use crate::{
-    model::{Bytes, Capacity, Role, ServerName},
+    model::{Bytes, Capacity, Diagnostic, Role, ServerName},
     plan::{Action, MemberChange, PlanSummary, Step},
     run::{Outcome, Run, StepState, StepTimings},
+    status::format,
     tui::{model::Model, ui::home_lists},
 };
 
@@ -26,7 +26,7 @@ pub fn lines(
     let mut lines = first(model, run, width);
     let mut news = blockers::lines(model, run, selected, width);
     if let Some((_, by)) = run.rollback.as_ref().filter(|_| run.is_open()) {
-        news.extend(set(&format!("going back: {by}"), width, look.warn()));
+        news.extend(set(&format!("rolling back: {by}"), width, look.warn()));
     }
     let note = |word: &str, all: &std::collections::BTreeMap<_, Diagnostic>| {
         let line = |(server, reason): (&ServerName, &Diagnostic)| {
@@ -34,11 +34,15 @@ pub fn lines(
         };
         all.iter().flat_map(line).collect::<Vec<_>>()
     };
-    news.extend(note("is left out", &run.skipped));
+    news.extend(note("is skipped", &run.skipped));
     news.extend(note("stays in the pool", &run.reverted));
     if let Some(it) = run.answers.last() {
-        let (at, by) = (text::moment(it.at, model.now, &model.zone), &it.by);
-        let said = format!("{}: {by} said at {at}: {}", it.server, it.reply.describe());
+        let (at, by) = (format::moment(it.at, model.now, &model.zone), &it.by);
+        let said = format!(
+            "{}: resolved by {by} at {at}: {}",
+            it.server,
+            it.reply.describe()
+        );
         news.extend(set(&said, width, look.dim()));
     }
     let proposed = run.proposed.iter();
@@ -73,7 +77,7 @@ pub fn set(text: &str, width: usize, style: Style) -> Vec<Line<'static>> {
 
 /// The same, all of it set in.
 pub fn below(text: &str, width: usize, style: Style) -> Vec<Line<'static>> {
-    let lines = text::wrap(text, width.saturating_sub(4)).into_iter();
+    let lines = format::wrap(text, width.saturating_sub(4)).into_iter();
     lines
         .map(|line| Line::styled(format!("    {line}"), style))
         .collect()
@@ -83,13 +87,13 @@ pub fn below(text: &str, width: usize, style: Style) -> Vec<Line<'static>> {
 fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let (done, all) = run.step_counts();
-    let (health, symbol) = home_lists::light(run);
+    let (health, symbol) = home_lists::run_badge(run);
     let until = if run.is_open() {
         model.now
     } else {
         run.last_event_at
     };
-    let took = text::elapsed(run.record.accepted.duration_until(until));
+    let took = format::elapsed(run.record.accepted.duration_until(until));
     let left = model.status.time_remaining(run, model.now);
     let left = left.map_or_else(String::new, |it| format!(", {} left", it.describe()));
     let right = if run.is_pruned() {
@@ -99,7 +103,7 @@ fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
     };
     let who = format!("run {}, {}", run.id(), run.record.by);
     let room = width.saturating_sub(right.chars().count() + 4);
-    let title = text::cut(&run.plan().summary.title, room);
+    let title = format::cut(&run.plan().summary.title, room);
     let used = title.chars().count() + 2;
     let whole = used + 3 + who.chars().count() + 2 + right.chars().count() <= width;
     let middle = if whole {
@@ -130,7 +134,7 @@ fn foretold(model: &Model, run: &Run) -> String {
     } = &run.plan().summary;
     let mut parts = Vec::new();
     if before != after {
-        let gib = |bytes| text::amount(bytes, 1 << 30);
+        let gib = |bytes| format::amount(bytes, 1 << 30);
         parts.push(format!("{} → {}", before.cores, after.cpus()));
         parts.push(format!(
             "{} → {} GiB",
@@ -146,8 +150,8 @@ fn foretold(model: &Model, run: &Run) -> String {
     }
     parts.extend(time(model, run));
     match parts.as_slice() {
-        [] => "nothing was foretold in numbers".to_owned(),
-        parts => format!("foretold: {}", parts.join(", ")),
+        [] => "no capacity change planned".to_owned(),
+        parts => format!("planned: {}", parts.join(", ")),
     }
 }
 
@@ -169,7 +173,7 @@ fn came(model: &Model, run: &Run) -> Option<String> {
         let size = format!(
             "{}, {} GiB",
             has.cpus(),
-            text::amount(has.memory.0, 1 << 30)
+            format::amount(has.memory.0, 1 << 30)
         );
         // Whoever ended it did not want what was foretold any more: another size is no fault then.
         let ended = matches!(outcome, Outcome::Cancelled | Outcome::RolledBack);
@@ -189,8 +193,8 @@ fn came(model: &Model, run: &Run) -> Option<String> {
         Some(StepState::Failed { .. }) => parts.push("quorum ✖".to_owned()),
         _ => (),
     }
-    let took = text::elapsed(run.record.accepted.duration_until(run.last_event_at));
-    let foretold = time(model, run).map_or_else(String::new, |it| format!(" (foretold {it})"));
+    let took = format::elapsed(run.record.accepted.duration_until(run.last_event_at));
+    let foretold = time(model, run).map_or_else(String::new, |it| format!(" (estimated {it})"));
     parts.push(format!("took {took}{foretold}"));
     let reason = match outcome {
         Outcome::Failed(reason) | Outcome::Stuck(reason) => format!("\n{reason}"),

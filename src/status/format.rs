@@ -1,16 +1,16 @@
-//! Text helpers for the dashboard.
+//! Formatting of times, amounts and text for display. Unknown values are `-`, never 0.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
 pub use crate::model::plural::{count, count_formatted};
 use crate::status::{FleetStatus, Total};
 
-/// An age below this is not drawn: it would only be a digit that changes.
+/// Ages below this are hidden, to avoid constant redraws.
 const FRESH: SignedDuration = SignedDuration::from_secs(20);
 
-/// `<10s`, `40s`, `4m`, `3h`, `12d`. Seconds go by tens, so that a quiet screen stays quiet.
-pub fn age(of: SignedDuration) -> String {
-    let seconds = of.as_secs().max(0);
+/// Formats an age coarsely, so that a live screen rarely changes: `<10s`, `40s`, `4m`, `3h`, `12d`.
+pub fn age(duration: SignedDuration) -> String {
+    let seconds = duration.as_secs().max(0);
     match seconds {
         0..10 => "<10s".to_owned(),
         10..60 => format!("{}s", seconds / 10 * 10),
@@ -20,21 +20,37 @@ pub fn age(of: SignedDuration) -> String {
     }
 }
 
-/// The age of knowledge: nothing while it is fresh, `-` when there is none.
-pub fn staleness(seen: Option<Timestamp>, now: Timestamp) -> String {
-    older(seen, now, FRESH)
+/// Formats the time since `at` for command output: `2s`, `90s`, `4m`, `3h`, `9d`.
+pub fn exact_age(at: Timestamp, now: Timestamp) -> String {
+    let seconds = now.duration_since(at).as_secs().max(0);
+    match seconds {
+        ..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        _ => age(now.duration_since(at)),
+    }
 }
 
-/// The same of what is looked at so rarely that it is fresh for longer.
-pub fn older(seen: Option<Timestamp>, now: Timestamp, fresh: SignedDuration) -> String {
-    match seen {
+/// Formats a date and time in the local zone: `23 Nov 18:30`.
+pub fn local_time(at: Timestamp) -> String {
+    let local = at.to_zoned(super::time_zone::local());
+    local.strftime("%-d %b %H:%M").to_string()
+}
+
+/// Formats the age of an observation: empty if fresh, `-` if there is none.
+pub fn staleness(observed: Option<Timestamp>, now: Timestamp) -> String {
+    older(observed, now, FRESH)
+}
+
+/// Like [`staleness`], for data that stays fresh for at least `fresh`.
+pub fn older(observed: Option<Timestamp>, now: Timestamp, fresh: SignedDuration) -> String {
+    match observed {
         None => "-".to_owned(),
         Some(at) if now.duration_since(at) < fresh.max(FRESH) => String::new(),
         Some(at) => age(now.duration_since(at)),
     }
 }
 
-/// ` 40s ago`, with a blank in front; nothing while it is fresh, for that would be a digit that changes.
+/// Returns a suffix such as ` 40s ago`, or nothing if `at` is recent.
 pub fn ago(at: Timestamp, now: Timestamp) -> String {
     match staleness(Some(at), now) {
         fresh if fresh.is_empty() => fresh,
@@ -42,9 +58,9 @@ pub fn ago(at: Timestamp, now: Timestamp) -> String {
     }
 }
 
-/// `12s`, `3m12s`, `1h04m`: how long something takes.
-pub fn elapsed(of: SignedDuration) -> String {
-    let seconds = of.as_secs().max(0);
+/// Formats a duration: `12s`, `3m12s`, `1h04m`.
+pub fn elapsed(duration: SignedDuration) -> String {
+    let seconds = duration.as_secs().max(0);
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
@@ -52,7 +68,7 @@ pub fn elapsed(of: SignedDuration) -> String {
     }
 }
 
-/// `12:41:07` of the person's zone.
+/// Formats the time of day in `zone`: `12:41:07`.
 pub fn clock(at: Timestamp, zone: &TimeZone) -> String {
     zone.to_datetime(at).strftime("%H:%M:%S").to_string()
 }
@@ -68,7 +84,7 @@ pub fn moment(at: Timestamp, now: Timestamp, zone: &TimeZone) -> String {
     then.strftime(form).to_string()
 }
 
-/// An amount of a unit: whole from ten on, with one digit behind the point below.
+/// Formats `value / unit`, with one decimal place for fractions below ten.
 pub fn amount(value: u64, unit: u64) -> String {
     if value >= unit * 10 || value.is_multiple_of(unit) {
         ((value + unit / 2) / unit).to_string()
@@ -78,27 +94,27 @@ pub fn amount(value: u64, unit: u64) -> String {
     }
 }
 
-/// A figure of thousandths of a CPU; `?` behind it when a part is not known.
-pub fn cpus(figure: Option<Total>) -> String {
-    of_unit(figure, 1000)
+/// Formats millicores as cores. A trailing `?` marks a partial total.
+pub fn cpus(total: Option<Total>) -> String {
+    total_in(total, 1000)
 }
 
-/// A figure of bytes in GiB.
-pub fn gib(figure: Option<Total>) -> String {
-    of_unit(figure, 1 << 30)
+/// Formats bytes as GiB, without the unit. A trailing `?` marks a partial total.
+pub fn gib(total: Option<Total>) -> String {
+    total_in(total, 1 << 30)
 }
 
-fn of_unit(figure: Option<Total>, unit: u64) -> String {
-    figure.map_or_else(
+fn total_in(total: Option<Total>, unit: u64) -> String {
+    total.map_or_else(
         || "-".to_owned(),
-        |figure| {
-            let mark = if figure.partial { "?" } else { "" };
-            format!("{}{mark}", amount(figure.value, unit))
+        |total| {
+            let mark = if total.partial { "?" } else { "" };
+            format!("{}{mark}", amount(total.value, unit))
         },
     )
 }
 
-/// Names in at most so many lines of this width; `+5 more` ends the last where they do not all fit.
+/// Wraps names into at most `rows` lines, ending with `+5 more` if some do not fit.
 pub fn names(names: &[&str], width: usize, rows: usize) -> Vec<String> {
     let mut lines = wrap(&names.join(" "), width);
     if names.is_empty() {
@@ -108,11 +124,11 @@ pub fn names(names: &[&str], width: usize, rows: usize) -> Vec<String> {
         return lines;
     }
     lines.truncate(rows);
-    let said = lines
+    let shown = lines
         .iter()
         .map(|line| line.split(' ').count())
         .sum::<usize>();
-    let mut more = names.len().saturating_sub(said);
+    let mut more = names.len().saturating_sub(shown);
     if let Some(last) = lines.last_mut() {
         while let Some(at) = last.rfind(' ').filter(|_| last.len() + 12 > width) {
             last.truncate(at);
@@ -123,20 +139,21 @@ pub fn names(names: &[&str], width: usize, rows: usize) -> Vec<String> {
     lines
 }
 
-/// `s01 in use, s02 unfit and 3 more`: of `all`, as many of the `said` as there is room for; the first stands always.
-pub fn listed(said: &[String], all: usize, width: usize) -> String {
+/// Joins as many `items` as fit in `width`, at least one, and counts the rest of `all`:
+/// `s01 in use, s02 foreign and 3 more`.
+pub fn listed(items: &[String], all: usize, width: usize) -> String {
     let naming = |shown: usize| match all - shown {
-        0 => said.join(", "),
-        more => format!("{} and {more} more", said[..shown].join(", ")),
+        0 => items.join(", "),
+        more => format!("{} and {more} more", items[..shown].join(", ")),
     };
     let fits = |line: &String| line.chars().count() <= width;
-    let mut lines = (2..=said.len()).rev().map(naming);
+    let mut lines = (2..=items.len()).rev().map(naming);
     lines
         .find(fits)
-        .unwrap_or_else(|| naming(said.len().min(1)))
+        .unwrap_or_else(|| naming(items.len().min(1)))
 }
 
-/// `spare 5 servers, not usable 3`: the two counts of home, in its words, wherever they are said.
+/// Summarizes the servers outside pools: `spare 5 servers, not usable 3`.
 pub fn spares(status: &FleetStatus) -> String {
     let spare = count(status.spare.0, "server");
     match status.unusable.1 {
@@ -145,7 +162,7 @@ pub fn spares(status: &FleetStatus) -> String {
     }
 }
 
-/// The first `width` characters, the last of them `…` when something was cut.
+/// Truncates `text` to `width` characters, ending with `…`.
 pub fn cut(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
@@ -155,7 +172,7 @@ pub fn cut(text: &str, width: usize) -> String {
     short
 }
 
-/// A name in `width` cells: what is cut is its middle, as names of one kind differ at their end.
+/// Shortens a name in the middle, because similar names usually differ at the end.
 pub fn short(name: &str, width: usize) -> String {
     let all = name.chars().count();
     if all <= width {
@@ -167,14 +184,18 @@ pub fn short(name: &str, width: usize) -> String {
     begin.chain(['…']).chain(end).collect()
 }
 
-/// With a capital letter in front.
+pub fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
+/// Capitalizes the first letter.
 pub fn sentence(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|c| c.to_ascii_uppercase());
     first.into_iter().chain(letters).collect()
 }
 
-/// Lines of at most `width` characters, broken between words where there is a word to break at.
+/// Wraps `text` at spaces into lines of at most `width` characters, splitting longer words.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let mut line = String::new();
@@ -206,17 +227,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_unknown_is_a_dash_and_what_is_partly_known_is_marked() {
+    fn unknown_and_partial_totals_are_marked() {
         assert_eq!(cpus(None), "-");
-        let figure = Total {
+        let total = Total {
             value: 41_000,
             partial: true,
         };
-        assert_eq!(cpus(Some(figure)), "41?");
+        assert_eq!(cpus(Some(total)), "41?");
     }
 
     #[test]
-    fn small_amounts_keep_a_digit_behind_the_point() {
+    fn small_amounts_have_one_decimal() {
         for (value, text) in [
             (0, "0"),
             (300, "0.3"),
@@ -236,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn fresh_knowledge_has_no_age_on_the_screen() {
+    fn fresh_data_shows_no_age() {
         let now = Timestamp::UNIX_EPOCH + SignedDuration::from_hours(9);
         assert_eq!(staleness(Some(now - SignedDuration::from_secs(3)), now), "");
         assert_eq!(

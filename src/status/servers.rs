@@ -1,0 +1,383 @@
+//! Server status: combines SSH probes, the Node object and open runs into one condition.
+
+use std::{collections::HashMap, fmt};
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::Health;
+use crate::{
+    model::{
+        Bytes, Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId,
+        ServerName, ServerState, ServerStatus, cluster_health::PressureKind, server_state,
+    },
+    plan::Action,
+    run::{Direction, StepState},
+    store::snapshot::Snapshot,
+};
+
+/// Time for a change to a Node to reach the store through the cluster watch.
+const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
+/// Older measurements are shown as unknown.
+const MAX_AGE: SignedDuration = SignedDuration::from_mins(15);
+/// An unreachable server may be powered off, so its usage expires sooner.
+const MAX_AGE_UNREACHABLE: SignedDuration = SignedDuration::from_mins(1);
+
+/// Returns whether a measurement taken at `observed` may still be shown as a number.
+pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
+    now.duration_since(observed) < MAX_AGE
+}
+
+/// The most important fact about a server right now. `Display` gives its table label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerCondition {
+    Ok,
+    Disabled,
+    /// Disabled, and runs the captain.
+    CaptainHost,
+    Maintenance,
+    InUse,
+    Foreign,
+    NeedsCleanup,
+    Ineligible,
+    /// Reserved by a run that has not started on it.
+    Queued,
+    Joining,
+    Leaving,
+    /// Between two steps, or a finished change has not been observed yet.
+    Changing,
+    /// Executing this step.
+    Running(Action),
+    RollingBack,
+    /// Its run is waiting for a precondition or for an operator.
+    Waiting,
+    /// There is no recent probe result.
+    PendingProbe,
+    /// Unreachable during a suspected network partition.
+    Partitioned,
+    /// SSH works, but the Node cannot be read.
+    ApiUnreachable,
+    ConnectFailed(ConnectErrorKind),
+    /// Unreachable over SSH and NotReady.
+    Down,
+    /// A pool member without a Node object.
+    NodeMissing,
+    NotReady,
+    Pressure(PressureKind),
+    /// Cordoned outside a maintenance window.
+    Cordoned,
+    /// Schedulable during a maintenance window.
+    NotCordoned,
+    /// A pool member that was removed from the inventory.
+    NotListed,
+}
+
+impl ServerCondition {
+    pub fn health(self) -> Health {
+        self.describe().0
+    }
+
+    pub fn label(self) -> &'static str {
+        self.describe().1
+    }
+
+    fn describe(self) -> (Health, &'static str) {
+        match self {
+            Self::Ok => (Health::Ok, "ok"),
+            Self::Disabled => (Health::Disabled, "disabled"),
+            Self::CaptainHost => (Health::Disabled, "captain host"),
+            Self::Maintenance => (Health::Maintenance, "maintenance"),
+            Self::InUse => (Health::Unavailable, "in use"),
+            Self::Foreign => (Health::Unavailable, "foreign"),
+            Self::NeedsCleanup => (Health::Unavailable, "needs cleanup"),
+            Self::Ineligible => (Health::Unavailable, "ineligible"),
+            Self::Queued => (Health::Changing, "queued"),
+            Self::Joining => (Health::Changing, "joining"),
+            Self::Leaving => (Health::Changing, "leaving"),
+            Self::Changing => (Health::Changing, "changing"),
+            Self::Running(action) => (Health::Changing, action.spec().label),
+            Self::RollingBack => (Health::Changing, "rolling back"),
+            Self::Waiting => (Health::Degraded, "waiting"),
+            Self::PendingProbe => (Health::Unknown, "pending probe"),
+            Self::Partitioned => (Health::Unknown, "unknown"),
+            Self::ApiUnreachable => (Health::Unknown, "no API"),
+            Self::ConnectFailed(kind) => (Health::Degraded, kind.label()),
+            Self::Down => (Health::Down, "down"),
+            Self::NodeMissing => (Health::Degraded, "no node"),
+            Self::NotReady => (Health::Degraded, "NotReady"),
+            Self::Pressure(kind) => (Health::Degraded, kind.label()),
+            Self::Cordoned => (Health::Degraded, "cordoned"),
+            Self::NotCordoned => (Health::Degraded, "not cordoned"),
+            Self::NotListed => (Health::Degraded, "not listed"),
+        }
+    }
+}
+
+impl fmt::Display for ServerCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.label())
+    }
+}
+
+/// Derived status of one server.
+#[derive(Debug, Clone)]
+pub struct ServerRow {
+    pub name: ServerName,
+    pub pool: Option<PoolName>,
+    pub role: Option<Role>,
+    pub health: Health,
+    pub condition: ServerCondition,
+    /// When the connection error or node pressure began.
+    pub since: Option<Timestamp>,
+    /// Availability for planning.
+    pub state: ServerState,
+    /// Probed hardware, or else the hardware recorded when the server joined.
+    pub capacity: Option<Capacity>,
+    /// One-minute load average; `None` if unknown or stale.
+    pub load: Option<f64>,
+    /// `None` if unknown or stale.
+    pub memory_used: Option<Bytes>,
+    pub zone: Option<String>,
+    /// For example `debian12`; empty before the first probe.
+    pub os: String,
+    /// Time of the last successful probe.
+    pub last_seen: Option<Timestamp>,
+    /// The maintenance window, which may have expired.
+    pub maintenance: Option<Maintenance>,
+    /// Became unreachable together with many other servers or with the captain's gateway.
+    pub partitioned: bool,
+}
+
+impl ServerRow {
+    /// `activity` is this server's entry in [`activities`].
+    pub(super) fn new(
+        snapshot: &Snapshot,
+        activity: Option<ServerCondition>,
+        name: &ServerName,
+        now: Timestamp,
+    ) -> Self {
+        let fleet = &snapshot.fleet;
+        let observed = snapshot.observed.servers.get(name);
+        let error = observed.and_then(|it| it.error.as_ref());
+        let facts = observed.and_then(|it| it.facts.as_ref());
+        let last_seen = observed.and_then(|it| it.last_seen);
+        let pool = fleet.pool_of(name);
+        let member = pool.and_then(|pool| pool.members.get(name));
+        let state = server_state(fleet, observed, name, now);
+        let in_maintenance = fleet.maintenance(name, now).is_some();
+        let partition = snapshot
+            .captain
+            .as_ref()
+            .and_then(|it| it.partition.as_ref());
+        // A partition does not explain a server that was never reachable.
+        let partitioned = last_seen.is_some()
+            && !in_maintenance
+            && partition
+                .zip(error)
+                .is_some_and(|(partition, error)| partition.explains(error));
+        let connect_failed = error.map(|error| ServerCondition::ConnectFailed(error.kind));
+        let condition = match &state {
+            ServerState::Disabled if snapshot.inventory.captain_host.as_ref() == Some(name) => {
+                ServerCondition::CaptainHost
+            }
+            ServerState::Disabled => ServerCondition::Disabled,
+            ServerState::Maintenance(_) => ServerCondition::Maintenance,
+            _ if partitioned => ServerCondition::Partitioned,
+            ServerState::Busy(_) => match (activity, pool) {
+                (Some(activity), _) if error.is_none() => activity,
+                (_, Some(pool)) => member_condition(snapshot, &pool.name, name, now),
+                (_, None) => connect_failed.unwrap_or(ServerCondition::Queued),
+            },
+            ServerState::Member(pool) if in_maintenance => {
+                maintenance_condition(snapshot, pool, name)
+            }
+            ServerState::Member(pool) => member_condition(snapshot, pool, name, now),
+            ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
+            ServerState::InUse(_) => ServerCondition::InUse,
+            ServerState::Foreign(_) => ServerCondition::Foreign,
+            ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
+            ServerState::Ineligible(_) => ServerCondition::Ineligible,
+            ServerState::Spare => ServerCondition::Ok,
+        };
+        let pressure_since = || {
+            let mut pressures = node(snapshot, &pool?.name, name)?.pressures.iter();
+            pressures
+                .find(|it| condition == ServerCondition::Pressure(it.kind))?
+                .since
+        };
+        let usage = observed
+            .filter(|it| has_recent_usage(it, now))
+            .and_then(|it| it.usage);
+        Self {
+            name: name.clone(),
+            pool: pool.map(|pool| pool.name.clone()),
+            role: member.map(|member| member.role),
+            health: condition.health(),
+            condition,
+            since: error.map(|error| error.since).or_else(pressure_since),
+            state,
+            capacity: facts
+                .map(|facts| facts.capacity)
+                .or(member.map(|member| member.capacity)),
+            load: usage.map(|usage| usage.load),
+            memory_used: usage.and_then(|usage| usage.memory),
+            zone: fleet.servers.get(name).and_then(|it| it.zone.clone()),
+            os: facts.map(|facts| facts.os.clone()).unwrap_or_default(),
+            last_seen,
+            maintenance: fleet.maintenance_windows.get(name).cloned(),
+            partitioned,
+        }
+    }
+
+    /// Returns whether the server can join a pool now.
+    pub fn is_spare(&self) -> bool {
+        self.state == ServerState::Spare
+    }
+
+    /// Returns whether the server is enabled and in no pool, whether or not it is usable.
+    pub fn is_free(&self) -> bool {
+        self.pool.is_none() && self.state != ServerState::Disabled
+    }
+
+    pub fn in_maintenance(&self) -> bool {
+        self.condition == ServerCondition::Maintenance
+    }
+
+    /// Returns the open run that has reserved the server.
+    pub const fn active_run(&self) -> Option<RunId> {
+        match self.state {
+            ServerState::Busy(run) => Some(run),
+            _ => None,
+        }
+    }
+}
+
+fn has_recent_usage(observed: &ServerStatus, now: Timestamp) -> bool {
+    let limit = if observed.error.is_some() {
+        MAX_AGE_UNREACHABLE
+    } else {
+        MAX_AGE
+    };
+    observed
+        .last_seen
+        .is_some_and(|at| now.duration_since(at) < limit)
+}
+
+fn node<'a>(snapshot: &'a Snapshot, pool: &PoolName, name: &ServerName) -> Option<&'a NodeStatus> {
+    snapshot.observed.pools.get(pool)?.nodes.get(name.as_str())
+}
+
+fn member_condition(
+    snapshot: &Snapshot,
+    pool: &PoolName,
+    name: &ServerName,
+    now: Timestamp,
+) -> ServerCondition {
+    use ServerCondition as C;
+
+    let fleet = &snapshot.fleet;
+    let observed = snapshot.observed.servers.get(name);
+    let cluster = snapshot.observed.pools.get(pool);
+    let watched_at = cluster.and_then(|cluster| cluster.last_seen);
+    let node = node(snapshot, pool, name);
+    if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+        // `Down` needs two independent signals: SSH and the Node.
+        let not_ready = watched_at.is_some() && node.is_none_or(|node| !node.ready);
+        return if error.kind.is_offline() && not_ready {
+            C::Down
+        } else {
+            C::ConnectFailed(error.kind)
+        };
+    }
+    let stale_after = fleet.stale_after(fleet.busy.contains_key(name));
+    let probed_at = observed.and_then(|it| it.last_seen);
+    if probed_at.is_none_or(|at| now.duration_since(at) > stale_after) {
+        return C::PendingProbe;
+    }
+    let pressure = node.and_then(|node| node.pressures.iter().min_by_key(|it| it.kind.label()));
+    let condition = match (node, pressure) {
+        (None, _) if watched_at.is_some() => C::NodeMissing,
+        (Some(node), _) if !node.ready => C::NotReady,
+        (_, Some(pressure)) => C::Pressure(pressure.kind),
+        (Some(node), _) if node.cordoned => C::Cordoned,
+        _ if !snapshot.inventory.servers.contains_key(name) => C::NotListed,
+        _ => C::Ok,
+    };
+    let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
+    // A run that just ended has verified the Node more recently than the watch has.
+    let watch_lags = fleet.released_at.get(name).is_some_and(|&released| {
+        now.duration_since(released) < WATCH_DELAY * 2
+            && watched_at.is_none_or(|at| at.duration_since(released) <= WATCH_DELAY)
+    });
+    match condition {
+        C::Ok | C::NodeMissing | C::NotReady | C::Cordoned if api_unreachable => C::ApiUnreachable,
+        C::NodeMissing if watch_lags => C::Joining,
+        C::NotReady | C::Cordoned if watch_lags => C::Changing,
+        other => other,
+    }
+}
+
+fn maintenance_condition(
+    snapshot: &Snapshot,
+    pool: &PoolName,
+    name: &ServerName,
+) -> ServerCondition {
+    let window = snapshot.fleet.maintenance_windows.get(name);
+    let drained_at = window.and_then(|it| Some(snapshot.runs.get(&it.run?)?.last_event_at));
+    let watched_at = snapshot
+        .observed
+        .pools
+        .get(pool)
+        .and_then(|it| it.last_seen);
+    // Ignore a Node that was observed before the cordon could show.
+    let is_current = watched_at.is_some_and(|watched| {
+        drained_at.is_none_or(|at| WATCH_DELAY < watched.duration_since(at))
+    });
+    if is_current && node(snapshot, pool, name).is_some_and(NodeStatus::is_schedulable) {
+        ServerCondition::NotCordoned
+    } else {
+        ServerCondition::Maintenance
+    }
+}
+
+/// Returns what the open runs are doing to each server that they are working on.
+pub(super) fn activities(snapshot: &Snapshot) -> HashMap<&ServerName, ServerCondition> {
+    let mut activities = HashMap::new();
+    for run in snapshot.runs.values().filter(|run| run.is_open()) {
+        let plan = run.plan();
+        let started = |server: &ServerName| {
+            run.progress()
+                .any(|(step, progress)| step.target == *server && progress.started_at.is_some())
+        };
+        // These apply between steps. Later insertions take precedence.
+        for server in plan.summary.incoming.iter().map(|it| &it.server) {
+            if started(server) && !run.has_joined(server) {
+                activities.insert(server, ServerCondition::Joining);
+            }
+        }
+        if let Some(server) = plan.request.maintenance_target().filter(|it| started(it)) {
+            activities.insert(server, ServerCondition::Changing);
+        }
+        for server in plan.summary.outgoing.iter().map(|it| &it.server) {
+            if started(server) && run.direction(server) == Direction::Forward {
+                activities.insert(server, ServerCondition::Leaving);
+            }
+        }
+        for (step, progress) in run
+            .progress()
+            .filter(|(_, it)| super::runs::is_active(&it.state))
+        {
+            let undoing = matches!(
+                progress.state,
+                StepState::Undoing | StepState::UndoRetrying { .. }
+            );
+            let activity = if undoing || run.direction(&step.target) == Direction::Back {
+                ServerCondition::RollingBack
+            } else {
+                ServerCondition::Running(step.action)
+            };
+            activities.insert(&step.target, activity);
+        }
+        activities.extend(run.waiting.keys().map(|it| (it, ServerCondition::Waiting)));
+    }
+    activities
+}
