@@ -95,7 +95,7 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         let reason = status.and_then(|status| status.error.as_ref());
         let reason = reason.map_or("not probed yet", |error| error.kind.label());
         return Err(reject(
-            format!("it is unavailable ({reason})"),
+            format!("no SSH connection ({reason})"),
             "restore SSH access; a server with this fleet's claim is then cleaned automatically",
         ));
     };

@@ -57,7 +57,6 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     let servers = format::count(names.len(), "server");
     summary.title = format!("destroy {}: {servers}", pool.name);
     summary.before = pool.capacity();
-    summary.desired_before = pool.desired;
     summary.quorum.before = context.healthy(pool);
     summary.pods = PodImpact::of(context, pool, &names, &names, &[]);
     // No node remains, so there is nothing to reschedule.

@@ -40,7 +40,7 @@ pub(crate) fn warn_unavailable(draft: &mut Draft, context: &PlanContext<'_>) {
     let waits = targets.into_iter().filter_map(|name| {
         let reason = unreachable_reason(context.observed.servers.get(name))?;
         Some(format!(
-            "{name} is unavailable ({reason}); its steps wait until it is back"
+            "no SSH connection to {name} ({reason}); its steps wait until it is back"
         ))
     });
     draft.summary.unknown.extend(waits);

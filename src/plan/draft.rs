@@ -40,7 +40,7 @@ impl Draft {
     pub fn baseline(&mut self, context: &PlanContext<'_>, pool: &Pool) {
         let summary = &mut self.summary;
         (summary.before, summary.after) = (pool.capacity(), pool.capacity());
-        (summary.desired_before, summary.desired) = (pool.desired, pool.desired);
+        summary.desired = pool.desired;
         let healthy = context.healthy(pool);
         summary.quorum = Quorum {
             before: healthy,

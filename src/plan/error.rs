@@ -64,7 +64,7 @@ pub struct Shortage {
     pub available: Capacity,
     /// Excluded servers, each with its reason.
     pub excluded: Vec<String>,
-    /// Whether the request creates the pool, so that control planes had to be set aside.
+    /// Whether the request creates the pool, in which case its control planes are not counted.
     pub new_pool: bool,
     /// Describes a set of servers that `--accept-less` would take.
     pub near_match: Option<String>,

@@ -25,6 +25,7 @@ pub struct Step {
     /// Steps that must be verified before this one starts.
     pub needs: Vec<StepId>,
     /// Step-specific script variables.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     /// Time limit of the script's `apply`, in seconds.
     pub timeout_s: u32,

@@ -21,8 +21,6 @@ pub struct PlanSummary {
     pub after: Capacity,
     /// Requested worker capacity. A zero component is unconstrained.
     pub desired: Capacity,
-    /// The pool's previous desired capacity.
-    pub desired_before: Capacity,
     pub quorum: Quorum,
     /// Losses, outages and blockers, other than those of individual pods.
     pub warnings: Vec<Warning>,

@@ -40,7 +40,8 @@ fn different_server_or_machine_is_rejected() {
     assert!(
         found
             .iter()
-            .any(|text| text.starts_with("s03 would no longer join as worker (unknown: no ssh)")),
+            .any(|text| text
+                .starts_with("s03 would no longer join as worker (unknown: unreachable)")),
         "{found:?}"
     );
     assert!(

@@ -184,7 +184,7 @@ fn excludes_cgroup_v1_for_recent_versions() {
     assert!(!plan.targets().contains(&name("s02")));
     assert_eq!(
         plan.summary.excluded[0].reason,
-        "unfit: cgroup v1: Kubernetes v1.35.1 requires cgroup v2"
+        "ineligible: cgroup v1: Kubernetes v1.35.1 requires cgroup v2"
     );
 }
 

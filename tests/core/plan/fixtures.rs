@@ -137,7 +137,7 @@ impl TestServer {
             machine,
             run: RunId(7),
             since: now(),
-            reason: "left unproved".to_owned(),
+            reason: "cleanup not verified".to_owned(),
             cidr_index: None,
         });
         self

@@ -27,12 +27,12 @@ pub fn preview(plan: &Plan) -> String {
     }
     let cells = [summary.pods.requested(), summary.pods.failover_headroom()];
     for cells in cells.into_iter().flatten() {
-        line("req", cells.join(" "));
+        line("requests", cells.join(" "));
     }
     let size = |it: pooldeck::model::Capacity| format!("{} CPUs, {}", it.cores, it.memory);
     line("before", size(summary.before));
     line("after", size(summary.after));
-    line("asked", size(summary.desired));
+    line("desired", size(summary.desired));
     let quorum = summary.quorum;
     line(
         "quorum",
@@ -57,7 +57,7 @@ pub fn preview(plan: &Plan) -> String {
         line("rollback", note.clone());
     }
     for it in &summary.excluded {
-        line("not", format!("{}: {}", it.server, it.reason));
+        line("excluded", format!("{}: {}", it.server, it.reason));
     }
     for it in &summary.unknown {
         line("UNKNOWN", it.clone());
@@ -65,8 +65,8 @@ pub fn preview(plan: &Plan) -> String {
     for it in &summary.notes {
         line("note", it.clone());
     }
-    if let Some(offer) = &summary.near_match {
-        line("offer", offer.text.clone());
+    if let Some(near_match) = &summary.near_match {
+        line("near", near_match.text.clone());
     }
     match &summary.confirm {
         Confirmation::Yes => line("confirm", "Y".to_owned()),

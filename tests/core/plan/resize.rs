@@ -177,7 +177,7 @@ fn clean_rejects_disabled_server() {
         .disabled()]);
     let status = fixture.observed.servers.get(&name("s01"));
     let state = pooldeck::model::server_state(&fixture.fleet, status, &name("s01"), now());
-    assert_eq!(state.label(), "leftovers");
+    assert_eq!(state.label(), "needs cleanup");
     let clean = Request::Clean(pooldeck::plan::Clean {
         server: name("s01"),
     });
