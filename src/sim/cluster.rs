@@ -46,7 +46,7 @@ pub enum PodController {
     /// Recreated on another node.
     Deployment,
     /// A `DaemonSet` or static pod, which is not evicted.
-    SimNode,
+    Node,
     /// A bare pod, which is not recreated.
     None,
 }
@@ -179,7 +179,7 @@ impl SimCluster {
         }
         for workload in workloads {
             let cpu = if workload.ends_with("proxy") { 0 } else { 150 };
-            let pod = self.add_pod(workload, PodController::SimNode, cpu, Bytes(0));
+            let pod = self.add_pod(workload, PodController::Node, cpu, Bytes(0));
             (pod.node, pod.ready_at) = (Some(name.clone()), now);
         }
     }
@@ -323,8 +323,7 @@ impl SimCluster {
         let exhausted: Vec<&String> = exhausted.map(|(workload, _)| workload).collect();
         let mut requests: BTreeMap<&str, BTreeMap<Resources, u32>> = BTreeMap::new();
         let mut found: BTreeMap<&str, EvictablePods> = BTreeMap::new();
-        let moves =
-            |pod: &&SimPod| pod.owner != PodController::SimNode && pod.terminates_at.is_none();
+        let moves = |pod: &&SimPod| pod.owner != PodController::Node && pod.terminates_at.is_none();
         for pod in self.pods.iter().filter(moves) {
             let Some(node) = pod.node.as_deref() else {
                 continue;

@@ -13,7 +13,7 @@ use super::{
     clock::Clock, cluster::PodController, fleet, fleet::SimFleet, populate, prng::Prng,
     simulator::Simulator,
 };
-use crate::model::error::{Diagnostic, ErrorKind};
+
 use crate::{
     captain,
     captain::{ExitReason, InventoryProvider, captain},
@@ -78,10 +78,8 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
     let captain = {
         let _guard = runtime.enter();
         let clock = Clock::starting(Timestamp::now(), 1);
-        let mut fleet =
-            fleet::generate_demo(options.servers, options.seed, clock).map_err(|message| {
-                StoreError::InvalidLocation(Diagnostic::new(ErrorKind::InvalidInput, message))
-            })?;
+        let mut fleet = fleet::generate_demo(options.servers, options.seed, clock)
+            .map_err(StoreError::InvalidLocation)?;
         populate::populate(&mut fleet, store.as_ref())?;
         runtime.spawn(operate(fleet.sim.clone(), Arc::clone(&store), options.seed));
         runtime.spawn(run_captain(fleet, Arc::clone(&store)))
@@ -140,7 +138,7 @@ fn init_store(store: &dyn Store, options: DemoOptions) -> Result<DemoOptions, St
     }
     if !store.list("")?.is_empty() {
         return Err(StoreError::location(
-            format!("{} is not a demo's store", store.location()),
+            format!("{} is not a demo store", store.location()),
             "pass `--store sqlite:FILE` with a file that does not exist yet",
         ));
     }
@@ -150,9 +148,7 @@ fn init_store(store: &dyn Store, options: DemoOptions) -> Result<DemoOptions, St
         options.seed,
         Clock::starting(Timestamp::UNIX_EPOCH, 1),
     )
-    .map_err(|message| {
-        StoreError::InvalidLocation(Diagnostic::new(ErrorKind::InvalidInput, message))
-    })?;
+    .map_err(StoreError::InvalidLocation)?;
     let mut commit = Commit::default();
     commit.reads.insert(key::DEMO.to_owned(), 0);
     let text = serde_json::to_string(&options).map_err(store_error)?;

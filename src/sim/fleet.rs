@@ -11,8 +11,8 @@ use super::{
     simulator::Simulator,
 };
 use crate::model::{
-    BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server, ServerName,
-    SshAccess,
+    BootId, Bytes, Capacity, Diagnostic, ExpectedHardware, FileLocation, MachineId, Repos, Server,
+    ServerName, SshAccess,
 };
 
 /// The minimum for the demo's three pools and some spares.
@@ -43,17 +43,18 @@ pub struct SimFleet {
 ///
 /// # Errors
 /// If `servers` is outside `MIN_SERVERS..=MAX_SERVERS`.
-pub fn generate_demo(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, String> {
+pub fn generate_demo(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Diagnostic> {
     if !(MIN_SERVERS..=MAX_SERVERS).contains(&servers) {
-        return Err(format!(
-            "a demo of {servers} servers cannot be made\nhint: `--servers` takes {MIN_SERVERS} to {MAX_SERVERS}"
+        return Err(Diagnostic::invalid_input(
+            format!("invalid number of demo servers: {servers}"),
+            format!("set `--servers` to a value from {MIN_SERVERS} to {MAX_SERVERS}"),
         ));
     }
     generate(servers, seed, clock)
 }
 
 /// Generates a fleet of any size.
-pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, String> {
+pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Diagnostic> {
     let mut prng = Prng::new(seed);
     let mut fleet = SimFleet {
         sim: Simulator::new(clock, prng.draw()),
@@ -65,9 +66,7 @@ pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Str
     let mut kind = 1;
     for number in 0..servers {
         let (rack, unit) = (number / per_rack + 1, number % per_rack + 1);
-        let name: ServerName = format!("r{rack}-{unit:02}")
-            .parse()
-            .map_err(|error: crate::model::Diagnostic| error.to_string())?;
+        let name: ServerName = format!("r{rack}-{unit:02}").parse()?;
         // Small servers are spread evenly; the others come in batches of four identical models.
         let small = number % if servers < 24 { 3 } else { 6 } == 0;
         if number % 4 == 0 {

@@ -216,29 +216,29 @@ impl SimHost {
             .or_else(|| self.foreign.cluster.clone())
     }
 
-    /// Lists what pooldeck or Kubernetes left on the host, like `traces` in lib.sh.
+    /// Lists what pooldeck or Kubernetes left on the host, like `list_leftovers` in leave.sh.
     pub fn traces(&self) -> Vec<String> {
         let disk = &self.disk;
         let found = [
-            (self.boot.kubelet, "kubelet runs"),
+            (self.boot.kubelet, "kubelet is running"),
             (
                 disk.kubernetes.is_some() || self.foreign.cluster.is_some(),
-                "`/etc/kubernetes/kubelet.conf` is left",
+                "`/etc/kubernetes/kubelet.conf` exists",
             ),
-            (disk.network.is_some(), "`/etc/pooldeck` is left"),
+            (disk.network.is_some(), "`/etc/pooldeck` exists"),
             (
                 disk.prepared.is_some(),
-                "`/etc/sysctl.d/90-pooldeck.conf` is left",
+                "`/etc/sysctl.d/90-pooldeck.conf` exists",
             ),
-            (disk.etcd, "/var/lib/etcd holds data"),
+            (disk.etcd, "/var/lib/etcd is not empty"),
             (
                 disk.backed_up.is_some(),
-                "`/var/lib/pooldeck/backed-up` is left",
+                "`/var/lib/pooldeck/backed-up` exists",
             ),
-            (disk.hosts_name, "our marks are in `/etc/hosts`"),
+            (disk.hosts_name, "`/etc/hosts` has pooldeck entries"),
             (
                 disk.manual.text().is_some(),
-                "`/var/lib/pooldeck/by-hand` is left",
+                "`/var/lib/pooldeck/by-hand` exists",
             ),
         ];
         let left = found.into_iter().filter(|(present, _)| *present);

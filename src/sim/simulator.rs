@@ -235,6 +235,8 @@ pub struct SimState {
     /// Number of faults triggered, by kind.
     pub triggered: BTreeMap<String, u64>,
     pub started: Vec<StartedUnit>,
+    /// `[fleet, run, step]` of each step applied through the default model.
+    pub completed_steps: BTreeSet<[String; 3]>,
     /// `(run, pod owner)` for each eviction that lost data.
     pub data_losses: Vec<(String, String)>,
 }
@@ -269,6 +271,7 @@ impl SimState {
             api_faults: BTreeMap::new(),
             triggered: BTreeMap::new(),
             started: Vec::new(),
+            completed_steps: BTreeSet::new(),
             data_losses: Vec::new(),
         }
     }
@@ -299,12 +302,7 @@ impl SimState {
     ) -> Option<ScriptFault> {
         let machine = self.machines.get_mut(server)?;
         let fault = machine.faults.take(script, verb)?;
-        let check = if verb == ScriptVerb::Check {
-            " cannot tell"
-        } else {
-            ""
-        };
-        self.record_fault(format!("script {script}{check}"));
+        self.record_fault(format!("script {script} {}", verb.as_str()));
         Some(fault)
     }
 

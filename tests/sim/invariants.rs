@@ -545,7 +545,7 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
     let pool = run.plan().request.pool().map_or("", PoolName::as_str);
     let empty = view.rack.cluster(pool, |cluster| {
         let here = |pod: &SimPod| {
-            pod.node.as_deref() == Some(step.target.as_str()) && pod.owner != PodController::SimNode
+            pod.node.as_deref() == Some(step.target.as_str()) && pod.owner != PodController::Node
         };
         !cluster
             .pods

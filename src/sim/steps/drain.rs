@@ -28,7 +28,7 @@ const TERMINATION_TIME: Duration = Duration::from_millis(700);
 /// Returns the indices of the pods to evict from a node.
 fn evictable(cluster: &SimCluster, name: &str) -> Vec<usize> {
     let pods = cluster.pods.iter().enumerate();
-    pods.filter(|(_, pod)| pod.node.as_deref() == Some(name) && pod.owner != PodController::SimNode)
+    pods.filter(|(_, pod)| pod.node.as_deref() == Some(name) && pod.owner != PodController::Node)
         .map(|(n, _)| n)
         .collect()
 }
@@ -39,17 +39,15 @@ fn require_cordon(cluster: &SimCluster, name: &str) -> Result<(), ScriptExit> {
     if node.is_none_or(|node| node.cordoned.is_some()) {
         return Ok(());
     }
-    let message = format!("node `{name}` takes pods again: somebody lifted its cordon");
-    Err(ScriptExit::retry(
-        &message,
-        "nothing more is evicted meanwhile",
-    ))
+    let message = format!("node `{name}` was uncordoned during the drain");
+    Err(ScriptExit::retry(&message))
 }
 
 pub fn is_drained(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let name = call.env("POOLDECK_NODE");
     let cluster = cluster(world, call)?;
-    require_cordon(cluster, name).map_err(|_| ScriptExit::unsatisfied("it takes pods"))?;
+    require_cordon(cluster, name)
+        .map_err(|_| ScriptExit::unsatisfied("the node is schedulable"))?;
     let left = evictable(cluster, name).len();
     ScriptExit::require(left == 0, &format!("{left} pods are on node `{name}`"))
 }
@@ -73,31 +71,28 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
         let print_blocked = || round.blocked.iter().for_each(|line| shell.print(line));
         if round.permanent {
             print_blocked();
-            let message = format!("pods on node `{name}` cannot be evicted, so none is");
+            let message = format!("pods on node `{name}` would lose data; nothing was evicted");
             return Err(ScriptExit::fail(
                 &message,
-                "move or delete them yourself, or let the server stay",
+                "move or delete these pods, or keep the server",
             ));
         }
         if round.timed_out {
             print_blocked();
             let message = format!(
-                "the deadline of {} s has passed",
+                "the drain timed out after {} s",
                 shell.env("POOLDECK_DEADLINE")
             );
             return Err(ScriptExit::fail(
                 &message,
-                "the answer chosen in the plan follows",
+                "check the PodDisruptionBudgets of the remaining pods",
             ));
         }
         let idle = now.duration_since(idle_since).unsigned_abs();
         if idle >= idle_timeout {
             print_blocked();
             let message = format!("node `{name}` is not drained yet");
-            return Err(ScriptExit::retry(
-                &message,
-                "it is tried again until the deadline",
-            ));
+            return Err(ScriptExit::retry(&message));
         }
         if idle >= shell.sim.clock.scaled(REPORT_DELAY) && round.blocked != reported {
             print_blocked();
@@ -152,7 +147,7 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
             if overridden.any(|name| name == budget) {
                 cluster.pods[*number].terminates_at =
                     Some(now.checked_add(TERMINATION_TIME).unwrap_or(now));
-                let text = "deleted, for a person overrode its disruption budget";
+                let text = "deleted: an operator overrode its PodDisruptionBudget";
                 evicted.push(RecordTag::Pod.record(&format!("{} {text}", pod.name)));
             } else {
                 let (ready, all) = cluster.ready_count(&budget, now);
@@ -196,7 +191,7 @@ fn unconfirmed_losses(cluster: &SimCluster, pods: &[usize], call: &ScriptCall) -
     let stays = stays.filter(|pod| pod.loses_data() && !confirmed(&pod.workload_key()));
     let reason = |pod: NamedPod| match pod.owner {
         None => format!(
-            "{} not evicted: it has no controller and would not come back",
+            "{} not evicted: it has no controller and would not be recreated",
             pod.name
         ),
         Some(_) => format!(

@@ -12,7 +12,7 @@ use crate::{
 
 pub fn is_claimed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     let Some(claim) = &machine.disk.claim else {
-        return Err(ScriptExit::unsatisfied("no claim yet"));
+        return Err(ScriptExit::unsatisfied("not claimed"));
     };
     ScriptExit::require(
         own_claim(machine, call).is_some(),
@@ -80,7 +80,7 @@ pub async fn claim(shell: &Shell) -> Result<(), ScriptExit> {
                     "this server is in pool `{}` of this fleet (run {})",
                     claim.pool, claim.run
                 ),
-                &format!("take it out of `{}` first", claim.pool),
+                &format!("remove it from `{}` first", claim.pool),
             ));
         }
         let text = |key: &str| shell.env(key).to_owned();
@@ -110,20 +110,20 @@ pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {
     let undone = shell.machine(|machine| machine.disk.markers.is_empty());
     if undone == Some(false) {
         return Err(ScriptExit::fail(
-            "not all of our work here is taken back",
-            "the server owes its cleaning and is cleaned when it can be",
+            "the rollback left changes on this server",
+            "the captain retries the cleanup automatically",
         ));
     }
     shell.machine(|machine| {
         machine.disk.claim = None;
         remove_uploads(machine);
     });
-    shell.print("claim given back");
+    shell.print("claim removed");
     Ok(())
 }
 
 pub fn is_released(machine: &SimHost) -> Result<(), ScriptExit> {
-    ScriptExit::require(machine.disk.claim.is_none(), "the claim is still here")
+    ScriptExit::require(machine.disk.claim.is_none(), "the claim still exists")
 }
 
 pub async fn release(shell: &Shell) -> Result<(), ScriptExit> {
@@ -141,7 +141,7 @@ pub fn is_fenced(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit>
     let highest = shell::highest_epoch(machine, call);
     ScriptExit::require(
         highest >= call.epoch(),
-        &format!("it has heard of epoch {highest}"),
+        &format!("the highest known epoch is {highest}"),
     )?;
     if machine.disk.claim.is_none() {
         return Ok(());
@@ -191,10 +191,9 @@ pub async fn before_fence(shell: &Shell) -> Result<(), ScriptExit> {
         left.clone().find(within_deadline)
     });
     if let Some(unit) = left.flatten() {
-        return Err(ScriptExit::retry(
-            &format!("{unit} of an older captain still works"),
-            "it is waited for until its time is over",
-        ));
+        return Err(ScriptExit::retry(&format!(
+            "{unit} of a previous captain is still running"
+        )));
     }
     shell.machine(|machine| stop_older(machine, shell, None));
     Ok(())
@@ -218,7 +217,7 @@ pub async fn fence(shell: &Shell) -> Result<(), ScriptExit> {
             shell.env("POOLDECK_STORE").clone_into(&mut claim.store);
         }
     });
-    shell.print(&format!("epoch {epoch} is written"));
+
     Ok(())
 }
 
@@ -228,15 +227,13 @@ fn preflight_errors(machine: &SimHost, call: &ScriptCall) -> Vec<String> {
     let mut found = Vec::new();
     if !machine.resolves && !disk.hosts_name {
         found.push(format!(
-            "its own name `{}` does not resolve",
+            "hostname `{}` does not resolve",
             machine.hardware.name
         ));
     }
     if machine.clock_ahead.abs() > 30.0 {
         let off = machine.clock_ahead;
-        found.push(format!(
-            "its clock is off by {off:.0} s (30 s are allowed): let it follow a time server"
-        ));
+        found.push(format!("clock skew of {off:.0} s exceeds 30 s; enable NTP"));
     }
     let min: u64 = call.env("POOLDECK_MIN_DISK").parse().unwrap_or_default();
     if disk.free.0 < min {
@@ -248,14 +245,14 @@ fn preflight_errors(machine: &SimHost, call: &ScriptCall) -> Vec<String> {
     }
     if !disk.markers.contains("kubernetes") {
         if machine.api_url().is_some() {
-            found.push("`/etc/kubernetes/kubelet.conf` is left from another Kubernetes".to_owned());
+            found.push("`/etc/kubernetes/kubelet.conf` belongs to another cluster".to_owned());
         }
         if disk.etcd {
-            found.push("/var/lib/etcd holds data of another etcd".to_owned());
+            found.push("/var/lib/etcd contains data of another cluster".to_owned());
         }
         if foreign.containers > 0 {
             found.push(format!(
-                "{} containers that are not ours run here",
+                "{} foreign containers are running",
                 foreign.containers
             ));
         }
@@ -280,12 +277,13 @@ pub async fn preflight(shell: &Shell) -> Result<(), ScriptExit> {
     if found.is_empty() {
         return Ok(());
     }
-    let hint = "mend it, or choose another server; leftovers go with `pooldeck server clean`";
+    let hint = "fix the problem or choose another server";
     Err(ScriptExit::fail(&found.join("\n"), hint))
 }
 
 /// Approximate size of packages and images, in bytes.
 const INSTALL_SIZE: u64 = 2 << 30;
+const IMAGES: [&str; 2] = ["image pause:3.10", "image kube-proxy"];
 
 fn desired_install(call: &ScriptCall) -> Prepared {
     Prepared {
@@ -300,19 +298,10 @@ fn desired_install(call: &ScriptCall) -> Prepared {
 }
 
 pub fn is_prepared(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let desired = desired_install(call);
-    let Some(found) = &machine.disk.prepared else {
-        return Err(ScriptExit::unsatisfied(
-            "the pool's name is not in /etc/hosts",
-        ));
-    };
-    ScriptExit::require(
-        found.endpoint == desired.endpoint,
-        "the pool's name is not in /etc/hosts",
-    )?;
-    let packages = machine.disk.packages.as_deref() == Some(&desired.version);
-    ScriptExit::require(packages, "packages are missing: kubelet kubeadm kubectl")?;
-    ScriptExit::require(*found == desired, "images are missing")
+    let (disk, desired) = (&machine.disk, desired_install(call));
+    let prepared =
+        disk.packages.as_ref() == Some(&desired.version) && disk.prepared == Some(desired);
+    ScriptExit::require(prepared, "packages or images are missing")
 }
 
 pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
@@ -321,36 +310,16 @@ pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
         .machine(|machine| machine.disk.packages.clone())
         .flatten();
     if installed.as_ref() == Some(&desired.version) {
-        shell
-            .print_slowly(1_600, &["image pause:3.10", "image kube-proxy"])
-            .await;
+        shell.print_slowly(1_600, &IMAGES).await;
     } else {
         shell
-            .print_slowly(
-                2_400,
-                &["swap is off and stays off", "fetching package lists"],
-            )
+            .print_slowly(2_400, &["disabled swap", "fetching package lists"])
             .await;
         if shell.machine(|machine| machine.disk.free.0 < INSTALL_SIZE) == Some(true) {
             shell.print("E: You don't have enough free space in /var/cache/apt/archives/.");
-            return Err(ScriptExit::retry(
-                "installing containerd failed",
-                "the lines above are from apt",
-            ));
+            return Err(ScriptExit::retry("installing containerd failed"));
         }
-        let images = [
-            "image pause:3.10",
-            "image kube-proxy",
-            "image coredns",
-            "image etcd",
-            "image kube-apiserver",
-        ];
-        let count = if desired.role == "worker" {
-            2
-        } else {
-            images.len()
-        };
-        shell.print_slowly(2_600, &images[..count]).await;
+        shell.print_slowly(2_600, &IMAGES).await;
         shell.machine(|machine| {
             machine.disk.free = Bytes(machine.disk.free.0.saturating_sub(INSTALL_SIZE / 2));
         });
@@ -383,15 +352,8 @@ fn desired_network(call: &ScriptCall) -> PodNetwork {
 }
 
 pub fn is_networked(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let desired = desired_network(call);
-    let Some(found) = &machine.disk.network else {
-        return Err(ScriptExit::unsatisfied(
-            "the pod network is not configured so",
-        ));
-    };
-    let same = (&found.pod_cidr, &found.node_cidr) == (&desired.pod_cidr, &desired.node_cidr);
-    ScriptExit::require(same, "the pod network is not configured so")?;
-    ScriptExit::require(found.routes == desired.routes, "the routes are otherwise")
+    let configured = machine.disk.network == Some(desired_network(call));
+    ScriptExit::require(configured, "the pod network differs from the plan")
 }
 
 pub async fn network(shell: &Shell) -> Result<(), ScriptExit> {

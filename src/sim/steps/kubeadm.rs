@@ -13,8 +13,6 @@ use crate::{
     },
 };
 
-const JOIN_HINT: &str = "the lines above say why; a retry resets this attempt and joins anew";
-
 /// Refuses to touch a host in another cluster, regardless of its claim.
 pub fn require_own_cluster(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     let pool = call.env("POOLDECK_POOL");
@@ -24,14 +22,14 @@ pub fn require_own_cluster(machine: &SimHost, call: &ScriptCall) -> Result<(), S
             "this server is claimed for pool `{}`, not `{pool}`",
             claim.pool
         );
-        return Err(ScriptExit::fail(&message, "plan again"));
+        return Err(ScriptExit::fail(&message, "create a new plan"));
     }
     match machine.api_url() {
         Some(here) if !here.starts_with(&format!("https://{pool}.pooldeck.internal:")) => {
             let message = format!("the cluster on this server is `{here}`, not pool `{pool}`");
             Err(ScriptExit::fail(
                 &message,
-                "somebody made another cluster here; leave it to them",
+                "choose another server, or reset this one manually",
             ))
         }
         _ => Ok(()),
@@ -44,14 +42,16 @@ pub fn is_initialized(
     api_available: bool,
 ) -> Result<(), ScriptExit> {
     let Some(kubernetes) = &machine.disk.kubernetes else {
-        return Err(ScriptExit::unsatisfied("no control plane here yet"));
+        return Err(ScriptExit::unsatisfied(
+            "the control plane is not initialized",
+        ));
     };
     let ours = kubernetes.finished && kubernetes.pool == call.env("POOLDECK_POOL");
     ScriptExit::require(ours, "the manifest of kube-apiserver is missing")?;
     if api_available {
         Ok(())
     } else {
-        Err(ScriptExit::unknown("the API does not answer"))
+        Err(ScriptExit::unknown("the API server is unreachable"))
     }
 }
 
@@ -68,10 +68,6 @@ pub async fn init(shell: &Shell) -> Result<(), ScriptExit> {
     });
     let lines = [
         "[preflight] Running pre-flight checks",
-        "[certs] Using certificateDir folder \"/etc/kubernetes/pki\"",
-        "[kubeconfig] Using kubeconfig folder \"/etc/kubernetes\"",
-        "[etcd] Creating static Pod manifest for local etcd",
-        "[control-plane] Creating static Pod manifest for \"kube-apiserver\"",
         "[kubelet-start] Starting the kubelet",
         "[api-check] Waiting for a healthy API server",
         "[addons] Applied essential addon: CoreDNS",
@@ -90,8 +86,8 @@ pub fn is_joined(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit>
         ours,
         &format!("this server is in the cluster `{}`", kubernetes.pool),
     )?;
-    ScriptExit::require(kubernetes.finished, "a join was begun and not finished")?;
-    ScriptExit::require(machine.boot.kubelet, "kubelet does not run")
+    ScriptExit::require(kubernetes.finished, "a previous join was interrupted")?;
+    ScriptExit::require(machine.boot.kubelet, "kubelet is not running")
 }
 
 pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
@@ -107,7 +103,7 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
         finished
     });
     if joined == Some(true) {
-        shell.print("had joined before; kubelet is started again");
+        shell.print("already joined; started kubelet");
         return Ok(());
     }
     leave_etcd(shell)?;
@@ -120,8 +116,8 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
     let has_key = !shell.call.secret("key").is_empty();
     if token.is_empty() || has_key != (role == Role::ControlPlane) {
         return Err(ScriptExit::fail(
-            "no join token came with this step",
-            "it is minted anew with the next attempt",
+            "internal error: the step received no bootstrap token",
+            "report this bug",
         ));
     }
     shell
@@ -146,7 +142,7 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
     });
     let Some(id) = cluster else {
         shell.print("error: couldn't validate the identity of the API Server");
-        return Err(ScriptExit::retry("kubeadm join failed", JOIN_HINT));
+        return Err(ScriptExit::retry("kubeadm join failed"));
     };
     shell
         .print_slowly(800, &["[kubelet-check] The kubelet is healthy"])
@@ -160,7 +156,7 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
             it.is_some_and(|it| it.has_quorum(id, &world.machines, now))
         });
         if !is_promoted {
-            return Err(ScriptExit::retry("kubeadm join failed", JOIN_HINT));
+            return Err(ScriptExit::retry("kubeadm join failed"));
         }
     }
     finish(shell, id, false);
@@ -177,10 +173,9 @@ fn begin_kubeadm(shell: &Shell) -> Result<(), ScriptExit> {
             .as_ref()
             .is_some_and(|it| it.finished)
         {
-            let hint =
-                "look at `journalctl -u kubelet` on this server; it is not made anew over its data";
+            let hint = "check `journalctl -u kubelet` on this server";
             return Err(ScriptExit::fail(
-                "this control plane was made before and does not answer",
+                "this control plane is already initialized but does not respond",
                 hint,
             ));
         }
@@ -250,8 +245,8 @@ fn finish(shell: &Shell, cluster: u64, is_init: bool) {
 pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
     let Some(id) = world.api_on(&call.server) else {
         return Err(ScriptExit::fail(
-            "no CA here: this is not a control plane",
-            "choose another",
+            "this server is not a running control plane",
+            "use another server",
         ));
     };
     let seconds: i64 = call.env("POOLDECK_TTL").parse().unwrap_or(900);
@@ -262,7 +257,7 @@ pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, Sc
     let mut prng = Prng::new(world.prng.draw());
     let token = format!("{}.{CANARY}{}", prng.hex(6), prng.hex(10));
     let Some(cluster) = world.clusters.get_mut(&id) else {
-        return Err(ScriptExit::unknown("the API does not answer"));
+        return Err(ScriptExit::unknown("the API server is unreachable"));
     };
     if cluster.stale_tokens > 0 {
         (cluster.stale_tokens, until) = (cluster.stale_tokens - 1, now);
@@ -283,7 +278,7 @@ pub fn kubeconfig(world: &mut SimState, call: &ScriptCall) -> Result<SecretStrin
     let Some(id) = world.api_on(&call.server) else {
         return Err(ScriptExit::fail(
             "no admin.conf on this server",
-            "choose another",
+            "use another server",
         ));
     };
     let user = format!("users:\n- user: {{token: {CANARY}-{id}}}\n");
@@ -291,7 +286,7 @@ pub fn kubeconfig(world: &mut SimState, call: &ScriptCall) -> Result<SecretStrin
 }
 
 pub fn is_stopped(machine: &SimHost) -> Result<(), ScriptExit> {
-    ScriptExit::require(!machine.boot.kubelet, "kubelet runs")?;
+    ScriptExit::require(!machine.boot.kubelet, "kubelet is running")?;
     ScriptExit::require(!machine.disk.kubelet, "kubelet is enabled")
 }
 
@@ -305,9 +300,9 @@ pub async fn stop_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub fn is_reset(machine: &SimHost) -> Result<(), ScriptExit> {
-    ScriptExit::require(!machine.boot.kubelet, "kubelet runs")?;
+    ScriptExit::require(!machine.boot.kubelet, "kubelet is running")?;
     let gone = machine.disk.kubernetes.is_none();
-    ScriptExit::require(gone, "`/etc/kubernetes/kubelet.conf` is still here")
+    ScriptExit::require(gone, "`/etc/kubernetes/kubelet.conf` still exists")
 }
 
 /// Removes the host's etcd member before its join is undone or retried. Needs quorum before and
@@ -332,10 +327,7 @@ pub fn leave_etcd(shell: &Shell) -> Result<(), ScriptExit> {
             return Ok(());
         }
         cluster.etcd.insert(server.clone(), votes);
-        Err(ScriptExit::retry(
-            "no other member of etcd lets this one go",
-            "it is tried again; the others need a majority for it",
-        ))
+        Err(ScriptExit::retry("etcd member removal failed on all peers"))
     })
 }
 
@@ -380,7 +372,10 @@ fn change_own_host(shell: &Shell, change: impl FnOnce(&mut SimHost)) -> Result<(
 }
 
 pub fn is_cleaned(machine: &SimHost) -> Result<(), ScriptExit> {
-    ScriptExit::require(machine.disk.markers.is_empty(), "our notes are still here")?;
+    ScriptExit::require(
+        machine.disk.markers.is_empty(),
+        "the record of changes still exists",
+    )?;
     has_no_traces(machine)
 }
 
@@ -409,10 +404,10 @@ pub async fn verify_clean(shell: &Shell) -> Result<(), ScriptExit> {
     let result = shell
         .machine(|machine| has_no_traces(machine))
         .unwrap_or(Ok(()));
-    result.map_err(|stop| {
+    result.map_err(|error| {
         ScriptExit::fail(
-            &format!("this server is not clean\n{}", stop.text),
-            "clean it again; the lines above say what is left",
+            &format!("this server is not clean\n{}", error.text),
+            "run `pooldeck server clean`",
         )
     })
 }

@@ -1,8 +1,10 @@
 //! Models of the scripts in `assets/steps`, one function per script and verb.
 //!
-//! A model must reject everything that the real script rejects.
+//! A model must reject everything that the real script rejects. A step needs a model only if it
+//! affects other steps; `generic.rs` handles the rest.
 
 mod drain;
+mod generic;
 mod host;
 mod kubeadm;
 mod node;
@@ -23,11 +25,43 @@ use super::{
 use crate::{
     model::{Claim, Script, ScriptVerb, ServerName, script::exit},
     ssh::ScriptOutput,
+    steps::{Action, RunsOn},
 };
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Exit code of timeout(1).
 const TIMED_OUT: i32 = 124;
+
+/// What a script name refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ScriptKind {
+    Step(Action),
+    DescribePool,
+    Fence,
+    FetchState,
+    HostHistory,
+    Kubeconfig,
+    Token,
+    UploadManual,
+    UploadState,
+    Unsupported,
+}
+
+impl ScriptKind {
+    fn from_name(name: &str) -> Self {
+        match name {
+            "describe-pool" => Self::DescribePool,
+            "fence" => Self::Fence,
+            "fetch-copy" => Self::FetchState,
+            "witness" => Self::HostHistory,
+            "kubeconfig" => Self::Kubeconfig,
+            "token" => Self::Token,
+            "keep-by-hand" => Self::UploadManual,
+            "keep-copy" => Self::UploadState,
+            _ => Action::from_script(name).map_or(Self::Unsupported, Self::Step),
+        }
+    }
+}
 
 /// One invocation of a script on a host.
 #[derive(Debug, Clone)]
@@ -35,6 +69,7 @@ pub struct ScriptCall {
     pub server: ServerName,
     pub script: &'static str,
     pub verb: ScriptVerb,
+    kind: ScriptKind,
     env: BTreeMap<String, String>,
     secret: Option<SecretString>,
 }
@@ -45,6 +80,7 @@ impl ScriptCall {
             server: server.clone(),
             script: script.name,
             verb: script.verb,
+            kind: ScriptKind::from_name(script.name),
             env: script.env.clone(),
             secret: script.secret.clone(),
         }
@@ -70,13 +106,28 @@ impl ScriptCall {
     }
 
     fn may_run_unclaimed(&self) -> bool {
-        matches!(self.script, "claim" | "release" | "fence")
+        matches!(
+            self.kind,
+            ScriptKind::Step(Action::Claim | Action::Release) | ScriptKind::Fence
+        )
+    }
+
+    fn unsupported(&self) -> ScriptExit {
+        ScriptExit::unknown(&format!(
+            "`{} {}` is not simulated",
+            self.script,
+            self.verb.as_str()
+        ))
     }
 }
 
 /// Runs a check, with latency and injected faults.
 pub async fn check(sim: &Simulator, call: &ScriptCall) -> ScriptOutput {
-    let millis = if call.script == "preflight" { 250 } else { 40 };
+    let millis = if call.kind == ScriptKind::Step(Action::Preflight) {
+        250
+    } else {
+        40
+    };
     sim.clock.sleep(Duration::from_millis(millis)).await;
     api_delay(sim, call).await;
     let fault = sim.with(|world| world.take_fault(&call.server, call.script, ScriptVerb::Check));
@@ -85,7 +136,7 @@ pub async fn check(sim: &Simulator, call: &ScriptCall) -> ScriptOutput {
         evaluate(world, call)
     });
     let (code, output) = found.map_or_else(
-        |stop| (stop.code, stop.text),
+        |error| (error.code, error.text),
         |()| (exit::OK, check_output(sim, call)),
     );
     match fault {
@@ -112,10 +163,8 @@ pub async fn check(sim: &Simulator, call: &ScriptCall) -> ScriptOutput {
 
 /// Delays scripts that use a slow API.
 async fn api_delay(sim: &Simulator, call: &ScriptCall) {
-    let uses_api = matches!(
-        call.script,
-        "await-ready" | "cordon" | "uncordon" | "drain" | "remove-node" | "verify-pool"
-    );
+    let uses_api =
+        matches!(call.kind, ScriptKind::Step(action) if action.runs_on() == RunsOn::ControlPlane);
     let pool = call.env("POOLDECK_POOL");
     if uses_api && sim.with(|world| world.api_faults.get(pool) == Some(&ApiFault::Slow)) {
         sim.clock.sleep(ApiFault::DELAY).await;
@@ -124,9 +173,9 @@ async fn api_delay(sim: &Simulator, call: &ScriptCall) {
 
 /// Returns the output of a satisfied check.
 fn check_output(sim: &Simulator, call: &ScriptCall) -> String {
-    match call.script {
-        "verify-pool" => node::verify_output(call),
-        "witness" => sim
+    match call.kind {
+        ScriptKind::Step(Action::VerifyPool) => node::verify_output(call),
+        ScriptKind::HostHistory => sim
             .machine(&call.server, |machine| recovery::host_evidence(machine))
             .unwrap_or_default(),
         _ => String::new(),
@@ -151,24 +200,22 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
             .take_fault(&call.server, call.script, ScriptVerb::Fetch)
             .is_some()
         {
-            return Err(ScriptExit::unknown("it did not work"));
+            return Err(ScriptExit::unknown("injected failure"));
         }
         let machine = world.machines.get(&call.server);
         let fenced = machine.map_or_else(
             || Err(ScriptExit::unknown("no such server")),
             |machine| shell::guard(machine, call),
         );
-        fenced.and_then(|()| match call.script {
-            "token" => kubeadm::token(world, call),
-            "kubeconfig" => kubeadm::kubeconfig(world, call),
-            "fetch-copy" => recovery::fetch_backup(world, call),
-            "describe-pool" => recovery::describe_pool(world, call),
-            other => Err(ScriptExit::unknown(&format!(
-                "no verb `fetch` in `{other}`"
-            ))),
+        fenced.and_then(|()| match call.kind {
+            ScriptKind::Token => kubeadm::token(world, call),
+            ScriptKind::Kubeconfig => kubeadm::kubeconfig(world, call),
+            ScriptKind::FetchState => recovery::fetch_backup(world, call),
+            ScriptKind::DescribePool => recovery::describe_pool(world, call),
+            _ => Err(call.unsupported()),
         })
     })
-    .map_err(|stop| stop.text)
+    .map_err(|error| error.text)
 }
 
 fn claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {
@@ -180,90 +227,85 @@ fn claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {
 }
 
 fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    if let Some(machine) = world.machines.get(&call.server) {
-        shell::check_machine_id(machine, call)?;
-    }
+    let Some(machine) = world.machines.get(&call.server) else {
+        return Err(ScriptExit::unknown("no such server"));
+    };
+    shell::check_machine_id(machine, call)?;
+    let action = match call.kind {
+        ScriptKind::Step(action) => action,
+        ScriptKind::Fence => return host::is_fenced(machine, call),
+        ScriptKind::HostHistory => return Ok(()),
+        _ => return Err(call.unsupported()),
+    };
     let is_undone = call.env("POOLDECK_UNDONE") == "1";
-    match call.script {
-        "cordon" | "drain" | "remove-node" if node::pool_has_ended(world, call) => Ok(()),
-        "await-ready" if is_undone && node::pool_has_ended(world, call) => {
-            Err(ScriptExit::unsatisfied("its pool has ended"))
+    match action {
+        Action::Claim => host::is_claimed(machine, call),
+        Action::Release => host::is_released(machine),
+        Action::Preflight => host::is_eligible(machine, call),
+        Action::Prepare => host::is_prepared(machine, call),
+        Action::Network | Action::Routes => host::is_networked(machine, call),
+        Action::Init => {
+            kubeadm::is_initialized(machine, call, world.api_on(&call.server).is_some())
         }
-        "await-ready" => node::is_ready(world, call),
-        "cordon" => node::is_cordoned(world, call),
-        "uncordon" => node::is_uncordoned(world, call),
-        "drain" => drain::is_drained(world, call),
-        "remove-node" => node::is_removed(world, call),
-        "verify-pool" => node::is_pool_healthy(world, call),
-        _ => {
-            let api_available = world.api_on(&call.server).is_some();
-            let Some(machine) = world.machines.get(&call.server) else {
-                return Err(ScriptExit::unknown("no such server"));
-            };
-            evaluate_on_host(machine, call, api_available)
+        Action::Join => kubeadm::is_joined(machine, call),
+        Action::StopKubelet => kubeadm::is_stopped(machine),
+        Action::Reset => kubeadm::is_reset(machine),
+        Action::Clean => kubeadm::is_cleaned(machine),
+        Action::ProveClean => kubeadm::has_no_traces(machine),
+        Action::Cordon | Action::Drain | Action::RemoveNode
+            if node::pool_has_ended(world, call) =>
+        {
+            Ok(())
         }
-    }
-}
-
-fn evaluate_on_host(
-    machine: &SimHost,
-    call: &ScriptCall,
-    api_available: bool,
-) -> Result<(), ScriptExit> {
-    match call.script {
-        "claim" => host::is_claimed(machine, call),
-        "release" => host::is_released(machine),
-        "fence" => host::is_fenced(machine, call),
-        "preflight" => host::is_eligible(machine, call),
-        "prepare" => host::is_prepared(machine, call),
-        "network" => host::is_networked(machine, call),
-        "init" => kubeadm::is_initialized(machine, call, api_available),
-        "join" => kubeadm::is_joined(machine, call),
-        "stop-kubelet" => kubeadm::is_stopped(machine),
-        "reset" => kubeadm::is_reset(machine),
-        "clean" => kubeadm::is_cleaned(machine),
-        "prove-clean" => kubeadm::has_no_traces(machine),
-        "witness" => Ok(()),
-        other => Err(ScriptExit::unknown(&format!(
-            "there is no script `{other}`"
-        ))),
+        Action::AwaitReady if is_undone && node::pool_has_ended(world, call) => {
+            Err(ScriptExit::unsatisfied("the cluster no longer exists"))
+        }
+        Action::AwaitReady => node::is_ready(world, call),
+        Action::Cordon => node::is_cordoned(world, call),
+        Action::Uncordon => node::is_uncordoned(world, call),
+        Action::Drain => drain::is_drained(world, call),
+        Action::RemoveNode => node::is_removed(world, call),
+        Action::VerifyPool => node::is_pool_healthy(world, call),
+        _ => generic::check(world, call, action.spec()),
     }
 }
 
 async fn step(shell: &Shell) -> Result<(), ScriptExit> {
-    match (shell.call.script, shell.call.verb) {
-        ("claim", ScriptVerb::Apply) => host::claim(shell).await,
-        ("claim", ScriptVerb::Undo) => host::unclaim(shell).await,
-        ("release", ScriptVerb::Apply) => host::release(shell).await,
-        ("fence", ScriptVerb::Apply) => host::fence(shell).await,
-        ("keep-by-hand", ScriptVerb::Apply) => host::store_manual(shell).await,
-        ("keep-by-hand", ScriptVerb::Undo) => host::remove_manual(shell).await,
-        ("keep-copy", ScriptVerb::Apply) => host::store_backup(shell).await,
-        ("preflight", ScriptVerb::Apply) => host::preflight(shell).await,
-        ("prepare", ScriptVerb::Apply) => host::prepare(shell).await,
-        ("prepare", ScriptVerb::Undo) => host::undo_prepare(shell).await,
-        ("network", ScriptVerb::Apply) => host::network(shell).await,
-        ("network", ScriptVerb::Undo) => host::undo_network(shell).await,
-        ("init", ScriptVerb::Apply) => kubeadm::init(shell).await,
-        ("join", ScriptVerb::Apply) => kubeadm::join(shell).await,
-        ("init" | "join", ScriptVerb::Undo) | ("reset", ScriptVerb::Apply) => {
-            kubeadm::reset(shell).await
+    use ScriptVerb::{Apply, Undo};
+    let verb = shell.call.verb;
+    let action = match (shell.call.kind, verb) {
+        (ScriptKind::Step(action), Apply) => action,
+        (ScriptKind::Step(action), Undo) if action.undo() == crate::steps::Undo::Reversible => {
+            action
         }
-        ("stop-kubelet", ScriptVerb::Apply) => kubeadm::stop_kubelet(shell).await,
-        ("clean", ScriptVerb::Apply) => kubeadm::clean(shell).await,
-        ("prove-clean", ScriptVerb::Apply) => kubeadm::verify_clean(shell).await,
-        ("await-ready", ScriptVerb::Apply) => node::await_ready(shell).await,
-        ("await-ready", ScriptVerb::Undo) | ("remove-node", ScriptVerb::Apply) => {
-            node::remove(shell).await
-        }
-        ("cordon", ScriptVerb::Apply) => node::cordon(shell).await,
-        ("cordon", ScriptVerb::Undo) => node::undo_cordon(shell).await,
-        ("uncordon", ScriptVerb::Apply) => node::uncordon(shell).await,
-        ("drain", ScriptVerb::Apply) => drain::drain(shell).await,
-        ("verify-pool", ScriptVerb::Apply) => node::verify(shell).await,
-        (other, verb) => Err(ScriptExit::unknown(&format!(
-            "no verb `{}` in `{other}`",
-            verb.as_str()
-        ))),
+        (ScriptKind::Fence, Apply) => return host::fence(shell).await,
+        (ScriptKind::UploadManual, Apply) => return host::store_manual(shell).await,
+        (ScriptKind::UploadManual, Undo) => return host::remove_manual(shell).await,
+        (ScriptKind::UploadState, Apply) => return host::store_backup(shell).await,
+        _ => return Err(shell.call.unsupported()),
+    };
+    match (action, verb) {
+        (Action::Claim, Apply) => host::claim(shell).await,
+        (Action::Claim, Undo) => host::unclaim(shell).await,
+        (Action::Release, Apply) => host::release(shell).await,
+        (Action::Preflight, Apply) => host::preflight(shell).await,
+        (Action::Prepare, Apply) => host::prepare(shell).await,
+        (Action::Prepare, Undo) => host::undo_prepare(shell).await,
+        (Action::Network | Action::Routes, Apply) => host::network(shell).await,
+        (Action::Network, Undo) => host::undo_network(shell).await,
+        (Action::Init, Apply) => kubeadm::init(shell).await,
+        (Action::Join, Apply) => kubeadm::join(shell).await,
+        (Action::Init | Action::Join, Undo) | (Action::Reset, Apply) => kubeadm::reset(shell).await,
+        (Action::StopKubelet, Apply) => kubeadm::stop_kubelet(shell).await,
+        (Action::Clean, Apply) => kubeadm::clean(shell).await,
+        (Action::ProveClean, Apply) => kubeadm::verify_clean(shell).await,
+        (Action::AwaitReady, Apply) => node::await_ready(shell).await,
+        (Action::AwaitReady, Undo) | (Action::RemoveNode, Apply) => node::remove(shell).await,
+        (Action::Cordon, Apply) => node::cordon(shell).await,
+        (Action::Cordon, Undo) => node::undo_cordon(shell).await,
+        (Action::Uncordon, Apply) => node::uncordon(shell).await,
+        (Action::Drain, Apply) => drain::drain(shell).await,
+        (Action::VerifyPool, Apply) => node::verify(shell).await,
+        _ => generic::run(shell, action.spec()).await,
     }
 }

@@ -4,9 +4,12 @@
 use std::time::Duration;
 
 use super::{ScriptCall, ScriptExit, Shell};
-use crate::sim::{
-    cluster::{SimCluster, SimNode},
-    simulator::SimState,
+use crate::{
+    model::ScriptVerb,
+    sim::{
+        cluster::{SimCluster, SimNode},
+        simulator::SimState,
+    },
 };
 
 /// Returns the cluster served by this host, or an unknown result if its API is down.
@@ -37,8 +40,8 @@ fn node<'a>(cluster: &'a mut SimCluster, call: &ScriptCall) -> Option<&'a mut Si
 
 /// Turns an API error into a temporary failure.
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-pub fn retryable(stop: ScriptExit) -> ScriptExit {
-    ScriptExit::retry(&stop.text, "it is tried again")
+pub fn retryable(error: ScriptExit) -> ScriptExit {
+    ScriptExit::retry(&error.text)
 }
 
 pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -48,11 +51,13 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
     let voters = cluster.etcd.values().filter(|votes| **votes).count();
     let etcd_complete = members == 0 || [voters, cluster.etcd.len()] == [members; 2];
     let Some(node) = node(cluster, call) else {
-        return Err(ScriptExit::unsatisfied(&format!("no node `{name}` yet")));
+        return Err(ScriptExit::unsatisfied(&format!(
+            "node `{name}` has not registered"
+        )));
     };
     if call.env("POOLDECK_UNDONE") == "1" {
         let own = node.machine == call.env("POOLDECK_MACHINE_ID");
-        return ScriptExit::require(own, &format!("node `{name}` is another machine"));
+        return ScriptExit::require(own, &format!("node `{name}` has a different machine ID"));
     }
     let pods = node.pod_cidr.clone().unwrap_or_default();
     let found = [&node.machine, &node.address, &node.version, &pods].map(String::as_str);
@@ -64,7 +69,7 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
     ];
     let expected = keys.map(|key| call.env(key));
     let text = format!(
-        "node `{name}` is `{}` (ready: {}), wanted is `{}`",
+        "node `{name}` is `{}` (ready: {}), expected `{}`",
         found.join(" "),
         node.ready,
         expected.join(" ")
@@ -72,7 +77,7 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
     ScriptExit::require(found == expected && node.ready, &text)?;
     ScriptExit::require(
         etcd_complete,
-        &format!("etcd has {voters} voters, wanted are {members}"),
+        &format!("etcd has {voters} voters, expected {members}"),
     )
 }
 
@@ -86,19 +91,21 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
                 return Ok(false);
             };
             if node.machine != call.env("POOLDECK_MACHINE_ID") {
-                let hint =
-                    "two servers with one name, or a clone with one machine-id: mend that first";
+                let hint = "check for two servers with the same name";
                 return Err(ScriptExit::fail(
-                    &format!("node `{name}` is another machine ({})", node.machine),
+                    &format!(
+                        "node `{name}` has a different machine ID ({})",
+                        node.machine
+                    ),
                     hint,
                 ));
             }
             let range = call.env("POOLDECK_NODE_CIDR");
             let has = node.pod_cidr.get_or_insert_with(|| range.to_owned());
             if has != range {
-                let hint = "remove that node and join it anew: a range cannot be changed";
+                let hint = "delete the node and join it again";
                 return Err(ScriptExit::fail(
-                    &format!("node `{name}` has the pod range {has}, not {range}"),
+                    &format!("node `{name}` has pod CIDR {has}, not {range}"),
                     hint,
                 ));
             }
@@ -115,10 +122,9 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
         }
         shell.sim.clock.sleep(Duration::from_millis(200)).await;
     }
-    Err(ScriptExit::retry(
-        &format!("node `{name}` is not Ready within 120 s"),
-        "look at `journalctl -u kubelet` on that server",
-    ))
+    Err(ScriptExit::retry(&format!(
+        "node `{name}` is not Ready within 120 s"
+    )))
 }
 
 pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -126,10 +132,10 @@ pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), Script
     let node = node(cluster(world, call)?, call);
     if call.env("POOLDECK_UNDONE") == "1" {
         let ours = node.is_some_and(|node| node.cordoned.as_deref() == Some(run));
-        return ScriptExit::require(ours, &format!("node `{name}` has no cordon of this run"));
+        return ScriptExit::require(ours, &format!("node `{name}` is not cordoned by this run"));
     }
     let schedulable = node.is_some_and(|node| node.cordoned.is_none());
-    ScriptExit::require(!schedulable, &format!("node `{name}` takes pods"))
+    ScriptExit::require(!schedulable, &format!("node `{name}` is schedulable"))
 }
 
 /// Rejects a Node with an unexpected machine ID.
@@ -138,11 +144,11 @@ pub fn same_machine(cluster: &mut SimCluster, call: &ScriptCall) -> Result<(), S
     match node(cluster, call) {
         Some(node) if node.machine != expected => Err(ScriptExit::fail(
             &format!(
-                "node `{}` is another machine ({})",
+                "node `{}` has a different machine ID ({})",
                 call.env("POOLDECK_NODE"),
                 node.machine
             ),
-            "plan again: the node was replaced by hand",
+            "the node was replaced; create a new plan",
         )),
         _ => Ok(()),
     }
@@ -172,43 +178,43 @@ pub async fn undo_cordon(shell: &Shell) -> Result<(), ScriptExit> {
             .is_some())
     })?;
     if !ours {
-        shell.print("not cordoned by this run; left as it is");
+        shell.print("not cordoned by this run; unchanged");
     }
     Ok(())
 }
 
+/// Returns the run whose cordon an uncordon step may remove.
+fn cordoning_run(call: &ScriptCall) -> &str {
+    match call.env("POOLDECK_CORDONED") {
+        "" => call.env("POOLDECK_RUN"),
+        run => run,
+    }
+}
+
 pub fn is_uncordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let (name, run) = (call.env("POOLDECK_NODE"), call.env("POOLDECK_CORDONED"));
-    let Some(node) = node(cluster(world, call)?, call) else {
-        return ScriptExit::require(false, &format!("no node `{name}`"));
-    };
-    let by = match node.cordoned.as_deref() {
-        None => return Ok(()),
-        Some(by) if by == run => format!("run {run}"),
-        Some(_) => "somebody else".to_owned(),
-    };
-    ScriptExit::require(false, &format!("node `{name}` is cordoned by {by}"))
+    let schedulable = node(cluster(world, call)?, call).is_some_and(|node| node.cordoned.is_none());
+    ScriptExit::require(schedulable, "the node is cordoned or missing")
 }
 
 pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(150).await;
-    let run = shell.env("POOLDECK_CORDONED");
+    let run = cordoning_run(&shell.call);
     shell.world(|world| {
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
         same_machine(cluster, &shell.call)?;
         let Some(node) = node(cluster, &shell.call) else {
             return Err(ScriptExit::fail(
-                "no node of that name",
-                "look at kubelet's log on it",
+                "node not found",
+                "check `journalctl -u kubelet` on that server",
             ));
         };
         match node.cordoned.as_deref() {
             Some(by) if by == run => (node.cordoned, node.drain) = (None, None),
             Some(_) => {
-                let message = "the node is cordoned by somebody else";
+                let message = "the node is cordoned by an operator or another run";
                 return Err(ScriptExit::fail(
                     message,
-                    "lift it when that is right, and ask again",
+                    "run `kubectl uncordon` and retry",
                 ));
             }
             None => (),
@@ -221,14 +227,14 @@ pub fn is_removed(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptE
     let exists = node(cluster(world, call)?, call).is_some();
     ScriptExit::require(
         !exists,
-        &format!("node/{} is there", call.env("POOLDECK_NODE")),
+        &format!("node/{} still exists", call.env("POOLDECK_NODE")),
     )
 }
 
 pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(200).await;
     shell.world(|world| {
-        if shell.call.script == "await-ready" && pool_has_ended(world, &shell.call) {
+        if shell.call.verb == ScriptVerb::Undo && pool_has_ended(world, &shell.call) {
             return Ok(());
         }
         let now = world.now();
@@ -239,7 +245,7 @@ pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
             let message = format!("node `{}` is Ready again", shell.env("POOLDECK_NODE"));
             return Err(ScriptExit::fail(
                 &message,
-                "plan again: now it can be drained",
+                "repeat the request; the node can now be drained",
             ));
         }
         cluster.remove(shell.env("POOLDECK_NODE"), now);
@@ -258,11 +264,11 @@ pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), Sc
         let version = call.env("POOLDECK_VERSION");
         match () {
             () if !expected.contains(&name.as_str()) => {
-                problems.push(format!("node `{name}` is not of this pool"));
+                problems.push(format!("node `{name}` is not a member of this pool"));
             }
             () if !node.ready => problems.push(format!("node `{name}` is not Ready")),
             () if node.version != version => problems.push(format!(
-                "node `{name}` has {}, the pool {version}",
+                "node `{name}` runs {}, expected {version}",
                 node.version
             )),
             () => (),
@@ -294,9 +300,12 @@ pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {
     for _ in 0..240 {
         match shell.world(|world| is_pool_healthy(world, &shell.call)) {
             Ok(()) => break,
-            Err(stop) if stop.code == 1 => shell.sim.clock.sleep(Duration::from_millis(500)).await,
-            Err(stop) => return Err(retryable(stop)),
+            Err(error) if error.code == 1 => {
+                shell.sim.clock.sleep(Duration::from_millis(500)).await
+            }
+            Err(error) => return Err(retryable(error)),
         }
     }
-    Err(ScriptExit::retry("whether it is so", "is the check's word"))
+    // The check that follows decides the result.
+    Err(ScriptExit::retry("the pool is not verified yet"))
 }

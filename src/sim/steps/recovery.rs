@@ -38,8 +38,8 @@ pub fn fetch_backup(world: &SimState, call: &ScriptCall) -> Result<SecretString,
     let backup = disk.and_then(|disk| Some((disk.copy.as_ref()?, disk.copy_of.as_ref()?)));
     let Some((text, of)) = backup else {
         return Err(ScriptExit::fail(
-            "no copy is kept on this server",
-            "choose another",
+            "this server has no state backup",
+            "use another server",
         ));
     };
     let bytes = STANDARD.decode(text).unwrap_or_default();
@@ -57,7 +57,7 @@ pub fn describe_pool(world: &SimState, call: &ScriptCall) -> Result<SecretString
     let Some((id, cluster)) = found else {
         return Err(ScriptExit::fail(
             "no admin.conf on this server",
-            "choose another",
+            "use another server",
         ));
     };
     let endpoint = format!("{}.pooldeck.internal:6443", cluster.pool);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ScriptCall, api_delay, host, step};
+use super::{ScriptCall, ScriptKind, api_delay, host, step};
 use crate::model::script_output::RecordTag;
 use crate::{
     model::script::exit,
@@ -44,14 +44,10 @@ impl ScriptExit {
     }
 
     /// A temporary failure.
-    pub fn retry(message: &str, hint: &str) -> Self {
+    pub fn retry(message: &str) -> Self {
         Self {
             code: exit::RETRY,
-            text: [
-                RecordTag::Error.record(message),
-                RecordTag::Hint.record(hint),
-            ]
-            .join("\n"),
+            text: RecordTag::Error.record(message),
         }
     }
 
@@ -130,9 +126,9 @@ pub async fn unit(sim: Simulator, unit: UnitName, call: ScriptCall) {
     let shell = Shell { sim, call, unit };
     let code = match main(&shell).await {
         Ok(()) => exit::OK,
-        Err(stop) => {
-            shell.print(&stop.text);
-            stop.code
+        Err(error) => {
+            shell.print(&error.text);
+            error.code
         }
     };
     shell.machine(|machine| {
@@ -150,16 +146,14 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
     let lock = shell.machine(|machine| machine.boot.lock.clone());
     let _held = match lock.filter(|_| on_target) {
         Some(lock) => {
-            if call.script == "fence" {
+            if call.kind == ScriptKind::Fence {
                 host::before_fence(shell).await?;
             }
             let wait = tokio::time::timeout(Duration::from_secs(20), lock.lock_owned());
-            Some(wait.await.map_err(|_| {
-                ScriptExit::retry(
-                    "another step still works on this server",
-                    "it is tried again",
-                )
-            })?)
+            Some(
+                wait.await
+                    .map_err(|_| ScriptExit::retry("another step holds the lock on this server"))?,
+            )
         }
         None => None,
     };
@@ -189,13 +183,13 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
         None => step(shell).await,
         Some(ScriptFault::Fails(code)) => Err(ScriptExit {
             code,
-            text: "it did not work".to_owned(),
+            text: "injected failure".to_owned(),
         }),
         Some(ScriptFault::FalseFailure(code)) => {
             step(shell).await?;
             Err(ScriptExit {
                 code,
-                text: "it says that it did not work".to_owned(),
+                text: "injected failure after the change".to_owned(),
             })
         }
         Some(ScriptFault::FalseSuccess) => Ok(()),
@@ -221,8 +215,11 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
 fn record_start(machine: &mut SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     guard(machine, call)?;
     if machine.disk.free.0 < 1 << 20 {
-        let message = "`/var/lib/pooldeck/applied` cannot be written";
-        return Err(ScriptExit::fail(message, "free space on this server"));
+        let message = "cannot write /var/lib/pooldeck/applied";
+        return Err(ScriptExit::fail(
+            message,
+            "free up disk space on this server",
+        ));
     }
     let line = format!(
         "{} {} {} {}",
@@ -247,7 +244,7 @@ pub fn check_machine_id(machine: &SimHost, call: &ScriptCall) -> Result<(), Scri
     Err(ScriptExit {
         code: exit::MACHINE_ID_MISMATCH,
         text: format!(
-            "::error:: another machine answers here: {found}, not {expected}\n::hint:: look at the address in the inventory and at the cables"
+            "::error:: machine ID mismatch: expected {expected}, found {found}\n::hint:: check the address in the inventory"
         ),
     })
 }
@@ -262,13 +259,13 @@ pub fn guard(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
         } else {
             Err(ScriptExit::fail(
                 "no fleet has claimed this server",
-                "plan again: somebody gave its claim back",
+                "the claim was released; create a new plan",
             ))
         };
     };
     if claim.fleet != call.env("POOLDECK_FLEET") {
         let text = format!(
-            "::error:: {}\n::hint:: leave this server to that fleet, or give it back from there",
+            "::error:: {}\n::hint:: release the server from that fleet, or choose another server",
             claim.describe()
         );
         return Err(ScriptExit {
@@ -287,7 +284,7 @@ fn check_epoch(epoch: u64, call: &ScriptCall) -> Result<(), ScriptExit> {
     Err(ScriptExit {
         code: exit::FENCED,
         text: format!(
-            "::error:: a newer captain (epoch {epoch}) has taken over; this one has epoch {own}\n::hint:: nothing to do here; the newer captain goes on"
+            "::error:: a newer captain (epoch {epoch}) has taken over; this one has epoch {own}\n::hint:: no action needed: the newer captain continues the run"
         ),
     })
 }

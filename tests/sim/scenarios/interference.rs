@@ -452,7 +452,10 @@ async fn node_with_different_machine_id_is_not_drained() {
     site.wait_for_outcome(run).await;
     let failed = site.run(run).reverted;
     let reason = failed.get(&leaving).unwrap();
-    assert!(reason.message.contains("is another machine"), "{reason}");
+    assert!(
+        reason.message.contains("has a different machine ID"),
+        "{reason}"
+    );
     assert_eq!(pods(&site), before);
     captain.abort();
 }

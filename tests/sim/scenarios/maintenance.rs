@@ -165,7 +165,7 @@ fn node_state(site: &TestSite, server: &ServerName) -> (Option<String>, usize) {
         let node = &cluster.nodes[server.as_str()];
         let pods = cluster.pods.iter();
         let is_evictable = |pod: &&SimPod| {
-            pod.node.as_deref() == Some(server.as_str()) && pod.owner != PodController::SimNode
+            pod.node.as_deref() == Some(server.as_str()) && pod.owner != PodController::Node
         };
         let here = pods.filter(is_evictable);
         (node.cordoned.clone(), here.count())

@@ -101,7 +101,7 @@ async fn failed_backup_is_reported_and_retried() {
     let error = site.wait_until("error reported", |snapshot| {
         snapshot.captain.as_ref()?.backup_error.clone()
     });
-    assert!(error.await.contains("it did not work"));
+    assert!(error.await.contains("injected failure"));
     wait_for_upload().await;
     assert_eq!(backups(&site).len(), 2);
     let error = site.snapshot().captain.and_then(|it| it.backup_error);

@@ -115,5 +115,5 @@ fn demo_reuses_its_store_and_rejects_a_real_one() {
     let Err(StoreError::InvalidLocation(reason)) = refused else {
         panic!("the demo accepted a real store");
     };
-    assert!(reason.message.contains("is not a demo's store"), "{reason}");
+    assert!(reason.message.contains("is not a demo store"), "{reason}");
 }
