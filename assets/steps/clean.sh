@@ -9,7 +9,7 @@ apply() {
     rm -f "$STATE/made"
     # Background uploads still in flight see this marker and discard their file.
     : >"$STATE/cleaned"
-    rm -f "$STATE/by-hand"
+    rm -f "$STATE/manual.sh"
     say 'cleaned'
 }
 

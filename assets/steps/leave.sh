@@ -176,7 +176,7 @@ remove_chains() {
 
 # Removes the store backup and the manual procedure. Fleet data must not outlive the claim.
 remove_state_copies() {
-    rm -f "$STATE"/copy.db "$STATE"/copy.of "$STATE"/copy.new "$STATE"/by-hand "$STATE"/by-hand.new "$STATE"/cleaned
+    rm -f "$STATE"/copy.db "$STATE"/copy.of "$STATE"/copy.new "$STATE"/manual.sh "$STATE"/manual.sh.new "$STATE"/cleaned
 }
 
 # Prints one line per remaining pooldeck or Kubernetes artifact. Fails if the list may be incomplete.
@@ -185,7 +185,7 @@ list_leftovers() {
     for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-pooldeck.conflist /etc/pooldeck /etc/systemd/system/pooldeck-network.service \
         /etc/systemd/networkd.conf.d/pooldeck.conf /etc/apt/sources.list.d/pooldeck.list /etc/apt/keyrings/pooldeck.asc /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
-        /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/by-hand" "$STATE/backed-up"; do
+        /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up"; do
         [ ! -e "$file" ] || say "$file still exists"
     done
     { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'

@@ -174,7 +174,7 @@ installed_state() {
         backup=$(first_line /var/lib/pooldeck/backed-up)
         emit backup "${backup:-never $(date -u -r /etc/kubernetes/pki/ca.key +%Y-%m-%dT%H:%M:%SZ 2>/dev/null)}"
     fi
-    emit by_hand "$(first_line /var/lib/pooldeck/by-hand | sed -n 's/.*(\(run [0-9]*, event [0-9]*\)).*/\1/p')"
+    emit manual_procedure "$(first_line /var/lib/pooldeck/manual.sh | sed -n 's/.*(\(run [0-9]*, event [0-9]*\)).*/\1/p')"
     [ ! -r /var/lib/pooldeck/claim ] || while IFS= read -r line; do emit claim "$line"; done </var/lib/pooldeck/claim
     with_timeout 3 systemctl list-units --all --plain --no-legend 'pooldeck-*' | while read -r unit _ active sub _; do emit unit "$unit $active/$sub"; done
 }

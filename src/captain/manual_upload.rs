@@ -17,7 +17,10 @@ use super::{options::ControllerOptions, state::ControllerState};
 use crate::{
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
-    run::{Run, manual::ByHand},
+    run::{
+        Run,
+        manual::{self, ManualProcedure},
+    },
     ssh::{Transport, UnitName, UnitState, upload::run_upload},
 };
 
@@ -112,13 +115,14 @@ impl ManualUploader {
         due.truncate(MAX_CONCURRENT_UPLOADS.saturating_sub(self.in_flight.len()));
         let fleet = &state.snapshot.fleet;
         // Build each run's procedure once and render it per server.
-        let mut procedures: BTreeMap<RunId, ByHand> = BTreeMap::new();
+        let mut procedures: BTreeMap<RunId, ManualProcedure<'_>> = BTreeMap::new();
         for (name, manual) in due {
             if let Some(server) = fleet.servers.get(name) {
                 let text = manual.map(|it| {
                     let procedure = procedures.entry(it.run.id());
-                    let procedure = procedure.or_insert_with(|| it.run.by_hand(fleet));
-                    procedure.text(Some(name))
+                    let procedure =
+                        procedure.or_insert_with(|| ManualProcedure::new(it.run, fleet));
+                    procedure.script_for(name)
                 });
                 let script = upload_script(state, options, server, manual.zip(text), now);
                 let version = manual.map(|manual| manual.version.clone());
@@ -139,7 +143,7 @@ impl ManualUploader {
         let name = server.name.clone();
         let fleet = &state.snapshot.fleet;
         let unit = UnitName(format!(
-            "pooldeck-{}-by-hand-{}-{}",
+            "pooldeck-{}-manual-{}-{}",
             fleet.id, state.epoch, self.sequence
         ));
         self.last_attempt.insert(name.clone(), now);
@@ -156,13 +160,13 @@ impl ManualUploader {
 /// The procedure for each server that is claimed by an open run or pending cleanup.
 fn desired_manuals(state: &ControllerState) -> BTreeMap<ServerName, DesiredManual<'_>> {
     let (runs, fleet) = (&state.snapshot.runs, &state.snapshot.fleet);
-    let cleanups = fleet.pending_cleanups.iter().filter_map(|(name, debt)| {
-        let manual = desired_manual(runs.get(&debt.run)?, true);
+    let cleanups = fleet.pending_cleanups.iter().filter_map(|(name, cleanup)| {
+        let manual = desired_manual(runs.get(&cleanup.run)?, true);
         Some((name.clone(), manual))
     });
     let mut desired: BTreeMap<_, _> = cleanups.collect();
     for run in runs.values().filter(|run| run.is_open()) {
-        let claimed = run.held_servers();
+        let claimed = manual::claimed_servers(run);
         desired.extend(
             claimed
                 .into_iter()
@@ -176,7 +180,7 @@ fn desired_manual(run: &Run, pending_cleanup: bool) -> DesiredManual<'_> {
     let is_idle = run.paused.is_some() || !run.is_open();
     DesiredManual {
         run,
-        version: run.by_hand_stamp(),
+        version: manual::version(run),
         interval: if is_idle {
             IDLE_REFRESH
         } else {
@@ -196,7 +200,7 @@ fn upload_script(
     let snapshot = &state.snapshot;
     let last = || snapshot.runs.values().next_back();
     let Some(run) = manual.as_ref().map(|(manual, _)| manual.run).or_else(last) else {
-        return Script::new("keep-by-hand", ScriptVerb::Undo);
+        return Script::new("upload-manual", ScriptVerb::Undo);
     };
     let verb = manual
         .as_ref()
@@ -204,13 +208,13 @@ fn upload_script(
     let env: RunEnv = state.run_env(run, &options.holder, now);
     // No step reads this file, so run it like a kubectl step, without the host lock.
     let mut script = env
-        .script("keep-by-hand", verb, &server.name, RunsOn::ControlPlane)
-        .with("POOLDECK_STEP", &"by-hand");
+        .script("upload-manual", verb, &server.name, RunsOn::ControlPlane)
+        .with("POOLDECK_STEP", &"manual");
     if let Some((manual, text)) = manual {
-        script = script.with("POOLDECK_STAMP", &manual.version);
+        script = script.with("POOLDECK_MANUAL_VERSION", &manual.version);
         script.secret = Some(SecretString::from(text));
         if manual.pending_cleanup {
-            script = script.with("POOLDECK_OWES", &"1");
+            script = script.with("POOLDECK_NEEDS_CLEANUP", &"1");
         }
     }
     state.bind_to_machine(script, &server.name)

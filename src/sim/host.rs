@@ -238,7 +238,7 @@ impl SimHost {
             (disk.hosts_name, "`/etc/hosts` has pooldeck entries"),
             (
                 disk.manual.text().is_some(),
-                "`/var/lib/pooldeck/by-hand` exists",
+                "`/var/lib/pooldeck/manual.sh` exists",
             ),
         ];
         let left = found.into_iter().filter(|(present, _)| *present);

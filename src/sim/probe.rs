@@ -154,7 +154,7 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
         }
     }
     if let Some(stamp) = disk.manual.text().and_then(stamp) {
-        lines.out("by_hand", stamp);
+        lines.out("manual_procedure", stamp);
     }
     if let Some(claim) = &disk.claim {
         for (key, value) in [

@@ -83,7 +83,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         marks: values.list("mark"),
         units: values.list("unit"),
         claim: values.claim(),
-        manual_procedure: values.optional("by_hand"),
+        manual_procedure: values.optional("manual_procedure"),
         reboot_required: values.first("reboot_required") == "1",
         certificates: values
             .list("certificate")

@@ -75,7 +75,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("describe-pool"),
     script!("fence"),
     script!("fetch-copy"),
-    script!("keep-by-hand"),
+    script!("upload-manual"),
     script!("keep-copy"),
     script!("kubeconfig"),
     script!("leave"),

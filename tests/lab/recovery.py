@@ -8,18 +8,18 @@ import os
 import signal
 import time
 import unittest
-from contextlib import closing, suppress
+from contextlib import suppress
 
+from harness import manual
 from harness.injection import CONTROL_PLANE, CREATE, DESTROY, EXHAUSTIVE, GROW, SEED, SERVERS, SHRINK, FaultScenario
 from harness.lab import eventually
-from harness.manual import ManualOperator
 from harness.observe import Run
 
 SHRUNK = ("s01", "s02")
 # Each request with the pool's members before and after it.
 LIFECYCLE = ((CREATE, (), SERVERS), (SHRINK, SERVERS, SHRUNK), (GROW, SHRUNK, SERVERS), (DESTROY, SERVERS, ()))
-# Steps of the manual procedure that are left to the next controller.
-LEFT_TO_CONTROLLER = {("release", "apply"), ("claim", "undo")}
+# Steps of the manual procedure that are left to the next controller, as (action, undo).
+LEFT_TO_CONTROLLER = {("release", False), ("claim", True)}
 
 
 class Recovery(FaultScenario):
@@ -134,29 +134,19 @@ class Recovery(FaultScenario):
         run = self.interrupt(args, point)
         if run.ended():
             return
-        ask = ("--read-only", "run", "by-hand", run.number)
-        operator, ways = (
-            ManualOperator(self.lab, self.lab.pooldeck(*ask)),
-            {way["end"]: way for way in self.lab.json(*ask)["ways"]},
-        )
-        roll_back = roll_back and "take-back" in ways
-        left = lambda action, verb="apply": (action, verb) in LEFT_TO_CONTROLLER
-        with closing(operator):
-            operator.goes(
-                ways["take-back" if roll_back else "finish"], lambda _, step: left(step["action"], step["verb"])
-            )
-        print(
-            f"  by hand: {', '.join(operator.done) or 'nothing'}; was so: {', '.join(operator.found) or 'nothing'}",
-            flush=True,
-        )
+        sections = manual.sections(self.lab, run.number)
+        roll_back = roll_back and "roll-back" in sections
+        steps = sections["roll-back" if roll_back else "finish"]
+        steps = [step for step in steps if (step["action"], step["undo"]) not in LEFT_TO_CONTROLLER]
+        manual.follow(self.lab, manual.script(self.lab, run.number), steps)
         known = len(run.events())
         self.restart_captain()
         self.lab.pooldeck("run", "cancel" if roll_back else "resume", run.number, "--yes", code=None)
         eventually("the run ends", run.ended, 300)
         self.assertEqual(run.outcome(), "cancelled" if roll_back else "succeeded")
         again = {event["step"] for name, event in run.events()[known:] if name == "started" and event["changes"]}
-        again = {step for step in again if not left(run.steps[step]["action"])}
-        self.assert_no_violations(again, f"the captain did again what was done by hand: {run.describe(again)}")
+        again = {step for step in again if (run.steps[step]["action"], False) not in LEFT_TO_CONTROLLER}
+        self.assert_no_violations(again, f"the captain repeated manual steps: {run.describe(again)}")
         self.count("manual")
         self.assert_pool_members(*(sorted({*before} - self.past_point_of_no_return(run)) if roll_back else after))
         if roll_back:
@@ -176,41 +166,23 @@ class Recovery(FaultScenario):
         eventually("no step is running", lambda: not run.running_steps(), 600)
         if run.ended():  # the run finished before the pause
             return self.converge(after)
-        output = {}
-        ask = ("--read-only", "run", "by-hand", run.number)
 
-        def lies() -> bool:
-            output.update(text=self.lab.pooldeck(*ask), ways={way["end"]: way for way in self.lab.json(*ask)["ways"]})
-            open_runs = {*self.lab.claims()} & {CONTROL_PLANE, *(step["subject"] for step in run.steps)}
+        def is_uploaded() -> bool:
+            claimed = {*self.lab.claims()} & {CONTROL_PLANE, *(step["target"] for step in run.steps)}
+            directories = [self.disk(server) / "pooldeck" for server in claimed]
             # A cleaned server keeps only its claim.
-            left = [server for server in open_runs if not (self.disk(server) / "pooldeck/cleaned").exists()]
-            texts = {server: self.disk(server) / "pooldeck/by-hand" for server in left}
-            output["lies"] = {server: file.read_text() if file.exists() else "" for server, file in texts.items()}
-            newest = output["text"].splitlines()[0]
-            return all(text.startswith(newest) for text in output["lies"].values())
+            files = [directory / "manual.sh" for directory in directories if not (directory / "cleaned").exists()]
+            expected = manual.script(self.lab, run.number).strip()
+            return all(file.exists() and file.read_text().strip() == expected for file in files)
 
-        eventually("the newest text lies on each server that the run holds", lies, 60)
-        typed = {
-            line
-            for way in output["ways"].values()
-            for part in way["parts"]
-            for step in part["steps"]
-            for commands in (step["done_when"], *(block["commands"] for block in step["blocks"]))
-            for line in commands.splitlines()
-        }
-        for server, text in output["lies"].items():
-            self.assertLessEqual(typed, {*text.splitlines()}, f"all that is to be typed stands in the text on {server}")
+        eventually("every server of the run has the current procedure", is_uploaded, 60)
+        text, sections = manual.script(self.lab, run.number), manual.sections(self.lab, run.number)
         os.kill(self.captain_pid(), signal.SIGKILL)
         self.kill_all_captains()
         gone = self.past_point_of_no_return(run)
         self.lab.new_store()
-        roll_back = roll_back and "take-back" in output["ways"]
-        with closing(ManualOperator(self.lab, output["text"])) as operator:
-            operator.goes(output["ways"]["take-back" if roll_back else "finish"], lambda *_: False)
-        print(
-            f"  alone, with texts on {', '.join(output['lies']) or 'nobody'}: {', '.join(operator.done) or 'nothing'}",
-            flush=True,
-        )
+        roll_back = roll_back and "roll-back" in sections
+        manual.follow(self.lab, text, sections["roll-back" if roll_back else "finish"])
         current = {*before} - gone if roll_back else {*after}
         self.assert_no_violations(current ^ {*self.lab.claims()}, f"claims of {self.lab.claims()}, not of {current}")
         if current:

@@ -130,7 +130,7 @@ impl InvariantChecker {
         let persisted = script
             .secret
             .iter()
-            .filter(|_| script.name == "keep-by-hand");
+            .filter(|_| script.name == "upload-manual");
         let persisted = persisted.map(ExposeSecret::expose_secret);
         let mut texts = script.env.values().map(String::as_str).chain(persisted);
         let leaks = texts.any(|text| text.contains(CANARY));
@@ -297,7 +297,7 @@ impl InvariantChecker {
                 .and_then(|id| view.snapshot.runs.get(&RunId(id)));
             let number = execution.step.parse().ok();
             let is_housekeeping =
-                ["fence", "keep-by-hand", "keep-copy"].contains(&execution.script);
+                ["fence", "upload-manual", "keep-copy"].contains(&execution.script);
             require(
                 Invariant::Planned,
                 number.is_some() || is_housekeeping,

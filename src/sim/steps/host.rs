@@ -45,7 +45,7 @@ pub async fn store_manual(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(60).await;
     let text = shell.call.secret.as_ref();
     let text = text.map(|text| text.expose_secret().to_owned());
-    let needs_cleanup = !shell.env("POOLDECK_OWES").is_empty();
+    let needs_cleanup = !shell.env("POOLDECK_NEEDS_CLEANUP").is_empty();
     shell.machine(|machine| {
         let disk = &mut machine.disk;
         if disk.claim.is_some() && (needs_cleanup || disk.manual != ManualFile::Refused) {

@@ -56,7 +56,7 @@ impl ScriptKind {
             "witness" => Self::HostHistory,
             "kubeconfig" => Self::Kubeconfig,
             "token" => Self::Token,
-            "keep-by-hand" => Self::UploadManual,
+            "upload-manual" => Self::UploadManual,
             "keep-copy" => Self::UploadState,
             _ => Action::from_script(name).map_or(Self::Unsupported, Self::Step),
         }

@@ -243,9 +243,10 @@ pub fn check_machine_id(machine: &SimHost, call: &ScriptCall) -> Result<(), Scri
     }
     Err(ScriptExit {
         code: exit::MACHINE_ID_MISMATCH,
-        text: format!(
-            "::error:: machine ID mismatch: expected {expected}, found {found}\n::hint:: check the address in the inventory"
-        ),
+        ..ScriptExit::fail(
+            &format!("machine ID mismatch: expected {expected}, found {found}"),
+            "check the address in the inventory",
+        )
     })
 }
 
@@ -264,13 +265,12 @@ pub fn guard(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
         };
     };
     if claim.fleet != call.env("POOLDECK_FLEET") {
-        let text = format!(
-            "::error:: {}\n::hint:: release the server from that fleet, or choose another server",
-            claim.describe()
-        );
         return Err(ScriptExit {
             code: exit::FOREIGN_CLAIM,
-            text,
+            ..ScriptExit::fail(
+                &claim.describe(),
+                "release the server from that fleet, or choose another server",
+            )
         });
     }
     check_epoch(claim.epoch, call)
@@ -283,9 +283,10 @@ fn check_epoch(epoch: u64, call: &ScriptCall) -> Result<(), ScriptExit> {
     let own = call.epoch();
     Err(ScriptExit {
         code: exit::FENCED,
-        text: format!(
-            "::error:: a newer captain (epoch {epoch}) has taken over; this one has epoch {own}\n::hint:: no action needed: the newer captain continues the run"
-        ),
+        ..ScriptExit::fail(
+            &format!("a newer captain (epoch {epoch}) has taken over; this one has epoch {own}"),
+            "no action needed: the newer captain continues the run",
+        )
     })
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the run state machine under arbitrary event orders and failures.
 
-mod by_hand;
 mod driver;
+mod manual;
 mod policy;
 mod retries;
 

@@ -59,7 +59,7 @@ def running_units() -> set[str]:
 
 def is_step(unit: str) -> bool:
     """Excludes the units for fencing and background uploads."""
-    return not any(marker in unit for marker in ("-fence-", "-copy-", "-by-hand-"))
+    return not any(marker in unit for marker in ("-fence-", "-copy-", "-manual-"))
 
 
 def run_of(unit: str) -> int:

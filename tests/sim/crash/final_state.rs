@@ -92,7 +92,7 @@ fn machines(world: &SimState, ends_early: bool, text: &mut String) {
         let kubernetes = kubernetes.map(|it| (&it.pool, it.role, it.finished));
         // The manual procedure is removed asynchronously after the run ends.
         let mut traces = machine.traces();
-        traces.retain(|it| !it.contains("by-hand"));
+        traces.retain(|it| !it.contains("manual"));
         writeln!(text, "server {name} {claim:?} {traces:?}").unwrap();
         writeln!(text, "  {prepared:?} {network:?} {kubernetes:?}").unwrap();
         let (kubelet, made) = (disk.kubelet, &disk.markers);

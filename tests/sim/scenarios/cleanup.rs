@@ -203,7 +203,7 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
         "{outcome:?}"
     );
     let done = site.rack.applied(&server);
-    let steps = done.iter().filter(|line| !line.contains("by-hand"));
+    let steps = done.iter().filter(|line| !line.contains("manual"));
     assert_eq!(steps.count(), 0, "{done:?}");
     tokio::time::sleep(Duration::from_mins(10)).await;
     assert_eq!(
@@ -318,7 +318,7 @@ async fn cleanup_waits_while_server_is_disabled() {
     assert!(reason.starts_with("it was withdrawn"), "{reason}");
     tokio::time::sleep(Duration::from_hours(1)).await;
     let done = site.rack.applied(&server);
-    assert!(done.iter().all(|line| line.contains("by-hand")), "{done:?}");
+    assert!(done.iter().all(|line| line.contains("manual")), "{done:?}");
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
         matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled"))

@@ -94,7 +94,7 @@ fn applied(site: &TestSite) -> Vec<String> {
     servers
         .flat_map(|server| site.rack.applied(&server))
         // The current controller removes the manual procedure asynchronously after the run.
-        .filter(|line| !line.contains(" by-hand "))
+        .filter(|line| !line.contains(" manual "))
         .collect()
 }
 

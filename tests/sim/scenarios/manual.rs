@@ -5,7 +5,7 @@ use std::time::Duration;
 use pooldeck::{
     model::{Role, RunId, ScriptVerb, ServerName},
     plan::Action,
-    run::{Outcome, StepState},
+    run::{Outcome, StepState, manual},
     sim::{ScriptFault, host::SimDisk},
     store::record::CommandKind,
 };
@@ -28,7 +28,7 @@ fn stored_procedures(site: &TestSite) -> Vec<(ServerName, String)> {
 
 /// Asserts that exactly the run's servers have its procedure and that it contains no join token.
 fn assert_procedures(site: &TestSite, run: RunId) {
-    let held = site.run(run).held_servers();
+    let held = manual::claimed_servers(&site.run(run));
     let texts = stored_procedures(site);
     let on: Vec<&ServerName> = texts.iter().map(|(server, _)| server).collect();
     assert_eq!(
@@ -38,12 +38,8 @@ fn assert_procedures(site: &TestSite, run: RunId) {
         describe_run(&site.run(run))
     );
     for (server, text) in &texts {
-        assert!(text.starts_with("exit 1 #"), "{text}");
-        assert!(text.contains(&format!("# run {run}: ")), "{text}");
-        if let Some((_, own)) = text.split_once("where this lies") {
-            let first = own.split("\n# part ").nth(1).unwrap_or_default();
-            assert!(first.contains(&format!(": {server}")), "{first}");
-        }
+        let header = format!("# pooldeck manual procedure (run {run}, ");
+        assert!(text.starts_with(&header), "{server}: {text}");
         let words =
             text.split(|c: char| !(c.is_ascii_lowercase() || c.is_ascii_digit() || c == '.'));
         let is_token = |word: &&str| {
@@ -117,7 +113,7 @@ async fn paused_run_has_current_procedure_that_survives_crash() {
     site.submit(CommandKind::Pause(run)).await;
     wait_for_upload().await;
     assert_procedures(&site, run);
-    let stamp = site.run(run).by_hand_stamp();
+    let stamp = manual::version(&site.run(run));
     let before = stored_procedures(&site);
     assert!(!before.is_empty());
     for (server, text) in &before {
@@ -163,7 +159,7 @@ async fn server_pending_cleanup_keeps_cleanup_procedure() {
         panic!("{all:?}");
     };
     assert_eq!(*server, leaving);
-    assert!(text.contains("# what is owed"), "{text}");
+    assert!(text.contains("# To clean up servers:"), "{text}");
     captain.abort();
 }
 

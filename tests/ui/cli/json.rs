@@ -113,7 +113,7 @@ fn output_matches_schema() {
     check("run by-hand 1", "run by-hand");
     check("run show 1 --wait", "accepted");
     let done = fleet.json("run by-hand 1 --read-only");
-    assert_eq!(done["ways"], serde_json::json!([]), "{done}");
+    assert_eq!(done["sections"], serde_json::json!([]), "{done}");
     fleet.await_healthy("web");
     check("inventory offer", "inventory offer");
     check("server list", "server list");
