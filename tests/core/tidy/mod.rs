@@ -116,14 +116,14 @@ fn every_script_is_embedded_and_every_action_has_one() {
 #[test]
 fn mutant_patches_still_apply() {
     let patch = "diff --git a/src/a.rs b/src/a.rs\n--- a/src/a.rs\n+++ b/src/a.rs\n@@ -1,3 +1,3 @@ fn f()\n one\n-two\n+2\n three\n";
-    let patches = sample("tests/sim/planted/a.patch", patch);
+    let patches = sample("tests/sim/mutants/a.patch", patch);
     assert!(stale_patches(&patches, &sample("src/a.rs", "zero\none\ntwo\nthree")).is_empty());
     assert_eq!(
         stale_patches(&patches, &sample("src/a.rs", "one\n2\nthree")),
-        ["tests/sim/planted/a.patch: no longer applies to src/a.rs"]
+        ["tests/sim/mutants/a.patch: no longer applies to src/a.rs"]
     );
 
-    let patches = read("tests/sim/planted", &["patch"]);
+    let patches = read("tests/sim/mutants", &["patch"]);
     assert!(!patches.is_empty());
     assert_none(&stale_patches(&patches, &read("src", &["rs"])));
 }

@@ -28,8 +28,8 @@ use self::{
 const THREADS: usize = 2;
 /// Small enough to keep `cargo test` fast.
 const DEFAULT_SEEDS: u64 = 60;
-/// Stop after this many failing seeds; more rarely add information.
-const MAX_FAILURES: usize = 5;
+/// Stop after this many failing seeds, unless `POOLDECK_MAX_FAILURES` is set.
+const MAX_FAILURES: u64 = 5;
 
 /// Seeds that found a bug in the past.
 fn regression_seeds() -> Vec<u64> {
@@ -91,12 +91,13 @@ fn invariants_hold_under_random_faults() {
     let seeds = Mutex::new(regressions.into_iter().chain(first..first + count));
     let totals = Mutex::new(SimulationStats::default());
     let violations = Mutex::new(Vec::new());
+    let max_failures = env_number("POOLDECK_MAX_FAILURES").unwrap_or(MAX_FAILURES);
     thread::scope(|scope| {
         for _ in 0..THREADS.min(usize::try_from(count).unwrap()) {
             scope.spawn(|| {
                 loop {
                     let next = seeds.lock().unwrap().next();
-                    let enough = violations.lock().unwrap().len() >= MAX_FAILURES;
+                    let enough = violations.lock().unwrap().len() as u64 >= max_failures;
                     let Some(seed) = next.filter(|_| !enough) else {
                         return;
                     };
