@@ -26,10 +26,10 @@ use crate::model::script_output::RecordTag;
 use crate::model::script_output::diagnose;
 use crate::{
     model::{ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit},
-    plan::{Phase, RunsOn, Step, script, script::RunEnv},
+    plan::{RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
-    steps::NodeEffect,
+    steps::{AppliesTo, NodeEffect},
 };
 
 /// Delay before retrying after a temporary failure (exit code 75).
@@ -435,7 +435,8 @@ impl<T: Transport> StepTask<T> {
     /// been replaced, waiting cannot help and would block the run. A mismatch on the control plane
     /// says nothing about the target.
     fn mismatch_is_final(&self) -> bool {
-        let is_leaving = self.is_reverting() || Phase::Leave <= self.step.action.phase();
+        let is_leaving =
+            self.is_reverting() || self.step.action.spec().applies_to == AppliesTo::Leaving;
         is_leaving && self.step.action.runs_on() == RunsOn::Target
     }
 

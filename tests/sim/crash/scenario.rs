@@ -298,7 +298,7 @@ async fn start_with_retry(site: &TestSite, request: &Request) -> RunId {
         match site.try_start(request).await {
             Ok(run) => return run,
             Err(reason) => {
-                let retryable = ["changed since the preview", "locked by another process"];
+                let retryable = ["changed since the preview", "lost the SSH connection"];
                 assert!(retryable.iter().any(|it| reason.contains(it)), "{reason}");
                 sleep(Duration::from_secs(3)).await;
             }

@@ -246,9 +246,9 @@ async fn blocked_drain_proposes_another_server() {
     let other = other
         .members
         .keys()
-        .find(|name| message.starts_with(&format!("{name} would do instead of {server}")));
+        .find(|name| message.starts_with(&format!("{name} can be removed instead of {server}")));
     let command = format!(
-        "hint: `pooldeck pool resize web --remove {} --if-blocked another`",
+        "hint: run `pooldeck pool resize web --remove {} --if-blocked suggest`",
         other.unwrap_or_else(|| panic!("{message}"))
     );
     assert!(message.ends_with(&command), "{message}");
@@ -263,7 +263,7 @@ async fn no_alternative_is_proposed_when_all_are_blocked() {
     let (run, server) = start_blocked_drain(&site, IfBlocked::Suggest).await;
     site.wait_for_outcome(run).await;
     let message = site.run(run).proposed.unwrap().to_string();
-    let reason = format!("no other server would do instead of {server}: db/hold-");
+    let reason = format!("no other server can be removed instead of {server}\ncause: db/hold-");
     assert!(message.starts_with(&reason), "{message}");
     captain.abort();
 }
@@ -425,7 +425,7 @@ async fn another_answer_proposes_alternative_server() {
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
     let proposed = site.run(run).proposed.unwrap().to_string();
     assert!(
-        proposed.contains(&format!("would do instead of {server}")),
+        proposed.contains(&format!("can be removed instead of {server}")),
         "{proposed}"
     );
     site.assert_consistent();

@@ -101,7 +101,7 @@ async fn undo_has_its_own_timeout() {
     let outcome = site.wait_for_outcome(run).await;
     let details = describe_run(&site.run(run));
     assert!(
-        matches!(&outcome, Outcome::Failed(reason) if reason.to_string().starts_with(&format!("init of {server}: timed out"))),
+        matches!(&outcome, Outcome::Failed(reason) if reason.to_string().starts_with(&format!("init failed on {server}: timed out"))),
         "{outcome:?}: {details}"
     );
     site.assert_consistent();
