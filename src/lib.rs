@@ -6,6 +6,7 @@
 
 pub mod captain;
 pub mod cli;
+pub mod client;
 pub mod inventory;
 pub mod k8s;
 pub mod model;

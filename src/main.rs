@@ -2,42 +2,35 @@
 
 mod start;
 
-use std::{io, io::Write, process::ExitCode};
+use std::{
+    env,
+    io::{self, IsTerminal},
+    process::ExitCode,
+};
 
-use clap::Parser;
 use pooldeck::{
-    cli,
-    cli::{Cli, CliContext, CliExit},
+    cli::{self, Cli, CliCommand, CliContext},
+    wall::feed::FeedMessage,
 };
 
 fn main() -> ExitCode {
-    let Cli {
-        command: verb,
-        common,
-        display: drawn,
-    } = Cli::parse();
-    let (mut out, mut notes) = (io::stdout().lock(), io::stderr());
-    let mut input = io::stdin().lock();
-    let mut ctx = CliContext {
-        common,
-        stdout: &mut out,
-        stderr: &mut notes,
-        stdin: &mut input,
-        interactive: cli::is_terminal(),
+    let args = Cli::try_parse_from(env::args_os()).unwrap_or_else(|error| error.exit());
+    let ctx = &mut CliContext {
+        global: args.global,
+        flags: args.flags,
+        interactive: io::stdin().is_terminal() && io::stderr().is_terminal(),
+        stdout: &mut io::stdout().lock(),
+        stderr: &mut io::stderr(),
+        stdin: &mut io::stdin().lock(),
     };
-    let result = match &verb {
-        None => start::dashboard(&mut ctx, &drawn),
-        Some(verb) => {
-            cli::dispatch(&mut ctx, verb).unwrap_or_else(|| start::process(&mut ctx, verb, &drawn))
-        }
+    let result = match &args.command {
+        None => start::dashboard(ctx, &args.display),
+        Some(CliCommand::Fleet(command)) => cli::dispatch(ctx, command),
+        Some(CliCommand::Recover(args)) => start::recover(ctx, args),
+        Some(CliCommand::Wall(args)) => start::wall(ctx, args),
+        Some(CliCommand::Demo(args)) => start::demo(ctx, args),
+        Some(CliCommand::Captain(args)) => start::captain(ctx, args),
+        Some(CliCommand::Schema) => ctx.print_json(&cli::schema::<FeedMessage>()),
     };
-    let exit = result.unwrap_or_else(|error| {
-        let exit = error.exit();
-        if exit != CliExit::Success {
-            let text = cli::sanitize(&ctx.common.qualify_commands(&error.to_string()));
-            drop(writeln!(io::stderr(), "error: {text}"));
-        }
-        exit
-    });
-    ExitCode::from(exit.code())
+    ExitCode::from(result.unwrap_or_else(|error| ctx.report(error)).code())
 }

@@ -1,347 +1,269 @@
-//! Command-line arguments. Doc comments in this file are the `--help` text.
+//! Commands and their arguments. Doc comments on variants and fields are the `--help` text.
 
-use std::{ffi::OsString, path, path::PathBuf};
+use std::{ffi::OsString, num::ParseIntError, path::PathBuf};
 
-use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use clap::{
+    ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum, value_parser,
+};
 use ipnet::Ipv4Net;
+use jiff::Timestamp;
 
+use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
 use crate::{
-    model::{Bytes, PoolName, RunId, ServerName, SizeChange},
-    plan::{
-        IfBlocked,
-        command::{PROGRAM, quoted, replace_program},
-    },
+    model::{Bytes, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry},
+    plan::IfBlocked,
+    status::time_zone,
     store::metadata::ProblemId,
-    tui::Theme,
 };
 
-/// Runs a fleet of servers as resource pools: one Kubernetes cluster per pool, previewed, confirmed, proved.
-///
-/// Without a verb: the deck, and a captain that observes where there is none.
-#[derive(Debug, Parser)]
-#[command(name = "pooldeck", version, after_help = format!("{ASKS}\n{EXIT_CODES}"), max_term_width = 100, disable_help_subcommand = true)]
+const ABOUT: &str = "Manage on-premises servers as pools, each a kubeadm Kubernetes cluster
+
+Without a command, opens the dashboard.";
+
+const EXIT_CODES: &str = "Exit codes:
+  0    Success
+  1    Failed or rejected
+  2    Invalid arguments or inventory
+  3    The run needs operator action
+  130  Cancelled";
+
+/// A parsed command line.
+#[derive(Debug)]
 pub struct Cli {
-    /// What to do.
-    #[command(subcommand)]
+    /// `None` opens the dashboard.
     pub command: Option<CliCommand>,
-    /// Flags of every verb.
+    pub global: GlobalFlags,
+    pub display: DisplayFlags,
+    pub flags: CommandFlags,
+}
+
+impl Cli {
+    /// Returns the definition of all commands.
+    pub fn command() -> clap::Command {
+        RootArgs::command()
+    }
+
+    /// Parses `args`, the first of which is the program name.
+    pub fn try_parse_from(
+        args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<Self, clap::Error> {
+        let matches = Self::command().try_get_matches_from(args)?;
+        let RootArgs {
+            command,
+            display,
+            global,
+        } = RootArgs::from_arg_matches(&matches)?;
+        if command.is_some() && display != DisplayFlags::default() {
+            return Err(Self::command().error(
+                clap::error::ErrorKind::ArgumentConflict,
+                "dashboard options cannot precede a command",
+            ));
+        }
+        Ok(Self {
+            command,
+            global,
+            display,
+            flags: CommandFlags::from_matches(&matches),
+        })
+    }
+}
+
+#[derive(Debug, Parser)]
+#[command(name = "pooldeck", version, about = ABOUT, long_about = None, after_help = EXIT_CODES)]
+#[command(max_term_width = 100, disable_help_subcommand = true)]
+struct RootArgs {
+    #[command(subcommand)]
+    command: Option<CliCommand>,
     #[command(flatten)]
-    pub common: CommonArgs,
-    /// Flags of what is drawn.
+    display: DisplayFlags,
     #[command(flatten)]
-    pub display: DisplayArgs,
+    global: GlobalFlags,
 }
 
-/// Flags of what is drawn on a terminal: the deck, also of the demo.
-#[derive(Debug, Clone, Args)]
-pub struct DisplayArgs {
-    /// Colours of the deck: palette, light, dark, colour-blind, mono, or a theme file [else `POOLDECK_THEME`, `NO_COLOR`, ~/.config/pooldeck/theme.yaml].
-    #[arg(long, global = true, value_name = "NAME|FILE", value_parser = theme)]
-    pub theme: Option<String>,
-    /// Draw the deck with ASCII only, as happens by itself where the locale is not UTF-8.
-    #[arg(long, global = true)]
-    pub ascii: bool,
-    /// For a slow line: one picture a second, no clock, no bars; happens by itself while writing is slow.
-    #[arg(long, global = true)]
-    pub slow_link: bool,
+fn example(args: &str) -> String {
+    format!("Example:\n  pooldeck {args}")
 }
 
-fn theme(name: &str) -> Result<String, String> {
-    Theme::of_name(name)
-        .map(|_| name.to_owned())
-        .map_err(|error| error.to_string())
-}
-
-/// Who is asked before what; `tests/cli/table.rs` holds each verb to it.
-pub(super) const ASKS: &str = "asks first, `--yes` answers: whatever lets something be done on a server, trusts one or forgets one. What only writes a word down\n  (ack, unack, set, maintain and return of a server in no pool), looks, or holds something back (stop, pause) asks nobody;\n  but `set --unprotected` wants the name of a pool on which a key press would be enough from then on.\n  A name that is to be typed is given with `--confirm`, and by nothing else.";
-
-pub(super) const EXIT_CODES: &str = "exit: 0 done · 1 refused or failed · 2 usage or inventory · 3 stuck, or waits for a person · 130 cancelled";
-
-/// Flags of every verb.
-#[derive(Debug, Clone, Args)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is a flag of its own on the command line"
-)]
-pub struct CommonArgs {
-    /// Inventory, a folder or a file [else `POOLDECK_INVENTORY`, ./inventory, ~/.config/pooldeck/inventory].
-    #[arg(long, global = true, value_name = "DIR")]
-    pub inventory: Option<PathBuf>,
-    /// Where the fleet's state is kept, such as sqlite:FILE.
-    #[arg(long, global = true, value_name = "URL")]
-    pub store: Option<String>,
-    /// How to print.
-    #[arg(short = 'o', long, global = true, value_enum, value_name = "table|json", hide_possible_values = true, default_value_t = OutputFormat::Table)]
-    pub output: OutputFormat,
-    /// Print the preview and change nothing.
-    #[arg(long, global = true)]
-    pub plan_only: bool,
-    /// Do it only if the plan still is the one with this id (4 characters or more).
-    #[arg(long, global = true, value_name = "ID")]
-    pub plan: Option<String>,
-    /// Confirm what needs no more than a key press.
-    #[arg(long, global = true)]
-    pub yes: bool,
-    /// Confirm what wants a name typed.
-    #[arg(long, global = true, value_name = "NAME")]
-    pub confirm: Option<String>,
-    /// Refuse everything that changes something, and start no captain.
-    #[arg(long, global = true)]
-    pub read_only: bool,
-    /// Follow the run to its end, or until it waits for a person (the default on a terminal).
-    #[arg(long, global = true, overrides_with = "no_wait")]
-    pub wait: bool,
-    /// Return as soon as the run was accepted.
-    #[arg(long, global = true, overrides_with = "wait")]
-    pub no_wait: bool,
-}
-
-impl CommonArgs {
-    /// The flags that say which fleet is meant, as they were given: without them another shell means another one.
-    pub fn fleet_flags(&self) -> Vec<OsString> {
-        let store = self.store.as_ref().map(OsString::from);
-        let inventory = self.inventory.as_ref();
-        let inventory = inventory.map(|it| path::absolute(it).unwrap_or_else(|_| it.clone()));
-        let given = [
-            ("--store", store),
-            ("--inventory", inventory.map(Into::into)),
-        ];
-        given
-            .into_iter()
-            .filter_map(|(flag, value)| Some([flag.into(), value?]))
-            .flatten()
-            .collect()
-    }
-
-    /// How this program is called with these flags, as a shell reads it.
-    pub fn program(&self) -> String {
-        let word = |it: OsString| {
-            let word = it.to_string_lossy().into_owned();
-            let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
-            if word.chars().all(plain) {
-                word
-            } else {
-                quoted(&word)
-            }
-        };
-        let flags = self.fleet_flags().into_iter().map(word);
-        let words = [PROGRAM.to_owned()].into_iter().chain(flags);
-        words.collect::<Vec<_>>().join(" ")
-    }
-
-    /// The text with its command lines called with these flags: who copies a hint is not to act on another fleet.
-    pub fn qualify_commands(&self, text: &str) -> String {
-        replace_program(&self.program(), text)
-    }
-}
-
-/// How to print.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum OutputFormat {
-    /// Columns for people.
-    Table,
-    /// One document with units in its names.
-    Json,
-}
-
-/// What can be done.
+/// Top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
-    /// Servers: what they are, how they are.
-    #[command(subcommand)]
-    Server(ServerCommand),
-    /// Pools: make, resize, end.
+    #[command(flatten)]
+    Fleet(FleetCommand),
+    /// Rebuild a lost store from the servers, without changing them
+    #[command(args = [flags::plan_only(), flags::yes(), flags::output()])]
+    #[command(after_help = example("recover --from-servers --plan-only"))]
+    Recover(RecoverArgs),
+    /// Show a read-only status display for a wall-mounted screen
+    #[command(after_help = example("wall --via ssh:jump1 --dim"))]
+    Wall(WallArgs),
+    /// Try pooldeck on a simulated fleet
+    #[command(after_help = example("demo --servers 100"))]
+    Demo(DemoArgs),
+    /// Run the controller that probes servers and executes runs
+    ///
+    /// Other commands start a temporary captain when needed. In production, run it as a systemd
+    /// service.
+    #[command(after_help = example("captain --inventory /etc/pooldeck/inventory"))]
+    Captain(CaptainArgs),
+    /// Print the JSON Schema of `-o json` output
+    #[command(after_help = example("schema"))]
+    Schema,
+}
+
+/// Commands that inspect or change a fleet.
+#[derive(Debug, Subcommand)]
+pub enum FleetCommand {
+    /// Create, inspect and change pools
     #[command(subcommand)]
     Pool(PoolCommand),
-    /// Runs: what is being done and was done.
+    /// Inspect and maintain servers
+    #[command(subcommand)]
+    Server(ServerCommand),
+    /// Inspect and control runs (operations in progress or finished)
     #[command(subcommand)]
     Run(RunCommand),
-    /// Start nothing new; survives restarts.
+    /// Validate and export the Ansible inventory
+    #[command(subcommand)]
+    Inventory(InventoryCommand),
+    /// List and acknowledge current problems
+    #[command(subcommand)]
+    Problem(ProblemCommand),
+    /// Check the store, captain and servers for inconsistencies
+    ///
+    /// Changes nothing. Exits with 1 if a check fails.
+    #[command(arg = flags::output(), after_help = example("doctor"))]
+    Doctor,
+    /// Emergency stop: block new runs until cleared, even across restarts
+    #[command(arg = flags::output(), after_help = example("stop --all"))]
     Stop {
-        /// Pause the open runs as well.
+        /// Also pause the runs in progress
         #[arg(long)]
         all: bool,
-        /// Lift it again.
+        /// Clear the emergency stop
         #[arg(long, conflicts_with = "all")]
         clear: bool,
     },
-    /// What is wrong now.
-    #[command(subcommand)]
-    Problem(ProblemCommand),
-    /// One look over everything that could be silently wrong, each with what to do; exit 1 when something is.
-    Doctor,
-    /// The operator's list of servers.
-    #[command(subcommand)]
-    Inventory(InventoryCommand),
-    /// Make the store of a lost machine again; shows first what it would be, and writes to no server.
-    Recover(RecoverArgs),
-    /// The room on a screen that hangs there: large, read only, without keys.
-    Wall(WallArgs),
-    /// A simulated fleet, to try everything without hardware.
-    Demo {
-        /// How many servers.
-        #[arg(long, value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-        servers: u32,
-        /// The same seed makes the same fleet.
-        #[arg(long, value_name = "S", default_value_t = 7)]
-        seed: u64,
-        /// No deck: keep the fleet alive for other processes on the same --store.
-        #[arg(long)]
-        headless: bool,
-    },
-    /// The process that acts (a systemd unit in ordinary use).
-    Captain {
-        /// End when nobody looks and nothing runs.
-        #[arg(long)]
-        until_idle: bool,
-        /// So many seconds a server may be out of reach before a step on it has failed.
-        #[arg(
-            long,
-            value_name = "SECONDS",
-            env = "POOLDECK_AWAY",
-            default_value_t = 900
-        )]
-        away: u64,
-        /// Leave the terminal's session: for a captain that another verb starts.
-        #[arg(long, hide = true)]
-        detached: bool,
-        /// Where and for whom the wall's view is written.
-        #[command(flatten)]
-        publish: PublishArgs,
-    },
 }
 
-/// Verbs of pools.
 #[derive(Debug, Subcommand)]
 pub enum PoolCommand {
-    /// All pools.
+    /// List pools with their health and resource usage
+    #[command(arg = flags::output(), after_help = example("pool list -o json"))]
     List,
-    /// One pool, its servers and settings.
+    /// Show a pool's settings, servers, certificates and warnings
+    #[command(arg = flags::output(), after_help = example("pool show web"))]
     Show {
-        /// Which.
+        /// Pool name
         name: PoolName,
     },
-    /// Print its administrator's kubeconfig, a secret.
-    Kubeconfig {
-        /// Which.
-        name: PoolName,
-    },
-    /// Write what brings it back into a new file, a secret.
-    Backup {
-        /// Which.
-        name: PoolName,
-        /// The file, or the folder for it.
-        #[arg(long, value_name = "FILE|FOLDER")]
-        to: PathBuf,
-    },
-    /// Change what people see and how it is confirmed.
-    Set {
-        /// Which.
-        name: PoolName,
-        /// A word beside its name, such as PROD; empty removes it.
-        #[arg(long, value_name = "TAG")]
-        env: Option<String>,
-        /// Taking servers away wants its name typed (the default).
-        #[arg(long)]
-        protected: bool,
-        /// A key press is enough.
-        #[arg(long, conflicts_with = "protected")]
-        unprotected: bool,
-    },
-    /// A new pool.
+    /// Create a pool from spare servers
+    #[command(args = flags::operation())]
+    #[command(after_help = example("pool create web --cores 48 --memory 192GiB"))]
     Create(CreateArgs),
-    /// Another size, or other servers.
+    /// Resize a pool by cores, memory or specific servers
+    #[command(args = flags::operation())]
+    #[command(after_help = example("pool resize web --cores +16 --plan-only"))]
     Resize(ResizeArgs),
-    /// End a pool; its servers become clean and spare.
+    /// Delete a pool's cluster and return its servers to the spares
+    #[command(args = flags::operation(), after_help = example("pool destroy web --confirm web"))]
     Destroy {
-        /// Which.
+        /// Pool name
         name: PoolName,
-        /// Do not evict pods first; the only way when its API is gone.
+        /// Do not evict pods first (required if the API server is unreachable)
         #[arg(long)]
         without_drain: bool,
     },
+    /// Change a pool's environment tag or protection
+    #[command(args = [flags::confirm(), flags::output()])]
+    #[command(after_help = example("pool set web --env PROD"))]
+    Set(SetArgs),
+    /// Print the admin kubeconfig, which grants full access to the cluster
+    #[command(after_help = example("pool kubeconfig web"))]
+    Kubeconfig {
+        /// Pool name
+        name: PoolName,
+    },
+    /// Back up etcd and the cluster certificates
+    #[command(arg = flags::output(), after_help = example("pool backup web --to /srv/backups/"))]
+    Backup {
+        /// Pool name
+        name: PoolName,
+        /// New file to write, or an existing directory
+        #[arg(long, value_name = "PATH")]
+        to: PathBuf,
+    },
 }
 
-/// What `pool create` takes.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// Its name.
+    /// Pool name
     pub name: PoolName,
-    /// Workers' CPUs in all.
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    /// Minimum total CPU cores of the workers
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub cores: u32,
-    /// Workers' memory in all, such as 192GiB.
+    /// Minimum total memory of the workers, such as 192GiB
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<Bytes>,
-    /// How many control planes: 1, 3 or 5.
+    /// Number of control planes: 1, 3 or 5
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub control_planes: u8,
-    /// Kubernetes' version, such as v1.33.13.
-    #[arg(long, value_name = "vX.Y.Z")]
+    /// Kubernetes version, such as v1.33.13
+    #[arg(long)]
     pub version: Option<String>,
-    /// Workers picked by hand; chosen when none is.
-    #[arg(long, value_name = "S", num_args = 1..)]
+    /// Use these servers as workers instead of selecting them automatically
+    #[arg(long, num_args = 1..)]
     pub server: Vec<ServerName>,
-    /// Range of pods' addresses.
-    #[arg(long, value_name = "C")]
+    /// IPv4 range for pods
+    #[arg(long, value_name = "CIDR")]
     pub pod_cidr: Option<Ipv4Net>,
-    /// Range of services' addresses.
-    #[arg(long, value_name = "C")]
+    /// IPv4 range for Services
+    #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<Ipv4Net>,
-    /// Take a set that is up to 5 % short.
+    /// Accept up to 5% less than the requested size
     #[arg(long)]
     pub accept_less: bool,
 }
 
-/// What `pool resize` takes.
 #[derive(Debug, Args)]
 pub struct ResizeArgs {
-    /// Which.
+    /// Pool name
     pub name: PoolName,
-    /// Workers' CPUs in all, or a step with a sign.
-    #[arg(long, value_name = "N|+N|-N", allow_hyphen_values = true)]
+    /// Total CPU cores of the workers, or a change such as +16 or -8
+    #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub cores: Option<SizeChange<u32>>,
-    /// Workers' memory in all, or a step with a sign.
-    #[arg(long, value_name = "SIZE|+SIZE|-SIZE", allow_hyphen_values = true)]
+    /// Total memory of the workers, or a change such as +64GiB
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub memory: Option<SizeChange<Bytes>>,
-    /// Servers to add.
-    #[arg(long, value_name = "S", num_args = 1..)]
+    /// Servers to add
+    #[arg(long, value_name = "SERVER", num_args = 1..)]
     pub add: Vec<ServerName>,
-    /// Servers to remove.
-    #[arg(long, value_name = "S", num_args = 1..)]
+    /// Servers to remove
+    #[arg(long, value_name = "SERVER", num_args = 1..)]
     pub remove: Vec<ServerName>,
-    /// A bare number may be smaller than now.
+    /// Allow a total below the current size
     #[arg(long)]
     pub shrink: bool,
-    /// Take a set that is up to 5 % short.
+    /// Accept up to 5% less than the requested size
     #[arg(long)]
     pub accept_less: bool,
-    /// What happens when a drain is blocked until its deadline: wait for a person, put the server back, or put it back and name
-    /// another.
-    #[arg(
-        long,
-        value_enum,
-        value_name = "wait|back|another",
-        default_value = "revert",
-        hide_possible_values = true
-    )]
+    /// What to do when a blocked drain times out
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "revert")]
     pub if_blocked: IfBlockedArg,
 }
 
-/// The answer to a blocked drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum IfBlockedArg {
-    /// Wait for a person.
+    /// Wait for `pooldeck run resolve`
     Wait,
-    /// Put the server back.
+    /// Uncordon the server and keep it in the pool
     Revert,
-    /// Put it back and end by naming another, with the command.
+    /// Revert, then suggest another server to remove
     Suggest,
 }
 
 impl From<IfBlockedArg> for IfBlocked {
-    fn from(blocked: IfBlockedArg) -> Self {
-        match blocked {
+    fn from(arg: IfBlockedArg) -> Self {
+        match arg {
             IfBlockedArg::Wait => Self::Wait,
             IfBlockedArg::Revert => Self::Revert,
             IfBlockedArg::Suggest => Self::Suggest,
@@ -349,226 +271,281 @@ impl From<IfBlockedArg> for IfBlocked {
     }
 }
 
-/// Verbs of servers.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub struct SetArgs {
+    /// Pool name
+    pub name: PoolName,
+    /// Tag shown next to the pool name, such as PROD; an empty value removes it
+    #[arg(long, group = "change", value_name = "TAG", value_parser = env_tag)]
+    pub env: Option<String>,
+    /// Require the pool name to confirm every server removal (the default for new pools)
+    #[arg(long, group = "change")]
+    pub protected: bool,
+    /// Allow a yes/no confirmation for removing less than a quarter of the pool
+    #[arg(long, group = "change", conflicts_with = "protected")]
+    pub unprotected: bool,
+}
+
+fn env_tag(tag: &str) -> Result<String, &'static str> {
+    let is_allowed = |c: char| c.is_alphanumeric() || "-_.".contains(c);
+    if tag.chars().count() <= 16 && tag.chars().all(is_allowed) {
+        Ok(tag.to_owned())
+    } else {
+        Err("use at most 16 letters, digits, `-`, `_` and `.`")
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub enum ServerCommand {
-    /// All servers.
+    /// List servers with their pool, state and capacity
+    #[command(arg = flags::output(), after_help = example("server list"))]
     List,
-    /// One server, all that is known.
+    /// Show a server's hardware, node status and eligibility checks
+    #[command(arg = flags::output(), after_help = example("server show s01"))]
     Show {
-        /// Which.
+        /// Server name
         name: ServerName,
     },
-    /// Look at them now, all when none is named.
+    /// Probe servers over SSH now; exits with 1 if a probe fails
+    #[command(arg = flags::output(), after_help = example("server check s01 s02"))]
     Check {
-        /// Which.
+        /// Server names [default: all]
         #[arg(value_name = "NAME")]
         names: Vec<ServerName>,
     },
-    /// Remove what pooldeck left on it.
+    /// Remove what a former pool left on a server
+    #[command(args = flags::operation(), after_help = example("server clean s01"))]
     Clean {
-        /// Which.
+        /// Server name
         name: ServerName,
     },
-    /// Leave it alone while people work on it; the pods of a pool's worker go first.
+    /// Put a server into maintenance, draining it first if it is in a pool
+    #[command(args = flags::operation())]
+    #[command(after_help = example("server maintain s01 --until 2h --reason firmware"))]
     Maintain {
-        /// Which.
+        /// Server name
         name: ServerName,
-        /// Until when: 2h, 18:30, "2026-11-23 08:00".
-        #[arg(long, value_name = "TIME")]
-        until: String,
-        /// Why, in a few words.
-        #[arg(long, value_name = "WHY", allow_hyphen_values = true)]
-        reason: String,
+        #[command(flatten)]
+        note: NoteArgs,
     },
-    /// Nobody works on it any more: it may be taken, or its pool may use it again.
+    /// End a server's maintenance, uncordoning it if it is in a pool
+    #[command(args = flags::operation(), after_help = example("server return s01"))]
     Return {
-        /// Which.
+        /// Server name
         name: ServerName,
     },
-    /// Accept host keys, after showing them.
+    /// Show SSH host keys and add them to your known_hosts file
+    #[command(args = [flags::yes(), flags::output()], after_help = example("server trust s01 s02"))]
     Trust {
-        /// Which.
+        /// Server names
         #[arg(value_name = "NAME", required = true)]
         names: Vec<ServerName>,
     },
-    /// Another machine has this name now: forget the old one.
+    /// Discard the recorded machine ID of a replaced or reinstalled server
+    #[command(args = [flags::yes(), flags::output()], after_help = example("server forget s01"))]
     Forget {
-        /// Which.
+        /// Server name
         name: ServerName,
     },
 }
 
-/// Verbs of runs.
+#[derive(Debug, Args)]
+pub struct NoteArgs {
+    /// End time, such as 2h, 18:30 or "2026-11-23 08:00" (local time)
+    #[arg(long, value_name = "TIME")]
+    until: String,
+    /// Short explanation for other operators
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    reason: String,
+}
+
+impl NoteArgs {
+    /// Validates the arguments and returns the end time and the reason.
+    pub(super) fn resolve(&self, now: Timestamp) -> Result<(Timestamp, String), Diagnostic> {
+        let until = parse_expiry(&self.until, now, &time_zone::local())?;
+        Ok((until, Note::new("", now, until, &self.reason)?.reason))
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub enum RunCommand {
-    /// All runs, the newest first.
+    /// List runs, newest first
+    #[command(arg = flags::output(), after_help = example("run list"))]
     List,
-    /// Who did what, and how it ended, the newest first.
+    /// Show the audit log of operator actions and run results
+    #[command(arg = flags::output(), after_help = example("run history"))]
     History,
-    /// One run, step by step.
+    /// Show the state of a run and its steps
+    #[command(args = [flags::wait(), flags::output()], after_help = example("run show 3 --wait"))]
     Show {
-        /// Which.
+        /// Run ID
         #[arg(value_parser = run_id)]
         id: RunId,
     },
-    /// What its steps printed.
+    /// Print a run's events and step output
+    #[command(arg = flags::output(), after_help = example("run logs 3"))]
     Logs {
-        /// Which.
+        /// Run ID
         #[arg(value_parser = run_id)]
         id: RunId,
     },
-    /// How to finish it, or take it back, without pooldeck: the commands, by server.
-    ByHand {
-        /// Which.
-        #[arg(value_parser = run_id)]
-        id: RunId,
-    },
-    /// Start nothing new in it.
+    /// Pause a run after its current steps finish
+    #[command(arg = flags::output(), after_help = example("run pause 3"))]
     Pause {
-        /// Which.
+        /// Run ID
         #[arg(value_parser = run_id)]
         id: RunId,
     },
-    /// Go on with it.
+    /// Resume a paused run
+    #[command(args = [flags::yes(), flags::wait(), flags::output()])]
+    #[command(after_help = example("run resume 3"))]
     Resume {
-        /// Which.
+        /// Run ID
         #[arg(value_parser = run_id)]
         id: RunId,
     },
-    /// Say what becomes of a server that it waits for.
-    Answer {
-        /// Which.
-        #[arg(value_parser = run_id)]
-        id: RunId,
-        /// About which server.
-        server: ServerName,
-        /// Keep waiting for its pods, put it back into its pool, name another server instead, evict by force what one budget keeps,
-        /// or go on without a newcomer.
-        #[arg(value_enum)]
-        answer: ResolveAction,
-        /// With `evict`: the disruption budget that is overridden, for this run and server alone.
-        #[arg(long, value_name = "NAMESPACE/NAME", required_if_eq("answer", "evict"))]
-        budget: Option<String>,
-    },
-    /// End it: each server is undone, or finished where it is too late for that.
+    /// Decide how a run continues when it is blocked on a server
+    #[command(args = [flags::yes(), flags::confirm(), flags::output()])]
+    #[command(after_help = example("run resolve 3 s02 force --pdb db/postgres"))]
+    Resolve(ResolveArgs),
+    /// Cancel a run
+    ///
+    /// Each server is rolled back, or completed if it has started an irreversible step.
+    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::output()])]
+    #[command(after_help = example("run cancel 3"))]
     Cancel {
-        /// Which.
+        /// Run ID
         #[arg(value_parser = run_id)]
         id: RunId,
     },
-    /// Undo what it changed.
+    /// Undo the changes of a run that is still in progress
+    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::output()])]
+    #[command(after_help = example("run rollback 3"))]
     Rollback {
-        /// Which.
+        /// Run ID
+        #[arg(value_parser = run_id)]
+        id: RunId,
+    },
+    /// Print the procedure to finish or roll back a run without a captain
+    #[command(arg = flags::output(), after_help = example("run manual 3"))]
+    Manual {
+        /// Run ID
         #[arg(value_parser = run_id)]
         id: RunId,
     },
 }
 
-/// What can be answered.
+#[derive(Debug, Args)]
+pub struct ResolveArgs {
+    /// Run ID
+    #[arg(value_parser = run_id)]
+    pub id: RunId,
+    /// Server that blocks the run
+    pub server: ServerName,
+    /// How to continue
+    #[arg(value_enum)]
+    pub action: ResolveAction,
+    /// PodDisruptionBudget that `force` overrides, for this run and server only
+    #[arg(long, value_name = "NAMESPACE/NAME", required_if_eq("action", "force"))]
+    pub pdb: Option<String>,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ResolveAction {
-    /// Its drain has its whole time again, and then waits for a person.
-    KeepWaiting,
-    /// It is uncordoned and stays in its pool.
-    PutBack,
-    /// The same, and the run ends by naming another server that would do.
-    Another,
-    /// Pods that the named budget keeps are deleted all the same.
-    Evict,
-    /// The run goes on without this newcomer.
-    GoOnWithout,
+    /// Restart the drain timeout
+    Wait,
+    /// Uncordon the server and keep it in the pool
+    Revert,
+    /// Revert, then suggest another server to remove
+    Suggest,
+    /// Delete the pods that the budget named by --pdb protects
+    Force,
+    /// Continue without adding this server
+    Skip,
 }
 
-fn run_id(text: &str) -> Result<RunId, String> {
-    text.parse()
-        .map(RunId)
-        .map_err(|_| "a run has a number, such as 12".to_owned())
+fn run_id(text: &str) -> Result<RunId, ParseIntError> {
+    text.parse().map(RunId)
 }
 
-/// Verbs of problems.
-#[derive(Debug, Subcommand)]
-pub enum ProblemCommand {
-    /// Worst first; exit 0 none, 1 warnings, 2 critical, 3 not known: a monitoring check.
-    List,
-    /// Somebody knows of it until then: it does not count, unless it becomes another or a worse one.
-    Ack {
-        /// Which, as `problem list` names it.
-        #[arg(value_name = "PROBLEM")]
-        id: ProblemId,
-        /// Until when: 2h, 18:30, "2026-11-23 08:00".
-        #[arg(long, value_name = "TIME")]
-        until: String,
-        /// Why, in a few words.
-        #[arg(long, value_name = "WHY", allow_hyphen_values = true)]
-        reason: String,
-    },
-    /// It counts again.
-    Unack {
-        /// Which, as `problem list` names it.
-        #[arg(value_name = "PROBLEM")]
-        id: ProblemId,
-    },
-}
-
-/// Verbs of the inventory.
 #[derive(Debug, Subcommand)]
 pub enum InventoryCommand {
-    /// Read it and name every mistake with its line.
+    /// Validate the inventory and report every error with its line
+    #[command(arg = flags::output())]
+    #[command(after_help = example("inventory check --inventory hosts.yaml"))]
     Check,
-    /// Which servers could be offered, and what is on each; with names, the lines that offer them.
-    Offer {
-        /// Which; none: all are shown.
-        #[arg(value_name = "NAME")]
+    /// Print the inventory YAML that enables servers for use in pools
+    ///
+    /// Save the output as a file in the inventory directory. Without names, lists which servers can
+    /// be enabled.
+    #[command(arg = flags::output(), after_help = example("inventory enable s01 s02"))]
+    Enable {
+        /// Server names
+        #[arg(value_name = "NAME", conflicts_with = "output")]
         names: Vec<ServerName>,
     },
-    /// Host keys of the servers.
-    Hosts {
-        /// What to do with them.
-        #[command(subcommand)]
-        verb: HostsCommand,
+    /// Copy the servers' SSH host keys from a file into your known_hosts file
+    #[command(args = [flags::yes(), flags::output()])]
+    #[command(after_help = example("inventory import-host-keys site_known_hosts"))]
+    ImportHostKeys {
+        /// File in known_hosts format
+        file: PathBuf,
     },
-    /// The fleet with its pools, for another tool.
+    /// Export the fleet as an Ansible inventory with groups for each pool
+    #[command(arg = flags::output(), after_help = example("inventory export --list"))]
     Export {
-        /// For which tool.
-        #[arg(long, value_enum, value_name = "ansible", default_value = "ansible")]
+        /// Inventory format
+        #[arg(long, value_enum, default_value = "ansible")]
         format: ExportFormat,
-        /// As Ansible's dynamic inventory: everything.
-        #[arg(long, action = ArgAction::SetTrue)]
+        /// Print all hosts as dynamic inventory JSON
+        #[arg(long)]
         list: bool,
-        /// As Ansible's dynamic inventory: one server.
+        /// Print one host's variables as dynamic inventory JSON
         #[arg(long, value_name = "NAME", conflicts_with = "list")]
         host: Option<ServerName>,
     },
 }
 
-/// Verbs of host keys.
-#[derive(Debug, Subcommand)]
-pub enum HostsCommand {
-    /// Take the servers' keys out of a known_hosts file into your own.
-    ImportKeys {
-        /// In the format of `~/.ssh/known_hosts`.
-        file: PathBuf,
-    },
-}
-
-/// Tools that the fleet can be exported for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ExportFormat {
-    /// Ansible's YAML inventory.
     Ansible,
 }
 
-/// Where a lost store is made again from, and what it goes on without.
+#[derive(Debug, Subcommand)]
+pub enum ProblemCommand {
+    /// List problems, most severe first
+    ///
+    /// Exits like a Nagios check: 0 OK, 1 warning, 2 critical, 3 unknown.
+    #[command(arg = flags::output(), after_help = example("problem list"))]
+    List,
+    /// Silence a problem until a given time, unless it gets more severe
+    #[command(arg = flags::output())]
+    #[command(after_help = example("problem ack s04/unreachable --until 2h --reason RMA"))]
+    Ack {
+        /// Problem ID, as shown by `pooldeck problem list`
+        id: ProblemId,
+        #[command(flatten)]
+        note: NoteArgs,
+    },
+    /// Remove an acknowledgement
+    #[command(arg = flags::output(), after_help = example("problem unack s04/unreachable"))]
+    Unack {
+        /// Problem ID, as shown by `pooldeck problem list`
+        id: ProblemId,
+    },
+}
+
+/// Arguments of `pooldeck recover`.
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
-    /// From the claims on the servers, a copy of the store on one of them, and the clusters.
+    /// Use the claims and state backups on the servers, and the running clusters
     #[arg(long, required = true)]
     pub from_servers: bool,
-    /// Which fleet, where the servers are claimed by several (4 characters of its id or more).
+    /// Fleet to recover if the servers belong to several (at least 4 characters of its ID)
     #[arg(long, value_name = "ID")]
     pub fleet: Option<String>,
-    /// Servers that do not answer, and pools whose control plane does not, that nothing else is known of.
+    /// Continue without these unreachable servers or pools
     #[arg(long, value_name = "NAME", num_args = 1..)]
     pub without: Vec<String>,
     /// Ignore the state backups on the servers; use only claims and clusters
@@ -576,39 +553,85 @@ pub struct RecoverArgs {
     pub no_backup: bool,
 }
 
-/// What `wall` takes.
+/// Arguments of `pooldeck wall`.
 #[derive(Debug, Args)]
 pub struct WallArgs {
-    /// The view's file [else the readers' place, else beside the store].
-    #[arg(long, value_name = "FILE", env = "POOLDECK_VIEW")]
+    /// View file written by the captain [default: in /run/pooldeck-wall or next to the store]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "POOLDECK_VIEW",
+        hide_env_values = true
+    )]
     pub view: Option<PathBuf>,
-    /// Read it on another host: one ssh that runs `pooldeck wall --feed` there.
+    /// Read the view by running `pooldeck wall --feed` on another host
     #[arg(long, value_name = "ssh:HOST", conflicts_with_all = ["view", "feed"])]
     pub via: Option<String>,
-    /// How long a page is shown, where one does not hold all.
-    #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = clap::value_parser!(u32).range(3..=3600))]
+    /// Time per page when the pools do not fit on one
+    #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = value_parser!(u32).range(3..=3600))]
     pub page_seconds: u32,
-    /// Dark from nine in the evening to seven in the morning.
+    /// Dim the display from 21:00 to 07:00
     #[arg(long)]
     pub dim: bool,
-    /// Take no key at all, where a keyboard is in reach: only a signal ends it.
+    /// Ignore the keyboard; exit only on a signal
     #[arg(long)]
     pub ignore_keys: bool,
-    /// No screen: print the view as one line of JSON whenever it changes.
+    /// Print the view as a JSON line whenever it changes, instead of drawing it
     #[arg(long)]
     pub feed: bool,
 }
 
-/// What the captain takes for the wall.
-#[derive(Debug, Default, Args)]
-pub struct PublishArgs {
-    /// Write the wall's view to this file [else beside the store].
-    #[arg(long, value_name = "FILE", env = "POOLDECK_VIEW")]
+/// Arguments of `pooldeck demo`.
+#[derive(Debug, Args)]
+pub struct DemoArgs {
+    /// Number of simulated servers
+    #[arg(long, value_name = "N", default_value_t = 24, value_parser = value_parser!(u32).range(1..=10_000))]
+    pub servers: u32,
+    /// Random seed; the same seed produces the same fleet
+    #[arg(long, default_value_t = 7)]
+    pub seed: u64,
+    /// Run without a dashboard, for other commands that use the same --store
+    #[arg(long)]
+    pub headless: bool,
+    #[command(flatten)]
+    pub display: DisplayFlags,
+}
+
+/// Arguments of `pooldeck captain`.
+#[derive(Debug, Args)]
+pub struct CaptainArgs {
+    /// Exit when there are no runs in progress and no clients
+    #[arg(long)]
+    pub until_idle: bool,
+    /// Fail a step after its server has been unreachable for this long
+    #[arg(long, value_name = "SECONDS", default_value_t = 900)]
+    #[arg(env = "POOLDECK_UNREACHABLE_TIMEOUT", hide_env_values = true)]
+    pub unreachable_timeout: u64,
+    /// Detach from the terminal (used when another command starts the captain)
+    #[arg(long, hide = true)]
+    pub detached: bool,
+    /// Write the wall's view to this file [default: next to the store]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "POOLDECK_VIEW",
+        hide_env_values = true
+    )]
     pub view: Option<PathBuf>,
-    /// Let this group read it; without --view it is then at /run/pooldeck-wall.
-    #[arg(long, value_name = "GROUP", env = "POOLDECK_VIEW_GROUP")]
+    /// Let this Unix group read the view, which then defaults to /run/pooldeck-wall/view.json
+    #[arg(
+        long,
+        value_name = "GROUP",
+        env = "POOLDECK_VIEW_GROUP",
+        hide_env_values = true
+    )]
     pub view_group: Option<String>,
-    /// What people call the room.
-    #[arg(long, value_name = "NAME", env = "POOLDECK_ROOM")]
-    pub room: Option<String>,
+    /// Title shown on the wall
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "POOLDECK_SITE_NAME",
+        hide_env_values = true
+    )]
+    pub site_name: Option<String>,
 }

@@ -14,21 +14,16 @@ use std::{
 
 use futures::FutureExt;
 use jiff::Timestamp;
-use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{
-    CliContext, CliError, CliExit, CliResult,
-    kubeconfig::{from_control_plane, login},
-    open,
-    staged_file::StagedFile,
-    submit,
+    CliContext, CliError, CliExit, CliResult, json::BackupFileJson, kubeconfig::from_control_plane,
+    pool, session, staged_file::StagedFile,
 };
 use crate::{
-    model::{PoolName, Script, ScriptVerb, SshAccess},
-    ssh::{fence_env, scripts},
-    store::snapshot::Snapshot,
+    model::{Diagnostic, ErrorKind, PoolName, Script, ScriptVerb, SshAccess, script_output},
+    ssh::{fence_env, operator_command, scripts},
 };
 
 /// Limit on login banner output before the backup data starts.
@@ -36,11 +31,9 @@ const MAX_BANNER_BYTES: u64 = 1 << 20;
 
 /// Writes a backup to `to`. If that is a directory, the file is named after the pool and the time.
 pub fn backup(ctx: &mut CliContext<'_>, name: &PoolName, to: &Path) -> CliResult {
-    ctx.may_act()?;
-    let opened = open::store(ctx)?;
-    open::real_servers(&opened)?;
-    let fleet = Snapshot::read(opened.store.as_ref())?.fleet;
-    let pool = super::pool::find(&fleet, name)?;
+    let opened = session::open_for_ssh(ctx)?;
+    let fleet = opened.snapshot()?.fleet;
+    let pool = pool::find(&fleet, name)?;
     let file = destination(to, name, ctx.now())?;
     let epoch = opened
         .store
@@ -49,7 +42,7 @@ pub fn backup(ctx: &mut CliContext<'_>, name: &PoolName, to: &Path) -> CliResult
     let mut interrupt = InterruptGuard::new()?;
     let result = from_control_plane(&fleet, pool, "a backup", |access, member| {
         if interrupt.is_interrupted() {
-            return Err("called off".to_owned());
+            return Err(Diagnostic::new(ErrorKind::Cancelled, "interrupted"));
         }
         let mut script = Script::new("backup", ScriptVerb::Fetch)
             .with("POOLDECK_POOL", name)
@@ -58,23 +51,28 @@ pub fn backup(ctx: &mut CliContext<'_>, name: &PoolName, to: &Path) -> CliResult
         fetch(access, &script, &file)
     });
     if result.is_err() && interrupt.is_interrupted() {
-        ctx.note("called off: there is no backup")?;
+        ctx.note("interrupted; no backup was written")?;
         return Ok(CliExit::Cancelled);
     }
     let (server, (size, stderr)) = result?;
-    submit::audit_secret_access(ctx, &opened, &format!("back up {name}"))?;
-    for line in stderr.lines() {
+    session::audit_secret_access(ctx, &opened, &format!("back up {name}"))?;
+    for line in stderr.lines().filter_map(script_output::display) {
         ctx.note(line)?;
     }
-    if ctx.json() {
-        let (file, from) = (file.display().to_string(), server.as_str());
-        ctx.print_json(&json!({ "pool": name, "file": file, "bytes": size, "from": from }))?;
-        return Ok(CliExit::Success);
+    let file = file.display().to_string();
+    if ctx.flags.json {
+        return ctx.print_json(&BackupFileJson {
+            pool: name.to_string(),
+            file,
+            bytes: size,
+            from: server.to_string(),
+        });
     }
     ctx.print(format!(
-        "{name}: {size} bytes from {server} in {}\nwho has this file has the pool: keep it as you keep its keys; the README in it restores the pool",
-        file.display()
+        "backed up pool \"{name}\" from {server} to {file} ({size} bytes)"
     ))?;
+    ctx.warn("the file grants full access to the cluster; store it securely")?;
+    ctx.hint("to restore, follow the README in the archive")?;
     Ok(CliExit::Success)
 }
 
@@ -89,16 +87,16 @@ fn destination(to: &Path, pool: &PoolName, now: Timestamp) -> Result<PathBuf, Cl
     let dir = if is_dir { Some(to) } else { file.parent() };
     let dir = dir.filter(|it| *it != Path::new(""));
     if let Some(dir) = dir.filter(|it| !it.is_dir()) {
-        return Err(CliError::Usage(format!(
-            "there is no folder `{}`\nhint: make it first, for nobody but you: `mkdir -m 700`",
-            dir.display()
-        )));
+        return Err(CliError::usage(
+            format!("directory {} does not exist", dir.display()),
+            "create it with `mkdir -m 700`",
+        ));
     }
     if file.exists() {
-        return Err(CliError::Usage(format!(
-            "`{}` is there already\nhint: name a new file, or a folder",
-            file.display()
-        )));
+        return Err(CliError::usage(
+            format!("{} already exists", file.display()),
+            "pass a new file name or a directory",
+        ));
     }
     Ok(file)
 }
@@ -146,22 +144,22 @@ impl InterruptGuard {
 /// Downloads the backup and returns its size in bytes and the script's stderr.
 ///
 /// The server records the backup only after we acknowledge that the file is stored.
-fn fetch(access: &SshAccess, script: &Script, file: &Path) -> Result<(u64, String), String> {
+fn fetch(access: &SshAccess, script: &Script, file: &Path) -> Result<(u64, String), Diagnostic> {
     let marker = format!("pooldeck-backup-{}", process::id());
-    let (line, text) =
-        scripts::for_ssh(script, access.needs_sudo(), &marker).ok_or("no such script")?;
-    let describe = |error: io::Error| error.to_string();
-    let mut ssh = login(access)
-        .arg(line)
+    let (line, text) = scripts::for_ssh(script, access.needs_sudo(), &marker)
+        .ok_or_else(|| Diagnostic::new(ErrorKind::Internal, "the backup script is missing"))?;
+    let ssh_error =
+        |error: io::Error| Diagnostic::new(ErrorKind::Io, "failed to run ssh").with_cause(error);
+    let mut ssh = operator_command(access, &line)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(describe)?;
+        .map_err(ssh_error)?;
     let (Some(mut input), Some(output), Some(mut errors)) =
         (ssh.stdin.take(), ssh.stdout.take(), ssh.stderr.take())
     else {
-        return Err("ssh cannot be talked to".to_owned());
+        return Err(ssh_error(io::ErrorKind::BrokenPipe.into()));
     };
     let stderr = thread::spawn(move || {
         let mut stderr = Vec::new();
@@ -176,17 +174,23 @@ fn fetch(access: &SshAccess, script: &Script, file: &Path) -> Result<(u64, Strin
         input.write_all(b"kept\n").ok();
     }
     drop(input);
-    let status = ssh.wait().map_err(describe)?;
+    let status = ssh.wait().map_err(ssh_error)?;
     let stderr = stderr.join().unwrap_or_default();
     match received {
         Ok(Some(size)) if status.success() => Ok((size, stderr)),
         // The backup is valid, but the pool's last backup time will not be updated.
-        Ok(Some(size)) => Ok((
-            size,
-            format!("not noted on the server: {}", last_error(&stderr)),
-        )),
-        Ok(None) => Err(last_error(&stderr)),
-        Err(error) => Err(format!("`{}` is not written: {error}", file.display())),
+        Ok(Some(size)) => {
+            let cause = script_output::diagnose(&stderr).summary();
+            Ok((
+                size,
+                format!("warning: failed to record the backup time: {cause}"),
+            ))
+        }
+        Ok(None) => Err(script_output::diagnose(&stderr)),
+        Err(error) => {
+            let message = format!("failed to write {}", file.display());
+            Err(Diagnostic::new(ErrorKind::Io, message).with_cause(error))
+        }
     }
 }
 
@@ -227,22 +231,12 @@ fn receive(mut from: impl BufRead, marker: &str, file: &Path) -> io::Result<Opti
     let digits = hash.iter().map(|byte| format!("{byte:02x}"));
     if digits.collect::<String>() != sha256 {
         return Err(io::Error::other(
-            "what came is not what was sent: the connection broke",
+            "SHA-256 mismatch: the transfer was incomplete or corrupted",
         ));
     }
     part.persist(file)?;
     File::open(dir)?.sync_all()?;
     Ok(Some(size))
-}
-
-/// Extracts the error from the end of the script's stderr.
-fn last_error(stderr: &str) -> String {
-    let lines: Vec<&str> = stderr.lines().collect();
-    match lines[..] {
-        [.., what, hint] if hint.starts_with("hint: ") => format!("{what}\n{hint}"),
-        [.., what] => what.to_owned(),
-        [] => "ssh failed".to_owned(),
-    }
 }
 
 #[cfg(test)]

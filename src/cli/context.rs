@@ -1,23 +1,34 @@
-//! The environment of a command: flags, standard streams and exit status.
+//! The environment of a command: flags, standard streams, errors and exit status.
 
 use std::{
-    io,
-    io::{BufRead, IsTerminal, Write},
+    fmt::Display,
+    io::{self, BufRead, Write},
 };
 
 use jiff::Timestamp;
-use serde_json::json;
+use serde::Serialize;
 
-use super::args::{CommonArgs, OutputFormat};
-use crate::{inventory, model::note::parse_expiry, status::time_zone, store::StoreError};
+use super::{
+    CommandFlags, GlobalFlags,
+    json::{ErrorsJson, MessageJson},
+};
+use crate::{
+    model::{Diagnostic, ErrorKind},
+    plan::command::replace_program,
+    store::StoreError,
+};
 
+/// The exit status of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CliExit {
     Success,
     Failure,
+    /// Invalid arguments or inventory.
     Usage,
+    /// The run cannot continue without operator action.
     NeedsOperator,
     Cancelled,
+    /// A Nagios check result: 0 OK, 1 warning, 2 critical, 3 unknown.
     Check(u8),
 }
 
@@ -34,37 +45,62 @@ impl CliExit {
     }
 }
 
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    #[error("{0}")]
-    Failed(String),
-    #[error("{0}")]
-    Usage(String),
-    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
-    Inventory(Vec<inventory::InventoryError>),
     #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("cannot print: {0}")]
+    Failed(#[from] Diagnostic),
+    /// Invalid or missing arguments.
+    #[error(transparent)]
+    Usage(Diagnostic),
+    /// Every error found in the inventory.
+    #[error("the inventory is invalid")]
+    Inventory(Vec<Diagnostic>),
+    #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-impl CliError {
-    pub fn exit(&self) -> CliExit {
-        match self {
-            Self::Usage(_) | Self::Inventory(_) => CliExit::Usage,
-            Self::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => CliExit::Success,
-            Self::Failed(_) | Self::Store(_) | Self::Io(_) => CliExit::Failure,
-        }
+impl From<StoreError> for CliError {
+    fn from(error: StoreError) -> Self {
+        Self::Failed(error.into())
     }
 }
 
-pub type CliResult = Result<CliExit, CliError>;
+impl CliError {
+    pub(super) fn failed(
+        kind: ErrorKind,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) -> Self {
+        Self::Failed(Diagnostic::new(kind, message).with_hint(hint))
+    }
 
+    pub(super) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::Usage(Diagnostic::new(ErrorKind::InvalidInput, message).with_hint(hint))
+    }
+
+    /// `noun` is the command that lists such objects: `pool`, `server` or `problem`.
+    pub(super) fn not_found(noun: &str, name: impl Display) -> Self {
+        Self::failed(
+            ErrorKind::NotFound,
+            format!("{noun} \"{name}\" not found"),
+            format!("list {noun}s with `pooldeck {noun} list`"),
+        )
+    }
+}
+
+pub type CliResult<T = CliExit> = Result<T, CliError>;
+
+/// The flags and standard streams of a command.
 pub struct CliContext<'a> {
-    pub common: CommonArgs,
+    pub global: GlobalFlags,
+    pub flags: CommandFlags,
+    /// Receives the result.
     pub stdout: &'a mut dyn Write,
+    /// Receives progress, warnings and prompts.
     pub stderr: &'a mut dyn Write,
     pub stdin: &'a mut dyn BufRead,
+    /// Stdin and stderr are terminals, so the operator can be prompted.
     pub interactive: bool,
 }
 
@@ -73,108 +109,131 @@ impl CliContext<'_> {
         Timestamp::now()
     }
 
-    pub fn until(&self, text: &str) -> Result<Timestamp, CliError> {
-        let read = parse_expiry(text, self.now(), &time_zone::local());
-        read.map_err(|error| CliError::Usage(error.to_string()))
+    /// Returns whether to follow a run after starting or cancelling it.
+    pub fn waits(&self) -> bool {
+        self.flags.wait.unwrap_or(self.interactive)
     }
 
-    pub fn json(&self) -> bool {
-        self.common.output == OutputFormat::Json
-    }
-
-    pub const fn waits(&self) -> bool {
-        self.common.wait || self.interactive && !self.common.no_wait
-    }
-
-    pub fn may_act(&self) -> Result<(), CliError> {
-        self.require_writable()?;
-        if self.common.plan_only {
-            return Err(CliError::Usage(
-                "this has no preview that `--plan-only` could show: nothing was changed\nhint: leave `--plan-only` out"
-                    .to_owned(),
+    /// Fails under `--read-only`.
+    pub fn require_writable(&self) -> CliResult<()> {
+        if self.global.read_only {
+            return Err(CliError::failed(
+                ErrorKind::PermissionDenied,
+                "this command is not allowed with `--read-only`",
+                "remove `--read-only`",
             ));
         }
         Ok(())
     }
 
-    pub fn require_writable(&self) -> Result<(), CliError> {
-        if self.common.read_only {
-            return Err(CliError::Failed(
-                "this changes something, and `--read-only` is set\nhint: leave `--read-only` out"
-                    .to_owned(),
-            ));
-        }
-        Ok(())
+    /// Prints a line to stdout.
+    pub fn print(&mut self, line: impl Display) -> CliResult<()> {
+        let line = self.render(line);
+        Ok(writeln!(self.stdout, "{line}")?)
     }
 
-    pub fn print(&mut self, line: impl AsRef<str>) -> Result<(), CliError> {
-        let line = self.common.qualify_commands(line.as_ref());
-        writeln!(self.stdout, "{}", sanitize(&line))?;
-        Ok(())
-    }
-
-    pub fn print_all(&mut self, lines: impl IntoIterator<Item = impl AsRef<str>>) -> CliResult {
+    /// Prints the result of a successful command as text.
+    pub fn print_all(&mut self, lines: impl IntoIterator<Item = impl Display>) -> CliResult {
         for line in lines {
             self.print(line)?;
         }
         Ok(CliExit::Success)
     }
 
-    pub fn done(&mut self, text: impl AsRef<str>) -> CliResult {
-        if self.json() {
-            self.print_json(&json!({ "done": text.as_ref() }))?;
-            return Ok(CliExit::Success);
+    /// Prints the result of a successful command as JSON.
+    pub fn print_json(&mut self, document: &impl Serialize) -> CliResult {
+        // JSON does not require escaping above U+001F, but terminals interpret some of those too.
+        let mut text = String::new();
+        for c in serde_json::to_string_pretty(document)
+            .map_err(io::Error::from)?
+            .chars()
+        {
+            if is_terminal_control(c) {
+                text.extend(format!("\\u{:04x}", u32::from(c)).chars());
+            } else {
+                text.push(c);
+            }
         }
-        self.print_all([text])
+        writeln!(self.stdout, "{text}")?;
+        Ok(CliExit::Success)
     }
 
-    pub fn note(&mut self, line: impl AsRef<str>) -> Result<(), CliError> {
-        let line = self.common.qualify_commands(line.as_ref());
-        match writeln!(self.stderr, "{}", sanitize(&line)) {
+    /// Prints a one-line result in the selected output format.
+    pub fn done(&mut self, message: impl Into<String>) -> CliResult {
+        let message = message.into();
+        if self.flags.json {
+            return self.print_json(&MessageJson { message });
+        }
+        self.print_all([message])
+    }
+
+    /// Prints a line to stderr. A closed pipe (`2>&1 | head -1`) does not abort the command.
+    pub fn note(&mut self, line: impl Display) -> CliResult<()> {
+        let line = self.render(line);
+        match writeln!(self.stderr, "{line}") {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
             _ => Ok(()),
         }
     }
 
-    pub fn print_json(&mut self, value: &serde_json::Value) -> Result<(), CliError> {
-        let mut text = String::new();
-        for c in format!("{value:#}").chars() {
-            match c {
-                '\n' => text.push(c),
-                c if is_terminal_control(c) => {
-                    text.extend(format!("\\u{:04x}", u32::from(c)).chars())
-                }
-                c => text.push(c),
-            }
-        }
-        writeln!(self.stdout, "{text}")?;
-        Ok(())
+    pub fn warn(&mut self, warning: impl Display) -> CliResult<()> {
+        self.note(format!("warning: {warning}"))
     }
 
-    pub fn prompt(&mut self, question: &str) -> Result<String, CliError> {
+    pub fn hint(&mut self, hint: impl Display) -> CliResult<()> {
+        self.note(format!("hint: {hint}"))
+    }
+
+    /// Prints `question` and returns the trimmed answer.
+    pub fn prompt(&mut self, question: &str) -> CliResult<String> {
         write!(self.stderr, "{} ", sanitize(question))?;
         self.stderr.flush()?;
         let mut line = String::new();
         self.stdin.read_line(&mut line)?;
         Ok(line.trim().to_owned())
     }
+
+    /// Prints the error of a failed command and returns its exit status.
+    pub fn report(&mut self, error: CliError) -> CliExit {
+        let (exit, errors) = match error {
+            CliError::Failed(error) => (CliExit::Failure, vec![error]),
+            CliError::Usage(error) => (CliExit::Usage, vec![error]),
+            CliError::Inventory(errors) => (CliExit::Usage, errors),
+            // The reader has all that it wants, as in `pooldeck server list | head`.
+            CliError::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                return CliExit::Success;
+            }
+            CliError::Io(error) => {
+                let error = Diagnostic::new(ErrorKind::Io, "I/O error").with_cause(error);
+                (CliExit::Failure, vec![error])
+            }
+        };
+        // A failure to print an error cannot be reported anywhere.
+        for error in &errors {
+            drop(self.note(format!("error: {error}")));
+        }
+        if self.flags.json {
+            drop(self.print_json(&ErrorsJson { errors }));
+        }
+        exit
+    }
+
+    /// Adds `--store` and `--inventory` to quoted commands, so that a copied hint acts on this fleet.
+    fn render(&self, text: impl Display) -> String {
+        sanitize(&replace_program(&self.global.program(), &text.to_string()))
+    }
 }
 
-pub fn sanitize(line: &str) -> String {
-    line.replace(
-        |c| is_terminal_control(c) && c != '\n' && c != '\t',
-        "\u{fffd}",
-    )
+/// Replaces terminal control characters, since output includes untrusted text from servers.
+fn sanitize(text: &str) -> String {
+    text.replace(is_terminal_control, "\u{fffd}")
 }
 
 fn is_terminal_control(c: char) -> bool {
-    let turns =
+    // Bidirectional marks, embeddings, overrides and isolates (Unicode UAX #9).
+    let is_bidi =
         matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    c.is_control() || turns
-}
-
-pub fn is_terminal() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
+    is_bidi || c.is_control() && c != '\n' && c != '\t'
 }
 
 #[cfg(test)]

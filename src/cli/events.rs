@@ -1,75 +1,69 @@
 //! Formats run events and run results as text.
 
-use super::format::{first_line, took};
+use jiff::Timestamp;
+
 use crate::{
+    model::Diagnostic,
     plan::StepId,
-    run::{BlockedPod, Event, EventKind, Outcome, RollbackCause, Run, RunActivity},
-    status::time_zone,
+    run::{Event, EventKind, Outcome, RollbackCause, Run, RunActivity, StepProgress, StepState},
+    status::{format::elapsed, time_zone},
 };
 
-/// Formats an event as `12:40:11  s08  drain: started`. Returns `None` for events that are not
-/// shown.
+/// Formats an event as `12:40:11  s08  drain: started`. Returns `None` if it is not shown.
 pub fn line(run: &Run, event: &Event) -> Option<String> {
+    let step_line = |id: &StepId, text: &str| match run.plan().step(*id) {
+        Some(step) => format!("{}  {}: {text}", step.target, step.action.name()),
+        None => format!("step {}: {text}", id.0),
+    };
     let text = match &event.kind {
-        EventKind::Started { step, attempt, .. } => {
-            let suffix = if *attempt > 1 {
-                format!(", attempt {attempt}")
-            } else {
-                String::new()
-            };
-            step_line(run, *step, &format!("begins{suffix}"))
+        EventKind::Started { step, attempt, .. } if *attempt > 1 => {
+            step_line(step, &format!("started, attempt {attempt}"))
         }
-        EventKind::Verified { step } => {
-            step_line(run, *step, &format!("done{}", duration_suffix(run, *step)))
-        }
+        EventKind::Started { step, .. } => step_line(step, "started"),
+        EventKind::Verified { step } => match run.progress_of(*step).and_then(step_duration) {
+            Some(duration) => step_line(step, &format!("done in {duration}")),
+            None => step_line(step, "done"),
+        },
         EventKind::Retrying { step, reason, .. } => {
-            step_line(run, *step, &format!("tried again: {}", reason.message))
+            step_line(step, &format!("retrying: {}", reason.summary()))
         }
-        EventKind::Failed { step, reason } => step_line(run, *step, &format!("failed: {reason}")),
-        EventKind::Skipped { server, reason } => {
-            format!("{server}  the run goes on without it: {}", reason.message)
-        }
+        EventKind::Failed { step, reason } => step_line(step, &format!("failed: {reason}")),
+        EventKind::Skipped { server, reason } => format!("{server}  skipped: {}", reason.summary()),
         EventKind::RemovalReverted { server, reason } => {
-            format!("{server}  put back into its pool: {}", reason.message)
+            format!("{server}  removal reverted: {}", reason.summary())
         }
-        EventKind::UndoStarted { step, .. } => step_line(run, *step, "is being undone"),
-        EventKind::Undone { step } => step_line(run, *step, "undone"),
+        EventKind::UndoStarted { step, .. } => step_line(step, "rolling back"),
+        EventKind::Undone { step } => step_line(step, "rolled back"),
         EventKind::UndoFailed { step, reason } => {
-            step_line(run, *step, &format!("could not be undone: {reason}"))
+            step_line(step, &format!("rollback failed: {reason}"))
         }
-        EventKind::Paused { by, reason } => format!("paused by {by}: {}", first_line(reason)),
+        EventKind::Paused { by, reason } => format!("paused by {by}: {reason}"),
         EventKind::Resumed { by } => format!("resumed by {by}"),
-        EventKind::RollingBack { by, cause } => format!(
-            "{} by {by}: each server is undone, or finished where it is too late for that",
-            match cause {
-                RollbackCause::Cancel => "cancelled",
-                RollbackCause::Rollback => "rolled back",
-                RollbackCause::Failure => "ended",
-            }
-        ),
-        EventKind::Waiting { server, reason } | EventKind::AwaitingOperator { server, reason } => {
-            format!("{server}  waits: {reason}")
+        EventKind::RollingBack { by, cause } => match cause {
+            RollbackCause::Cancel => format!("cancelled by {by}"),
+            RollbackCause::Rollback => format!("rollback requested by {by}"),
+            RollbackCause::Failure => "rolling back after a failure".to_owned(),
+        },
+        EventKind::Waiting { server, reason } => format!("{server}  waiting: {reason}"),
+        EventKind::AwaitingOperator { server, reason } => {
+            format!("{server}  needs operator action: {reason}")
         }
-        EventKind::WaitEnded { server } => format!("{server}  goes on"),
-        EventKind::Blocked { step, pods: kept } => {
+        EventKind::WaitEnded { server } => format!("{server}  continuing"),
+        EventKind::Blocked { step, pods } => {
             // An attempt that started before a PDB was overridden still reports that PDB.
             let server = &run.plan().step(*step)?.target;
-            let mut blocking = kept.iter().filter(|it| {
-                let mut decisions = run
-                    .answers
-                    .iter()
-                    .filter(|decisions| decisions.at <= event.at);
-                !decisions.any(|decisions| decisions.overrides(server, &it.budget))
-            });
-            let first = blocking.next()?;
+            let pod = pods.iter().find(|pod| {
+                !run.answers.iter().any(|decision| {
+                    decision.at <= event.at && decision.overrides(server, &pod.budget)
+                })
+            })?;
             step_line(
-                run,
-                *step,
-                &format!("waits for {}: {}", first.pod, first.describe()),
+                step,
+                &format!("cannot evict {}: {}", pod.pod, pod.describe()),
             )
         }
         EventKind::Answered { server, by, reply } => {
-            format!("{server}  {by} said: {}", reply.describe())
+            format!("{server}  resolved by {by}: {}", reply.describe())
         }
         // Shown by `result_lines`.
         EventKind::Proposed { .. } | EventKind::Ended { .. } => return None,
@@ -78,81 +72,83 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
 }
 
 /// Formats the local time of day.
-pub fn clock(at: jiff::Timestamp) -> String {
-    let local = at.to_zoned(time_zone::local());
-    local.strftime("%H:%M:%S").to_string()
+pub fn clock(at: Timestamp) -> String {
+    at.to_zoned(time_zone::local())
+        .strftime("%H:%M:%S")
+        .to_string()
 }
 
-fn step_line(run: &Run, step: StepId, text: &str) -> String {
-    match run.plan().step(step) {
-        Some(step) => format!("{}  {}: {text}", step.target, step.action.name()),
-        None => format!("step {}: {text}", step.0),
+/// Formats how long a step took, if it has ended.
+pub fn step_duration(progress: &StepProgress) -> Option<String> {
+    Some(elapsed(
+        progress.ended_at?.duration_since(progress.started_at?),
+    ))
+}
+
+/// Returns the error of a step that has failed or is being retried.
+pub fn step_error(state: &StepState) -> Option<&Diagnostic> {
+    match state {
+        StepState::Retrying { reason, .. }
+        | StepState::UndoRetrying { reason, .. }
+        | StepState::Failed { reason }
+        | StepState::UndoFailed { reason } => Some(reason),
+        _ => None,
     }
-}
-
-fn duration_suffix(run: &Run, step: StepId) -> String {
-    run.progress_of(step)
-        .and_then(|progress| Some((progress.started_at?, progress.ended_at?)))
-        .map(|(started, ended)| format!(", {}", took(started, ended)))
-        .unwrap_or_default()
 }
 
 /// Describes the outcome of a run, including skipped and reverted servers.
 pub fn result_lines(run: &Run) -> Vec<String> {
-    let id = run.id();
-    let title = &run.plan().summary.title;
-    let took = took(run.record.accepted, run.last_event_at);
+    let heading = format!(
+        "run {}: {}: {}",
+        run.id(),
+        run.plan().summary.title,
+        state(run)
+    );
     let Some(outcome) = &run.outcome else {
-        return vec![format!("run {id} is open: {title}")];
+        return vec![heading];
     };
-    let mut lines = vec![format!(
-        "run {id}: {title}: {}, {took}",
-        run.outcome_label().unwrap_or(outcome.label())
-    )];
-    match outcome {
-        Outcome::Failed(reason) | Outcome::Stuck(reason) => lines.push(reason.to_string()),
-        Outcome::Succeeded
-        | Outcome::SucceededWithout(_)
-        | Outcome::RolledBack
-        | Outcome::Cancelled => (),
+    let duration = elapsed(run.last_event_at.duration_since(run.record.accepted));
+    let mut lines = vec![format!("{heading} after {duration}")];
+    if let Outcome::Failed(error) | Outcome::Stuck(error) = outcome {
+        lines.push(format!("error: {error}"));
     }
     for (server, reason) in &run.skipped {
-        lines.push(format!("without {server}: {reason}"));
+        lines.push(format!("{server} was skipped: {reason}"));
     }
     for (server, reason) in &run.reverted {
         lines.push(format!("{server} stays in its pool: {reason}"));
     }
-    lines.extend(run.proposed.iter().map(ToString::to_string));
+    lines.extend(run.proposed.as_ref().map(ToString::to_string));
     lines
 }
 
 /// Describes the blocked drains of a run and how to resolve them.
 pub fn blocked_drain_lines(run: &Run) -> Vec<String> {
     let mut lines = Vec::new();
-    for it in run.blocked_drains() {
-        lines.push(format!("{} since {}", it.describe(), clock(it.since)));
-        let pod_line =
-            |pod: &BlockedPod| format!("  {} of {}: {}", pod.pod, pod.owner, pod.describe());
-        lines.extend(it.pods.iter().map(pod_line));
-        if let Some(until) = it.until {
+    for drain in run.blocked_drains() {
+        lines.push(format!("{} since {}", drain.describe(), clock(drain.since)));
+        for pod in drain.pods {
+            lines.push(format!("  {} ({}): {}", pod.pod, pod.owner, pod.describe()));
+        }
+        if let Some(until) = drain.until {
             lines.push(format!(
-                "  no answer by {}: {}",
+                "  if unresolved at {}: {}",
                 clock(until),
-                it.timeout_effect()
+                drain.timeout_effect()
             ));
         }
-        lines.push(format!("hint: {}", run.answer_hint(&it)));
+        lines.push(format!("hint: {}", run.answer_hint(&drain)));
     }
     lines
 }
 
-/// Returns the label of the STATE column.
+/// Returns the outcome of a run or, while it is open, its activity.
 pub fn state(run: &Run) -> &'static str {
     run.outcome_label().unwrap_or_else(|| match run.activity() {
-        RunActivity::DrainBlocked(_) => "waiting",
+        RunActivity::DrainBlocked(_) => "blocked",
         RunActivity::Paused(_) => "paused",
-        RunActivity::Waiting(_) => "parked",
-        RunActivity::RollingBack => "undoing",
+        RunActivity::Waiting(_) => "waiting",
+        RunActivity::RollingBack => "rolling back",
         RunActivity::Running => "running",
     })
 }

@@ -4,39 +4,35 @@
 
 use std::{collections::BTreeSet, fs, io::Write, path::Path, process::Command};
 
-use super::{CliContext, CliError, CliExit, CliResult, autostart, confirm, open, submit};
+use super::{CliContext, CliError, CliExit, CliResult, confirm, session};
 use crate::{
-    model::{ServerName, SshAccess},
+    model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count},
     ssh::{
         host_keys, host_keys::HostKey, known_hosts, known_hosts::KeyImport, openssh::SshOptions,
     },
-    store::{record::CommandKind, snapshot::Snapshot},
+    store::record::CommandKind,
 };
+
+const FORMAT_HINT: &str = "pass a file in the format of ~/.ssh/known_hosts";
 
 /// Fetches, displays and, after confirmation, trusts the host key of each server.
 pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
-    ctx.may_act()?;
-    let opened = open::store(ctx)?;
-    open::real_servers(&opened)?;
-    autostart::captain(ctx, &opened)?;
-    let servers = Snapshot::read(opened.store.as_ref())?.fleet.servers;
+    let opened = session::open_for_ssh(ctx)?;
+    session::ensure_captain(ctx, &opened)?;
+    let servers = opened.snapshot()?.fleet.servers;
     for name in names {
-        let server = servers.get(name).ok_or_else(|| {
-            CliError::Failed(format!(
-                "there is no server `{name}`\nhint: `pooldeck server list` shows every server"
-            ))
-        })?;
+        let server = servers
+            .get(name)
+            .ok_or_else(|| CliError::not_found("server", name))?;
         let host_key = host_keys::scan(server, SshOptions::from_env().config.as_deref())
-            .map_err(|error| CliError::Failed(error.to_string()))?;
+            .map_err(Diagnostic::from)?;
         let HostKey {
             fingerprint, kind, ..
         } = &host_key;
         let host = &server.access.host;
-        ctx.note(format!("{name} ({host}) shows: {kind} {fingerprint}"))?;
-        confirm::yes(
-            ctx,
-            &format!("this makes it the host key of {name}; compare it at the machine"),
-        )?;
+        ctx.note(format!("host key of {name} ({host}): {kind} {fingerprint}"))?;
+        ctx.hint("compare the fingerprint on the server's console")?;
+        confirm::yes(ctx, &format!("trust this key for {name}"))?;
         let added = host_key.trust()?;
         // Use the name as ssh wrote it, which is `[HOST]:PORT` for a non-default port.
         let entry = added
@@ -44,10 +40,10 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
             .first()
             .and_then(|names| names.split(',').next());
         reject_conflicts(&added, entry.unwrap_or(host), &host_key.file)?;
-        submit::submit(ctx, &opened, CommandKind::Trust(name.clone()))?;
-        let count = added.added;
+        session::submit(ctx, &opened, CommandKind::Trust(name.clone()))?;
+        let keys = count(added.added, "key");
         ctx.note(format!(
-            "{name}: {count} keys added to {}",
+            "{name}: {keys} added to {}",
             host_key.file.display()
         ))?;
     }
@@ -60,23 +56,21 @@ fn reject_conflicts(added: &KeyImport, host: &str, file: &Path) -> Result<(), Cl
     if added.conflicts.is_empty() {
         return Ok(());
     }
-    Err(CliError::Failed(format!(
-        "`{}` has another key for {}\nhint: if that machine was installed anew, run `ssh-keygen -R '{host}' -f {}` and again",
-        file.display(),
-        added.conflicts.join(", "),
-        file.display()
-    )))
+    let (file, hosts) = (file.display(), added.conflicts.join(", "));
+    Err(CliError::failed(
+        ErrorKind::Conflict,
+        format!("{file} has a different host key for {hosts}"),
+        format!("if the server was reinstalled, run `ssh-keygen -R '{host}' -f {file}` and retry"),
+    ))
 }
 
 /// Imports the entries for inventory servers from a file in known_hosts format.
 pub fn import(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
-    ctx.may_act()?;
-    let inventory = open::inventory(ctx)?;
+    ctx.require_writable()?;
+    let inventory = session::inventory(ctx)?;
     let text = fs::read_to_string(file).map_err(|error| {
-        CliError::Usage(format!(
-            "`{}` cannot be read: {error}\nhint: give a file in the format of ~/.ssh/known_hosts",
-            file.display()
-        ))
+        let message = format!("failed to read {}", file.display());
+        CliError::Usage(Diagnostic::invalid_input(message, FORMAT_HINT).with_cause(error))
     })?;
     let inventory_hosts: BTreeSet<String> = inventory
         .servers
@@ -90,22 +84,30 @@ pub fn import(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
         .flat_map(|line| [line, "\n"])
         .collect();
     if keys.is_empty() {
-        return Err(CliError::Failed(format!(
-            "`{}` has no key of a server in the inventory\nhint: look at the names in it: they are compared with `ansible_host` and the server's name",
-            file.display()
-        )));
+        return Err(CliError::failed(
+            ErrorKind::NotFound,
+            format!(
+                "{} has no keys for servers in the inventory",
+                file.display()
+            ),
+            "entries must match a server's name or its `ansible_host`",
+        ));
     }
     for line in fingerprints(&keys)? {
         ctx.note(format!("  {line}"))?;
     }
-    confirm::yes(ctx, "this adds these host keys to your known_hosts")?;
+    confirm::yes(ctx, "add these host keys to your known_hosts file")?;
     let Some(server) = inventory.servers.values().next() else {
         return Ok(CliExit::Success);
     };
     let destination =
         host_keys::known_hosts_file(server, SshOptions::from_env().config.as_deref())?;
     let added = known_hosts::add(&keys, &destination)?;
-    let text = format!("{} keys added to {}", added.added, destination.display());
+    let text = format!(
+        "{} added to {}",
+        count(added.added, "key"),
+        destination.display()
+    );
     if !added.conflicts.is_empty() {
         ctx.note(&text)?;
     }
@@ -151,14 +153,6 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-pub(super) fn ssh() -> Command {
-    let mut command = Command::new("ssh");
-    if let Some(config) = SshOptions::from_env().config {
-        command.arg("-F").arg(config);
-    }
-    command
-}
-
 /// Returns one fingerprint per line. Markers are stripped first because `ssh-keygen -l` skips
 /// marked lines.
 fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
@@ -171,9 +165,7 @@ fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
             .unwrap_or(("", line));
         prefixes.push(match marker {
             "" => String::new(),
-            "cert-authority" => {
-                "a certificate authority, whose word counts for every host named so: ".to_owned()
-            }
+            "cert-authority" => "certificate authority for all matching hosts: ".to_owned(),
             other => format!("{other}: "),
         });
         bare.extend([rest, "\n"]);
@@ -184,18 +176,19 @@ fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
         .arg(file.path())
         .output()?;
     if !output.status.success() {
-        return Err(CliError::Failed(format!(
-            "these are no host keys: {}\nhint: give a file in the format of ~/.ssh/known_hosts",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )));
+        return Err(Diagnostic::invalid_input("invalid host keys", FORMAT_HINT)
+            .with_cause(String::from_utf8_lossy(&output.stderr).trim())
+            .into());
     }
     let text = String::from_utf8_lossy(&output.stdout);
     let listed: Vec<&str> = text.lines().collect();
     if listed.len() != prefixes.len() {
-        return Err(CliError::Failed(format!(
-            "{} of these lines are no host keys, and none is taken that was not shown\nhint: remove them from the file",
-            prefixes.len().saturating_sub(listed.len())
-        )));
+        let invalid = count(prefixes.len().saturating_sub(listed.len()), "invalid line");
+        return Err(CliError::failed(
+            ErrorKind::InvalidInput,
+            format!("found {invalid}; no keys were imported"),
+            "remove the lines that are not host keys",
+        ));
     }
     let lines = prefixes.into_iter().zip(listed);
     Ok(lines
@@ -221,10 +214,7 @@ mod tests {
             "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ0mLBQbm0Xv0gM9Wn7OQd1kYp2cW1Bq0hQ0oTn8nJ5Z";
         let listed = fingerprints(&format!("s01 {key}\n@cert-authority * {key}\n")).unwrap();
         assert_eq!(listed.len(), 2, "{listed:?}");
-        assert!(
-            listed[1].starts_with("a certificate authority"),
-            "{listed:?}"
-        );
+        assert!(listed[1].starts_with("certificate authority"), "{listed:?}");
         assert!(fingerprints(&format!("s01 {key}\ns02 nonsense\n")).is_err());
     }
 

@@ -1,26 +1,27 @@
 //! `pooldeck pool kubeconfig`: fetches the admin kubeconfig over SSH. It is never logged or stored.
 
 use std::{
-    net::IpAddr,
-    process::{Command, Stdio},
+    net::{IpAddr, SocketAddr},
+    process::Stdio,
 };
 
 use kube::config::Kubeconfig;
 use secrecy::ExposeSecret;
 
-use super::{CliContext, CliError, CliExit, CliResult, open, submit};
+use super::{CliContext, CliResult, pool, session};
 use crate::{
-    model::{Fleet, Member, Pool, PoolName, Role, ServerName, SshAccess},
-    store::snapshot::Snapshot,
+    model::{
+        Diagnostic, ErrorKind, Fleet, Member, Pool, PoolName, Role, ServerName, SshAccess,
+        script_output,
+    },
+    ssh,
 };
 
 pub fn kubeconfig(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
-    ctx.require_writable()?;
-    let opened = open::store(ctx)?;
-    open::real_servers(&opened)?;
-    let fleet = Snapshot::read(opened.store.as_ref())?.fleet;
-    let pool = super::pool::find(&fleet, name)?;
-    let (_, text) = from_control_plane(&fleet, pool, "its kubeconfig", |access, member| {
+    let opened = session::open_for_ssh(ctx)?;
+    let fleet = opened.snapshot()?.fleet;
+    let pool = pool::find(&fleet, name)?;
+    let (_, text) = from_control_plane(&fleet, pool, "the kubeconfig", |access, member| {
         rebuild(
             &read_admin_conf(access)?,
             name,
@@ -28,69 +29,52 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             member.address,
         )
     })?;
-    submit::audit_secret_access(ctx, &opened, &format!("take the kubeconfig of {name}"))?;
-    ctx.print(text.trim_end())?;
-    Ok(CliExit::Success)
+    session::audit_secret_access(ctx, &opened, &format!("download the kubeconfig of {name}"))?;
+    ctx.print_all([text.trim_end()])
 }
 
 /// Tries `fetch` on each control plane in turn and returns the first success with its server.
-pub(super) fn from_control_plane<'p, T>(
+pub fn from_control_plane<'p, T>(
     fleet: &Fleet,
     pool: &'p Pool,
-    what: &str,
-    mut fetch: impl FnMut(&SshAccess, &Member) -> Result<T, String>,
-) -> Result<(&'p ServerName, T), CliError> {
-    let mut errors = Vec::new();
-    for (server, member) in pool.with_role(Role::ControlPlane) {
-        let Some(access) = fleet.servers.get(server).map(|server| &server.access) else {
+    description: &str,
+    mut fetch: impl FnMut(&SshAccess, &Member) -> Result<T, Diagnostic>,
+) -> Result<(&'p ServerName, T), Diagnostic> {
+    let (mut causes, mut hint) = (Vec::new(), None);
+    for (name, member) in pool.with_role(Role::ControlPlane) {
+        let Some(server) = fleet.servers.get(name) else {
+            causes.push(format!("{name}: not in the inventory"));
             continue;
         };
-        match fetch(access, member) {
-            Ok(value) => return Ok((server, value)),
-            Err(reason) => errors.push(format!("{server}: {reason}")),
+        match fetch(&server.access, member) {
+            Ok(value) => return Ok((name, value)),
+            Err(error) => {
+                causes.push(format!("{name}: {}", error.summary()));
+                hint = hint.or(error.hint);
+            }
         }
     }
-    let (name, said) = (&pool.name, errors.join("; "));
-    let hint = if said.contains("\nhint: ") {
-        ""
-    } else {
-        "\nhint: try `ssh` to one of them yourself"
-    };
-    Err(CliError::Failed(format!(
-        "no control plane of `{name}` gave {what}: {said}{hint}"
-    )))
+    let message = format!("failed to download {description} of pool \"{}\"", pool.name);
+    Err(Diagnostic::new(ErrorKind::Unavailable, message)
+        .with_cause(causes.join("; "))
+        .with_hint(
+            hint.as_deref()
+                .unwrap_or("check that you can `ssh` to a control plane"),
+        ))
 }
 
-pub(super) fn login(access: &SshAccess) -> Command {
-    let mut command = super::host_keys::ssh();
-    command.args(["-o", "StrictHostKeyChecking=yes", "-o", "ConnectTimeout=10"]);
-    command.args(["-a", "-x", "-o", "ClearAllForwardings=yes"]);
-    command.args(["-o", "ServerAliveInterval=15"]);
-    if let Some(port) = access.port {
-        command.args(["-p", &port.to_string()]);
-    }
-    if let Some(user) = &access.user {
-        command.args(["-l", user]);
-    }
-    if let Some(key) = &access.key_file {
-        command.arg("-i").arg(key);
-    }
-    command.args(["--", &access.host]);
-    command
-}
-
-fn read_admin_conf(access: &SshAccess) -> Result<String, String> {
+fn read_admin_conf(access: &SshAccess) -> Result<String, Diagnostic> {
     let sudo = if access.needs_sudo() { "sudo -n " } else { "" };
-    let mut command = login(access);
-    command
-        .arg(format!("{sudo}cat /etc/kubernetes/admin.conf"))
-        .stdin(Stdio::null());
-    let output = command.output().map_err(|error| error.to_string())?;
-    if output.status.success() {
-        return String::from_utf8(output.stdout).map_err(|_| "not a text".to_owned());
+    let output = ssh::operator_command(access, &format!("{sudo}cat /etc/kubernetes/admin.conf"))
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| Diagnostic::new(ErrorKind::Io, "failed to run ssh").with_cause(error))?;
+    if !output.status.success() {
+        return Err(script_output::diagnose(&String::from_utf8_lossy(
+            &output.stderr,
+        )));
     }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(stderr.lines().last().unwrap_or("ssh failed").to_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Builds a new kubeconfig from only the CA, client certificate and key in `admin_conf`.
@@ -101,14 +85,18 @@ fn read_admin_conf(access: &SshAccess) -> Result<String, String> {
 ///
 /// # Errors
 /// Fails if `admin_conf` is malformed or belongs to another cluster.
-pub fn rebuild(
+fn rebuild(
     admin_conf: &str,
     name: &PoolName,
     endpoint: &str,
     address: IpAddr,
-) -> Result<String, String> {
+) -> Result<String, Diagnostic> {
     let mismatch = || {
-        format!("what it gave is not for `{endpoint}`: another machine may answer at its address")
+        Diagnostic::new(
+            ErrorKind::Conflict,
+            format!("admin.conf is not a kubeconfig for {endpoint}"),
+        )
+        .with_hint("check whether the address now belongs to another machine")
     };
     let admin_conf = Kubeconfig::from_yaml(admin_conf).map_err(|_| mismatch())?;
     let server = format!("https://{endpoint}:6443");
@@ -129,14 +117,14 @@ pub fn rebuild(
     else {
         return Err(mismatch());
     };
-    let host = host(address);
+    let api_server = SocketAddr::new(address, 6443);
     Ok(format!(
         "apiVersion: v1
 kind: Config
 clusters:
 - name: \"{name}\"
   cluster:
-    server: https://{host}:6443
+    server: https://{api_server}
     tls-server-name: {endpoint}
     certificate-authority-data: {authority}
 users:
@@ -155,13 +143,6 @@ current-context: \"{name}\"
 fn is_base64(text: &str) -> bool {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
     !text.is_empty() && text.bytes().all(is_valid)
-}
-
-fn host(address: IpAddr) -> String {
-    match address {
-        IpAddr::V4(it) => it.to_string(),
-        IpAddr::V6(it) => format!("[{it}]"),
-    }
 }
 
 #[cfg(test)]
@@ -187,6 +168,6 @@ mod tests {
         assert!(rebuilt.contains("QUJD") && rebuilt.contains("QUJE") && rebuilt.contains("QUJF"));
         assert!(Kubeconfig::from_yaml(&rebuilt).is_ok());
         let other = read("https://lab.pooldeck.internal:6443");
-        assert!(other.unwrap_err().contains("another machine"));
+        assert_eq!(other.unwrap_err().kind, ErrorKind::Conflict);
     }
 }

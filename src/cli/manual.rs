@@ -1,20 +1,19 @@
 //! `pooldeck run manual`: prints the remaining steps of a run as shell commands. Needs no captain.
 
-use super::{CliContext, CliExit, CliResult, follow, open};
+use super::{CliContext, CliResult, session};
 use crate::{
+    client,
     model::RunId,
     run::{PRUNED, manual::ManualProcedure},
-    store::snapshot::Snapshot,
 };
 
 pub fn manual(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
-    let opened = open::store(ctx)?;
-    let (run, _) = follow::read(opened.store.as_ref(), id)?;
-    let snapshot = Snapshot::read(opened.store.as_ref())?;
+    let opened = session::open(ctx)?;
+    let (run, _) = client::read_run(opened.store.as_ref(), id)?;
+    let snapshot = opened.snapshot()?;
     let procedure = ManualProcedure::new(&run, &snapshot.fleet);
-    if ctx.json() {
-        ctx.print_json(&serde_json::json!(procedure))?;
-        return Ok(CliExit::Success);
+    if ctx.flags.json {
+        return ctx.print_json(&procedure);
     }
     if run.is_pruned() {
         return ctx.print_all([format!("Run {id}: {}", procedure.title), PRUNED.to_owned()]);

@@ -1,54 +1,49 @@
 //! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
 
-pub mod args;
-mod autostart;
+mod args;
 mod backup;
 mod confirm;
 mod context;
-pub mod detail;
-pub mod doctor;
+mod doctor;
 mod events;
+mod flags;
 mod follow;
-mod format;
-mod freshness;
 mod host_keys;
-pub mod inventory;
+mod inventory;
 mod json;
-pub mod kubeconfig;
+mod kubeconfig;
 mod manual;
-mod open;
-pub mod pool;
+mod operation;
+mod pool;
 mod preview;
-pub mod problem;
-pub mod recover;
-pub mod reference;
-pub mod run;
-pub mod server;
+mod problem;
+mod recover;
+mod reference;
+mod run;
+mod server;
+pub mod session;
 mod staged_file;
-pub mod stop;
-mod submit;
+mod stop;
 mod table;
 
 pub use self::{
-    args::{Cli, CliCommand, DisplayArgs, PublishArgs, RecoverArgs, WallArgs},
-    context::{CliContext, CliError, CliExit, CliResult, is_terminal, sanitize},
-    open::{DashboardSession, folder, inventory_place, no_inventory, ready, store},
+    args::{CaptainArgs, Cli, CliCommand, DemoArgs, FleetCommand, RecoverArgs, WallArgs},
+    context::{CliContext, CliError, CliExit, CliResult},
+    flags::{CommandFlags, DisplayFlags, GlobalFlags},
+    json::schema,
     recover::recover,
+    reference::reference,
 };
 
-/// Runs a command. Returns `None` for the commands that the binary wires up itself.
-pub fn dispatch(ctx: &mut CliContext<'_>, command: &CliCommand) -> Option<CliResult> {
-    Some(match command {
-        CliCommand::Server(command) => server::dispatch(ctx, command),
-        CliCommand::Pool(command) => pool::dispatch(ctx, command),
-        CliCommand::Run(command) => run::dispatch(ctx, command),
-        CliCommand::Problem(command) => problem::dispatch(ctx, command),
-        CliCommand::Doctor => doctor::doctor(ctx),
-        CliCommand::Inventory(command) => inventory::dispatch(ctx, command),
-        CliCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),
-        CliCommand::Recover(_)
-        | CliCommand::Wall(_)
-        | CliCommand::Demo { .. }
-        | CliCommand::Captain { .. } => return None,
-    })
+/// Runs a command that inspects or changes the fleet.
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
+    match command {
+        FleetCommand::Pool(command) => pool::dispatch(ctx, command),
+        FleetCommand::Server(command) => server::dispatch(ctx, command),
+        FleetCommand::Run(command) => run::dispatch(ctx, command),
+        FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
+        FleetCommand::Problem(command) => problem::dispatch(ctx, command),
+        FleetCommand::Doctor => doctor::doctor(ctx),
+        FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),
+    }
 }

@@ -1,56 +1,65 @@
 //! `pooldeck pool`: lists, shows and changes pools.
 
-use serde_json::{Value, json};
+use std::io;
+
+use jiff::Timestamp;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult,
-    args::{CreateArgs, PoolCommand, ResizeArgs},
-    backup, confirm, detail,
-    format::or_empty,
-    kubeconfig, open, server, submit,
-    submit::json as written,
-    table::{Align, table},
+    CliContext, CliError, CliResult,
+    args::{CreateArgs, PoolCommand, ResizeArgs, SetArgs},
+    backup, confirm,
+    json::{PoolDetailJson, PoolListJson},
+    kubeconfig, operation, run, server, session,
+    table::{
+        Align::{Left, Right},
+        field, or_dash, table,
+    },
 };
 use crate::{
-    model::{Capacity, Fleet, Pool, PoolName, plural::count},
+    client,
+    model::{BackupStatus, Capacity, Fleet, Pool, PoolName, plural::count},
     plan::{Create, Destroy, Request, Resize},
-    status::format::amount,
-    status::{PoolRow, ResourceTotals, Total},
+    status::{
+        FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
+        format::{amount, exact_age},
+    },
     store::{Commit, record::key, snapshot},
 };
+
+const MILLICORES_PER_CORE: u64 = 1000;
+const BYTES_PER_GIB: u64 = 1 << 30;
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
     match command {
         PoolCommand::List => list(ctx),
         PoolCommand::Show { name } => show(ctx, name),
-        PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
-        PoolCommand::Backup { name, to } => backup::backup(ctx, name, to),
-        PoolCommand::Set {
-            name,
-            env,
-            protected,
-            unprotected,
-        } => set(ctx, name, env.as_deref(), *protected, *unprotected),
-        PoolCommand::Create(args) => confirm::request(ctx, &create(args)),
-        PoolCommand::Resize(args) => {
-            let request = resize(ctx, args)?;
-            confirm::request(ctx, &request)
-        }
+        PoolCommand::Create(args) => create(ctx, args),
+        PoolCommand::Resize(args) => resize(ctx, args),
         PoolCommand::Destroy {
             name,
             without_drain,
         } => {
-            let request = Destroy {
+            let destroy = Destroy {
                 pool: name.clone(),
                 without_drain: *without_drain,
             };
-            confirm::request(ctx, &Request::Destroy(request))
+            operation::run(ctx, &Request::Destroy(destroy))
         }
+        PoolCommand::Set(args) => set(ctx, args),
+        PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
+        PoolCommand::Backup { name, to } => backup::backup(ctx, name, to),
     }
 }
 
-fn create(args: &CreateArgs) -> Request {
-    Request::Create(Create {
+pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> CliResult<&'f Pool> {
+    fleet
+        .pools
+        .get(name)
+        .ok_or_else(|| CliError::not_found("pool", name))
+}
+
+fn create(ctx: &mut CliContext<'_>, args: &CreateArgs) -> CliResult {
+    let create = Create {
         pool: args.name.clone(),
         desired: Capacity::new(args.cores, args.memory.unwrap_or_default()),
         control_planes: args.control_planes,
@@ -60,17 +69,23 @@ fn create(args: &CreateArgs) -> Request {
         service_cidr: args.service_cidr,
         sources: None,
         accept_less: args.accept_less,
-    })
+    };
+    operation::run(ctx, &Request::Create(create))
 }
 
-fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> Result<Request, CliError> {
-    let nothing = args.cores.is_none() && args.memory.is_none();
-    if nothing && args.add.is_empty() && args.remove.is_empty() && !owes_routes(ctx, args)? {
-        return Err(CliError::Usage(
-            "nothing is asked\nhint: give `--cores`, `--memory`, `--add` or `--remove`".to_owned(),
+fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> CliResult {
+    let no_change = args.cores.is_none()
+        && args.memory.is_none()
+        && args.add.is_empty()
+        && args.remove.is_empty();
+    // A resize without arguments is how stale pod routes are repaired.
+    if no_change && !has_stale_routes(ctx, &args.name)? {
+        return Err(CliError::usage(
+            "no change requested",
+            "pass `--cores`, `--memory`, `--add` or `--remove`",
         ));
     }
-    Ok(Request::Resize(Resize {
+    let resize = Resize {
         pool: args.name.clone(),
         cores: args.cores,
         memory: args.memory,
@@ -79,258 +94,225 @@ fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> Result<Request, CliErr
         shrink: args.shrink,
         accept_less: args.accept_less,
         if_blocked: args.if_blocked.into(),
+    };
+    operation::run(ctx, &Request::Resize(resize))
+}
+
+fn has_stale_routes(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult<bool> {
+    let status = session::status(ctx)?;
+    let pool = status.snapshot.fleet.pools.get(name);
+    Ok(pool.is_some_and(|pool| {
+        pool.members
+            .values()
+            .any(|member| member.stale_routes.is_some())
     }))
 }
 
-fn owes_routes(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> Result<bool, CliError> {
-    let status = open::world(ctx)?;
-    let pool = status.snapshot.fleet.pools.get(&args.name);
-    Ok(pool.is_some_and(|pool| pool.members.values().any(|it| it.stale_routes.is_some())))
-}
-
-fn list(ctx: &mut CliContext<'_>) -> CliResult {
-    let status = open::world(ctx)?;
-    if ctx.json() {
-        let pools: Vec<Value> = status.pools.iter().map(row_document).collect();
-        let spare: Vec<Value> = status.spares().map(server::row_document).collect();
-        ctx.print_json(&json!({ "pools": pools, "spare": spare }))?;
-        return Ok(CliExit::Success);
-    }
-    let mut rows: Vec<[String; 13]> = status.pools.iter().map(cells).collect();
-    let spare: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
-    let hw = status.capacity(&spare);
-    let unseen = status.unknown_count();
-    let servers = count(spare.len(), "server");
-    let (servers, at_least) = match unseen {
-        0 => (servers, ""),
-        _ => (format!("{servers}, {unseen} unknown"), "≥"),
-    };
-    let sum = |number: String| match spare.len() {
-        0 if unseen > 0 => "-".to_owned(),
-        _ => format!("{at_least}{number}"),
-    };
-    rows.push(std::array::from_fn(|column| match column {
-        0 => "spare".to_owned(),
-        2 => servers.clone(),
-        8 => sum(hw.cores.to_string()),
-        12 => sum(gib(hw.memory.0)),
-        _ => String::new(),
-    }));
-    let right = |name| (name, Align::Right);
-    let left = |name| (name, Align::Left);
-    let heading = [
-        left("POOL"),
-        left("ENV"),
-        left("STATE"),
-        right("CTRL"),
-        right("WORK"),
-        right("CPU used"),
-        right("req"),
-        right("max"),
-        right("hw"),
-        right("GiB used"),
-        right("req"),
-        right("max"),
-        right("hw"),
-    ];
-    ctx.print_all(table(heading, &rows))
-}
-
-fn cells(row: &PoolRow) -> [String; 13] {
-    let up = |up: Option<usize>, all: usize| match up {
-        Some(up) => format!("{up}/{all}"),
-        None => format!("-/{all}"),
-    };
-    let four = |four: &ResourceTotals, text: fn(u64) -> String| {
-        [four.used, four.requested, four.allocatable, four.capacity]
-            .map(|figure| or_empty(figure.map(|figure| shown(figure, text))))
-    };
-    let [cpu_used, cpu_req, cpu_max, cpu_hw] = four(&row.cpus, cpus);
-    let [used, req, max, hw] = four(&row.memory, gib);
-    [
-        row.name.to_string(),
-        or_empty(row.env.as_ref()),
-        row.state.to_string(),
-        up(row.control_planes_ready, row.control_planes),
-        up(row.workers_ready, row.workers),
-        cpu_used,
-        cpu_req,
-        cpu_max,
-        cpu_hw,
-        used,
-        req,
-        max,
-        hw,
-    ]
-}
-
-fn shown(figure: Total, text: fn(u64) -> String) -> String {
-    let least = if figure.partial { "≥" } else { "" };
-    format!("{least}{}", text(figure.value))
-}
-
-fn cpus(millicores: u64) -> String {
-    amount(millicores, 1000)
-}
-
-fn gib(bytes: u64) -> String {
-    amount(bytes, 1 << 30)
-}
-
-fn row_document(row: &PoolRow) -> Value {
-    let value = |figure: Option<Total>| figure.map(|figure| figure.value);
-    let four = |four: &ResourceTotals, unit: &str| {
-        json!({
-            format!("used_{unit}"): value(four.used),
-            format!("req_{unit}"): value(four.requested),
-            format!("max_{unit}"): value(four.allocatable),
-            format!("hw_{unit}"): value(four.capacity),
-        })
-    };
-    json!({
-        "name": row.name,
-        "env": row.env,
-        "state": row.state.label(),
-        "control_planes": { "ready": row.control_planes_ready, "all": row.control_planes },
-        "workers": { "ready": row.workers_ready, "all": row.workers },
-        "cpu": four(&row.cpus, "millicores"),
-        "memory": four(&row.memory, "bytes"),
-        "backup": detail::backup_document(&row.backup),
-    })
-}
-
-fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
-    let status = open::world(ctx)?;
-    let pool = find(&status.snapshot.fleet, name)?;
-    let members: Vec<_> = status
-        .servers
-        .iter()
-        .filter(|row| row.pool.as_ref() == Some(name))
-        .collect();
-    if ctx.json() {
-        let mut value = status.pool(name).map(row_document).unwrap_or_default();
-        value["asked"] = super::json::asked(pool.desired);
-        value["version"] = json!(pool.version);
-        value["pod_cidr"] = json!(pool.pod_cidr);
-        value["service_cidr"] = json!(pool.service_cidr);
-        value["endpoint"] = json!(pool.endpoint());
-        value["protected"] = json!(pool.protected);
-        value["servers"] = members
-            .iter()
-            .map(|row| server::row_document(row))
-            .collect();
-        detail::pool_document(&mut value, &status, pool);
-        ctx.print_json(&value)?;
-        return Ok(CliExit::Success);
-    }
-    let state = status.pool(name).map_or("unknown", |row| row.state.label());
-    let env = or_empty(pool.env.as_ref().map(|env| format!("  {env}")));
-    ctx.print(format!("{name}{env}  {state}"))?;
-    let hw = pool.capacity();
-    ctx.print_all([
-        format!("  asked       {}", pool.desired.format_desired()),
-        format!("  hw          {}, {}", hw.cpus(), hw.memory),
-        format!(
-            "  CPUs        {}",
-            numbers(status.pool(name).map(|row| &row.cpus), cpus)
-        ),
-        format!(
-            "  GiB         {}",
-            numbers(status.pool(name).map(|row| &row.memory), gib)
-        ),
-        format!("  version     {}", pool.version),
-        format!("  endpoint    {}:6443", pool.endpoint()),
-        format!("  pods        {}", pool.pod_cidr),
-        format!("  services    {}", pool.service_cidr),
-        format!(
-            "  protected   {}",
-            if pool.protected { "yes" } else { "no" }
-        ),
-        String::new(),
-    ])?;
-    server::rows(ctx, members.into_iter())?;
-    let now = ctx.now();
-    ctx.print_all(detail::pool_lines(&status, pool, now))
-}
-
-fn numbers(four: Option<&ResourceTotals>, text: fn(u64) -> String) -> String {
-    let ResourceTotals {
-        used,
-        requested: req,
-        allocatable: max,
-        capacity: hw,
-    } = four.copied().unwrap_or_default();
-    let part = |(word, figure): (&str, Option<Total>)| {
-        let number = figure.map_or_else(|| "-".to_owned(), |figure| shown(figure, text));
-        format!("{word} {number}")
-    };
-    [("used", used), ("req", req), ("max", max), ("hw", hw)]
-        .map(part)
-        .join("   ")
-}
-
-pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> Result<&'f Pool, CliError> {
-    fleet.pools.get(name).ok_or_else(|| not_found(name))
-}
-
-pub(super) fn not_found(name: &PoolName) -> CliError {
-    CliError::Failed(format!(
-        "there is no pool `{name}`\nhint: `pooldeck pool list` shows every pool"
-    ))
-}
-
-pub(super) fn set(
-    ctx: &mut CliContext<'_>,
-    name: &PoolName,
-    env: Option<&str>,
-    protected: bool,
-    unprotected: bool,
-) -> CliResult {
-    ctx.may_act()?;
-    if env.is_none() && !protected && !unprotected {
-        return Err(CliError::Usage(
-            "nothing is asked\nhint: give `--env`, `--protected` or `--unprotected`".to_owned(),
-        ));
-    }
-    let opened = open::store(ctx)?;
+/// Updates the pool's record directly, so no captain is needed.
+fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
+    let name = &args.name;
+    let opened = session::open_writable(ctx)?;
     let key = key::pool(name);
-    let stored = opened.store.get(&key)?.ok_or_else(|| not_found(name))?;
+    let stored = opened
+        .store
+        .get(&key)?
+        .ok_or_else(|| CliError::not_found("pool", name))?;
     let mut pool: Pool = snapshot::decode(&key, &stored.value)?;
-    if unprotected && pool.protected {
-        confirm::name(
-            ctx,
-            name.as_str(),
-            "a key press is enough from then on to take less than a quarter of it away",
-        )?;
+    if args.unprotected && pool.protected {
+        let reason = "removing less than a quarter of the pool will no longer require its name";
+        confirm::name(ctx, name.as_str(), reason)?;
     }
-    if let Some(env) = env {
-        validate_tag(env)?;
-        pool.env = (!env.is_empty()).then(|| env.to_owned());
+    if let Some(env) = &args.env {
+        pool.env = (!env.is_empty()).then(|| env.clone());
     }
-    pool.protected = (pool.protected || protected) && !unprotected;
-    let mut commit = Commit::default();
-    commit.reads.insert(key.clone(), stored.revision);
-    commit.writes.insert(key, Some(written(&pool)?));
+    pool.protected = (pool.protected || args.protected) && !args.unprotected;
+
     let env = pool.env.as_deref().unwrap_or("no tag");
-    let word = if pool.protected {
+    let protection = if pool.protected {
         "protected"
     } else {
         "not protected"
     };
-    let what = format!("set {name}: {env}, {word}");
-    submit::audit(&mut commit, ctx.now(), &what)?;
+    let settings = format!("{name}: {env}, {protection}");
+    let record = serde_json::to_string(&pool).map_err(io::Error::from)?;
+    let mut commit = Commit::default();
+    commit.reads.insert(key.clone(), stored.revision);
+    commit.writes.insert(key, Some(record));
+    client::audit(&mut commit, &format!("set {settings}"))?;
     opened.store.commit(&commit)?;
-    ctx.done(format!("{name}: {env}, {word}"))
+    ctx.done(settings)
 }
 
-fn validate_tag(env: &str) -> Result<(), CliError> {
-    const LONGEST: usize = 16;
-    let is_word = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if env.chars().count() <= LONGEST && env.chars().all(is_word) {
-        return Ok(());
+fn list(ctx: &mut CliContext<'_>) -> CliResult {
+    let status = session::status(ctx)?;
+    if ctx.flags.json {
+        return ctx.print_json(&PoolListJson::from(&status));
     }
-    Err(CliError::Usage(format!(
-        "`{}` is no tag\nhint: one word of up to {LONGEST} letters, digits, `-`, `_` and `.`, such as `PROD`",
-        env.escape_debug()
-    )))
+    let heading = [
+        ("POOL", Left),
+        ("ENV", Left),
+        ("STATE", Left),
+        ("CONTROL", Right),
+        ("WORKERS", Right),
+        ("CPU USED", Right),
+        ("REQ", Right),
+        ("ALLOC", Right),
+        ("TOTAL", Right),
+        ("GiB USED", Right),
+        ("REQ", Right),
+        ("ALLOC", Right),
+        ("TOTAL", Right),
+    ];
+    let mut rows: Vec<_> = status.pools.iter().map(pool_cells).collect();
+    rows.push(spare_cells(&status));
+    ctx.print_all(table(heading, &rows))
+}
+
+fn pool_cells(row: &PoolRow) -> [String; 13] {
+    let [cpu_used, cpu_requested, cpu_allocatable, cpu_capacity] =
+        totals(&row.cpus, MILLICORES_PER_CORE);
+    let [used, requested, allocatable, capacity] = totals(&row.memory, BYTES_PER_GIB);
+    [
+        row.name.to_string(),
+        or_dash(row.env.as_ref()),
+        row.state.to_string(),
+        format!(
+            "{}/{}",
+            or_dash(row.control_planes_ready),
+            row.control_planes
+        ),
+        format!("{}/{}", or_dash(row.workers_ready), row.workers),
+        cpu_used,
+        cpu_requested,
+        cpu_allocatable,
+        cpu_capacity,
+        used,
+        requested,
+        allocatable,
+        capacity,
+    ]
+}
+
+fn spare_cells(status: &FleetStatus) -> [String; 13] {
+    let spares: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
+    let capacity = status.capacity(&spares);
+    let servers = count(spares.len(), "server");
+    // Servers in an unknown state may be spare too, which makes the sums lower bounds.
+    let unknown = status.unknown_count();
+    let sum = |value: String| match unknown {
+        0 => value,
+        _ if spares.is_empty() => String::new(),
+        _ => format!("≥{value}"),
+    };
+    std::array::from_fn(|column| match column {
+        0 => "spare".to_owned(),
+        2 if unknown > 0 => format!("{servers}, {unknown} unknown"),
+        2 => servers.clone(),
+        8 => sum(capacity.cores.to_string()),
+        12 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
+        _ => String::new(),
+    })
+}
+
+/// Formats used, requested, allocatable and capacity. `≥` marks a sum with unknown parts.
+fn totals(totals: &ResourceTotals, unit: u64) -> [String; 4] {
+    let format = |total: Total| {
+        let prefix = if total.partial { "≥" } else { "" };
+        format!("{prefix}{}", amount(total.value, unit))
+    };
+    [
+        totals.used,
+        totals.requested,
+        totals.allocatable,
+        totals.capacity,
+    ]
+    .map(|total| or_dash(total.map(format)))
+}
+
+fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
+    let status = session::status(ctx)?;
+    let pool = find(&status.snapshot.fleet, name)?;
+    let row = status
+        .pool(name)
+        .ok_or_else(|| CliError::not_found("pool", name))?;
+    if ctx.flags.json {
+        return ctx.print_json(&PoolDetailJson::new(&status, pool, row));
+    }
+    let now = ctx.now();
+    let usage = |resource, unit| {
+        let [used, requested, allocatable, capacity] = totals(resource, unit);
+        format!(
+            "used {used}, requested {requested}, allocatable {allocatable}, capacity {capacity}"
+        )
+    };
+    let capacity = pool.capacity();
+    let mut lines = vec![
+        format!("{name}  {}", row.state),
+        field("Environment", or_dash(pool.env.as_ref())),
+        field("Desired", pool.desired.format_desired()),
+        field(
+            "Capacity",
+            format!("{}, {}", capacity.cpus(), capacity.memory),
+        ),
+        field("CPU", usage(&row.cpus, MILLICORES_PER_CORE)),
+        field("Memory (GiB)", usage(&row.memory, BYTES_PER_GIB)),
+        field("Version", &pool.version),
+        field("API endpoint", format!("{}:6443", pool.endpoint())),
+        field("Pod CIDR", pool.pod_cidr),
+        field("Service CIDR", pool.service_cidr),
+        field("Protected", if pool.protected { "yes" } else { "no" }),
+        field("Last backup", backup_text(&row.backup, now)),
+    ];
+    for expiry in certificate_expiries(&status.snapshot, pool) {
+        let file = or_dash(
+            expiry
+                .earliest
+                .as_ref()
+                .map(|certificate| &certificate.file),
+        );
+        lines.push(field(
+            "Certificate",
+            format!("{}: {file} {}", expiry.server, expiry.describe(now)),
+        ));
+    }
+    lines.extend(run::recent(status.runs_of(name), now));
+    lines.push(String::new());
+    let members = status
+        .servers
+        .iter()
+        .filter(|row| row.pool.as_ref() == Some(name));
+    lines.extend(server::server_table(members, now));
+    lines.push(String::new());
+    lines.extend(warning_lines(&status, name, now));
+    ctx.print_all(lines)
+}
+
+fn backup_text(backup: &BackupStatus, now: Timestamp) -> String {
+    match backup {
+        BackupStatus::Unknown => "-".to_owned(),
+        BackupStatus::Never { .. } => "never".to_owned(),
+        BackupStatus::Taken { at, size, sha256 } => format!(
+            "{} ago, {size} bytes, SHA-256 {sha256}",
+            exact_age(*at, now)
+        ),
+    }
+}
+
+fn warning_lines(status: &FleetStatus, name: &PoolName, now: Timestamp) -> Vec<String> {
+    let cluster = status.snapshot.observed.pools.get(name);
+    let events = cluster
+        .filter(|cluster| cluster.error.is_none())
+        .and_then(|cluster| cluster.warnings.as_ref());
+    let mut lines = vec![format!(
+        "Warning events in the last hour: {}",
+        or_dash(events.map(Vec::len))
+    )];
+    for event in events.into_iter().flatten() {
+        let age = exact_age(event.last, now);
+        lines.push(format!(
+            "  {} {}x {age} ago  {}  {}",
+            event.reason, event.count, event.object, event.message
+        ));
+    }
+    lines
 }

@@ -1,6 +1,6 @@
 //! Renders a plan preview as plain text, with data loss first.
 
-use super::{args::CommonArgs, format::gib};
+use super::{GlobalFlags, table::gib};
 use crate::{
     model::{Bytes, Capacity},
     plan::{MemberChange, Plan, PlanSummary, command::with_program},
@@ -11,17 +11,17 @@ use crate::{
 const LABEL_WIDTH: usize = 10;
 
 /// Renders the preview. `times` holds the step durations of earlier runs.
-pub fn lines(plan: &Plan, times: &StepTimings, common: &CommonArgs) -> Vec<String> {
+pub fn lines(plan: &Plan, times: &StepTimings, global: &GlobalFlags) -> Vec<String> {
     let summary = &plan.summary;
     let mut lines = vec![format!("{}    plan {}", summary.title, plan.id.short())];
     section(&mut lines, "LOST", &summary.all_lost(usize::MAX));
     section(&mut lines, "WARNING", &summary.disruptions());
     section(&mut lines, "BLOCKED", &summary.all_blocked(usize::MAX));
-    section(&mut lines, "MOVES", summary.pods.moves().as_slice());
+    section(&mut lines, "PODS", summary.pods.moves().as_slice());
     if plan.request.pool().is_some() {
         capacity(&mut lines, summary, plan.request.capacity_label());
         let (requested, largest) = (summary.pods.requested(), summary.pods.failover_headroom());
-        for (label, cells) in [("REQUESTED", requested), ("LOSS OF LARGEST", largest)] {
+        for (label, cells) in [("REQUESTED", requested), ("N-1 HEADROOM", largest)] {
             let line = |[before, after, note]: [String; 3]| {
                 format!("{label:18}{before:>10}{after:>10}{:18}{note}", "")
             };
@@ -29,27 +29,27 @@ pub fn lines(plan: &Plan, times: &StepTimings, common: &CommonArgs) -> Vec<Strin
         }
         lines.push(quorum(summary));
     }
-    moves(&mut lines, "OUT", &summary.outgoing);
-    moves(&mut lines, "IN", &summary.incoming);
-    if let Some(offer) = &summary.near_match {
-        let text = format!("{}; `--accept-less` takes it", offer.text);
-        section(&mut lines, "OFFER", &[text]);
+    member_changes(&mut lines, "REMOVE", &summary.outgoing);
+    member_changes(&mut lines, "ADD", &summary.incoming);
+    if let Some(near_match) = &summary.near_match {
+        let text = format!("{}; select it with `--accept-less`", near_match.text);
+        section(&mut lines, "OPTION", &[text]);
     }
     let excluded: Vec<String> = summary
         .excluded
         .iter()
         .map(|entry| format!("{}  {}", entry.server, entry.reason))
         .collect();
-    section(&mut lines, "LEFT OUT", &excluded);
+    section(&mut lines, "EXCLUDED", &excluded);
     section(&mut lines, "UNKNOWN", &summary.unknown);
-    section(&mut lines, "TIME", times.describe(plan).as_slice());
+    section(&mut lines, "ESTIMATE", times.describe(plan).as_slice());
     section(&mut lines, "NOTE", &summary.notes);
     section(&mut lines, "ROLLBACK", &summary.rollback);
     let reason = summary.cannot_shrink.as_ref().map(ToString::to_string);
-    section(&mut lines, "WHY", reason.as_slice());
+    section(&mut lines, "REASON", reason.as_slice());
     if !plan.is_empty() {
         lines.push(String::new());
-        lines.push(with_program(&common.program(), &plan.command_line()));
+        lines.push(with_program(&global.program(), &plan.command_line()));
     }
     lines
 }
@@ -63,11 +63,11 @@ fn section(lines: &mut Vec<String>, label: &str, texts: &[String]) {
     }
 }
 
-fn moves(lines: &mut Vec<String>, label: &str, moves: &[MemberChange]) {
-    let names = moves.iter().map(|it| it.server.as_str().len()).max();
+fn member_changes(lines: &mut Vec<String>, label: &str, changes: &[MemberChange]) {
+    let names = changes.iter().map(|it| it.server.as_str().len()).max();
     let width = names.unwrap_or(0);
     let mut label = label;
-    for it in moves {
+    for it in changes {
         let Capacity { cores, memory } = it.capacity;
         let unit = if cores == 1 { "CPU" } else { "CPUs" };
         lines.push(format!(
@@ -84,7 +84,7 @@ fn moves(lines: &mut Vec<String>, label: &str, moves: &[MemberChange]) {
 fn capacity(lines: &mut Vec<String>, summary: &PlanSummary, measure: &str) {
     lines.push(format!(
         "{:18}{:>10}{:>10}{:>12}",
-        "", "before", "after", "asked"
+        "", "before", "after", "desired"
     ));
     let (before, after, desired) = (summary.before, summary.after, summary.desired);
     let cores = |capacity: Capacity| capacity.cores.to_string();
@@ -133,7 +133,7 @@ fn row(label: &str, [before, after, desired]: [String; 3], difference: &str) -> 
 
 fn difference(excess: i32) -> String {
     match excess {
-        0 => "exactly".to_owned(),
+        0 => "exact".to_owned(),
         1.. => format!("{excess} over"),
         _ => format!("{} short", -excess),
     }
@@ -142,7 +142,7 @@ fn difference(excess: i32) -> String {
 fn memory_difference(after: Bytes, desired: Bytes) -> String {
     let excess = gib(Bytes(after.0.abs_diff(desired.0)));
     match after.cmp(&desired) {
-        _ if excess == "0" => "exactly".to_owned(),
+        _ if excess == "0" => "exact".to_owned(),
         std::cmp::Ordering::Less => format!("{excess} short"),
         _ => format!("{excess} over"),
     }
@@ -153,7 +153,7 @@ fn quorum(summary: &PlanSummary) -> String {
     let ratio = |(healthy, total): (u8, u8)| format!("{healthy} of {total}");
     let line = format!(
         "{:18}{:>10}{:>10}",
-        "QUORUM",
+        "ETCD QUORUM",
         ratio(quorum.before),
         ratio(quorum.after)
     );
@@ -163,7 +163,7 @@ fn quorum(summary: &PlanSummary) -> String {
     }
     let needs = quorum.lowest.1 / 2 + 1;
     format!(
-        "{line}{:18}never below {}, needs {needs}",
+        "{line}{:18}at least {} healthy, {needs} required",
         "", quorum.lowest.0
     )
 }

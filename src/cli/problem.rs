@@ -3,40 +3,53 @@
 //! The list is a monitoring check with Nagios exit codes. It reports a missing captain instead of
 //! starting one.
 
-use serde_json::{Value, json};
+use jiff::Timestamp;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
-    args::ProblemCommand,
-    autostart,
-    format::{age, first_line, or_empty, until},
-    open, submit,
-    table::{Align, table},
+    args::{NoteArgs, ProblemCommand},
+    json::ProblemListJson,
+    run, session,
+    table::{
+        Align::{Left, Right},
+        or_dash, table,
+    },
 };
 use crate::{
-    model::Note,
-    status::{Problem, ProblemTarget},
+    client,
+    model::Diagnostic,
+    run::Run,
+    status::{
+        Problem, ProblemKind, ProblemTarget,
+        format::{exact_age, first_line, local_time},
+    },
     store::{
         metadata::{MetadataUpdate, ProblemId, Severity},
-        record::ControllerStatus,
+        record::CommandKind,
     },
 };
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &ProblemCommand) -> CliResult {
     match command {
-        ProblemCommand::List => list(ctx).or_else(|error| unknown(ctx, error)),
-        ProblemCommand::Ack { id, until, reason } => acknowledge(ctx, id, until, reason),
-        ProblemCommand::Unack { id } => unacknowledge(ctx, id),
+        ProblemCommand::List => match list(ctx) {
+            Err(CliError::Failed(error) | CliError::Usage(error)) => report_unknown(ctx, error),
+            result => result,
+        },
+        ProblemCommand::Ack { id, note } => acknowledge(ctx, id, note),
+        ProblemCommand::Unack { id } => {
+            let opened = session::open_writable(ctx)?;
+            let update = MetadataUpdate::Unacknowledge(id.clone());
+            session::submit_and_print(ctx, &opened, CommandKind::UpdateMetadata(update))
+        }
     }
 }
 
-/// Reports a failure to read the store as the check result UNKNOWN.
-fn unknown(ctx: &mut CliContext<'_>, error: CliError) -> CliResult {
-    if matches!(error, CliError::Io(_)) {
-        return Err(error);
-    }
-    if ctx.json() {
-        ctx.print_json(&json!({ "problems": null, "unknown": error.to_string() }))?;
+fn report_unknown(ctx: &mut CliContext<'_>, error: Diagnostic) -> CliResult {
+    if ctx.flags.json {
+        ctx.print_json(&ProblemListJson {
+            problems: None,
+            error: Some(error),
+        })?;
     } else {
         ctx.print(format!("unknown: {error}"))?;
     }
@@ -44,122 +57,97 @@ fn unknown(ctx: &mut CliContext<'_>, error: CliError) -> CliResult {
 }
 
 fn list(ctx: &mut CliContext<'_>) -> CliResult {
-    let opened = open::store(ctx)?;
-    let status = open::read(ctx, &opened)?;
+    let opened = session::open(ctx)?;
+    let status = opened.status()?;
     let mut problems = status.problems;
-    if !autostart::has_captain(opened.store.as_ref())? {
-        problems.insert(0, no_captain(status.snapshot.captain.as_ref()));
+    if !client::has_captain(&*opened.store)? {
+        let problem = Problem::new(
+            ProblemTarget::Fleet,
+            ProblemKind::NoCaptain,
+            "no captain is running: servers are not monitored and runs cannot progress",
+            "start one with `pooldeck captain`",
+        );
+        let last_heartbeat = status.snapshot.captain.as_ref().map(|captain| captain.at);
+        problems.insert(0, problem.critical().since(last_heartbeat));
+    }
+    if ctx.flags.json {
+        ctx.print_json(&ProblemListJson {
+            problems: Some(problems.iter().map(Into::into).collect()),
+            error: None,
+        })?;
+    } else if problems.is_empty() {
+        ctx.print("no problems")?;
+    } else {
+        let heading = [
+            ("SEVERITY", Left),
+            ("PROBLEM", Left),
+            ("AGE", Right),
+            ("MESSAGE", Left),
+        ];
+        let rows: Vec<_> = problems
+            .iter()
+            .map(|problem| cells(problem, ctx.now()))
+            .collect();
+        ctx.print_all(table(heading, &rows))?;
+        for id in status
+            .snapshot
+            .runs
+            .values()
+            .filter(|run| run.is_stuck())
+            .map(Run::id)
+        {
+            if problems
+                .iter()
+                .any(|it| it.target == ProblemTarget::Run(id))
+            {
+                ctx.hint(run::manual_hint(id))?;
+            }
+        }
     }
     let active = problems.iter().filter(|it| it.acknowledged.is_none());
-    let worst = active.map(Problem::severity).max();
-    let exit = CliExit::Check(match worst {
-        Some(Severity::Critical) => 2,
-        Some(Severity::Warning) => 1,
+    Ok(CliExit::Check(match active.map(Problem::severity).max() {
         None => 0,
-    });
-    if ctx.json() {
-        let problems: Vec<Value> = problems.iter().map(document).collect();
-        ctx.print_json(&json!({ "problems": problems, "unknown": null }))?;
-        return Ok(exit);
-    }
-    if problems.is_empty() {
-        ctx.print("no problems")?;
-        return Ok(exit);
-    }
-    let now = ctx.now();
-    let row = |problem: &Problem| {
-        let ack = problem.acknowledged.as_ref();
-        let severity = ack.map_or(problem.severity().as_str(), |_| "acknowledged");
-        let suffix = ack.map_or_else(String::new, |ack| {
-            format!(
-                "  (by {} until {}: {})",
-                ack.user(),
-                until(ack.until),
-                ack.reason
+        Some(Severity::Warning) => 1,
+        Some(Severity::Critical) => 2,
+    }))
+}
+
+fn cells(problem: &Problem, now: Timestamp) -> [String; 4] {
+    let (severity, suffix) = match &problem.acknowledged {
+        Some(ack) => {
+            let (user, until) = (ack.user(), local_time(ack.until));
+            (
+                "acknowledged",
+                format!("  (by {user} until {until}: {})", ack.reason),
             )
-        });
-        [
-            severity.to_owned(),
-            problem.id.to_string(),
-            or_empty(problem.since.map(|since| age(since, now))),
-            format!(
-                "{}{}{suffix}",
-                first_line(&problem.message),
-                problem.hint_suffix()
-            ),
-        ]
+        }
+        None => (problem.severity().as_str(), String::new()),
     };
-    let rows: Vec<[String; 4]> = problems.iter().map(row).collect();
-    let heading = [
-        ("SEVERITY", Align::Left),
-        ("PROBLEM", Align::Left),
-        ("SINCE", Align::Right),
-        ("WHAT", Align::Left),
-    ];
-    ctx.print_all(table(heading, &rows))?;
-    let stuck = status.snapshot.runs.values().filter(|run| {
-        let listed = |it: &Problem| it.target == ProblemTarget::Run(run.id());
-        run.is_stuck() && problems.iter().any(listed)
-    });
-    for run in stuck {
-        let id = run.id();
-        let hint = format!("hint: `pooldeck run by-hand {id}` says how to go on without pooldeck");
-        ctx.note(hint)?;
-    }
-    Ok(exit)
+    [
+        severity.to_owned(),
+        problem.id.to_string(),
+        or_dash(problem.since.map(|since| exact_age(since, now))),
+        format!(
+            "{}{}{suffix}",
+            first_line(&problem.message),
+            problem.hint_suffix()
+        ),
+    ]
 }
 
-fn no_captain(last: Option<&ControllerStatus>) -> Problem {
-    let text = "no captain is there, nothing is watched and nothing goes on";
-    let hint = "start one with `pooldeck captain`";
-    let problem = Problem::new(
-        ProblemTarget::Fleet,
-        crate::status::ProblemKind::NoCaptain,
-        text,
-        hint,
-    )
-    .critical();
-    problem.since(last.map(|last| last.at))
-}
-
-fn acknowledge(ctx: &mut CliContext<'_>, id: &ProblemId, until: &str, reason: &str) -> CliResult {
-    ctx.require_writable()?;
-    let now = ctx.now();
-    let until = ctx.until(until)?;
-    let note =
-        Note::new("", now, until, reason).map_err(|error| CliError::Usage(error.to_string()))?;
-    let opened = open::store(ctx)?;
-    autostart::captain(ctx, &opened)?;
-    let status = open::read(ctx, &opened)?;
-    let Some(problem) = status.problem(id) else {
-        return Err(CliError::Failed(format!(
-            "there is no problem `{id}` now\nhint: `pooldeck problem list` shows them"
-        )));
-    };
+fn acknowledge(ctx: &mut CliContext<'_>, id: &ProblemId, note: &NoteArgs) -> CliResult {
+    let (until, reason) = note.resolve(ctx.now()).map_err(CliError::Usage)?;
+    let opened = session::open_writable(ctx)?;
+    session::ensure_captain(ctx, &opened)?;
+    let status = opened.status()?;
+    let problem = status
+        .problem(id)
+        .ok_or_else(|| CliError::not_found("problem", id))?;
     let update = MetadataUpdate::Acknowledge {
         problem: id.clone(),
         severity: problem.severity(),
         until,
-        reason: note.reason,
+        reason,
     };
-    submit::update_metadata(ctx, &opened, update)
-}
-
-fn unacknowledge(ctx: &mut CliContext<'_>, id: &ProblemId) -> CliResult {
-    ctx.require_writable()?;
-    let opened = open::store(ctx)?;
-    autostart::captain(ctx, &opened)?;
-    submit::update_metadata(ctx, &opened, MetadataUpdate::Unacknowledge(id.clone()))
-}
-
-fn document(problem: &Problem) -> Value {
-    json!({
-        "id": problem.id,
-        "severity": problem.severity(),
-        "subject": problem.subject,
-        "text": problem.message,
-        "todo": problem.hint,
-        "since": problem.since,
-        "acknowledged": problem.acknowledged,
-    })
+    session::submit_and_print(ctx, &opened, CommandKind::UpdateMetadata(update))
 }

@@ -9,14 +9,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult,
+    CliContext, CliError, CliResult,
     args::RecoverArgs,
-    autostart, confirm,
-    format::gib,
-    open,
-    table::{Align, table},
+    confirm, session,
+    table::{Align, gib, table},
 };
 use crate::{
+    client,
     model::{Diagnostic, ErrorKind, Server, ServerName, plural::count},
     recovery::{
         Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, rebuild, require_empty, write,
@@ -34,46 +33,45 @@ pub fn recover(
     ctx.require_writable()?;
     let fleet_prefix = args.fleet.as_deref();
     if fleet_prefix.is_some_and(|fleet| fleet.len() < 4) {
-        return Err(CliError::Usage(
-            Diagnostic::invalid_input("the fleet ID is too short", "pass at least 4 characters")
-                .to_string(),
+        return Err(CliError::usage(
+            "the fleet ID is too short",
+            "pass at least 4 characters",
         ));
     }
-    let servers = open::inventory(ctx)?.servers;
-    let opened = open::store(ctx)?;
-    open::real_servers(&opened)?;
+    let servers = session::inventory(ctx)?.servers;
+    let opened = session::open_for_ssh(ctx)?;
     let store = opened.store.as_ref();
-    if autostart::has_captain(store)? {
-        return Err(failed(store_in_use()));
+    if client::has_captain(store)? {
+        return Err(store_in_use().into());
     }
     let before = Snapshot::read(store)?;
-    require_empty(&before).map_err(failed)?;
-    let evidence = collect(&servers, fleet_prefix).map_err(failed)?;
+    require_empty(&before)?;
+    let evidence = collect(&servers, fleet_prefix)?;
     let recovery = rebuild(&evidence);
     let mut output = RecoverOutput::new(&evidence, &recovery, &args.without);
     let mut lines = preview(&evidence, &recovery, &output);
-    if ctx.common.plan_only {
+    if ctx.flags.plan_only {
         lines.extend(output.blocked_error().map(|error| format!("\n{error}")));
     } else {
-        if !ctx.json() || ctx.interactive {
+        if !ctx.flags.json || ctx.interactive {
             for line in &lines {
                 ctx.note(line)?;
             }
         }
         if let Some(error) = output.blocked_error() {
-            return Err(failed(error));
+            return Err(error.into());
         }
         let fleet = evidence.fleet.short();
         confirm::yes(
             ctx,
             &format!(
-                "this writes the recovered state of fleet {fleet} to {}",
+                "write the recovered state of fleet {fleet} to {}",
                 store.location()
             ),
         )?;
         match write(store, before.revision, &evidence, &recovery, &actor()) {
             Err(StoreError::Fenced { .. } | StoreError::Conflict(_)) => {
-                return Err(failed(store_in_use()));
+                return Err(store_in_use().into());
             }
             result => result?,
         }
@@ -87,15 +85,10 @@ pub fn recover(
             "Start the captain to fence the previous one and run the cleanups.".to_owned(),
         ];
     }
-    if ctx.json() {
-        ctx.print_json(&serde_json::json!(output))?;
-        return Ok(CliExit::Success);
+    if ctx.flags.json {
+        return ctx.print_json(&output);
     }
     ctx.print_all(lines)
-}
-
-fn failed(error: Diagnostic) -> CliError {
-    CliError::Failed(error.to_string())
 }
 
 fn store_in_use() -> Diagnostic {

@@ -1,219 +1,259 @@
 //! `pooldeck server`: inspects, probes and maintains servers.
 
-use serde_json::{Value, json};
+use jiff::Timestamp;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
-    args::ServerCommand,
-    autostart, confirm, detail,
-    format::{age, gib, or_empty},
-    freshness, host_keys, open, submit,
-    submit::CommandReceipt,
-    table::{Align, table},
+    args::{NoteArgs, ServerCommand},
+    confirm, host_keys,
+    json::{ServerDetailJson, ServerListJson},
+    operation, run, session,
+    table::{
+        Align::{Left, Right},
+        field, gib, or_dash, table,
+    },
 };
 use crate::{
-    model::{Facts, Note, Server, ServerName, ServerState},
+    client::{self, OpenStore},
+    model::{Facts, Server, ServerName, ServerState, eligibility::checks, plural::count},
     plan::{Clean, Maintain, Request, Return},
-    status::ServerRow,
+    status::{FleetStatus, ServerRow, format::exact_age, runbook},
     store::{metadata::MetadataUpdate, record::CommandKind},
 };
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult {
     match command {
-        ServerCommand::List => list(ctx),
+        ServerCommand::List => {
+            let status = session::status(ctx)?;
+            print_list(ctx, status.servers.iter())
+        }
         ServerCommand::Show { name } => show(ctx, name),
         ServerCommand::Check { names } => check(ctx, names),
         ServerCommand::Clean { name } => {
             let server = name.clone();
-            confirm::request(ctx, &Request::Clean(Clean { server }))
+            operation::run(ctx, &Request::Clean(Clean { server }))
         }
+        ServerCommand::Maintain { name, note } => start_maintenance(ctx, name.clone(), note),
+        ServerCommand::Return { name } => end_maintenance(ctx, name.clone()),
         ServerCommand::Trust { names } => host_keys::trust(ctx, names),
         ServerCommand::Forget { name } => forget(ctx, name),
-        ServerCommand::Maintain {
-            name,
-            until,
-            reason,
-        } => start_maintenance(ctx, name, until, reason),
-        ServerCommand::Return { name } => end_maintenance(ctx, name),
     }
 }
 
-fn list(ctx: &mut CliContext<'_>) -> CliResult {
-    let status = open::world(ctx)?;
-    if ctx.json() {
-        let servers: Vec<Value> = status.servers.iter().map(row_document).collect();
-        ctx.print_json(&json!({ "servers": servers }))?;
-        return Ok(CliExit::Success);
-    }
-    rows(ctx, status.servers.iter())
+fn find<'s>(status: &'s FleetStatus, name: &ServerName) -> CliResult<&'s ServerRow> {
+    status
+        .server(name)
+        .ok_or_else(|| CliError::not_found("server", name))
 }
 
-pub fn rows<'r>(ctx: &mut CliContext<'_>, rows: impl Iterator<Item = &'r ServerRow>) -> CliResult {
-    let now = ctx.now();
+fn print_list<'r>(
+    ctx: &mut CliContext<'_>,
+    rows: impl Iterator<Item = &'r ServerRow>,
+) -> CliResult {
+    if ctx.flags.json {
+        let servers = rows.map(Into::into).collect();
+        return ctx.print_json(&ServerListJson { servers });
+    }
+    ctx.print_all(server_table(rows, ctx.now()))
+}
+
+pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestamp) -> Vec<String> {
+    let heading = [
+        ("SERVER", Left),
+        ("POOL", Left),
+        ("ROLE", Left),
+        ("STATE", Left),
+        ("CPUs", Right),
+        ("LOAD", Right),
+        ("GiB", Right),
+        ("USED", Right),
+        ("ZONE", Left),
+        ("OS", Left),
+        ("LAST SEEN", Right),
+    ];
     let cells = |row: &ServerRow| {
         [
             row.name.to_string(),
             match &row.pool {
-                Some(pool) => pool.to_string(),
                 None if row.is_spare() => "spare".to_owned(),
-                None => String::new(),
+                pool => or_dash(pool.as_ref()),
             },
-            or_empty(row.role),
+            or_dash(row.role),
             row.condition.to_string(),
-            or_empty(row.capacity.map(|capacity| capacity.cores)),
-            or_empty(row.load.map(|load| format!("{load:.1}"))),
-            or_empty(row.capacity.map(|capacity| gib(capacity.memory))),
-            or_empty(row.memory_used.map(gib)),
-            or_empty(row.zone.as_ref()),
+            or_dash(row.capacity.map(|capacity| capacity.cores)),
+            or_dash(row.load.map(|load| format!("{load:.1}"))),
+            or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
+            or_dash(row.memory_used.map(gib)),
+            or_dash(row.zone.as_ref()),
             row.os.clone(),
-            or_empty(row.last_seen.map(|seen| age(seen, now))),
+            or_dash(row.last_seen.map(|at| exact_age(at, now))),
         ]
     };
-    let heading = [
-        ("SERVER", Align::Left),
-        ("POOL", Align::Left),
-        ("ROLE", Align::Left),
-        ("STATE", Align::Left),
-        ("CPUs", Align::Right),
-        ("LOAD", Align::Right),
-        ("GiB", Align::Right),
-        ("USED", Align::Right),
-        ("ZONE", Align::Left),
-        ("OS", Align::Left),
-        ("AGE", Align::Right),
-    ];
-    let rows: Vec<[String; 11]> = rows.map(cells).collect();
-    ctx.print_all(table(heading, &rows))
+    table(heading, &rows.map(cells).collect::<Vec<_>>())
 }
 
 fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
-    let status = open::world(ctx)?;
-    let row = status.server(name).ok_or_else(|| not_found(name))?;
-    let fleet = &status.snapshot.fleet;
-    let seen = status.snapshot.observed.servers.get(name);
-    let facts = seen.and_then(|seen| seen.facts.as_ref());
-    if ctx.json() {
-        let mut value = row_document(row);
-        value["trouble"] = json!(seen.and_then(|seen| seen.error.as_ref()));
-        value["host_key"] = json!(seen.and_then(|seen| seen.host_key.as_ref()));
-        value["facts"] = json!(facts.map(facts_document));
-        value["place"] = json!(
-            fleet
-                .servers
-                .get(name)
-                .map(|server| server.location.to_string())
-        );
-        detail::server_document(&mut value, &status, row);
-        ctx.print_json(&value)?;
-        return Ok(CliExit::Success);
-    }
-    ctx.print(format!("{name}  {}", row.state))?;
-    if let Some(it) = row.maintenance.as_ref().filter(|_| row.pool.is_some()) {
-        let note = &it.note;
-        ctx.print(format!("maintenance until {}: {}", note.until, note.reason))?;
-    }
-    if let Some(trouble) = seen.and_then(|seen| seen.error.as_ref()) {
-        let since = age(trouble.since, ctx.now());
-        ctx.print(format!("{}, since {since}", trouble.message()))?;
-        ctx.print_all(trouble.hint().map(|hint| format!("hint: {hint}\n")))?;
-    }
-    if let Some(server) = fleet.servers.get(name) {
-        ctx.print_all(reached(server))?;
+    let status = session::status(ctx)?;
+    let row = find(&status, name)?;
+    if ctx.flags.json {
+        return ctx.print_json(&ServerDetailJson::new(&status, row));
     }
     let now = ctx.now();
-    ctx.print_all(detail::server_lines(&status, row, now))?;
-    match facts {
-        Some(facts) => ctx.print_all(found(facts)),
-        None => ctx.print_all(["it was never seen\nhint: `pooldeck server check` looks at it now"]),
+    let fleet = &status.snapshot.fleet;
+    let observed = status.snapshot.observed.servers.get(name);
+    let facts = observed.and_then(|observed| observed.facts.as_ref());
+
+    let mut lines = vec![format!("{name}  {}", row.state)];
+    // Outside a pool, the state above already includes the maintenance note.
+    if let (Some(maintenance), Some(_)) = (&row.maintenance, &row.pool) {
+        let note = &maintenance.note;
+        lines.push(field(
+            "Maintenance",
+            format!("until {}: {}", note.until, note.reason),
+        ));
     }
+    lines.extend(
+        fleet
+            .servers
+            .get(name)
+            .into_iter()
+            .flat_map(inventory_lines),
+    );
+    if let Some(error) = observed.and_then(|observed| observed.error.as_ref()) {
+        lines.push(field(
+            "Connection",
+            format!("{} for {}", error.stage().1, exact_age(error.since, now)),
+        ));
+        lines.push(field("Error", error.message()));
+        lines.extend(error.hint().map(|hint| field("Hint", hint)));
+    }
+    lines.extend(node_line(&status, row, now));
+    if let (None, Some(facts)) = (&row.pool, facts) {
+        let failures: Vec<_> = checks(facts)
+            .into_iter()
+            .filter_map(|check| check.failure)
+            .collect();
+        let result = if failures.is_empty() {
+            "passed".to_owned()
+        } else {
+            failures.join("; ")
+        };
+        lines.push(field("Checks", result));
+    }
+    if let Some(cleanup) = fleet.pending_cleanups.get(name) {
+        let (age, pool) = (exact_age(cleanup.since, now), &cleanup.pool);
+        lines.push(field(
+            "Cleanup",
+            format!("pending for {age} after leaving {pool}: {}", cleanup.reason),
+        ));
+    }
+    lines.extend(
+        runbook::for_server(&status, name)
+            .iter()
+            .map(|step| field("Next step", step)),
+    );
+    lines.extend(run::recent(status.runs_on(name), now));
+    match facts {
+        Some(facts) => lines.extend(fact_lines(facts)),
+        None => lines.push(field(
+            "Probe",
+            format!("no data yet; run `pooldeck server check {name}`"),
+        )),
+    }
+    ctx.print_all(lines)
 }
 
-fn reached(server: &Server) -> Vec<String> {
+fn inventory_lines(server: &Server) -> [String; 3] {
     let access = &server.access;
-    let user = access.user.as_ref().map(|user| format!("{user}@"));
-    let port = access.port.map(|port| format!(":{port}"));
+    let user = access
+        .user
+        .as_ref()
+        .map_or_else(String::new, |user| format!("{user}@"));
+    let port = access
+        .port
+        .map_or_else(String::new, |port| format!(":{port}"));
     let sudo = if access.sudo { ", with sudo" } else { "" };
-    vec![
-        line(
-            "reached at",
-            format!("{}{}{}{sudo}", or_empty(user), access.host, or_empty(port)),
-        ),
-        line("stands at", server.location.to_string()),
-        line("zone", or_empty(server.zone.as_ref())),
+    [
+        field("Defined at", &server.location),
+        field("Zone", or_dash(server.zone.as_ref())),
+        field("SSH", format!("{user}{}{port}{sudo}", access.host)),
     ]
 }
 
-fn found(facts: &Facts) -> Vec<String> {
-    let none_or = |list: &[String]| list.join(", ");
+fn node_line(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Option<String> {
+    let cluster = status.snapshot.observed.pools.get(row.pool.as_ref()?)?;
+    let node = cluster.nodes.get(row.name.as_str())?;
+    let mut parts = vec![match (node.ready, node.not_ready_since) {
+        (true, _) => "Ready".to_owned(),
+        (false, Some(since)) => format!("NotReady for {}", exact_age(since, now)),
+        (false, None) => "NotReady".to_owned(),
+    }];
+    parts.extend(
+        node.pressures
+            .iter()
+            .map(|pressure| pressure.kind.label().to_owned()),
+    );
+    parts.extend([count(node.pods as usize, "pod"), node.version.clone()]);
+    if let (Some(_), Some(at)) = (&cluster.error, cluster.last_seen) {
+        parts.push(format!("last reported {} ago", exact_age(at, now)));
+    }
+    Some(field("Node", parts.join(", ")))
+}
+
+fn fact_lines(facts: &Facts) -> Vec<String> {
+    let sockets = count(facts.sockets as usize, "socket");
+    let claim = facts.claim.as_ref().map(|claim| {
+        format!(
+            "{}, pool {}, run {}",
+            claim.describe(),
+            claim.pool,
+            claim.run
+        )
+    });
     vec![
-        line("machine", or_empty(facts.machine.as_ref())),
-        line(
-            "CPUs",
-            format!("{} in {} sockets", facts.capacity.cores, facts.sockets),
-        ),
-        line("memory", facts.capacity.memory.to_string()),
-        line(
-            "disk",
+        field("Machine ID", or_dash(facts.machine.as_ref())),
+        field("CPUs", format!("{} in {sockets}", facts.capacity.cores)),
+        field("Memory", facts.capacity.memory),
+        field(
+            "Disk",
             format!("{} free of {}", facts.disk_free, facts.disk_total),
         ),
-        line(
-            "system",
+        field(
+            "OS",
             format!("{}, Linux {}, {}", facts.os, facts.kernel, facts.arch),
         ),
-        line("addresses", none_or(&facts.addresses)),
-        line("containerd", or_empty(facts.containerd.as_ref())),
-        line("kubelet", or_empty(facts.kubelet.as_ref())),
-        line("listens", none_or(&facts.listeners)),
-        line("Kubernetes", none_or(&facts.kubernetes)),
-        line(
-            "claim",
-            or_empty(facts.claim.as_ref().map(|claim| {
-                format!(
-                    "{}, pool {}, run {}",
-                    claim.describe(),
-                    claim.pool,
-                    claim.run
-                )
-            })),
-        ),
+        field("Addresses", facts.addresses.join(", ")),
+        field("containerd", or_dash(facts.containerd.as_ref())),
+        field("kubelet", or_dash(facts.kubelet.as_ref())),
+        field("Listeners", facts.listeners.join(", ")),
+        field("Kubernetes", facts.kubernetes.join(", ")),
+        field("Claim", or_dash(claim)),
     ]
-}
-
-fn line(what: &str, value: impl AsRef<str>) -> String {
-    let value = value.as_ref();
-    format!("  {what:12}{}", if value.is_empty() { "-" } else { value })
 }
 
 fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     ctx.require_writable()?;
-    let opened = open::store(ctx)?;
-    let started = autostart::captain(ctx, &opened)?;
-    freshness::wait(ctx, &opened, started)?;
-    let known = open::read(ctx, &opened)?;
-    if let Some(name) = names.iter().find(|name| known.server(name).is_none()) {
-        return Err(not_found(name));
+    let opened = session::open_for_planning(ctx)?;
+    let status = opened.status()?;
+    for name in names {
+        find(&status, name)?;
     }
     let since = ctx.now();
-    if let CommandReceipt::Done(text) =
-        submit::submit(ctx, &opened, CommandKind::Check(names.to_vec()))?
-    {
-        ctx.note(text)?;
-    }
-    let status = open::read_since(ctx, &opened, names, since)?;
-    let is_asked = |row: &&ServerRow| names.is_empty() || names.contains(&row.name);
-    let asked: Vec<&ServerRow> = status.servers.iter().filter(is_asked).collect();
-    if ctx.json() {
-        let servers: Vec<Value> = asked.iter().map(|row| row_document(row)).collect();
-        ctx.print_json(&json!({ "servers": servers }))?;
-    } else {
-        rows(ctx, asked.iter().copied())?;
-    }
-    let troubled = asked.iter().any(|row| {
-        let out = names.is_empty() && (row.in_maintenance() || row.state == ServerState::Disabled);
-        let seen = status.snapshot.observed.servers.get(&row.name);
-        !out && seen.is_none_or(|seen| seen.error.is_some() || seen.last_seen.is_none())
+    let accepted = session::submit(ctx, &opened, CommandKind::Check(names.to_vec()))?;
+    ctx.note(accepted)?;
+
+    let is_selected = |name: &ServerName| names.is_empty() || names.contains(name);
+    let status = client::await_probes(&opened, is_selected, since)?;
+    let mut rows = status.servers.iter().filter(|row| is_selected(&row.name));
+    print_list(ctx, rows.clone())?;
+    let failed = rows.any(|row| {
+        // These are allowed to be down, unless the operator named them.
+        let exempt =
+            names.is_empty() && (row.in_maintenance() || row.state == ServerState::Disabled);
+        let observed = status.snapshot.observed.servers.get(&row.name);
+        !exempt && observed.is_none_or(|it| it.error.is_some() || it.last_seen.is_none())
     });
-    Ok(if troubled {
+    Ok(if failed {
         CliExit::Failure
     } else {
         CliExit::Success
@@ -221,96 +261,36 @@ fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
 }
 
 fn forget(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
-    ctx.require_writable()?;
-    let opened = open::store(ctx)?;
-    autostart::captain(ctx, &opened)?;
+    let opened = session::open_writable(ctx)?;
+    session::ensure_captain(ctx, &opened)?;
     confirm::yes(
         ctx,
-        &format!(
-            "this forgets the machine that was {name}; the one that has its name now takes its place"
-        ),
+        &format!("forget the recorded machine of {name} and accept its replacement"),
     )?;
-    match submit::submit(ctx, &opened, CommandKind::Forget(name.clone()))? {
-        CommandReceipt::Done(text) => ctx.done(text),
-        CommandReceipt::Run(run) => ctx.done(format!("run {run} does it")),
-    }
+    session::submit_and_print(ctx, &opened, CommandKind::Forget(name.clone()))
 }
 
-pub(super) fn not_found(name: &ServerName) -> CliError {
-    CliError::Failed(format!(
-        "there is no server `{name}`\nhint: `pooldeck server list` shows every server"
-    ))
-}
-
-pub fn row_document(row: &ServerRow) -> Value {
-    json!({
-        "name": row.name,
-        "pool": row.pool,
-        "role": row.role,
-        "state": row.condition.label(),
-        "standing": row.state.label(),
-        "why": row.state.reason(),
-        "capacity": row.capacity.map(super::json::capacity),
-        "load": row.load,
-        "memory_used_bytes": row.memory_used,
-        "zone": row.zone,
-        "os": row.os,
-        "seen": row.last_seen,
-        "since": row.since,
-        "maintenance": row.maintenance.as_ref().map(|it| &it.note),
-    })
-}
-
-fn facts_document(facts: &Facts) -> Value {
-    json!({
-        "hostname": facts.hostname,
-        "machine": facts.machine,
-        "capacity": super::json::capacity(facts.capacity),
-        "sockets": facts.sockets,
-        "disk_total_bytes": facts.disk_total,
-        "disk_free_bytes": facts.disk_free,
-        "os": facts.os,
-        "kernel": facts.kernel,
-        "arch": facts.arch,
-        "clock_ahead_seconds": facts.clock_ahead,
-        "swap_bytes": facts.swap,
-        "addresses": facts.addresses,
-        "routes": facts.routes,
-        "containerd": facts.containerd,
-        "kubelet": facts.kubelet,
-        "listeners": facts.listeners,
-        "containers": facts.containers,
-        "kubernetes": facts.kubernetes,
-        "cluster": facts.cluster,
-        "claim": facts.claim,
-        "reboot_required": facts.reboot_required,
-    })
-}
-
-pub(super) fn start_maintenance(
-    ctx: &mut CliContext<'_>,
-    name: &ServerName,
-    until: &str,
-    reason: &str,
-) -> CliResult {
-    let until = ctx.until(until)?;
-    let note = Note::new("", ctx.now(), until, reason)
-        .map_err(|error| CliError::Usage(error.to_string()))?;
-    let (server, reason) = (name.clone(), note.reason);
-    let row = current_row(ctx, name)?;
-    let set_aside = row.maintenance.is_some_and(|it| it.run.is_some());
-    match row.pool.filter(|_| !set_aside) {
-        Some(pool) => {
-            let wish = Maintain {
+/// Drains a pool member. For a spare or an already drained member, only updates the note.
+fn start_maintenance(ctx: &mut CliContext<'_>, server: ServerName, note: &NoteArgs) -> CliResult {
+    let (until, reason) = note.resolve(ctx.now()).map_err(CliError::Usage)?;
+    let opened = session::open_for_planning(ctx)?;
+    let row = find(&opened.status()?, &server)?.clone();
+    let is_drained = row
+        .maintenance
+        .is_some_and(|maintenance| maintenance.run.is_some());
+    match row.pool {
+        Some(pool) if !is_drained => operation::run(
+            ctx,
+            &Request::Maintain(Maintain {
                 pool,
                 server,
                 until,
                 reason,
-            };
-            confirm::request(ctx, &Request::Maintain(wish))
-        }
-        None => record_update(
+            }),
+        ),
+        _ => update_note(
             ctx,
+            &opened,
             MetadataUpdate::Maintain {
                 server,
                 until,
@@ -320,30 +300,17 @@ pub(super) fn start_maintenance(
     }
 }
 
-pub(super) fn end_maintenance(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
-    let server = name.clone();
-    match current_row(ctx, name)?.pool {
-        Some(pool) => confirm::request(ctx, &Request::Return(Return { pool, server })),
-        None => record_update(ctx, MetadataUpdate::EndMaintenance(server)),
+fn end_maintenance(ctx: &mut CliContext<'_>, server: ServerName) -> CliResult {
+    let opened = session::open_for_planning(ctx)?;
+    match find(&opened.status()?, &server)?.pool.clone() {
+        Some(pool) => operation::run(ctx, &Request::Return(Return { pool, server })),
+        None => update_note(ctx, &opened, MetadataUpdate::EndMaintenance(server)),
     }
 }
 
-fn current_row(ctx: &mut CliContext<'_>, name: &ServerName) -> Result<ServerRow, CliError> {
-    let opened = open::store(ctx)?;
-    if !ctx.common.read_only {
-        let started = autostart::captain(ctx, &opened)?;
-        freshness::wait(ctx, &opened, started)?;
+fn update_note(ctx: &mut CliContext<'_>, opened: &OpenStore, update: MetadataUpdate) -> CliResult {
+    if ctx.flags.plan_only {
+        return ctx.done("no plan needed: this would only update the maintenance note");
     }
-    let status = open::read(ctx, &opened)?;
-    status.server(name).cloned().ok_or_else(|| not_found(name))
-}
-
-fn record_update(ctx: &mut CliContext<'_>, say: MetadataUpdate) -> CliResult {
-    if ctx.common.plan_only {
-        ctx.note("there is no plan: no server is touched, it is only written down")?;
-        return Ok(CliExit::Success);
-    }
-    ctx.require_writable()?;
-    let opened = open::store(ctx)?;
-    submit::update_metadata(ctx, &opened, say)
+    session::submit_and_print(ctx, opened, CommandKind::UpdateMetadata(update))
 }

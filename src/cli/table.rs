@@ -1,6 +1,10 @@
-//! Plain-text tables. Values are never truncated.
+//! Plain-text tables and labelled fields. Values are never truncated.
+
+use std::fmt::Display;
 
 use unicode_width::UnicodeWidthStr;
+
+use crate::model::Bytes;
 
 /// Horizontal alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +38,21 @@ pub fn table<const N: usize>(heading: [(&str, Align); N], rows: &[[String; N]]) 
             .map(|row| line(row.each_ref().map(|cell| cell_text(cell)))),
     );
     lines
+}
+
+/// Formats one labelled line of a `show` command.
+pub fn field(label: &str, value: impl Display) -> String {
+    format!("  {label:14}{}", cell_text(&value.to_string()))
+}
+
+/// Formats a value that may be unknown.
+pub fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Formats a size in GiB without the unit, for columns whose heading has it.
+pub fn gib(bytes: Bytes) -> String {
+    bytes.to_string().replace(" GiB", "")
 }
 
 fn cell_text(cell: &str) -> &str {

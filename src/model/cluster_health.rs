@@ -1,17 +1,20 @@
 //! Cluster health signals: node pressure conditions, warning events and certificate expiry.
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// An abnormal node condition that is currently true.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pressure {
     pub kind: PressureKind,
     pub since: Option<Timestamp>,
 }
 
 /// Node condition types other than `Ready`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum PressureKind {
     /// `MemoryPressure`.
@@ -50,7 +53,7 @@ impl PressureKind {
 }
 
 /// Kubernetes `Warning` events, aggregated by reason and object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WarningEvent {
     /// `BackOff`.
     pub reason: String,

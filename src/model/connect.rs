@@ -1,6 +1,7 @@
 //! Classification of SSH connection failures.
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Diagnostic, ErrorKind};
@@ -62,7 +63,9 @@ impl ConnectError {
 }
 
 /// Categories of failure that need different handling.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum ConnectErrorKind {
     Unreachable,

@@ -5,6 +5,7 @@ use jiff::{
     civil::{DateTime, Time},
     tz::TimeZone,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Diagnostic, RunId};
@@ -19,7 +20,7 @@ pub const MAX_DURATION: SignedDuration = SignedDuration::from_hours(90 * 24);
 pub const EXPIRY_EXAMPLES: &str = "2h, 30m, 3d, 18:30 or 2026-11-23 08:00";
 
 /// An operator's reason for a temporary exception.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Note {
     /// Author, such as `ops1@jump1`.
     pub by: String,

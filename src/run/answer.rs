@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{BlockedDrain, EventKind, RollbackCause, Run, drain::budgets, rollback::revert};
 use crate::model::{Diagnostic, ErrorKind, RunId, ServerName};
 
 /// The choices an operator has.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
     /// Restart the drain's timeout, and wait for an operator when it expires.

@@ -27,9 +27,8 @@ use crate::model::{ConnectErrorKind, Server, SshAccess};
 /// Covers authentication too. `ConnectTimeout` only covers the TCP connection and banner.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Options that override the user's configuration. `UpdateHostKeys` would let 64 processes rewrite
-/// `known_hosts` at once. `DEBUG1` makes ssh log the host key.
-const OPTIONS: [&str; 13] = [
-    "BatchMode=yes",
+/// `known_hosts` at once.
+const OPTIONS: [&str; 11] = [
     "StrictHostKeyChecking=yes",
     "UpdateHostKeys=no",
     "ControlPersist=no",
@@ -41,8 +40,9 @@ const OPTIONS: [&str; 13] = [
     "PermitLocalCommand=no",
     "RemoteCommand=none",
     "VisualHostKey=no",
-    "LogLevel=DEBUG1",
 ];
+/// Additional options of a control master. `DEBUG1` makes ssh log the host key.
+const MASTER_OPTIONS: [&str; 2] = ["BatchMode=yes", "LogLevel=DEBUG1"];
 /// Keeps ssh a child process regardless of the user's configuration.
 const NO_FORK: &str = "ForkAfterAuthentication=no";
 /// The option was added in OpenSSH 8.7 (release notes). Older clients exit on unknown options.
@@ -147,20 +147,41 @@ impl Drop for SshConnection {
     }
 }
 
+/// Returns `ssh` with strict host key checking, no terminal and no agent, X11 or port forwarding.
+fn base_command() -> std::process::Command {
+    let mut command = std::process::Command::new("ssh");
+    command.args(["-T", "-a", "-x"]);
+    for option in OPTIONS {
+        command.args(["-o", option]);
+    }
+    command
+}
+
+/// Returns an `ssh` command that runs the shell command `remote` on its own connection.
+///
+/// For commands that stream secrets to the operator without passing through the captain. Unlike the
+/// captain's connections, it may prompt for a passphrase.
+pub fn operator_command(access: &SshAccess, remote: &str) -> std::process::Command {
+    let mut command = base_command();
+    let config = super::openssh::SshOptions::from_env().config;
+    destination(&mut command, access, config.as_deref()).arg(remote);
+    command
+}
+
 fn master_command(
     access: &SshAccess,
     config: Option<&Path>,
     socket: &Path,
     extra_option: Option<&str>,
 ) -> Command {
-    let mut command = Command::new("ssh");
+    let mut command = Command::from(base_command());
     command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
-        .args(["-M", "-N", "-T", "-a", "-x", "-S"])
+        .args(["-M", "-N", "-S"])
         .arg(socket);
-    for option in OPTIONS.into_iter().chain(extra_option) {
+    for option in MASTER_OPTIONS.into_iter().chain(extra_option) {
         command.args(["-o", option]);
     }
     destination(command.as_std_mut(), access, config);

@@ -23,7 +23,10 @@ use std::{fmt, future::Future};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
-pub use self::error::{TransportError, transport_error};
+pub use self::{
+    connection::operator_command,
+    error::{TransportError, transport_error},
+};
 use crate::model::{BootId, Epoch, FleetId, Script, Server, ServerName};
 
 /// Name of a transient systemd unit: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB`.

@@ -1,9 +1,12 @@
 //! Health levels shared by pools, servers, runs and problems.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Health level, ordered from best to worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Health {
     Ok,

@@ -1,5 +1,6 @@
 //! The description of a step that the planner, linter, engine and UI share.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Action;
@@ -129,6 +130,7 @@ pub enum AppliesTo {
     Deserialize,
     strum::EnumIter,
     strum::IntoStaticStr,
+    JsonSchema,
 )]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]

@@ -6,6 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, StoreError, snapshot::Snapshot};
@@ -147,7 +148,7 @@ pub struct ServerRecord {
 }
 
 /// Blocks new work until cleared, including across controller restarts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EmergencyStop {
     pub by: String,
     pub at: Timestamp,

@@ -13,6 +13,7 @@ use std::{
 };
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::view::{MAX_VIEW_BYTES, WallView};
@@ -23,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One JSON line of `pooldeck wall --feed`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FeedMessage {
     /// The sender's clock, used to correct for clock offset.
     pub sent: Timestamp,

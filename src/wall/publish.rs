@@ -21,13 +21,13 @@ use jiff::Timestamp;
 
 use super::view::{WallCaptain, WallView};
 use crate::{
-    status::FleetStatus,
+    client::StatusReader,
     store::{
         Store, StoreError,
         atomic_write::{self, WriteOptions},
         location::{self, DefaultLocations, StoreLocation},
         record::{ControllerStatus, seen_key},
-        snapshot::{self, Snapshot},
+        snapshot,
     },
 };
 
@@ -121,6 +121,7 @@ pub fn spawn(
         store,
         target,
         now,
+        reader: StatusReader::default(),
         view: None,
         last_read: None,
         read_time: Duration::ZERO,
@@ -150,6 +151,7 @@ struct Publisher {
     store: Arc<dyn Store>,
     target: ViewFile,
     now: fn() -> Timestamp,
+    reader: StatusReader,
     view: Option<WallView>,
     last_read: Option<Instant>,
     read_time: Duration,
@@ -184,9 +186,9 @@ impl Publisher {
         Ok(())
     }
 
-    fn read_view(&self) -> Result<WallView, StoreError> {
+    fn read_view(&mut self) -> Result<WallView, StoreError> {
+        let status = self.reader.read(&*self.store, self.now)?;
         let now = (self.now)();
-        let status = FleetStatus::new(Snapshot::read(&*self.store)?, now);
         Ok(WallView::new(&status, now, self.target.title.clone()))
     }
 
@@ -357,6 +359,7 @@ mod tests {
                 title: None,
             },
             now: clock,
+            reader: StatusReader::default(),
             view: None,
             last_read: None,
             read_time: Duration::ZERO,

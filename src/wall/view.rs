@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{IntoDeserializer, value},
@@ -26,7 +27,7 @@ pub const FORMAT: u32 = 1;
 pub const MAX_VIEW_BYTES: usize = 1 << 20;
 
 /// A redacted summary of the fleet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallView {
     /// The writer's [`FORMAT`]. Must stay the first field.
     pub format: u32,
@@ -59,14 +60,14 @@ const fn default_interval() -> u32 {
 }
 
 /// The captain's host and last heartbeat.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallCaptain {
     pub host: String,
     pub at: Timestamp,
 }
 
 /// Server counts for the header.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServerCounts {
     pub all: usize,
@@ -77,7 +78,7 @@ pub struct ServerCounts {
 }
 
 /// The content of a pool tile.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallPool {
     pub name: String,
     /// Environment tag, such as `prod`.
@@ -99,7 +100,7 @@ pub struct WallPool {
 }
 
 /// Usage relative to allocatable resources. `None` means unknown.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Utilization {
     pub used: Option<u64>,
@@ -144,7 +145,7 @@ impl Utilization {
 }
 
 /// A problem with a redacted message and no hint.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallProblem {
     #[serde(deserialize_with = "lenient_health")]
     pub health: Health,
@@ -155,7 +156,7 @@ pub struct WallProblem {
 }
 
 /// Progress of an open run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallRun {
     #[serde(deserialize_with = "lenient_health")]
     pub health: Health,

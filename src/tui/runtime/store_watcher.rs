@@ -1,7 +1,6 @@
 //! Polls the store's version and rebuilds the fleet status when it changes.
 
 use std::{
-    collections::BTreeMap,
     process,
     sync::{
         Arc,
@@ -15,15 +14,11 @@ use jiff::Timestamp;
 
 use super::UiEvent;
 use crate::{
+    client::{self, StatusReader},
     model::RunId,
     plan::StepId,
     run::Run,
-    status::FleetStatus,
-    store::{
-        Store, StoreError,
-        record::{self, OutputLine, seen_key},
-        snapshot::SnapshotReader,
-    },
+    store::{Store, record::OutputLine},
     tui::Msg,
 };
 
@@ -64,7 +59,7 @@ pub fn start(
         now,
         events,
         version: None,
-        reader: None,
+        reader: StatusReader::default(),
         last_poll: None,
         last_read: None,
         read_time: Duration::ZERO,
@@ -83,8 +78,7 @@ struct StoreWatcher {
     now: fn() -> Timestamp,
     events: Sender<UiEvent>,
     version: Option<u64>,
-    /// `None` before the first read and after an error.
-    reader: Option<SnapshotReader>,
+    reader: StatusReader,
     last_poll: Option<Instant>,
     last_read: Option<Instant>,
     read_time: Duration,
@@ -110,7 +104,7 @@ impl StoreWatcher {
             }
             if !read_only && last_heartbeat.is_none_or(|at| at.elapsed() > HEARTBEAT_INTERVAL) {
                 last_heartbeat = Some(Instant::now());
-                self.write_heartbeat(Some(record::encode_reader_heartbeat((self.now)())));
+                self.write_heartbeat(Some((self.now)()));
             }
         }
         if !read_only {
@@ -120,9 +114,8 @@ impl StoreWatcher {
 
     /// Writes or removes this reader's heartbeat. Failure is reported, since commands would fail
     /// too.
-    fn write_heartbeat(&self, value: Option<String>) {
-        let key = format!("{}{}", seen_key::READERS, process::id());
-        let result = self.store.write_cache(&BTreeMap::from([(key, value)]));
+    fn write_heartbeat(&self, at: Option<Timestamp>) {
+        let result = client::write_reader_heartbeat(&*self.store, process::id(), at);
         self.send(Msg::HeartbeatError(
             result.err().map(|error| error.to_string()),
         ));
@@ -130,7 +123,7 @@ impl StoreWatcher {
 
     fn until_next_poll(&self) -> Duration {
         let fast = self.fast_until.is_some_and(|until| Instant::now() < until);
-        let snapshot = self.reader.as_ref().map(SnapshotReader::snapshot);
+        let snapshot = self.reader.snapshot();
         let has_open_run = snapshot.is_some_and(|it| it.runs.values().any(Run::is_open));
         let pause = match (fast, has_open_run) {
             (true, _) => FAST_INTERVAL,
@@ -169,12 +162,12 @@ impl StoreWatcher {
 
     fn refresh(&mut self) {
         let start = Instant::now();
-        let result = match self.read_status() {
+        let result = match self.reader.read(&*self.store, self.now) {
             Ok(status) => Msg::Status(Arc::new(status)),
             Err(error) => {
                 // Retry at the next poll, so that the error clears even if the store does not
                 // change.
-                (self.reader, self.version) = (None, None);
+                self.version = None;
                 Msg::StoreError(error.to_string())
             }
         };
@@ -183,27 +176,13 @@ impl StoreWatcher {
         self.last_read = Some(Instant::now());
     }
 
-    fn read_status(&mut self) -> Result<FleetStatus, StoreError> {
-        let reader = match &mut self.reader {
-            Some(reader) => {
-                reader.refresh(&*self.store)?;
-                reader
-            }
-            none => none.insert(SnapshotReader::new(&*self.store)?),
-        };
-        Ok(FleetStatus::new(reader.snapshot().clone(), (self.now)()))
-    }
-
     fn follow_lines(&mut self) {
         let Some((run, step)) = self.follow else {
             return;
         };
-        let key = seen_key::lines(run, step);
-        let Ok(mut entries) = self.store.read_cache(&key) else {
+        let Ok(lines) = client::step_output(&*self.store, run, step) else {
             return;
         };
-        let text = entries.remove(&key).unwrap_or_default();
-        let lines: Vec<OutputLine> = serde_json::from_str(&text).unwrap_or_default();
         let found = Some((run, step, lines));
         if found != self.lines {
             self.lines.clone_from(&found);

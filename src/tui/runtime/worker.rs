@@ -16,14 +16,12 @@ use jiff::Timestamp;
 
 use super::{UiEvent, enable_servers};
 use crate::{
+    client,
     inventory::enable::generate,
     model::ServerName,
-    plan::{Request, Site, plan},
+    plan::Request,
     status::FleetStatus,
-    store::{
-        Store, StoreError,
-        record::{Command, ControllerStatus},
-    },
+    store::{Store, record::Command},
     tui::{
         Msg,
         effect::{ConfirmedCommand, ConfirmedFragment},
@@ -93,11 +91,15 @@ impl Worker {
                     let msg = match work {
                         WorkerJob::Plan(ticket, request, status) => Msg::Planned {
                             ticket,
-                            plan: catch_panic(|| make_plan(&status, &request, now())),
+                            plan: catch_panic(|| {
+                                client::preview(&status.snapshot, &request, now())
+                                    .map(Box::new)
+                                    .map_err(|error| error.to_string())
+                            }),
                         },
                         WorkerJob::Submit(confirmed, at) => {
                             let result = catch_panic(|| {
-                                submit(&*store, &confirmed, &operator, at)
+                                client::enqueue(&*store, confirmed.what().clone(), &operator, at)
                                     .map_err(|error| error.to_string())
                             });
                             done.add(-1);
@@ -154,35 +156,4 @@ fn catch_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String>
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err("internal error: the task panicked; check the run list before retrying".to_owned())
     })
-}
-
-fn make_plan(
-    status: &FleetStatus,
-    request: &Request,
-    now: Timestamp,
-) -> Result<Box<crate::plan::Plan>, String> {
-    let snapshot = &status.snapshot;
-    let site = snapshot
-        .captain
-        .as_ref()
-        .map_or_else(Site::default, ControllerStatus::site);
-    plan(&snapshot.fleet, &snapshot.observed, request, now, &site)
-        .map(Box::new)
-        .map_err(|error| error.to_string())
-}
-
-/// Queues a command for the captain and returns its store key.
-fn submit(
-    store: &dyn Store,
-    confirmed: &ConfirmedCommand,
-    operator: &str,
-    now: Timestamp,
-) -> Result<String, StoreError> {
-    let command = Command {
-        by: operator.to_owned(),
-        at: now,
-        kind: confirmed.what().clone(),
-        result: None,
-    };
-    command.submit(store)
 }

@@ -2,7 +2,7 @@
 
 use pooldeck::model::Bytes;
 
-use super::support::CliFleet;
+use super::support::{CliFleet, eventually};
 
 fn fleet_with_pdb() -> CliFleet {
     with_pdb(CliFleet::new(&super::SIZES).probed())
@@ -17,7 +17,7 @@ pub fn with_pdb(fleet: CliFleet) -> CliFleet {
     let requests = (10, Bytes(1 << 20));
     fleet.rack.deploy("web", "db/pg", 4, Some(4), requests);
     // The captain would reject a plan that was made before it observed the pods.
-    until("the pods are observed", || {
+    eventually("the pods are observed", || {
         let preview = fleet.json("pool resize web --remove s02 --plan-only");
         let blocked = preview["blocked"].to_string();
         blocked.contains("db/pg").then_some(())
@@ -25,21 +25,11 @@ pub fn with_pdb(fleet: CliFleet) -> CliFleet {
     fleet
 }
 
-fn until<T>(what: &str, poll: impl Fn() -> Option<T>) -> T {
-    for _ in 0..300 {
-        if let Some(found) = poll() {
-            return found;
-        }
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    panic!("never: {what}");
-}
-
 /// Starts removing s02 and returns the run once its drain is blocked.
 pub fn start_blocked_drain(fleet: &CliFleet) -> serde_json::Value {
     let run = fleet.json("pool resize web --remove s02 --confirm web --no-wait");
     let id = run["run"]["id"].as_u64().unwrap_or_else(|| panic!("{run}"));
-    until("the drain is blocked", || {
+    eventually("the drain is blocked", || {
         let shown = fleet.json(&format!("run show {id}"));
         (shown["blocked"] != serde_json::json!([])).then_some(shown)
     })
@@ -50,12 +40,12 @@ fn resolving_a_blocked_drain_requires_confirmation() {
     let fleet = fleet_with_pdb();
     let run = start_blocked_drain(&fleet);
     let id = run["id"].as_u64().unwrap();
-    assert_eq!(run["state"], "waiting");
+    assert_eq!(run["state"], "blocked");
     let blocked = &run["blocked"][0];
     assert_eq!(blocked["server"], "s02");
-    assert_eq!(blocked["then"], "back");
-    assert_eq!(blocked["pods"][0]["budget"], "db/pg");
-    super::json::assert_matches_schema(&run, "run show");
+    assert_eq!(blocked["on_timeout"], "revert");
+    assert_eq!(blocked["pods"][0]["pdb"], "db/pg");
+    super::json::assert_matches_schema(&run, "RunDetailJson");
 
     let shown = fleet.run(&format!("run show {id}"));
     for part in [
@@ -64,39 +54,39 @@ fn resolving_a_blocked_drain_requires_confirmation() {
         "s02 is uncordoned and stays in its pool",
         // The printed command must refer to the same store.
         "hint: `pooldeck --store sqlite:",
-        &format!(" run answer {id} s02 put-back`, or keep-waiting, another, evict --budget db/pg"),
+        &format!(" run resolve {id} s02 revert`, or wait, another, evict --pdb db/pg"),
     ] {
         assert!(shown.stdout.contains(part), "{part}: {}", shown.stdout);
     }
 
     for (line, code, expected) in [
-        ("evict", 2, "--budget"),
-        ("put-back --budget db/pg", 2, "belongs to `evict`"),
-        ("keep-waiting", 1, "add `--yes`"),
-        ("keep-waiting --read-only", 1, "--read-only"),
-        ("evict --budget db/pg --yes", 1, "--confirm \"web db/pg\""),
-        ("evict --budget db/pg --confirm db/pg", 1, "is not the name"),
+        ("force", 2, "--pdb"),
+        ("revert --pdb db/pg", 2, "applies only to `force`"),
+        ("wait", 1, "add `--yes`"),
+        ("wait --read-only", 1, "--read-only"),
+        ("force --pdb db/pg --yes", 1, "--confirm 'web db/pg'"),
+        ("force --pdb db/pg --confirm db/pg", 1, "does not match"),
     ] {
-        let output = fleet.run(&format!("run answer {id} s02 {line}"));
+        let output = fleet.run(&format!("run resolve {id} s02 {line}"));
         assert_eq!(output.code, code, "{line}: {output:?}");
         assert!(output.stderr.contains(expected), "{line}: {output:?}");
     }
 
-    let waits = fleet.run(&format!("run answer {id} s02 keep-waiting --yes"));
+    let waits = fleet.run(&format!("run resolve {id} s02 wait --yes"));
     assert_eq!(waits.code, 0, "{waits:?}");
-    let reverted = fleet.run(&format!("run answer {id} s02 put-back --yes"));
+    let reverted = fleet.run(&format!("run resolve {id} s02 revert --yes"));
     assert_eq!(reverted.code, 0, "{reverted:?}");
     let end = fleet.run(&format!("run show {id} --wait"));
     assert!(end.stdout.contains("s02 stays in its pool"), "{end:?}");
     let run = fleet.json(&format!("run show {id}"));
-    super::json::assert_matches_schema(&run, "run show");
-    let output: Vec<&str> = run["answers"]
+    super::json::assert_matches_schema(&run, "RunDetailJson");
+    let decisions: Vec<&str> = run["decisions"]
         .as_array()
         .unwrap()
         .iter()
-        .filter_map(|it| it["answer"].as_str())
+        .filter_map(|it| it["action"].as_str())
         .collect();
-    assert_eq!(output, ["keep waiting", "put it back"]);
+    assert_eq!(decisions, ["wait", "revert"]);
     let logs = fleet.run(&format!("run logs {id}")).stdout;
-    assert!(logs.contains("said: put it back"), "{logs}");
+    assert!(logs.contains("s02  resolved by"), "{logs}");
 }

@@ -1,11 +1,11 @@
 //! The confirmation that each command requires.
 
-use std::collections::BTreeSet;
-
-use clap::CommandFactory;
 use pooldeck::cli::Cli;
 
-use super::{blocked_drain, support::CliFleet};
+use super::{
+    blocked_drain,
+    support::{CliFleet, leaf_commands},
+};
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
@@ -41,12 +41,12 @@ const COMMANDS: [(&str, Requires); 35] = [
     ("run history", Requires::Nothing),
     ("run show 1", Requires::Nothing),
     ("run logs 1", Requires::Nothing),
-    ("run by-hand 1", Requires::Nothing),
+    ("run manual 1", Requires::Nothing),
     ("doctor", Requires::Nothing),
     ("recover --from-servers", Requires::TestedElsewhere),
     ("run pause RUN", Requires::Nothing),
     ("run resume RUN", Requires::Yes),
-    ("run answer RUN s02 put-back", Requires::Yes),
+    ("run resolve RUN s02 revert", Requires::Yes),
     ("run cancel RUN", Requires::Yes),
     ("run rollback RUN", Requires::Yes),
     ("stop", Requires::Nothing),
@@ -57,10 +57,12 @@ const COMMANDS: [(&str, Requires); 35] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 6] = [
+const OTHERS: [&str; 8] = [
+    "captain",
+    "schema",
     "inventory check",
-    "inventory offer",
-    "inventory hosts import-keys",
+    "inventory enable",
+    "inventory import-host-keys",
     "inventory export",
     "wall",
     "demo",
@@ -77,22 +79,12 @@ enum Requires {
     TestedElsewhere,
 }
 
-fn leaves(command: &clap::Command, prefix: &str, all: &mut BTreeSet<String>) {
-    for subcommand in command.get_subcommands() {
-        let path = format!("{prefix} {}", subcommand.get_name());
-        if subcommand.has_subcommands() {
-            leaves(subcommand, &path, all);
-        } else {
-            all.insert(path.trim().to_owned());
-        }
-    }
-}
-
 #[test]
 fn table_covers_every_command() {
-    let mut all = BTreeSet::new();
-    leaves(&Cli::command(), "", &mut all);
-    all.remove("captain");
+    let all: Vec<_> = leaf_commands(&Cli::command())
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
     let is_covered = |subcommand: &&String| {
         let begins =
             |line: &str| line == **subcommand || line.starts_with(&format!("{subcommand} "));

@@ -5,7 +5,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::support::run;
+use super::support::{eventually, run};
 
 /// Kills the demo process on drop.
 struct DemoProcess(Child);
@@ -43,19 +43,14 @@ fn headless_demo_serves_other_processes() {
     assert!(first_line.contains(&store), "{first_line}");
 
     let pooldeck = |line: &str| run(line, &[("--store", &store)], dir.path());
-    let servers = (0..100).map(|_| {
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        pooldeck("server list")
+    let list = eventually("a spare is listed", || {
+        Some(pooldeck("server list")).filter(|list| list.stdout.contains("spare"))
     });
-    let list = servers
-        .into_iter()
-        .find(|list| list.stdout.contains("spare"))
-        .unwrap();
     assert_eq!(list.stdout.lines().count(), 17, "{}", list.stdout);
     let pools = pooldeck("pool list");
     assert!(pools.stdout.contains("web"), "{}", pools.stdout);
     let preview = pooldeck("pool destroy web --plan-only");
-    assert!(preview.stdout.contains("OUT       "), "{preview:?}");
+    assert!(preview.stdout.contains("REMOVE    "), "{preview:?}");
     let refused = pooldeck("pool destroy web --yes");
     assert_eq!(refused.code, 1, "{refused:?}");
     let read_only = pooldeck("pool list --read-only");

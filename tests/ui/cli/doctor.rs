@@ -12,7 +12,7 @@ use pooldeck::store::{Commit, Store, sqlite::SqliteStore};
 use super::{
     SIZES,
     json::assert_matches_schema,
-    support::{CliFleet, CliOutput, run},
+    support::{CliFleet, CliOutput, eventually, run},
 };
 
 fn doctor(file: &Path) -> CliOutput {
@@ -25,10 +25,7 @@ fn healthy_fleet_has_no_findings() {
     let fleet = CliFleet::new(&SIZES).probed();
     let healthy = fleet.run("doctor");
     assert_eq!(healthy.code, 0, "{healthy:?}");
-    assert!(
-        healthy.stdout.contains("nothing is silently wrong"),
-        "{healthy:?}"
-    );
+    assert!(healthy.stdout.contains("all checks passed"), "{healthy:?}");
     assert_eq!(
         fleet
             .run("pool create web --cores 16 --memory 64GiB --yes --wait")
@@ -39,9 +36,9 @@ fn healthy_fleet_has_no_findings() {
     let healthy = fleet.run("doctor --read-only");
     assert_eq!(healthy.code, 0, "{healthy:?}");
     let document = fleet.json("doctor");
-    assert_matches_schema(&document, "doctor");
-    assert_eq!(document["well"], true);
-    assert_eq!(document["looked"]["sound"], true);
+    assert_matches_schema(&document, "DoctorJson");
+    assert_eq!(document["healthy"], true);
+    assert_eq!(document["overview"]["integrity_ok"], true);
 }
 
 #[test]
@@ -53,18 +50,16 @@ fn reports_missing_claim() {
     fleet
         .rack
         .machine(&"s02".parse().unwrap(), |machine| machine.disk.claim = None);
-    let found = (0..100).find_map(|_| {
-        std::thread::sleep(std::time::Duration::from_millis(100));
+    let found = eventually("doctor fails", || {
         Some(fleet.run("doctor")).filter(|output| output.code == 1)
     });
-    let found = found.unwrap();
     assert!(
         found.stdout.contains("critical s02: it is in pool web"),
         "{found:?}"
     );
-    assert!(found.stdout.contains("do: look who removed"), "{found:?}");
+    assert!(found.stdout.contains("hint: look who removed"), "{found:?}");
     let document = fleet.json("doctor");
-    assert_matches_schema(&document, "doctor");
+    assert_matches_schema(&document, "DoctorJson");
     assert_eq!(document["findings"][0]["subject"], "s02");
 }
 
@@ -117,15 +112,12 @@ fn reports_world_readable_and_corrupt_stores() {
     fs::write(&copy, bytes).unwrap();
     fs::set_permissions(&copy, Permissions::from_mode(0o600)).unwrap();
     let intact = doctor(&copy);
-    assert!(intact.stdout.contains(", sound"), "{intact:?}");
+    assert!(intact.stdout.contains("integrity ok"), "{intact:?}");
     let broken = OpenOptions::new().write(true).open(&copy).unwrap();
     let middle = broken.metadata().unwrap().len() / 2 / 4096 * 4096;
     broken.write_all_at(&[0x5a; 4096], middle).unwrap();
     let output = doctor(&copy);
     assert_eq!(output.code, 1, "{output:?}");
     assert!(output.stdout.contains("critical"), "{output:?}");
-    assert!(
-        !output.stdout.contains("nothing is silently wrong"),
-        "{output:?}"
-    );
+    assert!(!output.stdout.contains("all checks passed"), "{output:?}");
 }

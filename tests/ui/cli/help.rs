@@ -1,7 +1,14 @@
 //! Help text and the generated command reference.
 
-use clap::CommandFactory;
-use pooldeck::cli::Cli;
+use std::{env, fs, path::Path};
+
+use pooldeck::cli::{Cli, reference};
+
+use super::support::leaf_commands;
+
+fn parse(line: &str) -> Result<Cli, clap::Error> {
+    Cli::try_parse_from(line.split_whitespace())
+}
 
 #[test]
 fn every_command_and_flag_has_help() {
@@ -16,4 +23,56 @@ fn every_command_and_flag_has_help() {
     let cli = Cli::command();
     walk(&cli);
     cli.debug_assert();
+}
+
+#[test]
+fn every_command_has_an_example_that_parses() {
+    for (name, command) in leaf_commands(&Cli::command()) {
+        let help = command.get_after_help().expect(&name).to_string();
+        let example = help.lines().last().unwrap().trim();
+        assert!(
+            example.starts_with(&format!("pooldeck {name}")),
+            "{example}"
+        );
+        parse(example).expect(example);
+    }
+}
+
+#[test]
+fn flags_are_rejected_where_they_have_no_effect() {
+    for line in [
+        "pool list --yes",
+        "pool list --theme dark",
+        "--ascii pool list",
+        "pool kubeconfig web -o json",
+        "run cancel 1 --plan-only",
+        "inventory enable s01 -o json",
+    ] {
+        assert!(parse(&format!("pooldeck {line}")).is_err(), "{line}");
+    }
+}
+
+#[test]
+fn last_wait_flag_wins() {
+    let wait = |flags| {
+        parse(&format!("pooldeck pool destroy web {flags}"))
+            .unwrap()
+            .flags
+            .wait
+    };
+    assert_eq!(wait(""), None);
+    assert_eq!(wait("--no-wait --wait"), Some(true));
+    assert_eq!(wait("--wait --no-wait"), Some(false));
+}
+
+#[test]
+fn reference_is_up_to_date() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/cli.md");
+    if env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(&path, reference()).unwrap();
+    }
+    assert!(
+        fs::read_to_string(path).unwrap() == reference(),
+        "run `UPDATE_DOCS=1 cargo test --test ui reference`"
+    );
 }

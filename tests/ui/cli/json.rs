@@ -1,161 +1,131 @@
-//! Checks `-o json` output against the published schema.
+//! Checks `-o json` output against the schema that `pooldeck schema` prints.
 
-use std::collections::BTreeMap;
+use std::{env, sync::LazyLock};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::support::CliFleet;
+use super::support::{CliFleet, eventually, run};
 
-type Page = BTreeMap<String, BTreeMap<String, String>>;
+static SCHEMA: LazyLock<Value> =
+    LazyLock::new(|| serde_json::from_str(&run("schema", &[], &env::temp_dir()).stdout).unwrap());
 
-fn page() -> Page {
-    let mut page = Page::new();
-    let mut section = String::new();
-    for line in include_str!("../../../assets/json.md").lines() {
-        if let Some(name) = line.strip_prefix("## ") {
-            name.clone_into(&mut section);
-        } else if let Some((base, _)) = line
-            .strip_prefix("The fields of `")
-            .and_then(|rest| rest.split_once('`'))
-        {
-            let base = page[base].clone();
-            page.insert(section.clone(), base);
-        } else if let Some((field, rest)) = line
-            .strip_prefix("| `")
-            .and_then(|rest| rest.split_once("` | "))
-        {
-            let (kind, _) = rest.split_once(" |").unwrap();
-            let fields = page.entry(section.clone()).or_default();
-            fields.insert(field.to_owned(), kind.to_owned());
+/// Asserts that `document` is the top-level document `name`, with its required fields and no others.
+///
+/// Field types need no check, because the schema and the output derive from the same structs.
+pub fn assert_matches_schema(document: &Value, name: &str) {
+    let reference = json!({ "$ref": format!("#/$defs/{name}") });
+    assert!(
+        SCHEMA["anyOf"].as_array().unwrap().contains(&reference),
+        "{name} is not in the schema"
+    );
+    let (definition, fields) = (&SCHEMA["$defs"][name], document.as_object().unwrap());
+    for field in definition["required"].as_array().unwrap() {
+        assert!(
+            fields.contains_key(field.as_str().unwrap()),
+            "{name} lacks {field}: {document}"
+        );
+    }
+    for field in fields.keys() {
+        assert!(
+            definition["properties"].get(field).is_some(),
+            "{name} has an unknown field {field}"
+        );
+    }
+}
+
+/// Scripts depend on these names and types, so a change must be deliberate.
+#[test]
+fn field_names_and_types_are_stable() {
+    fn describe(schema: &Value) -> String {
+        let join = |all: &[Value]| all.iter().map(describe).collect::<Vec<_>>().join("|");
+        match schema {
+            Value::String(name) => name.trim_start_matches("#/$defs/").to_owned(),
+            Value::Array(alternatives) => join(alternatives),
+            _ => match (schema.get("items"), schema["properties"].as_object()) {
+                (Some(items), _) => format!("{}<{}>", describe(&schema["type"]), describe(items)),
+                (_, Some(fields)) => {
+                    let fields = fields
+                        .iter()
+                        .map(|(name, field)| format!("{name}: {}", describe(field)));
+                    format!("{{{}}}", fields.collect::<Vec<_>>().join(", "))
+                }
+                _ => ["$ref", "anyOf", "oneOf", "const", "enum", "type"]
+                    .iter()
+                    .find_map(|key| schema.get(key))
+                    .map_or_else(|| "any".to_owned(), describe),
+            },
         }
     }
-    page
-}
-
-fn wrong(page: &Page, value: &Value, kind: &str, path: &str) -> Vec<String> {
-    let is = |so: bool| {
-        let text = format!("{path}: {value} is no {kind}");
-        if so { Vec::new() } else { vec![text] }
-    };
-    if let Some(kind) = kind.strip_suffix('?') {
-        let known = !value.is_null();
-        return if known {
-            wrong(page, value, kind, path)
-        } else {
-            Vec::new()
-        };
-    }
-    if let Some(each) = kind
-        .strip_prefix('[')
-        .and_then(|kind| kind.strip_suffix(']'))
-    {
-        let Some(values) = value.as_array() else {
-            return is(false);
-        };
-        let of_each = values
-            .iter()
-            .map(|value| wrong(page, value, each, &format!("{path}[]")));
-        return of_each.flatten().collect();
-    }
-    match kind {
-        "text" => is(value.is_string()),
-        "number" => is(value.is_number()),
-        "bool" => is(value.is_boolean()),
-        "any" => is(!value.is_null()),
-        "time" => is(value
-            .as_str()
-            .is_some_and(|text| text.parse::<jiff::Timestamp>().is_ok())),
-        section => fields(page, value, section, path),
-    }
-}
-
-fn fields(page: &Page, value: &Value, section: &str, path: &str) -> Vec<String> {
-    let Some(wanted) = page.get(section) else {
-        return vec![format!("{path}: the page has no section `{section}`")];
-    };
-    let Some(found) = value.as_object() else {
-        return vec![format!("{path}: {value} is no {section}")];
-    };
-    let unnamed = found.keys().filter(|key| !wanted.contains_key(*key));
-    let mut all: Vec<String> = unnamed
-        .map(|key| format!("{path}.{key}: the page does not name it"))
+    let definitions = SCHEMA["$defs"].as_object().unwrap().iter();
+    // A new step adds an action without breaking any script.
+    let lines: Vec<_> = definitions
+        .filter(|(name, _)| !["Action", "Phase"].contains(&name.as_str()))
+        .map(|(name, schema)| format!("{name} = {}", describe(schema)))
         .collect();
-    for (field, kind) in wanted {
-        let path = format!("{path}.{field}");
-        match found.get(field) {
-            None => all.push(format!("{path}: it is missing")),
-            Some(value) => all.extend(wrong(page, value, kind, &path)),
-        }
-    }
-    all
+    insta::assert_snapshot!(lines.join("\n"));
 }
 
-pub fn assert_matches_schema(document: &Value, section: &str) {
-    let found = wrong(&page(), document, section, section);
-    assert_eq!(found, Vec::<String>::new());
+#[test]
+fn rejected_command_prints_a_structured_error() {
+    let fleet = CliFleet::new(&super::SIZES).probed();
+    let document = fleet.json("pool show missing");
+    assert_matches_schema(&document, "ErrorsJson");
+    assert_eq!(document["errors"][0]["kind"], "not-found");
 }
 
 #[test]
 fn output_matches_schema() {
-    let page = page();
     let fleet = CliFleet::new(&super::SIZES).probed();
-    let check = |line: &str, section: &str| {
-        let found = wrong(&page, &fleet.json(line), section, section);
-        assert_eq!(found, Vec::<String>::new(), "{line}");
-    };
+    let check = |line: &str, name: &str| assert_matches_schema(&fleet.json(line), name);
     let create = "pool create web --cores 16 --memory 64GiB --server s02 s03";
-    check(&format!("{create} --plan-only"), "plan");
+    check(&format!("{create} --plan-only"), "PlanJson");
     check(
         "pool create lab --cores 8 --memory 33GiB --plan-only --accept-less",
-        "plan",
+        "PlanJson",
     );
-    check(&format!("{create} --yes --no-wait"), "accepted");
-    check("run by-hand 1", "run by-hand");
-    check("run show 1 --wait", "accepted");
-    let done = fleet.json("run by-hand 1 --read-only");
+    check(&format!("{create} --yes --no-wait"), "OperationJson");
+    check("run manual 1", "ManualProcedure");
+    check("run show 1 --wait", "OperationJson");
+    let done = fleet.json("run manual 1 --read-only");
     assert_eq!(done["sections"], serde_json::json!([]), "{done}");
     fleet.await_healthy("web");
-    check("inventory offer", "inventory offer");
-    check("server list", "server list");
-    check("server show s02", "server show");
-    check("server show s05", "server show");
-    check("pool list", "pool list");
-    check("pool show web", "pool show");
-    check("pool destroy web --plan-only", "plan");
-    check("run list", "run list");
-    check("run history", "run history");
+    check("inventory enable", "CandidateListJson");
+    check("server list", "ServerListJson");
+    check("server show s02", "ServerDetailJson");
+    check("server show s05", "ServerDetailJson");
+    check("pool list", "PoolListJson");
+    check("pool show web", "PoolDetailJson");
+    check("pool destroy web --plan-only", "PlanJson");
+    check("run list", "RunListJson");
+    check("run history", "HistoryJson");
     let history = &fleet.json("run history")["history"];
     assert_eq!(
         history.as_array().map(Vec::len),
         Some(2),
         "a confirmation and an end: {history}"
     );
-    check("stop", "written down");
-    check("stop --clear", "written down");
-    check("pool set web --env LAB", "written down");
-    check("run show 1", "run show");
-    check("run logs 1", "run logs");
+    check("stop", "MessageJson");
+    check("stop --clear", "MessageJson");
+    check("pool set web --env LAB", "MessageJson");
+    check("run show 1", "RunDetailJson");
+    check("run logs 1", "RunLogsJson");
     fleet.rack.power_off(&"s04".parse().unwrap());
     let has_problems = || fleet.json("problem list")["problems"] != serde_json::json!([]);
-    while !has_problems() {
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    check("problem list", "problem list");
+    eventually("s04 is reported", || has_problems().then_some(()));
+    check("problem list", "ProblemListJson");
     check(
         "server maintain s04 --until 2h --reason disk",
-        "written down",
+        "MessageJson",
     );
-    check("server show s04", "server show");
+    check("server show s04", "ServerDetailJson");
     assert_eq!(fleet.json("server show s04")["state"], "maintenance");
     assert_eq!(fleet.run("server return s04").code, 0);
     assert_eq!(fleet.run("server return s04").code, 1, "returned twice");
-    while !has_problems() {
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
+    eventually("s04 is reported", || has_problems().then_some(()));
     let ack = fleet.run("problem ack s04/no-ssh --until 2h --reason known");
     assert_eq!(ack.code, 0, "{ack:?} {:?}", fleet.run("problem list"));
-    check("problem list", "problem list");
-    check("server show s04", "server show");
+    check("problem list", "ProblemListJson");
+    check("server show s04", "ServerDetailJson");
 }
 
 #[test]
@@ -174,6 +144,5 @@ fn wall_feed_matches_schema() {
     child.kill().unwrap();
     child.wait().unwrap();
     let value: Value = serde_json::from_str(&line).unwrap();
-    let found = wrong(&page(), &value, "wall --feed", "wall --feed");
-    assert_eq!(found, Vec::<String>::new());
+    assert_matches_schema(&value, "FeedMessage");
 }

@@ -14,7 +14,7 @@ mod support;
 
 use pooldeck::model::ServerName;
 
-use self::support::{CliFleet, run};
+use self::support::{CliFleet, eventually, run};
 
 /// Cores and GiB of s01 to s05: a control plane, two workers, a spare and a disabled server.
 const SIZES: [(u32, u64); 5] = [(2, 4), (8, 32), (8, 32), (16, 64), (4, 8)];
@@ -29,7 +29,7 @@ fn pool_lifecycle() {
     for part in [
         "CPUs hw",
         "QUORUM",
-        "IN        ",
+        "ADD       ",
         "s02",
         // The printed command must refer to the same store.
         "pooldeck --store sqlite:",
@@ -52,8 +52,8 @@ fn pool_lifecycle() {
     assert!(created.stderr.contains("join: done"), "{created:?}");
 
     let pool = fleet.await_healthy("web");
-    assert_eq!(pool["control_planes"]["all"], 1);
-    assert_eq!(pool["workers"]["all"], 2);
+    assert_eq!(pool["control_planes"]["total"], 1);
+    assert_eq!(pool["workers"]["total"], 2);
     assert_eq!(pool["protected"], true);
 
     let shrink = fleet.run("pool resize web --cores 8 --memory 16GiB --yes");
@@ -80,7 +80,7 @@ fn pool_lifecycle() {
     assert_eq!(runs["runs"].as_array().unwrap().len(), 2);
     assert_eq!(runs["runs"][0]["outcome"], "succeeded");
     let show = fleet.run("run show 1");
-    assert!(show.stdout.contains("proved"), "{show:?}");
+    assert!(show.stdout.contains("verified"), "{show:?}");
     let logs = fleet.run("run logs 1");
     assert!(logs.stdout.contains("claimed for pool web"), "{logs:?}");
 }
@@ -112,7 +112,7 @@ fn rejected_operations_change_nothing() {
     let other_plan = fleet.run(&format!("{create} --yes --plan ffff"));
     assert_eq!(other_plan.code, 1);
     assert!(
-        other_plan.stderr.contains("the plan is another one now"),
+        other_plan.stderr.contains("the plan has changed"),
         "{other_plan:?}"
     );
     let previewed = fleet.run(&format!("{create} --plan-only --plan ffff"));
@@ -142,7 +142,7 @@ fn server_list_never_shows_disabled_server_as_spare() {
             .iter()
             .find(|server| server["name"] == name)
             .unwrap();
-        server["standing"].as_str().unwrap().to_owned()
+        server["availability"].as_str().unwrap().to_owned()
     };
     assert_eq!(state("s01"), "spare");
     assert_eq!(state("s05"), "not offered");
@@ -154,7 +154,7 @@ fn server_list_never_shows_disabled_server_as_spare() {
     );
     assert!(table.stdout.contains("s04     spare"), "{}", table.stdout);
     let shown = fleet.run("server show s04");
-    assert!(shown.stdout.contains("16 in 1 sockets"), "{}", shown.stdout);
+    assert!(shown.stdout.contains("16 in 1 socket"), "{}", shown.stdout);
     assert_eq!(fleet.run("server show nobody").code, 1);
     assert_eq!(fleet.run("server check").code, 0);
 }
@@ -169,14 +169,9 @@ fn problems_are_a_monitoring_check() {
         "{healthy:?}"
     );
     fleet.rack.power_off(&"s04".parse().unwrap());
-    let attempts = (0..100).map(|_| {
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        fleet.run("problem list")
+    let output = eventually("a problem is listed", || {
+        Some(fleet.run("problem list")).filter(|output| output.code != 0)
     });
-    let output = attempts
-        .into_iter()
-        .find(|output| output.code != 0)
-        .unwrap();
     assert_eq!(output.code, 1, "{output:?}");
     assert!(output.stdout.contains("s04"), "{output:?}");
 }
@@ -185,33 +180,28 @@ fn problems_are_a_monitoring_check() {
 fn acknowledged_problem_does_not_fail_the_check() {
     let fleet = CliFleet::new(&SIZES).probed();
     fleet.rack.power_off(&"s04".parse().unwrap());
-    let until = |code: i32| {
-        let mut output = std::iter::repeat_with(|| {
-            std::thread::sleep(std::time::Duration::from_millis(100));
-            fleet.run("problem list")
-        });
-        output.by_ref().take(100).find(|output| output.code == code)
+    let await_code = |code| {
+        eventually("the check result changes", || {
+            Some(fleet.run("problem list")).filter(|output| output.code == code)
+        })
     };
-    assert!(until(1).is_some());
+    await_code(1);
     let ack = "problem ack s04/no-ssh --until";
     let refused = fleet.run(&format!("{ack} yesterday --reason known"));
     assert_eq!(refused.code, 2, "{refused:?}");
     let refused = fleet.run(&format!("{ack} 2h --reason known --read-only"));
     assert_eq!(refused.code, 1, "{refused:?}");
     let refused = fleet.run("problem ack s03/no-ssh --until 2h --reason known");
-    assert!(
-        refused.stderr.contains("there is no problem"),
-        "{refused:?}"
-    );
+    assert!(refused.stderr.contains("not found"), "{refused:?}");
     let acknowledged = fleet.run(&format!("{ack} 2h --reason known"));
     assert_eq!(acknowledged.code, 0, "{acknowledged:?}");
-    let listed = until(0).unwrap();
+    let listed = await_code(0);
     assert!(
         listed.stdout.contains("acknowledged  s04/no-ssh"),
         "{listed:?}"
     );
     assert_eq!(fleet.run("problem unack s04/no-ssh").code, 0);
-    assert!(until(1).is_some());
+    await_code(1);
 }
 
 #[test]
@@ -221,12 +211,12 @@ fn stop_does_not_downgrade_stop_all() {
         fleet
             .run("stop --all")
             .stdout
-            .contains("every open run pauses")
+            .contains("open runs are paused")
     );
     let again = fleet.run("stop");
-    assert!(again.stdout.contains("every open run pauses"), "{again:?}");
+    assert!(again.stdout.contains("open runs are paused"), "{again:?}");
     assert_eq!(fleet.run("stop --clear").code, 0);
-    assert!(fleet.run("stop").stdout.contains("open ones go on"));
+    assert!(fleet.run("stop").stdout.contains("open runs continue"));
 }
 
 #[test]
@@ -243,7 +233,7 @@ fn stop_blocks_new_runs_until_cleared() {
     assert_eq!(set.stdout.trim(), "web: PROD, protected", "{set:?}");
     let invalid = fleet.run("pool set web --env \u{1b}[31mred");
     assert_eq!(invalid.code, 2, "{invalid:?}");
-    assert!(invalid.stderr.contains("is no tag"), "{invalid:?}");
+    assert!(invalid.stderr.contains("at most 16 letters"), "{invalid:?}");
 }
 
 #[test]
@@ -252,10 +242,7 @@ fn failed_submission_is_withdrawn() {
     fleet.kill_captain();
     let failed = fleet.run("pool create web --cores 8 --memory 16GiB --yes --no-wait");
     assert_eq!(failed.code, 2, "{failed:?}");
-    assert!(
-        failed.stderr.contains("there is no inventory"),
-        "{failed:?}"
-    );
+    assert!(failed.stderr.contains("no inventory found"), "{failed:?}");
     assert_eq!(fleet.pending_commands(), 0, "{failed:?}");
 }
 
@@ -289,12 +276,12 @@ fn missing_inventory_is_explained() {
     // These commands must not create a store, which would look like an empty fleet.
     let check = run("problem list", &[("--store", &store)], dir.path());
     assert_eq!(check.code, 3, "{check:?}");
-    assert!(check.stdout.contains("there is no inventory"), "{check:?}");
+    assert!(check.stdout.contains("no inventory found"), "{check:?}");
     for line in ["pool list", "run list"] {
         let output = run(line, &[("--store", &store)], dir.path());
         assert_eq!(output.code, 2, "{line}: {output:?}");
         assert!(
-            output.stderr.contains("there is no inventory"),
+            output.stderr.contains("no inventory found"),
             "{line}: {output:?}"
         );
     }
@@ -309,8 +296,7 @@ fn commands_without_a_plan_reject_plan_only() {
         assert_ne!(output.code, 0, "{line}: {output:?}");
         assert!(output.stderr.contains("--plan-only"), "{line}: {output:?}");
     }
-    let problems = fleet.run("problem list");
-    assert!(!problems.stdout.contains("said stop"), "{problems:?}");
+    assert!(fleet.json("run list")["stop"].is_null());
 }
 
 #[test]
@@ -319,14 +305,9 @@ fn store_creation_is_reported() {
     let store = format!("sqlite:{}", dir.path().join("mistyped.db").display());
     std::fs::create_dir(dir.path().join("inventory")).unwrap();
     let first = support::run("run list", &[("--store", &store)], dir.path());
-    assert!(
-        first
-            .stderr
-            .contains("no store was there: made an empty one at"),
-        "{first:?}"
-    );
+    assert!(first.stderr.contains("created a new store at"), "{first:?}");
     let second = support::run("run list", &[("--store", &store)], dir.path());
-    assert!(!second.stderr.contains("no store was there"), "{second:?}");
+    assert!(!second.stderr.contains("created a new store"), "{second:?}");
 }
 
 #[test]
@@ -344,7 +325,7 @@ fn dashboard_without_inventory_creates_no_store() {
 fn enable_rejects_server_with_foreign_workloads() {
     let fleet = CliFleet::new(&SIZES).probed();
     let last = format!("s{:02}", SIZES.len());
-    let lines = fleet.run(&format!("inventory offer {last}"));
+    let lines = fleet.run(&format!("inventory enable {last}"));
     assert_eq!(lines.code, 0, "{lines:?}");
     assert!(
         lines
@@ -357,13 +338,9 @@ fn enable_rejects_server_with_foreign_workloads() {
         let workloads = &mut world.machines.get_mut(&name).unwrap().foreign;
         workloads.listeners = vec!["tcp 389 slapd".to_owned()];
     });
-    let mut refused = lines;
-    for _ in 0..50 {
-        if refused.code == 0 {
-            std::thread::sleep(std::time::Duration::from_millis(100));
-            refused = fleet.run(&format!("inventory offer {last}"));
-        }
-    }
+    let refused = eventually("the listener is detected", || {
+        Some(fleet.run(&format!("inventory enable {last}"))).filter(|output| output.code != 0)
+    });
     assert_eq!(
         (refused.code, refused.stdout.as_str()),
         (1, ""),

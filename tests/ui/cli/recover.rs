@@ -2,7 +2,6 @@
 
 use std::{fs, io::Cursor, path::Path};
 
-use clap::Parser;
 use jiff::Timestamp;
 use pooldeck::{
     cli,
@@ -51,7 +50,8 @@ fn recover(rack: &Simulator, dir: &Path, flags: &[&str]) -> RecoverOutput {
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     let mut input = Cursor::new(Vec::new());
     let mut ctx = CliContext {
-        common: cli.common,
+        global: cli.global,
+        flags: cli.flags,
         stdout: &mut stdout,
         stderr: &mut stderr,
         stdin: &mut input,
@@ -90,7 +90,10 @@ fn recover_previews_confirms_and_writes_once() {
     let (rack, dir) = (&fleet.rack, new.path());
 
     let read_only = error_text(recover(rack, dir, &["--read-only"]));
-    assert!(read_only.contains("`--read-only` is set"), "{read_only}");
+    assert!(
+        read_only.contains("not allowed with `--read-only`"),
+        "{read_only}"
+    );
     let preview = recover(rack, dir, &["--plan-only"]);
     assert!(matches!(preview.result, Ok(CliExit::Success)));
     for part in [
@@ -124,11 +127,11 @@ fn recover_previews_confirms_and_writes_once() {
 
     let written = recover(rack, dir, &["--yes", "-o", "json", "--without", "s05"]);
     let document: Value = serde_json::from_str(&written.stdout).unwrap();
-    assert_matches_schema(&document, "recover");
+    assert_matches_schema(&document, "RecoverOutput");
     assert_eq!(document["written"], true);
     assert_eq!(document["excluded"][0]["name"], "s05");
     let members = document["pools"][0]["members"].as_array().unwrap().len() as u64;
-    assert_eq!(Some(members - 1), before["workers"]["all"].as_u64());
+    assert_eq!(Some(members - 1), before["workers"]["total"].as_u64());
 
     let again = error_text(recover(rack, dir, &["--yes", "--without", "s05"]));
     assert!(
@@ -144,7 +147,7 @@ fn recover_previews_confirms_and_writes_once() {
     let shown: Value = serde_json::from_str(&shown.stdout).unwrap();
     for field in ["version", "workers", "protected"] {
         let of = |document: &Value| match field {
-            "workers" => document[field]["all"].clone(),
+            "workers" => document[field]["total"].clone(),
             _ => document[field].clone(),
         };
         assert_eq!(of(&shown), of(&before), "{field}: {shown}");

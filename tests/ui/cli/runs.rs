@@ -1,19 +1,17 @@
 //! `pooldeck run` on paused, unattended and pruned runs.
 
-use std::{thread, time::Duration};
-
 use pooldeck::{captain::Retention, model::ScriptVerb, run::PRUNED, sim::ScriptFault};
 
-use super::{SIZES, support::CliFleet};
+use super::{
+    SIZES,
+    support::{CliFleet, eventually},
+};
 
 #[test]
 fn wait_exits_when_the_run_needs_an_operator() {
     for (pause, hint) in [
-        (
-            "run pause 1",
-            "`pooldeck run show 1` names what it waits for",
-        ),
-        ("stop --all", "`pooldeck stop --clear` lets it go on"),
+        ("run pause 1", "see `pooldeck run show 1`"),
+        ("stop --all", "with `pooldeck stop --clear`"),
     ] {
         let fleet = CliFleet::new(&SIZES).probed();
         // Slow down a step so that the run is still open when it is paused.
@@ -33,10 +31,7 @@ fn wait_exits_when_the_run_needs_an_operator() {
         let output = fleet.run("run show 1 --wait");
         assert_eq!(output.code, 3, "{output:?}");
         let stderr = output.stderr.replace(&store_flag(&output.stderr), "");
-        assert!(
-            stderr.contains("stands still until a person says"),
-            "{output:?}"
-        );
+        assert!(stderr.contains("needs operator action"), "{output:?}");
         assert!(stderr.contains(hint), "{stderr}");
     }
 }
@@ -47,15 +42,15 @@ fn wait_reports_missing_captain() {
     let create = "pool create web --cores 8 --memory 32GiB --yes --no-wait";
     assert_eq!(fleet.run(create).code, 0);
     fleet.kill_captain();
-    let output = fleet.run_until("run show 1 --wait", "no captain acts, so the run stands");
-    assert!(output.contains("so the run stands still"), "{output}");
+    let output = fleet.run_until("run show 1 --wait", "no captain is running");
+    assert!(output.contains("the run cannot make progress"), "{output}");
 
     // An unwritable log prevents autostart. The run must still be shown.
     std::fs::create_dir(fleet.dir.path().join("captain.log")).unwrap();
     for command in ["run list", "run show 1"] {
-        let output = fleet.run(&format!("{command} --inventory room.yaml"));
+        let output = fleet.run(&format!("{command} --inventory hosts.yaml"));
         assert!(
-            output.stderr.contains("no captain can be started"),
+            output.stderr.contains("failed to start a captain"),
             "{output:?}"
         );
         assert_eq!(output.code, 0, "{output:?}");
@@ -87,18 +82,13 @@ fn pruned_run_is_listed_without_details() {
         let mut runs = runs["runs"].as_array().unwrap().iter();
         runs.all(|run| run["pruned"] == true)
     };
-    for _ in 0..100 {
-        if pruned() {
-            break;
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
+    eventually("the runs are pruned", || pruned().then_some(()));
     let list = fleet.run("run list").stdout;
     assert!(
         list.contains("create web: 1 control plane and 1 worker  succeeded      -"),
         "{list}"
     );
-    for command in ["show", "logs", "by-hand"] {
+    for command in ["show", "logs", "manual"] {
         let output = fleet.run(&format!("run {command} 1"));
         assert_eq!(output.code, 0, "{output:?}");
         assert!(

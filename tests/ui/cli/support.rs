@@ -7,7 +7,8 @@ use std::{
     process,
     process::Stdio,
     sync::Arc,
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use assert_cmd::Command;
@@ -138,29 +139,20 @@ impl CliFleet {
 
     /// Waits until every server has been probed.
     pub fn probed(self) -> Self {
-        for _ in 0..100 {
+        eventually("all servers are probed", || {
             let list = self.json("server list");
-            let servers = list["servers"].as_array().unwrap();
-            if !servers.is_empty() && servers.iter().all(|server| !server["seen"].is_null()) {
-                return self;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        panic!("not seen: {:?}", self.run("server list"));
+            let servers = list["servers"].as_array()?;
+            let probed = servers.iter().all(|server| !server["last_seen"].is_null());
+            (probed && !servers.is_empty()).then_some(())
+        });
+        self
     }
-}
 
-impl CliFleet {
     /// Waits until the pool is healthy and returns its `pool show` document.
     pub fn await_healthy(&self, pool: &str) -> serde_json::Value {
-        for _ in 0..100 {
-            let shown = self.json(&format!("pool show {pool}"));
-            if shown["state"] == "ok" {
-                return shown;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        panic!("not well: {:?}", self.run(&format!("pool show {pool}")));
+        eventually("the pool is healthy", || {
+            Some(self.json(&format!("pool show {pool}"))).filter(|shown| shown["state"] == "ok")
+        })
     }
 }
 
@@ -202,4 +194,34 @@ fn server(name: &ServerName, enabled: bool) -> Server {
         "node_address": null, "sources": {}, "place": {"file": "", "line": 0, "column": 0},
     }))
     .unwrap()
+}
+
+/// Polls until `poll` returns a value. The deadline only keeps a failing test from hanging.
+pub fn eventually<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_mins(2);
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {condition}"
+        );
+        thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Returns every executable command below `parent` with its name, such as `pool list`.
+pub fn leaf_commands(parent: &clap::Command) -> Vec<(String, &clap::Command)> {
+    let mut leaves = Vec::new();
+    for command in parent.get_subcommands() {
+        let name = command.get_name();
+        if !command.has_subcommands() {
+            leaves.push((name.to_owned(), command));
+        }
+        for (rest, leaf) in leaf_commands(command) {
+            leaves.push((format!("{name} {rest}"), leaf));
+        }
+    }
+    leaves
 }

@@ -2,11 +2,10 @@
 
 use std::{cell::Cell, process::Command, sync::Arc};
 
-use clap::Parser;
 use jiff::Timestamp;
 use pooldeck::{
     cli,
-    cli::{Cli, CliContext, CliExit},
+    cli::{Cli, CliCommand, CliContext, CliExit},
     model::{Bytes, Capacity, SizeChange},
     plan::{
         Clean, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize, Return, Site, plan,
@@ -45,13 +44,17 @@ fn typed(files: &Files, line: &str) -> Result<String, String> {
     let read = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
     let (mut out, mut notes) = (Vec::new(), Vec::new());
     let mut shell = CliContext {
-        common: read.common,
+        global: read.global,
+        flags: read.flags,
         stdout: &mut out,
         stderr: &mut notes,
         stdin: &mut &b""[..],
         interactive: false,
     };
-    let done = cli::dispatch(&mut shell, &read.command.unwrap()).unwrap();
+    let Some(CliCommand::Fleet(command)) = read.command else {
+        panic!("not a fleet command: {line}");
+    };
+    let done = cli::dispatch(&mut shell, &command);
     let done = done.map_err(|failure| failure.to_string())?;
     assert_eq!(done, CliExit::Success);
     let plan: serde_json::Value = serde_json::from_slice(&out).unwrap();

@@ -7,8 +7,12 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{CliContext, CliError, open::OpenStore, submit::POLL_INTERVAL};
-use crate::{model::ServerStatus, store::snapshot::Snapshot};
+use super::{OpenStore, POLL_INTERVAL};
+use crate::{
+    model::{ServerName, ServerStatus},
+    status::FleetStatus,
+    store::{Store, StoreError, snapshot::Snapshot},
+};
 
 /// Exceeds the captain's SSH connect timeout (15 s) plus the time to store the result.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -21,18 +25,13 @@ const API_TIMEOUT: Duration = Duration::from_mins(1);
 ///
 /// `started` is the time at which the caller started the captain, if it did. A timeout is not an
 /// error: the planner rejects stale observations itself.
-pub fn wait(
-    ctx: &CliContext<'_>,
-    opened: &OpenStore,
-    started: Option<Timestamp>,
-) -> Result<(), CliError> {
-    let store = opened.store.as_ref();
-    let requested_at = ctx.now();
+pub fn await_observations(store: &dyn Store, started: Option<Timestamp>) -> Result<(), StoreError> {
+    let requested_at = Timestamp::now();
     let since = Instant::now();
     let (mut version, mut freshness) = (None, Freshness::default());
     while since.elapsed() < API_TIMEOUT {
-        let now = store.version()?;
-        if version.replace(now) != Some(now) {
+        let current = store.version()?;
+        if version.replace(current) != Some(current) {
             freshness = Freshness::of(&Snapshot::read(store)?, started, requested_at);
         }
         if (freshness.servers || since.elapsed() > PROBE_TIMEOUT) && freshness.pools {
@@ -41,6 +40,33 @@ pub fn wait(
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+/// Returns the status once it includes a probe of every selected server from `since` or later.
+///
+/// The captain acknowledges a probe command before it stores the results, which it does once per
+/// second. Returns the latest status after two seconds regardless.
+pub fn await_probes(
+    opened: &OpenStore,
+    is_selected: impl Fn(&ServerName) -> bool,
+    since: Timestamp,
+) -> Result<FleetStatus, StoreError> {
+    let deadline = Instant::now() + Duration::from_secs(2);
+    loop {
+        let status = opened.status()?;
+        let complete = status
+            .servers
+            .iter()
+            .filter(|row| is_selected(&row.name))
+            .all(|row| {
+                let observed = status.snapshot.observed.servers.get(&row.name);
+                observed.is_some_and(|it| it.last_attempt >= Some(since))
+            });
+        if complete || Instant::now() > deadline {
+            return Ok(status);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Whether the observations of all servers and of all pools are current.

@@ -1,0 +1,162 @@
+//! Flags that several commands share.
+
+use std::{
+    ffi::OsString,
+    path::{self, PathBuf},
+};
+
+use clap::{Arg, ArgMatches, Args, arg};
+
+use crate::plan::command::{PROGRAM, quoted};
+
+/// Flags that select the fleet. They may appear before or after the subcommand.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct GlobalFlags {
+    #[arg(
+        long,
+        global = true,
+        value_name = "PATH",
+        help = "Inventory file or directory [default: $POOLDECK_INVENTORY, ./inventory, ~/.config/pooldeck/inventory]"
+    )]
+    pub inventory: Option<PathBuf>,
+    /// State store, such as sqlite:FILE
+    #[arg(long, global = true, value_name = "URL")]
+    pub store: Option<String>,
+    /// Reject all changes and do not start a captain
+    #[arg(long, global = true)]
+    pub read_only: bool,
+}
+
+impl GlobalFlags {
+    /// Returns the arguments that make another `pooldeck` process use the same fleet.
+    pub fn fleet_args(&self) -> Vec<OsString> {
+        let mut args = Vec::new();
+        if let Some(store) = &self.store {
+            args.extend(["--store".into(), store.into()]);
+        }
+        if let Some(inventory) = &self.inventory {
+            let inventory = path::absolute(inventory).unwrap_or_else(|_| inventory.clone());
+            args.extend(["--inventory".into(), inventory.into()]);
+        }
+        args
+    }
+
+    /// Returns `pooldeck` followed by [`Self::fleet_args`], quoted for a shell.
+    pub fn program(&self) -> String {
+        let mut words = vec![PROGRAM.to_owned()];
+        words.extend(
+            self.fleet_args()
+                .iter()
+                .map(|arg| shell_word(&arg.to_string_lossy())),
+        );
+        words.join(" ")
+    }
+}
+
+/// Quotes `text` if a shell would not read it as one literal word.
+pub(super) fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        quoted(text)
+    }
+}
+
+/// Flags of the dashboard.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+#[command(next_help_heading = "Dashboard options")]
+pub struct DisplayFlags {
+    /// Colour theme: palette, light, dark, colour-blind, mono or a theme file
+    #[arg(long, value_name = "NAME|FILE")]
+    pub theme: Option<String>,
+    /// Use only ASCII characters (automatic if the locale is not UTF-8)
+    #[arg(long)]
+    pub ascii: bool,
+    /// Redraw once per second, without the clock and bars (automatic on a slow connection)
+    #[arg(long)]
+    pub slow_link: bool,
+}
+
+/// Values of the output, confirmation and waiting flags.
+///
+/// A subcommand opts in with `#[command(args = ...)]` and the functions below, so that its help
+/// lists only flags that it honours. The others keep their default values.
+#[derive(Debug, Clone, Default)]
+pub struct CommandFlags {
+    pub json: bool,
+    pub plan_only: bool,
+    /// Prefix of the plan ID that the operator reviewed.
+    pub plan: Option<String>,
+    pub yes: bool,
+    pub confirm: Option<String>,
+    /// `None` if neither `--wait` nor `--no-wait` was given.
+    pub wait: Option<bool>,
+}
+
+impl CommandFlags {
+    pub(super) fn from_matches(matches: &ArgMatches) -> Self {
+        if let Some((_, subcommand)) = matches.subcommand() {
+            return Self::from_matches(subcommand);
+        }
+        let is_set = |id| matches!(matches.try_get_one::<bool>(id), Ok(Some(true)));
+        let value = |id| matches.try_get_one::<String>(id).ok().flatten().cloned();
+        Self {
+            json: value("output").as_deref() == Some("json"),
+            plan_only: is_set("plan-only"),
+            plan: value("plan"),
+            yes: is_set("yes"),
+            confirm: value("confirm"),
+            wait: (is_set("wait") || is_set("no-wait")).then(|| is_set("wait")),
+        }
+    }
+}
+
+/// The flags of every command that previews a plan and starts a run.
+pub(super) fn operation() -> [Arg; 7] {
+    [
+        plan_only(),
+        plan(),
+        yes(),
+        confirm(),
+        wait(),
+        no_wait(),
+        output(),
+    ]
+}
+
+pub(super) fn output() -> Arg {
+    arg!(-o --output <FORMAT> "Output format")
+        .value_parser(["table", "json"])
+        .default_value("table")
+}
+
+pub(super) fn plan_only() -> Arg {
+    arg!(--"plan-only" "Print the preview without changing anything")
+}
+
+fn plan() -> Arg {
+    arg!(--plan <ID> "Proceed only if the plan still has this ID (at least 4 characters)")
+        .value_parser(|id: &str| match id.len() {
+            ..4 => Err("give at least 4 characters of the plan ID"),
+            _ => Ok(id.to_owned()),
+        })
+}
+
+pub(super) fn yes() -> Arg {
+    arg!(--yes "Skip the yes/no prompt")
+}
+
+pub(super) fn confirm() -> Arg {
+    arg!(--confirm <NAME> "Confirm a destructive change with the name that the prompt asks for")
+}
+
+pub(super) fn wait() -> Arg {
+    arg!(--wait "Follow the run until it ends or needs operator action")
+}
+
+pub(super) fn no_wait() -> Arg {
+    arg!(--"no-wait" "Return without following the run (the default without a terminal)")
+        .overrides_with("wait")
+}

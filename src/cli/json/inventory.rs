@@ -1,0 +1,83 @@
+//! JSON output of `pooldeck inventory`. The format of `inventory export` is defined by Ansible.
+
+use std::path::PathBuf;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::CapacityJson;
+use crate::{
+    inventory::{Inventory, export},
+    model::{Fleet, FleetId, Server},
+    status::OnboardingRow,
+};
+
+/// Output of `inventory check`.
+#[derive(Serialize, JsonSchema)]
+pub struct InventoryJson {
+    path: PathBuf,
+    files: Vec<PathBuf>,
+    servers: Vec<InventoryHostJson>,
+}
+
+impl From<&Inventory> for InventoryJson {
+    fn from(inventory: &Inventory) -> Self {
+        Self {
+            path: inventory.origin.clone(),
+            files: inventory.files.clone(),
+            servers: inventory.servers.values().map(Into::into).collect(),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct InventoryHostJson {
+    name: String,
+    /// Position in the inventory.
+    defined_at: String,
+    /// The effective inventory variables.
+    variables: Option<serde_json::Value>,
+}
+
+impl From<&Server> for InventoryHostJson {
+    fn from(server: &Server) -> Self {
+        let mut fleet = Fleet::empty(FleetId(String::new()));
+        fleet.servers.insert(server.name.clone(), server.clone());
+        Self {
+            name: server.name.to_string(),
+            defined_at: server.location.to_string(),
+            variables: export::host(&fleet, &server.name),
+        }
+    }
+}
+
+/// Output of `inventory enable` without server names.
+#[derive(Serialize, JsonSchema)]
+pub struct CandidateListJson {
+    pub servers: Vec<CandidateJson>,
+}
+
+/// Whether a server can be enabled.
+#[derive(Serialize, JsonSchema)]
+pub struct CandidateJson {
+    name: String,
+    capacity: Option<CapacityJson>,
+    ssh: &'static str,
+    sudo: &'static str,
+    status: &'static str,
+    /// Existing workloads and failed checks.
+    findings: String,
+}
+
+impl From<&OnboardingRow> for CandidateJson {
+    fn from(row: &OnboardingRow) -> Self {
+        Self {
+            name: row.name.to_string(),
+            capacity: row.capacity.map(Into::into),
+            ssh: row.ssh,
+            sudo: row.sudo,
+            status: row.readiness.label(),
+            findings: row.findings.clone(),
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! JSON output of a plan preview.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{CapacityJson, DesiredJson};
+use crate::{
+    model::{Diagnostic, Role, pods::Resources},
+    plan::{
+        Action, Confirmation, ExcludedServer, MemberChange, NearMatch, Phase, Plan, Step,
+        pods::{AffectedPod, PoolLoad, Rescheduling},
+    },
+};
+
+/// Output of an operation with `--plan-only`, or with nothing to do.
+#[derive(Serialize, JsonSchema)]
+pub struct PlanJson {
+    /// The value for `--plan`.
+    id: String,
+    /// The request as a command line.
+    request: String,
+    pool: Option<String>,
+    title: String,
+    nothing_to_do: bool,
+    /// Why no server can be removed.
+    cannot_shrink: Option<Diagnostic>,
+    /// Workloads and data that will be lost.
+    lost: Vec<String>,
+    /// Expected obstacles, such as PodDisruptionBudgets.
+    blocked: Vec<String>,
+    /// Temporary disruptions, such as API downtime.
+    warnings: Vec<String>,
+    affected_pods: Vec<PodJson>,
+    rescheduling: Option<ReschedulingJson>,
+    capacity: CapacityChangeJson,
+    quorum: QuorumJson,
+    incoming: Vec<MemberChangeJson>,
+    outgoing: Vec<MemberChangeJson>,
+    excluded: Vec<ExcludedJson>,
+    /// What happens if a step fails.
+    rollback: Vec<String>,
+    /// What the planner could not check.
+    unknown: Vec<String>,
+    notes: Vec<String>,
+    near_match: Option<NearMatchJson>,
+    confirm: ConfirmationJson,
+    steps: Vec<PlannedStepJson>,
+}
+
+impl From<&Plan> for PlanJson {
+    fn from(plan: &Plan) -> Self {
+        let summary = &plan.summary;
+        Self {
+            id: plan.id.0.clone(),
+            request: plan.request.to_string(),
+            pool: plan.request.pool().map(ToString::to_string),
+            title: summary.title.clone(),
+            nothing_to_do: plan.is_empty(),
+            cannot_shrink: summary.cannot_shrink.clone(),
+            lost: summary.all_lost(usize::MAX),
+            blocked: summary.all_blocked(usize::MAX),
+            warnings: summary.disruptions(),
+            affected_pods: summary.pods.affected.iter().map(Into::into).collect(),
+            rescheduling: summary.pods.rescheduling.map(Into::into),
+            capacity: CapacityChangeJson {
+                before: summary.before.into(),
+                after: summary.after.into(),
+                desired: summary.desired.into(),
+            },
+            quorum: QuorumJson {
+                before: summary.quorum.before.into(),
+                lowest: summary.quorum.lowest.into(),
+                after: summary.quorum.after.into(),
+            },
+            incoming: summary.incoming.iter().map(Into::into).collect(),
+            outgoing: summary.outgoing.iter().map(Into::into).collect(),
+            excluded: summary.excluded.iter().map(Into::into).collect(),
+            rollback: summary.rollback.clone(),
+            unknown: summary.unknown.clone(),
+            notes: summary.notes.clone(),
+            near_match: summary.near_match.as_ref().map(Into::into),
+            confirm: match summary.confirm.clone() {
+                Confirmation::Yes => ConfirmationJson::Yes,
+                Confirmation::TypeName { name, reason } => ConfirmationJson::Name { name, reason },
+            },
+            steps: plan.steps.iter().map(Into::into).collect(),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(tag = "with", rename_all = "lowercase")]
+enum ConfirmationJson {
+    /// Requires `--yes`.
+    Yes,
+    /// Requires `--confirm NAME`.
+    Name { name: String, reason: String },
+}
+
+/// Total capacity of the workers.
+#[derive(Serialize, JsonSchema)]
+struct CapacityChangeJson {
+    before: CapacityJson,
+    after: CapacityJson,
+    desired: DesiredJson,
+}
+
+/// etcd membership before, at the worst moment of and after the run.
+#[derive(Serialize, JsonSchema)]
+struct QuorumJson {
+    before: EtcdMembersJson,
+    lowest: EtcdMembersJson,
+    after: EtcdMembersJson,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct EtcdMembersJson {
+    healthy: u8,
+    total: u8,
+}
+
+impl From<(u8, u8)> for EtcdMembersJson {
+    fn from((healthy, total): (u8, u8)) -> Self {
+        Self { healthy, total }
+    }
+}
+
+/// A server that joins or leaves.
+#[derive(Serialize, JsonSchema)]
+struct MemberChangeJson {
+    server: String,
+    role: Role,
+    capacity: CapacityJson,
+    reason: String,
+}
+
+impl From<&MemberChange> for MemberChangeJson {
+    fn from(change: &MemberChange) -> Self {
+        Self {
+            server: change.server.to_string(),
+            role: change.role,
+            capacity: change.capacity.into(),
+            reason: change.reason.clone(),
+        }
+    }
+}
+
+/// A server that could not be selected.
+#[derive(Serialize, JsonSchema)]
+struct ExcludedJson {
+    server: String,
+    reason: String,
+}
+
+impl From<&ExcludedServer> for ExcludedJson {
+    fn from(excluded: &ExcludedServer) -> Self {
+        Self {
+            server: excluded.server.to_string(),
+            reason: excluded.reason.clone(),
+        }
+    }
+}
+
+/// The smaller selection that `--accept-less` would use.
+#[derive(Serialize, JsonSchema)]
+struct NearMatchJson {
+    servers: Vec<String>,
+    capacity: CapacityJson,
+}
+
+impl From<&NearMatch> for NearMatchJson {
+    fn from(near_match: &NearMatch) -> Self {
+        Self {
+            servers: near_match.servers.iter().map(ToString::to_string).collect(),
+            capacity: near_match.capacity.into(),
+        }
+    }
+}
+
+/// A pod that cannot simply be evicted and recreated elsewhere.
+#[derive(Serialize, JsonSchema)]
+struct PodJson {
+    name: String,
+    server: String,
+    /// `null` if no controller recreates the pod.
+    owner: Option<String>,
+    local_data: bool,
+    local_volume: bool,
+    /// PodDisruptionBudgets that prevent its eviction.
+    blocked_by: Vec<String>,
+}
+
+impl From<&AffectedPod> for PodJson {
+    fn from(AffectedPod { server, pod }: &AffectedPod) -> Self {
+        Self {
+            name: pod.name.clone(),
+            server: server.to_string(),
+            owner: pod.owner.clone(),
+            local_data: pod.local_data,
+            local_volume: pod.local_volume,
+            blocked_by: pod.blocked_by.clone(),
+        }
+    }
+}
+
+/// Whether the evicted pods fit on the remaining nodes.
+#[derive(Serialize, JsonSchema)]
+struct ReschedulingJson {
+    pods: u32,
+    /// Pods that would be unschedulable.
+    pending: u32,
+    largest_free: ResourcesJson,
+    before: LoadJson,
+    after: LoadJson,
+}
+
+impl From<Rescheduling> for ReschedulingJson {
+    fn from(rescheduling: Rescheduling) -> Self {
+        Self {
+            pods: rescheduling.pods,
+            pending: rescheduling.pending,
+            largest_free: rescheduling.free.into(),
+            before: rescheduling.before.into(),
+            after: rescheduling.after.into(),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LoadJson {
+    requested: ResourcesJson,
+    allocatable: ResourcesJson,
+    /// Requests that would not fit if the largest node failed.
+    shortfall_without_largest: ResourcesJson,
+}
+
+impl From<PoolLoad> for LoadJson {
+    fn from(load: PoolLoad) -> Self {
+        Self {
+            requested: load.requested.into(),
+            allocatable: load.allocatable.into(),
+            shortfall_without_largest: load.short_without_largest().into(),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ResourcesJson {
+    millicores: u64,
+    memory_bytes: u64,
+}
+
+impl From<Resources> for ResourcesJson {
+    fn from(resources: Resources) -> Self {
+        Self {
+            millicores: resources.millicores,
+            memory_bytes: resources.memory.0,
+        }
+    }
+}
+
+/// A step as planned.
+#[derive(Serialize, JsonSchema)]
+pub struct PlannedStepJson {
+    number: u32,
+    server: String,
+    action: Action,
+    phase: Phase,
+    /// Numbers of the steps that must finish first.
+    needs: Vec<u32>,
+    timeout_seconds: u32,
+}
+
+impl From<&Step> for PlannedStepJson {
+    fn from(step: &Step) -> Self {
+        Self {
+            number: step.id.0,
+            server: step.target.to_string(),
+            action: step.action,
+            phase: step.action.phase(),
+            needs: step.needs.iter().map(|id| id.0).collect(),
+            timeout_seconds: step.timeout_s,
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! JSON output of `pooldeck pool`.
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{DesiredJson, server::ServerJson};
+use crate::{
+    model::{BackupStatus, Pool, cluster_health::WarningEvent},
+    status::{CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, certificate_expiries},
+};
+
+/// Output of `pool list`.
+#[derive(Serialize, JsonSchema)]
+pub struct PoolListJson {
+    pools: Vec<PoolJson>,
+    spare: Vec<ServerJson>,
+}
+
+impl From<&FleetStatus> for PoolListJson {
+    fn from(status: &FleetStatus) -> Self {
+        Self {
+            pools: status.pools.iter().map(Into::into).collect(),
+            spare: status.spares().map(Into::into).collect(),
+        }
+    }
+}
+
+/// Summary of a pool.
+#[derive(Serialize, JsonSchema)]
+struct PoolJson {
+    name: String,
+    env: Option<String>,
+    /// The STATE column; `ok` if the pool is healthy.
+    state: String,
+    control_planes: NodeCountJson,
+    workers: NodeCountJson,
+    cpu_millicores: UsageJson,
+    memory_bytes: UsageJson,
+    backup: Option<LastBackupJson>,
+}
+
+impl From<&PoolRow> for PoolJson {
+    fn from(row: &PoolRow) -> Self {
+        Self {
+            name: row.name.to_string(),
+            env: row.env.clone(),
+            state: row.state.to_string(),
+            control_planes: NodeCountJson {
+                ready: row.control_planes_ready,
+                total: row.control_planes,
+            },
+            workers: NodeCountJson {
+                ready: row.workers_ready,
+                total: row.workers,
+            },
+            cpu_millicores: (&row.cpus).into(),
+            memory_bytes: (&row.memory).into(),
+            backup: LastBackupJson::new(&row.backup),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NodeCountJson {
+    ready: Option<usize>,
+    total: usize,
+}
+
+/// Totals of one resource over the workers.
+#[derive(Serialize, JsonSchema)]
+struct UsageJson {
+    used: Option<u64>,
+    requested: Option<u64>,
+    allocatable: Option<u64>,
+    capacity: Option<u64>,
+    /// Data is missing for some workers, so the totals are lower bounds.
+    partial: bool,
+}
+
+impl From<&ResourceTotals> for UsageJson {
+    fn from(totals: &ResourceTotals) -> Self {
+        let all = [
+            totals.used,
+            totals.requested,
+            totals.allocatable,
+            totals.capacity,
+        ];
+        let [used, requested, allocatable, capacity] = all.map(|total| Some(total?.value));
+        Self {
+            used,
+            requested,
+            allocatable,
+            capacity,
+            partial: all.iter().flatten().any(|total| total.partial),
+        }
+    }
+}
+
+/// The most recent backup. All fields are `null` if there has never been one.
+#[derive(Serialize, JsonSchema)]
+struct LastBackupJson {
+    at: Option<Timestamp>,
+    size_bytes: Option<u64>,
+    sha256: Option<String>,
+}
+
+impl LastBackupJson {
+    fn new(backup: &BackupStatus) -> Option<Self> {
+        match backup {
+            BackupStatus::Unknown => None,
+            BackupStatus::Never { .. } => Some(Self {
+                at: None,
+                size_bytes: None,
+                sha256: None,
+            }),
+            BackupStatus::Taken { at, size, sha256 } => Some(Self {
+                at: Some(*at),
+                size_bytes: Some(*size),
+                sha256: Some(sha256.clone()),
+            }),
+        }
+    }
+}
+
+/// Output of `pool show`.
+#[derive(Serialize, JsonSchema)]
+pub struct PoolDetailJson {
+    #[serde(flatten)]
+    summary: PoolJson,
+    desired: DesiredJson,
+    version: String,
+    pod_cidr: String,
+    service_cidr: String,
+    /// Host name of the API server.
+    endpoint: String,
+    protected: bool,
+    servers: Vec<ServerJson>,
+    /// Time of the last response from the API server.
+    last_seen: Option<Timestamp>,
+    pending_pods: Option<u32>,
+    certificates: Vec<CertificateJson>,
+    /// Kubernetes Warning events of the last hour.
+    warnings: Option<Vec<WarningEvent>>,
+    /// IDs of the pool's runs, newest first.
+    runs: Vec<u64>,
+}
+
+impl PoolDetailJson {
+    pub fn new(status: &FleetStatus, pool: &Pool, row: &PoolRow) -> Self {
+        let cluster = status.snapshot.observed.pools.get(&pool.name);
+        let members = status
+            .servers
+            .iter()
+            .filter(|row| row.pool.as_ref() == Some(&pool.name));
+        Self {
+            summary: row.into(),
+            desired: pool.desired.into(),
+            version: pool.version.clone(),
+            pod_cidr: pool.pod_cidr.to_string(),
+            service_cidr: pool.service_cidr.to_string(),
+            endpoint: pool.endpoint(),
+            protected: pool.protected,
+            servers: members.map(Into::into).collect(),
+            last_seen: cluster.and_then(|it| it.last_seen),
+            pending_pods: cluster
+                .filter(|it| it.last_seen.is_some())
+                .map(|it| it.pending),
+            certificates: certificate_expiries(&status.snapshot, pool)
+                .iter()
+                .map(Into::into)
+                .collect(),
+            warnings: cluster
+                .filter(|it| it.error.is_none())
+                .and_then(|it| it.warnings.clone()),
+            runs: status.runs_of(&pool.name).map(|run| run.id().0).collect(),
+        }
+    }
+}
+
+/// The certificate that expires first on a control plane.
+#[derive(Serialize, JsonSchema)]
+struct CertificateJson {
+    server: String,
+    file: Option<String>,
+    expires: Option<Timestamp>,
+}
+
+impl From<&CertificateExpiry> for CertificateJson {
+    fn from(expiry: &CertificateExpiry) -> Self {
+        Self {
+            server: expiry.server.to_string(),
+            file: expiry.earliest.as_ref().map(|it| it.file.clone()),
+            expires: expiry.earliest.as_ref().map(|it| it.expires),
+        }
+    }
+}
+
+/// Output of `pool backup`.
+#[derive(Serialize, JsonSchema)]
+pub struct BackupFileJson {
+    pub pool: String,
+    pub file: String,
+    pub bytes: u64,
+    /// The control plane that made the backup.
+    pub from: String,
+}

@@ -1,0 +1,264 @@
+//! JSON output of `pooldeck server`.
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::CapacityJson;
+use crate::{
+    model::{
+        Claim, ConnectError, ConnectErrorKind, Diagnostic, Facts, NodeStatus, Note, PendingCleanup,
+        Role,
+        cluster_health::Pressure,
+        eligibility::{EligibilityCheck, checks},
+    },
+    status::{FleetStatus, ServerRow, runbook},
+};
+
+/// Output of `server list` and `server check`.
+#[derive(Serialize, JsonSchema)]
+pub struct ServerListJson {
+    pub servers: Vec<ServerJson>,
+}
+
+/// Summary of a server.
+#[derive(Serialize, JsonSchema)]
+pub struct ServerJson {
+    name: String,
+    pool: Option<String>,
+    role: Option<Role>,
+    /// The STATE column: the most important current condition.
+    state: String,
+    /// Whether pools can use the server, such as `spare`, `in use` or `disabled`. Members are `ok`.
+    availability: &'static str,
+    /// Why the server is not available.
+    reason: Option<String>,
+    capacity: Option<CapacityJson>,
+    /// Load average.
+    load: Option<f64>,
+    memory_used_bytes: Option<u64>,
+    zone: Option<String>,
+    os: Option<String>,
+    /// Time of the last successful probe.
+    last_seen: Option<Timestamp>,
+    /// When `state` began.
+    since: Option<Timestamp>,
+    maintenance: Option<Note>,
+}
+
+impl From<&ServerRow> for ServerJson {
+    fn from(row: &ServerRow) -> Self {
+        Self {
+            name: row.name.to_string(),
+            pool: row.pool.as_ref().map(ToString::to_string),
+            role: row.role,
+            state: row.condition.to_string(),
+            availability: row.state.label(),
+            reason: row.state.reason().map(str::to_owned),
+            capacity: row.capacity.map(Into::into),
+            load: row.load,
+            memory_used_bytes: row.memory_used.map(|bytes| bytes.0),
+            zone: row.zone.clone(),
+            os: (!row.os.is_empty()).then(|| row.os.clone()),
+            last_seen: row.last_seen,
+            since: row.since,
+            maintenance: row.maintenance.as_ref().map(|it| it.note.clone()),
+        }
+    }
+}
+
+/// Output of `server show`.
+#[derive(Serialize, JsonSchema)]
+pub struct ServerDetailJson {
+    #[serde(flatten)]
+    summary: ServerJson,
+    /// Position in the inventory.
+    defined_at: Option<String>,
+    /// Fingerprint of the SSH host key.
+    host_key: Option<String>,
+    connect_error: Option<ConnectErrorJson>,
+    facts: Option<FactsJson>,
+    node: Option<NodeJson>,
+    checks: Option<Vec<CheckJson>>,
+    pending_cleanup: Option<CleanupJson>,
+    /// Suggested operator actions.
+    next_steps: Vec<String>,
+    /// IDs of the runs that involve this server, newest first.
+    runs: Vec<u64>,
+}
+
+impl ServerDetailJson {
+    pub fn new(status: &FleetStatus, row: &ServerRow) -> Self {
+        let (snapshot, name) = (&status.snapshot, &row.name);
+        let server = snapshot.fleet.servers.get(name);
+        let observed = snapshot.observed.servers.get(name);
+        let facts = observed.and_then(|it| it.facts.as_ref());
+        let cluster = row
+            .pool
+            .as_ref()
+            .and_then(|pool| snapshot.observed.pools.get(pool));
+        Self {
+            summary: row.into(),
+            defined_at: server.map(|server| server.location.to_string()),
+            host_key: observed.and_then(|it| it.host_key.clone()),
+            connect_error: observed.and_then(|it| it.error.as_ref()).map(Into::into),
+            facts: facts.map(Into::into),
+            node: cluster
+                .and_then(|it| it.nodes.get(name.as_str()))
+                .map(Into::into),
+            checks: facts.map(|facts| checks(facts).iter().map(Into::into).collect()),
+            pending_cleanup: snapshot.fleet.pending_cleanups.get(name).map(Into::into),
+            next_steps: runbook::for_server(status, name),
+            runs: status.runs_on(name).map(|run| run.id().0).collect(),
+        }
+    }
+}
+
+/// Why the last probe failed.
+#[derive(Serialize, JsonSchema)]
+struct ConnectErrorJson {
+    kind: ConnectErrorKind,
+    error: Diagnostic,
+    since: Timestamp,
+}
+
+impl From<&ConnectError> for ConnectErrorJson {
+    fn from(error: &ConnectError) -> Self {
+        Self {
+            kind: error.kind,
+            error: error.diagnostic.clone(),
+            since: error.since,
+        }
+    }
+}
+
+/// Results of the last successful probe.
+#[derive(Serialize, JsonSchema)]
+struct FactsJson {
+    hostname: String,
+    machine_id: Option<String>,
+    boot_id: Option<String>,
+    capacity: CapacityJson,
+    sockets: u32,
+    disk_total_bytes: u64,
+    disk_free_bytes: u64,
+    os: String,
+    kernel: String,
+    arch: String,
+    /// Offset from the captain's clock.
+    clock_ahead_seconds: f64,
+    swap_bytes: u64,
+    addresses: Vec<String>,
+    routes: Vec<String>,
+    /// Installed version.
+    containerd: Option<String>,
+    /// Installed version.
+    kubelet: Option<String>,
+    /// Listening sockets of other software, such as `tcp 5432 postgres`.
+    listeners: Vec<String>,
+    containers: u32,
+    /// Signs of a Kubernetes installation.
+    kubernetes: Vec<String>,
+    /// The cluster that the kubelet is configured for.
+    cluster: Option<String>,
+    claim: Option<Claim>,
+    reboot_required: bool,
+}
+
+impl From<&Facts> for FactsJson {
+    fn from(facts: &Facts) -> Self {
+        Self {
+            hostname: facts.hostname.clone(),
+            machine_id: facts.machine.as_ref().map(ToString::to_string),
+            boot_id: facts.boot.as_ref().map(ToString::to_string),
+            capacity: facts.capacity.into(),
+            sockets: facts.sockets,
+            disk_total_bytes: facts.disk_total.0,
+            disk_free_bytes: facts.disk_free.0,
+            os: facts.os.clone(),
+            kernel: facts.kernel.clone(),
+            arch: facts.arch.clone(),
+            clock_ahead_seconds: facts.clock_ahead,
+            swap_bytes: facts.swap.0,
+            addresses: facts.addresses.clone(),
+            routes: facts.routes.clone(),
+            containerd: facts.containerd.clone(),
+            kubelet: facts.kubelet.clone(),
+            listeners: facts.listeners.clone(),
+            containers: facts.containers,
+            kubernetes: facts.kubernetes.clone(),
+            cluster: facts.cluster.clone(),
+            claim: facts.claim.clone(),
+            reboot_required: facts.reboot_required,
+        }
+    }
+}
+
+/// The server's Kubernetes Node.
+#[derive(Serialize, JsonSchema)]
+struct NodeJson {
+    ready: bool,
+    cordoned: bool,
+    version: String,
+    pods: u32,
+    requested_millicores: u64,
+    allocatable_millicores: u64,
+    requested_bytes: u64,
+    allocatable_bytes: u64,
+    not_ready_since: Option<Timestamp>,
+    pressures: Vec<Pressure>,
+}
+
+impl From<&NodeStatus> for NodeJson {
+    fn from(node: &NodeStatus) -> Self {
+        Self {
+            ready: node.ready,
+            cordoned: node.cordoned,
+            version: node.version.clone(),
+            pods: node.pods,
+            requested_millicores: node.requested_millicores,
+            allocatable_millicores: node.allocatable_millicores,
+            requested_bytes: node.requested_memory.0,
+            allocatable_bytes: node.allocatable_memory.0,
+            not_ready_since: node.not_ready_since,
+            pressures: node.pressures.clone(),
+        }
+    }
+}
+
+/// A requirement for becoming a node.
+#[derive(Serialize, JsonSchema)]
+struct CheckJson {
+    name: &'static str,
+    /// `null` if the check passed.
+    failure: Option<String>,
+}
+
+impl From<&EligibilityCheck> for CheckJson {
+    fn from(check: &EligibilityCheck) -> Self {
+        Self {
+            name: check.name,
+            failure: check.failure.clone(),
+        }
+    }
+}
+
+/// The server left a pool without a verified cleanup.
+#[derive(Serialize, JsonSchema)]
+struct CleanupJson {
+    pool: String,
+    run: u64,
+    since: Timestamp,
+    reason: String,
+}
+
+impl From<&PendingCleanup> for CleanupJson {
+    fn from(cleanup: &PendingCleanup) -> Self {
+        Self {
+            pool: cleanup.pool.to_string(),
+            run: cleanup.run.0,
+            since: cleanup.since,
+            reason: cleanup.reason.clone(),
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Connects a command to the store, inventory and captain that the global flags select.
+
+use std::{
+    env,
+    path::{Path, PathBuf},
+};
+
+use jiff::Timestamp;
+
+use super::{CliContext, CliError, CliResult};
+use crate::{
+    client::{self, CaptainLauncher, OpenStore},
+    inventory::{self, Inventory},
+    model::{Diagnostic, ErrorKind, RunId},
+    status::FleetStatus,
+    store::{
+        Commit, StoreError,
+        location::{DefaultLocations, StoreLocation},
+        record::{CommandKind, CommandResult},
+    },
+};
+
+/// Opens the store and, unless `--read-only` is set, postpones the captain's idle exit.
+pub fn open(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    let opened = open_store(ctx)?;
+    if ctx.global.read_only {
+        return Ok(opened);
+    }
+    // All commands share one record, because none of them removes it on exit.
+    match client::write_reader_heartbeat(&*opened.store, "command", Some(ctx.now())) {
+        // Inspecting the fleet must work on a full disk and without write permission.
+        Ok(()) | Err(StoreError::Full { .. } | StoreError::ReadOnly) => Ok(opened),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Like [`open`], but fails under `--read-only`.
+pub(super) fn open_writable(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    ctx.require_writable()?;
+    open(ctx)
+}
+
+/// Opens the store for a command that connects to servers itself.
+///
+/// Fails for a demo, whose simulated addresses might belong to real machines.
+pub(super) fn open_for_ssh(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    let opened = open_writable(ctx)?;
+    if opened.is_demo()? {
+        return Err(CliError::failed(
+            ErrorKind::FailedPrecondition,
+            "this command needs real servers, but the store belongs to a demo",
+            "`tests/lab/try` creates real servers on one machine",
+        ));
+    }
+    Ok(opened)
+}
+
+/// Opens the store and, unless `--read-only` is set, waits for a captain and current observations.
+pub(super) fn open_for_planning(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    let opened = open(ctx)?;
+    if !ctx.global.read_only {
+        let started = ensure_captain(ctx, &opened)?;
+        client::await_observations(&*opened.store, started)?;
+    }
+    Ok(opened)
+}
+
+/// Opens the store, with a launcher if a captain may be started.
+///
+/// Writes nothing to an existing store, so that the first frame is not delayed. Returns `None` if
+/// there is neither a store nor an inventory.
+pub fn open_for_dashboard(
+    ctx: &mut CliContext<'_>,
+) -> CliResult<Option<(OpenStore, Option<CaptainLauncher>)>> {
+    if inventory_path(ctx).is_none() {
+        let url = ctx.global.store.as_deref();
+        let location = StoreLocation::resolve_read_only(url, &DefaultLocations::detect()?)?;
+        if !location.file().is_some_and(|file| file.exists()) {
+            return Ok(None);
+        }
+    }
+    let opened = open_store(ctx)?;
+    let launcher = can_start_captain(ctx)
+        .then(|| launcher(ctx, &opened))
+        .transpose()?;
+    if let Some(launcher) = &launcher
+        && !client::has_captain(&*opened.store)?
+    {
+        let log = launcher.log().display();
+        ctx.note(format!(
+            "starting a captain; it exits when idle (log: {log})"
+        ))?;
+    }
+    Ok(Some((opened, launcher)))
+}
+
+fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    let url = ctx.global.store.as_deref();
+    if ctx.global.read_only {
+        return Ok(OpenStore::read_only(url)?);
+    }
+    let location = StoreLocation::resolve(url, &DefaultLocations::detect()?)?;
+    // An empty store looks like a lost fleet, so never create one needlessly or silently.
+    let new_file = location.file().filter(|file| !file.exists());
+    if new_file.is_some() && inventory_path(ctx).is_none() {
+        return Err(no_inventory());
+    }
+    let opened = OpenStore::writable(location)?;
+    if let Some(file) = new_file {
+        ctx.note(format!("created a new store at {}", file.display()))?;
+    }
+    Ok(opened)
+}
+
+/// Returns the fleet's status, starting a captain to refresh it if possible.
+///
+/// Without a captain, returns the stored status with a warning.
+pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
+    let opened = open(ctx)?;
+    if can_start_captain(ctx) {
+        match ensure_captain(ctx, &opened) {
+            Ok(None) => (),
+            Ok(started) => client::await_observations(&*opened.store, started)?,
+            Err(CliError::Failed(error)) if opened.snapshot()?.inventory.loaded_at.is_some() => {
+                ctx.warn(error)?
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if !client::has_captain(&*opened.store)? {
+        ctx.warn("no captain is running; this information may be out of date")?;
+    }
+    let status = opened.status()?;
+    let inventory = &status.snapshot.inventory;
+    if let Some(error) = inventory.blocking_error() {
+        if inventory.loaded_at.is_none() {
+            return Err(CliError::Usage(error));
+        }
+        ctx.warn(error)?;
+        ctx.note("showing the servers of the last valid inventory")?;
+    }
+    Ok(status)
+}
+
+/// Returns the absolute path of the inventory, if one is configured or at a default location.
+pub fn inventory_path(ctx: &CliContext<'_>) -> Option<PathBuf> {
+    let cwd = env::current_dir().unwrap_or_default();
+    inventory::find(
+        ctx.global.inventory.as_deref(),
+        |name| env::var_os(name),
+        &cwd,
+    )
+    .map(|path| cwd.join(path))
+}
+
+pub(super) fn inventory(ctx: &CliContext<'_>) -> CliResult<Inventory> {
+    let path = inventory_path(ctx).ok_or_else(no_inventory)?;
+    // Prefer a relative path, because it appears in every error message.
+    let path = env::current_dir()
+        .ok()
+        .and_then(|cwd| path.strip_prefix(cwd).ok().map(Path::to_owned))
+        .filter(|relative| !relative.as_os_str().is_empty())
+        .unwrap_or(path);
+    inventory::read(&path)
+        .map_err(|errors| CliError::Inventory(errors.into_iter().map(Into::into).collect()))
+}
+
+pub fn no_inventory() -> CliError {
+    CliError::Usage(
+        Diagnostic::new(ErrorKind::NotFound, "no inventory found")
+            .with_cause("POOLDECK_INVENTORY is unset, and ./inventory and ~/.config/pooldeck/inventory do not exist")
+            .with_hint("pass an Ansible YAML inventory with `--inventory PATH`, or try `pooldeck demo`"),
+    )
+}
+
+fn can_start_captain(ctx: &CliContext<'_>) -> bool {
+    !ctx.global.read_only && inventory_path(ctx).is_some()
+}
+
+fn launcher(ctx: &CliContext<'_>, opened: &OpenStore) -> CliResult<CaptainLauncher> {
+    let inventory = inventory_path(ctx).ok_or_else(no_inventory)?;
+    CaptainLauncher::new(opened, inventory).map_err(CliError::Usage)
+}
+
+/// Starts a captain if none is running, and returns the time at which it did so.
+pub(super) fn ensure_captain(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+) -> CliResult<Option<Timestamp>> {
+    if client::has_captain(&*opened.store)? {
+        return Ok(None);
+    }
+    ctx.require_writable()?;
+    let started = ctx.now();
+    let launcher = launcher(ctx, opened)?;
+    let child = launcher.spawn()?;
+    let (pid, log) = (child.id(), launcher.log().display());
+    ctx.note(format!(
+        "started a captain, process {pid}; it exits when idle (log: {log})"
+    ))?;
+    launcher.await_lease(child)?;
+    Ok(Some(started))
+}
+
+/// Starts a captain if the flags allow it. Returns whether one is running.
+pub(super) fn try_ensure_captain(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliResult<bool> {
+    if can_start_captain(ctx) {
+        ensure_captain(ctx, opened)?;
+        return Ok(true);
+    }
+    Ok(client::has_captain(&*opened.store)?)
+}
+
+/// The result of a command that the captain accepted.
+#[derive(strum::Display)]
+pub(super) enum Accepted {
+    #[strum(to_string = "run {0} accepted")]
+    Run(RunId),
+    /// The command is complete; the captain's message.
+    #[strum(to_string = "{0}")]
+    Done(String),
+}
+
+/// Submits a command and waits for the captain. A rejection is an error.
+pub(super) fn submit(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    kind: CommandKind,
+) -> CliResult<Accepted> {
+    ctx.require_writable()?;
+    match client::submit(&*opened.store, kind, || {
+        ensure_captain(ctx, opened).map(drop)
+    })? {
+        CommandResult::Run(id) => Ok(Accepted::Run(id)),
+        CommandResult::Done(message) => Ok(Accepted::Done(message)),
+        CommandResult::Rejected(error) => Err(error.into()),
+    }
+}
+
+pub(super) fn submit_and_print(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    kind: CommandKind,
+) -> CliResult {
+    let accepted = submit(ctx, opened, kind)?;
+    ctx.done(accepted.to_string())
+}
+
+/// Records that the operator downloaded cluster credentials.
+///
+/// A store failure is only a warning: the credentials may be needed to repair it.
+pub(super) fn audit_secret_access(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    action: &str,
+) -> CliResult<()> {
+    let mut commit = Commit::default();
+    client::audit(&mut commit, action)
+        .and_then(|()| opened.store.commit(&commit))
+        .or_else(|error| ctx.warn(format!("failed to write the audit log: {error}")))
+}

@@ -1,0 +1,23 @@
+//! What the CLI, the dashboard and the wall need from a fleet: open the store, read its status,
+//! preview an operation, submit a command and follow a run.
+//!
+//! Clients talk to the captain only through the store. Nothing here prints or prompts.
+
+mod autostart;
+mod command;
+mod follow;
+mod freshness;
+mod open;
+
+use std::time::Duration;
+
+pub use self::{
+    autostart::{CaptainLauncher, has_captain, write_reader_heartbeat},
+    command::{audit, enqueue, preview, submit},
+    follow::{RunFollower, RunUpdate, read_run, step_output},
+    freshness::{await_observations, await_probes},
+    open::{OpenStore, StatusReader},
+};
+
+/// How often a waiting client reads the store's version, which takes microseconds.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
