@@ -40,7 +40,7 @@ class Backup(Scenario):
         etcdctl = "/proc/$(pgrep -xo etcd)/root/usr/local/bin/etcdctl"
         self.lab.sh(self.plane, f"mv {etcdctl} {etcdctl}.away")
         self.assertIn(
-            "etcd gave no snapshot", self.lab.pooldeck("pool", "backup", "web", "--to", self.directory, code=1)
+            "etcd snapshot failed", self.lab.pooldeck("pool", "backup", "web", "--to", self.directory, code=1)
         )
         self.lab.sh(self.plane, f"mv {etcdctl}.away {etcdctl}")
         self.assertEqual(self.files(), [])
@@ -71,7 +71,7 @@ class Backup(Scenario):
             },
             names,
         )
-        self.assertIn("is there already", self.lab.pooldeck("pool", "backup", "web", "--to", file, code=2))
+        self.assertIn("already exists", self.lab.pooldeck("pool", "backup", "web", "--to", file, code=2))
 
     def test_04_add_node_and_lose_etcd_data(self):
         self.lab.pooldeck("pool", "resize", "web", "--add", "s03", "--yes", "--wait")

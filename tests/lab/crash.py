@@ -99,7 +99,7 @@ class Crash(FaultScenario):
         """Runs a request with an outage per phase and server, cycling through `kinds`."""
         run = self.start_run(*args)
         involves = lambda phase, server: any(
-            run.phases[item["id"]] == phase and server in (item["subject"], CONTROL_PLANE) for item in run.steps
+            run.phases[item["id"]] == phase and server in (item["target"], CONTROL_PLANE) for item in run.steps
         )
         chosen = sample(
             [(phase, server) for phase in run.phase_order() for server in SERVERS if involves(phase, server)], OUTAGES
@@ -206,7 +206,7 @@ class Crash(FaultScenario):
 
     def host(self, run: Run, step: int) -> str:
         """Returns the server on which the step's script runs."""
-        return CONTROL_PLANE if run.steps[step]["action"] in ON_THE_CONTROL_PLANE else run.steps[step]["subject"]
+        return CONTROL_PLANE if run.steps[step]["action"] in ON_THE_CONTROL_PLANE else run.steps[step]["target"]
 
     def suspend_in_flight(
         self, run: Run, captain_pid: int, phases: list[str], slow, missed: set[int]

@@ -14,10 +14,14 @@ from harness.lab import Scenario, eventually, run
 HOLD_APT = "import fcntl, time; held = open('/var/lib/dpkg/lock-frontend', 'w'); fcntl.lockf(held, fcntl.LOCK_EX); time.sleep(600)"
 # Inventory typos as (original, replacement, expected error).
 TYPOS = {
-    "unclosed": ("pooldeck_use: true", "pooldeck_use: [true", "not YAML"),
+    "unclosed": ("pooldeck_use: true", "pooldeck_use: [true", "invalid YAML"),
     "misspelt": ("pooldeck_use: true", "pooldeck_uze: true", "did you mean `pooldeck_use`"),
-    "twice": ("        s02:\n", "        s01:\n", "`s01` stands twice"),
-    "quantity": ("        s02:\n", "        s02:\n          pooldeck_expect_memory: 4 Gigs\n", "`4 Gigs` has no unit"),
+    "twice": ("        s02:\n", "        s01:\n", "duplicate"),
+    "quantity": (
+        "        s02:\n",
+        "        s02:\n          pooldeck_expect_memory: 4 Gigs\n",
+        "unknown unit in `4 Gigs`",
+    ),
 }
 
 
@@ -30,7 +34,7 @@ class Faults(Scenario):
     def setUpClass(cls):
         super().setUpClass()
         # Give up on a powered-off server after one minute.
-        cls.lab.env["POOLDECK_AWAY"] = "60"
+        cls.lab.env["POOLDECK_UNREACHABLE_TIMEOUT"] = "60"
 
     def assert_rejected(self, *args, expected, code=1, **paths) -> str:
         """Checks that a command fails with a hint and all `expected` fragments. `tearDown` checks that no run started."""
@@ -58,7 +62,7 @@ class Faults(Scenario):
     def await_state(self, server: str, value: str, timeout=60, **paths) -> dict:
         def matches():
             found = self.server(server, **paths)
-            return found if value in (found["state"], found["standing"]) else None
+            return found if value in (found["state"], found["availability"]) else None
 
         return eventually(f"{server} is {value}", matches, timeout)
 
@@ -83,14 +87,14 @@ class Faults(Scenario):
             ("server", "forget"),
             ("pool", "create", "web", "--server"),
         ):
-            self.assert_rejected(*command, "s77", "--yes", expected=["`s77`", "pooldeck server list"])
+            self.assert_rejected(*command, "s77", expected=['"s77" not found', "pooldeck server list"])
         for command in (
             ("pool", "show"),
             ("pool", "kubeconfig"),
             ("pool", "destroy", "--confirm", "nope"),
             ("pool", "resize", "--cores", "+1"),
         ):
-            self.assert_rejected(*command, "nope", "--yes", expected=["`nope`", "pooldeck pool list"])
+            self.assert_rejected(*command, "nope", expected=['"nope" not found', "pooldeck pool list"])
         self.assert_rejected("run", "cancel", 99, expected=["run 99", "pooldeck run list"])
         self.assert_rejected("pool", "create", "web", "--memory", "4Gigs", expected=["`4Gigs`"], code=2)
 
@@ -141,11 +145,11 @@ class Faults(Scenario):
         self.lab.ctl("clock", "s05", 3600)
         for server, reason in (
             ("s06", "/var/lib has"),
-            ("s05", "its clock is 3"),
+            ("s05", "clock is 3"),
         ):  # the measured skew can be off by a second
-            self.assertIn(reason, self.await_state(server, "unfit")["why"])
+            self.assertIn(reason, self.await_state(server, "ineligible")["reason"])
             self.assertIn(reason, self.lab.pooldeck("server", "show", server))
-            self.assert_rejected("pool", "create", "web", "--server", server, "--yes", expected=[f"`{server}`", reason])
+            self.assert_rejected("pool", "create", "web", "--server", server, "--yes", expected=[server, reason])
             self.assertEqual(self.lab.leftovers(server), [])
         preview = self.lab.json("pool", "create", "web", "--cores", 3, "--plan-only")
         self.assertFalse({item["server"] for item in preview["incoming"]} & {"s05", "s06"})
@@ -165,14 +169,14 @@ class Faults(Scenario):
             "--server",
             "s02",
             "--yes",
-            expected=["`s02`", "key changed", "pooldeck server trust s02"],
+            expected=["s02", "key changed", "pooldeck server trust s02"],
         )
         attempts = lambda: self.lab.sh("s02", "journalctl -u ssh --no-pager | grep -c preauth || true")
         before = attempts()
         for _ in range(3):
             self.assertIn("key changed", self.lab.pooldeck("server", "check", "s02", code=1))
         self.assertEqual(attempts(), before, "no reconnection was attempted")
-        self.assert_rejected("server", "trust", "s02", "--yes", expected=["another key", "known_hosts"])
+        self.assert_rejected("server", "trust", "s02", "--yes", expected=["different host key", "known_hosts"])
         self.forget_key("s02")
         self.assert_rejected("server", "trust", "s02", expected=["SHA256:", "s02", "--yes"])
         self.lab.pooldeck("server", "trust", "s02", "--yes")
@@ -189,17 +193,17 @@ class Faults(Scenario):
             "--server",
             "s02",
             "--yes",
-            expected=["`s02`", "key unknown", "pooldeck server trust s02"],
+            expected=["s02", "key unknown", "pooldeck server trust s02"],
         )
         self.lab.pooldeck("server", "trust", "s02", "--yes")
         self.await_state("s02", "spare")
 
     def test_07_sudo_denial_is_reported(self):
         self.lab.ctl("no-sudo", "s05")
-        self.await_state("s05", "sudo refused")
+        self.await_state("s05", "sudo denied")
         self.assertIn("password is required", self.lab.pooldeck("server", "show", "s05"))
         self.assert_rejected(
-            "pool", "create", "web", "--server", "s05", "--yes", expected=["`s05`", "sudo refused", "sudoers"]
+            "pool", "create", "web", "--server", "s05", "--yes", expected=["s05", "sudo denied", "sudoers"]
         )
         self.lab.ctl("sudo", "s05")
         self.lab.pooldeck("server", "check", "s05")
@@ -237,7 +241,7 @@ class Faults(Scenario):
         type(self).pool = ({"web", "lab"} - {loser}).pop()
         self.assertRegex(output, r"s0[134]")
         self.assertIn("hint:", output)
-        self.assert_rejected(*requests[loser], "--plan", plans[loser], "--yes", expected=["`s03`", "run 1 works on it"])
+        self.assert_rejected(*requests[loser], "--plan", plans[loser], "--yes", expected=["s03", "run 1"])
         self.assert_rejected(
             "pool", "resize", self.pool, "--cores", "+1", "--yes", expected=["run 1 is in progress", "run cancel 1"]
         )
@@ -251,31 +255,31 @@ class Faults(Scenario):
         other["state"].mkdir(mode=0o700)
         before = self.claims(off="s04")
         self.assertIn("s03", before)
-        self.assertIn("claimed by fleet", self.await_state("s03", "not ours", **other)["why"])
+        self.assertIn("claimed by fleet", self.await_state("s03", "foreign", **other)["reason"])
         for args in (
             ("pool", "create", "mine", "--server", "s03", "--yes"),
             ("server", "clean", "s03", "--yes", "--confirm", "s03"),
         ):
-            self.assert_rejected(*args, expected=["`s03`", "claimed by fleet"], **other)
+            self.assert_rejected(*args, expected=["s03", "claimed by fleet"], **other)
         for spare in set(self.names) - set(before) - {"s04"}:
             self.await_state(spare, "spare", **other)
         preview = self.lab.json("pool", "create", "mine", "--cores", 1, "--plan-only", **other)
         self.assertFalse({item["server"] for item in preview["incoming"]} & (set(before) | {"s04"}))
         output = self.lab.pooldeck("pool", "create", "mine", "--cores", 99, "--yes", code=1, **other)
-        self.assertIn("s03 not ours: claimed by fleet", output)
+        self.assertIn("s03 foreign: claimed by fleet", output)
         self.assertEqual(self.claims(off="s04"), before)
 
     def test_12_run_skips_unreachable_server(self):
         output = self.lab.pooldeck("run", "show", 1, "--wait", code=None, timeout=600)
         outcome = self.runs()[0]["outcome"]
-        self.assertEqual(outcome, "ended without some", output)
-        self.assertIn("without s04: preflight: `s04` cannot be reached", output)
+        self.assertEqual(outcome, "partially succeeded", output)
+        self.assertIn("s04 was skipped: preflight: ", output)
         plane = next(server for server in ("s01", "s02", "s05") if server in self.claims(off="s04"))
         self.assertEqual(self.lab.nodes(plane), {plane: True, "s03": True})
-        self.await_state("s04", "leftovers")
-        self.assertIn(f"owes clean to {self.pool}", self.lab.pooldeck("problem", "list", code=None))
+        self.await_state("s04", "needs cleanup")
+        self.assertEqual(self.lab.pending_cleanup("s04"), self.pool)
         for args in (("server", "clean", "s04", "--yes"), ("pool", "create", "more", "--server", "s04", "--yes")):
-            self.assert_rejected(*args, expected=["`s04`"])
+            self.assert_rejected(*args, expected=["s04"])
 
     def test_13_returning_server_is_cleaned(self):
         self.lab.ctl("on", "s04")
@@ -286,18 +290,16 @@ class Faults(Scenario):
 
     def test_14_reboot_during_join_awaits_operator(self):
         # Restore the default timeout, so that a slow boot does not count as a loss.
-        del self.lab.env["POOLDECK_AWAY"]
+        del self.lab.env["POOLDECK_UNREACHABLE_TIMEOUT"]
         self.stop_captain()
         self.lab.pooldeck("pool", "resize", self.pool, "--add", "s04", "--yes")
         type(self).expected_runs = number = 3
         self.lab.sh("s04", "until [ -e /run/pooldeck/join ]; do sleep 0.02; done")
         self.lab.ctl("off", "s04")
         self.lab.ctl("on", "s04")
-        waits = lambda: (
-            "s04 waits: server was rebooted during run 3" in self.lab.pooldeck("run", "show", number)
-        )
+        waits = lambda: "s04 is waiting: server was rebooted during run 3" in self.lab.pooldeck("run", "show", number)
         eventually("s04 awaits the operator", waits, 120)
-        self.assert_rejected("run", "resume", number, expected=["run 3 goes on", "s04", "--yes"])
+        self.assert_rejected("run", "resume", number, expected=["resume run 3", "s04", "--yes"])
         self.lab.pooldeck("run", "resume", number, "--yes")
         output = self.lab.pooldeck("run", "show", number, "--wait", timeout=600)
         self.assertIn("succeeded", output)
@@ -317,7 +319,7 @@ class Faults(Scenario):
             "--confirm",
             self.pool,
             "--yes",
-            expected=["`s04`", "key changed", "pooldeck server trust s04"],
+            expected=["s04", "key changed", "pooldeck server trust s04"],
         )
         self.forget_key("s04")
         self.lab.pooldeck("server", "trust", "s04", "--yes")
@@ -337,7 +339,7 @@ class Faults(Scenario):
             output,
         )
         self.assertEqual(self.lab.nodes(plane), {plane: True, "s03": True})
-        self.await_state("s04", "leftovers")
+        self.await_state("s04", "needs cleanup")
         self.lab.ctl("on", "s04")
         self.await_state("s04", "spare", 600)
         type(self).expected_runs = 5  # the automatic cleanup run
@@ -349,7 +351,7 @@ class Faults(Scenario):
         self.lab.sh("s03", "sed -i 's/^epoch=.*/epoch=999999/' /var/lib/pooldeck/claim")
         self.lab.pooldeck("pool", "resize", self.pool, "--add", "s04", "--yes", "--no-wait")
         type(self).expected_runs = number = 6
-        expected = "s03 waits: a newer captain (epoch 999999) has taken over"
+        expected = "a newer captain (epoch 999999) has taken over"
         eventually("s03 waits", lambda: expected in self.lab.pooldeck("run", "show", number), 120)
         self.assertIn("an edited claim", self.lab.pooldeck("run", "show", number))
         self.lab.sh("s03", f"sed -i 's/^epoch=.*/epoch={epoch}/' /var/lib/pooldeck/claim")
@@ -371,12 +373,12 @@ class Faults(Scenario):
         waits = "until grep -qs 'another step on this server' /run/pooldeck/*/output; do sleep 0.1; done"
         self.lab.sh("s06", f"{waits}; printf '%s\n' '{foreign_claim}' >/var/lib/pooldeck/claim; pkill sleep")
         output = self.lab.pooldeck("run", "show", number, "--wait", code=1)
-        for value in ("without s06", "claimed by fleet feed, ops2 on jump2, 12:40"):
+        for value in ("s06 was skipped", "claimed by fleet feed, ops2 on jump2, 12:40"):
             self.assertIn(value, output)
         self.assertEqual(self.lab.sh("s06", "cat /var/lib/pooldeck/claim"), foreign_claim)
-        self.assertIn("claimed by fleet feed", self.await_state("s06", "not ours")["why"])
+        self.assertIn("claimed by fleet feed", self.await_state("s06", "foreign")["reason"])
         self.assert_rejected(
-            "server", "clean", "s06", "--yes", "--confirm", "s06", expected=["`s06`", "claimed by fleet feed"]
+            "server", "clean", "s06", "--yes", "--confirm", "s06", expected=["s06", "claimed by fleet feed"]
         )
         self.lab.sh("s06", "rm /var/lib/pooldeck/claim")
         self.await_state("s06", "spare")

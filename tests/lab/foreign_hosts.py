@@ -31,8 +31,8 @@ class ForeignHosts(Scenario):
             return all(item["capacity"] for name, item in servers.items() if name != "f03") and servers
 
         servers = eventually("the servers are probed", known)
-        self.assertNotEqual(servers["f01"]["standing"], "spare")
-        self.assertNotEqual(servers["f02"]["standing"], "spare")
+        self.assertNotEqual(servers["f01"]["availability"], "spare")
+        self.assertNotEqual(servers["f02"]["availability"], "spare")
         self.lab.pooldeck("pool", "create", "web", "--cores", 99, "--yes", "--wait", code=1)
         preview = self.lab.json("pool", "create", "web", "--cores", 3, "--plan-only")
         self.assertEqual(

@@ -24,7 +24,7 @@ class HighAvailability(Scenario):
         planes = next(item for item in self.lab.json("pool", "list")["pools"] if item["name"] == "web")[
             "control_planes"
         ]
-        self.assertEqual(planes["all"], 3)
+        self.assertEqual(planes["total"], 3)
         return planes["ready"]
 
     def deploy_page(self, name: str):
@@ -159,7 +159,9 @@ class HighAvailability(Scenario):
         eventually("the third etcd member is added", joins, 400)
         self.lab.pooldeck("run", "cancel", run, "--yes")
         self.lab.pooldeck("run", "show", run, "--wait", code=130)
-        self.assertEqual(self.lab.pooldeck("run", "logs", run).count("left etcd"), 2, "both joined members left etcd")
+        self.assertEqual(
+            self.lab.pooldeck("run", "logs", run).count("removed etcd member"), 2, "both joined members left etcd"
+        )
         self.assert_all_clean()
 
 

@@ -121,7 +121,7 @@ class Lifecycle(Scenario):
 
     def test_07_doctor_reports_orphaned_unit(self):
         output = lambda: self.lab.pooldeck("doctor", code=None)
-        eventually("doctor reports no findings", lambda: "nothing is silently wrong" in output(), 120)
+        eventually("doctor reports no findings", lambda: "all checks passed" in output(), 120)
         server, claim = next(iter(self.lab.claims().items()))
         unit = f"pooldeck-{claim['fleet']}-812-3-1-apply"
         self.lab.sh(server, f"systemd-run --quiet --unit={unit} sleep 600")
@@ -225,12 +225,10 @@ class Lifecycle(Scenario):
         )
         eventually("the preview lists data loss and the PDB", lambda: all(part in preview() for part in expected))
         run = str(self.lab.json("pool", "resize", "web", *out, "--confirm", "web", "--yes", "--no-wait")["run"]["id"])
-        blocked = lambda: [
-            pod["budget"] for item in self.lab.json("run", "show", run)["blocked"] for pod in item["pods"]
-        ]
+        blocked = lambda: [pod["pdb"] for item in self.lab.json("run", "show", run)["blocked"] for pod in item["pods"]]
         self.assertEqual(eventually("the PDB blocks the drain", blocked), [budget])
-        evict = ("run", "answer", run, blocked_server, "evict", "--budget", budget)
-        self.assertIn("kept", self.lab.pooldeck(*evict, "--confirm", "default/other", code=1))
+        evict = ("run", "resolve", run, blocked_server, "force", "--pdb", budget)
+        self.assertIn("does not match", self.lab.pooldeck(*evict, "--confirm", "default/other", code=1))
         self.lab.pooldeck(*evict, "--confirm", f"web {budget}")
         self.lab.pooldeck("run", "show", run, "--wait")
         # The override applies to one run; the PDB would also block the destroy.

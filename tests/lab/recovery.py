@@ -82,12 +82,12 @@ class Recovery(FaultScenario):
 
     def converge(self, members: tuple):
         """Waits for cleanup, then brings the pool to exactly `members`."""
-        states = lambda: {item["name"]: item["standing"] for item in self.lab.json("server", "list")["servers"]}
-        settled = lambda: all(item in ("ok", "spare", "leftovers") for item in states().values())
-        cleanup_pending = lambda: "owes" in self.lab.pooldeck("problem", "list", code=None)
-        # Order matters: a cleanup can still be running after its problem clears.
+        states = lambda: {item["name"]: item["availability"] for item in self.lab.json("server", "list")["servers"]}
+        settled = lambda: all(item in ("ok", "spare", "needs cleanup") for item in states().values())
+        cleanup_pending = lambda: any(map(self.lab.pending_cleanup, SERVERS))
+        # Order matters: a cleanup can still be running after its record is removed.
         eventually("pending cleanups finish", lambda: not cleanup_pending() and settled(), 900)
-        for server in [name for name, state in states().items() if state == "leftovers"]:
+        for server in [name for name, state in states().items() if state == "needs cleanup"]:
             self.lab.pooldeck("server", "clean", server, "--confirm", server, "--yes", "--wait")
         current = {item["name"] for item in self.lab.json("server", "list")["servers"] if item["pool"]}
         to_add, to_remove = sorted(set(members) - current), sorted(current - set(members))
@@ -120,7 +120,9 @@ class Recovery(FaultScenario):
         print(f"  recovered (backups: {backups}); cleanups: {report['cleanups']}", flush=True)
         # The backup can describe a pool whose control plane was half built or half removed.
         if any(pool["source"] == "backup" for pool in report["pools"]):
-            eventually("the pool is destroyed", lambda: self.lab.pooldeck(*DESTROY, "--without-drain", "--yes", "--wait"))
+            eventually(
+                "the pool is destroyed", lambda: self.lab.pooldeck(*DESTROY, "--without-drain", "--yes", "--wait")
+            )
         self.converge(after)
 
     def backup_includes(self, run: Run) -> bool:
@@ -155,14 +157,14 @@ class Recovery(FaultScenario):
     def past_point_of_no_return(self, run: Run) -> set[str]:
         """Returns the servers whose kubelet was stopped. They leave even if the run is rolled back."""
         return {
-            run.steps[step]["subject"] for step in run.changed_steps() if run.steps[step]["action"] == "stop-kubelet"
+            run.steps[step]["target"] for step in run.changed_steps() if run.steps[step]["action"] == "stop-kubelet"
         }
 
     def finish_without_pooldeck(self, args, before: tuple, after: tuple, point: int, roll_back: bool):
         """Finishes a run without pooldeck, using only the procedure stored on the servers."""
         run = self.interrupt(args, point)
         self.restart_captain()
-        self.lab.pooldeck("run", "pause", run.number, "--yes", code=None)
+        self.lab.pooldeck("run", "pause", run.number, code=None)
         eventually("no step is running", lambda: not run.running_steps(), 600)
         if run.ended():  # the run finished before the pause
             return self.converge(after)

@@ -11,7 +11,7 @@ class ServerLoss(FaultScenario):
     def lose_server(self, args, phase: str, target: str, server="") -> str:
         """Powers off `server` (default: `target`) when `target` reaches `phase`. Returns the final `run show` output."""
         run, server = self.start_run(*args), server or target
-        matches = lambda step: run.phases[step] == phase and run.steps[step]["subject"] == target
+        matches = lambda step: run.phases[step] == phase and run.steps[step]["target"] == target
 
         def is_due(_, running, __):
             return any(matches(step) for step in running)
@@ -36,7 +36,7 @@ class ServerLoss(FaultScenario):
         """Powers the server on and checks that it is cleaned automatically."""
         self.lab.ctl("on", server)
         state = lambda: next(
-            item["standing"] for item in self.lab.json("server", "list")["servers"] if item["name"] == server
+            item["availability"] for item in self.lab.json("server", "list")["servers"] if item["name"] == server
         )
         eventually(f"{server} is spare", lambda: state() == "spare", 240)
         self.assert_pool_members(*members)
@@ -44,23 +44,23 @@ class ServerLoss(FaultScenario):
     def setUp(self):
         super().setUp()
         # Lab servers boot in seconds, so shorten the default timeout of 15 minutes.
-        self.restart_captain(POOLDECK_AWAY="20")
+        self.restart_captain(POOLDECK_UNREACHABLE_TIMEOUT="20")
 
     def test_01_create_skips_worker_lost_during_join(self):
         output = self.lose_server(CREATE, "join", "s03")
-        self.assertIn("without s03", output)
+        self.assertIn("s03 was skipped", output)
         self.restore_server("s03", "s01", "s02")
 
     def test_02_grow_ends_when_only_new_server_is_lost(self):
         output = self.lose_server(GROW, "prepare", "s03")
-        self.assertIn("without s03", output)
+        self.assertIn("s03 was skipped", output)
         self.restore_server("s03", "s01", "s02")
 
     def test_03_shrink_defers_cleanup_of_lost_server(self):
         self.lab.pooldeck(*GROW, "--yes", "--wait")
         output = self.lose_server(SHRINK, "reset", "s03")
-        self.assertIn("without s03", output)
-        self.assertIn("owes clean to web", self.lab.pooldeck("problem", "list", code=None))
+        self.assertIn("s03 was skipped", output)
+        self.assertEqual(self.lab.pending_cleanup("s03"), "web")
         self.restore_server("s03", "s01", "s02")
 
     def test_04_grow_rolls_back_when_control_plane_is_lost(self):
@@ -71,7 +71,7 @@ class ServerLoss(FaultScenario):
 
     def test_05_destroy_defers_cleanup_of_lost_control_plane(self):
         output = self.lose_server(DESTROY, "reset", "s01")
-        self.assertIn("without s01", output)
+        self.assertIn("s01 was skipped", output)
         self.restore_server("s01")
 
     def test_06_create_rolls_back_when_control_plane_is_lost(self):

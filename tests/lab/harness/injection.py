@@ -63,7 +63,7 @@ class FaultScenario(Scenario):
         cls.children: list[subprocess.Popen] = []
         cls.addClassCleanup(cls.kill_children)
         # Requests that name a server fail until it has been probed.
-        known = lambda: {item["standing"] for item in cls.lab.json("server", "list")["servers"]} == {"spare"}
+        known = lambda: {item["availability"] for item in cls.lab.json("server", "list")["servers"]} == {"spare"}
         eventually("every server is spare", known, 300)
 
     @classmethod
@@ -174,7 +174,7 @@ class FaultScenario(Scenario):
                 break
             meanwhile()
             time.sleep(0.005)
-        triggers = lambda point, step: is_due(point, {step}, [("proved", {"step": step})])
+        triggers = lambda point, step: is_due(point, {step}, [("verified", {"step": step})])
         self.missed = [point for point in remaining if any(triggers(point, step) for step in run.changed_steps())]
         if remaining:
             names = lambda points: ", ".join(map(" ".join, points)) or "none"
@@ -198,7 +198,7 @@ class FaultScenario(Scenario):
             phase, label = point
             if label == "running":
                 return any(run.phases[step] == phase and has_started(step) for step in running)
-            return any(name == "proved" and run.phases[event["step"]] == phase for name, event in new_events)
+            return any(name == "verified" and run.phases[event["step"]] == phase for name, event in new_events)
 
         def kill(run: Run, now) -> list:
             pid = pids[-1]
@@ -214,7 +214,7 @@ class FaultScenario(Scenario):
             os.kill(pid, signal.SIGKILL)
             self.count("kills")
             results, applied = self.host_records(run)
-            done = results | set(run.steps_with("proved"))
+            done = results | set(run.steps_with("verified"))
             completed.update({step: applied[step] for step in done if step not in completed})
             open_ = run.running_steps()
             print(
@@ -240,7 +240,7 @@ class FaultScenario(Scenario):
         def is_due(point, running, new_events):
             phase, server = point
             return any(
-                run.phases[step] == phase and server in (run.steps[step]["subject"], CONTROL_PLANE) for step in running
+                run.phases[step] == phase and server in (run.steps[step]["target"], CONTROL_PLANE) for step in running
             )
 
         def apply_outage(run: Run, now) -> list:
@@ -279,8 +279,13 @@ class FaultScenario(Scenario):
         With `allow_route_repair`, an unreachable member may get its routes from a follow-up run.
         """
         shown = self.lab.json("run", "show", run.number)
-        late = [item for item in shown["without"] if allow_route_repair and item["why"].startswith("routes: ")]
-        self.assertEqual((shown["outcome"], shown["without"]), ("ended without some" if late else "succeeded", late))
+        unrouted = {
+            step["server"] for step in shown["steps"] if step["action"] == "routes" and step["state"] != "verified"
+        }
+        late = unrouted if allow_route_repair else set()
+        self.assertEqual(
+            (shown["outcome"], set(shown["skipped"])), ("partially succeeded" if late else "succeeded", late)
+        )
         others = lambda: [item for item in self.lab.json("run", "list")["runs"] if item["id"] > run.number]
         if late:
             repaired = lambda: [item for item in others() if item["outcome"] == "succeeded"]
@@ -294,7 +299,6 @@ class FaultScenario(Scenario):
             {item["by"] for item in others()}, {"captain (route sync)"} if late else set(), "unexpected follow-up run"
         )
         self.assert_no_violations(self.detector.overlaps, "two attempts of a step overlapped")
-        missed = {item["server"] for item in late}
         started = [event for name, event in run.events() if name == "started"]
         applied = self.host_records(run)[1]
         wrong = []
@@ -302,7 +306,7 @@ class FaultScenario(Scenario):
             attempts = [event for event in started if event["step"] == step]
             had_work = any(event["changes"] for event in attempts)
             least = int(
-                had_work and run.steps[step]["action"] not in WAIT_STEPS and run.steps[step]["subject"] not in missed
+                had_work and run.steps[step]["action"] not in WAIT_STEPS and run.steps[step]["target"] not in late
             )
             if not least <= count <= had_work * len(attempts):
                 wrong.append(f"{run.describe([step])} was applied {count} times in {len(attempts)} tries")

@@ -158,6 +158,11 @@ class Lab:
     def members(self, pool: str) -> set[str]:
         return {server for server, claim in self.claims().items() if claim.get("pool") == pool}
 
+    def pending_cleanup(self, server: str) -> str | None:
+        """Returns the pool that the server left without a verified cleanup."""
+        cleanup = self.json("server", "show", server)["pending_cleanup"]
+        return cleanup and cleanup["pool"]
+
     def leftovers(self, server: str) -> list[str]:
         """Lists what Kubernetes or pooldeck left on a server. Empty if the server is clean."""
         checks = {

@@ -84,7 +84,7 @@ class Run:
             return [row[0] for row in store.execute("SELECT value FROM records WHERE key GLOB ? ORDER BY key", (key,))]
 
     def events(self) -> list[tuple[str, dict]]:
-        return [next(iter(json.loads(text)["fact"].items())) for text in self.values(f"run/{self.number:08}/event/*")]
+        return [next(iter(json.loads(text)["kind"].items())) for text in self.values(f"run/{self.number:08}/event/*")]
 
     def steps_with(self, kind: str) -> list[int]:
         return [event["step"] for name, event in self.events() if name == kind]
@@ -104,15 +104,15 @@ class Run:
         """Returns the servers that need operator action."""
         found = set()
         for name, event in self.events():
-            if name == "held":
+            if name == "awaiting-operator":
                 found.add(event["server"])
-            elif name in ("unparked", "left-out", "put-back"):
+            elif name in ("wait-ended", "skipped", "removal-reverted"):
                 found.discard(event["server"])
         return found
 
     def describe(self, steps) -> str:
         return (
-            ", ".join(f"{self.steps[step]['action']} of {self.steps[step]['subject']}" for step in sorted(steps))
+            ", ".join(f"{self.steps[step]['action']} of {self.steps[step]['target']}" for step in sorted(steps))
             or "nothing"
         )
 
