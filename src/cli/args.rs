@@ -164,6 +164,9 @@ pub enum PoolCommand {
     #[command(args = flags::operation())]
     #[command(after_help = example("pool resize web --cores +16 --plan-only"))]
     Resize(ResizeArgs),
+    /// Drain, reboot and uncordon a pool's servers in turn
+    #[command(args = flags::operation(), after_help = example("pool reboot web --update-os"))]
+    Reboot(crate::ops::Reboot),
     /// Delete a pool's cluster and return its servers to the spares
     #[command(args = flags::operation(), after_help = example("pool destroy web --confirm web"))]
     Destroy {

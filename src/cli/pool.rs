@@ -35,6 +35,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::Show { name } => show(ctx, name),
         PoolCommand::Create(args) => create(ctx, args),
         PoolCommand::Resize(args) => resize(ctx, args),
+        PoolCommand::Reboot(args) => operation::run(ctx, &Request::Reboot(args.clone())),
         PoolCommand::Destroy {
             name,
             without_drain,

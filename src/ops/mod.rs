@@ -7,6 +7,7 @@ pub mod clean;
 pub mod create;
 pub mod destroy;
 pub mod maintain;
+pub mod reboot;
 pub mod resize;
 
 use std::{collections::BTreeSet, fmt};
@@ -82,6 +83,7 @@ operations! {
     create::Create,
     resize::Resize,
     destroy::Destroy,
+    reboot::Reboot,
     clean::Clean,
     maintain::Maintain,
     maintain::Return,

@@ -13,6 +13,7 @@ macro_rules! script {
     };
 }
 
+mod host;
 mod node;
 mod provision;
 mod spec;
@@ -59,6 +60,8 @@ registry! {
     AwaitReady => node::AWAIT_READY,
     Cordon => node::CORDON,
     Drain => node::DRAIN,
+    UpdateOs => host::UPDATE_OS,
+    Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
     StopKubelet => teardown::STOP_KUBELET,
     RemoveNode => node::REMOVE_NODE,

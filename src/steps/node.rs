@@ -69,7 +69,7 @@ pub(super) const UNCORDON: StepSpec = StepSpec {
         script!("uncordon"),
         RunsOn::ControlPlane,
         Undo::Irreversible,
-        Phase::Ready,
+        Phase::Uncordon,
     )
 };
 

@@ -8,6 +8,7 @@ mod maintain;
 mod pods;
 mod preview;
 mod properties;
+mod reboot;
 mod resize;
 mod scripts;
 mod size;

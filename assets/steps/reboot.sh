@@ -1,0 +1,66 @@
+# shellcheck shell=sh
+# Reboots a drained node and waits until it is Ready again. Irreversible.
+#
+# Apply runs twice. The first attempt records the boot ID and is ended by the shutdown. The retry finds a different
+# boot ID and only waits, so a run never reboots a server twice.
+# POOLDECK_ETCD: the addresses of all etcd members. Set only on control planes.
+#
+# Facts: the kernel generates a new boot ID on every boot. A Node stays Ready for 40 to 50 s after its host goes down,
+# so Ready counts only together with the current boot ID, which kubelet posts in the same status update. kubelet's
+# credentials can read its own Node.
+boot_id=$(cat /proc/sys/kernel/random/boot_id)
+marker=reboot-$POOLDECK_RUN
+
+has_rebooted() { grep -qs "^$marker-" "$STATE/made" && ! noted "$marker-$boot_id"; }
+
+check() {
+    has_rebooted || { not_so 'the boot ID has not changed'; return; }
+    node_ready && control_plane_ready && say "node $POOLDECK_NODE is Ready with new boot ID $boot_id"
+}
+
+node_ready() {
+    node=$(kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s get node "$POOLDECK_NODE" \
+        -o 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) ||
+        { not_so 'cannot read the Node from the API server'; return; }
+    case $node in
+        "$boot_id True") ;;
+        "$boot_id "*) not_so 'the node is NotReady' ;;
+        *) not_so 'kubelet has not reported its status since the reboot' ;;
+    esac
+}
+
+control_plane_ready() {
+    for address in ${POOLDECK_ETCD:-}; do
+        etcd_members "$address" >/dev/null || { not_so "etcd on $address is down or has no quorum"; return; }
+        k --server="https://$address:6443" get --raw=/readyz >/dev/null 2>&1 ||
+            { not_so "the API server on $address is not ready"; return; }
+    done
+}
+
+apply() {
+    if has_rebooted; then
+        say "rebooted; waiting until node $POOLDECK_NODE is Ready"
+        deadline=$(($(uptime_seconds) + 300))
+        until reason=$(check); do
+            [ "$(uptime_seconds)" -lt "$deadline" ] ||
+                fail "not Ready 5 min after the reboot: $reason" "check \`journalctl -b -u kubelet\` on $POOLDECK_NODE"
+            sleep 2
+        done
+        return 0
+    fi
+    # The shutdown terminates this script. That must lead to a retry, not a failure.
+    trap 'exit 75' TERM HUP
+    if [ "$(systemctl is-system-running)" != stopping ]; then
+        only_our_cluster
+        # The preview may be old, so check quorum immediately before taking a member down.
+        wait_until 30 control_plane_ready || reason=$(control_plane_ready) ||
+            fail "refusing to reboot a control plane: $reason" 'all control planes must be healthy to keep etcd quorum'
+        note "$marker-$boot_id"
+        sync "$STATE/made"
+        say "rebooting from boot ID $boot_id"
+        systemctl reboot || [ "$(systemctl is-system-running)" = stopping ] ||
+            fail '`systemctl reboot` failed' 'check `systemd-inhibit --list`, or reboot the server manually'
+    fi
+    sleep 120 || :
+    later 'the server has not shut down yet' 'check `systemctl list-jobs` on the server'
+}

@@ -1,0 +1,40 @@
+# shellcheck shell=sh
+# Upgrades a drained node's OS packages, except Kubernetes and containerd. Never removes a package, and keeps modified
+# configuration files. A rollback leaves the upgrades installed.
+#
+# Facts: `--with-new-pkgs` is needed for kernels, which have a new package name per version. apt applies the first pin
+# that names a package (apt_preferences(5)). The pins are passed per command, so an interruption leaves nothing behind.
+work=/run/pooldeck/update-os
+excluded='kubelet kubeadm kubectl kubernetes-cni cri-tools containerd containerd.io'
+
+needs_proxy() { true; }
+
+apt_get() {
+    NEEDRESTART_SUSPEND=1 apt-get -q -y -o Dir::Etc::Preferences="$work/preferences" -o DPkg::Lock::Timeout=120 \
+        -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 -o Acquire::Retries=2 "$@" </dev/null
+}
+
+pins() {
+    # shellcheck disable=SC2086 # one word per package
+    dpkg-query -W -f '${Package} ${Version}\n' $excluded 2>/dev/null |
+        awk '$2 { printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2 }'
+    [ ! -e /etc/apt/preferences ] || cat /etc/apt/preferences
+}
+
+check() {
+    is "$work/refreshed" "$POOLDECK_FLEET $POOLDECK_RUN" || { not_so 'the package lists are not refreshed'; return; }
+    simulation=$(apt_get --simulate --with-new-pkgs upgrade 2>&1) || { not_so "$simulation"; return; }
+    pending=$(printf '%s\n' "$simulation" | awk '$1 == "Conf" { printf " %s", $2 }')
+    [ -z "$pending" ] || not_so "pending upgrades:$pending"
+}
+
+apply() {
+    packages_wait
+    put "$work/preferences" 644 "$(pins)"
+    # apt refuses to run after an interrupted dpkg. If this fails too, the upgrade reports why.
+    dpkg --force-confold --configure -a </dev/null || :
+    # By default apt only warns about an unreachable repository, and the server would seem up to date.
+    apt_get --error-on=any update || fail '`apt-get update` failed' "check the apt sources and proxy on $POOLDECK_SERVER"
+    put "$work/refreshed" 644 "$POOLDECK_FLEET $POOLDECK_RUN"
+    apt_get --with-new-pkgs upgrade || fail '`apt-get upgrade` failed' "check /var/log/apt/term.log on $POOLDECK_SERVER"
+}

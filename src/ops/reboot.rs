@@ -1,0 +1,254 @@
+//! `pool reboot`: drains, reboots and uncordons a pool's servers in batches.
+//!
+//! Control planes go first, one at a time. The run pauses at the first failure.
+
+use std::num::NonZeroUsize;
+
+use serde::{Deserialize, Serialize};
+
+use super::{IfBlocked, Operation, Request};
+use crate::{
+    model::{Pool, PoolName, Role, ServerName},
+    plan::{
+        PlanContext, PlanError, WarningKind, builder,
+        command::CommandLine,
+        draft::Draft,
+        env::{self, Env},
+        format,
+        pods::{self, PodImpact},
+        removal,
+    },
+    steps::Action,
+};
+
+/// Reboots the servers of a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct Reboot {
+    /// Pool name
+    #[arg(value_name = "NAME")]
+    pub pool: PoolName,
+    /// Number of workers to reboot at a time
+    #[arg(long, value_name = "N", default_value = "1")]
+    pub max_unavailable: NonZeroUsize,
+    /// Upgrade OS packages before each reboot, except Kubernetes and containerd
+    #[arg(long)]
+    pub update_os: bool,
+    /// Reboot only this server (repeatable)
+    #[arg(long = "server", value_name = "SERVER")]
+    pub servers: Vec<ServerName>,
+}
+
+impl Operation for Reboot {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let pool = context.pool(&self.pool)?;
+        let (targets, skipped) = self.select(context, pool)?;
+        let (control_planes, workers): (Vec<_>, Vec<_>) = targets
+            .iter()
+            .cloned()
+            .partition(|name| is_control_plane(pool, name));
+        let batches: Vec<Vec<ServerName>> = control_planes
+            .chunks(1)
+            .chain(workers.chunks(self.max_unavailable.get()))
+            .map(<[_]>::to_vec)
+            .collect();
+        let pods = pod_impact(context, pool, &batches);
+        let steps = builder::rolling(pool, &batches, &pods.accepted_losses(), |name| {
+            self.steps_for(pool, name)
+        });
+
+        let mut draft = Draft::for_pool(Request::Reboot(self.clone()), pool.clone(), steps);
+        draft.policy.must_be_enabled = targets.iter().cloned().collect();
+        draft.policy.if_blocked = IfBlocked::Wait;
+        draft.baseline(context, pool);
+        draft.note_rollback("the run pauses at the first failure; cancelling finishes reboots in progress and uncordons the nodes");
+        let summary = &mut draft.summary;
+        summary.title = format!(
+            "reboot {}: {}",
+            pool.name,
+            format::count(targets.len(), "server")
+        );
+        summary.pods = pods;
+        summary.unknown = pods::unknown(context, pool, &targets);
+        summary.notes = self.notes(&control_planes, &workers);
+        if !skipped.is_empty() {
+            let names = format::list(&skipped, LISTED_SERVERS);
+            summary.notes.push(format!(
+                "not rebooted (cordoned or in maintenance): {names}"
+            ));
+        }
+        removal::note_if_blocked(summary, IfBlocked::Wait);
+        if let Some(first) = control_planes.first() {
+            account_for_quorum(&mut draft, pool, first)?;
+        }
+        let protected = pool
+            .protected
+            .then(|| format!("{} is protected", pool.name));
+        removal::require_name_if_risky(&mut draft, pool, protected);
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        let max_unavailable = Some(self.max_unavailable).filter(|count| count.get() > 1);
+        CommandLine::new("pool reboot", &self.pool)
+            .option("max-unavailable", max_unavailable)
+            .option("server", &self.servers)
+            .flag("update-os", self.update_os)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "rebooting"
+    }
+}
+
+/// How many servers a note names before it abbreviates.
+const LISTED_SERVERS: usize = 8;
+
+impl Reboot {
+    /// Returns the members to reboot, and those skipped because an operator took them out of service.
+    fn select(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+    ) -> Result<(Vec<ServerName>, Vec<ServerName>), PlanError> {
+        let show_pool = format!("see `pooldeck pool show {}`", pool.name);
+        if let Some(name) = self
+            .servers
+            .iter()
+            .find(|name| !pool.members.contains_key(*name))
+        {
+            let reason = format!("it is not a member of pool \"{}\"", pool.name);
+            return Err(PlanError::cannot("reboot", name, reason, show_pool));
+        }
+        let nodes = &context.cluster(pool)?.nodes;
+        let (mut targets, mut skipped) = (Vec::new(), Vec::new());
+        for name in pool.members.keys() {
+            let named = self.servers.contains(name);
+            if !named && !self.servers.is_empty() {
+                continue;
+            }
+            let reject = |reason: &str, fix: &str| {
+                let hint = format!("{fix}, or select other servers with --server");
+                Err(PlanError::cannot("reboot", name, reason, hint))
+            };
+            let node = nodes.get(name.as_str());
+            let status = context.observed.servers.get(name);
+            if context.fleet.maintenance_windows.contains_key(name)
+                || node.is_some_and(|node| node.cordoned)
+            {
+                if named {
+                    return reject("it is cordoned or in maintenance", "return it to service");
+                }
+                skipped.push(name.clone());
+            } else if !context.server(name)?.enabled {
+                return reject(
+                    "it is not enabled in the inventory",
+                    "set `pooldeck_use: true` for it",
+                );
+            } else if let Some(error) = status.and_then(|status| status.error.as_ref()) {
+                return reject(error.kind.label(), "restore SSH access");
+            } else if !node.is_some_and(|node| node.ready) {
+                return reject(
+                    "the node is NotReady, so it cannot be drained",
+                    "repair its kubelet",
+                );
+            } else {
+                targets.push(name.clone());
+            }
+        }
+        if targets.is_empty() {
+            let message = "nothing to reboot: every server is cordoned or in maintenance";
+            return Err(PlanError::precondition(message, show_pool));
+        }
+        Ok((targets, skipped))
+    }
+
+    /// Returns the steps between a server's drain and its uncordon.
+    fn steps_for(&self, pool: &Pool, name: &ServerName) -> Vec<(Action, Env)> {
+        let mut env = env::node_name(name);
+        if is_control_plane(pool, name) {
+            let members = pool.with_role(Role::ControlPlane);
+            let addresses: Vec<_> = members.map(|(_, member)| member.address).collect();
+            env.extend(env::etcd_members(&addresses));
+        }
+        let update = self.update_os.then(|| (Action::UpdateOs, Env::new()));
+        update.into_iter().chain([(Action::Reboot, env)]).collect()
+    }
+
+    fn notes(&self, control_planes: &[ServerName], workers: &[ServerName]) -> Vec<String> {
+        let mut notes = Vec::new();
+        for (role, names, limit) in [
+            ("control planes", control_planes, 1),
+            ("workers", workers, self.max_unavailable.get()),
+        ] {
+            if !names.is_empty() {
+                let batch_size = limit.min(names.len());
+                notes.push(format!(
+                    "{role}, {batch_size} at a time: {}",
+                    format::list(names, LISTED_SERVERS)
+                ));
+            }
+        }
+        if self.update_os {
+            notes.push(
+                "OS packages are upgraded, except Kubernetes and containerd; this cannot be undone"
+                    .to_owned(),
+            );
+        }
+        notes
+    }
+}
+
+fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
+    pool.with_role(Role::ControlPlane)
+        .any(|(member, _)| member == name)
+}
+
+/// Combines the affected pods of all batches with the rescheduling estimate of the worst one.
+fn pod_impact(context: &PlanContext<'_>, pool: &Pool, batches: &[Vec<ServerName>]) -> PodImpact {
+    let impacts: Vec<PodImpact> = batches
+        .iter()
+        .map(|batch| PodImpact::of(context, pool, batch, &[], &[]))
+        .collect();
+    // If one batch is unknown, so is the worst.
+    let estimates: Option<Vec<_>> = impacts.iter().map(|impact| impact.rescheduling).collect();
+    PodImpact {
+        rescheduling: estimates
+            .into_iter()
+            .flatten()
+            .max_by_key(|estimate| (estimate.pending, estimate.after.percent(), estimate.pods)),
+        affected: impacts
+            .into_iter()
+            .flat_map(|impact| impact.affected)
+            .collect(),
+        temporary: true,
+        ..PodImpact::default()
+    }
+}
+
+/// Records that one control plane is down at a time. Fails if another is down already.
+fn account_for_quorum(draft: &mut Draft, pool: &Pool, first: &ServerName) -> Result<(), PlanError> {
+    let (ready, total) = draft.summary.quorum.before;
+    if ready < total {
+        let reason =
+            format!("only {ready} of {total} control planes are Ready, so etcd quorum is at risk");
+        return Err(PlanError::cannot(
+            "reboot",
+            first,
+            reason,
+            "repair the other control planes first",
+        ));
+    }
+    draft.summary.quorum.lowest = (ready.saturating_sub(1), total);
+    if total == 1 {
+        let message = format!(
+            "API downtime while {first}, the only control plane, reboots; pods on workers keep running"
+        );
+        draft.summary.warn(WarningKind::Disruption, first, message);
+        draft.require_name(&pool.name, "the Kubernetes API will be down".to_owned());
+    }
+    Ok(())
+}

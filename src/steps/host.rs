@@ -1,0 +1,34 @@
+//! Steps that service the operating system of a drained node.
+
+use super::{Action, NodeEffect, Phase, RunsOn, StepSpec, Undo};
+
+pub(super) const UPDATE_OS: StepSpec = StepSpec {
+    description: "Upgrade OS packages, except Kubernetes and containerd",
+    label: "updating",
+    hint: "run `apt-get update` on the server and check /var/log/apt/term.log",
+    timeout_s: 3600,
+    after: &[Action::Drain],
+    ..StepSpec::new(
+        script!("update-os"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Update,
+    )
+};
+
+pub(super) const REBOOT: StepSpec = StepSpec {
+    description: "Reboot the server and wait until its node is Ready with a new boot ID",
+    label: "rebooting",
+    hint: "check the server's console and `journalctl -b -u kubelet`",
+    effect: NodeEffect::Reboots,
+    // Excludes the time during which the server is unreachable.
+    timeout_s: 900,
+    after: &[Action::Drain, Action::UpdateOs],
+    variables: &["NODE"],
+    ..StepSpec::new(
+        script!("reboot"),
+        RunsOn::Target,
+        Undo::Irreversible,
+        Phase::Reboot,
+    )
+};

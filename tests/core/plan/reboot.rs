@@ -1,0 +1,106 @@
+//! Planning a rolling reboot.
+
+use pooldeck::{
+    model::NodeStatus,
+    ops::{Create, Reboot, Request},
+    plan::{Action, Confirmation, OnFailure, Plan, WarningKind, lint::lint},
+};
+
+use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};
+
+/// A pool with workers w1 to w3 and control planes counted from c1.
+fn web(control_planes: u8) -> TestFleet {
+    let workers = ["w1", "w2", "w3"];
+    let small = ["c1", "c2", "c3"].map(|name| server(name).size(2, 4));
+    let fixture = fleet_of(small.into_iter().chain(workers.map(server)));
+    let request = Create {
+        control_planes,
+        servers: workers.map(name).into(),
+        ..create("web", 0, 0)
+    };
+    let plan = fixture.plan(&Request::Create(request)).unwrap();
+    fixture.apply(&plan)
+}
+
+fn reboot(max_unavailable: usize, servers: &[&str]) -> Request {
+    Request::Reboot(Reboot {
+        pool: pool("web"),
+        max_unavailable: max_unavailable.try_into().unwrap(),
+        update_os: true,
+        servers: servers.iter().copied().map(name).collect(),
+    })
+}
+
+fn node<'a>(fixture: &'a mut TestFleet, name: &str) -> &'a mut NodeStatus {
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    cluster.nodes.get_mut(name).unwrap()
+}
+
+/// Returns `SERVER<PREDECESSORS` for each cordon.
+fn order(plan: &Plan) -> Vec<String> {
+    let cordons = plan
+        .steps
+        .iter()
+        .filter(|step| step.action == Action::Cordon);
+    cordons
+        .map(|cordon| {
+            let needs = cordon.needs.iter().map(|id| plan.step(*id).unwrap());
+            let uncordons = needs.filter(|step| step.action == Action::Uncordon);
+            let names: Vec<_> = uncordons.map(|step| step.target.as_str()).collect();
+            format!("{}<{}", cordon.target, names.join(","))
+        })
+        .collect()
+}
+
+#[test]
+fn control_planes_go_one_at_a_time_and_workers_in_batches() {
+    let plan = web(3).plan(&reboot(2, &[])).unwrap();
+    assert_eq!(
+        order(&plan),
+        ["c1<", "c2<c1", "c3<c2", "w1<c3", "w2<c3", "w3<w1,w2"]
+    );
+    assert_eq!(lint(&plan), Vec::<String>::new());
+    assert!(
+        plan.steps
+            .iter()
+            .all(|step| step.policy.on_failure == OnFailure::Pause)
+    );
+    assert_eq!(plan.summary.quorum.lowest, (2, 3));
+    assert!(plan.summary.warnings.is_empty());
+}
+
+#[test]
+fn single_control_plane_requires_confirming_api_downtime() {
+    let summary = web(1).plan(&reboot(1, &[])).unwrap().summary;
+    assert_eq!(summary.warnings[0].kind, WarningKind::Disruption);
+    assert_ne!(summary.confirm, Confirmation::Yes);
+    let workers_only = web(1).plan(&reboot(1, &["w2"])).unwrap();
+    assert!(workers_only.summary.warnings.is_empty());
+}
+
+#[test]
+fn cordoned_node_is_skipped_unless_named() {
+    let mut fixture = web(1);
+    node(&mut fixture, "w2").cordoned = true;
+    assert_eq!(
+        order(&fixture.plan(&reboot(1, &[])).unwrap()),
+        ["c1<", "w1<c1", "w3<w1"]
+    );
+    assert!(fixture.plan(&reboot(1, &["w2"])).is_err());
+}
+
+#[test]
+fn rejects_servers_that_cannot_be_rebooted_safely() {
+    let mut fixture = web(3);
+    node(&mut fixture, "c3").ready = false;
+    fixture.fleet.servers.get_mut("w1").unwrap().enabled = false;
+    for (server, reason) in [
+        ("c1", "quorum"),
+        ("c3", "NotReady"),
+        ("w1", "not enabled"),
+        ("w9", "not a member"),
+    ] {
+        let error = fixture.plan(&reboot(1, &[server])).unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+}

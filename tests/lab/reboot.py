@@ -1,0 +1,119 @@
+#!/usr/bin/env python3
+"""Rolling reboots: OS updates, a failure that pauses the run, a killed captain, and etcd quorum."""
+
+import os
+import signal
+import unittest
+
+from harness.lab import Scenario, eventually
+
+# A local repository with an upgrade for an installed package, and newer versions of packages that must not change.
+PUBLISH_UPDATES = r"""
+set -e
+mkdir -p /srv/updates && cd /srv/updates
+for package in example=1 example=2 containerd=99 kubelet=99 kubernetes-cni=99; do
+    name=${package%=*} version=${package#*=}
+    mkdir -p build/DEBIAN
+    printf 'Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: lab\nDescription: test\n' $name $version >build/DEBIAN/control
+    dpkg-deb -b build $name-$version.deb >/dev/null
+    cat build/DEBIAN/control
+    printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' $name-$version.deb $(stat -c %s $name-$version.deb) $(sha256sum <$name-$version.deb | cut -c -64)
+done >Packages
+dpkg -i example-1.deb
+echo 'deb [trusted=yes] file:/srv/updates ./' >/etc/apt/sources.list
+"""
+BROKEN_SOURCE = "/etc/apt/sources.list.d/broken.list"
+
+
+class Reboot(Scenario):
+    servers = 5
+
+    def create(self, *args):
+        request = ("pool", "create", "web", *args)
+        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300)
+        self.lab.pooldeck(*request, "--yes", "--wait")
+        self.await_plan()
+
+    def await_plan(self) -> str:
+        return eventually("a reboot can be planned", lambda: self.lab.pooldeck("pool", "reboot", "web", "--plan-only"))
+
+    def boot_ids(self) -> dict[str, str]:
+        return {name: self.lab.sh(name, "cat /proc/sys/kernel/random/boot_id") for name in self.lab.members("web")}
+
+    def rebooted(self, before: dict[str, str]) -> set[str]:
+        return {name for name, boot_id in self.boot_ids().items() if boot_id != before[name]}
+
+    def last_run(self) -> dict:
+        return max(self.lab.json("run", "list")["runs"], key=lambda run: run["id"])
+
+    def cordoned(self) -> list[str]:
+        query = "jsonpath={.items[?(@.spec.unschedulable==true)].metadata.name}"
+        return self.lab.kubectl("s01", "get", "nodes", "-o", query).split()
+
+    def assert_succeeds(self):
+        self.assertEqual(eventually("the run ends", lambda: self.last_run()["outcome"], 900, interval=3), "succeeded")
+        self.assertEqual(self.lab.nodes("s01"), dict.fromkeys(self.lab.members("web"), True))
+        self.assertEqual(self.cordoned(), [])
+
+    def test_1_single_control_plane_warns_of_downtime(self):
+        # s05 logs in as an ordinary user, whom pam_nologin rejects during shutdown and boot.
+        self.create("--server", "s03", "--server", "s05")
+        self.assertIn("API downtime", self.await_plan())
+
+    def test_2_failed_update_pauses_and_resume_finishes(self):
+        members = self.lab.members("web")
+        for name in members:
+            self.lab.sh(name, PUBLISH_UPDATES)
+        self.lab.sh("s03", f"echo 'deb http://127.0.0.1:9/ ./' >{BROKEN_SOURCE}")
+        versions = lambda packages: {self.lab.sh(name, f"dpkg-query -W {packages}") for name in members}
+        before, pinned = self.boot_ids(), versions("containerd kubelet kubernetes-cni")
+
+        print(self.lab.pooldeck("pool", "reboot", "web", "--update-os", "--confirm", "web", "--wait", code=3))
+        self.assertEqual(self.rebooted(before), {"s01"})
+        self.assertEqual(self.cordoned(), ["s03"])
+
+        before = self.boot_ids()
+        self.lab.sh("s03", f"rm {BROKEN_SOURCE}")
+        self.lab.pooldeck("run", "resume", self.last_run()["id"], "--confirm", "web")
+        self.assert_succeeds()
+        self.assertEqual(self.rebooted(before), {"s03", "s05"})
+        self.assertEqual(versions("example"), {"example\t2"})
+        self.assertEqual(versions("containerd kubelet kubernetes-cni"), pinned)
+
+    def test_3_killed_captain_does_not_repeat_a_reboot(self):
+        before = self.boot_ids()
+        workers = ("--server", "s03", "--server", "s05", "--max-unavailable", 2)
+        self.await_plan()
+        self.lab.pooldeck("pool", "reboot", "web", *workers, "--confirm", "web", "--no-wait")
+        records = self.lab.dir / "servers/s03/var-lib/pooldeck/made"
+        marker = f"reboot-{self.last_run()['id']}-"
+        eventually("s03 starts to reboot", lambda: marker in records.read_text(), 300, interval=0.05)
+        os.kill(eventually("a captain is running", self.captain_pid), signal.SIGKILL)
+        self.assert_succeeds()
+        self.assertEqual(self.rebooted(before), {"s03", "s05"})
+        self.assertEqual(records.read_text().count(marker), 1)
+
+    def test_4_control_plane_is_not_rebooted_while_an_etcd_member_is_down(self):
+        self.stop_captain()
+        self.lab.up(self.servers)
+        self.create("--control-planes", 3, "--server", "s04")
+        self.assertNotIn("API downtime", self.await_plan())
+        before = self.boot_ids()
+        # The node stays Ready for a while, so only the check before the reboot can notice this.
+        self.lab.sh("s05", "mv /etc/kubernetes/manifests/etcd.yaml /root/; pkill -x etcd")
+        output = self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--wait", code=3)
+        self.assertIn("quorum", output)
+        self.assertEqual(self.rebooted(before), set())
+
+    def test_5_three_control_planes_reboot_once_etcd_is_healthy(self):
+        before = self.boot_ids()
+        self.lab.sh("s05", "mv /root/etcd.yaml /etc/kubernetes/manifests/")
+        eventually("s05 serves the API", lambda: self.lab.kubectl("s05", "get", "--raw=/readyz"), 300)
+        eventually("every node is Ready", lambda: all(self.lab.nodes("s01").values()), 300)
+        self.lab.pooldeck("run", "resume", self.last_run()["id"], "--confirm", "web")
+        self.assert_succeeds()
+        self.assertEqual(self.rebooted(before), set(before))
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
