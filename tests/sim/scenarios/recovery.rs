@@ -7,8 +7,6 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
     captain::InventoryProvider,
     model::{
