@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# Prints the cluster's configuration and nodes from the local API server, for store recovery. Read-only.
-# Facts: kubeadm keeps its configuration as YAML in a ConfigMap; the UID of kube-system identifies the cluster.
+# Prints the cluster's identity, kubeadm settings and nodes for `pooldeck recover`. Read-only.
+# Facts: kubeadm stores its configuration as YAML in a ConfigMap. The UID of kube-system is stable for the cluster's lifetime.
 fetch() {
     [ -r /etc/kubernetes/admin.conf ] || { say 'no admin.conf on this server' >&2; return 1; }
     uid=$(k get namespace kube-system -o 'jsonpath={.metadata.uid}') || return

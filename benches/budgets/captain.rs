@@ -16,9 +16,7 @@ use jiff::Timestamp;
 use pooldeck::{
     model::ServerName,
     store::{
-        LEASE_TTL, Store,
-        record::{ControllerStatus, seen_key},
-        sqlite::SqliteStore,
+        LEASE_TTL, Store, heartbeat::ControllerStatus, record::cache_key, sqlite::SqliteStore,
     },
 };
 
@@ -38,8 +36,8 @@ pub fn stop(store: &SqliteStore) {
         thread::sleep(Duration::from_millis(5));
     };
     let status: ControllerStatus = loop {
-        let entry = store.read_cache(seen_key::CAPTAIN).unwrap();
-        if let Some(entry) = entry.get(seen_key::CAPTAIN) {
+        let entry = store.read_cache(cache_key::CAPTAIN).unwrap();
+        if let Some(entry) = entry.get(cache_key::CAPTAIN) {
             break serde_json::from_str(entry).unwrap();
         }
         wait();
@@ -57,7 +55,7 @@ pub fn stop(store: &SqliteStore) {
 }
 
 pub fn clear_heartbeat(store: &SqliteStore) {
-    let none = BTreeMap::from([(seen_key::CAPTAIN.to_owned(), None)]);
+    let none = BTreeMap::from([(cache_key::CAPTAIN.to_owned(), None)]);
     store.write_cache(&none).unwrap();
 }
 
@@ -74,10 +72,10 @@ impl FakeController {
         let thread = thread::spawn(move || {
             let epoch = store.campaign("bench").unwrap().unwrap();
             let names: Vec<ServerName> = store
-                .read_cache(seen_key::SERVERS)
+                .read_cache(cache_key::SERVERS)
                 .unwrap()
                 .keys()
-                .map(|key| key[seen_key::SERVERS.len()..].parse().unwrap())
+                .map(|key| key[cache_key::SERVERS.len()..].parse().unwrap())
                 .collect();
             for (second, probed) in (0..).zip(names.chunks(PROBES_PER_SECOND).cycle()) {
                 if stop_flag.load(Ordering::SeqCst) {

@@ -12,9 +12,10 @@ use pooldeck::{
     },
     store::{
         Commit, Store,
+        heartbeat::ControllerStatus,
         host::BootTime,
         memory::MemoryStore,
-        record::{ControllerStatus, InventoryRecord, key, seen_key},
+        record::{InventoryRecord, cache_key, key},
     },
 };
 use serde::Serialize;
@@ -73,7 +74,7 @@ pub fn fill(store: &dyn Store, servers: u32, now: Timestamp, reachable: bool) {
         .iter()
         .map(|name| {
             (
-                seen_key::server(name),
+                cache_key::server(name),
                 Some(text(&server_status(name, now, 1, reachable))),
             )
         })
@@ -83,9 +84,9 @@ pub fn fill(store: &dyn Store, servers: u32, now: Timestamp, reachable: bool) {
         let pool = pool(n, members);
         let cluster = cluster(&pool, now);
         writes.insert(key::pool(&pool.name), Some(text(&pool)));
-        cache.insert(seen_key::pool(&pool.name), Some(text(&cluster)));
+        cache.insert(cache_key::pool(&pool.name), Some(text(&cluster)));
     }
-    cache.insert(seen_key::CAPTAIN.to_owned(), Some(text(&captain(now))));
+    cache.insert(cache_key::CAPTAIN.to_owned(), Some(text(&captain(now))));
     let commit = Commit {
         writes,
         ..Commit::default()
@@ -108,12 +109,12 @@ pub fn record_probes(
         .map(|(n, name)| {
             let variation = if n < rows { variation * 13 } else { 1 };
             (
-                seen_key::server(name),
+                cache_key::server(name),
                 Some(text(&server_status(name, now, variation, true))),
             )
         })
         .collect();
-    values.insert(seen_key::CAPTAIN.to_owned(), Some(text(&captain(now))));
+    values.insert(cache_key::CAPTAIN.to_owned(), Some(text(&captain(now))));
     store.write_cache(&values).unwrap();
 }
 

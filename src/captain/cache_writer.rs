@@ -10,8 +10,9 @@ use crate::{
     plan::StepId,
     store::{
         MAX_OUTPUT_LINES, Store, StoreError, heartbeat,
+        heartbeat::ControllerStatus,
         heartbeat::StateBackupStatus,
-        record::{ControllerStatus, OutputLine, seen_key},
+        record::{OutputLine, cache_key},
     },
 };
 
@@ -24,15 +25,15 @@ pub struct CacheWriter {
 
 impl CacheWriter {
     pub fn server(&mut self, name: &ServerName, status: &ServerStatus) {
-        self.put(seen_key::server(name), status);
+        self.put(cache_key::server(name), status);
     }
 
     pub fn cluster(&mut self, name: &PoolName, status: &ClusterStatus) {
-        self.put(seen_key::pool(name), status);
+        self.put(cache_key::pool(name), status);
     }
 
     pub fn heartbeat(&mut self, status: &ControllerStatus) {
-        self.put(seen_key::CAPTAIN.to_owned(), status);
+        self.put(cache_key::CAPTAIN.to_owned(), status);
     }
 
     pub fn backups(&mut self, backups: Option<&StateBackupStatus>) {
@@ -48,7 +49,7 @@ impl CacheWriter {
             lines.pop_front();
         }
         lines.push_back(OutputLine { at, text });
-        let key = seen_key::lines(run, step);
+        let key = cache_key::lines(run, step);
         if let Ok(json) = serde_json::to_string(lines) {
             self.values.insert(key, Some(json));
         }

@@ -19,9 +19,10 @@ use crate::{
     store::{
         Commit, FREE_TO_START, StoreError,
         audit::{AUDIT_PREFIX, AuditEntry, expired},
+        command::{COMMAND_TTL, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult},
         json,
         metadata::MetadataUpdate,
-        record::{COMMAND_TTL, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult, key},
+        record::key,
     },
 };
 

@@ -47,8 +47,8 @@ use crate::{
     ssh::{ProbeOutput, Transport, TransportError},
     store::{
         FREE_TO_COMMIT, FREE_TO_START, Store, StoreError,
+        heartbeat::ControllerStatus,
         heartbeat::{GatewayStatus, SuspectedPartition},
-        record::ControllerStatus,
     },
 };
 

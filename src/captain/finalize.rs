@@ -17,8 +17,10 @@ use crate::{
     },
     steps::NodeEffect,
     store::{
-        Commit, StoreError, json, metadata,
-        record::{ControllerStatus, ServerRecord, key},
+        Commit, StoreError,
+        heartbeat::ControllerStatus,
+        json, metadata,
+        record::{ServerRecord, key},
     },
 };
 

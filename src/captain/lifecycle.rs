@@ -12,7 +12,7 @@ use super::{options::ControllerOptions, state::ControllerState};
 use crate::{
     model::Epoch,
     run::{EventKind, STALE_AFTER},
-    store::{Store, StoreError, record, record::seen_key},
+    store::{Store, StoreError, record, record::cache_key},
 };
 
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -92,7 +92,7 @@ pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) ->
     if busy || has_commands {
         return false;
     }
-    let Ok(readers) = state.store.read_cache(seen_key::READERS) else {
+    let Ok(readers) = state.store.read_cache(cache_key::READERS) else {
         return false;
     };
     let limit = SignedDuration::try_from(idle_after).unwrap_or(SignedDuration::MAX);

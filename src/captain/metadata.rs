@@ -12,9 +12,11 @@ use crate::model::ErrorKind;
 use crate::{
     model::{Maintenance, Note, PoolName, RunId, ServerName},
     store::{
-        Commit, StoreError, json, metadata,
+        Commit, StoreError,
+        command::{Command, CommandResult},
+        json, metadata,
         metadata::{Acknowledged, MetadataUpdate},
-        record::{Command, CommandResult, key},
+        record::key,
     },
 };
 

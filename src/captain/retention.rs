@@ -10,7 +10,7 @@ use crate::{
     run::{Event, Outcome, Run},
     store::{
         Commit, StoreError, json,
-        record::{key, seen_key},
+        record::{cache_key, key},
         snapshot,
         snapshot::Snapshot,
     },
@@ -29,7 +29,7 @@ pub fn prune_one_run(state: &mut ControllerState, retention: Retention) -> Resul
     };
     let (id, summary) = (run.id(), json(&run.record.pruned())?);
     // Delete the logs first: after a crash, nothing would revisit an already pruned run.
-    let logs = state.store.read_cache(&seen_key::run_lines(id))?;
+    let logs = state.store.read_cache(&cache_key::run_lines(id))?;
     if !logs.is_empty() {
         let deletions = logs.into_keys().map(|name| (name, None));
         state.store.write_cache(&deletions.collect())?;

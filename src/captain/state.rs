@@ -15,8 +15,10 @@ use crate::{
     plan::script::RunEnv,
     run::{EventKind, Run},
     store::{
-        Commit, Store, StoreError, json,
-        record::{CommandResult, ServerRecord, key},
+        Commit, Store, StoreError,
+        command::CommandResult,
+        json,
+        record::{ServerRecord, key},
         snapshot::Snapshot,
     },
 };

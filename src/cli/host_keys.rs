@@ -10,7 +10,7 @@ use crate::{
     ssh::{
         host_keys, host_keys::HostKey, known_hosts, known_hosts::KeyImport, openssh::SshOptions,
     },
-    store::record::CommandKind,
+    store::command::CommandKind,
 };
 
 const FORMAT_HINT: &str = "pass a file in the format of ~/.ssh/known_hosts";

@@ -11,7 +11,7 @@ use crate::{
     model::{Diagnostic, ErrorKind},
     plan::{Plan, Request},
     run::StepTimings,
-    store::record::CommandKind,
+    store::command::CommandKind,
 };
 
 /// Previews `request` and, once it is confirmed, has the captain execute it.

@@ -24,8 +24,8 @@ use crate::{
         format::{exact_age, first_line, local_time},
     },
     store::{
+        command::CommandKind,
         metadata::{MetadataUpdate, ProblemId, Severity},
-        record::CommandKind,
     },
 };
 

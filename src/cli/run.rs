@@ -21,7 +21,7 @@ use crate::{
         HistoryEntry,
         format::{elapsed, exact_age},
     },
-    store::{record::CommandKind, snapshot::Snapshot},
+    store::{command::CommandKind, snapshot::Snapshot},
 };
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {

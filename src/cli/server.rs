@@ -18,7 +18,7 @@ use crate::{
     model::{Facts, Server, ServerName, ServerState, eligibility::checks, plural::count},
     plan::{Clean, Maintain, Request, Return},
     status::{FleetStatus, ServerRow, format::exact_age, runbook},
-    store::{metadata::MetadataUpdate, record::CommandKind},
+    store::{command::CommandKind, metadata::MetadataUpdate},
 };
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult {

@@ -15,8 +15,8 @@ use crate::{
     status::FleetStatus,
     store::{
         Commit, StoreError,
+        command::{CommandKind, CommandResult},
         location::{DefaultLocations, StoreLocation},
-        record::{CommandKind, CommandResult},
     },
 };
 

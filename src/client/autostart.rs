@@ -24,7 +24,7 @@ use crate::{
     store::{
         LEASE_TTL, Store, StoreError,
         location::{StoreLocation, file_mode_in},
-        record::{self, seen_key},
+        record::{self, cache_key},
     },
 };
 
@@ -44,7 +44,7 @@ pub fn write_reader_heartbeat(
     reader: impl Display,
     at: Option<Timestamp>,
 ) -> Result<(), StoreError> {
-    let key = format!("{}{reader}", seen_key::READERS);
+    let key = format!("{}{reader}", cache_key::READERS);
     store.write_cache(&BTreeMap::from([(
         key,
         at.map(record::encode_reader_heartbeat),

@@ -12,7 +12,8 @@ use crate::{
         Commit, Store, StoreError,
         actor::actor,
         audit::AuditEntry,
-        record::{COMMAND_RESULT_TIMEOUT, Command, CommandKind, CommandResult, ControllerStatus},
+        command::{COMMAND_RESULT_TIMEOUT, Command, CommandKind, CommandResult},
+        heartbeat::ControllerStatus,
         snapshot::{self, Snapshot},
     },
 };

@@ -8,7 +8,7 @@ use crate::{
     run::{Event, Run, RunRecord},
     store::{
         Store, StoreError,
-        record::{EmergencyStop, OutputLine, key, seen_key},
+        record::{EmergencyStop, OutputLine, cache_key, key},
         snapshot::decode,
     },
 };
@@ -44,7 +44,7 @@ pub fn step_output(
     run: RunId,
     step: StepId,
 ) -> Result<Vec<OutputLine>, StoreError> {
-    let key = seen_key::lines(run, step);
+    let key = cache_key::lines(run, step);
     let text = store.read_cache(&key)?.remove(&key);
     text.map_or(Ok(Vec::new()), |text| decode(&key, &text))
 }
@@ -101,10 +101,10 @@ impl RunFollower {
         store: &dyn Store,
         run: &Run,
     ) -> Result<Vec<(ServerName, OutputLine)>, StoreError> {
-        let stored = store.read_cache(&seen_key::run_lines(self.id))?;
+        let stored = store.read_cache(&cache_key::run_lines(self.id))?;
         let mut output = Vec::new();
         for step in &run.plan().steps {
-            let key = seen_key::lines(self.id, step.id);
+            let key = cache_key::lines(self.id, step.id);
             let Some(text) = stored.get(&key) else {
                 continue;
             };

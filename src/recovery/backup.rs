@@ -185,7 +185,7 @@ fn backup_script(
     // No step reads the backup, so run latest like a kubectl step, without the host lock.
     let script = env
         .script(
-            "keep-copy",
+            "upload-state",
             ScriptVerb::Apply,
             &server.name,
             RunsOn::ControlPlane,

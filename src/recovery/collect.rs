@@ -102,7 +102,7 @@ async fn query_host<T: Transport>(
     let env = RunEnv::new(FleetId(String::new()), RunId(0), None);
     let script = read_only_script(
         &env,
-        "witness",
+        "host-history",
         ScriptVerb::Check,
         server,
         facts.machine.as_ref(),
@@ -150,7 +150,7 @@ async fn download_backup<T: Transport>(
     loop {
         let script = read_only_script(
             &env,
-            "fetch-copy",
+            "fetch-state",
             ScriptVerb::Fetch,
             &host.server,
             host.machine(),

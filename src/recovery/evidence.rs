@@ -40,7 +40,7 @@ pub struct HostEvidence {
     pub history: HostHistory,
 }
 
-/// Traces of past controller activity on a host (`assets/steps/witness.sh`).
+/// Traces of past controller activity on a host (`assets/steps/host-history.sh`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostHistory {
     /// Fleet ID and the highest epoch seen from it.
@@ -334,10 +334,10 @@ impl HostHistory {
         for line in text.lines() {
             let fields: Vec<&str> = line.split_whitespace().collect();
             match fields.as_slice() {
-                ["heard", fleet, number] => history.epoch = fleet_and_number(fleet, number),
-                ["copy", fleet, number] => history.backup = fleet_and_number(fleet, number),
-                ["touched", seconds] => history.idle_secs = seconds.parse().ok(),
-                ["work", unit] => history.running_units.push((*unit).to_owned()),
+                ["epoch", fleet, number] => history.epoch = fleet_and_number(fleet, number),
+                ["backup", fleet, number] => history.backup = fleet_and_number(fleet, number),
+                ["idle", seconds] => history.idle_secs = seconds.parse().ok(),
+                ["unit", unit] => history.running_units.push((*unit).to_owned()),
                 ["last", run] => history.last_run = run.parse().unwrap_or(0),
                 ["applied", run, step, verb, fleet] => {
                     // Skips fence and backup entries, which have no step number.
@@ -517,7 +517,7 @@ mod tests {
 
     #[test]
     fn parses_host_history() {
-        let text = "heard 91c2 9\ncopy 91c2 412\ntouched 40\nwork pooldeck-91c2-12-7-1-apply.service\nlast 12\napplied 12 fence apply 91c2\napplied 12 7 apply 91c2\napplied x\n";
+        let text = "epoch 91c2 9\nbackup 91c2 412\nidle 40\nunit pooldeck-91c2-12-7-1-apply.service\nlast 12\napplied 12 fence apply 91c2\napplied 12 7 apply 91c2\napplied x\n";
         let history = HostHistory::parse(text);
         assert_eq!(history.epoch, Some(("91c2".to_owned(), 9)));
         let applied = AppliedStep {
@@ -533,7 +533,7 @@ mod tests {
         );
         assert_eq!((history.last_run, history.idle_secs), (12, Some(40)));
         assert_eq!(
-            HostHistory::parse("heard \ncopy \n"),
+            HostHistory::parse("epoch \nbackup \n"),
             HostHistory::default()
         );
     }

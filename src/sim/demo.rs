@@ -21,8 +21,10 @@ use crate::{
     plan::{Confirmation, IfBlocked, Plan, Request, Resize, Site, plan},
     store::{
         Commit, Store, StoreError,
+        command::{Command, CommandKind, CommandResult},
+        heartbeat::ControllerStatus,
         location::{DefaultLocations, StoreLocation},
-        record::{Command, CommandKind, CommandResult, ControllerStatus, key},
+        record::key,
         snapshot::Snapshot,
         sqlite::FILE_NAME,
     },

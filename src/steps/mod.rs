@@ -77,15 +77,15 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("backup"),
     script!("describe-pool"),
     script!("fence"),
-    script!("fetch-copy"),
+    script!("fetch-state"),
     script!("upload-manual"),
-    script!("keep-copy"),
+    script!("upload-state"),
     script!("kubeconfig"),
     script!("leave"),
     script!("lib"),
     script!("probe"),
     script!("token"),
-    script!("witness"),
+    script!("host-history"),
 ];
 
 impl Action {

@@ -120,18 +120,10 @@ mod tests {
             assert_eq!(sources.login(), "ops2");
         }
         sources.sudo_user = Some("ops2\n12:00 op3".to_owned());
-        assert_eq!(
-            sources.login(),
-            "multi-line names are rejected",
-            "no name has two lines"
-        );
+        assert_eq!(sources.login(), "root", "multi-line names are rejected");
         sources.sudo_user = Some("ops2".to_owned());
         sources.status = sources.status.replace('0', "1001");
-        assert_eq!(
-            sources.login(),
-            "SUDO_USER is ignored unless root",
-            "who is not root may claim it"
-        );
+        assert_eq!(sources.login(), "ops1", "SUDO_USER is ignored unless root");
         sources.status = sources.status.replace("1001", "0");
         sources.sudo_user = None;
         assert_eq!(sources.login(), "root");

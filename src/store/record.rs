@@ -10,13 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, StoreError, snapshot::Snapshot};
-pub use super::{
-    command::{
-        COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CONFIRM_PROBE_TIMEOUT, Command, CommandKind,
-        CommandResult,
-    },
-    heartbeat::ControllerStatus,
-};
+
 use crate::model::{
     MachineId, PendingCleanup, RunId, Server, ServerName,
     error::{Diagnostic, ErrorKind},
@@ -63,7 +57,7 @@ pub mod key {
 }
 
 /// Keys of cache entries.
-pub mod seen_key {
+pub mod cache_key {
     use crate::{
         model::{PoolName, RunId, ServerName},
         plan::StepId,

@@ -10,11 +10,10 @@ use serde::de::DeserializeOwned;
 use super::{
     Lease, Revision, Store, StoreError,
     audit::{AUDIT_PREFIX, AuditEntry},
+    command::Command,
+    heartbeat::ControllerStatus,
     metadata::{ACKNOWLEDGED, Acknowledged, MAINTENANCE, ProblemId},
-    record::{
-        Command, ControllerStatus, EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord,
-        key, seen_key,
-    },
+    record::{EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord, cache_key, key},
 };
 use crate::{
     model::{Fleet, Observed, RunId, ServerName},
@@ -194,19 +193,19 @@ impl Snapshot {
     /// Applies one cache entry (server status, cluster status or heartbeat); `None` deletes it.
     pub fn apply_cache_entry(&mut self, name: &str, text: Option<&str>) -> Result<(), StoreError> {
         let observed = &mut self.observed;
-        if let Some(server) = name.strip_prefix(seen_key::SERVERS) {
+        if let Some(server) = name.strip_prefix(cache_key::SERVERS) {
             set(
                 &mut observed.servers,
                 parse_name(name, server)?,
                 decode_optional(name, text)?,
             );
-        } else if let Some(pool) = name.strip_prefix(seen_key::POOLS) {
+        } else if let Some(pool) = name.strip_prefix(cache_key::POOLS) {
             set(
                 &mut observed.pools,
                 parse_name(name, pool)?,
                 decode_optional(name, text)?,
             );
-        } else if name == seen_key::CAPTAIN {
+        } else if name == cache_key::CAPTAIN {
             self.captain = decode_optional(name, text)?;
         }
         Ok(())
@@ -387,9 +386,9 @@ impl Snapshot {
 
 /// Reads the raw cache entries that [`Snapshot::apply_cache_entry`] decodes.
 pub(super) fn status_entries(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError> {
-    let mut entries = store.read_cache(seen_key::SERVERS)?;
-    entries.append(&mut store.read_cache(seen_key::POOLS)?);
-    entries.append(&mut store.read_cache(seen_key::CAPTAIN)?);
+    let mut entries = store.read_cache(cache_key::SERVERS)?;
+    entries.append(&mut store.read_cache(cache_key::POOLS)?);
+    entries.append(&mut store.read_cache(cache_key::CAPTAIN)?);
     Ok(entries)
 }
 

@@ -6,7 +6,7 @@ use crate::{
     inventory::enable::EnableFile,
     model::{PoolName, RunId, ServerName},
     plan::{Request, StepId},
-    store::record::CommandKind,
+    store::command::CommandKind,
 };
 
 /// One wish of `update`.

@@ -14,7 +14,7 @@ use crate::{
     plan::{Clean, Destroy, Request, Return},
     run::{AnswerRequest, BlockedDrain, Reply, Run, StepState, drain::budgets},
     status::{FleetStatus, Problem, ProblemTarget, ServerRow},
-    store::{metadata::MetadataUpdate, record::CommandKind},
+    store::{command::CommandKind, metadata::MetadataUpdate},
 };
 
 /// The menu.

@@ -24,10 +24,7 @@ use crate::{
     plan::{StepId, command::PROGRAM},
     run::Run,
     status::{FleetStatus, HistoryEntry, HistoryKey, Problem, ProblemTarget},
-    store::{
-        metadata::ProblemId,
-        record::{CommandKind, OutputLine},
-    },
+    store::{command::CommandKind, metadata::ProblemId, record::OutputLine},
 };
 
 /// The deck at one moment.

@@ -12,8 +12,8 @@ use crate::{
     run::{AnswerRequest, Reply},
     status::{FleetStatus, ProblemTarget},
     store::{
+        command::CommandKind,
         metadata::{MetadataUpdate, ProblemId, Severity},
-        record::CommandKind,
     },
 };
 

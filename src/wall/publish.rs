@@ -25,8 +25,9 @@ use crate::{
     store::{
         Store, StoreError,
         atomic_write::{self, WriteOptions},
+        heartbeat::ControllerStatus,
         location::{self, DefaultLocations, StoreLocation},
-        record::{ControllerStatus, seen_key},
+        record::cache_key,
         snapshot,
     },
 };
@@ -197,10 +198,10 @@ impl Publisher {
     fn refresh_heartbeat(&mut self) -> Result<(), StoreError> {
         let json = self
             .store
-            .read_cache(seen_key::CAPTAIN)?
-            .remove(seen_key::CAPTAIN);
+            .read_cache(cache_key::CAPTAIN)?
+            .remove(cache_key::CAPTAIN);
         if let (Some(view), Some(json)) = (&mut self.view, json) {
-            let captain: ControllerStatus = snapshot::decode(seen_key::CAPTAIN, &json)?;
+            let captain: ControllerStatus = snapshot::decode(cache_key::CAPTAIN, &json)?;
             (view.at, view.captain) = ((self.now)(), Some(WallCaptain::new(&captain)));
         }
         Ok(())
@@ -343,7 +344,7 @@ mod tests {
         let text = format!(
             r#"{{"holder":"","host":"jump1","pid":1,"at":"{at}","until_idle":false,"forwarded_agent":false,"networks":[],"machine":null,"holds_back":null,"store_free":null}}"#
         );
-        BTreeMap::from([(seen_key::CAPTAIN.to_owned(), Some(text))])
+        BTreeMap::from([(cache_key::CAPTAIN.to_owned(), Some(text))])
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::{
     model::{Diagnostic, ErrorKind},
     run::Run,
     status::{FleetStatus, Health, PoolRow, ResourceTotals, run_activity, run_health},
-    store::record::ControllerStatus,
+    store::heartbeat::ControllerStatus,
 };
 
 /// Incremented only when an older wall would misread the view. Adding a field is compatible.

@@ -75,7 +75,7 @@ fn files(dir: &Path) -> Vec<(String, Vec<u8>)> {
 fn host_history_is_reported_without_changes() {
     let dir = server();
     let before = files(dir.path());
-    let (output, code) = run(dir.path(), &Script::new("witness", ScriptVerb::Check));
+    let (output, code) = run(dir.path(), &Script::new("host-history", ScriptVerb::Check));
     assert_eq!(code, 0, "{output}");
     let history = HostHistory::parse(&output);
     assert_eq!(history.epoch, Some((FLEET.to_owned(), 9)));
@@ -89,7 +89,7 @@ fn host_history_is_reported_without_changes() {
 
     let (output, code) = run(
         tempfile::tempdir().unwrap().path(),
-        &Script::new("witness", ScriptVerb::Check),
+        &Script::new("host-history", ScriptVerb::Check),
     );
     assert_eq!(
         (HostHistory::parse(&output), code),
@@ -103,7 +103,7 @@ fn backup_download_is_paged_and_fenced() {
     let copy: Vec<u8> = (0..100_000_u32).map(|n| (n % 251) as u8).collect();
     fs::write(dir.path().join("copy.db"), &copy).unwrap();
     let page = |fleet: &str, epoch: u64, from: usize| {
-        let script = Script::new("fetch-copy", ScriptVerb::Fetch)
+        let script = Script::new("fetch-state", ScriptVerb::Fetch)
             .with("POOLDECK_FLEET", &fleet)
             .with("POOLDECK_EPOCH", &epoch)
             .with("POOLDECK_FROM", &from)

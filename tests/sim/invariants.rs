@@ -273,7 +273,7 @@ impl InvariantChecker {
                     format!("{describe}: {execution:?}")
                 });
             };
-            if execution.script != "keep-copy" {
+            if execution.script != "upload-state" {
                 let latest = self
                     .tracked
                     .lock()
@@ -297,7 +297,7 @@ impl InvariantChecker {
                 .and_then(|id| view.snapshot.runs.get(&RunId(id)));
             let number = execution.step.parse().ok();
             let is_housekeeping =
-                ["fence", "upload-manual", "keep-copy"].contains(&execution.script);
+                ["fence", "upload-manual", "upload-state"].contains(&execution.script);
             require(
                 Invariant::Planned,
                 number.is_some() || is_housekeeping,

@@ -52,12 +52,12 @@ impl ScriptKind {
         match name {
             "describe-pool" => Self::DescribePool,
             "fence" => Self::Fence,
-            "fetch-copy" => Self::FetchState,
-            "witness" => Self::HostHistory,
+            "fetch-state" => Self::FetchState,
+            "host-history" => Self::HostHistory,
             "kubeconfig" => Self::Kubeconfig,
             "token" => Self::Token,
             "upload-manual" => Self::UploadManual,
-            "keep-copy" => Self::UploadState,
+            "upload-state" => Self::UploadState,
             _ => Action::from_script(name).map_or(Self::Unsupported, Self::Step),
         }
     }

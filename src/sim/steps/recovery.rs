@@ -15,12 +15,12 @@ use crate::{
 pub fn host_evidence(machine: &SimHost) -> String {
     let disk = &machine.disk;
     let epoch_line = disk.epoch.as_ref();
-    let epoch_line = epoch_line.map(|(fleet, epoch)| format!("heard {fleet} {epoch}"));
+    let epoch_line = epoch_line.map(|(fleet, epoch)| format!("epoch {fleet} {epoch}"));
     let backup = disk.copy_of.as_ref().filter(|_| disk.copy.is_some());
-    let backup = backup.map(|of| format!("copy {of}"));
+    let backup = backup.map(|of| format!("backup {of}"));
     let units = machine.boot.units.iter();
     let running = units.filter(|(_, unit)| unit.result.is_none());
-    let running = running.map(|(name, _)| format!("work {name}.service"));
+    let running = running.map(|(name, _)| format!("unit {name}.service"));
     let run = |line: &String| line.split(' ').next()?.parse::<u64>().ok();
     let last = disk.applied.iter().filter_map(run).max().unwrap_or(0);
     let first = disk.applied.len().saturating_sub(400);

@@ -21,7 +21,7 @@ use crate::{
     model::ServerName,
     plan::Request,
     status::FleetStatus,
-    store::{Store, record::Command},
+    store::{Store, command::Command},
     tui::{
         Msg,
         effect::{ConfirmedCommand, ConfirmedFragment},

@@ -8,7 +8,7 @@ use ratatui::{
 use crate::{
     plan::{Confirmation, Plan, command::with_program},
     status::format,
-    store::record::COMMAND_TTL,
+    store::command::COMMAND_TTL,
     tui::{
         keymap::UiCommand,
         model::{Model, PendingCommand},

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use super::submit;
 use crate::{
     plan::{IfBlocked, Plan, Request, compare},
-    store::record::CommandKind,
+    store::command::CommandKind,
     tui::{
         effect::Effect,
         model::{Model, Screen},

@@ -2,7 +2,7 @@
 
 use super::undo;
 use crate::{
-    store::record::{COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CommandKind, CommandResult},
+    store::command::{COMMAND_RESULT_TIMEOUT, COMMAND_TTL, CommandKind, CommandResult},
     tui::{
         effect::{ConfirmedCommand, Effect},
         keymap::UiCommand,

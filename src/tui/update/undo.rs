@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 
 use super::prompt;
 use crate::{
-    store::record::CommandKind,
+    store::command::CommandKind,
     tui::{
         effect::Effect,
         menu::{Menu, MenuAction},

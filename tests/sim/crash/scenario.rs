@@ -9,7 +9,8 @@ use pooldeck::{
     sim::{Clock, fleet, host::Prepared},
     store::{
         Commit, Store,
-        record::{CommandKind, ServerRecord, key},
+        command::CommandKind,
+        record::{ServerRecord, key},
     },
 };
 use tokio::time::sleep;

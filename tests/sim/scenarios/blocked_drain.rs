@@ -10,7 +10,7 @@ use pooldeck::{
         cluster::{PodController, SimCluster, SimPod},
         fault::ScriptFault,
     },
-    store::record::{CommandKind, CommandResult},
+    store::command::{CommandKind, CommandResult},
 };
 
 use crate::{

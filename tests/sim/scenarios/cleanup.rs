@@ -10,7 +10,8 @@ use pooldeck::{
     status::FleetStatus,
     store::{
         Commit, Store,
-        record::{CommandKind, CommandResult, key},
+        command::{CommandKind, CommandResult},
+        record::key,
         snapshot::Snapshot,
     },
 };

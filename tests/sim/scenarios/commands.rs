@@ -9,8 +9,8 @@ use pooldeck::{
     sim::ApiFault,
     status::FleetStatus,
     store::{
+        command::{CommandKind, CommandResult},
         metadata::{MetadataUpdate, ProblemId, Severity},
-        record::{CommandKind, CommandResult},
     },
 };
 use tokio::time::sleep;

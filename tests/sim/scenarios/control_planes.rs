@@ -6,7 +6,7 @@ use pooldeck::{
     plan::{Action, Request},
     run::{Outcome, StepState},
     sim::{Clock, ScriptFault, fleet},
-    store::{StoreError, record::CommandKind},
+    store::{StoreError, command::CommandKind},
 };
 use tokio::task::JoinHandle;
 

@@ -19,7 +19,8 @@ use pooldeck::{
     status::{FleetStatus, HistoryEntry},
     store::{
         Store,
-        record::{CommandKind, CommandResult, key},
+        command::{CommandKind, CommandResult},
+        record::key,
         snapshot::Snapshot,
     },
 };

@@ -13,10 +13,11 @@ use pooldeck::{
     },
     store::{
         Lease, Store,
+        command::CommandResult,
         disk::StoreFile,
         heartbeat::StateBackupStatus,
         metadata::{ProblemId, Severity},
-        record::{CommandResult, EmergencyStop},
+        record::EmergencyStop,
         snapshot::Snapshot,
     },
 };

@@ -11,7 +11,8 @@ use pooldeck::{
     sim::{ScriptFault, cluster::SimPod},
     store::{
         Commit, Store,
-        record::{CommandKind, CommandResult, key},
+        command::{CommandKind, CommandResult},
+        record::key,
         snapshot::Snapshot,
     },
 };

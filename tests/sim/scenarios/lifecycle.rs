@@ -13,7 +13,7 @@ use pooldeck::{
     plan::{Action, Destroy, Request},
     run::{Outcome, StepState},
     sim::{ScriptFault, Simulator},
-    store::{Store, record::CommandKind},
+    store::{Store, command::CommandKind},
 };
 use secrecy::SecretString;
 

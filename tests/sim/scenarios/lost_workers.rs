@@ -10,8 +10,8 @@ use pooldeck::{
     run::{Outcome, StepState},
     sim::{ScriptFault, host::SimHost},
     store::{
+        command::{CommandKind, CommandResult},
         metadata::MetadataUpdate,
-        record::{CommandKind, CommandResult},
         snapshot::Snapshot,
     },
 };

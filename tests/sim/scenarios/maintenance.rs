@@ -10,8 +10,8 @@ use pooldeck::{
     sim::cluster::{PodController, SimCluster, SimPod},
     status::{FleetStatus, Health},
     store::{
+        command::{CommandKind, CommandResult},
         metadata::MetadataUpdate,
-        record::{CommandKind, CommandResult},
         snapshot::Snapshot,
     },
 };

@@ -7,7 +7,7 @@ use pooldeck::{
     plan::Action,
     run::{Outcome, StepState, manual},
     sim::{ScriptFault, host::SimDisk},
-    store::record::CommandKind,
+    store::command::CommandKind,
 };
 
 use crate::{

@@ -18,8 +18,10 @@ use pooldeck::{
     run::Outcome,
     sim::ScriptFault,
     store::{
-        Commit, Store, json,
-        record::{CommandKind, CommandResult, ServerRecord, key},
+        Commit, Store,
+        command::{CommandKind, CommandResult},
+        json,
+        record::{ServerRecord, key},
         sqlite::SqliteStore,
     },
 };

@@ -89,7 +89,7 @@ async fn failed_backup_is_reported_and_retried() {
     for server in &stored {
         site.rack.inject_fault(
             server,
-            "keep-copy",
+            "upload-state",
             ScriptVerb::Apply,
             ScriptFault::Fails(1),
             1,

@@ -8,9 +8,9 @@ use pooldeck::{
     run::{Outcome, StepState},
     sim::ScriptFault,
     store::{
+        command::{CommandKind, CommandResult},
         host::BootTime,
         memory::MemoryStore,
-        record::{CommandKind, CommandResult},
     },
 };
 use tokio::time::sleep;

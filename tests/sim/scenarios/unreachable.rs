@@ -8,7 +8,7 @@ use pooldeck::{
     run::{Outcome, StepState},
     sim::ScriptFault,
     status::FleetStatus,
-    store::record::{CommandKind, CommandResult},
+    store::command::{CommandKind, CommandResult},
 };
 
 use crate::support::site::{TestSite, create, describe_run, joining_server, resize};

@@ -14,8 +14,8 @@ use pooldeck::{
     run::{AnswerRequest, Reply, Run},
     sim::{cluster::PodController, prng::Prng},
     store::{
+        command::{CommandKind, CommandResult},
         metadata::MetadataUpdate,
-        record::{CommandKind, CommandResult},
         snapshot::Snapshot,
     },
 };

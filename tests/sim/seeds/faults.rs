@@ -365,7 +365,7 @@ const SCRIPTS: [(&str, bool); 19] = [
     ("release", false),
     ("verify-pool", false),
     ("fence", false),
-    ("keep-copy", false),
+    ("upload-state", false),
 ];
 
 /// Makes the next one or two executions of a random script misbehave.

@@ -17,7 +17,8 @@ use pooldeck::{
     sim::{Clock, fleet, fleet::Anomalies, populate, populate::PoolTemplate, prng::Prng},
     store::{
         Commit, Store, StoreError,
-        record::{Command, CommandKind, CommandResult, key},
+        command::{Command, CommandKind, CommandResult},
+        record::key,
         snapshot::Snapshot,
     },
 };

@@ -18,9 +18,10 @@ use pooldeck::{
     ssh::Transport,
     store::{
         Commit, Store, StoreError,
+        command::{Command, CommandKind, CommandResult},
         host::BootTime,
         memory::MemoryStore,
-        record::{Command, CommandKind, CommandResult, key},
+        record::key,
         snapshot::Snapshot,
     },
 };

@@ -13,7 +13,7 @@ use pooldeck::{
     sim::{Simulator, prng::CANARY},
     store::{
         Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
-        memory::MemoryStore, record::seen_key, snapshot::Snapshot, sqlite::SqliteStore,
+        memory::MemoryStore, record::cache_key, snapshot::Snapshot, sqlite::SqliteStore,
     },
 };
 
@@ -95,7 +95,7 @@ impl CheckedStore {
         let mut snapshot = self.with(Clone::clone);
         snapshot.lease = self.inner.lease().unwrap();
         snapshot.observed = Observed::default();
-        for place in [seen_key::SERVERS, seen_key::POOLS, seen_key::CAPTAIN] {
+        for place in [cache_key::SERVERS, cache_key::POOLS, cache_key::CAPTAIN] {
             for (name, text) in self.inner.read_cache(place).unwrap() {
                 snapshot.apply_cache_entry(&name, Some(&text)).unwrap();
             }

@@ -53,16 +53,18 @@ pub struct MaintenanceChange {
 impl Invocation {
     /// Returns whether a concurrent command caused a rejection.
     pub fn is_conflict(&self) -> bool {
-        let words = [
-            "changed",
-            "works on",
-            "busy",
-            "nobody works",
-            "is not in maintenance",
-            "has ended",
-            "is another one now",
-        ];
-        self.code == 1 && words.iter().any(|word| self.output.contains(word))
+        self.code == 1
+            && self
+                .json()
+                .is_some_and(|json| json["errors"][0]["kind"] == "conflict")
+    }
+
+    /// Parses the JSON document at the start of the output, if any.
+    fn json(&self) -> Option<serde_json::Value> {
+        serde_json::Deserializer::from_str(&self.output)
+            .into_iter()
+            .next()?
+            .ok()
     }
 
     /// Reports a crash, empty output or a leaked database error.
@@ -145,9 +147,9 @@ pub fn work(sandbox: &Sandbox, task: &Task, until: Instant) -> Vec<Invocation> {
             Task::Acknowledge => {
                 results.push(submit(
                     sandbox,
-                    "problem ack r2-11/no-ssh --until 2h --reason known",
+                    "problem ack r2-11/unreachable --until 2h --reason known",
                 ));
-                results.push(submit(sandbox, "problem unack r2-11/no-ssh"));
+                results.push(submit(sandbox, "problem unack r2-11/unreachable"));
             }
             Task::Resize => {
                 let mut grown = submit(
@@ -203,10 +205,7 @@ pub fn submit(sandbox: &Sandbox, line: &str) -> Invocation {
 }
 
 fn accepted(result: &Invocation) -> Option<RunId> {
-    let document = result.output.get(result.output.find('{')?..)?;
-    let mut values = serde_json::Deserializer::from_str(document).into_iter::<serde_json::Value>();
-    let document = values.next()?.ok()?;
-    document["run"]["id"]
+    result.json()?["run"]["id"]
         .as_u64()
         .map(RunId)
         .filter(|_| result.code == 0)

@@ -6,9 +6,9 @@
 mod client;
 
 use std::{
-    env, fs,
-    io::{BufRead, BufReader, Write},
-    path::{Path, PathBuf},
+    env,
+    io::{BufRead, BufReader},
+    path::PathBuf,
     process::{Child, Command, Stdio},
     sync::atomic::AtomicBool,
     thread,
@@ -17,7 +17,7 @@ use std::{
 
 use pooldeck::{
     model::ServerName,
-    store::{Store, record::CommandResult, snapshot::Snapshot, sqlite::SqliteStore},
+    store::{Store, command::CommandResult, snapshot::Snapshot, sqlite::SqliteStore},
 };
 use portable_pty::CommandBuilder;
 
@@ -90,7 +90,7 @@ impl Sandbox {
         let mut output = String::new();
         let mut stderr = BufReader::new(child.stderr.take().unwrap());
         stderr.read_line(&mut output).unwrap();
-        assert!(output.contains("lives in"), "{output}");
+        assert!(output.contains("fleet is running"), "{output}");
         // Drain stderr so that the pipe never fills.
         thread::spawn(move || stderr.lines().for_each(drop));
         KillOnDrop(child)
@@ -240,8 +240,6 @@ fn concurrent_clients_lose_no_commands() {
     assert_eq!(discrepancies(&sandbox, &results), Vec::<String>::new());
     let conflicts = results.iter().filter(|it| it.is_conflict()).count();
     assert!(0 < conflicts, "no conflict was exercised");
-    let commands = results.len();
-    report(seconds, commands, conflicts);
 }
 
 #[test]
@@ -280,7 +278,7 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
         .commands
         .values()
         .filter(|command| command.by != OPERATOR);
-    let commands: Vec<&pooldeck::store::record::Command> = commands.collect();
+    let commands: Vec<&pooldeck::store::command::Command> = commands.collect();
     let count = |predicate: fn(&CommandResult) -> bool| {
         commands
             .iter()
@@ -324,23 +322,4 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
         }
     }
     discrepancies
-}
-
-#[expect(clippy::print_stdout, reason = "prints the measurements")]
-fn report(seconds: u64, commands: usize, conflicts: usize) {
-    println!(
-        "proof: stress_processes=8 seconds={seconds} verbs={commands} conflicts={conflicts} lost=0"
-    );
-    let Some(file) = env::var_os("POOLDECK_PROOF") else {
-        return;
-    };
-    let report = serde_json::json!({
-        "proof": "stress", "processes": 8, "seconds": seconds, "verbs": commands, "conflicts": conflicts, "lost": 0,
-    });
-    let mut file = fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(Path::new(&file))
-        .unwrap();
-    writeln!(file, "{report}").unwrap();
 }

@@ -133,7 +133,7 @@ impl CliFleet {
     pub fn pending_commands(&self) -> usize {
         let store = SqliteStore::open_read_only(&self.dir.path().join("store.db")).unwrap();
         let snapshot = Snapshot::read(&store).unwrap();
-        let open = |command: &&pooldeck::store::record::Command| command.result.is_none();
+        let open = |command: &&pooldeck::store::command::Command| command.result.is_none();
         snapshot.commands.values().filter(open).count()
     }
 

@@ -9,7 +9,8 @@ use pooldeck::{
     plan::{Confirmation, IfBlocked, Request},
     status::FleetStatus,
     store::{
-        record::{COMMAND_RESULT_TIMEOUT, Command, CommandKind, CommandResult, key},
+        command::{COMMAND_RESULT_TIMEOUT, Command, CommandKind, CommandResult},
+        record::key,
         snapshot::Snapshot,
     },
     tui::{Effect, Msg, keymap::KeyContext, model::Screen},

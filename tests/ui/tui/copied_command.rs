@@ -10,7 +10,7 @@ use pooldeck::{
     plan::{
         Clean, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize, Return, Site, plan,
     },
-    store::record::ControllerStatus,
+    store::heartbeat::ControllerStatus,
     tui::Effect,
 };
 use proptest::prelude::*;

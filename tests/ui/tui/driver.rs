@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     plan::{Plan, Request, Site, plan},
     status::FleetStatus,
-    store::record::ControllerStatus,
+    store::heartbeat::ControllerStatus,
     tui::{Effect, Model, Msg, effect::ConfirmedCommand, update, view},
 };
 use ratatui::{Terminal, backend::TestBackend};

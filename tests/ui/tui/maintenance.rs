@@ -5,7 +5,7 @@ use pooldeck::{
     model::{Maintenance, Note, RunId, ServerName},
     plan::Request,
     status::{FleetStatus, Health},
-    store::{metadata::MetadataUpdate, record::CommandKind, snapshot::Snapshot},
+    store::{command::CommandKind, metadata::MetadataUpdate, snapshot::Snapshot},
     tui::{Model, keymap::KeyContext},
 };
 

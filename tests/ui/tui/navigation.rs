@@ -391,7 +391,7 @@ fn a_captain_whose_word_is_from_the_future_is_not_believed_to_be_there() {
     fixture::see(
         &store,
         [(
-            pooldeck::store::record::seen_key::CAPTAIN.to_owned(),
+            pooldeck::store::record::cache_key::CAPTAIN.to_owned(),
             captain,
         )],
     );

@@ -7,8 +7,8 @@ use pooldeck::{
     model::{ConnectErrorKind, Note},
     status::FleetStatus,
     store::{
+        command::CommandKind,
         metadata::{Acknowledged, MetadataUpdate, ProblemId, Severity},
-        record::CommandKind,
         snapshot::Snapshot,
     },
     tui::{Model, model::Screen},

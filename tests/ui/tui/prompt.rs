@@ -5,7 +5,8 @@ use pooldeck::model::ErrorKind;
 use pooldeck::{
     status::FleetStatus,
     store::{
-        record::{Command, CommandKind, CommandResult, key},
+        command::{Command, CommandKind, CommandResult},
+        record::key,
         snapshot::Snapshot,
     },
     tui::{Msg, keymap::KeyContext, model::Screen},

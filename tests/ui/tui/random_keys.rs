@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     inventory::enable::EnableFile,
     model::PlanId,
-    store::record::CommandKind,
+    store::command::CommandKind,
     tui::{
         Effect, Model, Msg,
         keymap::{KeyContext, TABLE, UiCommand},

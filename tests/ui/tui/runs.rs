@@ -4,7 +4,10 @@ use pooldeck::{
     model::RunId,
     plan::StepId,
     run::{AnswerRequest, Outcome, Reply, RollbackCause, StepState},
-    store::record::{Command, CommandKind, CommandResult, OutputLine, key, seen_key},
+    store::{
+        command::{Command, CommandKind, CommandResult},
+        record::{OutputLine, cache_key, key},
+    },
     tui::{Appearance, Msg, model::Screen},
 };
 
@@ -120,7 +123,7 @@ fn without_a_captain_a_run_says_whether_it_goes_on_by_itself() {
         let store = Story::blocked().store();
         let mut captain = fixture::captain();
         captain.at = fixture::ago(seconds);
-        fixture::see(&store, [(seen_key::CAPTAIN.to_owned(), captain)]);
+        fixture::see(&store, [(cache_key::CAPTAIN.to_owned(), captain)]);
         let mut driver = Driver::on(blocked_drain::model_at(&store, fixture::now()));
         driver.press("3 g Enter");
         let text = driver.text();

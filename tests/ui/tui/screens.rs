@@ -4,7 +4,7 @@ use pooldeck::{
     inventory::enable::{EnableFile, render},
     status::FleetStatus,
     store::{
-        record::{key, seen_key},
+        record::{cache_key, key},
         snapshot::Snapshot,
     },
     tui::{Appearance, Msg, Theme},
@@ -333,7 +333,7 @@ fn without_a_captain_nothing_claims_to_be_current() {
         let store = fixture::store();
         let mut captain = fixture::captain();
         captain.at = fixture::ago(600);
-        fixture::see(&store, [(seen_key::CAPTAIN.to_owned(), captain)]);
+        fixture::see(&store, [(cache_key::CAPTAIN.to_owned(), captain)]);
         fixture::model_of(read(&store), fixture::PALETTE)
     };
     snapshots("no_captain", alone, "");

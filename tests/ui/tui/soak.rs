@@ -10,7 +10,7 @@ use std::{
 
 use pooldeck::{
     status::FleetStatus,
-    store::{record::seen_key, snapshot::SnapshotReader},
+    store::{record::cache_key, snapshot::SnapshotReader},
     tui::view,
 };
 use ratatui::{Terminal, backend::TestBackend};
@@ -82,12 +82,12 @@ fn month() {
             let now = driver.model.now;
             let mut captain = fixture::captain();
             captain.at = now;
-            fixture::see(&store, [(seen_key::CAPTAIN.to_owned(), captain)]);
+            fixture::see(&store, [(cache_key::CAPTAIN.to_owned(), captain)]);
             let server = fixture::name("s04");
             let mut seen = reading.snapshot().observed.servers[&server].clone();
             (seen.last_attempt, seen.last_seen) = (Some(now), Some(now));
             seen.usage.as_mut().unwrap().load = f64::from(hour % 7);
-            fixture::see(&store, [(seen_key::server(&server), seen)]);
+            fixture::see(&store, [(cache_key::server(&server), seen)]);
             reading.refresh(&store).unwrap();
             driver.see(FleetStatus::new(reading.snapshot().clone(), now));
             driver.press(key);

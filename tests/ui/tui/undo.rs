@@ -5,7 +5,8 @@ use pooldeck::{
     run::{Event, EventKind},
     status::FleetStatus,
     store::{
-        record::{Command, CommandKind, CommandResult, key},
+        command::{Command, CommandKind, CommandResult},
+        record::key,
         snapshot::Snapshot,
     },
     tui::keymap::{KeyContext, TABLE, UiCommand},
