@@ -1,5 +1,5 @@
-# shellcheck shell=bash disable=SC2154  # names without a value here are those of `prove`
-# What the plan would tell each step: its variables and kubeadm's documents. Sourced by `prove`.
+# shellcheck shell=bash disable=SC2154  # variables are defined in `run`
+# The variables and kubeadm configuration that the planner passes to each step. Sourced by `run`.
 kubeadm_init() {
     cat <<J
 {"apiVersion":"kubeadm.k8s.io/v1beta4","kind":"InitConfiguration","localAPIEndpoint":{"advertiseAddress":"${address[s01]}","bindPort":6443},
@@ -20,9 +20,9 @@ J
 }
 routes() {
     local other
-    for other in s01 s02 s07; do [ "$other" = "$1" ] || printf '%s ' "$pods.${slot[$other]}.0/24=${address[$other]}"; done | sed 's/ $//'
+    for other in s01 s02 s07; do [ "$other" = "$1" ] || printf '%s ' "$pods.${cidr_index[$other]}.0/24=${address[$other]}"; done | sed 's/ $//'
 }
-# variables SUBJECT STEP: the step's own, as the plan would choose them.
+# variables TARGET STEP: prints the step-specific variables.
 variables() {
     local s=$1
     case $2 in
@@ -31,9 +31,9 @@ variables() {
         prepare)
             printf '%s\n' "POOLDECK_VERSION=$version" "POOLDECK_PACKAGES=http://$LAB_NET.1:8080 ./" "POOLDECK_PACKAGES_KEY=http://$LAB_NET.1:8080/Release.key" "POOLDECK_IMAGES=$LAB_NET.1:5000" \
                 POOLDECK_INSECURE_REGISTRY=1 "POOLDECK_ENDPOINT=$endpoint" "POOLDECK_ENDPOINT_IP=${address[s01]}" POOLDECK_SANDBOX_IMAGE= ;;
-        network) printf '%s\n' "POOLDECK_POD_CIDR=$pods.0.0/16" POOLDECK_SERVICE_CIDR=10.2.0.0/16 "POOLDECK_NODE_CIDR=$pods.${slot[$s]}.0/24" "POOLDECK_ROUTES=${routes_now:-$(routes "$s")}" ;;
+        network) printf '%s\n' "POOLDECK_POD_CIDR=$pods.0.0/16" POOLDECK_SERVICE_CIDR=10.2.0.0/16 "POOLDECK_NODE_CIDR=$pods.${cidr_index[$s]}.0/24" "POOLDECK_ROUTES=${routes_now:-$(routes "$s")}" ;;
         await-ready)
-            printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_NODE_CIDR=$pods.${slot[$s]}.0/24" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \
+            printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_NODE_CIDR=$pods.${cidr_index[$s]}.0/24" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \
                 "POOLDECK_VERSION=$version" POOLDECK_ZONE=row-1 POOLDECK_LABELS=rack=r1,disk=ssd "POOLDECK_ENDS=${ends:-}" "POOLDECK_UNDONE=${undone:-0}" ;;
         cordon | remove-node) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" ;;
         uncordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_CORDONED=${cordoned:-$run}" ;;

@@ -1,10 +1,10 @@
-# shellcheck shell=bash disable=SC2154  # `log`, `on` and the like are those of `prove`
-# What `prove` plays: the life of a pool, and a create against the clock. Sourced by it.
-story() {
+# shellcheck shell=bash disable=SC2154  # variables are defined in `run`
+# The lifecycle and timed scenarios. Sourced by `run`.
+lifecycle() {
     local s
     declare -A before
-    in_the_way s07
-    # A site's own firewall has to outlive us.
+    preflight_problems s07
+    # Existing firewall rules must survive cleanup.
     on s07 sh -c 'apt-get --version >/dev/null; nft add table ip site; nft add chain ip site input "{ type filter hook input priority 10; }"; nft add rule ip site input ip saddr 203.0.113.9 drop'
     for s in s01 s02 s07; do before[$s]=$(state "$s"); done
     for s in s01 s02 s07; do
@@ -19,7 +19,7 @@ story() {
         step "$s" join
         step "$s" await-ready
     done
-    expect 75 s01 verify-pool apply # its check has the word
+    expect 75 s01 verify-pool apply # the following check decides the result
     expect 0 s01 verify-pool check
     for s in s07 s02; do
         step "$s" cordon
@@ -30,27 +30,26 @@ story() {
     done
     leave s01
     for s in s01 s02 s07; do
-        [ "${before[$s]}" = "$(state "$s")" ] || { diff <(echo "${before[$s]}") <(state "$s"); die "$s is not as before"; }
+        [ "${before[$s]}" = "$(state "$s")" ] || { diff <(echo "${before[$s]}") <(state "$s"); die "$s was not restored"; }
     done
-    on s07 nft list table ip site | grep -q 203.0.113.9 || die 'a rule of the site is gone'
-    say PROVED
+    on s07 nft list table ip site | grep -q 203.0.113.9 || die 'an existing firewall rule was removed'
 }
-# in_the_way SERVER: everything that preflight has to see, at once; it mends the name and nothing else.
-in_the_way() {
+# preflight_problems SERVER: preflight must report every problem at once and fix only the hostname.
+preflight_problems() {
     on "$1" sh -c 'mkdir -p /etc/kubernetes; : >/etc/kubernetes/kubelet.conf; sed -i "/127.0.1.1/d" /etc/hosts
         systemd-run -q --unit=taken python3 -m http.server 10250; echo nameserver 127.0.0.1 >>/etc/resolv.conf
-        nft "add table inet shut; add chain inet shut input { type filter hook input priority 0; policy drop; }
-            add rule inet shut input ct state established accept; add rule inet shut input iif lo accept"'
+        nft "add table inet closed; add chain inet closed input { type filter hook input priority 0; policy drop; }
+            add rule inet closed input ct state established accept; add rule inet closed input iif lo accept"'
     expect 0 "$1" claim apply
     variables() { printf '%s\n' POOLDECK_NOW=$(($(date +%s) + 3600)) POOLDECK_MIN_DISK=99000000000000 "POOLDECK_INBOUND=${address[s01]}:10250" "POOLDECK_POD_CIDR=$pods.0.0/16" "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:9" POOLDECK_VERSION=v1.35.0; }
     until on "$1" python3 -c 'import socket; socket.create_connection(("127.0.0.1", 10250))' 2>/dev/null; do sleep 0.1; done
     expect 1 "$1" preflight check
-    holds 'does not resolve'; holds 'clock is off by'; holds 'MiB required'; holds 'port 10250 is in use'; holds ':9 is unreachable'; holds 'is from another Kubernetes'; holds 'requires cgroup v2'
-    holds 'firewall drops traffic from other nodes to port 10250'; holds 'nameserver 127.0.0.1'
-    ! grep -q ':8080' "$log/out" || die 'a mirror that answers was blamed'
+    assert_output 'does not resolve'; assert_output 'clock is off by'; assert_output 'MiB required'; assert_output 'port 10250 is in use'; assert_output ':9 is unreachable'; assert_output 'is from another Kubernetes'; assert_output 'requires cgroup v2'
+    assert_output 'firewall drops traffic from other nodes to port 10250'; assert_output 'nameserver 127.0.0.1'
+    ! grep -q ':8080' "$log/out" || die 'a reachable mirror was reported'
     expect 1 "$1" preflight apply
-    ! grep -q 'does not resolve' "$log/out" || die 'the name was not mended'
-    on "$1" sh -c 'systemctl stop taken; rm -rf /etc/kubernetes; nft delete table inet shut; sed -i "\$d" /etc/resolv.conf'
+    ! grep -q 'does not resolve' "$log/out" || die 'the hostname was not added to /etc/hosts'
+    on "$1" sh -c 'systemctl stop taken; rm -rf /etc/kubernetes; nft delete table inet closed; sed -i "\$d" /etc/resolv.conf'
     # shellcheck source-path=SCRIPTDIR
     . "$here/variables.sh"
     expect 0 "$1" preflight check
@@ -65,43 +64,43 @@ leave() {
     expect 0 "$1" prove-clean apply
     step "$1" release
 }
-# A create as the captain plays it: check, apply, check; every server's line at once.
+# Creates a pool as the captain does: check, apply, check, on all servers in parallel.
 timed() {
-    local s begun=${EPOCHREALTIME/./}
+    local s started=${EPOCHREALTIME/./}
     for s in s01 s02 s07; do
         {
-            lap "$s" claim
-            lap "$s" preflight
-            lap "$s" prepare
-            lap "$s" network
+            time_step "$s" claim
+            time_step "$s" preflight
+            time_step "$s" prepare
+            time_step "$s" network
             : >"$log/ready.$s"
         } &
     done
     wait_for_file "$log/ready.s01"
-    lap s01 init
+    time_step s01 init
     for s in s01 s02 s07; do
         {
             if [ "$s" != s01 ]; then
                 wait_for_file "$log/ready.$s"
-                lap "$s" join
+                time_step "$s" join
             fi
-            lap "$s" await-ready
+            time_step "$s" await-ready
         } &
     done
     wait
-    lap s01 verify-pool
-    say "the whole create: $(((${EPOCHREALTIME/./} - begun) / 1000)) ms"
+    time_step s01 verify-pool
+    say "total: $(((${EPOCHREALTIME/./} - started) / 1000)) ms"
 }
 wait_for_file() { until [ -e "$1" ]; do sleep 0.05; done; }
-# lap SUBJECT STEP: the milliseconds of check, apply and check.
-lap() {
+# time_step TARGET STEP: prints the milliseconds taken by check, apply and check.
+time_step() {
     local verb code times='' before
     for verb in check apply check; do
         before=${EPOCHREALTIME/./} code=0
-        play "$1" "$2" "$verb" >"$log/lap.$1.$2.$verb" 2>&1 || code=$?
+        execute "$1" "$2" "$verb" >"$log/time_step.$1.$2.$verb" 2>&1 || code=$?
         times="$times $verb $(((${EPOCHREALTIME/./} - before) / 1000))"
-        [ "$verb" != apply ] || [ "$code" = 0 ] || [ "$code" = 75 ] || { cat "$log/lap.$1.$2.$verb"; die "$2 on $1 ended with $code"; }
+        [ "$verb" != apply ] || [ "$code" = 0 ] || [ "$code" = 75 ] || { cat "$log/time_step.$1.$2.$verb"; die "$2 on $1 exited with $code"; }
     done
-    [ "$code" = 0 ] || { cat "$log/lap.$1.$2.check"; die "$2 on $1 is not so"; }
-    printf '%6d  %-4s %-12s%s\n' $(((${EPOCHREALTIME/./} - begun) / 1000)) "$1" "$2" "$times"
+    [ "$code" = 0 ] || { cat "$log/time_step.$1.$2.check"; die "$2 on $1 failed verification"; }
+    printf '%6d  %-4s %-12s%s\n' $(((${EPOCHREALTIME/./} - started) / 1000)) "$1" "$2" "$times"
 }
