@@ -13,7 +13,17 @@ pub struct Pressure {
 
 /// Node condition types other than `Ready`.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::EnumIter,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum PressureKind {
@@ -28,8 +38,6 @@ pub enum PressureKind {
 }
 
 impl PressureKind {
-    pub const ALL: [Self; 4] = [Self::Memory, Self::Disk, Self::Pid, Self::Network];
-
     /// Maps a Kubernetes condition type. Returns `None` for any other condition.
     pub fn from_condition(text: &str) -> Option<Self> {
         Some(match text {

@@ -64,7 +64,18 @@ impl ConnectError {
 
 /// Categories of failure that need different handling.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::EnumIter,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum ConnectErrorKind {
@@ -90,19 +101,6 @@ pub enum ConnectErrorKind {
 }
 
 impl ConnectErrorKind {
-    pub const ALL: [Self; 10] = [
-        Self::Unreachable,
-        Self::Refused,
-        Self::Authentication,
-        Self::CredentialsLost,
-        Self::HostKeyUnknown,
-        Self::HostKeyChanged,
-        Self::SudoRefused,
-        Self::Disconnected,
-        Self::InvalidResponse,
-        Self::MachineIdMismatch,
-    ];
-
     /// Returns whether the original machine is offline, replaced or reinstalled.
     pub const fn is_gone(self) -> bool {
         self.is_offline() || matches!(self, Self::HostKeyChanged | Self::MachineIdMismatch)

@@ -191,6 +191,8 @@ fn line_with<'a>(stderr: &'a str, pattern: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use strum::IntoEnumIterator;
+
     use super::*;
     use crate::ssh::fixture;
 
@@ -252,7 +254,7 @@ mod tests {
 
     #[test]
     fn every_error_names_the_server_and_has_a_hint() {
-        for kind in Kind::ALL {
+        for kind in Kind::iter() {
             let error = transport_error(&fixture::server("s01"), kind, "Broken pipe.");
             assert!(
                 error.message.contains("s01") && error.hint.is_some(),

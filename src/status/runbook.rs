@@ -142,6 +142,8 @@ pub fn for_step(action: Action) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use strum::IntoEnumIterator;
+
     use super::*;
     use crate::model::{ExpectedHardware, FileLocation, Repos, SshAccess};
 
@@ -167,7 +169,9 @@ mod tests {
 
     #[test]
     fn every_connect_error_and_step_has_advice() {
-        let kinds = ConnectErrorKind::ALL.map(|kind| for_connect_error(kind, &server(Some("ops"))));
+        let kinds: Vec<_> = ConnectErrorKind::iter()
+            .map(|kind| for_connect_error(kind, &server(Some("ops"))))
+            .collect();
         let steps = Action::ALL.map(for_step);
         for all in kinds.iter().chain(&steps) {
             assert!((1..=6).contains(&all.len()), "{all:?}");

@@ -48,3 +48,19 @@ fn every_target_has_a_binary_and_a_small_corpus() {
         );
     }
 }
+
+/// Seeds in an outdated format would be rejected while decoding and exercise nothing else.
+#[test]
+fn store_seeds_use_the_current_format() {
+    let mut runs = 0;
+    for entry in fs::read_dir(Path::new(CORPUS).join("events")).unwrap() {
+        let entry = entry.unwrap();
+        let name = entry.file_name().into_string().unwrap();
+        if name.starts_with("valid-") {
+            let snapshot = targets::load_store(&fs::read(entry.path()).unwrap())
+                .unwrap_or_else(|error| panic!("{name}: {error}; run tests/fuzz/seed-events"));
+            runs += snapshot.runs.len();
+        }
+    }
+    assert!(runs >= 7, "the seeds contain only {runs} runs");
+}

@@ -11,7 +11,7 @@ use pooldeck::{
     run::{Event, Run, estimate::StepTimings},
     status::FleetStatus,
     store::{
-        Commit, Store,
+        Commit, Store, StoreError,
         host::{BootTime, Clock},
         memory::MemoryStore,
         snapshot::Snapshot,
@@ -20,9 +20,16 @@ use pooldeck::{
 
 use super::{now, text};
 
-/// Loads `fact KEY JSON` (durable) and `seen KEY JSON` (cached) lines into a store and derives the
-/// fleet status.
+/// Checks that a store is either rejected as undecodable or can be replayed and displayed.
 pub fn events(data: &[u8]) {
+    match load_store(data) {
+        Err(error) => assert!(error.to_string().contains("failed to decode"), "{error}"),
+        Ok(snapshot) => check_status(snapshot),
+    }
+}
+
+/// Writes `record KEY JSON` and `cache KEY JSON` lines to a store and reads it back.
+pub fn load_store(data: &[u8]) -> Result<Snapshot, StoreError> {
     let text = text(data);
     let store = MemoryStore::with(FleetId("91c2aa00bb11cc22".to_owned()), frozen_clock());
     let mut commit = Commit::default();
@@ -42,16 +49,12 @@ pub fn events(data: &[u8]) {
             );
         }
         match kind {
-            "fact" => drop(commit.writes.insert(key.to_owned(), Some(value.to_owned()))),
+            "record" => drop(commit.writes.insert(key.to_owned(), Some(value.to_owned()))),
             _ => drop(cache.insert(key.to_owned(), Some(value.to_owned()))),
         }
     }
     assert!(store.commit(&commit).is_ok() && store.write_cache(&cache).is_ok());
-    // A store must either be rejected as corrupt or be displayable.
-    match Snapshot::read(&store) {
-        Err(error) => assert!(error.to_string().contains("failed to decode"), "{error}"),
-        Ok(snapshot) => check_status(snapshot),
-    }
+    Snapshot::read(&store)
 }
 
 fn check_status(snapshot: Snapshot) {

@@ -5,8 +5,13 @@
 use jiff::Timestamp;
 
 pub use self::{
-    claims::claims, cluster_output::cluster_output, events::events, inventory::inventory,
-    known_hosts::known_hosts, names::names, probe::probe,
+    claims::claims,
+    cluster_output::cluster_output,
+    events::{events, load_store},
+    inventory::inventory,
+    known_hosts::known_hosts,
+    names::names,
+    probe::probe,
 };
 
 mod claims;

@@ -15,6 +15,7 @@ use pooldeck::{
         snapshot::Snapshot,
     },
 };
+use strum::IntoEnumIterator;
 
 use super::fixture::{self, ago, blocked_drain::Story, name};
 
@@ -185,7 +186,7 @@ fn every_kind_of_problem_has_a_next_action() {
         inject(&mut snapshot);
         assert_actionable(id, &hint(snapshot, id));
     }
-    for kind in ConnectErrorKind::ALL {
+    for kind in ConnectErrorKind::iter() {
         let mut snapshot = baseline.clone();
         fail_ssh(&mut snapshot, kind);
         // All offline errors share one problem ID.
@@ -197,7 +198,7 @@ fn every_kind_of_problem_has_a_next_action() {
         let id = format!("s22/{}", one.label().replace(' ', "-"));
         assert_actionable(&id, &hint(snapshot, &id));
     }
-    for kind in PressureKind::ALL {
+    for kind in PressureKind::iter() {
         let mut snapshot = baseline.clone();
         node(&mut snapshot).pressures = vec![Pressure { kind, since: None }];
         let id = format!("s22/{}", kind.label().replace(' ', "-").to_lowercase());
