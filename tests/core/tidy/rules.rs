@@ -158,9 +158,7 @@ pub fn impure(files: &Files) -> Vec<String> {
 pub fn engine_special_cases(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (path, text) in files {
-        if !path.starts_with("src/run/") && !path.starts_with("src/captain/")
-            || path.starts_with("src/run/manual")
-        {
+        if !path.starts_with("src/run/") && !path.starts_with("src/captain/") {
             continue;
         }
         let code = code(text)
