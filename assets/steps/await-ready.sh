@@ -3,16 +3,16 @@
 # an additional control plane, every etcd member in POOLDECK_ETCD must also list all of them as voters.
 # Facts: `kubectl wait --for=create` exists since 1.31; the controller manager does not allocate node CIDRs here.
 check() {
-    [ "${POOLDECK_UNDONE:-0}" != 1 ] || ! pool_has_ended || { not_so 'the cluster no longer exists'; return; }
-    found=$(node_summary 2>&1) || cannot_tell "$found"
-    [ -n "$found" ] || { not_so "node \`$POOLDECK_NODE\` has not registered"; return; }
+    [ "${POOLDECK_UNDONE:-0}" != 1 ] || ! pool_is_destroyed || { unsatisfied 'the cluster no longer exists'; return; }
+    found=$(node_summary 2>&1) || inconclusive "$found"
+    [ -n "$found" ] || { unsatisfied "node \`$POOLDECK_NODE\` has not registered"; return; }
     # The undo is complete when this machine has no Node object, whatever its readiness.
     if [ "${POOLDECK_UNDONE:-0}" = 1 ]; then
-        [ "${found%% *}" = "$POOLDECK_MACHINE_ID" ] || not_so "node \`$POOLDECK_NODE\` has a different machine ID"
+        [ "${found%% *}" = "$POOLDECK_MACHINE_ID" ] || unsatisfied "node \`$POOLDECK_NODE\` has a different machine ID"
         return
     fi
     expected="$POOLDECK_MACHINE_ID $POOLDECK_NODE_IP $POOLDECK_VERSION $POOLDECK_NODE_CIDR $(expected_labels)True"
-    [ "$found" = "$expected" ] || { not_so "node \`$POOLDECK_NODE\` is \`$found\`, expected \`$expected\`"; return; }
+    [ "$found" = "$expected" ] || { unsatisfied "node \`$POOLDECK_NODE\` is \`$found\`, expected \`$expected\`"; return; }
     all_members_vote
 }
 
@@ -22,7 +22,7 @@ all_members_vote() {
     for address in ${POOLDECK_ETCD:-}; do
         members=$(etcd_members "$address") || { say "etcd on $address: $members"; return 3; }
         members=$(printf '%s\n' "$members" | cut -d ' ' -f 1,2 | sort)
-        [ "$members" = "$voters" ] || { not_so "etcd on $address lists \`$members\`, expected \`$voters\`"; return; }
+        [ "$members" = "$voters" ] || { unsatisfied "etcd on $address lists \`$members\`, expected \`$voters\`"; return; }
     done
 }
 
@@ -43,18 +43,18 @@ node_summary() {
 
 apply() {
     limit=${POOLDECK_DEADLINE:-120}
-    found=$(node_summary) || later 'the API server is unreachable' 'the step is retried automatically'
+    found=$(node_summary) || retry_later 'the API server is unreachable' 'the step is retried automatically'
     if [ -z "$found" ]; then
         say "waiting for node $POOLDECK_NODE"
-        wait_for create || later "node \`$POOLDECK_NODE\` has not registered within $limit s" 'check `journalctl -u kubelet` on that server'
-        found=$(node_summary) || later 'the API server is unreachable' 'the step is retried automatically'
+        wait_for create || retry_later "node \`$POOLDECK_NODE\` has not registered within $limit s" 'check `journalctl -u kubelet` on that server'
+        found=$(node_summary) || retry_later 'the API server is unreachable' 'the step is retried automatically'
     fi
     machine=${found%% *}
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'check for two servers with the same name or a cloned /etc/machine-id'
     range=$(printf '%s' "$found" | cut -d ' ' -f 4)
     [ "$range" = - ] || [ "$range" = "$POOLDECK_NODE_CIDR" ] ||
         fail "node \`$POOLDECK_NODE\` has pod CIDR $range, not $POOLDECK_NODE_CIDR" 'delete the node and join it again: the pod CIDR is immutable'
-    k patch node "$POOLDECK_NODE" --type=merge -p "{\"spec\":{\"podCIDR\":\"$POOLDECK_NODE_CIDR\",\"podCIDRs\":[\"$POOLDECK_NODE_CIDR\"]},\"metadata\":{\"labels\":{$(labels_json)}}}" >/dev/null || later 'failed to set the pod CIDR and labels' 'the step is retried automatically'
+    k patch node "$POOLDECK_NODE" --type=merge -p "{\"spec\":{\"podCIDR\":\"$POOLDECK_NODE_CIDR\",\"podCIDRs\":[\"$POOLDECK_NODE_CIDR\"]},\"metadata\":{\"labels\":{$(labels_json)}}}" >/dev/null || retry_later 'failed to set the pod CIDR and labels' 'the step is retried automatically'
     # A registered node no longer needs its bootstrap token. Delete it while waiting for Ready.
     [ "$POOLDECK_ROLE" = control-plane ] || { k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null & token=$!; }
     [ -z "${POOLDECK_ETCD:-}" ] || delete_join_secrets
@@ -62,12 +62,12 @@ apply() {
         *' True') ;;
         *)
             say "waiting until node $POOLDECK_NODE is Ready"
-            wait_for condition=Ready || later "node \`$POOLDECK_NODE\` is not Ready within $limit s: $(ready_message)" 'check `journalctl -u kubelet` on that server'
+            wait_for condition=Ready || retry_later "node \`$POOLDECK_NODE\` is not Ready within $limit s: $(ready_message)" 'check `journalctl -u kubelet` on that server'
             ;;
     esac
     say "node $POOLDECK_NODE is Ready"
-    wait_until "$limit" all_members_vote || later "not all etcd members became voters within $limit s: $(all_members_vote)" 'check `crictl logs` of etcd on that server'
-    [ -z "${token:-}" ] || wait "$token" || later 'failed to delete the bootstrap token' 'the step is retried automatically'
+    wait_until "$limit" all_members_vote || retry_later "not all etcd members became voters within $limit s: $(all_members_vote)" 'check `crictl logs` of etcd on that server'
+    [ -z "${token:-}" ] || wait "$token" || retry_later 'failed to delete the bootstrap token' 'the step is retried automatically'
 }
 # Deletes a control-plane join's bootstrap token, the uploaded certificates and the token that would expire them.
 delete_join_secrets() {
@@ -75,7 +75,7 @@ delete_join_secrets() {
     expiry=$(k -n kube-system get secret kubeadm-certs --ignore-not-found -o 'jsonpath={.metadata.ownerReferences[0].name}') &&
         k -n kube-system delete secret kubeadm-certs $expiry --ignore-not-found >/dev/null &&
         k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null ||
-        later 'failed to delete the bootstrap token and uploaded certificates' 'the step is retried automatically'
+        retry_later 'failed to delete the bootstrap token and uploaded certificates' 'the step is retried automatically'
 }
 labels_json() {
     comma=
@@ -88,9 +88,9 @@ wait_for() { kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$1" "no
 ready_message() { k get node "$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].message}' 2>&1; }
 
 undo() {
-    ! pool_has_ended || { say 'the cluster no longer exists'; return 0; }
+    ! pool_is_destroyed || { say 'the cluster no longer exists'; return 0; }
     machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') ||
-        later 'the API server is unreachable' 'the step is retried automatically'
+        retry_later 'the API server is unreachable' 'the step is retried automatically'
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || { say "this machine has no Node object"; return 0; }
-    k delete node "$POOLDECK_NODE" --ignore-not-found || later 'failed to delete the node' 'the step is retried automatically'
+    k delete node "$POOLDECK_NODE" --ignore-not-found || retry_later 'failed to delete the node' 'the step is retried automatically'
 }

@@ -36,8 +36,8 @@ fetch() {
     printf '%s\n' "$kept" >&3
     cat "/proc/$$/fd/7" >&3
     read -r answer && [ "$answer" = kept ] || exit 1
-    guard
-    put "$STATE/backed-up" 644 "$made $kept"
+    require_claim
+    write_file "$STATE/backed-up" 644 "$made $kept"
     # A backup does not hold the lock, so the server may have been cleaned in the meantime.
     [ ! -e "$STATE/cleaned" ] || rm -f "$STATE/backed-up"
 }

@@ -5,17 +5,17 @@
 may_run_unclaimed() { true; }
 
 check() {
-    [ -e "$STATE/claim" ] || { not_so 'not claimed'; return; }
-    [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { not_so 'claimed by another fleet'; return; }
+    [ -e "$STATE/claim" ] || { unsatisfied 'not claimed'; return; }
+    [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { unsatisfied 'claimed by another fleet'; return; }
     [ "$(claim_value pool)/$(claim_value role)/$(claim_value server)" = "$POOLDECK_POOL/$POOLDECK_ROLE/$POOLDECK_SERVER" ] ||
-        not_so "claimed for pool \`$(claim_value pool)\` as $(claim_value role) \`$(claim_value server)\`"
+        unsatisfied "claimed for pool \`$(claim_value pool)\` as $(claim_value role) \`$(claim_value server)\`"
 }
 
 apply() {
     pool=$(claim_value pool)
     [ "${pool:-$POOLDECK_POOL}" = "$POOLDECK_POOL" ] ||
         fail "this server is in pool \`$pool\` of this fleet (run $(claim_value run))" "remove it from \`$pool\` first"
-    put "$STATE/claim" 644 "fleet=$POOLDECK_FLEET
+    write_file "$STATE/claim" 644 "fleet=$POOLDECK_FLEET
 epoch=$POOLDECK_EPOCH
 store=$POOLDECK_STORE
 holder=$POOLDECK_HOLDER
@@ -24,7 +24,7 @@ role=$POOLDECK_ROLE
 run=$POOLDECK_RUN
 server=$POOLDECK_SERVER
 at=$POOLDECK_AT"
-    hear_epoch
+    record_epoch
     rm -f "$STATE/cleaned"
     sync "$STATE/claim" "$STATE/epoch"
     update_motd

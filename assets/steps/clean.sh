@@ -15,9 +15,9 @@ apply() {
 
 # Unlike the final verification, this also checks pooldeck's own change records.
 check() {
-    [ ! -e "$STATE/made" ] || { not_so 'the record of changes still exists'; return; }
-    [ ! -e "$STATE/kept" ] || { not_so 'the original settings are not restored'; return; }
+    [ ! -e "$STATE/made" ] || { unsatisfied 'the record of changes still exists'; return; }
+    [ ! -e "$STATE/kept" ] || { unsatisfied 'the original settings are not restored'; return; }
     # A stopped containerd is not an unknown result: apply starts it.
-    traces=$(list_leftovers) || ! systemctl -q is-active containerd || cannot_tell "$traces"
-    [ -z "$traces" ] || not_so "$traces"
+    traces=$(list_leftovers) || ! systemctl -q is-active containerd || inconclusive "$traces"
+    [ -z "$traces" ] || unsatisfied "$traces"
 }

@@ -14,13 +14,13 @@
 # from the run's first attempt, which is stored on the Node because a retry may use another control plane. Concurrent
 # drains interact only through PDBs.
 check() {
-    ! pool_has_ended || return 0
-    found=$(cordon_time 2>&1) || cannot_tell "$found"
+    ! pool_is_destroyed || return 0
+    found=$(cordon_time 2>&1) || inconclusive "$found"
     cordoned=$found
-    [ "$cordoned" != schedulable ] || { not_so "node \`$POOLDECK_NODE\` is not cordoned"; return; }
-    found=$(pods 2>&1) || cannot_tell "$found"
+    [ "$cordoned" != schedulable ] || { unsatisfied "node \`$POOLDECK_NODE\` is not cordoned"; return; }
+    found=$(pods 2>&1) || inconclusive "$found"
     left=$(printf '%s' "$found" | grep -c . || :)
-    [ "$left" = 0 ] || not_so "$left pods remain on node \`$POOLDECK_NODE\`"
+    [ "$left" = 0 ] || unsatisfied "$left pods remain on node \`$POOLDECK_NODE\`"
 }
 
 # Prints the cordon taint's RFC 3339 timestamp, `schedulable` if the node is not cordoned, or `never` if there is no
@@ -72,15 +72,15 @@ local_claims() {
 }
 
 apply() {
-    same_machine
-    deadline=$(deadline) || later 'the API server is unreachable'
-    volumes=$(local_claims) || later 'failed to list PersistentVolumes'
+    require_same_node
+    deadline=$(deadline) || retry_later 'the API server is unreachable'
+    volumes=$(local_claims) || retry_later 'failed to list PersistentVolumes'
     idle_since=$(uptime_seconds)
     before=
     reported=
     while :; do
-        { cordoned=$(cordon_time) && remaining=$(pods); } || later 'failed to list pods'
-        [ "$cordoned" != schedulable ] || later "node \`$POOLDECK_NODE\` was uncordoned outside pooldeck" 'cordon it again to continue the drain'
+        { cordoned=$(cordon_time) && remaining=$(pods); } || retry_later 'failed to list pods'
+        [ "$cordoned" != schedulable ] || retry_later "node \`$POOLDECK_NODE\` was uncordoned outside pooldeck" 'cordon it again to continue the drain'
         [ -n "$remaining" ] || { wait_for_detach; say "node $POOLDECK_NODE is drained"; return 0; }
         [ "$remaining" = "$before" ] || idle_since=$(uptime_seconds)
         before=$remaining
@@ -99,7 +99,7 @@ apply() {
         idle=$(($(uptime_seconds) - idle_since))
         if [ "$idle" -ge 20 ]; then
             say "$blocked"
-            later "node \`$POOLDECK_NODE\` is not drained yet"
+            retry_later "node \`$POOLDECK_NODE\` is not drained yet"
         fi
         # Show what blocks the drain without waiting for the attempt to end.
         [ "$idle" -lt 3 ] || [ "$blocked" = "$reported" ] || { reported=$blocked && say "$blocked"; }

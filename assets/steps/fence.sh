@@ -9,12 +9,12 @@
 may_run_unclaimed() { true; }
 
 check() {
-    epoch=$(heard_epoch)
-    [ "${epoch:-0}" -ge "$POOLDECK_EPOCH" ] || { not_so "the recorded epoch is ${epoch:-0}"; return; }
+    epoch=$(recorded_epoch)
+    [ "${epoch:-0}" -ge "$POOLDECK_EPOCH" ] || { unsatisfied "the recorded epoch is ${epoch:-0}"; return; }
     [ -e "$STATE/claim" ] || return 0
-    [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { not_so 'claimed by another fleet'; return; }
-    [ "$(claim_value epoch)" -ge "$POOLDECK_EPOCH" ] || { not_so "the claim has epoch $(claim_value epoch)"; return; }
-    [ -z "$(older_units '')" ] || not_so "still running: $(older_units '' | tr '\n' ' ')"
+    [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { unsatisfied 'claimed by another fleet'; return; }
+    [ "$(claim_value epoch)" -ge "$POOLDECK_EPOCH" ] || { unsatisfied "the claim has epoch $(claim_value epoch)"; return; }
+    [ -z "$(older_units '')" ] || unsatisfied "still running: $(older_units '' | tr '\n' ' ')"
 }
 
 # older_units ON: this fleet's running units with a lower epoch, filtered by POOLDECK_ON unless ON is empty.
@@ -29,7 +29,7 @@ older_units() {
 }
 none_older() { [ -z "$(older_units '')" ]; }
 # unit_var UNIT NAME: the value of POOLDECK_NAME in the unit's script.
-unit_var() { sed -n "s/^export POOLDECK_$2='\([a-z0-9]*\)'.*/\1/p" "/run/pooldeck/${1%.service}"/* 2>/dev/null | head -n 1; }
+unit_var() { sed -n "s/^export POOLDECK_$2='\([a-z0-9-]*\)'.*/\1/p" "/run/pooldeck/${1%.service}"/* 2>/dev/null | head -n 1; }
 # Checks for processes directly: with cgroup v1, systemd can take 90 s to notice that a unit has exited.
 has_exited() { ! grep -qsF "/$1" /proc/[0-9]*/cgroup; }
 # Whether the unit has exceeded its step's timeout.
@@ -46,7 +46,7 @@ kill_unit() {
 }
 
 before_lock() {
-    for unit in $(older_units executor); do
+    for unit in $(older_units control-plane); do
         say "stopping $unit of an older captain"
         kill_unit "$unit"
     done
@@ -54,7 +54,7 @@ before_lock() {
     say "waiting for $(older_units '' | tr '\n' ' ')of an older captain"
     wait_until 60 none_older && return 0
     for unit in $(older_units ''); do
-        overdue "$unit" || later "$unit of an older captain is still running"
+        overdue "$unit" || retry_later "$unit of an older captain is still running"
         say "stopping $unit: timed out"
         kill_unit "$unit"
     done
@@ -66,7 +66,7 @@ claim_text() {
 }
 
 apply() {
-    hear_epoch
+    record_epoch
     [ -e "$STATE/claim" ] || { say "recorded epoch $POOLDECK_EPOCH (server is unclaimed)"; return 0; }
     rewrite "$STATE/claim" claim_text
     sync "$STATE/claim"

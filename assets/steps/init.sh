@@ -7,8 +7,8 @@ work=/run/pooldeck/init
 manifests='etcd kube-apiserver kube-controller-manager kube-scheduler'
 
 check() {
-    noted initialised || [ -e /etc/kubernetes/admin.conf ] || { not_so 'the control plane is not initialized'; return; }
-    if noted initialised; then report=cannot_tell; else report=not_so; fi
+    has_marker initialised || [ -e /etc/kubernetes/admin.conf ] || { unsatisfied 'the control plane is not initialized'; return; }
+    if has_marker initialised; then report=inconclusive; else report=unsatisfied; fi
     for name in $manifests; do
         [ -e "/etc/kubernetes/manifests/$name.yaml" ] || { $report "the manifest of $name is missing"; return; }
     done
@@ -17,35 +17,35 @@ check() {
 }
 
 apply() {
-    if noted initialised && check; then return 0; fi
-    ! noted initialised || fail 'this control plane is already initialized but does not respond' 'check `journalctl -u kubelet` on this server; pooldeck does not reinitialize existing data'
+    if has_marker initialised && check; then return 0; fi
+    ! has_marker initialised || fail 'this control plane is already initialized but does not respond' 'check `journalctl -u kubelet` on this server; pooldeck does not reinitialize existing data'
     reset_partial_init
-    note kubernetes
-    [ -e /var/lib/etcd/member ] || note etcd
-    put "$work/kubeadm.yaml" 600 "$POOLDECK_KUBEADM"
-    put "$work/patches/kubeletconfiguration+merge.json" 600 "$POOLDECK_KUBELET_PATCH"
+    set_marker kubernetes
+    [ -e /var/lib/etcd/member ] || set_marker etcd
+    write_file "$work/kubeadm.yaml" 600 "$POOLDECK_KUBEADM"
+    write_file "$work/patches/kubeletconfiguration+merge.json" 600 "$POOLDECK_KUBELET_PATCH"
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
     [ -z "${failed:-}" ] || fail 'kubeadm init failed' 'see the kubeadm output in `pooldeck run logs`; the server is rolled back'
-    wait_until 60 k get --raw=/readyz || later 'the API is not ready yet' 'the step is retried automatically'
+    wait_until 60 k get --raw=/readyz || retry_later 'the API is not ready yet' 'the step is retried automatically'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
-    note initialised
+    set_marker initialised
 }
 
 # Resets an interrupted init. Deleting its etcd data is safe because the pool was never ready.
 reset_partial_init() {
-    { noted etcd && [ -e /var/lib/etcd/member ]; } ||
+    { has_marker etcd && [ -e /var/lib/etcd/member ]; } ||
         [ -e /etc/kubernetes/admin.conf ] || [ -e /etc/kubernetes/manifests/etcd.yaml ] || [ -e /etc/kubernetes/pki/ca.crt ] || return 0
-    noted kubernetes || fail 'this server has a control plane that pooldeck did not create' 'choose another server, or reset this one manually'
+    has_marker kubernetes || fail 'this server has a control plane that pooldeck did not create' 'choose another server, or reset this one manually'
     say 'resetting the previous attempt'
     reset_kubernetes
     # The directory is missing if the attempt stopped before etcd started.
-    [ ! -d /var/lib/etcd ] || ! noted etcd || find /var/lib/etcd/ -mindepth 1 -delete
+    [ ! -d /var/lib/etcd ] || ! has_marker etcd || find /var/lib/etcd/ -mindepth 1 -delete
 }
 
 undo() {
-    noted kubernetes || { say 'no control plane to remove'; return 0; }
+    has_marker kubernetes || { say 'no control plane to remove'; return 0; }
     reset_kubernetes
     remove_kubernetes
 }

@@ -9,37 +9,37 @@
 work=/run/pooldeck/join
 
 check() {
-    [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] || { not_so 'not joined yet'; return; }
-    [ "$(cluster_here)" = "https://$POOLDECK_POOL.pooldeck.internal:6443" ] || { not_so "this server is in the cluster \`$(cluster_here)\`"; return; }
-    noted joined || { not_so 'a previous join was interrupted'; return; }
-    systemctl -q is-active kubelet || not_so 'kubelet is not running'
+    [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] || { unsatisfied 'not joined yet'; return; }
+    [ "$(local_api_url)" = "https://$POOLDECK_POOL.pooldeck.internal:6443" ] || { unsatisfied "this server is in the cluster \`$(local_api_url)\`"; return; }
+    has_marker joined || { unsatisfied 'a previous join was interrupted'; return; }
+    systemctl -q is-active kubelet || unsatisfied 'kubelet is not running'
 }
 
 apply() {
     secret=$(cat)
-    only_our_cluster
+    require_our_cluster
     if finish_previous_join; then return 0; fi
     reset_partial_join
-    note kubernetes
+    set_marker kubernetes
     token=$(field token) ca=$(field ca) server=$(field server)
     [ -n "$token" ] && [ -n "$ca" ] || fail 'internal error: the step received no bootstrap token' 'report this bug with the output of `pooldeck run logs`'
-    api_reachable || later "${server#https://} is unreachable from this server" 'check for a firewall between this server and the control planes'
+    api_reachable || retry_later "${server#https://} is unreachable from this server" 'check for a firewall between this server and the control planes'
     document=$POOLDECK_KUBEADM
     if [ -n "${POOLDECK_ETCD:-}" ]; then
-        [ -e /var/lib/etcd/member ] || note etcd
+        [ -e /var/lib/etcd/member ] || set_marker etcd
         document="${document%%POOLDECK_KEY*}$(field key)${document#*POOLDECK_KEY}"
     fi
-    put "$work/kubeadm.yaml" 600 "$document"
-    put "$work/patches/kubeletconfiguration+merge.json" 600 "$POOLDECK_KUBELET_PATCH"
-    put "$work/discovery.conf" 600 "{\"apiVersion\":\"v1\",\"kind\":\"Config\",\"current-context\":\"join\",
+    write_file "$work/kubeadm.yaml" 600 "$document"
+    write_file "$work/patches/kubeletconfiguration+merge.json" 600 "$POOLDECK_KUBELET_PATCH"
+    write_file "$work/discovery.conf" 600 "{\"apiVersion\":\"v1\",\"kind\":\"Config\",\"current-context\":\"join\",
 \"clusters\":[{\"name\":\"pool\",\"cluster\":{\"server\":\"$server\",\"certificate-authority-data\":\"$ca\"}}],
 \"users\":[{\"name\":\"join\",\"user\":{\"token\":\"$token\"}}],
 \"contexts\":[{\"name\":\"join\",\"context\":{\"cluster\":\"pool\",\"user\":\"join\"}}]}"
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" join --config "$work/kubeadm.yaml" --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
-    [ -z "${failed:-}" ] || later 'kubeadm join failed' 'see the kubeadm output in `pooldeck run logs`; a retry resets the node first'
-    note joined
+    [ -z "${failed:-}" ] || retry_later 'kubeadm join failed' 'see the kubeadm output in `pooldeck run logs`; a retry resets the node first'
+    set_marker joined
 }
 # Fails fast on a firewall between servers, which preflight cannot see and kubeadm reports only as a timeout.
 api_reachable() {
@@ -54,9 +54,9 @@ field() { printf '%s' "$secret" | sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p";
 # Finishes an interrupted join if kubelet already has its client certificate. A reset and second join would have to wait
 # until the old Node is no longer Ready.
 finish_previous_join() {
-    [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] && noted kubernetes || return 1
+    [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] && has_marker kubernetes || return 1
     systemctl -q enable --now kubelet
-    if noted joined; then
+    if has_marker joined; then
         say 'already joined; started kubelet'
         return 0
     fi
@@ -65,18 +65,18 @@ finish_previous_join() {
     wait_until 15 kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s annotate node "$POOLDECK_SERVER" --overwrite \
         kubeadm.alpha.kubernetes.io/cri-socket=unix:///run/containerd/containerd.sock || return 1
     rm -rf /etc/kubernetes/bootstrap-kubelet.conf "$work"
-    note joined
+    set_marker joined
     say 'finished the interrupted join'
 }
 
 reset_partial_join() {
-    { noted etcd && [ -e /var/lib/etcd/member ]; } ||
+    { has_marker etcd && [ -e /var/lib/etcd/member ]; } ||
         [ -e /etc/kubernetes/kubelet.conf ] || [ -e /etc/kubernetes/bootstrap-kubelet.conf ] || [ -e /etc/kubernetes/pki/ca.crt ] || return 0
-    noted kubernetes || fail 'this server is a node of a cluster that pooldeck did not create' 'choose another server, or reset this one manually'
+    has_marker kubernetes || fail 'this server is a node of a cluster that pooldeck did not create' 'choose another server, or reset this one manually'
     say 'resetting the previous attempt'
     leave_etcd
     reset_kubernetes
-    [ ! -d /var/lib/etcd ] || ! noted etcd || find /var/lib/etcd/ -mindepth 1 -delete
+    [ ! -d /var/lib/etcd ] || ! has_marker etcd || find /var/lib/etcd/ -mindepth 1 -delete
 }
 
 # Removes this server's etcd member before it stops, to keep quorum. Without certificates it never was a member.
@@ -92,11 +92,11 @@ leave_etcd() {
         say "removed etcd member $own through $other"
         return 0
     done
-    later 'etcd member removal failed on all peers' 'check etcd quorum; the step is retried'
+    retry_later 'etcd member removal failed on all peers' 'check etcd quorum; the step is retried'
 }
 
 undo() {
-    noted kubernetes || { say 'no join to undo'; return 0; }
+    has_marker kubernetes || { say 'no join to undo'; return 0; }
     leave_etcd
     reset_kubernetes
     remove_kubernetes

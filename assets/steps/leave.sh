@@ -9,7 +9,7 @@
 # are removed through a healthy control plane instead, and `clean` deletes the data. admin.conf is deleted
 # first so that kubeadm does not wait for a dead API server.
 reset_kubernetes() {
-    only_our_cluster
+    require_our_cluster
     rm -f /etc/kubernetes/admin.conf /etc/kubernetes/super-admin.conf
     mkdir -p /run/pooldeck/reset
     if has kubeadm; then
@@ -17,13 +17,13 @@ reset_kubernetes() {
     fi
     rm -rf /run/pooldeck/reset
     systemctl -q disable --now kubelet 2>/dev/null || :
-    forget_note joined
-    forget_note initialised
+    clear_marker joined
+    clear_marker initialised
 }
 
 # Removes everything that init or join created. Packages stay installed.
 remove_kubernetes() {
-    only_our_cluster
+    require_our_cluster
     systemctl -q disable --now kubelet 2>/dev/null || :
     remove_containers
     remove_images
@@ -32,8 +32,8 @@ remove_kubernetes() {
     remove_chains 'KUBE-|CNI-'
     for family in ip ip6; do ! has nft || nft delete table "$family" kube-proxy 2>/dev/null || :; done
     remove_files
-    forget_note kubernetes
-    forget_note etcd
+    clear_marker kubernetes
+    clear_marker etcd
 }
 
 # ctr_list containers|tasks|images: lists IDs in the k8s.io namespace. Fails if containerd is not responding
@@ -46,7 +46,7 @@ ctr_list() {
 remove_containers() {
     ctr_list containers >/dev/null || {
         systemctl --no-block start containerd || :
-        wait_until 30 ctr_list containers || later 'containerd is not responding and still has images' 'check `journalctl -u containerd`'
+        wait_until 30 ctr_list containers || retry_later 'containerd is not responding and still has images' 'check `journalctl -u containerd`'
     }
     for task in $(ctr_list tasks); do
         ctr -n k8s.io tasks kill -s SIGKILL --all "$task" 2>/dev/null || :
@@ -56,16 +56,16 @@ remove_containers() {
 }
 # Private images must not leak to the next pool.
 remove_images() {
-    images=$(ctr_list images) || later 'failed to list containerd images' 'the step is retried automatically'
+    images=$(ctr_list images) || retry_later 'failed to list containerd images' 'the step is retried automatically'
     # shellcheck disable=SC2086 # word splitting is intended
-    [ -z "$images" ] || ctr -n k8s.io images rm --sync $images >/dev/null || later 'failed to remove container images' 'the step is retried automatically'
+    [ -z "$images" ] || ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images' 'the step is retried automatically'
 }
 remove_mounts() {
     # Deepest first. /var/lib/kubelet itself may be a separate disk and stays mounted.
     awk '$2 ~ "^/var/lib/kubelet/." || $2 ~ "^/run/netns/cni-" {print $2}' /proc/mounts | sort -r | while read -r mount; do
         umount "$mount" 2>/dev/null || umount -l "$mount" || say "failed to unmount $mount" >&2
     done
-    ! grep -qE ' /var/lib/kubelet/[^ ]' /proc/mounts || later 'volumes are still mounted under /var/lib/kubelet' 'unmount them; no files are deleted until then'
+    ! grep -qE ' /var/lib/kubelet/[^ ]' /proc/mounts || retry_later 'volumes are still mounted under /var/lib/kubelet' 'unmount them; no files are deleted until then'
     rm -f /run/netns/cni-*
 }
 remove_interfaces() {
@@ -79,8 +79,8 @@ remove_files() {
     [ ! -d /var/lib/kubelet ] || find /var/lib/kubelet -xdev -mindepth 1 -delete
     # A CNI plugin installed later leaves its configuration and cluster credentials here. Preflight verified
     # that the directory was empty before the server joined.
-    [ ! -d /etc/cni/net.d ] || ! noted kubernetes || find /etc/cni/net.d -mindepth 1 ! -name 10-pooldeck.conflist -delete
-    [ ! -d /var/lib/etcd ] || ! noted etcd || { find /var/lib/etcd/ -mindepth 1 -delete; rmdir /var/lib/etcd 2>/dev/null || :; }
+    [ ! -d /etc/cni/net.d ] || ! has_marker kubernetes || find /etc/cni/net.d -mindepth 1 ! -name 10-pooldeck.conflist -delete
+    [ ! -d /var/lib/etcd ] || ! has_marker etcd || { find /var/lib/etcd/ -mindepth 1 -delete; rmdir /var/lib/etcd 2>/dev/null || :; }
     rm -rf /run/pooldeck/init /run/pooldeck/join /run/pooldeck/prepare /run/pooldeck/kubectl /run/pooldeck/backup.*
     rm -f "$STATE/backed-up"
 }
@@ -97,26 +97,26 @@ undo_prepare() {
     rm -f /etc/apt/sources.list.d/pooldeck.list /etc/apt/keyrings/pooldeck.asc /etc/modules-load.d/pooldeck.conf /etc/sysctl.d/90-pooldeck.conf
     changed=
     # Record the pending restart first, so that it still happens if this step is interrupted.
-    ! grep -qs "$MARK" /etc/containerd/config.toml || ! systemctl -q is-active containerd || note containerd-restart
-    put_back /etc/containerd/config.toml
+    ! grep -qs "$MARK" /etc/containerd/config.toml || ! systemctl -q is-active containerd || set_marker containerd-restart
+    restore_original /etc/containerd/config.toml
     for file in /etc/containerd/certs.d/*/hosts.toml; do
-        [ ! -e "$file" ] || { put_back "$file"; rmdir "$(dirname "$file")" 2>/dev/null || :; }
+        [ ! -e "$file" ] || { restore_original "$file"; rmdir "$(dirname "$file")" 2>/dev/null || :; }
     done
     rmdir /etc/containerd/certs.d 2>/dev/null || :
-    put_back /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf
+    restore_original /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf
     rmdir /etc/systemd/system/containerd.service.d 2>/dev/null || :
     [ ! -s "$STATE/kept/sysctl" ] || while read -r file value; do
         [ ! -e "$file" ] || echo "$value" >"$file" || :
     done <"$STATE/kept/sysctl"
     for module in br_netfilter overlay; do
-        ! noted "module-$module" || { modprobe -r "$module" 2>/dev/null || :; forget_note "module-$module"; }
+        ! has_marker "module-$module" || { modprobe -r "$module" 2>/dev/null || :; clear_marker "module-$module"; }
     done
     restore_swap
     systemctl daemon-reload
     # This also starts a containerd that failed to start with pooldeck's configuration.
-    if noted containerd-restart || { [ -n "$changed" ] && systemctl -q is-active containerd; }; then
+    if has_marker containerd-restart || { [ -n "$changed" ] && systemctl -q is-active containerd; }; then
         systemctl restart containerd || say 'containerd failed to start; check `journalctl -u containerd`'
-        forget_note containerd-restart
+        clear_marker containerd-restart
     fi
     rm -rf "$STATE/kept"
 }
@@ -169,7 +169,7 @@ remove_chains() {
             }
             /^COMMIT/ && n { print table; printf "%s%s%sCOMMIT\n", chains, rules, ends }' >"/run/pooldeck/chains.$tool"
         [ ! -s "/run/pooldeck/chains.$tool" ] || "$tool-restore" -w 10 --noflush <"/run/pooldeck/chains.$tool" ||
-            { rm -f "/run/pooldeck/chains.$tool"; later "$tool: failed to remove chains" 'the step is retried automatically'; }
+            { rm -f "/run/pooldeck/chains.$tool"; retry_later "$tool: failed to remove chains" 'the step is retried automatically'; }
         rm -f "/run/pooldeck/chains.$tool"
     done
 }
@@ -181,7 +181,7 @@ remove_state_copies() {
 
 # Prints one line per remaining pooldeck or Kubernetes artifact. Fails if the list may be incomplete.
 list_leftovers() {
-    for name in kubelet kube-proxy kube-apiserver etcd kube-controller kube-scheduler; do ! runs "$name" || say "$name is running"; done
+    for name in kubelet kube-proxy kube-apiserver etcd kube-controller kube-scheduler; do ! is_running "$name" || say "$name is running"; done
     for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-pooldeck.conflist /etc/pooldeck /etc/systemd/system/pooldeck-network.service \
         /etc/systemd/networkd.conf.d/pooldeck.conf /etc/apt/sources.list.d/pooldeck.list /etc/apt/keyrings/pooldeck.asc /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \

@@ -22,23 +22,23 @@ exit_with() {
 }
 # fail MESSAGE HINT: a permanent failure.
 fail() { exit_with 1 "$@"; }
-# later MESSAGE [HINT]: a temporary failure (EX_TEMPFAIL). The step is retried until its deadline.
-later() { exit_with 75 "$@"; }
-# not_so MESSAGE: the check found that the step is not done.
-not_so() { say "$1"; return 1; }
-# cannot_tell MESSAGE: the check could not determine the state.
-cannot_tell() { say "$1"; exit 3; }
+# retry_later MESSAGE [HINT]: a temporary failure (EX_TEMPFAIL). The step is retried until its deadline.
+retry_later() { exit_with 75 "$@"; }
+# unsatisfied MESSAGE: the check found that the step is not done.
+unsatisfied() { say "$1"; return 1; }
+# inconclusive MESSAGE: the check could not determine the state.
+inconclusive() { say "$1"; exit 3; }
 has() { command -v "$1" >/dev/null 2>&1; }
-# runs NAME: whether a process has this kernel name (comm, at most 15 characters).
-runs() { cat /proc/[0-9]*/comm 2>/dev/null | grep -qx "$1"; }
+# is_running NAME: whether a process has this kernel name (comm, at most 15 characters).
+is_running() { cat /proc/[0-9]*/comm 2>/dev/null | grep -qx "$1"; }
 
 # The claim file has one `key=value` per line.
 claim_value() { sed -n "s/^$1=//p" "$STATE/claim" 2>/dev/null | head -n 1; }
 # Overridden by steps that can run without a claim.
 may_run_unclaimed() { false; }
-guard() {
+require_claim() {
     if [ ! -e "$STATE/claim" ]; then
-        require_current_epoch "$(heard_epoch)"
+        require_current_epoch "$(recorded_epoch)"
         if may_run_unclaimed; then return 0; fi
         fail 'no fleet has claimed this server' 'the claim was released; create a new plan'
     fi
@@ -59,8 +59,8 @@ require_current_epoch() {
         'no action needed: the newer captain continues the run'
 }
 # The highest epoch seen from this fleet. It outlives the claim, so a stale controller cannot claim a released server.
-heard_epoch() { sed -n "s/^$POOLDECK_FLEET \([0-9]*\)$/\1/p" "$STATE/epoch" 2>/dev/null; }
-hear_epoch() { put "$STATE/epoch" 644 "$POOLDECK_FLEET $POOLDECK_EPOCH"; }
+recorded_epoch() { sed -n "s/^$POOLDECK_FLEET \([0-9]*\)$/\1/p" "$STATE/epoch" 2>/dev/null; }
+record_epoch() { write_file "$STATE/epoch" 644 "$POOLDECK_FLEET $POOLDECK_EPOCH"; }
 
 # Overridden by steps that download packages or images. All others run without proxy variables, which would break
 # access to the pool's API and which kubeadm would copy into the control-plane manifests.
@@ -80,14 +80,14 @@ take_lock() {
     exec 9>>"$STATE/lock" || fail "cannot write $STATE/lock" 'free up disk space on this server'
     flock -n 9 && return 0
     say 'waiting for another step on this server'
-    flock -w 20 9 || later 'another step holds the lock on this server'
+    flock -w 20 9 || retry_later 'another step holds the lock on this server'
 }
 # Shows the owning pool and the last run at login.
 update_motd() {
     [ -e "$STATE/claim" ] || return 0
     mkdir -p /etc/motd.d
     # Best effort: on a full disk, this step may be the cleanup that frees space.
-    (put /etc/motd.d/pooldeck 644 "pooldeck: this server belongs to pool $(claim_value pool); last changed by run $POOLDECK_RUN ($POOLDECK_HOLDER)") ||
+    (write_file /etc/motd.d/pooldeck 644 "pooldeck: this server belongs to pool $(claim_value pool); last changed by run $POOLDECK_RUN ($POOLDECK_HOLDER)") ||
         rm -f /etc/motd.d/pooldeck.pooldeck-new
 }
 
@@ -96,21 +96,21 @@ main() {
     needs_proxy || unset http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY
     case $verb in
         check) require_machine_id; check; exit ;;
-        fetch) { require_machine_id; guard; } >&2; fetch; exit ;;
+        fetch) { require_machine_id; require_claim; } >&2; fetch; exit ;;
         apply | undo) ;;
         *) fail "unknown verb \`$verb\`" 'use check, apply, undo or fetch' ;;
     esac
     require_machine_id
     [ "$(id -u)" = 0 ] || fail 'root privileges are required' 'set `ansible_become: true` for this server, or log in as root'
     mkdir -p "$STATE" /run/pooldeck && chmod 755 "$STATE" && chmod 700 /run/pooldeck || fail "cannot write $STATE" 'free up disk space on this server'
-    if [ "$POOLDECK_ON" = subject ]; then
+    if [ "$POOLDECK_ON" = target ]; then
         before_lock
         take_lock
     fi
-    guard
+    require_claim
     printf '%s %s %s %s\n' "$POOLDECK_RUN" "${POOLDECK_STEP:--}" "$verb" "$POOLDECK_FLEET" >>"$STATE/applied" ||
         fail "cannot write $STATE/applied" 'free up disk space on this server'
-    [ "$POOLDECK_ON" = executor ] || update_motd
+    [ "$POOLDECK_ON" = control-plane ] || update_motd
     # Close descriptor 9 so that child processes cannot keep the lock.
     case $verb in
         apply) (set -e; apply) 9>&- ;;
@@ -119,9 +119,9 @@ main() {
     exit
 }
 
-# put FILE MODE TEXT: replaces the file atomically if its content differs, and then sets changed=yes. Syncing before
+# write_file FILE MODE TEXT: replaces the file atomically if its content differs, and then sets changed=yes. Syncing before
 # the rename prevents an empty file after a power failure.
-put() {
+write_file() {
     if [ -f "$1" ] && [ "$(cat "$1")" = "$3" ]; then return 0; fi
     mkdir -p "$(dirname "$1")" &&
         (umask 077; printf '%s\n' "$3" >"$1.pooldeck-new") && chmod "$2" "$1.pooldeck-new" && sync "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1" ||
@@ -134,26 +134,26 @@ rewrite() {
     rewritten=$1
     shift
     new_text=$("$@") || fail "cannot update $rewritten: $1 failed" 'check free memory and the file system'
-    put "$rewritten" "$(stat -L -c %a "$rewritten" 2>/dev/null || echo 644)" "$new_text"
+    write_file "$rewritten" "$(stat -L -c %a "$rewritten" 2>/dev/null || echo 644)" "$new_text"
 }
-# is FILE TEXT: whether the file has exactly this content.
-is() { [ -f "$1" ] && [ "$(cat "$1")" = "$2" ]; }
-# keep FILE: saves a file that pooldeck did not write, for put_back.
-keep() {
+# file_equals FILE TEXT: whether the file has exactly this content.
+file_equals() { [ -f "$1" ] && [ "$(cat "$1")" = "$2" ]; }
+# save_original FILE: saves a file that pooldeck did not write, for restore_original.
+save_original() {
     if [ ! -f "$1" ] || [ -e "$1.pooldeck-kept" ] || grep -q "$MARK" "$1"; then return 0; fi
     cp -a "$1" "$1.pooldeck-new" && sync "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1.pooldeck-kept"
 }
-# put_back FILE: restores the saved original, or removes our file if there was none. Files without $MARK are left
+# restore_original FILE: restores the saved original, or removes our file if there was none. Files without $MARK are left
 # alone.
-put_back() {
+restore_original() {
     if [ -f "$1" ] && ! grep -q "$MARK" "$1"; then rm -f "$1.pooldeck-kept"; return 0; fi
     if [ -e "$1.pooldeck-kept" ]; then mv -f "$1.pooldeck-kept" "$1"; export changed=yes; return 0; fi
     [ ! -e "$1" ] || { rm -f "$1"; export changed=yes; }
 }
 # Markers record what pooldeck created on this host, one word per line, so that cleanup removes nothing else.
-noted() { grep -qsx "$1" "$STATE/made"; }
-note() { noted "$1" || printf '%s\n' "$1" >>"$STATE/made"; }
-forget_note() { ! noted "$1" || { sed -i "/^$1\$/d" "$STATE/made"; }; }
+has_marker() { grep -qsx "$1" "$STATE/made"; }
+set_marker() { has_marker "$1" || printf '%s\n' "$1" >>"$STATE/made"; }
+clear_marker() { ! has_marker "$1" || { sed -i "/^$1\$/d" "$STATE/made"; }; }
 
 # hosts_without BLOCK prints /etc/hosts without that managed block; hosts_text BLOCK TEXT appends a new one.
 # If the end marker is missing, only the first line and any pool API entries after it are removed.
@@ -184,14 +184,14 @@ wait_until() {
 # kubectl as cluster admin, on a control plane.
 k() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout=15s "$@"; }
 # Fails if the Node named POOLDECK_NODE is no longer the planned machine.
-same_machine() {
-    machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') || later 'the API server is unreachable'
+require_same_node() {
+    machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') || retry_later 'the API server is unreachable'
     [ -z "$machine" ] || [ "$machine" = "$POOLDECK_MACHINE_ID" ] ||
         fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'the node was replaced outside pooldeck; create a new plan'
 }
 # Whether a pool being destroyed or rolled back was already removed manually, leaving nothing to drain or delete: this
 # control plane is wiped, and none of those in POOLDECK_ENDS has an API server listening.
-pool_has_ended() {
+pool_is_destroyed() {
     [ -n "${POOLDECK_ENDS:-}" ] || return 1
     for file in /etc/kubernetes/admin.conf /etc/kubernetes/manifests/etcd.yaml /var/lib/etcd/member; do
         [ ! -e "$file" ] || return 1
@@ -215,23 +215,23 @@ etcd_members() {
 }
 # Prints the API URL in this host's kubeconfigs, if any. admin.conf takes precedence because since Kubernetes 1.33 a
 # control plane's kubelet.conf points to its own address.
-cluster_here() { sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1; }
+local_api_url() { sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1; }
 # Fails if this host belongs to another cluster, regardless of the claim. Call it before stopping or removing
 # anything.
-only_our_cluster() {
+require_our_cluster() {
     [ "$(claim_value pool)" = "$POOLDECK_POOL" ] || [ ! -e "$STATE/claim" ] ||
         fail "this server is claimed for pool \`$(claim_value pool)\`, not \`$POOLDECK_POOL\`" 'create a new plan'
-    case $(cluster_here) in
+    case $(local_api_url) in
         '' | "https://$POOLDECK_POOL.pooldeck.internal:"*) return 0 ;;
     esac
     # An interrupted reset of our control plane leaves no admin.conf and a kubelet.conf that points to this host. Any
     # other address means that the host was joined to a different cluster.
-    own=$(cluster_here) own=${own#https://}
-    if noted etcd && [ ! -e /etc/kubernetes/admin.conf ] && ip -o addr show | grep -qF " ${own%:*}/"; then return 0; fi
-    fail "the cluster on this server is \`$(cluster_here)\`, not pool \`$POOLDECK_POOL\`" 'pooldeck does not modify other clusters; contact the owner of that cluster'
+    own=$(local_api_url) own=${own#https://}
+    if has_marker etcd && [ ! -e /etc/kubernetes/admin.conf ] && ip -o addr show | grep -qF " ${own%:*}/"; then return 0; fi
+    fail "the cluster on this server is \`$(local_api_url)\`, not pool \`$POOLDECK_POOL\`" 'pooldeck does not modify other clusters; contact the owner of that cluster'
 }
 # Redacts bootstrap tokens and certificate keys.
-scrub() { sed -uE 's/\b[a-z0-9]{6}\.[a-z0-9]{16}\b/(token)/g; s/\b[a-f0-9]{64}\b/(key)/g'; }
+redact() { sed -uE 's/\b[a-z0-9]{6}\.[a-z0-9]{16}\b/(token)/g; s/\b[a-f0-9]{64}\b/(key)/g'; }
 # kubeadm_run WORKDIR ARGUMENT...: prints kubeadm's phase lines, and its last error lines on failure.
 kubeadm_run() {
     # The markers must survive a power failure, or cleanup would miss what kubeadm creates.
@@ -239,7 +239,7 @@ kubeadm_run() {
     kubeadm_dir=$1
     shift
     { kubeadm "$@" 2>&1; echo $? >"$kubeadm_dir/status"; } </dev/null |
-        scrub | tee "$kubeadm_dir/output" | grep --line-buffered '^\[' || :
+        redact | tee "$kubeadm_dir/output" | grep --line-buffered '^\[' || :
     [ "$(cat "$kubeadm_dir/status")" = 0 ] && return 0
     grep -v '^\[[a-z-]*\]' "$kubeadm_dir/output" | grep . | tail -n 12
     return 1
@@ -254,18 +254,18 @@ ignored_checks() {
 }
 
 # Prints the process that holds an apt or dpkg lock, such as `pid 812, unattended-upgr`.
-packages_holder() {
+apt_lock_holder() {
     for lock in /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock /var/lib/apt/lists/lock /var/cache/apt/archives/lock; do
         inode=$(stat -c %i "$lock" 2>/dev/null) || continue
         pid=$(awk -v inode="$inode" '{split($6, part, ":")} part[3] == inode {print $5; exit}' /proc/locks)
         [ -z "$pid" ] || { say "pid $pid, $(cat "/proc/$pid/comm" 2>/dev/null)"; return 0; }
     done
 }
-packages_free() { [ -z "$(packages_holder)" ]; }
+packages_free() { [ -z "$(apt_lock_holder)" ]; }
 packages_wait() {
     packages_free && return 0
-    say "waiting for apt ($(packages_holder))"
-    wait_until 600 packages_free || later "timed out waiting for the apt lock ($(packages_holder))"
+    say "waiting for apt ($(apt_lock_holder))"
+    wait_until 600 packages_free || retry_later "timed out waiting for the apt lock ($(apt_lock_holder))"
 }
 packages_hold() {
     selections=$(dpkg-query -W -f '${Package} ${db:Status-Status} ${db:Status-Want}\n' kubelet kubeadm kubectl 2>/dev/null |

@@ -112,38 +112,38 @@ EOT
 }
 
 check() {
-    is "$conflist" "$(conflist_text)" || { not_so 'the pod network is not configured so'; return; }
-    is /etc/pooldeck/network "$(script_text)" && is "/etc/systemd/system/$unit" "$(unit_text)" && is /etc/pooldeck/routes "$(routes_text)" ||
-        { not_so 'the network'"'"'s files are otherwise'; return; }
+    file_equals "$conflist" "$(conflist_text)" || { unsatisfied 'the pod network is not configured so'; return; }
+    file_equals /etc/pooldeck/network "$(script_text)" && file_equals "/etc/systemd/system/$unit" "$(unit_text)" && file_equals /etc/pooldeck/routes "$(routes_text)" ||
+        { unsatisfied 'the network'"'"'s files are otherwise'; return; }
     names=$(names_text)
-    [ -z "$names" ] || is /etc/pooldeck/hosts "$names" || { not_so 'our names in /etc/hosts would not survive its being written anew'; return; }
-    systemctl -q is-enabled "$unit" && systemctl -q is-active "$unit" || { not_so "$unit is not active"; return; }
-    live=$(ip route show proto 173 | awk '{print $1, $3}' | sort) || cannot_tell 'routes cannot be read'
-    [ "$live" = "$(routes_text)" ] || { not_so 'the routes are otherwise'; return; }
-    [ "$(cat /proc/sys/net/ipv4/ip_forward)" = 1 ] || { not_so 'packets are not forwarded'; return; }
+    [ -z "$names" ] || file_equals /etc/pooldeck/hosts "$names" || { unsatisfied 'our names in /etc/hosts would not survive its being written anew'; return; }
+    systemctl -q is-enabled "$unit" && systemctl -q is-active "$unit" || { unsatisfied "$unit is not active"; return; }
+    live=$(ip route show proto 173 | awk '{print $1, $3}' | sort) || inconclusive 'routes cannot be read'
+    [ "$live" = "$(routes_text)" ] || { unsatisfied 'the routes are otherwise'; return; }
+    [ "$(cat /proc/sys/net/ipv4/ip_forward)" = 1 ] || { unsatisfied 'packets are not forwarded'; return; }
     iptables -w 5 -C FORWARD -j POOLDECK-FORWARD 2>/dev/null &&
         iptables -w 5 -C POOLDECK-FORWARD -s "$POOLDECK_POD_CIDR" -d "$POOLDECK_SERVICE_CIDR" -j REJECT 2>/dev/null && iptables -w 5 -C POOLDECK-FORWARD -s "$POOLDECK_POD_CIDR" -j ACCEPT 2>/dev/null &&
         iptables -w 5 -t nat -C POSTROUTING -j POOLDECK-MASQ 2>/dev/null && iptables -w 5 -t nat -C POOLDECK-MASQ -s "$POOLDECK_POD_CIDR" -j MASQUERADE 2>/dev/null ||
-        not_so 'the rules are otherwise'
+        unsatisfied 'the rules are otherwise'
 }
 
 apply() {
-    put "$conflist" 644 "$(conflist_text)"
-    put /etc/pooldeck/routes 644 "$(routes_text)"
+    write_file "$conflist" 644 "$(conflist_text)"
+    write_file /etc/pooldeck/routes 644 "$(routes_text)"
     names=$(names_text)
-    [ -z "$names" ] || put /etc/pooldeck/hosts 644 "$names"
-    put /etc/systemd/networkd.conf.d/pooldeck.conf 644 "# $MARK
+    [ -z "$names" ] || write_file /etc/pooldeck/hosts 644 "$names"
+    write_file /etc/systemd/networkd.conf.d/pooldeck.conf 644 "# $MARK
 [Network]
 ManageForeignRoutes=no"
     changed=
-    put /etc/pooldeck/network 755 "$(script_text)"
-    put "/etc/systemd/system/$unit" 644 "$(unit_text)"
+    write_file /etc/pooldeck/network 755 "$(script_text)"
+    write_file "/etc/systemd/system/$unit" 644 "$(unit_text)"
     # enable reads the files anew by itself
     if ! systemctl -q is-enabled "$unit" 2>/dev/null; then systemctl -q enable "$unit"; elif [ -n "$changed" ]; then systemctl daemon-reload; fi
     systemctl restart "$unit" || {
         journalctl -q -o cat -n 5 -u "$unit"
         # A cable that is out for a moment is no other network: whether it is one, the step's deadline decides.
-        later 'the pod network could not be set up' 'servers of one pool have to be on one layer-2 network'
+        retry_later 'the pod network could not be set up' 'servers of one pool have to be on one layer-2 network'
     }
 }
 

@@ -16,7 +16,7 @@ list_problems() {
     check_apt
     check_mirrors
     check_resolver
-    noted kubernetes || {
+    has_marker kubernetes || {
         check_existing_install
         check_ports
         check_containers
@@ -54,7 +54,7 @@ check_cgroup() {
     if [ "$minor" -ge 35 ]; then say "Kubernetes 1.$minor requires cgroup v2, found v1"; fi
 }
 check_apt() {
-    holder=$(packages_holder)
+    holder=$(apt_lock_holder)
     [ -z "$holder" ] || say "apt is locked ($holder)"
 }
 check_mirrors() {
@@ -93,7 +93,7 @@ check_existing_install() {
         \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5 |
         while read -r file; do say "$file would be deleted when the server leaves the pool; move it elsewhere"; done
     [ "$POOLDECK_ROLE" = worker ] || check_etcd_dir
-    ! runs kubelet || say 'a kubelet is already running'
+    ! is_running kubelet || say 'a kubelet is already running'
     [ -d /etc/pooldeck ] || [ ! -e /sys/class/net/cni0 ] || say 'interface cni0 is from another Kubernetes installation'
 }
 # kubeadm requires an empty directory. A dedicated disk contains lost+found.
@@ -221,7 +221,7 @@ check_firewall() {
 
 check() {
     found=$(list_problems)
-    [ -z "$found" ] || not_so "$found"
+    [ -z "$found" ] || unsatisfied "$found"
 }
 
 apply() {
@@ -233,8 +233,8 @@ apply() {
         hosts_put name "127.0.1.1$names"
         say "added$names to /etc/hosts"
     fi
-    packages_free || say "waiting for apt ($(packages_holder))"
-    wait_until 120 packages_free || later "apt is locked ($(packages_holder))" 'the step is retried when the lock is released'
+    packages_free || say "waiting for apt ($(apt_lock_holder))"
+    wait_until 120 packages_free || retry_later "apt is locked ($(apt_lock_holder))" 'the step is retried when the lock is released'
     found=$(list_problems)
     [ -z "$found" ] || fail "$found" 'fix these problems or choose another server; `pooldeck server clean` removes the remains of an earlier pool'
 }

@@ -27,7 +27,7 @@ configure_repository() {
     else
         fail 'the package repository has no signing key' 'set `packages_key` or `allow_unsigned_packages` in `pooldeck_kubernetes`'
     fi
-    put /etc/apt/sources.list.d/pooldeck.list 644 "# $MARK
+    write_file /etc/apt/sources.list.d/pooldeck.list 644 "# $MARK
 deb $trust $from"
 }
 # HTTPS needs ca-certificates, and none of the other packages depends on it.
@@ -41,7 +41,7 @@ download_key() {
     rm -f "$work/key"
     /usr/lib/apt/apt-helper download-file "$POOLDECK_PACKAGES_KEY" "$work/key" >"$work/apt" 2>&1 ||
         packages_failed "failed to download the signing key $POOLDECK_PACKAGES_KEY"
-    put /etc/apt/keyrings/pooldeck.asc 644 "$(cat "$work/key")"
+    write_file /etc/apt/keyrings/pooldeck.asc 644 "$(cat "$work/key")"
 }
 # Without Error-Mode=any, apt only warns about a bad signature and keeps using cached lists.
 update_repository() {
@@ -72,7 +72,7 @@ packages_install() {
 }
 packages_failed() {
     grep -E '^(E|W):' "$work/apt" | tail -n 6
-    later "$1" 'see the apt errors in the step output; check the apt sources, proxy and mirror'
+    retry_later "$1" 'see the apt errors in the step output; check the apt sources, proxy and mirror'
 }
 
 work=/run/pooldeck/prepare
@@ -142,8 +142,8 @@ proxy_dropin() { printf '# %s\n[Service]\nEnvironmentFile=-%s' "$MARK" "$proxy_e
 configure_containerd() {
     [ "$(containerd_version)" -ge 106 ] ||
         fail "$(containerd --version | cut -d ' ' -f 1,3) is too old for Kubernetes $POOLDECK_VERSION" 'provide containerd 1.6 or newer in the package repository'
-    ! insecure_registry || { keep "$(hosts_file)"; put "$(hosts_file)" 644 "$(hosts_toml)"; }
-    keep /etc/containerd/config.toml
+    ! insecure_registry || { save_original "$(hosts_file)"; write_file "$(hosts_file)" 644 "$(hosts_toml)"; }
+    save_original /etc/containerd/config.toml
     write_containerd_file /etc/containerd/config.toml 644 "$(containerd_config)"
     if [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ]; then
         write_containerd_file "$proxy_env" 600 "$(proxy_variables)"
@@ -151,14 +151,14 @@ configure_containerd() {
         systemctl daemon-reload
     fi
     systemctl -q is-enabled containerd || systemctl -q enable containerd
-    if noted containerd-restart; then systemctl restart containerd; else systemctl start containerd; fi
-    wait_until 30 test -S /run/containerd/containerd.sock || later 'containerd failed to start' 'check `journalctl -u containerd`'
-    forget_note containerd-restart
+    if has_marker containerd-restart; then systemctl restart containerd; else systemctl start containerd; fi
+    wait_until 30 test -S /run/containerd/containerd.sock || retry_later 'containerd failed to start' 'check `journalctl -u containerd`'
+    clear_marker containerd-restart
 }
 # Records the pending restart first, so that it still happens if this step is interrupted.
-write_containerd_file() { is "$1" "$3" || { note containerd-restart; put "$@"; }; }
+write_containerd_file() { file_equals "$1" "$3" || { set_marker containerd-restart; write_file "$@"; }; }
 images_missing() {
-    present=$(timeout 20 ctr -n k8s.io images ls -q) || cannot_tell 'containerd is not responding'
+    present=$(timeout 20 ctr -n k8s.io images ls -q) || inconclusive 'containerd is not responding'
     role_images | grep -vxF "${present:--}" || :
 }
 # Three in parallel, because a single pull rarely saturates the link.
@@ -179,9 +179,9 @@ load_modules() {
     for module in $modules; do
         module_loaded "$module" && continue
         modprobe "$module" 2>/dev/null || fail "failed to load kernel module $module" 'install the modules package for the running kernel'
-        note "module-$module"
+        set_marker "module-$module"
     done
-    put /etc/modules-load.d/pooldeck.conf 644 "# $MARK
+    write_file /etc/modules-load.d/pooldeck.conf 644 "# $MARK
 $(printf %s "$modules" | tr " " "\n")"
 }
 sysctls='net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables net.bridge.bridge-nf-call-ip6tables'
@@ -196,7 +196,7 @@ $key = 1"
         echo 1 >"$file" || fail "failed to set sysctl $key" 'check that /proc/sys is writable'
     done
     [ ! -e "$STATE/kept/sysctl" ] || sync "$STATE/kept/sysctl"
-    put /etc/sysctl.d/90-pooldeck.conf 644 "$text"
+    write_file /etc/sysctl.d/90-pooldeck.conf 644 "$text"
 }
 # The kubelet and kube-proxy change these, so save them for undo. Leaving route_localnet on would expose
 # loopback services to the network.
@@ -249,24 +249,24 @@ disable_swap() {
 }
 
 check() {
-    [ ! -L /run/systemd/system/kubelet.service ] || { not_so 'kubelet is still masked'; return; }
-    hosts_has endpoint "$endpoint_lines" || { not_so 'the API endpoint is missing from /etc/hosts'; return; }
-    ! swap_active || { not_so 'swap is enabled'; return; }
-    ! grep -qsE "$fstab_swap" /etc/fstab || { not_so 'swap is enabled in /etc/fstab'; return; }
+    [ ! -L /run/systemd/system/kubelet.service ] || { unsatisfied 'kubelet is still masked'; return; }
+    hosts_has endpoint "$endpoint_lines" || { unsatisfied 'the API endpoint is missing from /etc/hosts'; return; }
+    ! swap_active || { unsatisfied 'swap is enabled'; return; }
+    ! grep -qsE "$fstab_swap" /etc/fstab || { unsatisfied 'swap is enabled in /etc/fstab'; return; }
     reason=$(wrong_sysctls)
-    [ -z "$reason" ] || { not_so "$reason"; return; }
-    [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || { not_so 'kernel settings would not survive a reboot'; return; }
+    [ -z "$reason" ] || { unsatisfied "$reason"; return; }
+    [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || { unsatisfied 'kernel settings would not survive a reboot'; return; }
     missing="$(missing_runtime_packages)$(missing_node_packages)"
-    [ -z "$missing" ] || { not_so "packages are missing: $(printf '%s' "$missing" | tr '\n' ' ')"; return; }
+    [ -z "$missing" ] || { unsatisfied "packages are missing: $(printf '%s' "$missing" | tr '\n' ' ')"; return; }
     load_image_list
-    is /etc/containerd/config.toml "$(containerd_config)" || { not_so 'containerd configuration differs'; return; }
-    ! insecure_registry || is "$(hosts_file)" "$(hosts_toml)" || { not_so 'the registry is not configured'; return; }
-    systemctl -q is-active containerd || { not_so 'containerd is not running'; return; }
-    ! noted containerd-restart || { not_so 'containerd needs a restart'; return; }
+    file_equals /etc/containerd/config.toml "$(containerd_config)" || { unsatisfied 'containerd configuration differs'; return; }
+    ! insecure_registry || file_equals "$(hosts_file)" "$(hosts_toml)" || { unsatisfied 'the registry is not configured'; return; }
+    systemctl -q is-active containerd || { unsatisfied 'containerd is not running'; return; }
+    ! has_marker containerd-restart || { unsatisfied 'containerd needs a restart'; return; }
     [ -e /var/lib/kubelet/config.yaml ] || { ! systemctl -q is-active kubelet && ! systemctl -q is-enabled kubelet 2>/dev/null; } ||
-        { not_so 'kubelet is enabled without a configuration'; return; }
-    missing=$(images_missing) || cannot_tell "$missing"
-    [ -z "$missing" ] || not_so "images are missing: $(printf '%s' "$missing" | tr '\n' ' ')"
+        { unsatisfied 'kubelet is enabled without a configuration'; return; }
+    missing=$(images_missing) || inconclusive "$missing"
+    [ -z "$missing" ] || unsatisfied "images are missing: $(printf '%s' "$missing" | tr '\n' ' ')"
 }
 
 apply() {
@@ -298,7 +298,7 @@ apply() {
         rm -f /run/systemd/system/kubelet.service
         systemctl -q disable --now kubelet
     fi
-    wait "$puller" || later 'failed to pull images' 'see the registry errors in the step output'
+    wait "$puller" || retry_later 'failed to pull images' 'see the registry errors in the step output'
     rm -rf "$work"
 }
 

@@ -2,8 +2,8 @@
 # Verifies that nothing from pooldeck or Kubernetes remains on this server except packages. Read-only.
 # Anything that cannot be inspected makes the result unknown. leave.sh defines what to look for.
 check() {
-    traces=$(list_leftovers) || cannot_tell "$traces"
-    [ -z "$traces" ] || not_so "$traces"
+    traces=$(list_leftovers) || inconclusive "$traces"
+    [ -z "$traces" ] || unsatisfied "$traces"
 }
 
 apply() { check || fail 'this server is not clean' 'see `pooldeck run logs` for what remains, then run `pooldeck server clean`'; }

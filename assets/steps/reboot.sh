@@ -11,29 +11,29 @@
 boot_id=$(cat /proc/sys/kernel/random/boot_id)
 marker=reboot-$POOLDECK_RUN
 
-has_rebooted() { grep -qs "^$marker-" "$STATE/made" && ! noted "$marker-$boot_id"; }
+has_rebooted() { grep -qs "^$marker-" "$STATE/made" && ! has_marker "$marker-$boot_id"; }
 
 check() {
-    has_rebooted || { not_so 'the boot ID has not changed'; return; }
+    has_rebooted || { unsatisfied 'the boot ID has not changed'; return; }
     node_ready && control_plane_ready && say "node $POOLDECK_NODE is Ready with new boot ID $boot_id"
 }
 
 node_ready() {
     node=$(kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s get node "$POOLDECK_NODE" \
         -o 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) ||
-        { not_so 'cannot read the Node from the API server'; return; }
+        { unsatisfied 'cannot read the Node from the API server'; return; }
     case $node in
         "$boot_id True") ;;
-        "$boot_id "*) not_so 'the node is NotReady' ;;
-        *) not_so 'kubelet has not reported its status since the reboot' ;;
+        "$boot_id "*) unsatisfied 'the node is NotReady' ;;
+        *) unsatisfied 'kubelet has not reported its status since the reboot' ;;
     esac
 }
 
 control_plane_ready() {
     for address in ${POOLDECK_ETCD:-}; do
-        etcd_members "$address" >/dev/null || { not_so "etcd on $address is down or has no quorum"; return; }
+        etcd_members "$address" >/dev/null || { unsatisfied "etcd on $address is down or has no quorum"; return; }
         k --server="https://$address:6443" get --raw=/readyz >/dev/null 2>&1 ||
-            { not_so "the API server on $address is not ready"; return; }
+            { unsatisfied "the API server on $address is not ready"; return; }
     done
 }
 
@@ -51,16 +51,16 @@ apply() {
     # The shutdown terminates this script. That must lead to a retry, not a failure.
     trap 'exit 75' TERM HUP
     if [ "$(systemctl is-system-running)" != stopping ]; then
-        only_our_cluster
+        require_our_cluster
         # The preview may be old, so check quorum immediately before taking a member down.
         wait_until 30 control_plane_ready || reason=$(control_plane_ready) ||
             fail "refusing to reboot a control plane: $reason" 'all control planes must be healthy to keep etcd quorum'
-        note "$marker-$boot_id"
+        set_marker "$marker-$boot_id"
         sync "$STATE/made"
         say "rebooting from boot ID $boot_id"
         systemctl reboot || [ "$(systemctl is-system-running)" = stopping ] ||
             fail '`systemctl reboot` failed' 'check `systemd-inhibit --list`, or reboot the server manually'
     fi
     sleep 120 || :
-    later 'the server has not shut down yet' 'check `systemctl list-jobs` on the server'
+    retry_later 'the server has not shut down yet' 'check `systemctl list-jobs` on the server'
 }

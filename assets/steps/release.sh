@@ -4,8 +4,8 @@
 may_run_unclaimed() { true; }
 
 check() {
-    [ ! -e "$STATE/claim" ] || { not_so 'the claim still exists'; return; }
-    [ ! -e /etc/motd.d/pooldeck ] || not_so '/etc/motd.d/pooldeck still exists'
+    [ ! -e "$STATE/claim" ] || { unsatisfied 'the claim still exists'; return; }
+    [ ! -e /etc/motd.d/pooldeck ] || unsatisfied '/etc/motd.d/pooldeck still exists'
 }
 
 apply() {

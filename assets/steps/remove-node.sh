@@ -4,19 +4,19 @@
 # later, so they are deleted here. That uses --force only for a force-removed server: otherwise a pod that tolerates
 # every taint may still be writing to its data. The check ignores pods, because finalizers can delay their deletion.
 check() {
-    ! pool_has_ended || return 0
-    node=$(k get node "$POOLDECK_NODE" --ignore-not-found -o name 2>&1) || cannot_tell "$node"
-    [ -z "$node" ] || not_so "$node still exists"
+    ! pool_is_destroyed || return 0
+    node=$(k get node "$POOLDECK_NODE" --ignore-not-found -o name 2>&1) || inconclusive "$node"
+    [ -z "$node" ] || unsatisfied "$node still exists"
 }
 
 apply() {
-    same_machine
+    require_same_node
     # A node that has recovered must be drained instead of force-removed.
     if [ -n "${POOLDECK_LOST:-}" ]; then
-        ready=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || later 'the API server is unreachable' 'the step is retried automatically'
+        ready=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || retry_later 'the API server is unreachable' 'the step is retried automatically'
         [ "$ready" != True ] || fail "node \`$POOLDECK_NODE\` is Ready again" 'repeat the request; the node can now be drained'
     fi
-    k delete node "$POOLDECK_NODE" --ignore-not-found || later 'failed to delete the node' 'the step is retried automatically'
+    k delete node "$POOLDECK_NODE" --ignore-not-found || retry_later 'failed to delete the node' 'the step is retried automatically'
     # shellcheck disable=SC2086 # two words or none
     k delete pods -A --field-selector "spec.nodeName=$POOLDECK_NODE" ${POOLDECK_LOST:+--force --grace-period=0} --wait=false 2>/dev/null ||
         say 'failed to delete its pods; the garbage collector removes them within a minute'

@@ -3,16 +3,16 @@
 # Never runs on another cluster's node. The clean step removes etcd data.
 # Facts: `kubeadm reset` exits 0 even if it could not remove everything.
 check() {
-    ! runs kubelet || { not_so 'kubelet is running'; return; }
+    ! is_running kubelet || { unsatisfied 'kubelet is running'; return; }
     for file in /etc/kubernetes/manifests/* /etc/kubernetes/*.conf; do
-        [ ! -e "$file" ] || { not_so "\`$file\` still exists"; return; }
+        [ ! -e "$file" ] || { unsatisfied "\`$file\` still exists"; return; }
     done
     containers=$(ctr_list containers) || {
-        ! systemctl -q is-active containerd || cannot_tell 'containerd is not responding'
-        not_so 'containerd is stopped but still has data' # apply starts it
+        ! systemctl -q is-active containerd || inconclusive 'containerd is not responding'
+        unsatisfied 'containerd is stopped but still has data' # apply starts it
         return
     }
-    [ -z "$containers" ] || not_so 'pod containers still exist'
+    [ -z "$containers" ] || unsatisfied 'pod containers still exist'
 }
 
 apply() {

@@ -3,13 +3,13 @@
 # Never stops another cluster's kubelet.
 # Facts: `systemctl --root` reads unit symlinks directly, so an unresponsive systemd cannot make the check pass.
 check() {
-    ! runs kubelet || { not_so 'kubelet is running'; return; }
-    ! systemctl -q --root=/ is-enabled kubelet 2>/dev/null || not_so 'kubelet is enabled'
+    ! is_running kubelet || { unsatisfied 'kubelet is running'; return; }
+    ! systemctl -q --root=/ is-enabled kubelet 2>/dev/null || unsatisfied 'kubelet is enabled'
 }
 
 apply() {
-    only_our_cluster
+    require_our_cluster
     # systemctl fails if the package is not installed; the check then passes.
-    systemctl -q disable --now kubelet || check || later 'failed to stop kubelet' 'the step is retried automatically'
+    systemctl -q disable --now kubelet || check || retry_later 'failed to stop kubelet' 'the step is retried automatically'
     say 'kubelet is stopped and disabled'
 }

@@ -7,22 +7,22 @@ POOLDECK_CORDONED=${POOLDECK_CORDONED:-$POOLDECK_RUN}
 node_state() { k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.name}/{.spec.unschedulable}/{.metadata.annotations.pooldeck/cordoned}'; }
 
 check() {
-    state=$(node_state 2>&1) || cannot_tell "$state"
+    state=$(node_state 2>&1) || inconclusive "$state"
     case $state in
-        '') not_so "node \`$POOLDECK_NODE\` not found" ;;
-        */"$POOLDECK_CORDONED") not_so "node \`$POOLDECK_NODE\` is cordoned by run $POOLDECK_CORDONED" ;;
-        */true/*) not_so "node \`$POOLDECK_NODE\` is cordoned by an operator or another run" ;;
+        '') unsatisfied "node \`$POOLDECK_NODE\` not found" ;;
+        */"$POOLDECK_CORDONED") unsatisfied "node \`$POOLDECK_NODE\` is cordoned by run $POOLDECK_CORDONED" ;;
+        */true/*) unsatisfied "node \`$POOLDECK_NODE\` is cordoned by an operator or another run" ;;
     esac
 }
 
 apply() {
-    state=$(node_state) || later 'the API server is unreachable' 'the step is retried automatically'
+    state=$(node_state) || retry_later 'the API server is unreachable' 'the step is retried automatically'
     case $state in
         '') fail "node \`$POOLDECK_NODE\` not found" 'check `journalctl -u kubelet` on that server' ;;
         */"$POOLDECK_CORDONED") ;;
         */true/*) fail "node \`$POOLDECK_NODE\` is cordoned by an operator or another run" "if the node may run pods, run \`kubectl uncordon $POOLDECK_NODE\` and retry" ;;
         *) say "not cordoned; unchanged"; return 0 ;;
     esac
-    same_machine
-    k patch node "$POOLDECK_NODE" --type=merge -p '{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}' || later 'failed to uncordon the node' 'the step is retried automatically'
+    require_same_node
+    k patch node "$POOLDECK_NODE" --type=merge -p '{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}' || retry_later 'failed to uncordon the node' 'the step is retried automatically'
 }

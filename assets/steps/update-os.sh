@@ -22,19 +22,19 @@ pins() {
 }
 
 check() {
-    is "$work/refreshed" "$POOLDECK_FLEET $POOLDECK_RUN" || { not_so 'the package lists are not refreshed'; return; }
-    simulation=$(apt_get --simulate --with-new-pkgs upgrade 2>&1) || { not_so "$simulation"; return; }
+    file_equals "$work/refreshed" "$POOLDECK_FLEET $POOLDECK_RUN" || { unsatisfied 'the package lists are not refreshed'; return; }
+    simulation=$(apt_get --simulate --with-new-pkgs upgrade 2>&1) || { unsatisfied "$simulation"; return; }
     pending=$(printf '%s\n' "$simulation" | awk '$1 == "Conf" { printf " %s", $2 }')
-    [ -z "$pending" ] || not_so "pending upgrades:$pending"
+    [ -z "$pending" ] || unsatisfied "pending upgrades:$pending"
 }
 
 apply() {
     packages_wait
-    put "$work/preferences" 644 "$(pins)"
+    write_file "$work/preferences" 644 "$(pins)"
     # apt refuses to run after an interrupted dpkg. If this fails too, the upgrade reports why.
     dpkg --force-confold --configure -a </dev/null || :
     # By default apt only warns about an unreachable repository, and the server would seem up to date.
     apt_get --error-on=any update || fail '`apt-get update` failed' "check the apt sources and proxy on $POOLDECK_SERVER"
-    put "$work/refreshed" 644 "$POOLDECK_FLEET $POOLDECK_RUN"
+    write_file "$work/refreshed" 644 "$POOLDECK_FLEET $POOLDECK_RUN"
     apt_get --with-new-pkgs upgrade || fail '`apt-get upgrade` failed' "check /var/log/apt/term.log on $POOLDECK_SERVER"
 }

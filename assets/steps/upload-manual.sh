@@ -2,7 +2,7 @@
 # Stores the manual procedure from stdin as /var/lib/pooldeck/manual.sh; undo removes it. The file has no secrets and is
 # world-readable, so that an operator without root can find it. Its first line has the run and event number.
 # This script takes no lock, so it checks after writing whether a clean or release finished in the meantime.
-check() { head -n 1 "$STATE/manual.sh" 2>/dev/null | grep -qF "($POOLDECK_MANUAL_VERSION)" || not_so 'the procedure is missing or outdated'; }
+check() { head -n 1 "$STATE/manual.sh" 2>/dev/null | grep -qF "($POOLDECK_MANUAL_VERSION)" || unsatisfied 'the procedure is missing or outdated'; }
 
 apply() {
     cat >"$STATE/manual.sh.new" || fail 'cannot write the manual procedure' 'free space on this server'

@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Saves a backup of the store, read from stdin as base64, replacing the previous one atomically.
 # The backup has no secrets and is removed when the server's claim is released.
-check() { [ "$(cat "$STATE/copy.of" 2>/dev/null)" = "$POOLDECK_FLEET $POOLDECK_REVISION" ] || not_so 'the state backup is missing or outdated'; }
+check() { [ "$(cat "$STATE/copy.of" 2>/dev/null)" = "$POOLDECK_FLEET $POOLDECK_REVISION" ] || unsatisfied 'the state backup is missing or outdated'; }
 
 apply() {
     umask 077
@@ -9,7 +9,7 @@ apply() {
     base64 -d >"$STATE/copy.new" || fail 'failed to write the state backup' 'free up disk space on this server'
     sync "$STATE/copy.new"
     mv -f "$STATE/copy.new" "$STATE/copy.db"
-    put "$STATE/copy.of" 600 "$POOLDECK_FLEET $POOLDECK_REVISION"
+    write_file "$STATE/copy.of" 600 "$POOLDECK_FLEET $POOLDECK_REVISION"
     # This runs without the lock, so the claim may have been released in the meantime.
     [ -e "$STATE/claim" ] || { remove_state_copies; fail 'the claim was released during the upload' 'the backup is retried on another server'; }
     say "saved $(wc -c <"$STATE/copy.db") bytes"

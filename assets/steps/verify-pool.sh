@@ -3,7 +3,7 @@
 # available. Apply only waits.
 # Nodes in POOLDECK_NODES_LOST are ignored: a force-removed server may register again before it is cleaned.
 check() {
-    found=$(cluster_summary 2>&1) || cannot_tell "$found"
+    found=$(cluster_summary 2>&1) || inconclusive "$found"
     problems=$(printf '%s\n' "$found" | awk -v nodes="$POOLDECK_NODES" -v lost="${POOLDECK_NODES_LOST:-}" -v version="$POOLDECK_VERSION" '
         BEGIN { n = split(nodes, list, " "); for (i = 1; i <= n; i++) expected[list[i]] = 1
             n = split(lost, list, " "); for (i = 1; i <= n; i++) ignored[list[i]] = 1 }
@@ -17,7 +17,7 @@ check() {
             for (name in expected) print "node `" name "` is missing"
             if (dns < 1) print "CoreDNS is not available"
         }')
-    [ -z "$problems" ] || { not_so "$problems"; return; }
+    [ -z "$problems" ] || { unsatisfied "$problems"; return; }
     say "Ready at $POOLDECK_VERSION: $POOLDECK_NODES"
     say "no other node is in the cluster, and CoreDNS is available"
 }
@@ -33,11 +33,11 @@ apply() {
     limit=${POOLDECK_DEADLINE:-120}
     say "waiting until every node is Ready: $POOLDECK_NODES"
     # shellcheck disable=SC2046 # one word is one node
-    wait_for "$limit" condition=Ready $(for node in $POOLDECK_NODES; do say "node/$node"; done) || later 'a node is not Ready' 'check `kubectl get nodes`'
+    wait_for "$limit" condition=Ready $(for node in $POOLDECK_NODES; do say "node/$node"; done) || retry_later 'a node is not Ready' 'check `kubectl get nodes`'
     say 'every node is Ready; waiting for CoreDNS'
     dns_until=$(($(uptime_seconds) + limit))
     until wait_for 1 condition=Available -n kube-system deployment/coredns; do
-        [ "$(uptime_seconds)" -lt "$dns_until" ] || later 'CoreDNS is not available' 'check its pods in the namespace `kube-system`'
+        [ "$(uptime_seconds)" -lt "$dns_until" ] || retry_later 'CoreDNS is not available' 'check its pods in the namespace `kube-system`'
         trigger_readiness_probe || :
     done
     # The check that follows decides. Exit 75 makes a flapping node a retry instead of a failure.

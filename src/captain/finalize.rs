@@ -36,7 +36,7 @@ impl ControllerState {
         now: Timestamp,
     ) -> Result<Commit, StoreError> {
         let Some(before) = self.snapshot.runs.get(&id) else {
-            return Err(StoreError::Backend(format!("there is no run {id}")));
+            return Err(StoreError::Backend(format!("run {id} not found")));
         };
         let mut run = before.clone();
         let mut commit = Commit::default();

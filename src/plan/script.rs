@@ -60,8 +60,8 @@ impl RunEnv {
     ) -> Script {
         let pool = self.pool.as_ref().map_or("", PoolName::as_str);
         let on = match on {
-            RunsOn::Target => "subject",
-            RunsOn::ControlPlane => "executor",
+            RunsOn::Target => "target",
+            RunsOn::ControlPlane => "control-plane",
         };
         Script::new(name, verb)
             .with("POOLDECK_FLEET", &self.fleet)

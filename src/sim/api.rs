@@ -34,7 +34,7 @@ impl ClusterApi for Simulator {
             let Some(snapshot) = snapshot else {
                 self.clock.sleep(WATCH_TIMEOUT).await;
                 return format!(
-                    "the API of `{}` on `{}` does not answer\nhint: is that server up?",
+                    "API server of {} on {} is unreachable",
                     pool.name, control_plane.name
                 );
             };

@@ -130,7 +130,7 @@ impl Transport for Simulator {
         let until = self.clock.now() + Duration::from_secs(limit);
         let fresh = self.machine(&server.name, |machine| {
             let exists = machine.boot.units.contains_key(unit);
-            let new = || SimUnit::new(call.epoch(), call.env("POOLDECK_ON") == "subject", until);
+            let new = || SimUnit::new(call.epoch(), call.env("POOLDECK_ON") == "target", until);
             machine.boot.units.entry(unit.clone()).or_insert_with(new);
             !exists
         });

@@ -152,7 +152,7 @@ fn empty_dir_consent_does_not_cover_local_volumes() {
 
 #[test]
 fn nothing_is_evicted_if_volumes_cannot_be_listed() {
-    let api = "same_machine() { :; }; deadline() { say 9999999999; }; uptime_seconds() { say 1; }; \
+    let api = "require_same_node() { :; }; deadline() { say 9999999999; }; uptime_seconds() { say 1; }; \
          pods() { say 'web shop-1 u3 evict ReplicaSet shop'; }; k() { say \"$*\" >>\"$LOG\"; return 1; }; apply";
     let (text, calls) = run(api, ("POOLDECK_NODE", "s09"));
     assert!(

@@ -33,7 +33,7 @@ fn server() -> tempfile::TempDir {
 /// Returns a script's source, including a test-only script that checks cluster ownership.
 fn file(name: &str) -> Option<&'static str> {
     match name {
-        "whose" => Some("check() { only_our_cluster; }"),
+        "whose" => Some("check() { require_our_cluster; }"),
         _ => scripts::file(name),
     }
 }

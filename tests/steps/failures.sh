@@ -57,7 +57,7 @@ apt_lock() {
 # interrupt TARGET STEP SECONDS: starts apply and kills it after SECONDS.
 interrupt() {
     local unit=pooldeck-cut-$RANDOM
-    render "$1" "$2" subject | on "$1" sh -c 'mkdir -p -m 700 /run/pooldeck/cut && cat >/run/pooldeck/cut/script'
+    render "$1" "$2" target | on "$1" sh -c 'mkdir -p -m 700 /run/pooldeck/cut && cat >/run/pooldeck/cut/script'
     if [ "$2" = join ]; then execute "$1" token fetch; else :; fi 2>/dev/null | on "$1" sh -c 'cat >/run/pooldeck/cut/in; systemd-run -q --unit="$1" -p StandardInput=file:/run/pooldeck/cut/in sh /run/pooldeck/cut/script apply' - "$unit"
     sleep "$3"
     on "$1" systemctl kill -s KILL "$unit" 2>/dev/null || say "$2 on $1 had ended before $3 s"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{
     ScriptCall, ScriptExit, Shell,
-    node::{cluster, retryable, same_machine},
+    node::{cluster, require_same_node, retryable},
 };
 use crate::model::script_output::RecordTag;
 use crate::{
@@ -114,7 +114,7 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
     let now = world.now();
     let cluster = cluster(world, call).map_err(retryable)?;
     let name = call.env("POOLDECK_NODE");
-    same_machine(cluster, call)?;
+    require_same_node(cluster, call)?;
     require_cordon(cluster, name)?;
     let (run, limit) = (
         call.env("POOLDECK_RUN"),

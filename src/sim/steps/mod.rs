@@ -253,11 +253,11 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Clean => kubeadm::is_cleaned(machine),
         Action::ProveClean => kubeadm::has_no_traces(machine),
         Action::Cordon | Action::Drain | Action::RemoveNode
-            if node::pool_has_ended(world, call) =>
+            if node::pool_is_destroyed(world, call) =>
         {
             Ok(())
         }
-        Action::AwaitReady if is_undone && node::pool_has_ended(world, call) => {
+        Action::AwaitReady if is_undone && node::pool_is_destroyed(world, call) => {
             Err(ScriptExit::unsatisfied("the cluster no longer exists"))
         }
         Action::AwaitReady => node::is_ready(world, call),

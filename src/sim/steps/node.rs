@@ -27,7 +27,7 @@ pub fn cluster<'a>(
 }
 
 /// Returns whether the control planes of a pool being destroyed were already wiped manually.
-pub fn pool_has_ended(world: &SimState, call: &ScriptCall) -> bool {
+pub fn pool_is_destroyed(world: &SimState, call: &ScriptCall) -> bool {
     let ends = !call.env("POOLDECK_ENDS").is_empty();
     let machine = world.machines.get(&call.server);
     let wiped = machine.is_some_and(|it| it.disk.kubernetes.is_none() && !it.disk.etcd);
@@ -139,7 +139,7 @@ pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), Script
 }
 
 /// Rejects a Node with an unexpected machine ID.
-pub fn same_machine(cluster: &mut SimCluster, call: &ScriptCall) -> Result<(), ScriptExit> {
+pub fn require_same_node(cluster: &mut SimCluster, call: &ScriptCall) -> Result<(), ScriptExit> {
     let expected = call.env("POOLDECK_MACHINE_ID");
     match node(cluster, call) {
         Some(node) if node.machine != expected => Err(ScriptExit::fail(
@@ -158,7 +158,7 @@ pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(150).await;
     shell.world(|world| {
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
-        same_machine(cluster, &shell.call)?;
+        require_same_node(cluster, &shell.call)?;
         if let Some(node) = node(cluster, &shell.call) {
             node.cordoned
                 .get_or_insert_with(|| shell.env("POOLDECK_RUN").to_owned());
@@ -201,7 +201,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
     let run = cordoning_run(&shell.call);
     shell.world(|world| {
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
-        same_machine(cluster, &shell.call)?;
+        require_same_node(cluster, &shell.call)?;
         let Some(node) = node(cluster, &shell.call) else {
             return Err(ScriptExit::fail(
                 "node not found",
@@ -234,12 +234,12 @@ pub fn is_removed(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptE
 pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(200).await;
     shell.world(|world| {
-        if shell.call.verb == ScriptVerb::Undo && pool_has_ended(world, &shell.call) {
+        if shell.call.verb == ScriptVerb::Undo && pool_is_destroyed(world, &shell.call) {
             return Ok(());
         }
         let now = world.now();
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
-        same_machine(cluster, &shell.call)?;
+        require_same_node(cluster, &shell.call)?;
         let ready = node(cluster, &shell.call).is_some_and(|node| node.ready);
         if ready && !shell.env("POOLDECK_LOST").is_empty() {
             let message = format!("node `{}` is Ready again", shell.env("POOLDECK_NODE"));

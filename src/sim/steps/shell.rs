@@ -142,7 +142,7 @@ pub async fn unit(sim: Simulator, unit: UnitName, call: ScriptCall) {
 /// `main` of lib.sh for apply and undo: lock, fence, counter, then the step.
 async fn main(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    let on_target = call.env("POOLDECK_ON") == "subject";
+    let on_target = call.env("POOLDECK_ON") == "target";
     let lock = shell.machine(|machine| machine.boot.lock.clone());
     let _held = match lock.filter(|_| on_target) {
         Some(lock) => {

@@ -57,7 +57,7 @@ fn claim(epoch: u64, fleet: &str) -> Script {
         .with("POOLDECK_SERVER", &"s01")
         .with("POOLDECK_RUN", &1)
         .with("POOLDECK_STEP", &0)
-        .with("POOLDECK_ON", &"subject")
+        .with("POOLDECK_ON", &"target")
 }
 
 fn unit(text: &str) -> UnitName {
