@@ -9,41 +9,37 @@ use crate::{
     store::command::CommandKind,
 };
 
-/// One wish of `update`.
+/// An I/O operation for the runtime to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Make a plan and send it back; nothing changes.
+    /// Computes a plan without applying it.
     Plan {
-        /// To tell the answer by.
+        /// Correlates the result with this request.
         ticket: u64,
-        /// For what.
         request: Box<Request>,
     },
-    /// Write it into the store, where the captain finds it.
+    /// Queues a command for the captain.
     Submit(ConfirmedCommand),
-    /// Take back what this deck asked under that key.
+    /// Withdraws the queued command with this key.
     Withdraw(String),
-    /// Make the lines that offer these servers and send them back; nothing is written.
+    /// Generates an inventory fragment that enables these servers, without writing it.
     Compose(BTreeSet<ServerName>),
-    /// Write them beside the inventory. The captain is asked nothing: it reads the inventory as ever.
+    /// Writes the fragment. The captain picks it up on its next inventory reload.
     Write(ConfirmedFragment),
-    /// Read this step's output from now on; none: read none.
+    /// Follows a step's output, or stops following if `None`.
     Follow(Option<(RunId, StepId)>),
-    /// A text for the terminal's clipboard.
+    /// Copies text to the terminal's clipboard.
     Copy(String),
-    /// The mouse to the deck, or back to the terminal.
+    /// Enables or disables mouse capture.
     Mouse(bool),
-    /// Leave the terminal to k9s, or to a shell with kubectl, on this pool, until it ends.
+    /// Runs k9s or a kubectl shell in the foreground.
     LaunchTool(PoolName),
-    /// Draw all anew.
     Repaint,
-    /// Give the terminal to the shell until it gives it back.
     Suspend,
-    /// End the deck.
     Quit,
 }
 
-/// Lines that a person read and said yes to. Made in one place only.
+/// An inventory fragment that the user has reviewed and confirmed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfirmedFragment {
     names: BTreeSet<ServerName>,
@@ -51,35 +47,32 @@ pub struct ConfirmedFragment {
 }
 
 impl ConfirmedFragment {
-    /// The only way to have lines written. A deck that only reads cannot.
+    /// Returns `None` in read-only mode.
     pub fn new(read_only: bool, names: BTreeSet<ServerName>, lines: EnableFile) -> Option<Self> {
         (!read_only).then_some(Self { names, lines })
     }
 
-    /// Who is offered.
     pub const fn names(&self) -> &BTreeSet<ServerName> {
         &self.names
     }
 
-    /// The lines as they were read.
     pub const fn lines(&self) -> &EnableFile {
         &self.lines
     }
 }
 
-/// Something that is asked of the captain. Made in one place only.
+/// A command that the user has confirmed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfirmedCommand {
     what: CommandKind,
 }
 
 impl ConfirmedCommand {
-    /// The only way to ask. A deck that only reads cannot.
+    /// Returns `None` in read-only mode.
     pub fn new(read_only: bool, what: CommandKind) -> Option<Self> {
         (!read_only).then_some(Self { what })
     }
 
-    /// What is asked.
     pub const fn what(&self) -> &CommandKind {
         &self.what
     }

@@ -9,39 +9,33 @@ use crate::{
     status::{FleetStatus, OnboardingRow, Readiness, onboarding_rows},
 };
 
-/// The question and what was answered so far.
 #[derive(Debug, Clone, Default)]
 pub struct EnableForm {
-    /// Every listed server, by name: worked out when the world changes, not at each draw.
+    /// All inventory servers, sorted by name. Cached between status updates.
     pub rows: Arc<Vec<OnboardingRow>>,
-    /// What the cursor moves over: those that hold the text behind `/`.
+    /// Servers that match the filter.
     pub names: Arc<Vec<ServerName>>,
-    /// The cursor.
     pub list: List<ServerName>,
-    /// Servers that the person wants to offer.
+    /// Servers selected to be enabled.
     pub ticked: BTreeSet<ServerName>,
 }
 
-/// The lines before they are written.
+/// Preview of the inventory fragment that enables the selected servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FragmentPreview {
-    /// For whom.
     pub names: BTreeSet<ServerName>,
-    /// As they would stand in the file, or why there can be none; nothing while they are made.
+    /// `None` while the fragment is being generated.
     pub lines: Option<Result<Box<EnableFile>, String>>,
-    /// When they came: keys that were on their way then are no answer to them.
+    /// When the fragment arrived, for the type-ahead guard.
     pub came: Option<jiff::Timestamp>,
-    /// Somebody said yes to them.
+    /// Whether the user has confirmed the write.
     pub asked: bool,
-    /// Written: nothing is left to say yes to.
     pub written: bool,
-    /// Scrolled so far.
     pub scroll: usize,
 }
 
 impl EnableForm {
-    /// Works the rows out anew and shows those that hold `wanted`. What can no longer be ticked is not; the names of those are the
-    /// answer.
+    /// Rebuilds and filters the rows. Deselects and returns servers that can no longer be enabled.
     pub fn look(
         &mut self,
         status: &FleetStatus,
@@ -60,7 +54,7 @@ impl EnableForm {
         go
     }
 
-    /// Shows only those whose row holds the text.
+    /// Applies a case-insensitive substring filter.
     pub fn show(&mut self, wanted: &str) {
         let wanted = wanted.to_lowercase();
         let shown = self.rows.iter().filter(|row| {
@@ -70,7 +64,7 @@ impl EnableForm {
         self.names = Arc::new(shown.map(|row| row.name.clone()).collect());
     }
 
-    /// Ticks whatever is shown and free.
+    /// Selects every ready server that matches the filter.
     pub fn tick_shown(&mut self) {
         let shown = self.names.iter().filter_map(|name| self.row(name));
         let free = shown.filter(|row| row.readiness == Readiness::Ready);
@@ -78,18 +72,15 @@ impl EnableForm {
         self.ticked.extend(free);
     }
 
-    /// The row of a server.
     pub fn row(&self, name: &ServerName) -> Option<&OnboardingRow> {
         let at = self.rows.binary_search_by(|row| row.name.cmp(name));
         at.ok().map(|at| &self.rows[at])
     }
 
-    /// How many rows are so.
     pub fn count(&self, may: Readiness) -> usize {
         self.rows.iter().filter(|row| row.readiness == may).count()
     }
 
-    /// Hardware of the ticked ones.
     pub fn ticked_hardware(&self) -> Capacity {
         let ticked = self
             .ticked

@@ -9,68 +9,52 @@ use crate::{
     status::FleetStatus,
 };
 
-/// The dialog.
 #[derive(Debug, Clone)]
 pub struct Form {
-    /// The pool that gets another size; none for a new one.
+    /// The pool to resize, or `None` when creating one.
     pub pool: Option<PoolName>,
-    /// The new pool's name, as it is typed.
     pub name: String,
-    /// How many control planes the new pool gets.
     pub control_planes: u8,
-    /// CPUs asked for, as typed; empty: as now.
+    /// Desired CPUs as typed. Empty if unspecified.
     pub cores: String,
-    /// GiB asked for, as typed; empty: as now.
+    /// Desired GiB as typed. Empty if unspecified.
     pub memory: String,
-    /// What the keys act on.
     pub cursor: FormFocus,
-    /// Workers as the dialog opened.
+    /// The pool's workers when the dialog opened.
     pub workers: BTreeSet<ServerName>,
-    /// Servers to choose from; changes its order only when the person asks for something else.
+    /// Candidate servers in display order.
     pub rows: Vec<ServerName>,
-    /// Workers as they would be.
+    /// The workers after the change.
     pub ticked: BTreeSet<ServerName>,
-    /// They were ticked by a person, not by the suggestion.
+    /// Whether the selection is manual rather than suggested by the planner.
     pub by_hand: bool,
-    /// The set that is up to 5 % short is taken.
+    /// Accepts a placement up to 5% below the desired size.
     pub less: bool,
-    /// The question to the planner that counts; none while nothing is asked.
+    /// Identifies the latest planner request.
     pub ticket: Option<u64>,
-    /// Its answer.
     pub thought: PlanAttempt,
 }
 
-/// What the planner says to the numbers.
+/// State of the planner request for the entered sizes.
 #[derive(Debug, Clone, Default)]
 pub enum PlanAttempt {
-    /// Nothing was asked.
     #[default]
     None,
-    /// It is thinking.
     Asked,
-    /// So it would go.
     Plan(Box<Plan>),
-    /// It cannot be; why.
     Refused(String),
 }
 
-/// A field or a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FormFocus {
-    /// The new pool's name.
     Name,
-    /// Its control planes.
     ControlPlanes,
-    /// CPUs.
     Cores,
-    /// Memory.
     Memory,
-    /// A server of the list.
     Server(ServerName),
 }
 
 impl Form {
-    /// Another size for a pool.
     pub fn resize(status: &FleetStatus, pool: &PoolName) -> Self {
         let workers: BTreeSet<ServerName> = status
             .snapshot
@@ -88,7 +72,6 @@ impl Form {
         form
     }
 
-    /// A new pool.
     pub fn create(status: &FleetStatus) -> Self {
         let mut form = Self::blank(None, BTreeSet::new());
         form.order(status);
@@ -117,7 +100,7 @@ impl Form {
         }
     }
 
-    /// The same with these servers chosen by hand: spare ones come, workers go.
+    /// Toggles `chosen`, adding spares and removing workers.
     pub fn with(mut self, chosen: &BTreeSet<ServerName>, status: &FleetStatus) -> Self {
         for server in chosen {
             if !self.ticked.remove(server) {
@@ -129,7 +112,6 @@ impl Form {
         self
     }
 
-    /// Where keys go.
     pub fn place(&self) -> KeyContext {
         match (&self.cursor, &self.pool) {
             (FormFocus::Name, _) => KeyContext::Text,
@@ -138,30 +120,32 @@ impl Form {
         }
     }
 
-    /// The open run of the pool: as long as it is at work there is no other size.
+    /// Returns the open run that blocks resizing the pool.
     pub fn in_the_way(&self, status: &FleetStatus) -> Option<RunId> {
         Some(status.open_run_of(self.pool.as_ref()?)?.id())
     }
 
-    /// Everything that the cursor can stand on, from top to bottom.
+    /// Returns all focus targets from top to bottom.
     pub fn spots(&self) -> Vec<FormFocus> {
         let servers = self.rows.iter().cloned().map(FormFocus::Server);
         self.fields().into_iter().chain(servers).collect()
     }
 
-    /// The spots that are no servers.
     pub fn fields(&self) -> Vec<FormFocus> {
         let new = [FormFocus::Name, FormFocus::ControlPlanes];
         let new = new.into_iter().filter(|_| self.pool.is_none());
         new.chain([FormFocus::Cores, FormFocus::Memory]).collect()
     }
 
-    /// What the person asked for: the typed totals. A total that was not typed stays as it is now; when the other
-    /// one shrinks it shrinks alike, else no server could ever go.
+    /// Returns the desired capacity.
+    ///
+    /// An empty field keeps its current value unless the other field shrinks. It then shrinks
+    /// proportionally, because otherwise no server could be removed.
     pub fn asked(&self, status: &FleetStatus) -> Capacity {
         let now = self.now(status);
         let cores = self.cores.parse().ok();
-        // Whoever types what is shown asks for what is there, which is seldom whole GiB. Below ten a decimal is shown, and none is typed.
+        // Typing the displayed, rounded value means "unchanged". Values below 10 GiB are displayed
+        // with a decimal, which cannot be typed.
         let shown = |gib: &u64| *gib >= 10 && *gib == (now.memory.0 + (1 << 29)) >> 30;
         let typed = self.memory.parse().ok();
         let memory = typed.map(|gib| {
@@ -173,7 +157,7 @@ impl Form {
         });
         let (all, gib) = (u64::from(now.cores).max(1), (now.memory.0 >> 30).max(1));
         let alike = |whole: u64, part: u64, of: u64| whole * part.min(of) / of;
-        // What nobody asked for keeps nobody: it need not be lowered.
+        // An unconstrained resource never prevents a removal, so it need not shrink.
         let (any_cores, any_memory) = self.any(status);
         match (cores, memory) {
             (Some(cores), Some(memory)) => Capacity { cores, memory },
@@ -190,7 +174,7 @@ impl Form {
                 memory,
             },
             (None, Some(memory)) => Capacity {
-                // To the nearest: one server of two is half of the CPUs, also where its memory is a little less than whole GiB.
+                // Round to nearest: usable memory is slightly below a whole number of GiB.
                 cores: u32::try_from((all * (memory.0 >> 30).min(gib) + gib / 2) / gib)
                     .unwrap_or(now.cores),
                 memory,
@@ -199,7 +183,7 @@ impl Form {
         }
     }
 
-    /// True when the total that was not typed keeps a worker that the typed one alone would let go.
+    /// Returns whether the unspecified resource prevents removing another worker.
     pub fn is_held(&self, status: &FleetStatus) -> bool {
         let typed: fn(Capacity) -> u64 = match (self.cores.is_empty(), self.memory.is_empty()) {
             (false, true) => |it| it.cores.into(),
@@ -212,7 +196,7 @@ impl Form {
         typed(self.asked(status)) < typed(self.now(status)) && sizes.any(|it| typed(it) <= spare)
     }
 
-    /// Servers that can be ticked first, those that cannot last; when less is asked, workers before spares.
+    /// Orders spares before workers (the reverse when shrinking), with unavailable servers last.
     pub fn order(&mut self, status: &FleetStatus) {
         let (asked, now) = (self.asked(status), self.now(status));
         let shrinks = asked.cores < now.cores || asked.memory < now.memory;
@@ -230,7 +214,7 @@ impl Form {
         };
     }
 
-    /// Takes the planner's set of workers.
+    /// Selects the workers that the planner suggested.
     pub fn suggest(&mut self) {
         let PlanAttempt::Plan(plan) = &self.thought else {
             return;
@@ -247,10 +231,10 @@ impl Form {
         self.ticked = self.workers.difference(&go).cloned().chain(come).collect();
     }
 
-    /// The request that the dialog stands for; an error says what is missing.
+    /// Builds the request.
     ///
     /// # Errors
-    /// A sentence for the person.
+    /// Returns a user-facing message if the input is incomplete, invalid or changes nothing.
     pub fn request(&self, status: &FleetStatus) -> Result<Request, String> {
         match &self.pool {
             Some(pool) => self.resize_request(status, pool),
@@ -258,10 +242,10 @@ impl Form {
         }
     }
 
-    /// The same for the planner's suggestion, which needs no name.
+    /// Builds the request for a suggestion, using a placeholder if the name is not valid yet.
     ///
     /// # Errors
-    /// A sentence for the person.
+    /// See [`Self::request`].
     pub fn question(&self, status: &FleetStatus) -> Result<Request, String> {
         if let Some(pool) = &self.pool {
             return self.resize_request(status, pool);
@@ -295,7 +279,7 @@ impl Form {
             let (asked, now) = (self.asked(status), self.now(status));
             wish.cores = (asked.cores != now.cores).then_some(SizeChange::To(asked.cores));
             wish.memory = (asked.memory != now.memory).then_some(SizeChange::To(asked.memory));
-            // The dialog shows both totals, so a smaller number is meant.
+            // The dialog shows the current size, so a smaller value is deliberate.
             wish.shrink = asked.cores < now.cores || asked.memory < now.memory;
             if wish.cores.is_none() && wish.memory.is_none() {
                 return Err("the pool already has this size".to_owned());
@@ -337,7 +321,7 @@ impl Form {
         }))
     }
 
-    /// True for CPUs and for memory, where the pool may have any, for nobody ever asked for them.
+    /// Returns whether CPUs and memory, respectively, are unconstrained.
     pub fn any(&self, status: &FleetStatus) -> (bool, bool) {
         self.its_pool(status).map_or((false, false), |pool| {
             let (cores, memory) = pool.desired.constraints();
@@ -345,27 +329,27 @@ impl Form {
         })
     }
 
-    /// The workers' hardware now.
+    /// Returns the current worker capacity.
     pub fn now(&self, status: &FleetStatus) -> Capacity {
         self.its_pool(status)
             .map(Pool::capacity)
             .unwrap_or_default()
     }
 
-    /// Hardware with the ticked servers: a member counts as it was taken into the pool, everybody else as it was found.
+    /// Returns the total capacity of the selected servers.
     pub fn would_be(&self, status: &FleetStatus) -> Capacity {
         let one = |name: &ServerName| self.size(status, name);
         self.ticked.iter().filter_map(one).sum()
     }
 
-    /// A server's hardware, as it counts here.
+    /// Returns the recorded capacity of a member, or the probed capacity of any other server.
     pub fn size(&self, status: &FleetStatus, name: &ServerName) -> Option<Capacity> {
         let member = self.its_pool(status);
         let member = member.and_then(|pool| Some(pool.members.get(name)?.capacity));
         member.or_else(|| status.server(name)?.capacity)
     }
 
-    /// A step that is felt: the smallest of the pool's workers, or of the spare servers where one more is to come.
+    /// Returns the increment for `+` and `-`: the smallest spare or worker, respectively.
     pub fn one_server(&self, status: &FleetStatus, more: bool) -> Capacity {
         let workers = self.workers.iter().filter(|_| !more);
         let workers = workers.filter_map(|name| self.size(status, name));

@@ -1,11 +1,11 @@
 //! List selection tracked by key, so that it survives reordering.
 
-/// Cursor of a list that is kept elsewhere.
+/// Selection state for rows that are stored elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct List<K> {
-    /// What is selected; none when it vanished, until somebody moves again.
+    /// `None` from when the selected row disappears until the next move.
     cursor: Option<K>,
-    /// Where it stood last, so that the next move begins there.
+    /// Last known index of the selection.
     near: usize,
 }
 
@@ -19,12 +19,11 @@ impl<K> Default for List<K> {
 }
 
 impl<K: Clone + PartialEq> List<K> {
-    /// What is selected.
     pub const fn selected(&self) -> Option<&K> {
         self.cursor.as_ref()
     }
 
-    /// The row of the selection among `rows`, or the row near which it stood.
+    /// Returns the index of the selection, falling back to its last known index.
     pub fn row(&self, rows: &[K]) -> usize {
         self.cursor
             .as_ref()
@@ -32,12 +31,11 @@ impl<K: Clone + PartialEq> List<K> {
             .unwrap_or_else(|| self.near.min(rows.len().saturating_sub(1)))
     }
 
-    /// Selects a name.
     pub fn select(&mut self, name: K) {
         self.cursor = Some(name);
     }
 
-    /// Moves by `by` rows and stops at the ends. From a vanished selection the first move goes to its neighbour.
+    /// Moves by `by` rows without wrapping. With no selection, selects the last known index.
     pub fn step(&mut self, rows: &[K], by: isize) {
         let row = self.row(rows);
         let to = if self.cursor.is_some() {
@@ -50,7 +48,7 @@ impl<K: Clone + PartialEq> List<K> {
         self.cursor = rows.get(to).cloned();
     }
 
-    /// After the rows changed by themselves: a selection that is gone stays gone. True when it went now.
+    /// Clears the selection and returns `true` if a data update removed its row.
     pub fn settle(&mut self, rows: &[K]) -> bool {
         let Some(cursor) = &self.cursor else {
             return false;
@@ -63,7 +61,7 @@ impl<K: Clone + PartialEq> List<K> {
         true
     }
 
-    /// After a person changed what is shown: a selection that is not shown goes to the first row.
+    /// Selects the first row unless the selection is in `rows`.
     pub fn refocus(&mut self, rows: &[K]) {
         let shown = self
             .cursor
@@ -76,8 +74,9 @@ impl<K: Clone + PartialEq> List<K> {
     }
 }
 
-/// The first row to draw, so that `row` is among `height` rows: half a page at a time, because a list
-/// that scrolls line by line costs a slow link five to eight times a cursor's move.
+/// Returns the scroll offset that keeps `row` visible.
+///
+/// Scrolls by half pages, because scrolling sends five to eight times the bytes of a cursor move.
 pub fn window(row: usize, height: usize, len: usize) -> usize {
     if height == 0 || row < height {
         return 0;
@@ -92,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cursor_stays_on_its_name_when_rows_come_and_go() {
+    fn selection_survives_row_changes() {
         let mut list = List::default();
         list.refocus(&["a", "b", "c"]);
         list.step(&["a", "b", "c"], 1);
@@ -101,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vanished_name_leaves_no_selection_and_the_next_move_starts_beside_it() {
+    fn removed_row_clears_selection_until_next_move() {
         let mut list = List::default();
         list.select("b");
         list.settle(&["a", "b", "c"]);
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_always_holds_its_row() {
+    fn window_contains_selected_row() {
         for height in 1..9 {
             for len in 0..40 {
                 for row in 0..len {

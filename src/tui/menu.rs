@@ -17,38 +17,31 @@ use crate::{
     store::{command::CommandKind, metadata::MetadataUpdate},
 };
 
-/// The menu.
 #[derive(Debug, Clone)]
 pub struct Menu {
-    /// What it is about.
     pub title: String,
-    /// Whose that is.
     pub pool: Option<PoolName>,
-    /// The servers that it is about, where the title does not name them all.
+    /// Target servers, if there are too many for the title.
     pub named: Vec<ServerName>,
-    /// What can be done.
     pub items: Vec<MenuItem>,
-    /// Which is chosen; none where it can no longer be done, until somebody moves again.
+    /// `None` from when the selected item disappears until the next move.
     pub cursor: Option<usize>,
-    /// When something else came to stand in it: keys that were on their way then are no answer to it.
+    /// When the content last changed, for the type-ahead guard.
     pub changed: Timestamp,
-    /// It was chosen with Enter and waits for its `y`.
+    /// Whether the selected item is awaiting confirmation.
     pub armed: bool,
-    /// What can be done follows the world: it is worked out again at each reading.
+    /// Whether the items are rebuilt on each status update.
     pub follows: bool,
 }
 
-/// One thing that can be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MenuItem {
-    /// Verb, object.
     pub label: String,
-    /// What happens.
     pub does: MenuAction,
 }
 
 impl MenuItem {
-    /// The same thing to do: what is wrong may be said with another number by now.
+    /// Compares actions, ignoring changes to a problem's message or severity.
     fn is(&self, other: &Self) -> bool {
         let problem = |item: &Self| match &item.does {
             MenuAction::Question(PromptTopic::Acknowledge { problem, .. }) => Some(problem.clone()),
@@ -58,18 +51,15 @@ impl MenuItem {
     }
 }
 
-/// What an item does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MenuAction {
-    /// Opens the resize dialog, with servers chosen by hand.
+    /// Opens the resize dialog with these servers toggled.
     Resize(PoolName, BTreeSet<ServerName>),
-    /// Opens the dialog for a new pool, with servers chosen by hand.
+    /// Opens the create dialog with these servers selected.
     Create(BTreeSet<ServerName>),
-    /// Opens the preview of a request.
     Preview(Box<Request>),
-    /// Asks the captain, after a `y`.
+    /// Submits a command after confirmation.
     Ask(CommandKind),
-    /// Opens the question for a few words.
     Question(PromptTopic),
 }
 
@@ -81,7 +71,7 @@ fn item(label: impl Into<String>, does: MenuAction) -> MenuItem {
 }
 
 impl Menu {
-    /// The menu of what is under the cursor.
+    /// Builds the menu for the current selection.
     pub fn of(model: &Model) -> Self {
         let status = &model.status;
         let (title, mut items) = match model.target() {
@@ -114,8 +104,7 @@ impl Menu {
         .naming(&super::update::chosen(model))
     }
 
-    /// The same menu on a newer reading: the cursor stays on its item, and what was chosen with Enter stays
-    /// chosen only while it can still be done. True when that went away.
+    /// Carries the selection over to `fresh`. The flag is `true` if the selected item disappeared.
     pub fn renewed(&self, fresh: Self, now: Timestamp) -> (Self, bool) {
         let chosen = self.chosen();
         let same = |item: &MenuItem| chosen.is_some_and(|it| it.is(item));
@@ -136,17 +125,15 @@ impl Menu {
         (menu, lost)
     }
 
-    /// The item that is chosen.
     pub fn chosen(&self) -> Option<&MenuItem> {
         self.items.get(self.cursor?)
     }
 
-    /// True when keys are not an answer yet.
     pub fn is_deaf(&self, now: Timestamp) -> bool {
         now.duration_since(self.changed) < DEAF
     }
 
-    /// To which pool do these spare servers go?
+    /// Builds a menu of destination pools for spare servers.
     pub fn where_to(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Self {
         let pools = status.pools.iter().map(|row| {
             item(
@@ -161,7 +148,7 @@ impl Menu {
         Self::titled(names(chosen), pools.chain([new]).collect()).naming(chosen)
     }
 
-    /// Says all of them by name, however many they are.
+    /// Lists the servers above the items if the title only counts them.
     fn naming(mut self, chosen: &BTreeSet<ServerName>) -> Self {
         if chosen.len() > FEW {
             self.named = chosen.iter().cloned().collect();
@@ -176,14 +163,14 @@ impl Menu {
             named: Vec::new(),
             items,
             cursor: Some(0),
-            // What a person has just opened is what that person meant.
+            // The user opened the menu, so the type-ahead guard does not apply.
             changed: Timestamp::UNIX_EPOCH,
             armed: false,
             follows: false,
         }
     }
 
-    /// A menu of nothing but what takes `what` back; none where nothing does, or not any more.
+    /// Builds a single-item menu that undoes `what`, if that is still possible.
     pub fn back(status: &FleetStatus, what: &CommandKind) -> Option<Self> {
         let (item, pool) = match what {
             CommandKind::Protect { pool, .. } => {
@@ -194,8 +181,8 @@ impl Menu {
                 MetadataUpdate::Acknowledge { problem, .. }
                 | MetadataUpdate::Unacknowledge(problem),
             ) => (acknowledgement(status.problem(problem)?), None),
-            // A pool's worker comes back by a plan, which is no small thing to do in passing. What was only prolonged would end with its
-            // reverse, while people are at work there: a maintenance that begins is ended from the menu.
+            // Pool members need a plan and cannot be undone here. Nor can `Maintain`: undoing an
+            // extension would end a maintenance window that is still in use.
             CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server)) => {
                 let row = status.server(server).filter(|row| row.pool.is_none())?;
                 (maintenance(row).pop()?, None)
@@ -227,12 +214,12 @@ fn of_servers(model: &Model) -> (String, Vec<MenuItem>) {
 
 fn of_pool(model: &Model, name: &PoolName) -> (String, Vec<MenuItem>) {
     let title = format!("pool {name}");
-    // A pool that ended has no actions, and those of another one are not its own.
+    // The pool was destroyed. Do not fall back to another pool's actions.
     if model.status.pool(name).is_none() {
         return (title, Vec::new());
     }
     let mut items = pool(&model.status, name);
-    // On its own page one of its servers is under the cursor.
+    // The pool screen also has a selected member.
     if let Screen::Pool(_, members) = model.screen()
         && let Some(server) = members.selected()
     {
@@ -271,7 +258,7 @@ fn pool(status: &FleetStatus, name: &PoolName) -> Vec<MenuItem> {
     items
 }
 
-/// The server whose step is looked at on a run's own screen.
+/// Returns the target of the step selected on the run screen.
 fn looked_at(model: &Model, id: RunId) -> Option<&ServerName> {
     let Screen::Run(_, steps) = model.screen() else {
         return None;
@@ -280,7 +267,6 @@ fn looked_at(model: &Model, id: RunId) -> Option<&ServerName> {
     Some(&model.status.run(id)?.plan().step(*step)?.target)
 }
 
-/// What the menu of a run is about.
 pub fn title(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> String {
     let run = status.run(id);
     let waits = run.and_then(|run| blockade(run, looked_at));
@@ -290,13 +276,13 @@ pub fn title(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) ->
     )
 }
 
-/// The drain that is answered: of the server that is looked at, else the first.
+/// Returns the selected server's blocked drain, or else the first one.
 fn blockade<'a>(run: &'a Run, looked_at: Option<&ServerName>) -> Option<BlockedDrain<'a>> {
     let blockade = looked_at.and_then(|server| run.blocked_drain(server));
     blockade.or_else(|| run.blocked_drains().next())
 }
 
-/// The menu of a run. Where more than one drain waits, the answers are about the server that is looked at, else about the first.
+/// Returns a run's actions, including resolutions for one blocked drain.
 pub fn run(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> Vec<MenuItem> {
     let Some(run) = status.run(id).filter(|run| run.is_open()) else {
         return Vec::new();
@@ -329,7 +315,7 @@ pub fn run(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> V
             format!("cancel run {id}: {what}"),
             MenuAction::Ask(CommandKind::Cancel(id)),
         ));
-        // Nothing undoes what is past its line.
+        // A run cannot be rolled back past the point of no return.
         if !run.any_irreversible() {
             items.push(item(
                 format!("roll back run {id}: undo its changes"),
@@ -349,7 +335,7 @@ fn answer(run: &Run, server: &ServerName, reply: Reply) -> MenuAction {
     }))
 }
 
-/// What a drain that waits can be answered.
+/// Returns the possible resolutions of a blocked drain.
 fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
     let server = it.server;
     let mut items = vec![item(
@@ -382,7 +368,7 @@ fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
     items
 }
 
-/// Going on without a newcomer that is waited for.
+/// Returns an item that skips a joining server, if it is delaying the run.
 fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuItem> {
     let seen = status.snapshot.observed.servers.get(server);
     let away = seen.and_then(|seen| seen.error.as_ref());
@@ -400,7 +386,7 @@ fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuI
     })
 }
 
-/// What a run would go on with, in a few words.
+/// Summarizes the remaining steps.
 fn ahead(run: &Run) -> String {
     let servers = run
         .remaining_steps()
@@ -410,7 +396,6 @@ fn ahead(run: &Run) -> String {
     format!("steps remain on {}", names(&servers))
 }
 
-/// What can be done with these servers.
 fn servers(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Vec<MenuItem> {
     let rows: Vec<&ServerRow> = chosen
         .iter()
@@ -478,10 +463,9 @@ fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
     items
 }
 
-/// So many servers are named in a title and in an item; more stand once, above the items.
+/// Maximum number of server names in a title or label.
 const FEW: usize = 6;
 
-/// Servers as a title and an item name them.
 fn names(chosen: &BTreeSet<ServerName>) -> String {
     let names: Vec<&str> = chosen.iter().map(ServerName::as_str).collect();
     match names.len() {
@@ -490,7 +474,7 @@ fn names(chosen: &BTreeSet<ServerName>) -> String {
     }
 }
 
-/// Taking it away wants the pool's name typed.
+/// Returns the protection toggle. Unprotecting requires typing the pool name.
 fn protection(status: &FleetStatus, name: &PoolName) -> MenuItem {
     let pool = status.snapshot.fleet.pools.get(name);
     if pool.is_some_and(|pool| pool.protected) {
@@ -510,7 +494,7 @@ fn protection(status: &FleetStatus, name: &PoolName) -> MenuItem {
     )
 }
 
-/// What can be said of the problem under the cursor, and what can be done about what it is about.
+/// Returns the title and actions for the selected problem and its target.
 fn problem(model: &Model) -> (String, Vec<MenuItem>) {
     let status = &model.status;
     let selected = model.home.problems.selected();
@@ -524,14 +508,14 @@ fn problem(model: &Model) -> (String, Vec<MenuItem>) {
         ProblemTarget::Server(name) => servers(status, &BTreeSet::from([name.clone()])),
         ProblemTarget::Run(id) => run(status, *id, None),
     };
-    // Whoever opens the menu on a problem means that one first.
+    // List the selected problem first.
     let own = acknowledgement(problem);
     items.retain(|item| *item != own);
     items.insert(0, own);
     (format!("problem {id}"), items)
 }
 
-/// What can be said of each problem of a pool or a server.
+/// Returns an acknowledgement toggle for each problem of `target`.
 fn known(status: &FleetStatus, target: &ProblemTarget) -> Vec<MenuItem> {
     let problems = status.problems.iter().filter(|it| it.target == *target);
     problems.map(acknowledgement).collect()
@@ -557,7 +541,8 @@ fn acknowledgement(problem: &Problem) -> MenuItem {
     )
 }
 
-/// A server in no pool is left alone by a word, a pool's worker by a plan; what it was left alone for ends the same way.
+/// Returns maintenance actions. Workers need a plan; unassigned servers need only a metadata
+/// update.
 pub fn maintenance(row: &ServerRow) -> Vec<MenuItem> {
     let name = &row.name;
     let begin = |label, topic| item(label, MenuAction::Question(topic));

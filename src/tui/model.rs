@@ -27,118 +27,89 @@ use crate::{
     store::{command::CommandKind, metadata::ProblemId, record::OutputLine},
 };
 
-/// The deck at one moment.
 #[derive(Debug, Clone)]
 pub struct Model {
-    /// What the store said last.
     pub status: Arc<FleetStatus>,
-    /// The clock.
     pub now: Timestamp,
-    /// In which the clock is shown.
+    /// Time zone for display.
     pub zone: TimeZone,
-    /// Nothing can be asked of the captain.
     pub read_only: bool,
-    /// Colours and symbols.
     pub appearance: Appearance,
-    /// Which keys mean what.
     pub keys: KeyMap,
-    /// What is wrong in the person's own files.
     pub config_errors: Vec<crate::model::Diagnostic>,
-    /// Where the person is; the last is shown. Never empty.
+    /// Navigation stack, with the visible screen last. Never empty.
     pub stack: Vec<Screen>,
-    /// Home's lists.
     pub home: Home,
-    /// The servers' list, its filter and its marks.
     pub servers: ServerList,
-    /// The runs' list.
     pub runs: List<RunId>,
-    /// What the rows of a list other than the servers' must hold; in a log, what is looked for.
+    /// Filter or search text per screen. The server list stores its own.
     pub filters: HashMap<KeyContext, String>,
-    /// Where such a text is being typed.
+    /// The screen whose filter is being edited.
     pub typing: Option<KeyContext>,
-    /// The list of who did what.
     pub history: List<HistoryKey>,
-    /// How each pool's CPUs were used while this deck looked.
+    /// CPU usage sampled during this session.
     pub trends: BTreeMap<PoolName, Trend>,
-    /// The mouse is the deck's: the wheel moves the cursor. Else the terminal's: it marks and copies.
+    /// Whether mouse capture is on, which disables the terminal's text selection.
     pub mouse: bool,
-    /// Which servers may be used.
     pub offer: EnableForm,
-    /// How this program is called, with the flags that say which fleet is meant.
+    /// Program name and fleet-selecting flags, for suggested commands.
     pub program: String,
-    /// A sentence for the person, until the next key.
+    /// Footer message, cleared by the next key press.
     pub notice: Option<String>,
-    /// What was asked and not answered yet.
     pub waiting: Option<PendingCommand>,
-    /// Since when a captain is being started.
+    /// When the captain autostart began.
     pub autostarted: Option<Timestamp>,
-    /// Why the store cannot be written now.
+    /// Current store write error.
     pub unsaid: Option<String>,
-    /// Since when the terminal shows what keys act on; none while a slow link holds a picture up.
+    /// Since when the display has been up to date. `None` while a slow link delays a frame.
     pub shown: Option<Timestamp>,
-    /// Why the store cannot be read now.
+    /// Current store read error.
     pub trouble: Option<String>,
-    /// The run whose screen goes with the step that is at work; none once somebody moved there.
+    /// The run whose selection tracks the active step. Cleared when the user moves the cursor.
     pub follows: Option<RunId>,
-    /// What the captain did last on this deck's word, while it can be taken back by a key.
+    /// The last command, for undo.
     pub done: Option<CompletedCommand>,
-    /// The newest output of the step that is looked at.
+    /// Latest output of the selected step.
     pub printed: Option<(RunId, StepId, Vec<OutputLine>)>,
-    /// Rows that are drawn, for moves by pages; none where the terminal is too small to show anything.
+    /// Terminal height, or 0 if the terminal is too small.
     pub rows: u16,
-    /// How far the text on the screen can be scrolled, as its last picture had it.
+    /// Maximum scroll offset in the last frame.
     pub scrolls: Option<usize>,
-    /// The newest question to the planner.
+    /// ID of the latest planner request.
     pub ticket: u64,
-    /// The link is slow: nothing is drawn that would only move.
+    /// Whether the link is slow, which hides the clock, bars and sparklines.
     pub slow: bool,
-    /// Frames that a slow link cost.
+    /// Number of dropped frames.
     pub dropped: u64,
 }
 
-/// One level of where the person is.
+/// An entry in the navigation stack. Plain `usize` fields are scroll offsets.
 #[derive(Debug, Clone)]
 pub enum Screen {
-    /// Home.
+    /// The home screen.
     Pools,
-    /// One pool, and which of its members is looked at.
     Pool(PoolName, List<ServerName>),
-    /// All servers.
     Servers,
-    /// One server; scrolled so far.
     Server(ServerName, usize),
-    /// All runs.
     Runs,
-    /// One run, and which of its steps is looked at.
     Run(RunId, List<StepId>),
-    /// Everything that is wrong; the cursor is home's.
+    /// Shares its selection with the home screen's problem list.
     Problems,
-    /// Who did what.
     History,
-    /// All that a step of a run printed; the line under the cursor, none while its end is followed.
+    /// A step's output and the selected line, or `None` when following the end.
     Log(RunId, StepId, Option<usize>),
-    /// The keys of a place; scrolled so far.
     Help(KeyContext, usize),
-    /// Another size, or a new pool.
     Form(Box<Form>),
-    /// A plan before it is confirmed.
     Preview(Box<Preview>),
-    /// The action menu.
     Menu(Box<Menu>),
-    /// The palette, over the screen that it was opened on.
     Palette(Box<Palette>),
-    /// A few words that an action wants.
     Question(Box<Prompt>),
-    /// Which servers may be used.
     Offer,
-    /// What is to be done by hand before more can be offered; scrolled so far.
     ToDo(usize),
-    /// The lines that offer them.
     Lines(Box<FragmentPreview>),
 }
 
 impl Model {
-    /// The deck as it opens.
     pub fn new(
         status: Arc<FleetStatus>,
         now: Timestamp,
@@ -187,18 +158,17 @@ impl Model {
         model
     }
 
-    /// The screen that is shown.
     pub fn screen(&self) -> &Screen {
         self.stack.last().unwrap_or(&Screen::Pools)
     }
 
-    /// True when the person could have read what is shown: not while a picture is held up, nor right after it.
+    /// Returns whether the display has been up to date long enough to accept a confirmation.
     pub fn is_seen(&self) -> bool {
         let since = self.shown.map(|at| self.now.duration_since(at));
         since.is_some_and(|since| since >= DEAF)
     }
 
-    /// Where keys go now.
+    /// Returns the active key context.
     pub fn place(&self) -> KeyContext {
         if self.is_typing() {
             KeyContext::Text
@@ -207,12 +177,12 @@ impl Model {
         }
     }
 
-    /// True while a text is typed that this screen's rows must hold.
+    /// Returns whether this screen's filter is being edited.
     pub fn is_typing(&self) -> bool {
         self.typing == Some(self.there())
     }
 
-    /// Where the person is, whether something is typed there or not.
+    /// Returns the screen's key context, ignoring filter editing.
     fn there(&self) -> KeyContext {
         match self.screen() {
             Screen::Pools => KeyContext::Pools,
@@ -236,7 +206,7 @@ impl Model {
         }
     }
 
-    /// What the cursor stands on: what keys are about, by name.
+    /// Returns the object that actions apply to.
     pub fn target(&self) -> Option<ProblemTarget> {
         match self.screen() {
             Screen::Pools => match self.home.section {
@@ -260,14 +230,13 @@ impl Model {
         }
     }
 
-    /// True when the cursor stands on a problem, here or at home.
     pub fn is_on_problem(&self) -> bool {
         let at_home =
             matches!(self.screen(), Screen::Pools) && self.home.section == HomeSection::Problems;
         at_home || matches!(self.screen(), Screen::Problems)
     }
 
-    /// The problem under the cursor.
+    /// Returns the selected problem.
     pub fn problem(&self) -> Option<&Problem> {
         let (target, id) = self.home.problems.selected()?;
         let mut problems = self.status.problems.iter();
@@ -284,7 +253,6 @@ impl Model {
         marks.filter(|mark| !shown.contains(mark)).collect()
     }
 
-    /// Pools in the order in which home shows them.
     pub fn pool_names(&self) -> Vec<PoolName> {
         self.status
             .pools
@@ -302,13 +270,12 @@ impl Model {
         all.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Problems that are shown, worst first.
+    /// Returns the problems that match the filter, most severe first.
     pub fn problems(&self) -> Vec<&Problem> {
         let holds = |it: &&Problem| self.holds(KeyContext::Problems, &[&it.subject, &it.message]);
         self.status.problems.iter().filter(holds).collect()
     }
 
-    /// By which they are known, in the same order.
     pub fn problem_keys(&self) -> Vec<ProblemKey> {
         let problems = self.problems().into_iter();
         problems
@@ -316,31 +283,29 @@ impl Model {
             .collect()
     }
 
-    /// Open runs, in the order in which home shows them.
     pub fn open_runs(&self) -> Vec<RunId> {
         self.status.open_runs().map(Run::id).collect()
     }
 
-    /// Acts that are shown, the newest first.
+    /// Returns the history entries that match the filter, newest first.
     pub fn acts(&self) -> Vec<&HistoryEntry> {
         let holds =
             |it: &&HistoryEntry| self.holds(KeyContext::History, &[&it.by, &it.description]);
         self.status.history.iter().filter(holds).collect()
     }
 
-    /// By which they are known, in the same order.
     pub fn act_keys(&self) -> Vec<HistoryKey> {
         let acts = self.acts().into_iter();
         acts.map(|act| act.key.clone()).collect()
     }
 
-    /// Commands of a place that its help shows.
+    /// Returns the bindings of a context that match the help filter.
     pub fn entries(&self, place: KeyContext) -> impl Iterator<Item = &'static Binding> {
         let here = TABLE.iter().filter(move |entry| entry.on.contains(&place));
         here.filter(|entry| self.holds(KeyContext::Help, &[entry.name, entry.help]))
     }
 
-    /// All runs that are shown, open ones first.
+    /// Returns the runs that match the filter, open runs first.
     pub fn run_rows(&self) -> Vec<RunId> {
         let holds = |id: &&RunId| {
             self.status.run(**id).is_none_or(|run| {
@@ -351,7 +316,6 @@ impl Model {
         self.status.runs.iter().filter(holds).copied().collect()
     }
 
-    /// The text that the rows of this screen must hold; nothing where all are shown.
     pub fn filter(&self) -> &str {
         match self.there() {
             KeyContext::Servers => &self.servers.filter,
@@ -359,7 +323,6 @@ impl Model {
         }
     }
 
-    /// The same as it is typed.
     pub fn filter_mut(&mut self) -> &mut String {
         match self.there() {
             KeyContext::Servers => &mut self.servers.filter,
@@ -367,7 +330,7 @@ impl Model {
         }
     }
 
-    /// How many rows of how many the filter of this screen lets through; none where nothing is left out.
+    /// Returns `(matching, total)` row counts if a filter is active.
     pub fn let_through(&self) -> Option<(usize, usize)> {
         if self.filter().is_empty() {
             return None;
@@ -387,7 +350,6 @@ impl Model {
         })
     }
 
-    /// The same of a place that need not be looked at now.
     pub fn filter_of(&self, place: KeyContext) -> &str {
         self.filters.get(&place).map_or("", String::as_str)
     }
@@ -398,7 +360,7 @@ impl Model {
         wanted.is_empty() || texts.any(|text| text.to_lowercase().contains(&wanted))
     }
 
-    /// True while a captain is being started that has not spoken yet; one that takes too long for that is none.
+    /// Returns whether an autostarted captain is still expected to send its first heartbeat.
     pub fn is_summoning(&self) -> bool {
         let since = self.autostarted.map(|at| self.now.duration_since(at));
         since.is_some_and(|since| since < LONGEST)
@@ -406,93 +368,70 @@ impl Model {
     }
 }
 
-/// A question to the captain that stands in the store.
+/// A submitted command awaiting its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingCommand {
-    /// Its key, once it is written.
+    /// Store key, set once the command is written.
     pub key: Option<String>,
-    /// The person turned away before it was written: it is taken back as soon as it is.
+    /// Whether the user left the dialog. The command is withdrawn as soon as it has a key.
     pub left: bool,
-    /// Since when.
     pub since: Timestamp,
-    /// Where: whoever has gone on from there is not taken away by the answer.
+    /// Where the command was submitted. The result changes screens only if the user is still there.
     pub from: KeyContext,
-    /// What it is about, for the answer's sentence.
+    /// Description for the result notice.
     pub about: String,
-    /// What was asked.
     pub what: CommandKind,
 }
 
-/// Something that was done and can be taken back.
+/// A completed command that may be undone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompletedCommand {
-    /// What.
     pub what: CommandKind,
-    /// When.
     pub at: Timestamp,
-    /// The sentence about it is still in sight, and names the key.
+    /// Whether the result notice and its undo hint are still visible.
     pub is_said: bool,
 }
 
-/// Home's lists and which of them has the focus.
 #[derive(Debug, Clone, Default)]
 pub struct Home {
-    /// Which list.
     pub section: HomeSection,
-    /// Pools.
     pub pools: List<PoolName>,
-    /// Problems, by what they are about.
     pub problems: List<ProblemKey>,
-    /// Open runs.
     pub runs: List<RunId>,
 }
 
-/// A problem is known by what it is about and by its name.
 pub type ProblemKey = (ProblemTarget, ProblemId);
 
-/// Home's lists, from top to bottom.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum HomeSection {
-    /// Pools.
     #[default]
     Pools,
-    /// Problems.
     Problems,
-    /// Runs.
     Runs,
 }
 
-/// The servers' list.
 #[derive(Debug, Clone, Default)]
 pub struct ServerList {
-    /// The cursor.
     pub list: List<ServerName>,
-    /// What is shown, in order: the filter and the sort are worked out when something changes, not at each draw.
+    /// Filtered and sorted rows, cached between changes.
     pub shown: Vec<ServerName>,
-    /// Where in it a group begins, each with its name; empty where there are no groups.
+    /// Start index and heading of each group in `shown`.
     pub heads: Vec<(usize, String)>,
-    /// Only what holds this text.
     pub filter: String,
-    /// In which order.
     pub sort: SortBy,
-    /// The other way round: the smallest first.
     pub reversed: bool,
-    /// Rows stay where they are, until somebody lets them go.
+    /// Whether the user has frozen the row order.
     pub held: bool,
-    /// Grouped how.
     pub group: GroupBy,
-    /// Marked servers, by name.
     pub marks: BTreeSet<ServerName>,
-    /// The one that was marked last: a range begins there.
+    /// Anchor for range marking.
     pub last_mark: Option<ServerName>,
-    /// The order is frozen and another one would be right.
+    /// Whether the frozen order differs from the sorted order.
     pub resort_due: bool,
 }
 
-/// Orders of the servers' list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SortBy {
-    /// By name.
     #[default]
     Name,
     /// Worst first.
@@ -505,17 +444,13 @@ pub enum SortBy {
     Load,
 }
 
-/// Groups of the servers' list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum GroupBy {
-    /// Pools by name, then what is in no pool.
     #[default]
     Pool,
-    /// Zones by name.
     Zone,
-    /// None.
     None,
 }
 
-/// As long as a captain may take to its lease (`cli::summon`), and a little to its first word.
+/// The autostart timeout for acquiring the lease, plus time for the first heartbeat.
 const LONGEST: SignedDuration = SignedDuration::from_secs(20);

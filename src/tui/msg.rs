@@ -14,57 +14,47 @@ use crate::{
     store::record::OutputLine,
 };
 
-/// One thing that happened.
 #[derive(Debug, Clone)]
 pub enum Msg {
-    /// It is that late now. Sent before everything else, and once a second.
+    /// The current time. Sent before other messages and once a second.
     Time(Timestamp),
-    /// A key was pressed.
     Key(KeyEvent),
-    /// A text was pasted. Outside a line of text it is ignored.
     Paste(String),
-    /// The terminal has this many rows now.
+    /// The terminal height changed.
     Rows(u16),
-    /// The store was read.
     Status(Arc<FleetStatus>),
-    /// The captain that was to be started did not come up; why.
     AutostartFailed(String),
-    /// That somebody looks could not be written, or could again; why not.
+    /// Writing the viewer heartbeat failed, or recovered if `None`.
     HeartbeatError(Option<String>),
-    /// The store could not be read; why.
+    /// Reading the store failed.
     StoreError(String),
-    /// A plan is made, or refused with the reason.
     Planned {
-        /// Which question this answers.
+        /// Identifies the planner request.
         ticket: u64,
-        /// The plan.
         plan: Result<Box<Plan>, String>,
     },
-    /// What was asked stands in the store under this key, or could not be written.
+    /// The store key of the queued command, or the write error.
     Submitted(Result<String, String>),
-    /// What was asked is taken back; false: a captain had it already.
+    /// `Ok(false)` if the captain had already processed the command.
     Withdrawn(Result<bool, String>),
-    /// The newest output of a step.
     StepOutput(RunId, StepId, Vec<OutputLine>),
-    /// The mouse's wheel was turned by so many rows.
+    /// Mouse wheel movement in rows.
     Wheel(isize),
-    /// The terminal is back from k9s or a shell; why it did not come to that.
     ToolExited(Result<(), String>),
-    /// What was copied lies in this file, too, or in none; why.
+    /// Path of the fallback file that holds the copied text.
     Copied(Result<PathBuf, String>),
-    /// The person's theme and keys were read.
     Config(Box<UserConfig>),
-    /// The lines that offer these servers, or why there are none.
+    /// Result of generating an inventory fragment.
     Composed(BTreeSet<ServerName>, Result<Box<EnableFile>, String>),
-    /// They were written, or not, and why.
+    /// Result of writing an inventory fragment.
     Written(Result<Box<EnableFile>, String>),
-    /// The terminal shows what keys act on from now on; false: a picture of that is held up.
+    /// Whether the display is up to date.
     Shown(bool),
-    /// How the link to the terminal is.
+    /// Terminal link quality.
     Link {
-        /// Slow: one picture a second, no clock, no bars.
+        /// Limits output to one frame per second, without the clock or bars.
         slow: bool,
-        /// So many frames were left out because another was on its way.
+        /// Frames skipped because an earlier one was still being sent.
         dropped: u64,
     },
 }

@@ -12,61 +12,48 @@ use crate::{
     status::FleetStatus,
 };
 
-/// More than a screen of suggestions helps nobody; another letter does.
+/// Maximum number of results.
 const MOST: usize = 100;
 
-/// What people call the end of a pool.
+/// Search aliases for destroying a pool.
 const END: &str = "destroy delete";
 
-/// What is typed and what it may mean.
 #[derive(Debug, Clone)]
 pub struct Palette {
-    /// What was typed so far.
     pub typed: String,
-    /// Where it was opened: its commands are meant.
+    /// The context that the palette was opened from.
     pub below: KeyContext,
-    /// What was typed may mean these, the likeliest first.
+    /// Matches, best first.
     pub found: Vec<Suggestion>,
-    /// Which of them is chosen.
     pub cursor: usize,
-    /// What can be done where it was opened: commands and the items of the menu.
+    /// Commands and menu items available in that context.
     here: Vec<Suggestion>,
 }
 
-/// One thing that what was typed may mean.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Suggestion {
-    /// Its words.
     pub label: String,
-    /// Further words by which it is found.
+    /// Space-separated search aliases.
     pub also: &'static str,
-    /// What happens, or its key.
     pub note: String,
-    /// Where it leads.
     pub leads: PaletteTarget,
 }
 
-/// Where a suggestion leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PaletteTarget {
-    /// The same as its key.
     Command(UiCommand),
     /// The action menu, at the item with this label.
     Item(String),
-    /// A pool's screen.
     Pool(PoolName),
-    /// The preview of a pool's end.
     End(PoolName),
-    /// A server's screen.
     Server(ServerName),
-    /// The menu of a server, at the item with this label.
+    /// A server's action menu, at the item with this label.
     Of(ServerName, String),
-    /// A run's screen.
     Run(RunId),
 }
 
 impl PaletteTarget {
-    /// True for what every finger knows a key for: it is found by its name, but not offered before.
+    /// Returns whether this is basic navigation, which is hidden while the query is empty.
     const fn moves(&self) -> bool {
         use UiCommand as C;
         matches!(
@@ -88,7 +75,7 @@ impl PaletteTarget {
 }
 
 impl Suggestion {
-    /// How far it is from what was typed, in small letters: called so, beginning so, its thing's name beginning so, only holding it.
+    /// Ranks a match for a lowercase query: exact, label prefix, name prefix, then any other.
     fn distance(&self, typed: &str) -> u8 {
         let label = self.label.to_lowercase();
         let name = match self.leads {
@@ -111,7 +98,6 @@ impl Suggestion {
 }
 
 impl Palette {
-    /// Opens on what is shown.
     pub fn on(model: &Model) -> Self {
         let below = model.place();
         let commands = TABLE
@@ -150,7 +136,6 @@ impl Palette {
         palette
     }
 
-    /// Finds anew what is meant.
     pub fn search(&mut self, status: &FleetStatus) {
         let typed = self.typed.to_lowercase();
         let words: Vec<&str> = typed.split_whitespace().collect();
@@ -174,13 +159,12 @@ impl Palette {
         self.cursor = 0;
     }
 
-    /// What Enter does.
     pub fn chosen(&self) -> Option<&Suggestion> {
         self.found.get(self.cursor)
     }
 }
 
-/// Everything that has a name.
+/// Returns suggestions for every pool, server and run.
 fn named(status: &FleetStatus) -> impl Iterator<Item = Suggestion> {
     let pools = status.pools.iter().map(|row| Suggestion {
         label: format!("pool {}", row.name),

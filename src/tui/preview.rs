@@ -5,40 +5,36 @@ use jiff::{SignedDuration, Timestamp};
 use super::keymap::KeyContext;
 use crate::plan::{Confirmation, Plan, Request};
 
-/// Keys that were on their way when the picture changed are not an answer to it (type-ahead on a slow link).
+/// How long input is ignored after a dialog changes, so that keys in flight on a slow link cannot
+/// confirm content the user has not seen.
 pub const DEAF: SignedDuration = SignedDuration::from_millis(400);
 
-/// The preview.
 #[derive(Debug, Clone)]
 pub struct Preview {
-    /// What is wanted.
     pub request: Request,
-    /// The question whose answer is shown.
+    /// ID of the planner request for the displayed plan.
     pub ticket: u64,
-    /// The question that looks whether it still holds.
+    /// ID of the pending revalidation request.
     pub check: Option<u64>,
-    /// What would be done, or why nothing can be.
+    /// `None` while planning.
     pub plan: Option<Result<Box<Plan>, String>>,
-    /// When it was planned.
     pub planned: Timestamp,
-    /// When the picture changed last.
+    /// When the content last changed, for the type-ahead guard.
     pub changed: Timestamp,
-    /// What got worse since it was planned; then it cannot be confirmed.
+    /// Regressions since planning. Any entry prevents confirmation.
     pub stale: Vec<String>,
-    /// What is other than in the plan that was read before.
+    /// Regressions relative to the previously displayed plan.
     pub differs: Vec<String>,
-    /// The name, as it is typed.
+    /// Content of the name field.
     pub typed: String,
-    /// The field for the name gets the focus, whenever there is one.
+    /// Whether the name field, if any, has focus.
     pub in_field: bool,
-    /// Scrolled so far.
     pub scroll: usize,
-    /// The captain was asked to do it: the answer belongs here.
+    /// Whether the plan has been submitted.
     pub asked: bool,
 }
 
 impl Preview {
-    /// Asks for a plan.
     pub const fn new(request: Request, ticket: u64, now: Timestamp) -> Self {
         Self {
             request,
@@ -56,7 +52,6 @@ impl Preview {
         }
     }
 
-    /// Where keys go.
     pub fn place(&self) -> KeyContext {
         if self.is_in_field() {
             KeyContext::Text
@@ -65,12 +60,12 @@ impl Preview {
         }
     }
 
-    /// True while letters are the name's: it is wanted, and its field is shown. What is void has none.
+    /// Returns whether the name field is visible and focused. Stale plans have no field.
     pub fn is_in_field(&self) -> bool {
         self.in_field && self.stale.is_empty() && self.name_wanted().is_some()
     }
 
-    /// The plan, when there is one with something to do.
+    /// Returns the plan if planning succeeded and it is not empty.
     pub fn ready(&self) -> Option<&Plan> {
         match &self.plan {
             Some(Ok(plan)) if !plan.is_empty() => Some(plan),
@@ -78,13 +73,13 @@ impl Preview {
         }
     }
 
-    /// True when a server leaves by a resize: its drain may be held up, and what then is for the person to say.
+    /// Returns whether this is a resize that removes servers, so the blocked-drain policy applies.
     pub fn has_drains(&self) -> bool {
         let leaves = |plan: &Plan| !plan.summary.outgoing.is_empty();
         matches!(self.request, Request::Resize(_)) && self.ready().is_some_and(leaves)
     }
 
-    /// The name that has to be typed.
+    /// Returns the name that must be typed to confirm.
     pub fn name_wanted(&self) -> Option<&str> {
         match &self.ready()?.summary.confirm {
             Confirmation::TypeName { name, .. } => Some(name),
@@ -92,12 +87,11 @@ impl Preview {
         }
     }
 
-    /// True when keys are not an answer yet.
     pub fn is_deaf(&self, now: Timestamp) -> bool {
         now.duration_since(self.changed) < DEAF
     }
 
-    /// The plan that a `Y` at this moment confirms; none when it confirms nothing.
+    /// Returns the plan and typed name if confirmation is currently allowed.
     pub fn confirmed(&self, now: Timestamp) -> Option<(&Plan, Option<String>)> {
         let plan = self.ready()?;
         if self.is_deaf(now) || !self.stale.is_empty() {

@@ -17,70 +17,53 @@ use crate::{
     },
 };
 
-/// So many pods are named; the run shows them all.
+/// Maximum number of pods listed in the prompt.
 const NAMED: usize = 3;
 
-/// What a question is about: it makes the words that are wanted, and of them what is asked.
+/// The action that a prompt collects input for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PromptTopic {
-    /// A pool's protection is taken away.
     Unprotect(PoolName),
-    /// A problem is known for a while.
     Acknowledge {
-        /// Which.
         problem: ProblemId,
-        /// How bad it is now.
         severity: Severity,
-        /// What stands in the list.
         text: String,
     },
-    /// A server in no pool is left alone for a while, or one that is in maintenance for longer.
+    /// Starts maintenance of an unassigned server, or extends any maintenance window.
     Maintain(ServerName),
-    /// A member is emptied and left alone for a while: by a plan, so its preview comes first.
+    /// Drains a pool member for maintenance, after a plan preview.
     Empty(PoolName, ServerName),
-    /// Pods that a budget keeps are deleted all the same.
+    /// Deletes pods despite their PDB.
     Force {
-        /// By which run.
         run: RunId,
-        /// On which server.
         server: ServerName,
-        /// Which budget.
         budget: String,
     },
 }
 
-/// What a question ends as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PromptResult {
-    /// The captain is asked.
     Ask(CommandKind),
-    /// Its preview opens; nothing has changed yet.
     Preview(Box<Request>),
 }
 
-/// The question.
 #[derive(Debug, Clone)]
 pub struct Prompt {
-    /// What it is about.
     pub topic: PromptTopic,
-    /// What would be done to what.
     pub title: String,
-    /// What comes of it.
     pub consequence: String,
-    /// The words that are wanted, one to three.
     pub fields: Vec<PromptField>,
-    /// Which field has the focus; behind the last it is on Cancel, where nothing was written.
+    /// Index of the focused field, or `fields.len()` for the confirmation row.
     pub focus: usize,
-    /// When it was opened, or the focus came to the last line.
+    /// When the prompt opened or the confirmation row gained focus, for the type-ahead guard.
     pub changed: Timestamp,
-    /// The captain was asked.
+    /// Whether the command has been submitted.
     pub asked: bool,
-    /// Why the captain refused.
+    /// The captain's reasons for rejecting the command.
     pub refused: Vec<String>,
 }
 
 impl Prompt {
-    /// Asks about it.
     pub fn new(topic: PromptTopic, status: &FleetStatus, now: Timestamp) -> Self {
         let (title, consequence, fields) = match &topic {
             PromptTopic::Unprotect(pool) => (
@@ -139,7 +122,7 @@ impl Prompt {
         }
     }
 
-    /// Whose servers it is about; none where those are in no pool.
+    /// Returns the affected pool.
     pub fn pool(&self, status: &FleetStatus) -> Option<PoolName> {
         match &self.topic {
             PromptTopic::Unprotect(pool) | PromptTopic::Empty(pool, _) => Some(pool.clone()),
@@ -154,15 +137,14 @@ impl Prompt {
         }
     }
 
-    /// True when a preview comes next, so that nothing is confirmed here.
     pub const fn is_first_of_two(&self) -> bool {
         matches!(self.topic, PromptTopic::Empty(..))
     }
 
-    /// What it ends as with these words; the first field that is not as it should be, when one is not.
+    /// Validates the fields and builds the result.
     ///
     /// # Errors
-    /// Which field that is.
+    /// Returns the index of the first invalid field.
     pub fn end(&self, now: Timestamp, zone: &TimeZone) -> Result<PromptResult, usize> {
         let mut fields = self.fields.iter();
         if let Some(wrong) = fields.position(|field| field.trouble(now, zone).is_some()) {
@@ -217,7 +199,6 @@ impl Prompt {
         }))
     }
 
-    /// Where keys go: into a field, every letter of them, or to the last line, where `Y` confirms.
     pub fn place(&self) -> KeyContext {
         if self.field().is_some() {
             KeyContext::Field
@@ -226,22 +207,20 @@ impl Prompt {
         }
     }
 
-    /// Something was written: Enter, which comes often, must not throw it away.
+    /// Returns whether any field has text, in which case Enter must not cancel.
     pub fn is_written(&self) -> bool {
         self.fields.iter().any(|field| !field.text.is_empty())
     }
 
-    /// The field that has the focus.
     pub fn field(&self) -> Option<&PromptField> {
         self.fields.get(self.focus)
     }
 
-    /// True when keys are not an answer yet.
     pub fn is_deaf(&self, now: Timestamp) -> bool {
         now.duration_since(self.changed) < DEAF
     }
 
-    /// Moves the focus. What is typed in a hurry into the last field must not confirm.
+    /// Moves the focus. Reaching the confirmation row restarts the type-ahead guard.
     pub fn go(&mut self, to: usize, now: Timestamp) {
         let to = to.min(self.fields.len());
         if to == self.focus {
@@ -257,7 +236,7 @@ impl Prompt {
     }
 }
 
-/// What breaks, by pod.
+/// Describes the effect of overriding a PDB on each pod.
 fn force(status: &FleetStatus, run: RunId, server: &ServerName, budget: &str) -> String {
     let blockade = status.run(run).and_then(|run| run.blocked_drain(server));
     let breaks = blockade.map_or_else(Vec::new, |it| it.override_effects(budget));
@@ -272,7 +251,7 @@ fn force(status: &FleetStatus, run: RunId, server: &ServerName, budget: &str) ->
     )
 }
 
-/// What has to be typed for it.
+/// Returns the confirmation text required to override a PDB.
 fn wanted(status: &FleetStatus, run: RunId, budget: &str) -> String {
     let run = status.run(run);
     let wanted = run.and_then(|run| {
@@ -282,32 +261,26 @@ fn wanted(status: &FleetStatus, run: RunId, budget: &str) -> String {
     wanted.unwrap_or_else(|| budget.to_owned())
 }
 
-/// One line of words.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PromptField {
-    /// What is wanted.
     pub label: &'static str,
-    /// Which words it takes.
     pub kind: PromptFieldKind,
-    /// What was typed.
     pub text: String,
-    /// The focus was here and went on: from then on it says what is wrong.
+    /// Set once the field has lost focus, which enables its validation message.
     pub left: bool,
 }
 
-/// Which words a field takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PromptFieldKind {
-    /// Anything, but not nothing.
+    /// Non-empty text.
     Words,
-    /// A time ahead.
+    /// A future time or a duration.
     Until,
-    /// Exactly this name, typed by hand.
+    /// This exact name. Pasting is disabled.
     Name(String),
 }
 
 impl PromptField {
-    /// An empty one.
     pub const fn new(label: &'static str, kind: PromptFieldKind) -> Self {
         Self {
             label,
@@ -317,7 +290,7 @@ impl PromptField {
         }
     }
 
-    /// Why these words are not what is wanted.
+    /// Returns the validation error, if any.
     pub fn trouble(&self, now: Timestamp, zone: &TimeZone) -> Option<String> {
         match &self.kind {
             PromptFieldKind::Words => self
@@ -335,7 +308,7 @@ impl PromptField {
         }
     }
 
-    /// What the field takes, in a few words; of a time that is there, which it is.
+    /// Describes the expected input, or the parsed time if it is valid.
     pub fn hint(&self, now: Timestamp, zone: &TimeZone) -> String {
         match &self.kind {
             PromptFieldKind::Words => "shown to other operators".to_owned(),
@@ -356,7 +329,7 @@ impl PromptField {
         }
     }
 
-    /// Takes a text in as far as it fits. One line, and nothing that a terminal would obey.
+    /// Appends printable characters up to the length limit.
     pub fn push(&mut self, text: &str) {
         let room = MAX_REASON_CHARS.saturating_sub(self.text.chars().count());
         let plain = text.chars().filter(|c| !is_unprintable(*c));

@@ -6,23 +6,21 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::status::ResourceTotals;
 
-/// Often enough for a rise to be seen, seldom enough for a quiet screen.
+/// Sampling interval, long enough to keep an idle screen from redrawing often.
 const EVERY: SignedDuration = SignedDuration::from_secs(30);
-/// So many samples are five minutes.
+/// Five minutes of samples.
 pub const SAMPLES: usize = 10;
-/// From nothing to all of it.
 const STEPS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// The last samples of one pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Trend {
-    /// Which of the eight steps; none where it was not known.
+    /// Indexes into `STEPS`, or `None` where usage was unknown.
     samples: VecDeque<Option<usize>>,
     last: Option<Timestamp>,
 }
 
 impl Trend {
-    /// Takes a reading in, when the last one is old enough.
+    /// Records a sample if the sampling interval has elapsed.
     pub fn see(&mut self, cpus: &ResourceTotals, now: Timestamp) {
         if self
             .last
@@ -37,7 +35,7 @@ impl Trend {
         }
     }
 
-    /// One cell for each sample, the newest at the right.
+    /// Renders one cell per sample, newest on the right.
     pub fn cells(&self) -> String {
         let samples = self.samples.iter();
         let line: String = samples
@@ -47,7 +45,7 @@ impl Trend {
     }
 }
 
-/// Used of max, in eighths.
+/// Returns usage in eighths of allocatable CPU.
 fn step(cpus: &ResourceTotals) -> Option<usize> {
     let (used, max) = (cpus.used?.value, cpus.allocatable?.value);
     let eighth = used.saturating_mul(8).checked_div(max)?;
@@ -72,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_half_a_minute_apart_and_what_was_not_known_is_a_gap() {
+    fn samples_every_30s_with_gaps_for_unknown() {
         let mut trend = Trend::default();
         let at = |seconds| Timestamp::UNIX_EPOCH + SignedDuration::from_secs(seconds);
         trend.see(&four(Some(0)), at(0));

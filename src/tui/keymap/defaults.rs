@@ -4,7 +4,7 @@ use crossterm::event::KeyCode;
 
 use super::{Binding, KeyContext as P, UiCommand as C, ch, ctrl, entry, key};
 
-/// Every command there is.
+/// Default bindings for all commands.
 pub const TABLE: &[Binding] =
     &joined::<{ ACTION_BINDINGS.len() + VIEW_BINDINGS.len() + NAVIGATION_BINDINGS.len() }>();
 
@@ -20,7 +20,6 @@ const FIELDS: &[P] = &[
     P::Question,
 ];
 
-/// What marks, asks, opens and plans.
 const ACTION_BINDINGS: &[Binding] = &[
     entry(
         C::Mark,
@@ -206,7 +205,7 @@ const ACTION_BINDINGS: &[Binding] = &[
     ),
 ];
 
-/// The three parts as one.
+/// Concatenates the binding tables at compile time.
 const fn joined<const N: usize>() -> [Binding; N] {
     let parts = [ACTION_BINDINGS, VIEW_BINDINGS, NAVIGATION_BINDINGS];
     let mut all = [ACTION_BINDINGS[0]; N];
@@ -234,7 +233,7 @@ const COPIED: &[P] = &[
     P::ToDo,
 ];
 
-/// Where `/` takes a text.
+/// Contexts that support filtering or search.
 const SEARCHED: &[P] = &[
     P::Offer,
     P::Servers,
@@ -245,7 +244,6 @@ const SEARCHED: &[P] = &[
     P::Log,
 ];
 
-/// Its part of the table.
 pub const VIEW_BINDINGS: &[Binding] = &[
     entry(
         C::Sort,
@@ -433,7 +431,6 @@ pub const VIEW_BINDINGS: &[Binding] = &[
     ),
 ];
 
-/// Its part of the table.
 pub const NAVIGATION_BINDINGS: &[Binding] = &[
     entry(
         C::Up,

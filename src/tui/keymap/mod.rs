@@ -9,138 +9,81 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 pub use self::defaults::TABLE;
 
-/// What a person can want. One meaning each, wherever it is wanted.
+/// A user action that can be bound to a key. [`TABLE`] describes each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum UiCommand {
-    /// One up.
     Up,
-    /// One down.
     Down,
-    /// A page up.
     PageUp,
-    /// A page down.
     PageDown,
-    /// To the first.
     Top,
-    /// To the last.
     Bottom,
-    /// Open what is under the cursor; in a dialog, the next step.
     Open,
-    /// One level back.
     Back,
-    /// One level back; at home, leave the deck.
     Close,
-    /// Next list or field.
     Next,
-    /// List or field before.
     Previous,
-    /// Mark, or tick, what is under the cursor.
     Mark,
-    /// Mark all from the last mark to the cursor.
     MarkTo,
-    /// Mark all that are shown.
     MarkAll,
-    /// Take all marks away.
     ClearMarks,
-    /// Take the marks away that the filter hides.
     ClearHidden,
-    /// Drop the filter, so that all marks are shown.
     ShowHidden,
-    /// Type a filter; in a log, what to look for.
     Filter,
-    /// To the next line that holds it.
     Match,
-    /// To the line before that holds it.
     MatchBefore,
-    /// Sort by the next column.
     Sort,
-    /// Sort the other way round.
     Reverse,
-    /// Hold rows where they are, or let them go.
     Hold,
-    /// Group by pool, by zone, not at all.
     Group,
-    /// The dialog for another size.
     Resize,
-    /// The menu of everything that changes something.
     Actions,
-    /// The question that takes back what was just done.
     TakeBack,
-    /// Home.
     ShowPools,
-    /// The servers.
     ShowServers,
-    /// The runs.
     ShowRuns,
-    /// Everything that is wrong.
     ShowProblems,
-    /// Who did what.
     ShowHistory,
-    /// Every command and everything that has a name, by typing.
     Palette,
-    /// What stands under the cursor, into the terminal's clipboard.
     Copy,
-    /// k9s, or a shell with kubectl, on the pool that is meant.
     Visit,
-    /// The mouse to the deck, or back to the terminal.
     Mouse,
-    /// The next set of colours.
     Theme,
-    /// All that the step under the cursor printed.
     Log,
-    /// A step more.
     More,
-    /// A step less.
     Less,
-    /// The set that fits best.
     Suggest,
-    /// Plan again.
     Replan,
-    /// Another answer to a drain that is held up.
     Blocked,
-    /// Say yes to the plan that is shown.
     Confirm,
-    /// Say yes to the action, or the lines, that are shown.
     Agree,
-    /// Which servers may be used.
     Offer,
-    /// The lines that offer the ticked servers.
     Lines,
-    /// The keys.
     Help,
-    /// Draw all anew.
     Repaint,
-    /// Leave the terminal to the shell for a while.
     Suspend,
-    /// End the deck; what runs goes on.
     Quit,
 }
 
-/// A key as the terminal sends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key {
-    /// Which.
     pub code: KeyCode,
-    /// With Ctrl.
     pub ctrl: bool,
 }
 
-/// One line of the table.
 #[derive(Debug, Clone, Copy)]
 pub struct Binding {
-    /// What it does.
     pub command: UiCommand,
-    /// Its name for the palette and the help.
+    /// Name shown in the palette and help.
     pub name: &'static str,
-    /// Further words by which the palette finds it.
+    /// Space-separated search aliases for the palette.
     pub also: &'static str,
-    /// What happens, in a few words.
     pub help: &'static str,
-    /// Its keys, the first is the one that is shown.
+    /// Default keys. Hints show the first.
     pub keys: &'static [Key],
-    /// Where it means something.
+    /// Contexts in which the binding is active.
     pub on: &'static [KeyContext],
-    /// Where the line at the bottom names it, and how.
+    /// Footer label for each context that shows one.
     pub foot: &'static [(KeyContext, &'static str)],
 }
 
@@ -189,8 +132,10 @@ impl Binding {
     }
 }
 
-/// The command that a key means at a place. Where a line of text has the focus, letters are text;
-/// only where a name is typed a capital `Y`, which no name has, still confirms.
+/// Resolves a key press to a command.
+///
+/// Letters are input in text contexts. The exception is `Y` in a name field: names are lowercase,
+/// so it still confirms.
 pub fn at(keys: &KeyMap, place: KeyContext, event: &KeyEvent) -> Option<UiCommand> {
     let pressed = Key {
         code: event.code,
@@ -207,7 +152,7 @@ pub fn at(keys: &KeyMap, place: KeyContext, event: &KeyEvent) -> Option<UiComman
         })
 }
 
-/// What the bottom line says at a place: key and word, the most wanted first.
+/// Returns the footer's `(key, label)` pairs in priority order.
 pub fn footer(keys: &KeyMap, place: KeyContext) -> impl Iterator<Item = (String, &'static str)> {
     TABLE.iter().filter_map(move |entry| {
         let (_, word) = entry.foot.iter().find(|(on, _)| *on == place)?;
@@ -234,11 +179,10 @@ impl std::fmt::Display for Key {
     }
 }
 
-/// The keys of every command. By default those of the table.
+/// User overrides of the keys in [`TABLE`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyMap(Arc<HashMap<UiCommand, Vec<Key>>>);
 
-/// Keys that are known by their names.
 const NAMED: [(&str, KeyCode); 15] = [
     ("enter", KeyCode::Enter),
     ("esc", KeyCode::Esc),
@@ -258,19 +202,18 @@ const NAMED: [(&str, KeyCode); 15] = [
 ];
 
 impl KeyMap {
-    /// The table's keys but for these commands.
     pub fn with(others: HashMap<UiCommand, Vec<Key>>) -> Self {
         Self(Arc::new(others))
     }
 
-    /// The keys of a command, the first is the one that is shown.
+    /// Returns the effective keys of a binding.
     pub fn of<'a>(&'a self, entry: &'a Binding) -> &'a [Key] {
         self.0
             .get(&entry.command)
             .map_or(entry.keys, |keys| keys.as_slice())
     }
 
-    /// The key that is shown for a command, where a sentence names it.
+    /// Returns the label of a command's primary key.
     pub fn word(&self, command: UiCommand) -> String {
         let entry = TABLE.iter().find(|entry| entry.command == command);
         let first = entry.and_then(|entry| self.of(entry).first());
@@ -279,7 +222,7 @@ impl KeyMap {
 }
 
 impl Key {
-    /// A key by its name: `k`, `ctrl-r`, `space`, `f5`.
+    /// Parses a key name such as `k`, `ctrl-r`, `space` or `f5`.
     pub fn named(name: &str) -> Option<Self> {
         let mut letters = name.chars();
         if let (Some(letter), None) = (letters.next(), letters.next()) {
@@ -298,55 +241,36 @@ impl Key {
     }
 }
 
-/// Where a key is pressed: which screen, and what has the focus there.
+/// The screen or focused widget that determines which bindings are active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum KeyContext {
-    /// Home.
     Pools,
-    /// One pool.
     Pool,
-    /// All servers.
     Servers,
-    /// One server.
     Server,
-    /// All runs.
     Runs,
-    /// One run.
     Run,
-    /// All that one step printed.
     Log,
-    /// Everything that is wrong.
     Problems,
-    /// Who did what.
     History,
-    /// The keys.
     Help,
-    /// The resize dialog.
     Resize,
-    /// The dialog for a new pool.
     Create,
-    /// A plan before it is confirmed.
     Preview,
-    /// The action menu.
     Menu,
-    /// The palette: letters are text.
     Palette,
-    /// A line of text has the focus: letters are text.
+    /// A name field or filter.
     Text,
-    /// A field of a question has the focus: every letter is text, `Y` too.
+    /// A prompt field, where `Y` is ordinary input.
     Field,
-    /// The last line of a question, where `Y` confirms.
+    /// A prompt's confirmation row.
     Question,
-    /// Which servers may be used.
     Offer,
-    /// What is to be done by hand before more can be offered.
     ToDo,
-    /// The lines that offer them.
     Lines,
 }
 
 impl KeyContext {
-    /// Every place.
     pub const ALL: [Self; 21] = [
         Self::Pools,
         Self::Pool,
@@ -384,12 +308,12 @@ impl KeyContext {
         Self::Offer,
     ];
 
-    /// True where something is looked at, and nothing typed or confirmed.
+    /// Returns whether this is a browsing screen rather than a dialog.
     pub fn is_view(self) -> bool {
         Self::VIEWS.contains(&self)
     }
 
-    /// True where letters are text.
+    /// Returns whether letters are treated as text input.
     pub const fn is_text(self) -> bool {
         matches!(self, Self::Palette | Self::Text | Self::Field)
     }

@@ -4,11 +4,11 @@ use ratatui::text::{Line, Span};
 
 use crate::{model::BackupStatus, status::format, tui::model::Model};
 
-/// Every pool and its age, as many as `width` has room for; how many more there are is said.
+/// Lists as many backup ages as fit in `width` and counts the rest.
 pub fn line(model: &Model, width: u16) -> Line<'static> {
     let pools = &model.status.pools;
     let mut spans = vec![Span::styled("BACKUP", model.appearance.bold())];
-    // What is kept free for `   9 more`.
+    // Reserve space for the label and overflow count.
     let mut room = usize::from(width).saturating_sub("BACKUP   99 more".len());
     for (at, pool) in pools.iter().enumerate() {
         let (name, age) = (pool.name.to_string(), age(model, &pool.backup));
@@ -25,7 +25,7 @@ pub fn line(model: &Model, width: u16) -> Line<'static> {
     Line::from(spans)
 }
 
-/// `3h`, `never`, `-`.
+/// Formats a backup's age as `3h`, `never` or `-`.
 pub fn age(model: &Model, backup: &BackupStatus) -> String {
     match backup {
         BackupStatus::Unknown => "-".to_owned(),
@@ -34,7 +34,7 @@ pub fn age(model: &Model, backup: &BackupStatus) -> String {
     }
 }
 
-/// The same with what tells its file from others: `3h ago, 1.4 MB, SHA-256 5f2a90c17b3e…`.
+/// Formats backup details, such as `3h ago, 1.4 MB, SHA-256 5f2a90c17b3e…`.
 pub fn words(model: &Model, backup: &BackupStatus) -> String {
     let age = age(model, backup);
     match backup {

@@ -16,10 +16,10 @@ use crate::{
     },
 };
 
-/// Keys that stay on every width: back, and help.
+/// Number of trailing footer keys (back and help) that are never dropped.
 const LAST: usize = 2;
 
-/// Header, body and footer, which is as high as what it has to say: nothing is said over a row of the body.
+/// Splits `area` into header, body and footer. The footer grows so notices never cover the body.
 pub fn areas(model: &Model, area: Rect) -> [Rect; 3] {
     let below = notice(model, area.width).len().max(1);
     Layout::vertical([
@@ -30,7 +30,7 @@ pub fn areas(model: &Model, area: Rect) -> [Rect; 3] {
     .areas(area)
 }
 
-/// Where the person is.
+/// Returns the breadcrumb.
 fn place(model: &Model) -> String {
     match model.screen() {
         Screen::Pools => "Pools".to_owned(),
@@ -54,7 +54,6 @@ fn place(model: &Model) -> String {
     }
 }
 
-/// How many of what are shown.
 fn counts(model: &Model) -> String {
     let all = model.status.servers.len();
     match model.screen() {
@@ -73,10 +72,10 @@ fn counts(model: &Model) -> String {
     }
 }
 
-/// What stands first on every width where nothing can be changed.
 const READ_ONLY: &str = "read only ";
 
-/// Draws the line above. What gives way first: words behind an alarm, the fleet's name, the place; never the badge.
+/// Draws the header. Narrow terminals lose the fleet name and alarm details before the breadcrumb,
+/// and always keep the read-only badge.
 pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let badge = if model.read_only { READ_ONLY } else { "" };
@@ -110,7 +109,7 @@ pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
     put(buffer, (area.x + room, area.y), &right, area.width - room);
 }
 
-/// Who acts, or since when nobody does, with so much of what that means; and the clock.
+/// Renders the captain status and clock. `means` is appended to warnings.
 fn captain(model: &Model, means: &str) -> Line<'static> {
     let look = model.appearance;
     let clock = if model.slow {
@@ -151,7 +150,7 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
     }
 }
 
-/// How old the oldest knowledge is; nothing while all of it is fresh.
+/// Formats the age of the oldest observation, if it is stale.
 fn oldest(model: &Model) -> String {
     let Some(at) = model.status.oldest else {
         return String::new();
@@ -162,10 +161,9 @@ fn oldest(model: &Model) -> String {
     }
 }
 
-/// What a notice is wrapped to at most; more of it is cut, with a mark.
+/// Maximum lines in a notice.
 const NOTICE: usize = 4;
 
-/// The sentence for the person, in whole words.
 fn notice(model: &Model, width: u16) -> Vec<String> {
     let back = done(model).filter(|it| it.is_said).map(|_| {
         let key = model.keys.word(UiCommand::TakeBack);
@@ -184,7 +182,7 @@ fn notice(model: &Model, width: u16) -> Vec<String> {
     lines
 }
 
-/// Draws what stands below: a sentence for the person while there is one, else the keys.
+/// Draws the notice, the filter being edited, or key hints.
 pub fn footer(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let notice = notice(model, area.width);
@@ -206,14 +204,14 @@ pub fn footer(model: &Model, frame: &mut Frame, area: Rect) {
     }
 }
 
-/// `12 of 118 (filter: web)`: nobody must take a part of a list for all of it.
+/// Formats `12 of 118 (filter: web)`, so a filtered list is not mistaken for a complete one.
 fn filtered(model: &Model) -> Option<String> {
     let (shown, all) = model.let_through()?;
     let text = format::cut(model.filter(), 20);
     Some(format!("{shown} of {all} (filter: {text})"))
 }
 
-/// Key and word, the most wanted first.
+/// Returns `(key, label)` hints in priority order.
 fn wanted(model: &Model) -> Vec<(String, String)> {
     let word = |command| model.keys.word(command);
     let keys = |all: &[(String, &str)]| {
@@ -242,7 +240,7 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
             let others = of_place.iter().filter(|(key, _)| *key != held_up);
             keys(&others.cloned().collect::<Vec<_>>())
         }
-        // What is over is not answered, paused or cancelled any more.
+        // Finished runs have no actions.
         Screen::Run(id, _) if model.status.run(*id).is_none_or(|run| !run.is_open()) => {
             let actions = word(UiCommand::Actions);
             let others = of_place.iter().filter(|(key, _)| *key != actions);
@@ -265,14 +263,14 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
 fn keys(model: &Model, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
     let mut keys = wanted(model);
-    // The servers' list has a line of its own for it.
+    // The server list displays its own filter status.
     let filtered = filtered(model).filter(|_| !matches!(model.screen(), Screen::Servers));
     let filtered = filtered.map(|text| Span::styled(format!("{text}  "), model.appearance.warn()));
     let width = width.saturating_sub(filtered.as_ref().map_or(0, Span::width));
     spans.extend(filtered);
     let enter = model.keys.word(UiCommand::Open);
     let need = |(key, word): &(String, String)| key.chars().count() + word.chars().count() + 3;
-    // The last ones lead back and to the help, which names all the others, and Enter goes on: what gives way stands before them.
+    // Drop hints from the right, but keep Enter, back and help.
     while keys.iter().map(need).sum::<usize>() > width + 2 {
         let others = keys.len().saturating_sub(LAST);
         let Some(at) = (0..others).rev().find(|at| keys[*at].0 != enter) else {

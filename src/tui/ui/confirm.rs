@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// What stands below: the command line, and how it is confirmed, or why it cannot be.
+/// Renders the equivalent command line, then the confirmation controls or why they are disabled.
 pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let mut lines = vec![Line::default()];
@@ -59,13 +59,12 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
     lines
 }
 
-/// What was asked and has no answer yet.
+/// Describes a pending command.
 pub(super) fn asked(model: &Model, waiting: &PendingCommand) -> String {
     let took = format::elapsed(model.now.duration_since(waiting.since));
     format!("submitted, {took}: {}", void())
 }
 
-/// What becomes of a question without a captain.
 pub(super) fn nobody_takes_it() -> String {
     format!("no captain is running; the command {}", void())
 }

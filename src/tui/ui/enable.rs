@@ -24,7 +24,6 @@ fn columns(longest: u16) -> [Column; 6] {
     ]
 }
 
-/// Draws the question.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let (look, offer) = (model.appearance, &model.offer);
     let names = &offer.names;
@@ -93,7 +92,7 @@ fn cells(model: &Model, it: &OnboardingRow) -> Cells {
     ]
 }
 
-/// What is ticked and what is not to be had; what is to be done before more can be said.
+/// Summarizes the selection, readiness counts and setup tasks.
 fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
     let (look, offer) = (model.appearance, &model.offer);
     let hw = offer.ticked_hardware();
@@ -145,7 +144,7 @@ fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
     lines
 }
 
-/// Draws the lines before they are written, and after.
+/// Draws the inventory fragment and returns the maximum scroll offset.
 pub fn lines(model: &Model, draft: &FragmentPreview, frame: &mut Frame, area: Rect) -> usize {
     let look = model.appearance;
     let width = usize::from(area.width);
@@ -181,7 +180,7 @@ pub fn lines(model: &Model, draft: &FragmentPreview, frame: &mut Frame, area: Re
                 );
                 say(&single, look.warn());
             }
-            // As they are: a line of YAML that is broken is another one.
+            // Wrapping would change the meaning of the YAML.
             said.push(Line::default());
             said.extend(lines.text.lines().map(|line| Line::raw(line.to_owned())));
         }

@@ -21,7 +21,6 @@ use crate::{
     },
 };
 
-/// Draws it.
 pub fn draw(model: &Model, form: &Form, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let mut y = 0;
@@ -90,7 +89,7 @@ fn title(model: &Model, form: &Form) -> Line<'static> {
     Line::from(spans)
 }
 
-/// What was typed; else, dim, what counts as long as nothing is.
+/// Renders an input field, with `follows` as the placeholder.
 fn field(text: &str, follows: &str, focus: bool, look: Appearance) -> [Span<'static>; 3] {
     let edge = if focus { look.focus() } else { Style::new() };
     let (text, style) = if text.is_empty() {
@@ -125,14 +124,14 @@ fn name_field(form: &Form, look: Appearance) -> Line<'static> {
     Line::from(spans)
 }
 
-/// Now, asked, and what it would be with the ticked servers.
+/// Renders current, desired and resulting capacity.
 fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
     let (look, status) = (model.appearance, &model.status);
     let (now, asked) = (form.now(status), form.asked(status));
     let sum = form.would_be(status);
     let gib = |capacity: Capacity| format::amount(capacity.memory.0, 1 << 30);
     let (any_cores, any_memory) = form.any(status);
-    // A new pool that was asked for one of the two wants nothing of the other.
+    // A resource that was never specified is unconstrained.
     let follows = |any: bool, number: String| match (any, &*number) {
         (true, _) => "any".to_owned(),
         (false, "0") => String::new(),
@@ -171,7 +170,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
                 (true, Some(_)) if asked < now => "   shrinks too".to_owned(),
                 (true, Some(_)) => "   unchanged".to_owned(),
             };
-            // Less than half a unit is no overshoot: what is typed is whole. Counted as the numbers beside it are shown.
+            // Round as the displayed values are, so that a fraction does not count as excess.
             let whole = |it: u64| (it + unit / 2) / unit * unit;
             let over = whole(would).saturating_sub(whole(asked));
             if would < asked {
@@ -226,11 +225,11 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
     ]
 }
 
-/// Where the words about who comes and goes begin.
+/// Column at which the membership summary starts.
 const MOVES: usize = 49;
 
-/// Who would come and who would go, by name, and how much that is where there is room for it: on a small screen their rows may be
-/// further down, and one large server goes as easily as a small one.
+/// Names the joining and leaving servers, whose rows may be off screen. Includes capacity if it
+/// fits.
 fn moves(model: &Model, form: &Form, width: u16) -> String {
     let room = usize::from(width).saturating_sub(MOVES);
     let come: Vec<&ServerName> = form.ticked.difference(&form.workers).collect();

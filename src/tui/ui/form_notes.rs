@@ -11,10 +11,10 @@ use crate::{
     },
 };
 
-/// More than these would leave no room for servers on a small terminal.
+/// Line limit that leaves space for servers on a small terminal.
 const MOST: usize = 4;
 
-/// The lines, the most important first.
+/// Returns the notes in priority order.
 pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let mut notes = Vec::new();
@@ -33,7 +33,7 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
             Span::styled("=", look.bold()),
             Span::raw(" uses them again"),
         ])),
-        // The run that is at work there is named already.
+        // The blocking run was reported above.
         PlanAttempt::Refused(_) if form.in_the_way(&model.status).is_some() => (),
         PlanAttempt::Refused(reason) => warn(reason),
         PlanAttempt::Plan(plan) => {
@@ -59,7 +59,7 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
     notes
 }
 
-/// `zones  a 3, b 3, c 2 → 3`, and whether what pods asked for still fits without the largest server.
+/// Renders zone counts and failover headroom.
 fn zones(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
     let zones = super::zones::words(&model.status, &form.workers, &form.ticked);
     let survives = survives(model, form).unwrap_or_default();
@@ -82,7 +82,7 @@ fn zones(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
     lines
 }
 
-/// Whether what pods asked for fits without the largest worker; nothing where that is not known.
+/// Describes whether pod requests fit without the largest worker, or `None` if unknown.
 fn survives(model: &Model, form: &Form) -> Option<String> {
     let pool = form.pool.as_ref()?;
     let row = model.status.pool(pool).filter(|row| !row.api_unreachable)?;

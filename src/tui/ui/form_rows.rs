@@ -12,7 +12,6 @@ use crate::{
     },
 };
 
-/// The columns, for names of that length.
 pub fn columns(longest: u16) -> [Column; 6] {
     [
         Column::name("    SERVER", longest + 4, 0),
@@ -24,7 +23,6 @@ pub fn columns(longest: u16) -> [Column; 6] {
     ]
 }
 
-/// One server.
 pub fn cells(model: &Model, form: &Form, name: &ServerName) -> Cells {
     let look = model.appearance;
     let Some(server) = model.status.server(name) else {
@@ -98,7 +96,7 @@ fn why(form: &Form, server: &ServerRow, member: bool) -> String {
     }
     let ticked = form.ticked.contains(&server.name);
     match (member, ticked) {
-        // Who is left alone, or not well, stays for now, and is no help to the pool.
+        // Point out workers that remain but are unhealthy or in maintenance.
         (true, true) if server.health != Health::Ok => server.condition.to_string(),
         (true, true) => String::new(),
         (true, false) => "leaves the pool".to_owned(),

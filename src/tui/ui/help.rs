@@ -14,12 +14,11 @@ use crate::{
     },
 };
 
-/// Cells of the keys: the widest is `Esc  Backspace`.
+/// Width of the key column, sized for `Esc  Backspace`.
 const KEYS: usize = 16;
-/// Cells of a command's name, the gap behind it included.
+/// Width of the name column, including padding.
 const NAME: usize = 14;
 
-/// Draws it.
 pub fn draw(
     model: &Model,
     place: KeyContext,
@@ -34,7 +33,7 @@ pub fn draw(
         let keys = model.keys.of(entry).iter().map(ToString::to_string);
         let mut keys: Vec<String> = keys.collect();
         if keys.is_empty() {
-            // By its name, through the palette.
+            // Unbound commands are available through the palette.
             keys.push(format!("{} …", model.keys.word(UiCommand::Palette)));
         }
         let room = width.saturating_sub(KEYS + NAME).max(20);
@@ -48,7 +47,7 @@ pub fn draw(
             left = vec![Span::raw(" ".repeat(KEYS + NAME))];
         }
     }
-    // Whoever looks for a key wants no legend.
+    // Omit the legend from search results.
     if !model.filter().is_empty() {
         return super::lines(model, &said, scroll, frame, area);
     }
@@ -62,7 +61,7 @@ pub fn draw(
         (Health::Maintenance, "paused"),
         (Health::Unavailable, "unavailable"),
     ];
-    // Two lines, so that the narrowest screen shows them whole.
+    // Use two lines to fit the minimum width.
     for lights in lights.chunks(4) {
         let legend = lights.iter().map(|(health, word)| {
             Span::styled(

@@ -8,7 +8,7 @@ use crate::{
     tui::{list::window, model::Model},
 };
 
-/// Who did it has a sixth of the width, where a name needs so much: what was done needs the rest.
+/// Lets the user column grow to a sixth of the width and gives the rest to the description.
 fn columns(acts: &[&HistoryEntry], width: u16) -> [Column; 4] {
     let longest = acts.iter().map(|act| act.by.chars().count()).max();
     let who = u16::try_from(longest.unwrap_or(0)).unwrap_or(width);
@@ -20,7 +20,6 @@ fn columns(acts: &[&HistoryEntry], width: u16) -> [Column; 4] {
     ]
 }
 
-/// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let acts = model.acts();
@@ -58,7 +57,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     }
 }
 
-/// The selected act in full: a line is often too short for it.
+/// Renders the selected entry without truncation.
 fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     let selected = model.history.selected();
     let act = model
@@ -68,7 +67,7 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
         .find(|act| Some(&act.key) == selected);
     let Some(act) = act else { return Vec::new() };
     let when = format::moment(act.at, model.now, &model.zone);
-    // The confirmation is the only act of a run that names its plan.
+    // Only a run's first entry, its confirmation, shows the plan ID.
     let of = match (&act.key, &act.plan) {
         (HistoryKey::Run(run, 0), Some(plan)) => format!(" (run {run}, plan {plan})"),
         (HistoryKey::Run(run, _), _) => format!(" (run {run})"),

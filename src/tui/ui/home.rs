@@ -30,7 +30,7 @@ const COLUMNS: [Column; 16] = [
     Column::number("req", 4, 6),
     Column::number("max", 4, 7),
     Column::number("hw", 4, 1),
-    // From 110 columns on the trend says more than this bar.
+    // Dropped before the sparkline, which is more informative.
     Column::text("█used▓req░max", 14, 10),
     Column::text("5 minutes", 10, 9),
     Column::number("used", 5, 2),
@@ -40,7 +40,6 @@ const COLUMNS: [Column; 16] = [
     Column::text("█used▓req░max", 14, 8),
 ];
 
-/// Draws home.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     if model.status.servers.is_empty() {
         onboarding::no_inventory(model, frame, area);
@@ -88,7 +87,7 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         let legend = "used: now   req: requested   max: allocatable   hw: capacity   ! tight";
         put(frame, &Line::styled(legend, look.dim()), None);
     }
-    // Above the names, where the line that gathers numbers is empty.
+    // Use the empty space to the left of the group headings.
     let shown = position(first, room.pools, names.len());
     frame
         .buffer_mut()
@@ -112,7 +111,7 @@ const fn below(area: Rect, rows: u16) -> Rect {
 
 fn cells(model: &Model, pool: &PoolRow) -> Cells {
     let look = model.appearance;
-    // A bar moves with every reading and says nothing that the numbers do not.
+    // Bars change with every update and duplicate the numbers, so slow links omit them.
     let bar = |four: &ResourceTotals| if model.slow { String::new() } else { bar(four) };
     let plain = Style::new();
     let of = |up: Option<usize>, all: usize| {
@@ -153,7 +152,8 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
         allocatable: max,
         capacity: hw,
     } = pool.memory;
-    // As the wall has it. That more is in use than pods asked for is ordinary: the system needs some, and many pods ask for none.
+    // Same thresholds as the wall. Usage above requests is normal: the system uses memory, and many
+    // pods set no requests.
     cells.push(filled(look, used, max, 85, 95));
     cells.push(if pool.api_unreachable {
         (format::gib(req), last)
@@ -165,7 +165,7 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
     cells
 }
 
-/// Memory of so much; with `!` from `high` per cent of that on, red from `full` on.
+/// Formats memory with a warning from `high` percent of `whole` and an alarm from `full` percent.
 fn filled(
     look: Appearance,
     part: Option<Total>,
@@ -182,7 +182,7 @@ fn filled(
     }
 }
 
-/// Used, requested and max on the scale of the hardware.
+/// Renders used, requested and allocatable as fractions of capacity.
 fn bar(four: &ResourceTotals) -> String {
     const CELLS: u64 = 14;
     let Some(hw) = four.capacity.filter(|hw| hw.value > 0) else {
@@ -198,7 +198,6 @@ fn bar(four: &ResourceTotals) -> String {
     format!("{}{}{}", part("█", used), part("▓", req), part("░", max))
 }
 
-/// What could be taken.
 fn spare(model: &Model) -> Cells {
     let (count, hw) = model.status.spare;
     let mut cells: Cells = vec![(String::new(), Style::new()); COLUMNS.len()];
@@ -207,7 +206,7 @@ fn spare(model: &Model) -> Cells {
     for at in [5, 6, 7, 8, 11, 12, 13, 14] {
         "-".clone_into(&mut cells[at].0);
     }
-    // Who could not be seen may be spare, too: nothing is no number then.
+    // Servers in an unknown state may be spare, so do not report zero capacity.
     if count > 0 || model.status.unknown_count() == 0 {
         cells[8].0 = hw.cores.to_string();
         cells[14].0 = format::amount(hw.memory.0, 1 << 30);
@@ -215,13 +214,12 @@ fn spare(model: &Model) -> Cells {
     cells
 }
 
-/// What could not be taken, and why.
 fn not_usable(model: &Model, width: u16) -> Option<Line<'static>> {
     let (named, all) = &model.status.unusable;
     named_servers(model, "not usable", named, *all, width)
 }
 
-/// Who is left alone because people work there, and until when: a pool's row says nothing of it, for the pool is well.
+/// Lists servers in maintenance, which pool health does not reflect.
 fn maintenance(model: &Model, width: u16) -> Option<Line<'static>> {
     let all = &model.status.in_maintenance;
     let said = all.iter().take(MAX_NAMED).filter_map(|name| {

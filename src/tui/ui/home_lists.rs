@@ -17,32 +17,29 @@ use crate::{
     },
 };
 
-/// Rows of each part of home.
+/// Rows allocated to each section of the home screen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowBudget {
-    /// Pools.
     pub pools: usize,
-    /// The line that explains the four numbers.
     pub legend: bool,
-    /// Empty lines between the parts.
+    /// Whether blank lines separate the sections.
     pub blanks: bool,
-    /// Problems.
     pub problems: usize,
-    /// Open runs, and one that ended.
+    /// Open runs plus the most recently finished one.
     pub runs: usize,
-    /// The line of backups; one that is overdue is a problem, too.
+    /// Safe to omit, because overdue backups also appear as problems.
     pub backups: bool,
 }
 
 impl RowBudget {
-    /// Backups stand close below the runs; without any, an empty line is between them and the problems.
+    /// Returns whether a blank line precedes the backups.
     const fn is_apart(&self) -> bool {
         self.blanks && self.runs == 0
     }
 }
 
-/// Shares `height` rows. What gives way first: empty lines, the ended run, backups, the legend, problems down
-/// to two, runs down to two, and at last pools.
+/// Allocates `height` rows. Drops, in order: blank lines, the finished run, backups, the legend,
+/// all but two problems, all but two runs, then pools.
 pub fn share(model: &Model, height: u16) -> RowBudget {
     let open = model.open_runs().len();
     let mut room = RowBudget {
@@ -54,7 +51,7 @@ pub fn share(model: &Model, height: u16) -> RowBudget {
         backups: !model.status.pools.is_empty(),
     };
     let away = usize::from(!model.status.in_maintenance.is_empty());
-    // Two headings, spare, not usable, who is in maintenance, and one heading for each list.
+    // Fixed rows: two headings, spare and not usable. Each list adds its own heading.
     let need = |room: &RowBudget| {
         let part = |rows: usize| {
             if rows > 0 {
@@ -93,7 +90,7 @@ pub fn share(model: &Model, height: u16) -> RowBudget {
     while need(&room) > height && room.pools > 1 {
         room.pools -= 1;
     }
-    // Only where there is no pool yet, on the smallest screen.
+    // Only needed for onboarding at the minimum terminal size.
     if need(&room) > height {
         room.problems = room.problems.min(1);
     }
@@ -103,7 +100,7 @@ pub fn share(model: &Model, height: u16) -> RowBudget {
     room
 }
 
-/// The run that ended last, while it is news: an hour.
+/// Returns the latest run that finished within the past hour.
 fn ended(model: &Model) -> Option<&Run> {
     let runs = model.status.snapshot.runs.values();
     let last = runs
@@ -113,7 +110,6 @@ fn ended(model: &Model) -> Option<&Run> {
     (age < jiff::SignedDuration::from_hours(1)).then_some(last)
 }
 
-/// Draws problems and runs from the top of `area` on.
 pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let mut y = 0;
@@ -206,7 +202,6 @@ pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
     }
 }
 
-/// A problem in one line.
 pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
     let look = model.appearance;
     if let Some(known) = &problem.acknowledged {
@@ -228,7 +223,7 @@ pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
     ])
 }
 
-/// What is wrong, since when, and what to do: it is wrong since then, not to be done since then.
+/// Returns a problem's message, start time and hint, in display order.
 pub fn in_words<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, String) {
     let since = problem
         .since
@@ -237,7 +232,6 @@ pub fn in_words<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, St
     (&problem.message, since, problem.hint_suffix())
 }
 
-/// How a run is, as a symbol.
 pub fn run_badge(run: &Run) -> (Health, &'static str) {
     let health = status::run_health(run);
     let symbol = match health {

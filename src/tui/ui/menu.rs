@@ -19,10 +19,8 @@ use crate::{
     },
 };
 
-/// What the dots behind an item mean.
 const OPENS: &str = "… opens a dialog; nothing changes before it is confirmed";
 
-/// Draws it.
 pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let longest = menu
@@ -42,7 +40,7 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
         usize::from(width.saturating_sub(4)),
         usize::from(area.height / 4),
     );
-    // What has no room in its row stands whole below the list once the cursor is on it: its end may say what is lost.
+    // Repeat a truncated label in full below the list, because its end may warn of data loss.
     let wrapped = |item: &MenuItem| format::wrap(&item.label, usize::from(width.saturating_sub(4)));
     let whole = menu.items.iter().map(|item| wrapped(item).len());
     let whole = whole.max().filter(|rows| *rows > 1).unwrap_or(0);
@@ -51,7 +49,7 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
         .min(area.height);
     let at = area.centered(Constraint::Length(width), Constraint::Length(height));
     Clear.render(at, frame.buffer_mut());
-    // Two for the box, one empty, one for what is said below.
+    // Two border rows, a blank row and the hint.
     let taken = 4 + u16::try_from(named.len() + whole).unwrap_or(0);
     let (rows, all) = (
         usize::from(at.height.saturating_sub(taken)),
@@ -119,7 +117,7 @@ pub fn draw(model: &Model, menu: &Menu, frame: &mut Frame, area: Rect) {
     row(frame.buffer_mut(), inside, last, &say, None);
 }
 
-/// What it is about and whose that is: ` s05 ─ web PROD `.
+/// Renders the target, pool and environment: ` s05 ─ web PROD `.
 fn title(model: &Model, menu: &Menu) -> Line<'static> {
     let about = Span::styled(format!(" {} ", menu.title), model.appearance.bold());
     let pool = menu.pool.as_ref();

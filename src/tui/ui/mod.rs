@@ -44,10 +44,10 @@ pub use self::theme::{Appearance, StyleRole, Theme, to_ascii};
 use super::model::{Model, Screen};
 use crate::model::PoolName;
 
-/// The smallest terminal that the deck is drawn on.
+/// Minimum terminal size as `(columns, rows)`.
 pub const SMALLEST: (u16, u16) = (60, 16);
 
-/// Draws one frame. Answers how far the text on it can be scrolled, where there is one: only here it is known how its lines break.
+/// Draws a frame. For scrollable text, returns the maximum offset, which depends on line wrapping.
 pub fn view(model: &Model, frame: &mut Frame) -> Option<usize> {
     let area = frame.area();
     let mut end = None;
@@ -66,7 +66,7 @@ pub fn view(model: &Model, frame: &mut Frame) -> Option<usize> {
 }
 
 fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option<usize> {
-    // The servers' list says it itself, with what is marked below it.
+    // The server list has its own empty state, which keeps marks visible.
     if matches!(model.let_through(), Some((0, _))) && !matches!(screen, Screen::Servers) {
         let none = format!("No match for `{}`; Esc shows all.", model.filter());
         table::row(frame.buffer_mut(), area, 0, &Line::raw(none), None);
@@ -114,14 +114,13 @@ fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option
     None
 }
 
-/// A pool's word for where it stands, `PROD`, as every dialog's title ends.
+/// Returns the pool's environment label, such as `PROD`.
 fn env(model: &Model, pool: Option<&PoolName>) -> Option<Span<'static>> {
     let pool = model.status.snapshot.fleet.pools.get(pool?)?;
     let env = pool.env.as_ref()?;
     Some(Span::styled(format!("{env} "), model.appearance.warn()))
 }
 
-/// Says that this is too small.
 pub fn too_small(area: Rect, frame: &mut Frame) {
     let (width, height) = SMALLEST;
     let lines = [
@@ -138,8 +137,8 @@ pub fn too_small(area: Rect, frame: &mut Frame) {
     }
 }
 
-/// Draws lines from the top on, from the `scroll`-th, and says in the last row which of how many are shown. Where
-/// the row's own line has no room for that, it gives way. Answers how far they can be scrolled.
+/// Draws scrollable lines and returns the maximum offset. The position indicator shares the last
+/// row if both fit.
 fn lines(model: &Model, lines: &[Line<'_>], scroll: usize, frame: &mut Frame, area: Rect) -> usize {
     let all = lines.len();
     let mut height = usize::from(area.height);
@@ -164,7 +163,7 @@ fn lines(model: &Model, lines: &[Line<'_>], scroll: usize, frame: &mut Frame, ar
     all.saturating_sub(height)
 }
 
-/// Draws a few words at the right end of row `y`: which rows of how many are shown.
+/// Draws right-aligned text on row `y`.
 fn note(model: &Model, words: &str, y: u16, frame: &mut Frame, area: Rect) {
     if words.is_empty() || y >= area.height {
         return;

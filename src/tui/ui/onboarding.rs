@@ -12,7 +12,6 @@ use crate::{
     tui::{keymap::UiCommand, model::Model},
 };
 
-/// Where there is no server at all.
 pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     if model.is_summoning() {
@@ -49,10 +48,10 @@ pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
     super::lines(model, &said, 0, frame, area);
 }
 
-/// Below this many rows no empty line stands above it.
+/// Minimum height for a leading blank line.
 const TIGHT: u16 = 16;
 
-/// Where servers are offered and no pool is made: how many there are and what a first pool could be.
+/// Suggests a first pool, or explains what is missing.
 pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
     let look = model.appearance;
     let spares: Vec<&ServerRow> = model.status.spares().collect();
@@ -89,7 +88,8 @@ pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
     said
 }
 
-/// The smallest fit server as control plane (two CPUs and 2 GiB are what kubeadm wants) and up to three workers.
+/// Picks the smallest control plane that meets kubeadm's minimum (2 CPUs, 2 GiB) and up to three
+/// workers.
 fn first_pool<'a>(spares: &[&'a ServerRow]) -> Option<(&'a ServerRow, Vec<&'a ServerRow>)> {
     let size = |row: &ServerRow| {
         row.capacity

@@ -13,10 +13,9 @@ use crate::{
     tui::{list::window, model::Model, palette::Palette},
 };
 
-/// So many suggestions at once; the next letter finds better than the eye.
+/// Maximum visible results.
 const ROWS: u16 = 10;
 
-/// Draws it at the bottom, where the line of keys is.
 pub fn draw(model: &Model, palette: &Palette, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let rows = ROWS.min(area.height.saturating_sub(3));

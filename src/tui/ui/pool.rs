@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// On a lower screen the backup gives way, for home has it, and the pods' and services' ranges, which never change.
+/// Minimum height for showing the backup and CIDR rows.
 const SMALL: u16 = 18;
 
 fn columns(longest: u16) -> [Column; 11] {
@@ -42,7 +42,6 @@ fn columns(longest: u16) -> [Column; 11] {
     ]
 }
 
-/// Draws it.
 pub fn draw(
     model: &Model,
     name: &PoolName,
@@ -66,7 +65,7 @@ pub fn draw(
         height: area.height.saturating_sub(used),
         ..area
     };
-    // Below the members, as far as there is room: half of them stay in sight.
+    // Reserve up to half the remaining height for members and give the rest to events.
     let wanted = u16::try_from(pool.members.len() + 1).unwrap_or(rest.height);
     let members_need = wanted.min((rest.height / 2).max(5)).min(rest.height);
     let below = pool_events::news(model, pool, rest.height - members_need, area.width);
@@ -145,12 +144,11 @@ fn member(model: &Model, server: &ServerRow, cluster: Option<&ClusterStatus>) ->
     ]
 }
 
-/// True while the pods that it told of are still numbers.
+/// Returns whether pod counts are recent enough to display.
 fn counts(model: &Model, cluster: &ClusterStatus) -> bool {
     cluster.last_seen.is_some_and(|at| is_recent(at, model.now))
 }
 
-/// The lines above the members.
 fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'static>> {
     let look = model.appearance;
     let fact = |label: &str, value: String| {
@@ -231,7 +229,7 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
     lines
 }
 
-/// When the first certificate of its control planes ends; `-` where none was seen.
+/// Renders the earliest certificate expiry of each control plane, or `-` if unknown.
 fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
     let all = certificate_expiries(&model.status.snapshot, pool);
     let mut spans = vec![Span::styled(
@@ -246,7 +244,7 @@ fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
         };
         let gap = if at == 0 { "" } else { ", " };
         spans.push(Span::raw(format!("{gap}{} ", ending.server)));
-        // The day, not the days: what stands here does not change by itself. The problem counts them.
+        // A date keeps this line static. The problem list shows the days remaining.
         let day = ending.earliest.as_ref().map_or("-".to_owned(), |first| {
             let day = model.zone.to_datetime(first.expires);
             format!("expire {}", day.strftime("%-d %b %Y"))
@@ -256,7 +254,6 @@ fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
     Line::from(spans)
 }
 
-/// The four numbers, by their words.
 fn four(four: &ResourceTotals, shown: fn(Option<crate::status::Total>) -> String) -> String {
     let ResourceTotals {
         used,
@@ -269,7 +266,7 @@ fn four(four: &ResourceTotals, shown: fn(Option<crate::status::Total>) -> String
     parts.join("   ")
 }
 
-/// ` (zones a 3, b 3)`, of the workers.
+/// Formats worker counts as ` (zones a 3, b 3)`.
 fn zones(model: &Model, pool: &Pool) -> String {
     let workers = pool.with_role(Role::Worker);
     let workers: BTreeSet<ServerName> = workers.map(|(name, _)| name.clone()).collect();
@@ -279,7 +276,7 @@ fn zones(model: &Model, pool: &Pool) -> String {
     }
 }
 
-/// Its API and whether it is heard.
+/// Describes the version, API endpoint and reachability.
 fn cluster(model: &Model, pool: &Pool) -> String {
     let what = format!("{}, API {}:6443", pool.version, pool.endpoint());
     let seen = model.status.snapshot.observed.pools.get(&pool.name);

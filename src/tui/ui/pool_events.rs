@@ -11,12 +11,12 @@ use crate::{
     tui::model::Model,
 };
 
-/// What is older is history.
+/// Maximum age of a displayed warning.
 const RECENT: SignedDuration = SignedDuration::from_hours(1);
-/// Older ones are in the list of runs.
+/// Maximum runs listed.
 const RUNS: usize = 3;
 
-/// Lines for so many rows: a blank one, warnings, runs. Warnings give way to the newest run.
+/// Renders warnings and runs within `rows` lines, of which runs get at most half.
 pub fn news(model: &Model, pool: &Pool, rows: u16, width: u16) -> Vec<Line<'static>> {
     let mut rows = usize::from(rows);
     let runs: Vec<&Run> = model.status.runs_of(&pool.name).collect();
@@ -60,7 +60,7 @@ fn head(model: &Model, word: &str, note: &str) -> Line<'static> {
     ])
 }
 
-/// Its warnings of the last hour; none where they were not heard.
+/// Returns warnings from the past hour, or `None` if events are unavailable.
 fn recent<'m>(model: &'m Model, pool: &Pool) -> Option<Vec<&'m WarningEvent>> {
     let cluster = model.status.snapshot.observed.pools.get(&pool.name);
     let cluster = cluster.filter(|it| it.error.is_none())?;

@@ -14,12 +14,11 @@ use crate::{
     tui::{model::Model, preview::Preview},
 };
 
-/// Where the values begin.
+/// Width of the label column.
 const LABEL: usize = 10;
-/// Pods of a kind that are named at first; what is left out stands whole below the rest.
+/// Maximum pods named per summary line. Full lists follow at the end.
 const NAMED: usize = 3;
 
-/// Draws it.
 pub fn draw(model: &Model, preview: &Preview, frame: &mut Frame, area: Rect) -> usize {
     let look = model.appearance;
     let width = usize::from(area.width);
@@ -64,7 +63,7 @@ pub fn draw(model: &Model, preview: &Preview, frame: &mut Frame, area: Rect) -> 
     end
 }
 
-/// Its end, where it is confirmed, and no half paragraph before that: without room the command line goes first.
+/// Trims leading paragraphs to fit `room`, keeping the confirmation controls.
 fn last<'l>(foot: &'l [Line<'l>], room: usize) -> &'l [Line<'l>] {
     let Some(cut) = foot.len().checked_sub(room).filter(|cut| *cut > 0) else {
         return foot;
@@ -113,7 +112,7 @@ fn title(model: &Model, preview: &Preview, plan: &Plan) -> Line<'static> {
     Line::from(spans)
 }
 
-/// A label, and its text wrapped beside it.
+/// Renders a label with wrapped text beside it.
 fn said(label: &str, tone: Style, text: &str, width: usize) -> Vec<Line<'static>> {
     let room = width.saturating_sub(LABEL).max(20);
     let wrapped = text.lines().flat_map(|line| format::wrap(line, room));
@@ -176,7 +175,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
     lines
 }
 
-/// Whole, what was said in short above.
+/// Returns the full form of each abbreviated pod list.
 fn by_name(effects: &PlanSummary) -> Vec<String> {
     let all = |most| [effects.pods.lost(most), effects.pods.blocked(most)].concat();
     let (short, whole) = (all(NAMED), all(usize::MAX));
@@ -186,7 +185,7 @@ fn by_name(effects: &PlanSummary) -> Vec<String> {
         .collect()
 }
 
-/// Who could have come and cannot; nobody asks for them where nobody comes.
+/// Lists excluded candidates if the plan adds servers.
 fn left_out(effects: &PlanSummary) -> Option<String> {
     const NAMED: usize = 3;
     let all = &effects.excluded;
@@ -204,7 +203,7 @@ fn left_out(effects: &PlanSummary) -> Option<String> {
     Some(format!("{}{more}", named.join(", ")))
 }
 
-/// Servers that come or go for the same reason are said together.
+/// Groups membership changes by role, capacity and reason.
 fn moved(moves: &[MemberChange]) -> Vec<String> {
     let mut said: Vec<(String, Vec<&str>)> = Vec::new();
     for it in moves {

@@ -13,10 +13,9 @@ use crate::{
     tui::{list::window, model::Model},
 };
 
-/// Rows for all of one problem, with the line that says what Enter and `A` are about.
+/// Fallback height of the detail pane.
 const DETAIL: u16 = 5;
 
-/// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let problems = model.problems();
@@ -43,7 +42,6 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     }
 }
 
-/// The selected problem in full, and what can be done from here.
 fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let Some(problem) = model.problem() else {
@@ -51,7 +49,7 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     };
     let mut lines = vec![Line::styled("─".repeat(width), look.dim())];
     let (what, since, advice) = home_lists::in_words(model, problem);
-    // Typed elsewhere, it is to reach this fleet; above, where a line is all there is, the short command stands for it.
+    // Include the fleet flags so the command works when pasted. List rows use the short form.
     let advice = replace_program(&model.program, &advice);
     let said = format!("{}: {what}{since}{advice}", problem.subject);
     lines.extend(format::wrap(&said, width).into_iter().map(Line::raw));

@@ -18,10 +18,9 @@ use crate::{
     },
 };
 
-/// A sentence is read best in lines of no more.
+/// Maximum popup width.
 const WIDEST: u16 = 76;
 
-/// Draws it.
 pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
     let width = area.width.min(WIDEST);
     let room = usize::from(width.saturating_sub(4));
@@ -45,7 +44,7 @@ pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
         width: inside.width.saturating_sub(2),
         ..inside
     };
-    // Where it does not fit, what is typed and how it ends count more than what it is about.
+    // On overflow, keep the fields and controls visible.
     let hidden = lines.len().saturating_sub(usize::from(inside.height));
     super::lines(model, &lines, hidden, frame, inside);
 }
@@ -73,7 +72,7 @@ fn content(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>>
     lines
 }
 
-/// A field, and below it what it takes while it is typed, or what is wrong once it was left.
+/// Renders a field with its hint while focused, or its validation error afterwards.
 fn words(
     model: &Model,
     field: &PromptField,
@@ -107,7 +106,7 @@ fn words(
     lines
 }
 
-/// The end of what was typed, `…` in front of it when it has more than fits.
+/// Truncates `text` from the left with an ellipsis.
 fn tail(text: &str, width: usize) -> String {
     let letters = text.chars().count();
     if letters <= width {
@@ -117,7 +116,7 @@ fn tail(text: &str, width: usize) -> String {
     std::iter::once('…').chain(kept).collect()
 }
 
-/// How it ends, or why it cannot.
+/// Renders the confirmation controls or why they are disabled.
 fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let said = |text: &str, style: Style| -> Vec<Line<'static>> {

@@ -12,11 +12,11 @@ use crate::{
     tui::model::Model,
 };
 
-/// Columns for what and for who, the widest first. How far a run is counts more than who asked for it, and that more than the end of a
-/// long title: the run's own screen says both.
+/// Candidate `(title, user)` widths, widest first. Both shrink in favour of the status, since the
+/// run screen shows them in full.
 const WIDTHS: [(usize, usize); 5] = [(26, 12), (24, 10), (20, 10), (26, 0), (16, 0)];
 
-/// The columns of one list.
+/// Column layout for a list of runs.
 #[derive(Debug, Clone, Copy)]
 pub struct RunLines {
     what: usize,
@@ -25,7 +25,7 @@ pub struct RunLines {
 }
 
 impl RunLines {
-    /// Columns in which these runs fit into a width; with their numbers where they are no other way known.
+    /// Fits the columns to `width`. `numbered` adds the run ID.
     pub fn of<'a>(
         model: &Model,
         runs: impl IntoIterator<Item = &'a Run>,
@@ -43,21 +43,20 @@ impl RunLines {
             who,
             numbered,
         };
-        // Where there is room for all of it, nothing is cut.
+        // Try untruncated widths first.
         let widths = [(what, who), (WIDTHS[0].0, who)].into_iter().chain(WIDTHS);
         let fits = |it: &Self| it.used() + how <= usize::from(width);
         let mut lines = widths.map(columns);
         lines.find(fits).unwrap_or(columns(narrowest))
     }
 
-    /// Everything before `how`.
+    /// Returns the width before the status column.
     const fn used(&self) -> usize {
         let number = if self.numbered { 6 } else { 0 };
         let who = if self.who > 0 { self.who + 2 } else { 0 };
         1 + number + 1 + self.what + who + 2
     }
 
-    /// The words above the columns.
     pub fn heading(&self) -> String {
         let number = if self.numbered { "  RUN " } else { "" };
         let who = match self.who {
@@ -67,7 +66,6 @@ impl RunLines {
         format!(" {number} {:<1$}{who}  STATUS", "WHAT", self.what)
     }
 
-    /// A run.
     pub fn line(&self, model: &Model, run: &Run) -> Line<'static> {
         let look = model.appearance;
         let (state, symbol) = run_badge(run);
@@ -92,7 +90,7 @@ impl RunLines {
     }
 }
 
-/// How far it is, or how it ended, and the time.
+/// Formats progress or outcome, with timing.
 fn how(model: &Model, run: &Run) -> String {
     let took = |until| format::elapsed(run.record.accepted.duration_until(until));
     if let Some(ending) = run.outcome_label() {
@@ -101,7 +99,7 @@ fn how(model: &Model, run: &Run) -> String {
     }
     let doing = run_activity(&model.status.snapshot, run);
     if run.blocked_drains().next().is_some() {
-        // Who is waited for counts more than how far it is.
+        // A blocked drain matters more than the step count.
         return doing;
     }
     let (done, all) = run.step_counts();

@@ -11,7 +11,6 @@ use crate::{
     tui::{list::window, model::Model},
 };
 
-/// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let runs = &model.run_rows();

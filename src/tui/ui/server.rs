@@ -14,7 +14,6 @@ use crate::{
     tui::model::Model,
 };
 
-/// Draws it.
 pub fn draw(
     model: &Model,
     name: &ServerName,
@@ -26,10 +25,9 @@ pub fn draw(
     super::lines(model, &said, scroll, frame, area)
 }
 
-/// Cells that a label takes.
+/// Width of the label column.
 const LABEL: usize = 12;
 
-/// A label and what is to be said about it.
 pub fn fact(model: &Model, label: &str, value: impl Into<String>) -> Line<'static> {
     Line::from(vec![
         Span::styled(format!("{label:<LABEL$}"), model.appearance.dim()),
@@ -109,7 +107,7 @@ fn to_us(model: &Model, row: &ServerRow) -> String {
     let debt = debt
         .map(|debt| format!("; cleanup pending from {}", debt.pool))
         .unwrap_or_default();
-    // Until when, by whom and why stands below, in the person's own time.
+    // Maintenance details have their own row, in the local time zone.
     let standing = match &row.state {
         it @ ServerState::Maintenance(_) => it.label().to_owned(),
         it => it.to_string(),
@@ -117,7 +115,7 @@ fn to_us(model: &Model, row: &ServerRow) -> String {
     format!("{standing}{role}{debt}")
 }
 
-/// The network, SSH and the node: three facts that one word would mix. Each is known or `-`.
+/// Renders network, SSH and node status separately, since they fail independently.
 fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
     let look = model.appearance;
     let seen = model.status.snapshot.observed.servers.get(&row.name);
@@ -173,7 +171,7 @@ fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
     said
 }
 
-/// What its cluster says of it, and since when that is known.
+/// Describes the Kubernetes node status and its age.
 fn node(model: &Model, row: &ServerRow) -> (Health, String) {
     let observed = &model.status.snapshot.observed;
     let cluster = row.pool.as_ref().and_then(|pool| observed.pools.get(pool));
@@ -215,7 +213,7 @@ fn node(model: &Model, row: &ServerRow) -> (Health, String) {
     )
 }
 
-/// What the inventory says of it.
+/// Renders the server's inventory settings.
 fn written(model: &Model, server: &Server) -> Vec<Line<'static>> {
     let access = &server.access;
     let user = access
@@ -233,7 +231,7 @@ fn written(model: &Model, server: &Server) -> Vec<Line<'static>> {
         "address",
         format!("{user}{}{port}{sudo}", access.host),
     )];
-    // What the demo makes up is written nowhere.
+    // Demo servers have no source location.
     let place = Some(server.location.to_string()).filter(|place| !place.is_empty());
     said.extend(place.map(|place| fact(model, "defined in", place)));
     said.extend(server.zone.clone().map(|zone| fact(model, "zone", zone)));

@@ -11,10 +11,10 @@ use crate::{
     tui::model::Model,
 };
 
-/// More runs of one server are in the list of runs.
+/// Maximum runs listed.
 const RUNS: usize = 5;
 
-/// Trouble, debt, the last step that failed, and which rules are against it.
+/// Renders the connection error, pending cleanup, last failed step and eligibility checks.
 pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
     let snapshot = &model.status.snapshot;
     let seen = snapshot.observed.servers.get(&row.name);
@@ -67,7 +67,7 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
     said
 }
 
-/// Which rules it passes for being taken; nothing for what is in a pool already.
+/// Renders eligibility checks, except for pool members.
 fn rules(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
     let seen = model.status.snapshot.observed.servers.get(&row.name);
     let Some(facts) = seen
@@ -94,7 +94,7 @@ fn rules(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
     said
 }
 
-/// Runs that touched it, the newest first, each with how it ended.
+/// Lists the runs that involved the server, newest first.
 pub fn history(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
     let runs: Vec<&Run> = model.status.runs_on(&row.name).collect();
     let mut said = vec![Line::default()];
@@ -129,7 +129,7 @@ fn prose(said: &mut Vec<Line<'static>>, words: &str, width: u16) {
     said.extend(lines.map(Line::raw));
 }
 
-/// The runbook's lines, one after the other, the way they are to be tried.
+/// Appends runbook steps in order.
 fn to_do(model: &Model, said: &mut Vec<Line<'static>>, steps: &[String], width: u16) {
     for (at, step) in steps.iter().enumerate() {
         let label = if at == 0 { "WHAT TO DO" } else { "" };

@@ -2,7 +2,7 @@
 
 use crate::{model::Facts, status::format};
 
-/// Every fact that there is.
+/// Returns `(label, value)` pairs.
 pub fn facts_of(facts: &Facts) -> Vec<(&'static str, String)> {
     let list = |items: &[String]| items.join(", ");
     let some = |text: &Option<String>| text.clone().unwrap_or_else(|| "none".to_owned());

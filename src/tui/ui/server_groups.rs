@@ -2,16 +2,13 @@
 
 use crate::tui::{list::window, model::ServerList};
 
-/// A row of the screen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GroupedRow {
-    /// Of a group.
     Head(String),
-    /// The server at this place of the list.
+    /// Index into the filtered server list.
     Server(usize),
 }
 
-/// The rows in sight.
 #[derive(Debug, Clone)]
 pub struct GroupedRows(Vec<GroupedRow>);
 
@@ -25,7 +22,7 @@ impl IntoIterator for GroupedRows {
 }
 
 impl GroupedRows {
-    /// `1-9 of 60`, in servers; nothing where all are in sight.
+    /// Formats the visible server range as `1-9 of 60`. Empty if all are visible.
     pub fn position(&self, all: usize) -> String {
         let servers = self.0.iter().filter_map(|row| match row {
             GroupedRow::Server(at) => Some(*at),
@@ -41,17 +38,16 @@ impl GroupedRows {
     }
 }
 
-/// The rows of a screen of that height.
 pub fn lines(servers: &ServerList, height: usize) -> GroupedRows {
     let heads = &servers.heads;
-    // Before the row of server `at` stand the servers above it and the headings down to its own.
+    // A server's row is its index plus the number of headings above it.
     let line_of = |at: usize| at + heads.partition_point(|(begins, _)| *begins <= at);
     let all = servers.shown.len() + heads.len();
     let selected = servers.list.row(&servers.shown);
     let first = window(line_of(selected), height, all);
     let mut rows = Vec::with_capacity(height);
     let mut at = first.saturating_sub(heads.len());
-    // At most one heading for each server above: a few steps back are enough.
+    // `at` is a lower bound, at most `heads.len()` before the first visible server.
     while line_of(at) < first && at < servers.shown.len() {
         at += 1;
     }
@@ -83,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_selected_server_is_always_in_sight_and_every_group_begins_with_its_heading() {
+    fn window_contains_selection_and_group_headings() {
         for height in 2..12 {
             for selected in 0..30 {
                 let mut servers = ServerList {

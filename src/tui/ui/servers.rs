@@ -36,7 +36,6 @@ fn columns(longest: u16) -> [Column; 11] {
     ]
 }
 
-/// Draws the list.
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let columns = columns(model.status.name_width);
@@ -102,7 +101,7 @@ fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
             if marked { look.bold() } else { secondary },
         ),
         (
-            // What cannot be taken is not spare; its state says what it is.
+            // Unavailable servers are not spare; the state column gives the reason.
             match &server.pool {
                 Some(pool) => pool.to_string(),
                 None if server.is_spare() => "spare".to_owned(),
@@ -131,8 +130,8 @@ fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
     ]
 }
 
-/// LOAD, USED and AGE, wherever a server is listed: dim with their age once it was missed for two looks; what is too old for a number
-/// is `-`.
+/// Returns the LOAD, USED and AGE cells. Values are dimmed after two missed probes and shown as `-`
+/// once expired.
 pub fn doing(model: &Model, server: &ServerRow, fresh: Style) -> [(String, Style); 3] {
     let two_looks = model
         .status
@@ -155,7 +154,6 @@ pub fn doing(model: &Model, server: &ServerRow, fresh: Style) -> [(String, Style
     ]
 }
 
-/// Symbol, word and, where it is known, for how long.
 pub fn state(model: &Model, server: &ServerRow) -> String {
     let since = server
         .since
@@ -172,10 +170,10 @@ pub fn state(model: &Model, server: &ServerRow) -> String {
     format!("{} {}{how}", server.health.symbol(), server.condition)
 }
 
-/// So many lines name what is marked; the rest is a key away.
+/// Maximum lines of marked server names.
 const NAMED: usize = 3;
 
-/// The lines under the list: the marked servers by name, what the filter hides, how the list is ordered.
+/// Renders marks, hidden marks and the sort order below the list.
 fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
     let (look, servers) = (model.appearance, &model.servers);
     let mut lines = Vec::new();
@@ -194,7 +192,7 @@ fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
         let gib = format::amount(hw.memory.0, 1 << 30);
         let sum = format!("   {}, {gib} GiB in all", hw.cpus());
         let sum = Span::styled(sum, look.dim());
-        // Behind the names, or below them where they take the whole line.
+        // Append the total to the last line if it fits.
         match lines.last_mut() {
             Some(last) if last.width() + sum.width() <= width => last.push_span(sum),
             _ => lines.push(Line::from(sum)),

@@ -12,7 +12,6 @@ use crate::{
     tui::model::Model,
 };
 
-/// Draws it.
 pub fn draw(model: &Model, scroll: usize, frame: &mut Frame, area: Rect) -> usize {
     let todo = SetupTasks::new(&model.status, &model.offer.rows);
     let said = content(model, &todo, usize::from(area.width));
@@ -38,7 +37,7 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
         let names: Vec<&str> = names.iter().map(ServerName::as_str).collect();
         names.join(" ")
     };
-    // A line that is to be typed, or copied, whole: no word of it may be mistaken for one of ours.
+    // Put commands on their own lines so they can be copied without surrounding prose.
     let command = |text: &str| -> Vec<Line<'static>> {
         let lines = format::wrap(text, width.saturating_sub(2)).into_iter();
         let line = |text| Line::styled(format!("  {text}"), look.bold());
@@ -54,7 +53,7 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
         for (name, shown) in &todo.untrusted_keys {
             let shown = shown.as_deref().unwrap_or("-   no host key received yet");
             let line = format!("{:<8} {shown}", name.as_str());
-            // A fingerprint that is cut, or broken, cannot be compared.
+            // Keep the fingerprint on one line so it can be compared.
             let (above, below) = match line.split_once(" SHA256:") {
                 Some((above, print)) if width < line.chars().count() => {
                     (above.to_owned(), Some(format!("  SHA256:{print}")))

@@ -9,7 +9,7 @@ use crate::{
     status::format,
 };
 
-/// Before, after, asked: hardware, what pods ask for of what they may have, and whether the largest worker could be lost.
+/// Compares capacity, pod requests and failover headroom before and after the plan.
 pub fn rows(plan: &Plan, look: Appearance) -> Vec<Line<'static>> {
     let effects = &plan.summary;
     let mut rows = capacity(effects, plan.request.capacity_label(), look);
@@ -40,7 +40,7 @@ fn capacity(effects: &PlanSummary, of: &str, look: Appearance) -> Vec<Line<'stat
     if before == after {
         return Vec::new();
     }
-    // The end of a pool asks for nothing; else what is not asked for was left open.
+    // Destroying a pool has no desired size. Otherwise zero means unconstrained.
     let open = if *asked == Capacity::default() {
         "-"
     } else {
@@ -91,7 +91,7 @@ fn capacity(effects: &PlanSummary, of: &str, look: Appearance) -> Vec<Line<'stat
     ]
 }
 
-/// Control planes through the change.
+/// Describes control-plane availability during the change.
 pub fn quorum(quorum: Quorum) -> Option<String> {
     let Quorum {
         before,

@@ -10,25 +10,22 @@ use ratatui::{
 use super::Appearance;
 use crate::status::format::{cut, short};
 
-/// One column.
 #[derive(Debug, Clone, Copy)]
 pub struct Column {
-    /// Its heading.
     pub head: &'static str,
-    /// Cells, without the gap behind it.
+    /// Width in cells, excluding the gap.
     pub width: u16,
-    /// Numbers stand at the right.
+    /// Whether the column is right-aligned.
     pub right: bool,
-    /// 0 is never dropped; the highest goes first.
+    /// The highest rank is dropped first; rank 0 is never dropped.
     pub rank: u8,
-    /// Takes what is left, up to this many cells in all.
+    /// Maximum width when there is spare space.
     pub grows: u16,
-    /// Names that have no room lose their middle, not their end.
+    /// Whether to truncate in the middle instead of at the end.
     pub names: bool,
 }
 
 impl Column {
-    /// A column of text.
     pub const fn text(head: &'static str, width: u16, rank: u8) -> Self {
         Self {
             head,
@@ -40,7 +37,6 @@ impl Column {
         }
     }
 
-    /// A column of names.
     pub const fn name(head: &'static str, width: u16, rank: u8) -> Self {
         Self {
             names: true,
@@ -48,7 +44,6 @@ impl Column {
         }
     }
 
-    /// A column of numbers.
     pub const fn number(head: &'static str, width: u16, rank: u8) -> Self {
         Self {
             right: true,
@@ -56,7 +51,7 @@ impl Column {
         }
     }
 
-    /// The same, taking what is left, up to `most` cells in all.
+    /// Lets the column grow to `most` cells.
     pub const fn growing(self, most: u16) -> Self {
         Self {
             grows: most,
@@ -68,18 +63,16 @@ impl Column {
 /// Cells of a row: text and style, one for each column.
 pub type Cells = Vec<(String, Style)>;
 
-/// Columns that were fitted into a width.
 #[derive(Debug)]
 pub struct TableView {
     columns: Vec<Column>,
-    /// Index and width of the columns that have room.
+    /// Index and width of each visible column.
     fitted: Vec<(usize, u16)>,
     gap: u16,
 }
 
 impl TableView {
-    /// The same as [`Table::fit`], with every column of numbers as wide as its widest cell: columns are
-    /// dropped before a digit is.
+    /// Like [`Self::fit`], but widens numeric columns to avoid truncating digits.
     pub fn fit_numbers(columns: &[Column], rows: &[Cells], width: u16, gap: u16) -> Self {
         let widest = |(at, column): (usize, &Column)| {
             let cells = rows.iter().filter(|_| column.right);
@@ -128,7 +121,6 @@ impl TableView {
         }
     }
 
-    /// The heading.
     pub fn heading(&self, look: Appearance) -> Line<'static> {
         let heads = self
             .columns
@@ -137,14 +129,13 @@ impl TableView {
         self.line(heads.collect())
     }
 
-    /// One row.
     pub fn line(&self, mut cells: Cells) -> Line<'static> {
         let mut spans = Vec::with_capacity(self.fitted.len() * 2);
         for (n, (at, width)) in self.fitted.iter().enumerate() {
             let (text, style) = std::mem::take(&mut cells[*at]);
             let width = usize::from(*width);
             let padded = if self.columns[*at].right {
-                // A number without its last digits is another number.
+                // A truncated number would be misleading.
                 let fits = text.chars().count() <= width;
                 format!("{:>width$}", if fits { &text } else { "…" })
             } else if self.columns[*at].names {
@@ -160,7 +151,7 @@ impl TableView {
         Line::from(spans)
     }
 
-    /// A line over the heading that gathers columns under a title: `--- CPUs ---`.
+    /// Renders titles that span several columns: `--- CPUs ---`.
     pub fn gather(
         &self,
         groups: &[(&str, std::ops::Range<usize>)],
@@ -189,7 +180,7 @@ impl TableView {
     }
 }
 
-/// Draws one line, its end cut with `…` where it has no room, reversed over its whole width when it is the cursor's.
+/// Draws a line, truncated with `…`, and applies `cursor` to the full row.
 pub fn row(buffer: &mut Buffer, area: Rect, y: u16, text: &Line<'_>, cursor: Option<Style>) {
     if y >= area.height {
         return;
@@ -210,8 +201,8 @@ pub fn row(buffer: &mut Buffer, area: Rect, y: u16, text: &Line<'_>, cursor: Opt
     }
 }
 
-/// Writes a line as [`Buffer::set_line`] does. Most of what is shown are plain letters, whose width nobody has to look up: that was a fifth
-/// of what an open deck cost.
+/// [`Buffer::set_line`] with an ASCII fast path. Unicode width lookups took a fifth of the
+/// dashboard's CPU time.
 pub fn put(buffer: &mut Buffer, (mut x, y): (u16, u16), line: &Line<'_>, width: u16) {
     let end = x.saturating_add(width).min(buffer.area.right());
     for span in &line.spans {
@@ -231,7 +222,7 @@ pub fn put(buffer: &mut Buffer, (mut x, y): (u16, u16), line: &Line<'_>, width: 
     }
 }
 
-/// `1-9 of 60`, where a list has more rows than are shown.
+/// Formats the visible range as `1-9 of 60`. Empty if all rows fit.
 pub fn position(first: usize, height: usize, all: usize) -> String {
     if all <= height || height == 0 {
         return String::new();
@@ -244,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_go_by_rank_and_the_first_rank_never_goes() {
+    fn drops_columns_by_rank() {
         let columns = [
             Column::text("A", 6, 0),
             Column::text("B", 6, 2),
@@ -260,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_differ_at_their_end_stay_two_names() {
+    fn truncates_names_in_the_middle() {
         let table = TableView::fit(&[Column::name("POOL", 8, 0)], 8, 1);
         let shown = |name: &str| {
             table
@@ -273,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_goes_before_a_digit_goes() {
+    fn never_truncates_numbers() {
         let columns = [Column::number("A", 3, 0), Column::number("B", 3, 1)];
         let cells =
             |a: &str, b: &str| vec![(a.to_owned(), Style::new()), (b.to_owned(), Style::new())];

@@ -7,30 +7,30 @@ use ratatui::{
 
 use crate::{model::Diagnostic, status::Health, tui::config};
 
-/// The look of every role.
+/// A style for each [`StyleRole`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Theme([Style; StyleRole::ALL.len()]);
 
 impl Theme {
-    /// The terminal's own sixteen colours: right on every background that its owner made them for.
+    /// Uses the terminal's 16-colour palette, so it suits the user's background.
     pub const PALETTE: Self = Self::of(
         [Color::Green, Color::Yellow, Color::Yellow, Color::Red],
         Color::Blue,
         Style::new().add_modifier(Modifier::DIM),
     );
-    /// Fixed colours that are read well on a light background.
+    /// Fixed colours for light backgrounds.
     pub const LIGHT: Self = Self::of(
         indexed([28, 94, 130, 124]),
         Color::Indexed(25),
         Style::new().fg(Color::Indexed(241)),
     );
-    /// Fixed colours that are read well on a dark background.
+    /// Fixed colours for dark backgrounds.
     pub const DARK: Self = Self::of(
         indexed([114, 179, 215, 210]),
         Color::Indexed(111),
         Style::new().fg(Color::Indexed(246)),
     );
-    /// Blue, ochre and crimson: apart for everybody, on light and on dark backgrounds.
+    /// Blue, ochre and crimson, distinguishable with red-green colour blindness on any background.
     pub const COLOUR_BLIND: Self = Self::of(
         indexed([32, 136, 136, 161]),
         Color::Indexed(32),
@@ -42,7 +42,7 @@ impl Theme {
         Color::Reset,
         Style::new().add_modifier(Modifier::DIM),
     );
-    /// All of them by name, the first is what a terminal gets that asks for nothing.
+    /// Built-in themes. The first is the default.
     pub const NAMED: [(&'static str, Self); 5] = [
         ("palette", Self::PALETTE),
         ("light", Self::LIGHT),
@@ -51,16 +51,15 @@ impl Theme {
         ("mono", Self::MONO),
     ];
 
-    /// One of the sets by its name.
     pub fn named(name: &str) -> Option<Self> {
         let found = Self::NAMED.iter().find(|(it, _)| *it == name);
         found.map(|(_, theme)| *theme)
     }
 
-    /// What a person names: one of the sets, or none where it is a file's path.
+    /// Resolves a theme name, returning `None` if it looks like a file path.
     ///
     /// # Errors
-    /// A sentence with the names that there are.
+    /// Fails if there is no built-in theme with that name.
     pub fn of_name(name: &str) -> Result<Option<Self>, Diagnostic> {
         if let Some(theme) = Self::named(name) {
             return Ok(Some(theme));
@@ -72,7 +71,6 @@ impl Theme {
         Err(config::unknown("theme", name, names))
     }
 
-    /// The colours of well, changing, degraded and down, of the focus, and what is secondary.
     const fn of(lights: [Color; 4], focus: Color, dim: Style) -> Self {
         let [ok, changing, degraded, down] = lights;
         let bold = Style::new().add_modifier(Modifier::BOLD);
@@ -93,19 +91,16 @@ impl Theme {
         ])
     }
 
-    /// How a role looks.
     pub const fn style(&self, role: StyleRole) -> Style {
         self.0[role as usize]
     }
 
-    /// The same with another look of one role.
     pub const fn with(mut self, role: StyleRole, style: Style) -> Self {
         self.0[role as usize] = style;
         self
     }
 }
 
-/// Four of the 256 colours that no palette changes.
 const fn indexed([ok, changing, degraded, down]: [u8; 4]) -> [Color; 4] {
     [
         Color::Indexed(ok),
@@ -115,7 +110,7 @@ const fn indexed([ok, changing, degraded, down]: [u8; 4]) -> [Color; 4] {
     ]
 }
 
-/// No colour is no wish for one: what a cell had before stays.
+/// Sets the foreground colour. `Color::Reset` leaves it unset, so the cell keeps its own.
 const fn fg(colour: Color, style: Style) -> Style {
     match colour {
         Color::Reset => style,
@@ -123,18 +118,14 @@ const fn fg(colour: Color, style: Style) -> Style {
     }
 }
 
-/// How the deck looks on this terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appearance {
-    /// Colours and attributes.
     pub theme: Theme,
-    /// Only ASCII is drawn.
     pub ascii: bool,
 }
 
 impl Appearance {
-    /// What the environment asks for: no colour under `NO_COLOR` as <https://no-color.org> has it, ASCII where the
-    /// locale is not UTF-8.
+    /// Honours `NO_COLOR` (<https://no-color.org>) and selects ASCII unless the locale is UTF-8.
     pub fn of(environment: impl Fn(&str) -> Option<String>) -> Self {
         let set = |name: &str| environment(name).filter(|value| !value.is_empty());
         let locale = set("LC_ALL")
@@ -153,7 +144,6 @@ impl Appearance {
         }
     }
 
-    /// Of a state.
     pub const fn health(self, health: Health) -> Style {
         self.theme.style(match health {
             Health::Ok => StyleRole::Ok,
@@ -167,38 +157,32 @@ impl Appearance {
         })
     }
 
-    /// What is secondary.
     pub const fn dim(self) -> Style {
         self.theme.style(StyleRole::Dim)
     }
 
-    /// What was asked for.
     pub const fn bold(self) -> Style {
         self.theme.style(StyleRole::Strong)
     }
 
-    /// The row that keys act on.
     pub const fn cursor(self) -> Style {
         self.theme.style(StyleRole::Cursor)
     }
 
-    /// Where the focus is.
     pub const fn focus(self) -> Style {
         self.theme.style(StyleRole::Focus)
     }
 
-    /// Something to be seen before all else.
     pub const fn alarm(self) -> Style {
         self.theme.style(StyleRole::Alarm)
     }
 
-    /// Something to be careful with.
     pub const fn warn(self) -> Style {
         self.theme.style(StyleRole::Warn)
     }
 }
 
-/// Replaces what is not ASCII by its twin, one cell for one cell.
+/// Replaces each non-ASCII symbol with a single-cell ASCII equivalent.
 pub fn to_ascii(buffer: &mut Buffer) {
     for cell in &mut buffer.content {
         let twin = match cell.symbol() {
@@ -229,34 +213,21 @@ pub fn to_ascii(buffer: &mut Buffer) {
     }
 }
 
-/// What something on the screen is, as far as its look is concerned.
+/// The semantic role that determines an element's style.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StyleRole {
-    /// Well.
     Ok,
-    /// A run works on it.
     Changing,
-    /// It works, but something is wrong.
     Degraded,
-    /// It does not work.
     Down,
-    /// Not known.
     Unknown,
-    /// Not to be taken.
     Apart,
-    /// On purpose out of service.
     Maintenance,
-    /// Secondary.
     Dim,
-    /// What was asked for.
     Strong,
-    /// Where the focus is.
     Focus,
-    /// To be careful with.
     Warn,
-    /// To be seen before all else.
     Alarm,
-    /// The row that keys act on.
     Cursor,
 }
 
@@ -278,7 +249,7 @@ impl StyleRole {
         Self::Cursor,
     ];
 
-    /// Its name in a theme file.
+    /// Returns the key used in theme files.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -308,7 +279,7 @@ mod tests {
         StyleRole::Degraded,
         StyleRole::Down,
     ];
-    /// How people without red, without green and with all cones see red, green and blue (Machado 2009).
+    /// RGB transforms for protanopia, deuteranopia and normal vision (Machado 2009).
     const EYES: [[[f64; 3]; 3]; 3] = [
         [
             [0.152_286, 1.052_583, -0.204_868],
@@ -323,7 +294,7 @@ mod tests {
         [[1.0, 0.0, 0.0], [0.0, 1.0, 0.0], [0.0, 0.0, 1.0]],
     ];
 
-    /// One of the 216 colours of the cube, or of the 24 greys, in linear light.
+    /// Converts a role's xterm-256 colour to linear RGB.
     fn light(theme: &Theme, role: StyleRole) -> [f64; 3] {
         let Some(Color::Indexed(n)) = theme.style(role).fg else {
             panic!("{role:?} has no fixed colour");
@@ -341,7 +312,7 @@ mod tests {
         (ink.max(paper) + 0.05) / (ink.min(paper) + 0.05)
     }
 
-    /// How far apart two colours are for an eye, as CIELAB has it: 2 is just seen, 40 is another colour.
+    /// Returns the CIELAB distance under `eye`: 2 is barely noticeable, 40 is clearly distinct.
     fn apart(a: [f64; 3], b: [f64; 3], eye: &[[f64; 3]; 3]) -> f64 {
         let lab = |rgb: [f64; 3]| {
             let sum = |row: &[f64; 3]| row[0] * rgb[0] + row[1] * rgb[1] + row[2] * rgb[2];
@@ -365,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn light_and_dark_are_read_on_their_background_and_colour_blind_on_both() {
+    fn themes_have_sufficient_contrast() {
         let black = |theme, role| contrast(light(&theme, role), 0.0);
         let white = |theme, role| contrast(light(&theme, role), 1.0);
         for role in [
@@ -385,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn well_degraded_and_down_are_three_colours_to_every_eye() {
+    fn colour_blind_health_colours_are_distinct() {
         let of = |role| light(&Theme::COLOUR_BLIND, role);
         for eye in &EYES {
             for (a, b) in [
@@ -400,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn every_role_has_its_own_place_and_mono_has_no_colour() {
+    fn roles_match_indexes_and_mono_has_no_colour() {
         for (at, role) in StyleRole::ALL.into_iter().enumerate() {
             assert_eq!(at, role as usize);
             let style = Theme::MONO.style(role);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{model::ServerName, status::FleetStatus};
 
-/// `a 3, b 3, c 2 → 3`: the workers of each zone, before and after; nothing where no worker has a zone.
+/// Formats worker counts as `a 3, b 3, c 2 → 3`. Empty if no worker has a zone.
 pub fn words(
     status: &FleetStatus,
     before: &BTreeSet<ServerName>,

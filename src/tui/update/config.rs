@@ -13,7 +13,7 @@ pub fn apply(model: &mut Model, config: UserConfig) {
     model.config_errors = config.errors;
 }
 
-/// `t`: the next set of colours, for as long as this deck is open.
+/// Switches to the next built-in theme for this session.
 pub fn next_theme(model: &mut Model) {
     let now = model.appearance.theme;
     let at = Theme::NAMED.iter().position(|(_, theme)| *theme == now);

@@ -6,12 +6,12 @@ use crate::tui::{
     model::{HomeSection, Model, Screen},
 };
 
-/// How far a page is.
+/// Returns the page size in rows.
 pub fn page(model: &Model) -> isize {
     isize::from(i16::try_from(model.rows.saturating_sub(6).max(1)).unwrap_or(1))
 }
 
-/// Moves the cursor of the list that has the focus, or scrolls what has no cursor.
+/// Moves the focused list's cursor, or scrolls a text screen.
 pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
     let (pools, problems, open) = (model.pool_names(), model.problem_keys(), model.open_runs());
     let members = match model.screen() {
@@ -68,12 +68,12 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
     Vec::new()
 }
 
-/// From where the text is seen to stand: End may have led beyond what there is.
+/// Clamps before moving, because the End key may have left the offset out of range.
 fn scroll(at: &mut usize, by: isize, end: usize) {
     *at = (*at).min(end).saturating_add_signed(by).min(end);
 }
 
-/// To the next list or field.
+/// Focuses the next or previous list or field.
 pub fn next(model: &mut Model, forward: bool) {
     match model.stack.last_mut() {
         Some(Screen::Pools) => section(model, forward),
@@ -85,7 +85,7 @@ pub fn next(model: &mut Model, forward: bool) {
     }
 }
 
-/// A list of home that has nothing in it any more has no cursor: the pools have it then.
+/// Focuses the pool list if the focused home section has become empty.
 pub fn stay(model: &mut Model) {
     if !has(model, model.home.section) {
         model.home.section = HomeSection::Pools;
@@ -100,7 +100,7 @@ fn has(model: &Model, section: HomeSection) -> bool {
     }
 }
 
-/// To the next list of home that has something in it.
+/// Focuses the next or previous non-empty home section.
 fn section(model: &mut Model, forward: bool) {
     let (problems, open) = (model.problem_keys(), model.open_runs());
     let ring = [HomeSection::Pools, HomeSection::Problems, HomeSection::Runs];

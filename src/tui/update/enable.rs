@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// Opens by itself in front of a fleet of which nothing is offered and nothing was made: it is the first question.
+/// Opens the screen automatically if the fleet has no enabled servers and no pools.
 pub fn greet(model: &mut Model) {
     let status = &model.status;
     let first = !status.servers.is_empty() && status.enabled == 0 && status.pools.is_empty();
@@ -24,7 +24,6 @@ pub fn greet(model: &mut Model) {
     }
 }
 
-/// Opens the question.
 pub fn open(model: &mut Model) {
     let status = std::sync::Arc::clone(&model.status);
     let wanted = model.filter_of(KeyContext::Offer).to_owned();
@@ -36,7 +35,7 @@ pub fn open(model: &mut Model) {
     }
 }
 
-/// A new reading: rows follow, and what can no longer be ticked is not.
+/// Refreshes the rows and deselects servers that are no longer eligible.
 pub fn arrived(model: &mut Model) {
     if !model
         .stack
@@ -67,7 +66,7 @@ pub fn arrived(model: &mut Model) {
     }
 }
 
-/// Ticks what is under the cursor, or everything that is shown and on which nothing was found; takes ticks away.
+/// Toggles the current server, selects all ready servers, or clears the selection.
 pub fn tick(model: &mut Model, command: UiCommand) {
     let offer = &mut model.offer;
     match command {
@@ -93,7 +92,7 @@ pub fn tick(model: &mut Model, command: UiCommand) {
     }
 }
 
-/// Why a row cannot be ticked.
+/// Explains why a server cannot be selected.
 fn refusal(model: &Model, row: &OnboardingRow) -> String {
     let OnboardingRow {
         name,
@@ -119,7 +118,7 @@ fn refusal(model: &Model, row: &OnboardingRow) -> String {
     }
 }
 
-/// `w`: has the lines made, to be read first.
+/// Opens a preview of the inventory fragment.
 pub fn lines(model: &mut Model) -> Vec<Effect> {
     let names = model.offer.ticked.clone();
     if names.is_empty() {
@@ -137,7 +136,7 @@ pub fn lines(model: &mut Model) -> Vec<Effect> {
     vec![Effect::Compose(names)]
 }
 
-/// The lines came, also when another screen stands over theirs by now.
+/// Stores the generated fragment, even if another screen covers its preview.
 pub fn composed(
     model: &mut Model,
     names: &BTreeSet<ServerName>,
@@ -153,7 +152,7 @@ pub fn composed(
     }
 }
 
-/// `y`: only lines that are on the screen.
+/// Confirms writing the displayed fragment.
 pub fn agree(model: &mut Model) -> Vec<Effect> {
     let (read_only, now) = (model.read_only, model.now);
     let Some(Screen::Lines(draft)) = model.stack.last_mut() else {
@@ -176,7 +175,7 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
     offered.map(Effect::Write).into_iter().collect()
 }
 
-/// They are written, or not.
+/// Reports the result of the write.
 pub fn written(model: &mut Model, result: Result<Box<EnableFile>, String>) {
     model.notice = Some(match &result {
         Ok(lines) if lines.single_file.is_some() => {

@@ -13,10 +13,10 @@ use crate::{
     },
 };
 
-/// So much of what was copied is said again.
+/// Maximum characters of copied text echoed in the notice.
 const SAID: usize = 40;
 
-/// `c`: what is selected, as text. On a preview the command line that does the same.
+/// Copies the selection, or a preview's equivalent command line.
 pub fn copy(model: &mut Model) -> Vec<Effect> {
     let Some(text) = selected(model) else {
         model.notice = Some("nothing is selected to copy".to_owned());
@@ -29,7 +29,7 @@ pub fn copy(model: &mut Model) -> Vec<Effect> {
     vec![Effect::Copy(text)]
 }
 
-/// Where it lies as a file, too, behind what was said of it.
+/// Appends the fallback file's path to the notice.
 pub fn copied(model: &mut Model, kept: Result<PathBuf, String>) {
     let file = match kept {
         Ok(path) => format!("; as a file: {}", path.display()),
@@ -56,7 +56,6 @@ fn selected(model: &Model) -> Option<String> {
             Some(format!("{} {} {}", act.at, act.by, act.description))
         }
         Screen::Pool(_, members) => members.selected().map(ToString::to_string),
-        // All that is marked, else the one under the cursor.
         Screen::Servers => {
             let names = super::chosen(model);
             let names: Vec<&str> = names.iter().map(crate::model::ServerName::as_str).collect();
@@ -71,8 +70,8 @@ fn selected(model: &Model) -> Option<String> {
     }
 }
 
-/// `o`: leaves the terminal to k9s, or to a shell with kubectl, on the pool that is meant. It hands out the
-/// administrator's key of a cluster, so a deck that only reads does not.
+/// Launches k9s or a kubectl shell for the selected pool. Disabled in read-only mode because it
+/// exposes cluster-admin credentials.
 pub fn visit(model: &mut Model) -> Vec<Effect> {
     if model.read_only {
         model.notice = Some("read only: k9s is disabled".to_owned());
@@ -88,7 +87,7 @@ pub fn visit(model: &mut Model) -> Vec<Effect> {
     Vec::new()
 }
 
-/// The pool of what the cursor stands on, or of all that is marked.
+/// Returns the pool shared by all marked servers, or the selection's pool if none are marked.
 pub fn pool(model: &Model) -> Option<PoolName> {
     if let (Screen::Servers, false) = (model.screen(), model.servers.marks.is_empty()) {
         let marks = model.servers.marks.iter();
@@ -105,7 +104,7 @@ pub fn pool(model: &Model) -> Option<PoolName> {
     model.status.pool(&name).map(|row| row.name.clone())
 }
 
-/// `m`: the mouse to the deck, or back to the terminal.
+/// Toggles mouse capture.
 pub fn mouse(model: &mut Model) -> Vec<Effect> {
     model.mouse = !model.mouse;
     let now = if model.mouse {

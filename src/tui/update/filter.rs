@@ -9,12 +9,11 @@ use crate::tui::{
     model::{Model, Screen},
 };
 
-/// `/`: letters are text from now on.
 pub fn open(model: &mut Model) {
     model.typing = Some(model.place());
 }
 
-/// Enter: it stays as it was typed.
+/// Stops editing and keeps the filter.
 pub fn keep(model: &mut Model) {
     model.typing = None;
     if matches!(model.screen(), Screen::Log(..)) {
@@ -22,7 +21,7 @@ pub fn keep(model: &mut Model) {
     }
 }
 
-/// To the next match, or to the one before: in a log to the next line that holds it; a list shows nothing but matches.
+/// Moves to the next or previous match.
 pub fn seek(model: &mut Model, forward: bool) -> Vec<Effect> {
     if model.filter().is_empty() {
         let filter = model.keys.word(UiCommand::Filter);
@@ -36,7 +35,7 @@ pub fn seek(model: &mut Model, forward: bool) -> Vec<Effect> {
     cursor::step(model, if forward { 1 } else { -1 })
 }
 
-/// Esc: all is shown again. False when it was.
+/// Clears the filter. Returns `false` if none was set or being edited.
 pub fn drop_it(model: &mut Model) -> bool {
     let typed = model.is_typing();
     model.typing = None;
@@ -47,7 +46,6 @@ pub fn drop_it(model: &mut Model) -> bool {
     typed || filtered
 }
 
-/// A key while it is typed.
 pub fn type_key(model: &mut Model, key: &KeyEvent) {
     match key.code {
         KeyCode::Char(c) => edit(model, |text| text.push(c)),
@@ -58,14 +56,14 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) {
     }
 }
 
-/// A paste while it is typed: its first line, as text.
+/// Appends the first line of pasted text.
 pub fn type_text(model: &mut Model, text: &str) {
     let line = text.lines().next().unwrap_or_default();
     let plain = line.chars().filter(|c| !c.is_control());
     edit(model, |text| text.extend(plain));
 }
 
-/// The cursor stays on its row while that is shown, else goes to the first.
+/// Edits the filter, keeping the selection if it still matches.
 fn edit(model: &mut Model, change: impl FnOnce(&mut String)) {
     change(model.filter_mut());
     let (runs, problems, acts) = (model.run_rows(), model.problem_keys(), model.act_keys());

@@ -21,8 +21,8 @@ fn form(model: &mut Model) -> Option<&mut Form> {
     }
 }
 
-/// A new reading: the dialog of a pool whose workers changed meanwhile begins anew, since what was typed was about another size; else its
-/// list follows, and what can no longer be ticked is not.
+/// Refreshes the rows and deselects unavailable servers. Resets the dialog if the pool's workers
+/// changed, since the input was based on the old size.
 pub fn arrived(model: &mut Model) {
     let status = std::sync::Arc::clone(&model.status);
     let Some(it) = form(model) else { return };
@@ -49,7 +49,6 @@ pub fn arrived(model: &mut Model) {
     }
 }
 
-/// Opens the dialog.
 pub fn open(model: &mut Model, form: Form) -> Vec<Effect> {
     model.stack.push(Screen::Form(Box::new(form)));
     Vec::new()
@@ -66,7 +65,7 @@ pub fn step(form: &mut Form, by: isize) {
     form.cursor = spots[to].clone();
 }
 
-/// Jumps from field to field and to the list.
+/// Cycles the focus through the fields and the server list.
 pub fn next(form: &mut Form, forward: bool) {
     let first = form.rows.first().cloned().map(FormFocus::Server);
     let ring: Vec<FormFocus> = form.fields().into_iter().chain(first).collect();
@@ -78,10 +77,10 @@ pub fn next(form: &mut Form, forward: bool) {
     form.cursor = ring[(at + step) % ring.len()].clone();
 }
 
-/// True when a key is text for the field under the cursor; then it was taken in.
+/// Handles text input. Returns `None` if the key was not consumed.
 pub fn type_key(model: &mut Model, key: &KeyEvent) -> Option<Vec<Effect>> {
     let form = form(model)?;
-    // Ctrl-C is no letter of a name.
+    // Let shortcuts such as Ctrl-C through.
     if key.modifiers.contains(KeyModifiers::CONTROL) {
         return None;
     }
@@ -92,7 +91,7 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) -> Option<Vec<Effect>> {
         }
         return Some(question(model));
     }
-    // A number is never about one server.
+    // A digit typed in the server list starts a new CPU count.
     if let (FormFocus::Server(_), KeyCode::Char('0'..='9')) = (&form.cursor, key.code) {
         form.cursor = FormFocus::Cores;
         form.cores.clear();
@@ -102,13 +101,13 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) -> Option<Vec<Effect>> {
         FormFocus::Name => &mut form.name,
         FormFocus::Cores => &mut form.cores,
         FormFocus::Memory => &mut form.memory,
-        // One too many must lose neither the dialog nor who was picked.
+        // Consume a stray Backspace, which would close the dialog and lose the selection.
         FormFocus::ControlPlanes | FormFocus::Server(_) => {
             return (key.code == KeyCode::Backspace).then(Vec::new);
         }
     };
     match key.code {
-        // Six digits are a million CPUs; a longer number is a slip.
+        // More than six digits is certainly a typo.
         KeyCode::Char(c) if numbers && c.is_ascii_digit() && text.len() < 6 => text.push(c),
         KeyCode::Char(c) if !numbers && !c.is_control() && text.len() < 63 => text.push(c),
         KeyCode::Backspace if numbers && text.is_empty() => return Some(Vec::new()),
@@ -118,7 +117,6 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) -> Option<Vec<Effect>> {
     Some(if numbers { ask(model) } else { Vec::new() })
 }
 
-/// Does what a command means in the dialog.
 pub fn perform(model: &mut Model, command: UiCommand) -> Vec<Effect> {
     match command {
         UiCommand::Mark => toggle(model),
@@ -130,7 +128,7 @@ pub fn perform(model: &mut Model, command: UiCommand) -> Vec<Effect> {
     Vec::new()
 }
 
-/// Enter: the next field from the name, else the preview; the run, where one is in the way.
+/// Advances from the name field, or opens the preview or the blocking run.
 pub fn enter(model: &mut Model) -> Vec<Effect> {
     let status = std::sync::Arc::clone(&model.status);
     let Some(form) = form(model) else {
@@ -177,7 +175,7 @@ fn toggle(model: &mut Model) {
     form.by_hand = true;
 }
 
-/// `+` and `-` act on what is under the cursor: a number by the size of one server, a server by its tick.
+/// Handles `+` and `-`: adjusts the focused number or toggles the focused server.
 fn change(model: &mut Model, more: bool) -> Vec<Effect> {
     let status = std::sync::Arc::clone(&model.status);
     let Some(form) = form(model) else {
@@ -206,7 +204,7 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
         return Vec::new();
     }
     let (asked, there) = (form.asked(&status), form.would_be(&status));
-    // A step more is counted from what is there, not from what was asked: any one server is to be enough for it.
+    // Grow from at least the selected capacity, so that each press adds a server.
     let from = match (form.by_hand, more) {
         (true, _) => there,
         (false, true) => {
@@ -215,7 +213,7 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
         (false, false) => asked,
     };
     let step = form.one_server(&status, more);
-    // Rounded so that a step less lets one server go, and a step more needs no second one.
+    // Round so that one press adds or removes exactly one server.
     let (now, step) = match (memory, more) {
         (false, _) => (from.cores.into(), step.cores.into()),
         (true, true) => (from.memory.0 >> 30, step.memory.0 >> 30),
@@ -235,7 +233,7 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
     ask(model)
 }
 
-/// The numbers changed: they count again, and the planner says with which servers.
+/// Discards the manual selection and replans after a size change.
 fn ask(model: &mut Model) -> Vec<Effect> {
     let status = std::sync::Arc::clone(&model.status);
     let Some(form) = form(model) else {
@@ -247,7 +245,7 @@ fn ask(model: &mut Model) -> Vec<Effect> {
     question(model)
 }
 
-/// Asks the planner what the numbers mean now.
+/// Requests a suggestion from the planner.
 pub fn question(model: &mut Model) -> Vec<Effect> {
     let status = std::sync::Arc::clone(&model.status);
     let Some(it) = form(model) else {
@@ -266,7 +264,7 @@ pub fn question(model: &mut Model) -> Vec<Effect> {
     effects
 }
 
-/// `=`: the planner's set; once more: the one that is a little short, when there is one.
+/// Restores the planner's selection, or toggles the near match if there is one.
 fn suggest(model: &mut Model) -> Vec<Effect> {
     let Some(form) = form(model) else {
         return Vec::new();
@@ -284,7 +282,7 @@ fn suggest(model: &mut Model) -> Vec<Effect> {
     question(model)
 }
 
-/// The planner's answer: the suggestion is taken unless somebody ticks by hand.
+/// Stores the plan and applies its selection unless the user has made a manual one.
 pub fn planned(form: &mut Form, plan: Result<Box<Plan>, String>) {
     match plan {
         Ok(plan) => {

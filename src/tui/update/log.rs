@@ -7,7 +7,6 @@ use crate::{
     tui::model::{Model, Screen},
 };
 
-/// Opens the log of the step under the cursor, at its end.
 pub fn open(model: &mut Model) {
     if let Screen::Run(id, steps) = model.screen()
         && let Some(step) = steps.selected()
@@ -17,7 +16,7 @@ pub fn open(model: &mut Model) {
     }
 }
 
-/// Moves the cursor; behind the last line the end is followed again.
+/// Moves the cursor. Reaching the last line resumes following.
 pub fn step(at: &mut Option<usize>, lines: Option<&(RunId, StepId, Vec<OutputLine>)>, by: isize) {
     let count = lines.map_or(0, |(_, _, lines)| lines.len());
     let last = count.saturating_sub(1);
@@ -25,7 +24,7 @@ pub fn step(at: &mut Option<usize>, lines: Option<&(RunId, StepId, Vec<OutputLin
     *at = (to < last || by < 0 && count > 0).then_some(to.min(last));
 }
 
-/// To the next line that holds what was typed behind `/`, or to the one before; from an end of the log to the other.
+/// Moves to the next or previous matching line, wrapping around.
 pub fn seek(model: &mut Model, forward: bool) {
     let wanted = model.filter().to_lowercase();
     if wanted.is_empty() {
@@ -45,7 +44,7 @@ pub fn seek(model: &mut Model, forward: bool) {
     }
 }
 
-/// New lines came: the cursor stays on its line, also where older ones were dropped.
+/// Replaces the output, keeping the cursor on its line when older lines are dropped.
 pub fn arrived(model: &mut Model, run: RunId, step: StepId, lines: Vec<OutputLine>) {
     let before = model.printed.take();
     if let (Some(Screen::Log(id, of, Some(at))), Some((_, _, before))) =

@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// The servers that an action is about: the marked ones, else the one under the cursor.
+/// Returns the marked servers, or the selected one if none are marked.
 pub fn chosen(model: &Model) -> BTreeSet<ServerName> {
     match model.screen() {
         Screen::Server(name, _) => BTreeSet::from([name.clone()]),
@@ -27,7 +27,7 @@ pub fn chosen(model: &Model) -> BTreeSet<ServerName> {
     }
 }
 
-/// What nobody sees is not acted on.
+/// Shows a notice and returns `true` if the filter hides marked servers, which blocks actions.
 pub(super) fn hidden(model: &mut Model) -> bool {
     let blocked = matches!(model.screen(), Screen::Servers) && !model.hidden_marks().is_empty();
     if blocked {
@@ -40,8 +40,8 @@ pub(super) fn hidden(model: &mut Model) -> bool {
     blocked
 }
 
-/// Opens what the item with this label leads to: its dialog or its preview, or the menu at an item that wants its `y`. Another one
-/// would do another thing, so without it nothing opens.
+/// Opens the dialog of the item with `label`, or selects the item if it needs confirmation. Opens
+/// nothing if the item no longer exists.
 pub fn open_at(model: &mut Model, label: &str) -> Vec<Effect> {
     let depth = model.stack.len();
     let effects = open(model);
@@ -59,7 +59,6 @@ pub fn open_at(model: &mut Model, label: &str) -> Vec<Effect> {
     effects
 }
 
-/// `A`: opens the menu.
 pub fn open(model: &mut Model) -> Vec<Effect> {
     if hidden(model) {
         return Vec::new();
@@ -69,7 +68,7 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
     Vec::new()
 }
 
-/// `R`: opens the resize dialog of the pool that is meant: that of the problem or the run under the cursor, too.
+/// Opens the resize dialog for the selection's pool.
 pub fn resize(model: &mut Model) -> Vec<Effect> {
     if hidden(model) {
         return Vec::new();
@@ -105,7 +104,7 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
             model.stack.push(Screen::Menu(Box::new(menu)));
             Vec::new()
         }
-        // One server that is looked at says which pool, and where the dialog begins; marks in sight say which servers come and go.
+        // The cursor only determines the pool and initial focus. Only marks add or remove servers.
         [pool] if !is_marked(model) => {
             let mut dialog = Form::resize(&status, pool);
             let worker = rows.iter().find(|row| dialog.workers.contains(&row.name));
@@ -132,12 +131,10 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
     }
 }
 
-/// Servers were chosen by marks, and those are in sight.
 fn is_marked(model: &Model) -> bool {
     matches!(model.screen(), Screen::Servers) && !model.servers.marks.is_empty()
 }
 
-/// Why there is no pool to resize.
 fn no_pool(model: &Model) -> String {
     match model.target() {
         Some(ProblemTarget::Server(name)) => format!("{name} is in no pool: nothing to resize"),
@@ -153,7 +150,7 @@ fn no_pool(model: &Model) -> String {
     }
 }
 
-/// A new reading: what the menu offers is what can be done now.
+/// Rebuilds the open menu after a status update.
 pub fn arrived(model: &mut Model) {
     if !matches!(model.screen(), Screen::Menu(menu) if menu.follows) {
         return;
@@ -168,7 +165,7 @@ pub fn arrived(model: &mut Model) {
     }
 }
 
-/// Enter: opens a dialog at once; what would change something waits for `y`.
+/// Opens the selected item's dialog, or arms its command for confirmation.
 pub fn choose(model: &mut Model) -> Vec<Effect> {
     let status = std::sync::Arc::clone(&model.status);
     let now = model.now;
@@ -184,7 +181,7 @@ pub fn choose(model: &mut Model) -> Vec<Effect> {
     match item.does {
         MenuAction::Ask(_) => {
             menu.armed = true;
-            // The `y` answers what was seen, not what was typed ahead.
+            // Restart the type-ahead guard.
             menu.changed = now;
             Vec::new()
         }
@@ -207,7 +204,7 @@ pub fn choose(model: &mut Model) -> Vec<Effect> {
     }
 }
 
-/// `y`: only what was chosen with Enter before.
+/// Submits the armed item.
 pub fn agree(model: &mut Model) -> Vec<Effect> {
     let Some(Screen::Menu(menu)) = model.stack.last() else {
         return Vec::new();
@@ -224,16 +221,16 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     };
     model.stack.pop();
-    // What comes of it was said in the menu.
+    // Drop the explanation, which the menu already showed.
     let about = item.label.split(": ").next().unwrap_or_default();
     submit::ask(model, what, about)
 }
 
-/// Moves in the menu; what was chosen is not chosen any more.
+/// Moves the cursor and disarms the menu.
 pub fn step(menu: &mut Menu, by: isize) {
     menu.armed = false;
     let last = menu.items.len().saturating_sub(1);
-    // From what is gone the first move goes to the top: no row slides under a hand.
+    // If the selected item disappeared, start at the top rather than at its replacement.
     let to = menu
         .cursor
         .map_or(0, |at| at.saturating_add_signed(by).min(last));

@@ -29,11 +29,11 @@ use super::{
 };
 use crate::plan::Plan;
 
-/// Takes one message in.
+/// Applies a message and returns the effects to perform.
 pub fn update(model: &mut Model, msg: Msg) -> Vec<Effect> {
     match msg {
         Msg::Time(now) => model.now = now,
-        // Who sees nothing does nothing but leave.
+        // Only quitting is allowed while the terminal is too small.
         Msg::Key(key) if model.rows == 0 => {
             let leaves = keymap::at(&model.keys, KeyContext::Pools, &key) == Some(UiCommand::Quit);
             if leaves {
@@ -87,7 +87,7 @@ pub fn update(model: &mut Model, msg: Msg) -> Vec<Effect> {
     Vec::new()
 }
 
-/// The planner's answer goes to whoever asked, also when another screen stands over it by now.
+/// Delivers a plan to the screen that requested it, even if that screen is covered.
 fn planned(model: &mut Model, ticket: u64, plan: Result<Box<Plan>, String>) {
     let now = model.now;
     for screen in &mut model.stack {
@@ -120,14 +120,14 @@ fn answer(model: &mut Model, key: &KeyEvent) -> Vec<Effect> {
     if let Some(effects) = form::type_key(model, key) {
         return effects;
     }
-    // Behind `/` each letter is text, also the one that confirms where a name is typed; with Ctrl it is none.
+    // In a filter every letter is input, including the confirmation key.
     let ctrl = key.modifiers.contains(KeyModifiers::CONTROL);
     if model.is_typing() && matches!(key.code, KeyCode::Char(_)) && !ctrl {
         type_key(model, key);
         return Vec::new();
     }
     let place = model.place();
-    // On a question's last line it goes back to what was written, and throws nothing away.
+    // Backspace on the confirmation row returns to the last field instead of closing the prompt.
     if (place, key.code) == (KeyContext::Question, KeyCode::Backspace) {
         return cursor::step(model, -1);
     }
@@ -137,7 +137,8 @@ fn answer(model: &mut Model, key: &KeyEvent) -> Vec<Effect> {
             type_key(model, key);
             Vec::new()
         }
-        // Where no rows are filtered it still looks for a name: letters typed behind it must not be taken for keys.
+        // On screens without a filter, open the palette so the query is not interpreted as
+        // commands.
         None if is_filter(model, key) && place.is_view() => {
             palette::open(model);
             Vec::new()
@@ -180,7 +181,7 @@ fn type_key(model: &mut Model, key: &KeyEvent) {
     }
 }
 
-/// Does what a command means at a place.
+/// Executes a command in the given context.
 pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<Effect> {
     match command {
         UiCommand::Confirm | UiCommand::Agree if !model.is_seen() => {
@@ -204,7 +205,7 @@ pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<
         UiCommand::Actions if place == KeyContext::Offer => model.stack.push(Screen::ToDo(0)),
         UiCommand::Actions => return menu::open(model),
         UiCommand::TakeBack => return undo::open(model),
-        // Where `y` says yes, `Y` does too: it says so everywhere.
+        // `Y` is accepted wherever `y` is.
         UiCommand::Agree | UiCommand::Confirm if place == KeyContext::Lines => {
             return enable::agree(model);
         }
@@ -258,8 +259,7 @@ pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<
     Vec::new()
 }
 
-/// A paste is text where a filter, a reason or a time is typed. A name that confirms is typed by hand, and anywhere else a paste
-/// is not a row of keys.
+/// Pastes into a text field. Pasted text never counts as key presses or as a typed confirmation.
 fn paste(model: &mut Model, text: &str) {
     if model.is_typing() {
         filter::type_text(model, text);

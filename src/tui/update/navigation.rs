@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// To a screen of the first level.
+/// Switches to a top-level screen.
 pub fn root(model: &mut Model, screen: Screen) -> Vec<Effect> {
     let asks = model.stack.iter().any(asks);
     let mut effects = if asks && model.status.no_captain_since(model.now).is_some() {
@@ -32,14 +32,14 @@ pub fn root(model: &mut Model, screen: Screen) -> Vec<Effect> {
         model.runs.select(run);
     }
     model.home.problems.refocus(&model.problem_keys());
-    // Who looks back begins on the newest, wherever an earlier visit ended.
+    // History always opens at the newest entry.
     model.history = List::default();
     model.history.refocus(&model.act_keys());
     effects.push(Effect::Follow(None));
     effects
 }
 
-/// It was confirmed there, and nobody has answered yet.
+/// Returns whether the screen has a pending command.
 const fn asks(screen: &Screen) -> bool {
     match screen {
         Screen::Preview(preview) => preview.asked,
@@ -48,7 +48,7 @@ const fn asks(screen: &Screen) -> bool {
     }
 }
 
-/// Whoever comes to the runs begins on what waits for a person, else on the first: never where an earlier visit ended.
+/// Returns the first run that needs an operator, or else the first run.
 fn first_run(model: &Model) -> Option<RunId> {
     let waits = |id: &&RunId| {
         let open = model.status.run(**id).filter(|run| run.is_open());
@@ -58,7 +58,7 @@ fn first_run(model: &Model) -> Option<RunId> {
     rows.iter().find(waits).or(rows.first()).copied()
 }
 
-/// One level back; at home, out of the deck. What runs goes on.
+/// Goes back, or quits from the home screen.
 pub fn close(model: &mut Model) -> Vec<Effect> {
     if model.stack.len() > 1 {
         back(model)
@@ -67,16 +67,16 @@ pub fn close(model: &mut Model) -> Vec<Effect> {
     }
 }
 
-/// One level back. At home there is none: Esc is pressed too often to end anything.
+/// Goes back one level. Never quits, because Esc is often pressed repeatedly.
 pub fn back(model: &mut Model) -> Vec<Effect> {
     if super::filter::drop_it(model) {
         return Vec::new();
     }
     let asks = asks(model.screen());
-    // Without a captain nobody may ever answer.
+    // Without a captain the result may never arrive, so leaving must be possible.
     let answers = model.status.no_captain_since(model.now).is_none();
     if model.waiting.is_some() && asks && answers {
-        // It is asked and cannot be taken back by looking away: its run can be cancelled.
+        // Leaving would not stop the command. The user can cancel the resulting run.
         model.notice = Some("waiting for the captain".to_owned());
         return Vec::new();
     }
@@ -96,14 +96,14 @@ pub fn back(model: &mut Model) -> Vec<Effect> {
         if let (Some(Screen::Run(..)), Some(Screen::Run(run, _))) = (&left, model.stack.last()) {
             model.follows = Some(*run);
         }
-        // The palette and dialogs lead to other runs: the output of this one was not read meanwhile.
+        // The closed screen may have followed another run, so resubscribe to this one.
         return match (left, model.stack.last()) {
             (_, Some(Screen::Run(run, steps))) => {
                 vec![Effect::Follow(steps.selected().map(|step| (*run, *step)))]
             }
             (_, Some(Screen::Log(run, step, _))) => vec![Effect::Follow(Some((*run, *step)))],
             (Some(Screen::Run(..)), _) => vec![Effect::Follow(None)],
-            // What it suggested may be another server by now.
+            // The suggestion may be out of date.
             (Some(Screen::Preview(_)), Some(Screen::Form(form)))
                 if !form.by_hand && form.ticket.is_some() =>
             {
@@ -116,7 +116,6 @@ pub fn back(model: &mut Model) -> Vec<Effect> {
     Vec::new()
 }
 
-/// Opens what is under the cursor.
 pub fn open(model: &mut Model) -> Vec<Effect> {
     if model.is_typing() {
         super::filter::keep(model);
@@ -153,7 +152,7 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
         Screen::Form(_) => super::form::enter(model),
         Screen::Menu(_) => super::menu::choose(model),
         Screen::Question(_) => super::prompt::enter(model),
-        // From the field to Cancel, and from there back: Enter never confirms.
+        // Enter moves from the field to Cancel and then closes the preview. It never confirms.
         Screen::Preview(preview) if preview.is_in_field() => {
             super::cursor::next(model, true);
             Vec::new()
@@ -186,14 +185,13 @@ fn show(model: &mut Model, target: Option<ProblemTarget>) -> Vec<Effect> {
     }
 }
 
-/// Opens a pool at its first member.
 pub fn show_pool(model: &mut Model, pool: PoolName) {
     let mut members = List::default();
     members.refocus(&model.members(&pool));
     model.stack.push(Screen::Pool(pool, members));
 }
 
-/// Opens a run at the step that is at work, and follows its output. One that is shown already stays as it is looked at.
+/// Opens a run at its active step and follows the output, unless the run is already displayed.
 pub fn show_run(model: &mut Model, id: RunId) -> Vec<Effect> {
     if matches!(model.screen(), Screen::Run(shown, _) if *shown == id) {
         return Vec::new();
@@ -211,7 +209,7 @@ pub fn show_run(model: &mut Model, id: RunId) -> Vec<Effect> {
     vec![Effect::Follow(step.map(|step| (id, step)))]
 }
 
-/// A new reading: as long as nobody has moved on a run's screen, it goes with the step that is at work.
+/// Keeps the active step selected until the user moves the cursor.
 pub fn follow(model: &mut Model) -> Vec<Effect> {
     let Some(Screen::Run(id, steps)) = model.stack.last_mut() else {
         return Vec::new();

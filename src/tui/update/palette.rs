@@ -12,13 +12,11 @@ use crate::{
     },
 };
 
-/// Opens it on what is shown.
 pub fn open(model: &mut Model) {
     let palette = Palette::on(model);
     model.stack.push(Screen::Palette(Box::new(palette)));
 }
 
-/// A key while it is open.
 pub fn type_key(model: &mut Model, key: &KeyEvent) {
     edit(model, |typed| match key.code {
         KeyCode::Char(c) => typed.push(c),
@@ -27,7 +25,7 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) {
     });
 }
 
-/// A paste: its first line, as text.
+/// Appends the first line of pasted text.
 pub fn type_text(model: &mut Model, text: &str) {
     let line = text.lines().next().unwrap_or_default();
     edit(model, |typed| {
@@ -35,7 +33,7 @@ pub fn type_text(model: &mut Model, text: &str) {
     });
 }
 
-/// Takes over the words of what is chosen, so that more can be typed behind them.
+/// Completes the query to the selected label.
 pub fn complete(model: &mut Model) {
     edit_with(model, |palette| {
         if let Some(label) = palette.chosen().map(|it| it.label.clone()) {
@@ -55,13 +53,12 @@ fn edit_with(model: &mut Model, change: impl FnOnce(&mut Palette)) {
     }
 }
 
-/// Moves among what is suggested.
 pub fn step(palette: &mut Palette, by: isize) {
     let last = palette.found.len().saturating_sub(1);
     palette.cursor = palette.cursor.saturating_add_signed(by).min(last);
 }
 
-/// Enter: the same as the key, or the way to the name. What needs a confirmation still does.
+/// Executes the selected suggestion. The usual confirmations still apply.
 pub fn perform(model: &mut Model) -> Vec<Effect> {
     let Some(Screen::Palette(palette)) = model.stack.last() else {
         return Vec::new();

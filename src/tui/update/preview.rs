@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// Asks the planner; the answer comes with this ticket.
+/// Requests a plan and returns the ticket that identifies the result.
 pub fn think(model: &mut Model, request: Request) -> (u64, Vec<Effect>) {
     model.ticket += 1;
     let effect = Effect::Plan {
@@ -24,17 +24,16 @@ pub fn think(model: &mut Model, request: Request) -> (u64, Vec<Effect>) {
     (model.ticket, vec![effect])
 }
 
-/// Opens the preview of a request.
 pub fn open(model: &mut Model, request: Request) -> Vec<Effect> {
     let (ticket, effects) = think(model, request.clone());
     let mut preview = Preview::new(request, ticket, model.now);
-    // Where nothing can be confirmed there is no field.
+    // Read-only previews have no name field.
     preview.in_field = !model.read_only;
     model.stack.push(Screen::Preview(Box::new(preview)));
     effects
 }
 
-/// The planner's answer: this is what would be done.
+/// Displays a new plan.
 pub fn planned(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, String>) {
     preview.differs = match (preview.ready(), &plan) {
         (Some(read), Ok(new)) => compare::regressions(read, new),
@@ -44,11 +43,11 @@ pub fn planned(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, St
     preview.typed.clear();
     preview.plan = Some(plan);
     (preview.planned, preview.changed) = (now, now);
-    // What is new stands at its top.
+    // Changes are listed at the top.
     preview.scroll = 0;
 }
 
-/// The planner's answer to whether the plan that is read still holds.
+/// Marks the preview stale if revalidation found regressions.
 pub fn checked(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, String>) {
     preview.check = None;
     let Some(read) = preview.ready() else { return };
@@ -56,7 +55,7 @@ pub fn checked(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, St
         Ok(plan) => compare::regressions(read, &plan),
         Err(reason) => reason.lines().map(str::to_owned).collect(),
     };
-    // What the captain refused stays refused until somebody plans again.
+    // A stale or rejected plan stays so until the user replans.
     if preview.stale.is_empty() && !worse.is_empty() {
         preview.stale = worse;
         preview.changed = now;
@@ -64,7 +63,7 @@ pub fn checked(preview: &mut Preview, now: Timestamp, plan: Result<Box<Plan>, St
     }
 }
 
-/// The newest preview, also when another screen stands over it.
+/// Returns the topmost preview, even if another screen covers it.
 fn newest(model: &mut Model) -> Option<&mut Preview> {
     model
         .stack
@@ -76,7 +75,7 @@ fn newest(model: &mut Model) -> Option<&mut Preview> {
         })
 }
 
-/// The world moved: does the plan that is read still hold?
+/// Revalidates the displayed plan after a status update.
 pub fn look_again(model: &mut Model) -> Vec<Effect> {
     let due = |it: &&mut Preview| it.check.is_none() && it.ready().is_some();
     let Some(request) = newest(model).filter(due).map(|it| it.request.clone()) else {
@@ -89,7 +88,7 @@ pub fn look_again(model: &mut Model) -> Vec<Effect> {
     effects
 }
 
-/// Another screen stood over it: what is in sight now was not read yet.
+/// Restarts the type-ahead guard when the preview is uncovered.
 pub fn seen_again(model: &mut Model) {
     let now = model.now;
     if let Some(Screen::Preview(preview)) = model.stack.last_mut() {
@@ -97,7 +96,7 @@ pub fn seen_again(model: &mut Model) {
     }
 }
 
-/// Plans again on what is known now.
+/// Replans against the current status.
 pub fn again(model: &mut Model) -> Vec<Effect> {
     let Screen::Preview(preview) = model.screen() else {
         return Vec::new();
@@ -110,13 +109,13 @@ pub fn again(model: &mut Model) -> Vec<Effect> {
     effects
 }
 
-/// `b`: another answer to a drain that is held up. It is part of the plan, so that is made anew and read first.
+/// Cycles the blocked-drain policy and replans, since the policy is part of the plan.
 pub fn another_answer(model: &mut Model) -> Vec<Effect> {
     let now = model.now;
     let Some(Screen::Preview(preview)) = model.stack.last_mut() else {
         return Vec::new();
     };
-    // The rest of a name whose field went away with the plan.
+    // The key may be part of a name whose field has just disappeared.
     if preview.is_deaf(now) {
         return Vec::new();
     }
@@ -137,7 +136,7 @@ pub fn another_answer(model: &mut Model) -> Vec<Effect> {
     again(model)
 }
 
-/// `Y`: asks the captain to do exactly what was read.
+/// Submits exactly the plan that is displayed.
 pub fn confirm(model: &mut Model) -> Vec<Effect> {
     let Screen::Preview(preview) = model.screen() else {
         return Vec::new();
@@ -170,14 +169,13 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
     effects
 }
 
-/// To the field for the name, or back to Cancel.
+/// Toggles the focus between the name field and Cancel.
 pub fn next_field(preview: &mut Preview) {
     if preview.name_wanted().is_some() {
         preview.in_field = !preview.in_field;
     }
 }
 
-/// A letter of the name.
 pub fn type_key(model: &mut Model, key: &KeyEvent) {
     let now = model.now;
     let Some(Screen::Preview(preview)) = model.stack.last_mut() else {

@@ -10,20 +10,20 @@ use crate::tui::{
     prompt::{Prompt, PromptFieldKind, PromptResult, PromptTopic},
 };
 
-/// Opens it.
 pub fn open(model: &mut Model, topic: PromptTopic) -> Vec<Effect> {
     let question = Prompt::new(topic, &model.status, model.now);
     model.stack.push(Screen::Question(Box::new(question)));
     Vec::new()
 }
 
-/// The question that takes a step now; none while nobody can have read it, or once the captain was asked.
+/// Returns the unsubmitted prompt once the type-ahead guard has expired.
 fn listening(model: &mut Model) -> Option<&mut Prompt> {
     let now = model.now;
     writing(model).filter(|it| !it.is_deaf(now))
 }
 
-/// The question that takes letters now: also the first ones, for of `12h` no `2h` must be left.
+/// Returns the unsubmitted prompt. Text bypasses the type-ahead guard, which could otherwise turn
+/// `12h` into `2h`.
 fn writing(model: &mut Model) -> Option<&mut Prompt> {
     match model.stack.last_mut() {
         Some(Screen::Question(it)) if !it.asked => Some(it),
@@ -31,7 +31,6 @@ fn writing(model: &mut Model) -> Option<&mut Prompt> {
     }
 }
 
-/// A letter, or one less.
 pub fn type_key(model: &mut Model, key: &KeyEvent) {
     let Some(question) = writing(model) else {
         return;
@@ -47,7 +46,7 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) {
     }
 }
 
-/// A paste is text in a field, but never a name that is wanted typed. False when it was not taken.
+/// Pastes into the focused field unless it is a typed confirmation. Returns whether it did.
 pub fn paste(model: &mut Model, text: &str) -> bool {
     let Some(question) = listening(model) else {
         return false;
@@ -62,7 +61,6 @@ pub fn paste(model: &mut Model, text: &str) -> bool {
     }
 }
 
-/// Moves between the fields and the last line.
 pub fn step(model: &mut Model, by: isize) {
     let now = model.now;
     if let Some(question) = listening(model) {
@@ -70,7 +68,7 @@ pub fn step(model: &mut Model, by: isize) {
     }
 }
 
-/// To the next field, and round from the last line.
+/// Cycles the focus through the fields and the confirmation row.
 pub fn next(model: &mut Model, forward: bool) {
     let now = model.now;
     if let Some(question) = listening(model) {
@@ -80,7 +78,8 @@ pub fn next(model: &mut Model, forward: bool) {
     }
 }
 
-/// Enter: the next field, then the last line: Cancel where nothing was written, or the preview that comes next. It never confirms.
+/// Advances the focus. On the last row, opens the preview or cancels an empty prompt. Never
+/// confirms.
 pub fn enter(model: &mut Model) -> Vec<Effect> {
     let Some(question) = listening(model) else {
         return Vec::new();
@@ -101,7 +100,6 @@ pub fn enter(model: &mut Model) -> Vec<Effect> {
     }
 }
 
-/// `Y` on the last line.
 pub fn confirm(model: &mut Model) -> Vec<Effect> {
     if listening(model).is_some_and(|question| question.field().is_none()) {
         return end(model);
@@ -113,7 +111,7 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
     Vec::new()
 }
 
-/// Asks, or opens the preview; or goes to the field that is not as it should be.
+/// Submits the command or opens the preview. Focuses the first invalid field if there is one.
 fn end(model: &mut Model) -> Vec<Effect> {
     let (now, zone) = (model.now, model.zone.clone());
     let Some(question) = listening(model) else {

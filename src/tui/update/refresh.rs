@@ -9,7 +9,6 @@ use crate::{
     tui::model::{Model, Screen},
 };
 
-/// Takes a new reading in.
 pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
     let first_pool = model.status.pools.is_empty();
     let first_servers = model.status.servers.is_empty();
@@ -45,7 +44,7 @@ pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
     model.home.runs.settle(&open);
     model.runs.settle(&model.run_rows());
     model.history.settle(&model.act_keys());
-    // Where nothing was, nothing can have been selected: Enter opens the one that is there.
+    // Select the first row of lists that were empty.
     if first_pool {
         model.home.pools.refocus(&pools);
     }
@@ -82,7 +81,7 @@ fn trends(model: &mut Model) {
     }
 }
 
-/// The cursors of pools that are looked at, however deep below.
+/// Updates the member selection of every pool screen on the stack.
 fn settle_members(model: &mut Model) {
     for at in 0..model.stack.len() {
         let Screen::Pool(pool, _) = &model.stack[at] else {

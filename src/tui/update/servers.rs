@@ -11,19 +11,15 @@ use crate::{
     },
 };
 
-/// Typed as the filter it shows what is marked, however many that are.
+/// The filter that matches only marked servers.
 pub const MARKED: &str = "*";
 
-/// Why the list is arranged anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReorderCause {
-    /// The world changed by itself.
     World,
-    /// A person wants it so.
     Person,
 }
 
-/// Does what a command means for the list.
 pub fn perform(model: &mut Model, command: UiCommand) {
     let servers = &mut model.servers;
     match command {
@@ -32,7 +28,7 @@ pub fn perform(model: &mut Model, command: UiCommand) {
         UiCommand::ClearMarks => {
             servers.marks.clear();
             arrange(model, ReorderCause::World);
-            // Behind `*` nothing is shown any more, and so nothing may be selected.
+            // With the `*` filter the list is now empty, so clear the selection.
             model.servers.list.settle(&model.servers.shown);
         }
         UiCommand::MarkTo => mark_to(model),
@@ -87,7 +83,7 @@ fn toggle(model: &mut Model) {
     servers.list.step(&servers.shown, 1);
 }
 
-/// Marks all from the last mark to the cursor, as they stand on the screen.
+/// Marks the displayed range from the last mark to the cursor.
 fn mark_to(model: &mut Model) {
     let servers = &mut model.servers;
     let at = |name: &Option<ServerName>| {
@@ -107,8 +103,8 @@ fn mark_to(model: &mut Model) {
     servers.marks.extend(range.iter().cloned());
 }
 
-/// Works out what is shown, in which order. While marks or a dialog exist the world may take rows away
-/// and add some at the end, but never moves one.
+/// Filters and sorts the list. While the order is frozen, status updates only remove and append
+/// rows.
 pub fn arrange(model: &mut Model, reason: ReorderCause) {
     let frozen = reason == ReorderCause::World && is_held(model);
     let filter = model.servers.filter.to_lowercase();
@@ -125,7 +121,7 @@ pub fn arrange(model: &mut Model, reason: ReorderCause) {
     let (group, sort) = (model.servers.group, model.servers.sort);
     rows.sort_by_cached_key(|row| (group_key(row, group), sort_key(row, sort)));
     if model.servers.reversed {
-        // Groups stay where they are.
+        // Reverse within each group.
         let groups = rows.chunk_by_mut(|a, b| group_key(a, group) == group_key(b, group));
         groups.for_each(<[_]>::reverse);
     }
@@ -148,7 +144,7 @@ pub fn arrange(model: &mut Model, reason: ReorderCause) {
     }
 }
 
-/// Where another group begins than that of the row above.
+/// Returns the start index and heading of each group.
 fn heads(model: &Model) -> Vec<(usize, String)> {
     let mut heads: Vec<(usize, String)> = Vec::new();
     let mut last = None;
@@ -173,14 +169,14 @@ fn heads(model: &Model) -> Vec<(usize, String)> {
     heads
 }
 
-/// Puts the rows in order that could not be moved while something else was looked at, or marked.
+/// Applies a deferred sort once the order is no longer frozen.
 pub fn catch_up(model: &mut Model) {
     if model.servers.resort_due && !is_held(model) {
         arrange(model, ReorderCause::World);
     }
 }
 
-/// True while no row may move: somebody acts on them, looks at something else, or wants it so.
+/// Returns whether the order is frozen explicitly, by marks, or by another screen.
 fn is_held(model: &Model) -> bool {
     let servers = &model.servers;
     servers.held || !servers.marks.is_empty() || in_dialog(model)
@@ -206,7 +202,7 @@ fn holds(row: &ServerRow, filter: &str) -> bool {
     .any(|text| text.to_lowercase().contains(filter))
 }
 
-/// Pools by name, then what is spare, then what is not to be had.
+/// Orders pools by name, then unassigned servers, then disabled ones.
 fn group_key(row: &ServerRow, group: GroupBy) -> (u8, String) {
     match (group, &row.pool, &row.state) {
         (GroupBy::None, ..) => (0, String::new()),
@@ -217,7 +213,7 @@ fn group_key(row: &ServerRow, group: GroupBy) -> (u8, String) {
     }
 }
 
-/// Ascending in what comes first; equal rows go by role and name.
+/// Sorts descending by the chosen metric, then by role and name.
 fn sort_key(row: &ServerRow, sort: SortBy) -> (Reverse<u64>, Option<crate::model::Role>, String) {
     let capacity = row.capacity.unwrap_or_default();
     let first = match sort {

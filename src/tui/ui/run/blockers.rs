@@ -11,7 +11,7 @@ use crate::{
     tui::model::Model,
 };
 
-/// The lines; none while it goes on.
+/// Returns no lines if the run is progressing.
 pub fn lines(
     model: &Model,
     run: &Run,
@@ -39,7 +39,7 @@ pub fn lines(
             lines.extend(set(&format::cut(&text, width * 2), width, look.dim()));
         }
     }
-    // The one that is looked at in full, since it is the one that is answered; each other in a line.
+    // Expand the drain that the action menu applies to and summarize the others.
     let looked_at = selected.and_then(|step| run.blocked_drain(&step.target));
     let full = looked_at.or_else(|| run.blocked_drains().next());
     if let Some(it) = &full {
@@ -70,7 +70,7 @@ pub fn lines(
     lines
 }
 
-/// Since when, where and why it stands still, and what happens by itself.
+/// Describes why and for how long the run has been stopped, and how it resumes.
 fn stopped(model: &Model, run: &Run) -> Option<String> {
     let at = status::current_step(run).and_then(|id| run.plan().step(id));
     let at = at.map_or_else(String::new, |step| {

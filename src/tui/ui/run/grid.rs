@@ -14,14 +14,13 @@ use crate::{
 /// One server in one phase.
 #[derive(Debug, Clone, Default)]
 struct GridCell {
-    /// A symbol and a word.
     text: String,
-    /// The same where there is no room for words.
+    /// Symbol only, for narrow terminals.
     short: String,
     health: Option<Health>,
 }
 
-/// The heading and `rows` servers.
+/// Renders the heading and up to `rows` servers.
 pub fn lines(
     model: &Model,
     run: &Run,
@@ -91,7 +90,6 @@ pub fn lines(
     lines
 }
 
-/// Which columns are shown, and how wide.
 struct VisibleColumns {
     shown: std::ops::Range<usize>,
     widths: Vec<usize>,
@@ -99,7 +97,7 @@ struct VisibleColumns {
 }
 
 impl VisibleColumns {
-    /// All columns with words where they fit, else all with symbols, else as many as fit around the cursor's.
+    /// Tries full labels, then symbols only, then a window around the selected column.
     fn of(phases: &[Phase], cells: &[Vec<GridCell>], column: usize, room: usize) -> Self {
         let widths = |short: bool, gap: usize| -> Vec<usize> {
             let of = |at: usize| {
@@ -114,7 +112,7 @@ impl VisibleColumns {
         let all = 0..phases.len();
         for (short, gap) in [(false, 3), (false, 1), (true, 1)] {
             let widths = widths(short, gap);
-            // The last one needs no gap behind it.
+            // The last column needs no trailing gap.
             if widths.iter().sum::<usize>() <= room + gap {
                 return Self {
                     shown: all,
@@ -123,7 +121,7 @@ impl VisibleColumns {
                 };
             }
         }
-        // With room for the marks that there is more.
+        // Leave space for the overflow markers.
         let widths = widths(true, 2);
         let (mut from, mut to) = (column, column + 1);
         let mut used = widths[column];
@@ -147,7 +145,8 @@ impl VisibleColumns {
 }
 
 impl VisibleColumns {
-    /// The blanks behind a text in a column; none in the run's last, which may end with the screen.
+    /// Returns the padding after `text`. The last column has none, as it may end at the screen
+    /// edge.
     fn pad(&self, at: usize, text: &str) -> String {
         let last = at + 1 == self.widths.len();
         let width = if last { 0 } else { self.widths[at] };
@@ -155,7 +154,7 @@ impl VisibleColumns {
     }
 }
 
-/// The run's columns, in the order of a server's life.
+/// Returns the run's phases in lifecycle order.
 fn phases(run: &Run) -> Vec<Phase> {
     let has = |phase: &Phase| {
         let mut steps = run.plan().steps.iter();
@@ -164,7 +163,7 @@ fn phases(run: &Run) -> Vec<Phase> {
     Phase::all().filter(has).collect()
 }
 
-/// The steps of one server in one phase as a symbol, and how long they take.
+/// Summarizes the status and duration of a server's steps in one phase.
 fn cell(run: &Run, server: &ServerName, phase: Phase, now: Timestamp) -> GridCell {
     let here =
         |(step, _): &(&Step, &StepProgress)| step.target == *server && step.action.phase() == phase;

@@ -15,10 +15,10 @@ use crate::{
     tui::{list::window, model::Model, ui::table::row},
 };
 
-/// Where a line's text begins, behind the time it was printed at.
+/// Width of the timestamp column.
 const TEXT: usize = 10;
 
-/// Draws it; `at`: the line under the cursor, none while it follows.
+/// Draws the log. `at` is the selected line, or `None` when following the end.
 pub fn draw(
     model: &Model,
     (id, step): (RunId, StepId),
@@ -79,7 +79,7 @@ pub fn draw(
     }
 }
 
-/// A screen of rows with the line under the cursor among them: which line, which part of it, its text.
+/// Returns the visible rows around `cursor` as `(line index, wrap index, text)`.
 fn around(
     printed: &[record::OutputLine],
     cursor: usize,
@@ -92,7 +92,7 @@ fn around(
     };
     let first = window(cursor, height, printed.len());
     let mut shown: Vec<_> = (first..=cursor).flat_map(rows).collect();
-    // Lines that need several rows push the first ones out; of one that is larger than the screen the beginning stays.
+    // Wrapped lines push earlier rows out, but the start of the selected line stays visible.
     let own = shown.iter().position(|(n, ..)| *n == cursor).unwrap_or(0);
     let out = shown.len().saturating_sub(height).min(own);
     shown.drain(..out);

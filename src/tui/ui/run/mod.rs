@@ -17,7 +17,6 @@ use crate::{
     tui::{list::List, model::Model},
 };
 
-/// Draws it.
 pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, area: Rect) {
     let Some(run) = model.status.run(id) else {
         let gone = Line::raw(format!("There is no run {id}."));
@@ -34,7 +33,7 @@ pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, a
     let selected = steps.selected().and_then(|id| run.plan().step(*id));
     let half = usize::from(area.height) / 2;
     let head = summary::lines(model, run, selected, usize::from(area.width), half);
-    // The table gets what the head leaves of the upper half, the output the rest.
+    // The summary and grid share the upper half; output gets the rest.
     let rows = half.saturating_sub(head.len()).max(4) - 1;
     put(frame, head);
     if run.is_pruned() {
@@ -55,7 +54,7 @@ pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, a
     }
 }
 
-/// A text in as many lines as it needs, each but the first set in.
+/// Wraps text with a hanging indent.
 fn wrapped(text: &str, width: usize, inset: usize) -> Vec<String> {
     let room = width.saturating_sub(inset).max(20);
     let lines = text.lines().flat_map(|line| format::wrap(line, room));

@@ -13,7 +13,7 @@ use crate::{
     tui::model::Model,
 };
 
-/// Its name, where it runs, which try it is and how long it takes; below it why it did not come off.
+/// Renders the step heading and its error, if any.
 pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'static>> {
     let look = model.appearance;
     let Some(progress) = run.progress_of(step.id) else {
@@ -39,7 +39,7 @@ pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'stat
         }
         _ => return lines,
     };
-    // A person who is waited for is said above.
+    // The summary already explains when an operator is needed.
     let held = run.waiting.contains_key(&step.target) || run.paused.is_some();
     let tried = matches!(
         run.step_status(step, progress),
@@ -58,7 +58,7 @@ pub fn head(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'stat
     lines
 }
 
-/// `attempt 3 of 1m40s`.
+/// Formats the attempt and duration, such as `attempt 3, 1m40s`.
 pub fn tries(model: &Model, run: &Run, step: &Step) -> String {
     let Some(progress) = run.progress_of(step.id).filter(|it| it.attempt > 0) else {
         return "not started".to_owned();
@@ -80,7 +80,7 @@ pub fn tries(model: &Model, run: &Run, step: &Step) -> String {
     format!("attempt {}{took}{word}", progress.attempt)
 }
 
-/// What it printed, a row each, with a mark where each further try began; a sentence where there is nothing.
+/// Renders the output with a marker at each retry, or a placeholder if it is empty.
 pub fn lines(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'static>> {
     let look = model.appearance;
     let printed = printed(model, run, step);
@@ -108,7 +108,6 @@ pub fn lines(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'sta
     lines
 }
 
-/// Where a further try began.
 fn mark(model: &Model, number: usize, at: Timestamp) -> Line<'static> {
     let at = format::clock(at, &model.zone);
     Line::styled(
@@ -117,7 +116,7 @@ fn mark(model: &Model, number: usize, at: Timestamp) -> Line<'static> {
     )
 }
 
-/// Its lines, when they are those that were read.
+/// Returns the loaded output if it belongs to `step`.
 pub fn printed<'a>(model: &'a Model, run: &Run, step: &Step) -> &'a [record::OutputLine] {
     match &model.printed {
         Some((of, at, lines)) if (*of, *at) == (run.id(), step.id) => lines,
@@ -125,7 +124,7 @@ pub fn printed<'a>(model: &'a Model, run: &Run, step: &Step) -> &'a [record::Out
     }
 }
 
-/// Why there are no lines.
+/// Explains why a step has no output.
 fn nothing(run: &Run, step: &Step) -> String {
     let Some(progress) = run.progress_of(step.id) else {
         return String::new();

@@ -14,7 +14,7 @@ use crate::{
     tui::{model::Model, ui::home_lists},
 };
 
-/// The lines, at most `most` of them: what it waits for counts more than what was foretold, and what is cut is counted.
+/// Renders up to `most` lines and a separator. Blockers take priority over the planned result.
 pub fn lines(
     model: &Model,
     run: &Run,
@@ -69,13 +69,13 @@ pub fn lines(
     lines
 }
 
-/// A text in its own colour, over as many lines as it needs.
+/// Wraps styled text with a hanging indent.
 pub fn set(text: &str, width: usize, style: Style) -> Vec<Line<'static>> {
     let lines = wrapped(text, width, 4).into_iter();
     lines.map(|line| Line::styled(line, style)).collect()
 }
 
-/// The same, all of it set in.
+/// Wraps styled text and indents every line.
 pub fn below(text: &str, width: usize, style: Style) -> Vec<Line<'static>> {
     let lines = format::wrap(text, width.saturating_sub(4)).into_iter();
     lines
@@ -83,7 +83,7 @@ pub fn below(text: &str, width: usize, style: Style) -> Vec<Line<'static>> {
         .collect()
 }
 
-/// What it is called and how far it is; who asked for it where there is room, else below.
+/// Renders the title, progress and requester, using a second line if needed.
 fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let (done, all) = run.step_counts();
@@ -124,7 +124,7 @@ fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
     lines
 }
 
-/// What people read before they said yes.
+/// Summarizes the plan as it was confirmed.
 fn foretold(model: &Model, run: &Run) -> String {
     let PlanSummary {
         before,
@@ -155,18 +155,18 @@ fn foretold(model: &Model, run: &Run) -> String {
     }
 }
 
-/// How long it was to take by what was known when it was accepted.
+/// Estimates the duration from earlier runs only.
 fn time(model: &Model, run: &Run) -> Option<String> {
     let times = StepTimings::from_runs(&model.status.snapshot.runs, Some(run.id()));
     Some(times.for_plan(run.plan())?.describe())
 }
 
-/// At its end: what of it came true.
+/// Compares a finished run's outcome with its plan.
 fn came(model: &Model, run: &Run) -> Option<String> {
     let outcome = run.outcome.as_ref()?;
     let mut parts = Vec::new();
     let effects = &run.plan().summary;
-    // A server that is set aside stays a member: what the pool has for pods is not this sum.
+    // Maintenance changes schedulable capacity but not membership, so there is nothing to compare.
     let moves = run.plan().request.maintenance_target().is_none();
     if moves && effects.before != effects.after {
         let has = reached(run);
@@ -175,7 +175,7 @@ fn came(model: &Model, run: &Run) -> Option<String> {
             has.cpus(),
             format::amount(has.memory.0, 1 << 30)
         );
-        // Whoever ended it did not want what was foretold any more: another size is no fault then.
+        // A cancelled or rolled-back run is not expected to reach the planned size.
         let ended = matches!(outcome, Outcome::Cancelled | Outcome::RolledBack);
         parts.extend(match has {
             it if it == effects.after => Some("capacity ✓".to_owned()),
@@ -187,7 +187,7 @@ fn came(model: &Model, run: &Run) -> Option<String> {
     let proof = run
         .progress()
         .find(|(step, _)| step.action == Action::VerifyPool);
-    // Where nobody looked, nothing is known of it.
+    // Quorum is unknown unless verification ran.
     match proof.map(|(_, proof)| &proof.state) {
         Some(StepState::Verified) => parts.push("quorum ✓".to_owned()),
         Some(StepState::Failed { .. }) => parts.push("quorum ✖".to_owned()),
@@ -204,7 +204,7 @@ fn came(model: &Model, run: &Run) -> Option<String> {
     Some(format!("{ending}: {}{reason}", parts.join("  ")))
 }
 
-/// The workers' hardware once it was over: who came and who left, whatever was planned.
+/// Returns worker capacity based on the servers that actually joined and left.
 fn reached(run: &Run) -> Capacity {
     let effects = &run.plan().summary;
     let sum = |all: &[MemberChange], counts: &dyn Fn(&ServerName) -> bool| -> Capacity {
