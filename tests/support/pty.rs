@@ -9,14 +9,12 @@ use std::{
 
 use portable_pty::{Child, CommandBuilder, ExitStatus, MasterPty, PtySize, native_pty_system};
 
-/// A program in a pty, and all that it wrote.
+/// A child process in a PTY, with its captured output.
 pub struct Pty {
-    /// The terminal's side.
     pub master: Option<Box<dyn MasterPty + Send>>,
     child: Box<dyn Child + Send + Sync>,
     keys: Option<Box<dyn Write + Send>>,
     written: Arc<Mutex<Vec<u8>>>,
-    /// When it was started.
     pub started: Instant,
 }
 
@@ -29,14 +27,14 @@ const fn size(cols: u16, rows: u16) -> PtySize {
     }
 }
 
-/// This test program again, as the deck itself.
+/// Builds a command that re-executes this test binary as the dashboard.
 pub fn deck(mode: &str) -> CommandBuilder {
     let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
     command.args(["tui::terminal::child", "--exact", "--nocapture"]);
     command.env("DECK_CHILD", mode);
     command.env("LANG", "C.UTF-8");
     command.env("TERM", "xterm-256color");
-    // Whoever runs the tests has a taste, too.
+    // Ignore the developer's own configuration.
     command.env("XDG_CONFIG_HOME", "/nonexistent");
     for name in ["NO_COLOR", "LC_ALL", "LC_CTYPE", "POOLDECK_THEME"] {
         command.env_remove(name);
@@ -45,14 +43,14 @@ pub fn deck(mode: &str) -> CommandBuilder {
 }
 
 impl Pty {
-    /// Starts a program in a terminal of 80x24 that is read all the time.
+    /// Spawns a command in an 80x24 PTY and captures its output.
     pub fn start(command: CommandBuilder) -> Self {
         let mut pty = Self::mute(command);
         pty.read();
         pty
     }
 
-    /// Starts a program in a terminal that nobody reads.
+    /// Spawns a command without reading its output.
     pub fn mute(command: CommandBuilder) -> Self {
         let pair = native_pty_system().openpty(size(80, 24)).unwrap();
         let started = Instant::now();
@@ -66,7 +64,7 @@ impl Pty {
         }
     }
 
-    /// Somebody reads over a link that carries so many bytes a second, each so much later.
+    /// Captures output over a simulated link with limited bandwidth and added latency.
     pub fn read_slowly(&mut self, a_second: usize, late: Duration) {
         const TURN: Duration = Duration::from_millis(50);
         let mut reader = self.master.as_ref().unwrap().try_clone_reader().unwrap();
@@ -88,7 +86,7 @@ impl Pty {
         });
     }
 
-    /// Somebody reads from now on.
+    /// Starts capturing output.
     pub fn read(&mut self) {
         let mut reader = self.master.as_ref().unwrap().try_clone_reader().unwrap();
         let written = Arc::clone(&self.written);
@@ -100,26 +98,24 @@ impl Pty {
         });
     }
 
-    /// All bytes so far.
     pub fn bytes(&self) -> Vec<u8> {
         self.written.lock().unwrap().clone()
     }
 
-    /// The screen as a terminal of that size shows all that was written.
+    /// Replays the output in a terminal emulator of the given size.
     pub fn screen_at(&self, cols: u16, rows: u16) -> vt100::Screen {
         let mut parser = vt100::Parser::new(rows.try_into().unwrap(), cols.try_into().unwrap(), 0);
         parser.process(&self.bytes());
         parser.screen().clone()
     }
 
-    /// The same at 80x24.
     pub fn screen(&self) -> vt100::Screen {
         self.screen_at(80, 24)
     }
 
-    /// Has the screen drawn anew, which comes within that time: the picture was right before.
+    /// Forces a repaint and asserts that the screen is unchanged.
     pub fn draws_the_same_anew(&mut self, within: Duration) {
-        // Whether the end of a line was written or wiped is no difference to an eye.
+        // Trailing spaces and erased cells look the same.
         let seen = |pty: &Self| {
             let text = pty.screen().contents();
             let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
@@ -132,20 +128,19 @@ impl Pty {
         assert_eq!(seen(self), before);
     }
 
-    /// Presses keys.
     pub fn press(&mut self, keys: &str) {
         let pipe = self.keys.as_mut().unwrap();
         pipe.write_all(keys.as_bytes()).unwrap();
         pipe.flush().unwrap();
     }
 
-    /// Waits until the screen shows a text; the time since the start.
+    /// Waits for `text` to appear and returns the time since the process started.
     pub fn until(&self, text: &str) -> Duration {
         let end = Instant::now() + Duration::from_secs(10);
         while !self.screen().contents().contains(text) {
             assert!(
                 Instant::now() < end,
-                "`{text}` did not come:\n{}",
+                "timed out waiting for `{text}`:\n{}",
                 self.screen().contents()
             );
             thread::sleep(Duration::from_millis(2));
@@ -153,7 +148,6 @@ impl Pty {
         self.started.elapsed()
     }
 
-    /// Sends a signal to the program.
     pub fn signal(&self, name: &str) {
         let pid = self.child.process_id().unwrap().to_string();
         let sent = std::process::Command::new("kill")
@@ -162,7 +156,7 @@ impl Pty {
         assert!(sent.unwrap().success());
     }
 
-    /// How many threads the program has, and how many files it holds open.
+    /// Returns the number of threads and open file descriptors.
     pub fn holds(&self) -> [usize; 2] {
         let pid = self.child.process_id().unwrap();
         ["task", "fd"].map(|it| {
@@ -171,7 +165,7 @@ impl Pty {
         })
     }
 
-    /// What the program has in memory.
+    /// Returns the resident set size.
     pub fn memory_mib(&self) -> u64 {
         let pid = self.child.process_id().unwrap();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
@@ -180,13 +174,12 @@ impl Pty {
         kib.unwrap().parse::<u64>().unwrap() >> 10
     }
 
-    /// Takes the terminal away.
+    /// Closes the master side.
     pub fn hang_up(&mut self) {
         self.keys = None;
         self.master = None;
     }
 
-    /// Another size.
     pub fn resize(&self, cols: u16, rows: u16) {
         self.master
             .as_ref()
@@ -195,28 +188,28 @@ impl Pty {
             .unwrap();
     }
 
-    /// Waits for the end: how it ended and how long that took.
+    /// Waits for the process to exit and returns its status and the time waited.
     pub fn ended(&mut self) -> (ExitStatus, Duration) {
         let begin = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return (status, begin.elapsed());
             }
-            assert!(begin.elapsed() < Duration::from_secs(5), "it does not end");
+            assert!(begin.elapsed() < Duration::from_secs(5), "timed out waiting for exit");
             thread::sleep(Duration::from_millis(2));
         }
     }
 
-    /// True when lines are edited by the kernel again, as a shell expects it.
+    /// Returns whether the terminal is in canonical mode.
     pub fn is_cooked(&self) -> bool {
         let termios = self.master.as_ref().unwrap().get_termios().unwrap();
         format!("{:?}", termios.local_flags).contains("ICANON")
     }
 
-    /// The terminal is as it was before the deck.
+    /// Asserts that the terminal's original modes have been restored.
     pub fn assert_restored(&self) {
         let begin = Instant::now();
-        // What it wrote last may still be on its way to whoever reads.
+        // The reader thread may not have received the final output yet.
         let is_back = || self.is_cooked() && !self.screen().alternate_screen();
         while !is_back() && begin.elapsed() < Duration::from_secs(5) {
             thread::sleep(Duration::from_millis(2));

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Asks. One question at a time, so that every answer is read.
+/// Submits a command. Only one may be pending, so that every result is displayed.
 pub fn ask(model: &mut Model, what: CommandKind, about: &str) -> Vec<Effect> {
     if model.waiting.is_some() {
         model.notice = Some("the previous command is still pending".to_owned());
@@ -31,7 +31,7 @@ pub fn ask(model: &mut Model, what: CommandKind, about: &str) -> Vec<Effect> {
     vec![Effect::Submit(asked)]
 }
 
-/// It stands in the store, or does not.
+/// Handles the result of writing the command to the store.
 pub fn asked(model: &mut Model, result: Result<String, String>) -> Vec<Effect> {
     match (result, &mut model.waiting) {
         (Ok(key), Some(waiting)) => {
@@ -49,7 +49,7 @@ pub fn asked(model: &mut Model, result: Result<String, String>) -> Vec<Effect> {
     Vec::new()
 }
 
-/// Whoever turns away from what no captain has taken means it no more.
+/// Withdraws the pending command when the user leaves its dialog.
 pub fn turn_away(model: &mut Model) -> Vec<Effect> {
     let Some(waiting) = &mut model.waiting else {
         return Vec::new();
@@ -64,7 +64,7 @@ pub fn turn_away(model: &mut Model) -> Vec<Effect> {
         .collect()
 }
 
-/// It is taken back, or it still counts: what a captain has answered, and what the store did not let go.
+/// Reports a withdrawal. The command stays pending unless the withdrawal succeeded.
 pub fn withdrawn(model: &mut Model, result: Result<bool, String>) {
     let Some(waiting) = &model.waiting else {
         return;
@@ -85,7 +85,7 @@ pub fn withdrawn(model: &mut Model, result: Result<bool, String>) {
     }
 }
 
-/// Looks whether the captain has answered.
+/// Checks the pending command for a result or a timeout.
 pub fn listen(model: &mut Model) -> Vec<Effect> {
     let Some(waiting) = model.waiting.clone() else {
         return Vec::new();
@@ -100,7 +100,7 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
             model.waiting = None;
             let confirmed = matches!(waiting.what, CommandKind::Confirm { .. });
             undo::begin(model, waiting.what);
-            // What was asked elsewhere, from a menu, takes nobody out of what is being done meanwhile.
+            // Do not switch screens if the user has moved on.
             let here = match model.screen() {
                 Screen::Preview(preview) => preview.asked,
                 Screen::Question(question) => question.asked,
@@ -120,13 +120,13 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
             });
             super::navigation::show_run(model, id)
         }
-        // The run itself comes with the next reading.
+        // The run will appear in the next snapshot.
         Some(CommandResult::Run(_)) => Vec::new(),
         Some(CommandResult::Done(text)) => {
             model.waiting = None;
             undo::begin(model, waiting.what);
             let text = text.replace('\n', "  ");
-            // Whoever has just typed the words knows what the answer is about.
+            // The prompt was just on screen, so the notice needs no prefix.
             if matches!(model.screen(), Screen::Question(question) if question.asked) {
                 model.stack.pop();
                 model.notice = Some(text);
@@ -154,8 +154,7 @@ pub fn listen(model: &mut Model) -> Vec<Effect> {
     }
 }
 
-/// A preview and a question show the reason in their own place, also when another screen stands over them by now;
-/// everything else in the bottom line.
+/// Shows a rejection in the submitting dialog, even a covered one, or else in the footer.
 fn refused(model: &mut Model, reason: &str) {
     let now = model.now;
     let lines = reason.lines().map(str::to_owned).collect();

@@ -12,23 +12,22 @@ use crate::{
     },
 };
 
-/// So long a key takes it back; afterwards it is an act like any other, and in the menu.
+/// How long the undo key is available after a command completes.
 const WITHIN: SignedDuration = SignedDuration::from_secs(10);
 
-/// What was done last, while it can be taken back.
+/// Returns the last command if it can still be undone.
 pub fn done(model: &Model) -> Option<&CompletedCommand> {
     let done = model.done.as_ref()?;
     (model.now.duration_since(done.at) < WITHIN).then_some(done)
 }
 
-/// The captain did it: it can be taken back, where something does that.
+/// Records a completed command if it has an inverse.
 pub fn begin(model: &mut Model, what: CommandKind) {
     let (at, is_said) = (model.now, true);
     let back = Menu::back(&model.status, &what);
     model.done = back.map(|_| CompletedCommand { what, at, is_said });
 }
 
-/// `u`: opens its question.
 pub fn open(model: &mut Model) -> Vec<Effect> {
     let menu = done(model).and_then(|it| Menu::back(&model.status, &it.what));
     model.done = None;

@@ -17,7 +17,7 @@ use ratatui::{
 
 use super::{driver::Driver, fixture};
 
-/// A terminal on the scales: what is drawn on it is weighed and shown by a terminal emulator.
+/// A terminal that counts output bytes and feeds them to an emulator.
 struct ByteCounter {
     terminal: Terminal<BufferedBackend>,
     frames: FrameBuffer,
@@ -36,7 +36,7 @@ impl ByteCounter {
         }
     }
 
-    /// The bytes of one frame; it is one piece, or none when nothing changed.
+    /// Draws a frame and returns its size in bytes.
     fn weigh(&mut self, model: &Model) -> usize {
         self.terminal
             .draw(|frame| {
@@ -48,7 +48,7 @@ impl ByteCounter {
         frame.len()
     }
 
-    /// The mean of frames that are two seconds apart, with a frame of the clock alone between them, in bytes a second.
+    /// Returns mean bytes per second over a minute, applying `change` every two seconds.
     fn a_second(&mut self, driver: &mut Driver, change: impl Fn(&mut FleetStatus, i64)) -> usize {
         let seconds = 60;
         self.weigh(&driver.model);
@@ -68,7 +68,7 @@ impl ByteCounter {
     }
 }
 
-/// Probes and the captain go on: nothing grows old by itself.
+/// Advances probe and heartbeat timestamps so that no data becomes stale.
 fn seen_now(world: &mut FleetStatus, now: jiff::Timestamp) {
     let late = now.duration_since(fixture::now());
     let observed = &mut world.snapshot.observed;
@@ -84,7 +84,7 @@ fn seen_now(world: &mut FleetStatus, now: jiff::Timestamp) {
     }
 }
 
-/// Another load and another amount of memory on a server.
+/// Varies a server's load and memory usage.
 fn stir(world: &mut FleetStatus, name: &ServerName, by: i64) {
     let by = u32::try_from(by).unwrap();
     if let Some(seen) = world.snapshot.observed.servers.get_mut(name) {
@@ -96,7 +96,7 @@ fn stir(world: &mut FleetStatus, name: &ServerName, by: i64) {
     }
 }
 
-/// The servers' list, which is where most numbers are.
+/// Opens the server list, the screen with the most numbers.
 fn servers() -> Driver {
     let mut driver = Driver::new();
     driver.press("2");
@@ -148,7 +148,7 @@ fn idle_screen_without_clock_writes_nothing() {
     });
     for keys in ["1", "2", "1 j j Enter"] {
         driver.press(keys);
-        // The room's captain is believed to be there for ten seconds.
+        // The fixture's heartbeat expires after ten seconds.
         driver.model.now = fixture::now();
         let mut scales = ByteCounter::of(80, 24);
         scales.weigh(&driver.model);
@@ -166,7 +166,7 @@ fn clock_costs_at_most_40_bytes_per_second() {
     scales.weigh(&driver.model);
     for _ in 0..90 {
         driver.wait(1000);
-        // The room is read again, as probes do; only the clock is another.
+        // Refresh the probes so that only the clock changes.
         let mut world = fixture::world();
         seen_now(&mut world, driver.model.now);
         driver.model.status = Arc::new(FleetStatus::new(world.snapshot, driver.model.now));
@@ -208,7 +208,6 @@ fn cursor_move_costs_less_than_two_rows() {
     assert!(bytes <= 260, "{bytes} bytes");
 }
 
-/// A colour as the emulator names it.
 fn colour(colour: Color) -> vt100::Color {
     match colour {
         Color::Green => vt100::Color::Idx(2),
@@ -222,7 +221,6 @@ fn colour(colour: Color) -> vt100::Color {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// However few bytes: what stands on the terminal is what was drawn, in every cell.
     #[test]
     fn terminal_matches_the_drawn_buffer(keys in proptest::collection::vec(
         prop::sample::select(vec!["j", "k", "Enter", "Esc", "1", "2", "3", "Space", "G", "g", "Tab", "s", "v", "?", "A", "R", "7"]),

@@ -8,11 +8,11 @@ use std::{
 use super::{demo::Demo, pty::Pty};
 
 #[test]
-fn a_plan_whose_server_somebody_else_took_is_said_to_be_stale_and_is_not_confirmed() {
+fn concurrent_change_makes_preview_stale() {
     let demo = Demo::start();
     let mut deck = Pty::start(demo.deck());
     deck.until("spare         7 servers");
-    // What pods may have, which only its API says.
+    // Wait for allocatable capacity, which comes from the API server.
     deck.until("104  104");
     deck.press("2");
     for server in ["r1-02", "r1-03", "r1-09"] {

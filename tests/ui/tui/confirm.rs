@@ -27,7 +27,7 @@ fn confirmed(driver: &Driver) -> Vec<&CommandKind> {
 }
 
 #[test]
-fn a_plan_is_confirmed_by_its_capital_y_and_the_ask_carries_what_was_read() {
+fn confirm_submits_displayed_plan() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
     let [CommandKind::Confirm { plan, typed: None }] = confirmed(&driver)[..] else {
@@ -38,7 +38,7 @@ fn a_plan_is_confirmed_by_its_capital_y_and_the_ask_carries_what_was_read() {
 }
 
 #[test]
-fn keys_that_come_within_400_ms_of_a_new_picture_confirm_nothing() {
+fn confirm_is_ignored_for_400_ms() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter");
     driver.say(Msg::Key(fixture::key_of("Y")));
@@ -51,7 +51,7 @@ fn keys_that_come_within_400_ms_of_a_new_picture_confirm_nothing() {
 }
 
 #[test]
-fn enter_never_confirms_and_a_name_that_is_wanted_has_to_be_typed() {
+fn large_shrink_requires_typed_name() {
     let mut driver = Driver::new();
     driver.press("j j R 7 2 Enter Y");
     assert!(
@@ -78,7 +78,7 @@ fn enter_never_confirms_and_a_name_that_is_wanted_has_to_be_typed() {
 }
 
 #[test]
-fn a_name_that_is_wanted_is_typed_at_once_and_no_letter_of_it_changes_the_plan() {
+fn name_field_has_initial_focus() {
     let mut driver = Driver::new();
     driver.press("j j R 7 2 Enter");
     assert!(
@@ -88,15 +88,15 @@ fn a_name_that_is_wanted_is_typed_at_once_and_no_letter_of_it_changes_the_plan()
     );
     let planned = driver.effects.len();
     driver.press("w e b");
-    assert_eq!(driver.effects.len(), planned, "a letter planned again");
+    assert_eq!(driver.effects.len(), planned, "typing triggered a replan");
     driver.press("Tab b");
-    assert_eq!(driver.effects.len(), planned + 1, "Tab leads to the keys");
+    assert_eq!(driver.effects.len(), planned + 1, "Tab should enable shortcuts");
     driver.press("b b Tab w e b Y");
     assert_eq!(driver.asked.len(), 1, "{}", driver.text());
 }
 
 #[test]
-fn a_name_that_confirms_cannot_be_pasted() {
+fn confirmation_name_cannot_be_pasted() {
     let mut driver = Driver::new();
     driver.press("j j R 7 2 Enter");
     driver.say(Msg::Paste("web".to_owned()));
@@ -105,7 +105,7 @@ fn a_name_that_confirms_cannot_be_pasted() {
 }
 
 #[test]
-fn a_paste_of_keys_does_nothing() {
+fn paste_is_not_interpreted_as_keys() {
     let mut driver = Driver::new();
     driver.say(Msg::Paste("RA\u{1b}qqY\n".to_owned()));
     assert_eq!(driver.model.place(), KeyContext::Pools);
@@ -113,7 +113,7 @@ fn a_paste_of_keys_does_nothing() {
 }
 
 #[test]
-fn a_plan_that_the_world_made_worse_cannot_be_confirmed_until_it_is_planned_again() {
+fn stale_plan_requires_replan() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter");
     driver.see(fixture::without(&BTreeSet::from(["s24".to_owned()])));
@@ -129,7 +129,7 @@ fn a_plan_that_the_world_made_worse_cannot_be_confirmed_until_it_is_planned_agai
 }
 
 #[test]
-fn a_name_that_was_typed_for_one_plan_does_not_confirm_the_next() {
+fn replan_clears_typed_name() {
     let mut driver = Driver::new();
     driver.press("j j R 7 2 Enter w e b Tab r Y");
     assert!(driver.asked.is_empty(), "{}", driver.text());
@@ -140,7 +140,7 @@ fn a_name_that_was_typed_for_one_plan_does_not_confirm_the_next() {
 }
 
 #[test]
-fn after_planning_again_stands_what_is_other_than_in_the_plan_that_was_read() {
+fn replan_shows_differences() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter");
     assert!(!driver.text().contains("CHANGED"), "{}", driver.text());
@@ -152,7 +152,7 @@ fn after_planning_again_stands_what_is_other_than_in_the_plan_that_was_read() {
 }
 
 #[test]
-fn after_planning_again_the_top_is_shown_for_that_is_where_the_new_stands() {
+fn replan_scrolls_to_top() {
     let mut driver = Driver::on(fixture::marked());
     driver.press(fixture::TO_A_LOSS);
     driver.press("Tab G");
@@ -168,7 +168,7 @@ fn after_planning_again_the_top_is_shown_for_that_is_where_the_new_stands() {
 }
 
 #[test]
-fn what_becomes_of_a_drain_that_is_held_up_is_chosen_in_the_preview_and_planned_again() {
+fn changing_drain_policy_replans() {
     let mut driver = Driver::on(fixture::marked());
     driver.press(fixture::TO_A_LOSS);
     driver.press("Tab");
@@ -199,12 +199,12 @@ fn what_becomes_of_a_drain_that_is_held_up_is_chosen_in_the_preview_and_planned_
 }
 
 #[test]
-fn a_menu_item_that_changes_something_wants_enter_and_then_another_key() {
+fn menu_command_requires_enter_then_confirm() {
     let mut driver = Driver::new();
     driver.press("3 Enter A y Y");
-    assert!(driver.asked.is_empty(), "y alone asked");
+    assert!(driver.asked.is_empty(), "submitted without Enter");
     driver.press("Enter Enter");
-    assert!(driver.asked.is_empty(), "Enter twice asked");
+    assert!(driver.asked.is_empty(), "submitted by Enter alone");
     let mut other = Driver::on(driver.model.clone());
     driver.press("y");
     assert_eq!(confirmed(&driver), [&CommandKind::Pause(RunId(12))]);
@@ -212,7 +212,7 @@ fn a_menu_item_that_changes_something_wants_enter_and_then_another_key() {
     assert_eq!(confirmed(&other), [&CommandKind::Pause(RunId(12))]);
 }
 
-/// The room in whose store the captain has answered so.
+/// Returns the fixture status with a result for the submitted command.
 fn answered(driver: &Driver, answer: CommandResult) -> FleetStatus {
     let store = fixture::store();
     let ask = Command {
@@ -226,7 +226,7 @@ fn answered(driver: &Driver, answer: CommandResult) -> FleetStatus {
 }
 
 #[test]
-fn an_accepted_plan_leads_to_its_run_and_a_refused_one_says_why_in_its_place() {
+fn result_opens_run_or_shows_rejection() {
     let ask = || {
         let mut driver = Driver::new();
         driver.press("j j R 1 1 2 Enter Y");
@@ -249,7 +249,7 @@ fn an_accepted_plan_leads_to_its_run_and_a_refused_one_says_why_in_its_place() {
 }
 
 #[test]
-fn an_answer_takes_nobody_away_who_has_gone_on_and_no_marks() {
+fn late_result_keeps_screen_and_marks() {
     let mut driver = Driver::new();
     choose(&mut driver, "3", "pause run 12: start no new steps");
     driver.press("y");
@@ -262,7 +262,7 @@ fn an_answer_takes_nobody_away_who_has_gone_on_and_no_marks() {
 }
 
 #[test]
-fn whoever_turns_away_from_what_no_captain_has_taken_takes_it_back() {
+fn leaving_without_captain_withdraws_command() {
     let said = [
         (Ok(true), false, ": withdrawn"),
         (Ok(false), true, "the captain already processed it"),
@@ -272,7 +272,7 @@ fn whoever_turns_away_from_what_no_captain_has_taken_takes_it_back() {
         let mut driver = Driver::new();
         driver.press("j j R 1 1 2 Enter Y");
         driver.say(Msg::Submitted(Ok(key::command("1"))));
-        // Half a minute without a word of the captain; a key takes its moment, too.
+        // Let the heartbeat expire. The key press adds another second.
         driver.wait(30_000);
         driver.press("Esc");
         let back = Effect::Withdraw(key::command("1"));
@@ -284,7 +284,7 @@ fn whoever_turns_away_from_what_no_captain_has_taken_takes_it_back() {
 }
 
 #[test]
-fn whoever_turns_away_before_it_is_written_takes_it_back_as_soon_as_it_is() {
+fn withdrawal_waits_for_store_write() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
     driver.wait(30_000);
@@ -296,7 +296,7 @@ fn whoever_turns_away_before_it_is_written_takes_it_back_as_soon_as_it_is() {
 }
 
 #[test]
-fn whoever_goes_elsewhere_by_a_key_takes_it_back_as_well() {
+fn switching_screens_withdraws_command() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
     driver.say(Msg::Submitted(Ok(key::command("1"))));
@@ -310,7 +310,7 @@ fn whoever_goes_elsewhere_by_a_key_takes_it_back_as_well() {
 }
 
 #[test]
-fn whoever_turns_away_while_the_captain_lives_stays_and_hears_its_answer() {
+fn preview_stays_open_while_captain_is_alive() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
     driver.say(Msg::Submitted(Ok(key::command("1"))));
@@ -321,7 +321,7 @@ fn whoever_turns_away_while_the_captain_lives_stays_and_hears_its_answer() {
 }
 
 #[test]
-fn an_ask_that_no_captain_answers_is_void() {
+fn unanswered_command_expires() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter Y");
     driver.say(Msg::Submitted(Ok(key::command("1"))));
@@ -332,7 +332,7 @@ fn an_ask_that_no_captain_answers_is_void() {
 }
 
 #[test]
-fn ticking_by_hand_counts_and_the_suggestion_comes_back_with_one_key() {
+fn manual_selection_can_be_reset_to_suggestion() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Down Down Space");
     assert!(
@@ -356,7 +356,7 @@ fn ticking_by_hand_counts_and_the_suggestion_comes_back_with_one_key() {
 }
 
 #[test]
-fn a_server_that_is_in_use_cannot_be_ticked_and_says_why() {
+fn server_in_use_cannot_be_selected() {
     let mut driver = Driver::new();
     driver.press("j j R G Space");
     assert!(
@@ -367,7 +367,7 @@ fn a_server_that_is_in_use_cannot_be_ticked_and_says_why() {
 }
 
 #[test]
-fn marked_spares_ask_for_their_pool_and_go_there() {
+fn marked_spares_prompt_for_pool() {
     let mut driver = Driver::new();
     driver.press("2 / s 2 3 Enter Space R");
     assert_eq!(driver.model.place(), KeyContext::Menu);
@@ -380,7 +380,7 @@ fn marked_spares_ask_for_their_pool_and_go_there() {
 }
 
 #[test]
-fn on_the_smallest_terminal_the_name_that_confirms_is_seen_while_it_is_typed() {
+fn name_field_is_visible_at_minimum_size() {
     let mut driver = Driver::on(fixture::marked());
     driver.press(fixture::TO_A_LOSS);
     driver.type_text("we");

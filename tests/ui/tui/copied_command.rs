@@ -26,7 +26,7 @@ fn plan_of(files: &Files, request: &Request) -> Option<Plan> {
     plan.filter(|plan| !plan.is_empty())
 }
 
-/// What a shell and the real command line make of a line that was pasted; nothing is changed.
+/// Splits `line` with a shell, runs it with `--plan-only` and returns the plan ID.
 fn typed(files: &Files, line: &str) -> Result<String, String> {
     let words = format!("pooldeck() {{ printf '%s\\0' pooldeck \"$@\"; }}; {line}");
     let words = Command::new("sh").args(["-c", &words]).output().unwrap();
@@ -151,7 +151,7 @@ fn requests() -> impl Strategy<Value = Request> {
 }
 
 #[test]
-fn the_command_line_of_any_plan_makes_the_same_plan() {
+fn command_line_reproduces_plan() {
     let files = Files::new();
     let planned = Cell::new(0);
     proptest!(ProptestConfig::with_cases(300), |(request in requests())| {
@@ -165,7 +165,7 @@ fn the_command_line_of_any_plan_makes_the_same_plan() {
 }
 
 #[test]
-fn what_is_copied_from_the_preview_of_any_resize_is_taken_by_the_command_line() {
+fn copied_resize_command_is_valid() {
     let files = Files::new();
     let world = Arc::new(files.world.clone());
     let copied = Cell::new(0);

@@ -12,22 +12,22 @@ use std::{
 
 use portable_pty::CommandBuilder;
 
-/// The fleet. It ends with this value.
+/// A demo captain process, killed on drop.
 pub struct Demo {
     home: tempfile::TempDir,
     captain: Child,
-    /// Kept to the end: whoever closes it breaks what is said next.
+    /// Kept open so the captain does not write to a closed pipe.
     _notes: BufReader<ChildStderr>,
 }
 
 impl Demo {
-    /// 24 servers and three pools, all of them seen.
+    /// Starts 24 servers in three pools and waits until the pools are listed.
     pub fn start() -> Self {
         let home = tempfile::tempdir().unwrap();
         let mut command = pooldeck(home.path());
         command.args(["demo", "--headless", "--servers", "24"]);
         let mut captain = command.stderr(Stdio::piped()).spawn().unwrap();
-        // Who asked before it holds the lease would start another one.
+        // Wait for the lease, or the first command would autostart a second captain.
         let mut lives = String::new();
         let mut notes = BufReader::new(captain.stderr.take().unwrap());
         notes.read_line(&mut lives).unwrap();
@@ -41,14 +41,14 @@ impl Demo {
         demo
     }
 
-    /// What a verb prints.
+    /// Runs a CLI command and returns its stdout and stderr.
     pub fn says(&self, verb: &str) -> String {
         let mut command = pooldeck(self.home.path());
         let said = command.args(verb.split(' ')).output().unwrap();
         String::from_utf8(said.stdout).unwrap() + &String::from_utf8(said.stderr).unwrap()
     }
 
-    /// Asks a verb until it prints a text.
+    /// Repeats a command until its output contains `text`.
     pub fn wait(&self, text: &str, verb: &str) -> String {
         let end = Instant::now() + Duration::from_secs(90);
         loop {
@@ -56,12 +56,12 @@ impl Demo {
             if said.contains(text) {
                 return said;
             }
-            assert!(Instant::now() < end, "`{text}` did not come: {said}");
+            assert!(Instant::now() < end, "timed out waiting for `{text}`: {said}");
             thread::sleep(Duration::from_millis(200));
         }
     }
 
-    /// The deck, as somebody opens it who has k9s.
+    /// Builds a command that opens the dashboard on this fleet.
     pub fn deck(&self) -> CommandBuilder {
         let folder = self.home.path();
         let mut command = CommandBuilder::new(env!("CARGO_BIN_EXE_pooldeck"));
@@ -92,7 +92,7 @@ fn store(folder: &Path) -> String {
     format!("sqlite:{}", folder.join("demo.db").display())
 }
 
-/// A PATH on which there is a k9s.
+/// Installs a stub k9s and returns a `PATH` that includes it.
 fn with_k9s(folder: &Path) -> String {
     let k9s = folder.join("k9s");
     fs::write(&k9s, "#!/bin/sh\n").unwrap();

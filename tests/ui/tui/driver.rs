@@ -13,27 +13,22 @@ use ratatui::{Terminal, backend::TestBackend};
 
 use super::fixture;
 
-/// The deck and what it has asked for so far.
 pub struct Driver {
-    /// The deck.
     pub model: Model,
-    /// What the captain was asked.
     pub asked: Vec<ConfirmedCommand>,
     /// Every effect, in order.
     pub effects: Vec<Effect>,
-    /// The answer to every question, where the planner's own words do not matter.
+    /// Overrides the planner's result.
     pub plan: Option<Plan>,
-    /// The planner is slow: questions that it has not answered yet. None while it answers at once.
+    /// If set, planner requests are queued here until `answer` is called.
     pub unanswered: Option<Vec<(u64, Box<Request>)>>,
 }
 
 impl Driver {
-    /// A person at the room's deck.
     pub fn new() -> Self {
         Self::on(fixture::model())
     }
 
-    /// A person at this deck.
     pub fn on(model: Model) -> Self {
         Self {
             model,
@@ -44,7 +39,7 @@ impl Driver {
         }
     }
 
-    /// Says something to the deck and does what it wants.
+    /// Applies a message and simulates its effects.
     pub fn say(&mut self, msg: Msg) {
         for effect in update(&mut self.model, msg) {
             self.effects.push(effect.clone());
@@ -75,14 +70,14 @@ impl Driver {
         self.say(Msg::Planned { ticket, plan });
     }
 
-    /// The slow planner answers all that it was asked.
+    /// Completes all queued planner requests.
     pub fn answer(&mut self) {
         for (ticket, request) in self.unanswered.take().unwrap_or_default() {
             self.planned(ticket, &request);
         }
     }
 
-    /// Presses keys, named and parted by blanks, a second apart.
+    /// Presses space-separated named keys at one-second intervals.
     pub fn press(&mut self, keys: &str) {
         for word in keys.split_whitespace() {
             self.wait(1000);
@@ -90,25 +85,23 @@ impl Driver {
         }
     }
 
-    /// Types a text letter by letter.
+    /// Types text without advancing the clock.
     pub fn type_text(&mut self, text: &str) {
         for letter in text.chars() {
             self.say(Msg::Key(fixture::key_of(&letter.to_string())));
         }
     }
 
-    /// Lets milliseconds pass.
+    /// Advances the clock.
     pub fn wait(&mut self, millis: i64) {
         let now: Timestamp = self.model.now + SignedDuration::from_millis(millis);
         self.say(Msg::Time(now));
     }
 
-    /// The store says something else now.
     pub fn see(&mut self, world: FleetStatus) {
         self.say(Msg::Status(Arc::new(world)));
     }
 
-    /// The screen as it is drawn.
     pub fn draw(&self, width: u16, height: u16) -> Terminal<TestBackend> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
         terminal
@@ -119,7 +112,7 @@ impl Driver {
         terminal
     }
 
-    /// How far the text can be scrolled at 80x24, which the program is told by each picture.
+    /// Returns the maximum scroll offset at 80x24.
     pub fn scrolls(&self) -> Option<usize> {
         let mut end = None;
         let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
@@ -134,7 +127,6 @@ impl Driver {
         self.text_at(80, 24)
     }
 
-    /// The screen's text.
     pub fn text_at(&self, width: u16, height: u16) -> String {
         let terminal = self.draw(width, height);
         let buffer = terminal.backend().buffer();

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
 use super::{fixture::Files, pty, pty::Pty};
 
-/// A folder with a k9s that shows what it was given, waits for a line, and bears an interrupt.
+/// Creates a stub k9s that prints its kubeconfig, traps SIGINT and reads one line.
 fn with_k9s() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let k9s = folder.path().join("k9s");
@@ -102,7 +102,7 @@ fn copy_uses_osc52_and_mouse_is_opt_in() {
     pty.press("m");
     pty.until("mouse scrolling on");
     assert!(written(&pty).contains("\x1b[?1000h\x1b[?1006h"));
-    // One notch down: three rows, and a click that means nothing.
+    // Scroll down one notch (three rows), then click, which is ignored.
     pty.press("2");
     pty.until("ZONE");
     pty.press("\x1b[<65;10;10M\x1b[<0;10;10M\x1b[<0;10;10m");

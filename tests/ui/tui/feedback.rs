@@ -26,7 +26,7 @@ fn form(driver: &Driver) -> &Form {
 }
 
 #[test]
-fn the_dialog_of_a_pool_that_a_run_works_on_says_so_at_once_and_enter_leads_to_the_run() {
+fn resize_dialog_links_to_blocking_run() {
     for (width, height) in [(60, 16), (80, 24)] {
         let mut driver = Driver::new();
         driver.press("R");
@@ -39,10 +39,10 @@ fn the_dialog_of_a_pool_that_a_run_works_on_says_so_at_once_and_enter_leads_to_t
         assert_eq!(
             driver.model.place(),
             KeyContext::Resize,
-            "back to what was typed"
+            "Esc should return to the dialog"
         );
     }
-    // Once it has ended, Enter leads to the preview again.
+    // After the run ends, Enter opens the preview.
     let mut driver = Driver::new();
     driver.press("R 6 0");
     driver.see(fixture::world_without_runs());
@@ -52,7 +52,7 @@ fn the_dialog_of_a_pool_that_a_run_works_on_says_so_at_once_and_enter_leads_to_t
 }
 
 #[test]
-fn a_palette_entry_leads_to_what_it_names_and_only_what_needs_a_y_stays_in_the_menu() {
+fn palette_opens_dialog_or_selects_menu_item() {
     let menu = |driver: &mut Driver| {
         driver.press("A");
         let Screen::Menu(menu) = driver.model.screen() else {
@@ -90,7 +90,7 @@ fn a_palette_entry_leads_to_what_it_names_and_only_what_needs_a_y_stays_in_the_m
 }
 
 #[test]
-fn resize_on_a_problem_opens_the_dialog_of_its_pool_or_says_why_there_is_none() {
+fn resize_from_problem_targets_its_pool() {
     let problems = fixture::world().problems.len();
     for (open, name) in [("Tab", "home"), ("4 g", "problems")] {
         let mut dialogs = 0;
@@ -117,7 +117,7 @@ fn resize_on_a_problem_opens_the_dialog_of_its_pool_or_says_why_there_is_none() 
 }
 
 #[test]
-fn space_on_a_row_that_cannot_be_offered_says_why_in_whole_words() {
+fn ineligible_server_shows_full_reason() {
     let mut driver = Driver::on(onboarding::model());
     driver.press("g");
     let mut refused = 0;
@@ -139,7 +139,7 @@ fn space_on_a_row_that_cannot_be_offered_says_why_in_whole_words() {
 }
 
 #[test]
-fn the_line_below_names_the_keys_that_count_there() {
+fn footer_shows_contextual_keys() {
     let mut driver = Driver::new();
     driver.press("A");
     while !driver.text().lines().last().unwrap().contains("applies it") {
@@ -178,7 +178,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn nothing_that_is_said_below_is_cut_without_a_mark(
+    fn truncated_notice_ends_with_ellipsis(
         words in prop::collection::vec("[a-z]{1,12}", 1..60), width in 60_u16..140, height in 16_u16..40,
     ) {
         let driver = Driver::on(told(&words.join(" ")));
@@ -186,13 +186,13 @@ proptest! {
         let shown: Vec<&str> = text.split_whitespace().collect();
         let whole = shown.ends_with(&words.iter().map(String::as_str).collect::<Vec<_>>());
         prop_assert!(whole || text.trim_end().ends_with('…'), "{text}");
-        // And nothing of the list lies below it: the row under the cursor is seen.
+        // The notice must not cover the list.
         prop_assert!(text.contains("POOL"), "{text}");
     }
 }
 
 #[test]
-fn what_was_left_open_is_never_shown_as_nothing_asked() {
+fn unconstrained_resource_is_shown_as_any() {
     let mut snapshot = fixture::world().snapshot;
     let pool = snapshot.fleet.pools.get_mut("web").unwrap();
     pool.desired = Capacity::new(24, Bytes(0));
@@ -212,7 +212,7 @@ fn what_was_left_open_is_never_shown_as_nothing_asked() {
 }
 
 #[test]
-fn the_dialog_says_how_much_comes_and_goes_before_there_is_a_preview() {
+fn resize_dialog_shows_capacity_change() {
     let mut driver = Driver::new();
     driver.press("j j R - -");
     let gone = form(&driver)
@@ -224,7 +224,7 @@ fn the_dialog_says_how_much_comes_and_goes_before_there_is_a_preview() {
 }
 
 #[test]
-fn an_answer_that_wants_nothing_typed_does_not_sound_as_if_it_did() {
+fn suggest_label_does_not_imply_input() {
     let mut driver = Driver::on(blocked_drain::Story::blocked().model());
     driver.press("3 g Enter A");
     let text = driver.text();

@@ -10,7 +10,7 @@ use portable_pty::CommandBuilder;
 
 use super::{pty, pty::Pty};
 
-/// A shell in which the deck was opened, and the deck's process.
+/// Starts the dashboard from a shell and returns the PTY and the dashboard's PID.
 fn shell(words: &[&str]) -> (Pty, String) {
     let mut command = CommandBuilder::new(words[0]);
     command.args(&words[1..]);
@@ -32,7 +32,7 @@ fn shell(words: &[&str]) -> (Pty, String) {
     ));
     pty.until("PROBLEMS");
     let pid = std::fs::read_to_string(pid).unwrap().trim().to_owned();
-    // Whoever gives the terminal back is started when the first picture stands.
+    // The terminal guard process starts after the first frame.
     let children = |pid: &str| Command::new("pgrep").args(["-P", pid]).output().unwrap();
     soon(|| !children(&pid).stdout.is_empty());
     (pty, pid)
@@ -46,7 +46,7 @@ fn signal(name: &str, pid: &str) {
 fn soon(is_so: impl Fn() -> bool) {
     let end = Instant::now() + Duration::from_secs(10);
     while !is_so() {
-        assert!(Instant::now() < end, "it does not become so");
+        assert!(Instant::now() < end, "timed out waiting for condition");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -58,10 +58,10 @@ fn sigkill_restores_the_terminal() {
         signal("KILL", &pid);
         soon(|| !pty.screen().alternate_screen() && !pty.screen().hide_cursor());
         if words[0] == "sh" {
-            // That one leaves the keys as the deck had them.
+            // Unlike bash, sh does not reset the terminal mode itself.
             soon(|| pty.is_cooked());
         } else {
-            // The moment after which the keys are looked at.
+            // Wait for the guard's delayed check of the terminal mode.
             thread::sleep(Duration::from_millis(600));
         }
         pty.press("echo it-is-$((40+2))\r");

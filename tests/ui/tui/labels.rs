@@ -21,7 +21,7 @@ fn on(change: impl FnOnce(&mut pooldeck::store::snapshot::Snapshot)) -> Driver {
 }
 
 #[test]
-fn home_names_every_server_that_people_work_on_also_where_its_pool_is_well() {
+fn home_lists_servers_in_maintenance() {
     let driver = on(|snapshot| {
         for name in ["s05", "s23"] {
             let note = Note {
@@ -49,7 +49,7 @@ fn home_names_every_server_that_people_work_on_also_where_its_pool_is_well() {
 }
 
 #[test]
-fn memory_is_marked_where_it_is_nearly_full_and_not_where_pods_asked_for_little() {
+fn memory_warning_ignores_low_requests() {
     let line = |used: u64| {
         let driver = on(|snapshot| {
             for n in 4..=11 {
@@ -67,7 +67,7 @@ fn memory_is_marked_where_it_is_nearly_full_and_not_where_pods_asked_for_little(
 }
 
 #[test]
-fn a_pool_and_its_dialog_count_the_same_zones() {
+fn pool_and_dialog_zone_counts_match() {
     let zones = |keys: &str, before: &str| {
         let mut driver = Driver::new();
         driver.press(keys);
@@ -88,7 +88,7 @@ fn a_pool_and_its_dialog_count_the_same_zones() {
 }
 
 #[test]
-fn a_runs_screen_goes_with_the_step_that_is_at_work_until_somebody_moves() {
+fn run_follows_active_step_until_cursor_moves() {
     let next = |driver: &mut Driver| {
         let mut snapshot = driver.model.status.snapshot.clone();
         let run = snapshot.runs.get_mut(&RunId(12)).unwrap();
@@ -121,11 +121,11 @@ fn a_runs_screen_goes_with_the_step_that_is_at_work_until_somebody_moves() {
     assert_eq!(driver.effects.last(), Some(&follows));
     let mut driver = Driver::new();
     driver.press("3 Enter k j");
-    assert_eq!(next(&mut driver), Some(StepId(4)), "it was looked at");
+    assert_eq!(next(&mut driver), Some(StepId(4)), "manual selection was lost");
 }
 
 #[test]
-fn the_next_match_is_the_next_row_that_a_filter_leaves() {
+fn next_match_moves_through_filtered_rows() {
     let mut driver = Driver::new();
     driver.press("2 n");
     assert!(driver.text().contains("/ starts a search"));
@@ -135,7 +135,7 @@ fn the_next_match_is_the_next_row_that_a_filter_leaves() {
 }
 
 #[test]
-fn on_a_wide_screen_nobody_who_did_something_is_cut() {
+fn wide_screen_shows_full_user_name() {
     let by = "the night shift of the second room";
     let mut driver = on(|snapshot| {
         for run in snapshot.runs.values_mut() {
@@ -150,7 +150,7 @@ fn on_a_wide_screen_nobody_who_did_something_is_cut() {
 }
 
 #[test]
-fn whoever_copies_is_told_where_the_text_lies_when_the_terminal_refused_it() {
+fn copy_reports_fallback_file() {
     let mut driver = Driver::new();
     driver.press("c");
     driver.say(Msg::Copied(Ok("/run/user/1000/pooldeck-copied".into())));
@@ -162,7 +162,7 @@ fn whoever_copies_is_told_where_the_text_lies_when_the_terminal_refused_it() {
 }
 
 #[test]
-fn where_nothing_is_shown_no_key_does_anything_but_leave() {
+fn keys_are_ignored_when_terminal_is_too_small() {
     let mut driver = Driver::new();
     driver.say(Msg::Rows(0));
     driver.press("AjjR:");
@@ -174,7 +174,7 @@ fn where_nothing_is_shown_no_key_does_anything_but_leave() {
 }
 
 #[test]
-fn one_backspace_too_many_keeps_the_dialog() {
+fn extra_backspace_keeps_dialog_open() {
     let mut driver = Driver::new();
     driver.press("R");
     let dialog = driver.model.stack.len();
@@ -186,7 +186,7 @@ fn one_backspace_too_many_keeps_the_dialog() {
 }
 
 #[test]
-fn the_cursor_of_home_goes_where_rows_are_when_the_last_run_has_gone() {
+fn focus_leaves_empty_home_section() {
     let mut driver = Driver::new();
     driver.model.home.section = pooldeck::tui::model::HomeSection::Runs;
     let mut snapshot = fixture::world().snapshot;

@@ -6,7 +6,7 @@ use pooldeck::tui::{keymap::KeyContext, model::Screen};
 
 use super::{driver::Driver, fixture};
 
-/// A person whose planner has not answered the last of these keys.
+/// Presses `before` normally, then `keys` with planner results deferred.
 fn unanswered(before: &str, keys: &str) -> Driver {
     let mut driver = Driver::new();
     driver.press(before);
@@ -16,20 +16,20 @@ fn unanswered(before: &str, keys: &str) -> Driver {
 }
 
 #[test]
-fn a_plan_that_comes_while_the_help_is_read_is_there_afterwards_and_has_to_be_read_first() {
+fn uncovered_preview_restarts_input_guard() {
     let mut driver = unanswered("j j R 1 1 2", "Enter ?");
     driver.answer();
     driver.wait(1000);
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of("Esc")));
     assert!(!driver.text().contains("Planning"), "{}", driver.text());
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of("Y")));
-    assert!(driver.asked.is_empty(), "nobody can have read it");
+    assert!(driver.asked.is_empty(), "confirmed during the input guard");
     driver.press("Y");
     assert_eq!(driver.asked.len(), 1);
 }
 
 #[test]
-fn what_got_worse_while_the_help_was_read_is_said_afterwards_and_is_looked_at_again() {
+fn covered_preview_is_revalidated() {
     let world = |gone: &str| fixture::without(&BTreeSet::from([gone.to_owned()]));
     let mut driver = unanswered("j j R 1 1 2 Enter", "");
     driver.see(fixture::world());
@@ -43,7 +43,7 @@ fn what_got_worse_while_the_help_was_read_is_said_afterwards_and_is_looked_at_ag
 }
 
 #[test]
-fn a_suggestion_that_comes_while_the_preview_is_open_is_in_the_dialog_afterwards() {
+fn suggestion_reaches_covered_dialog() {
     let mut driver = unanswered("j j R", "7 2 Enter");
     assert_eq!(driver.model.place(), KeyContext::Preview);
     driver.answer();
@@ -55,7 +55,7 @@ fn a_suggestion_that_comes_while_the_preview_is_open_is_in_the_dialog_afterwards
 }
 
 #[test]
-fn a_suggestion_for_a_number_that_was_taken_away_again_is_not_taken() {
+fn outdated_suggestion_is_ignored() {
     let mut driver = unanswered("j j R", "9 Backspace");
     driver.answer();
     let Screen::Form(form) = driver.model.screen() else {
@@ -65,7 +65,7 @@ fn a_suggestion_for_a_number_that_was_taken_away_again_is_not_taken() {
 }
 
 #[test]
-fn a_refusal_that_comes_while_the_help_is_read_stands_in_the_preview_afterwards() {
+fn rejection_reaches_covered_preview() {
     let mut driver = unanswered("j j R 1 1 2 Enter Y ?", "");
     let reason = "the store is full\nhint: free some space";
     driver.say(pooldeck::tui::Msg::Submitted(Err(reason.to_owned())));
@@ -78,15 +78,15 @@ fn a_refusal_that_comes_while_the_help_is_read_stands_in_the_preview_afterwards(
 }
 
 #[test]
-fn what_a_slow_link_holds_up_cannot_be_confirmed_before_it_was_seen() {
+fn delayed_frame_blocks_confirmation() {
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter");
     driver.say(pooldeck::tui::Msg::Shown(false));
     driver.press("Y");
-    assert!(driver.asked.is_empty(), "nobody has seen it");
+    assert!(driver.asked.is_empty(), "confirmed before display");
     driver.say(pooldeck::tui::Msg::Shown(true));
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of("Y")));
-    assert!(driver.asked.is_empty(), "it came just now");
+    assert!(driver.asked.is_empty(), "confirmed during the input guard");
     driver.press("Y");
     assert_eq!(driver.asked.len(), 1);
 }

@@ -12,7 +12,7 @@ use pooldeck::{
 use super::{driver::Driver, fixture};
 
 #[test]
-fn on_every_list_a_filter_shows_what_holds_its_text_and_how_many_of_how_many() {
+fn filter_shows_matches_and_count() {
     for (list, text, all) in [
         ("2", "batch", "s09"),
         ("3", "batch", "\nrun"),
@@ -46,7 +46,7 @@ fn on_every_list_a_filter_shows_what_holds_its_text_and_how_many_of_how_many() {
 }
 
 #[test]
-fn what_is_opened_from_a_filtered_list_is_what_the_cursor_stands_on() {
+fn filtered_list_opens_selected_row() {
     let mut driver = Driver::new();
     driver.press("4 / s 1 7 Enter Enter");
     let there = matches!(driver.model.screen(), Screen::Server(name, _) if name.as_str() == "s17");
@@ -61,7 +61,7 @@ fn what_is_opened_from_a_filtered_list_is_what_the_cursor_stands_on() {
 }
 
 #[test]
-fn in_a_log_the_text_is_gone_to_and_nothing_is_hidden() {
+fn log_search_jumps_to_match() {
     let mut driver = Driver::new();
     driver.press("3 Enter l n");
     assert!(driver.text().contains("starts a search"));
@@ -88,7 +88,7 @@ fn in_a_log_the_text_is_gone_to_and_nothing_is_hidden() {
 }
 
 #[test]
-fn a_log_shows_every_line_whole_and_the_one_under_the_cursor_always() {
+fn log_wraps_lines_and_keeps_cursor_visible() {
     let mut driver = Driver::new();
     driver.press("3 Enter l");
     let printed = driver.model.printed.as_mut().unwrap();
@@ -98,7 +98,7 @@ fn a_log_shows_every_line_whole_and_the_one_under_the_cursor_always() {
         ..last.clone()
     };
     printed.2 = (0..60).map(long).collect();
-    // It follows the end.
+    // The log opens in follow mode.
     assert!(driver.text().contains("last59"), "{}", driver.text());
     driver.press("g");
     for n in 0..60 {
@@ -110,7 +110,7 @@ fn a_log_shows_every_line_whole_and_the_one_under_the_cursor_always() {
 }
 
 #[test]
-fn every_letter_is_text_behind_the_slash() {
+fn filter_accepts_shortcut_letters() {
     let mut driver = Driver::new();
     driver.press("2 / Y y q R");
     assert_eq!(driver.model.filter(), "YyqR");
@@ -121,7 +121,7 @@ fn shown(driver: &Driver) -> Vec<ServerName> {
 }
 
 #[test]
-fn each_order_puts_the_most_first() {
+fn metrics_sort_descending() {
     let mut driver = Driver::new();
     driver.press("2 v v");
     let mut values = |of: fn(&ServerRow) -> f64| {
@@ -149,7 +149,7 @@ fn each_order_puts_the_most_first() {
 }
 
 #[test]
-fn sorted_the_other_way_round_each_group_stays_where_it_is() {
+fn reverse_sort_keeps_group_order() {
     let mut driver = Driver::new();
     driver.press("2 v v");
     let before = shown(&driver);
@@ -167,12 +167,12 @@ fn sorted_the_other_way_round_each_group_stays_where_it_is() {
     driver.press("s");
     assert!(
         !driver.text().contains("reversed"),
-        "another column begins as ever"
+        "changing the column should reset the direction"
     );
 }
 
 #[test]
-fn a_range_is_marked_from_the_last_mark_to_the_cursor_as_it_stands_on_the_screen() {
+fn range_mark_uses_display_order() {
     let mut driver = Driver::new();
     driver.press("2 V");
     assert!(driver.text().contains("a range begins at a mark"));
@@ -182,7 +182,7 @@ fn a_range_is_marked_from_the_last_mark_to_the_cursor_as_it_stands_on_the_screen
 }
 
 #[test]
-fn rows_that_are_held_stay_until_they_are_let_go() {
+fn frozen_order_survives_updates() {
     let mut driver = Driver::new();
     driver.press("2 f");
     let before = shown(&driver);
@@ -200,7 +200,7 @@ fn rows_that_are_held_stay_until_they_are_let_go() {
 }
 
 #[test]
-fn the_next_set_of_colours_is_a_key_away_and_says_its_name() {
+fn theme_key_cycles_themes() {
     let mut driver = Driver::new();
     driver.press("t");
     assert_eq!(driver.model.appearance.theme, Theme::LIGHT);
@@ -210,7 +210,7 @@ fn the_next_set_of_colours_is_a_key_away_and_says_its_name() {
 }
 
 #[test]
-fn marks_that_vanish_leave_the_set_and_are_named() {
+fn removed_servers_are_unmarked() {
     let mut driver = Driver::new();
     driver.press("2 / s 2 Enter * Esc");
     let before = driver.model.servers.marks.len();
@@ -224,7 +224,7 @@ fn marks_that_vanish_leave_the_set_and_are_named() {
 }
 
 #[test]
-fn every_mark_can_be_reached_however_many_there_are() {
+fn star_filter_lists_all_marks() {
     let mut driver = Driver::new();
     driver.press("2 *");
     let text = driver.text();
@@ -239,7 +239,7 @@ fn every_mark_can_be_reached_however_many_there_are() {
 }
 
 #[test]
-fn a_menu_names_every_server_that_it_is_about_and_whose_they_are() {
+fn menu_names_servers_and_pool() {
     let mut driver = Driver::new();
     driver.press("2 / s 0 Enter * A");
     let text = driver.text();
@@ -263,7 +263,7 @@ fn a_menu_names_every_server_that_it_is_about_and_whose_they_are() {
 }
 
 #[test]
-fn letters_behind_a_slash_are_text_also_where_no_list_is_filtered() {
+fn slash_opens_palette_on_unfiltered_screen() {
     let mut driver = Driver::new();
     driver.press("/");
     assert_eq!(driver.model.place(), KeyContext::Palette);

@@ -27,7 +27,7 @@ fn spare() -> ServerName {
     fixture::name("s23")
 }
 
-/// The room in which people work on s23.
+/// Returns a snapshot with s23 in maintenance.
 fn room(minutes: i64) -> Snapshot {
     let mut snapshot = fixture::world().snapshot;
     snapshot
@@ -37,7 +37,6 @@ fn room(minutes: i64) -> Snapshot {
     snapshot
 }
 
-/// Its deck.
 pub fn maintained() -> Model {
     fixture::model_of(
         FleetStatus::new(room(349), fixture::now()),
@@ -48,7 +47,7 @@ pub fn maintained() -> Model {
 const TO_SPARE: &str = "2 / s 2 3 Enter";
 
 #[test]
-fn a_spare_server_is_put_aside_with_a_time_and_a_reason() {
+fn spare_maintenance_takes_time_and_reason() {
     let mut driver = Driver::new();
     choose(&mut driver, TO_SPARE, "put s23 into maintenance …");
     driver.wait(1000);
@@ -69,7 +68,7 @@ fn a_spare_server_is_put_aside_with_a_time_and_a_reason() {
 }
 
 #[test]
-fn what_is_put_aside_counts_as_neither_spare_nor_wrong_and_cannot_be_taken() {
+fn server_in_maintenance_is_unavailable() {
     let before = fixture::world();
     let world = FleetStatus::new(room(60), fixture::now());
     assert_eq!(world.spare.0, before.spare.0 - 1);
@@ -87,7 +86,7 @@ fn what_is_put_aside_counts_as_neither_spare_nor_wrong_and_cannot_be_taken() {
 }
 
 #[test]
-fn its_end_wants_a_y_and_its_time_can_be_prolonged() {
+fn maintenance_can_be_ended_or_extended() {
     let mut driver = Driver::on(maintained());
     choose(
         &mut driver,
@@ -116,7 +115,7 @@ fn to(server: &ServerName) -> String {
     format!("2 / {} Enter", letters.join(" "))
 }
 
-/// The room in which run 11 has emptied a worker of web.
+/// Returns a status in which run 11 has drained a worker of `web`.
 fn aside(minutes: i64) -> FleetStatus {
     let mut snapshot = fixture::world().snapshot;
     let record = Maintenance {
@@ -129,11 +128,11 @@ fn aside(minutes: i64) -> FleetStatus {
     FleetStatus::new(snapshot, fixture::now())
 }
 
-/// The preview of a worker's maintenance.
+/// Keys that open a worker's maintenance preview.
 pub const TO_PREVIEW: &str = "2 / s 0 5 Enter A j j Enter 2 h Tab d i s k Tab Enter";
 
 #[test]
-fn a_worker_is_emptied_only_after_its_preview_and_enter_never_confirms() {
+fn worker_maintenance_requires_preview() {
     let mut driver = Driver::new();
     let server = worker();
     choose(
@@ -146,9 +145,9 @@ fn a_worker_is_emptied_only_after_its_preview_and_enter_never_confirms() {
     driver.press("Enter");
     assert_eq!(driver.model.place(), KeyContext::Text, "{}", driver.text());
     assert!(driver.asked.is_empty());
-    // The pool is protected: its name is typed.
+    // A protected pool requires its name.
     driver.press("Y");
-    assert!(driver.asked.is_empty(), "a key press emptied a server");
+    assert!(driver.asked.is_empty(), "confirmed without the pool name");
     driver.press("w e b Y");
     let CommandKind::Confirm { plan, typed } = driver.asked[0].what() else {
         panic!("{:?}", driver.asked);
@@ -162,7 +161,7 @@ fn a_worker_is_emptied_only_after_its_preview_and_enter_never_confirms() {
 }
 
 #[test]
-fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview() {
+fn drained_worker_keeps_pool_healthy_and_can_return() {
     let world = aside(60);
     let row = world.server(&worker()).unwrap();
     assert_eq!(
@@ -179,14 +178,14 @@ fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview(
         let row = world.pool(&"web".parse().unwrap()).unwrap();
         row.cpus.allocatable.unwrap().value
     };
-    assert!(max(&world) < max(&before), "max counts what takes no pods");
+    assert!(max(&world) < max(&before), "max includes a cordoned node");
     let used = |world: &FleetStatus| {
         let row = world.pool(&"web".parse().unwrap()).unwrap();
         row.cpus.used.unwrap().value
     };
     assert!(
         used(&world) < used(&before),
-        "used counts what max does not"
+        "used includes a cordoned node"
     );
 
     let mut driver = Driver::on(fixture::model_of(world, fixture::PALETTE));
@@ -206,7 +205,7 @@ fn a_worker_in_maintenance_makes_its_pool_no_worse_and_is_returned_by_a_preview(
 }
 
 #[test]
-fn a_maintenance_that_is_over_is_a_problem_that_names_the_command() {
+fn expired_maintenance_is_a_problem() {
     let world = aside(-1);
     let id = format!("{}/maintenance-expired", worker()).parse().unwrap();
     let problem = world.problem(&id).unwrap();
@@ -216,7 +215,7 @@ fn a_maintenance_that_is_over_is_a_problem_that_names_the_command() {
 }
 
 #[test]
-fn a_server_that_was_just_given_back_is_not_called_cordoned_on_old_news() {
+fn returned_server_ignores_stale_cordon() {
     let state = |left: Option<i64>| {
         let mut snapshot = aside(60).snapshot;
         snapshot.fleet.maintenance_windows.clear();
@@ -231,7 +230,7 @@ fn a_server_that_was_just_given_back_is_not_called_cordoned_on_old_news() {
 }
 
 #[test]
-fn who_is_in_maintenance_says_so_in_the_dialog_for_another_size() {
+fn resize_dialog_shows_maintenance() {
     let mut driver = Driver::on(fixture::model_of(aside(60), fixture::PALETTE));
     driver.press("j j R");
     let text = driver.text_at(132, 43);
@@ -240,7 +239,7 @@ fn who_is_in_maintenance_says_so_in_the_dialog_for_another_size() {
 }
 
 #[test]
-fn the_palette_finds_the_maintenance_of_every_server_from_wherever_it_is_opened() {
+fn palette_finds_maintenance_actions() {
     let mut driver = Driver::new();
     driver.press(":");
     driver.type_text("maint s23");
@@ -255,14 +254,14 @@ fn the_palette_finds_the_maintenance_of_every_server_from_wherever_it_is_opened(
 }
 
 #[test]
-fn a_control_plane_is_not_offered_maintenance() {
+fn control_plane_has_no_maintenance_action() {
     let mut driver = Driver::new();
     driver.press("2 / s 0 1 Enter A");
     assert!(!driver.text().contains("maintenance"), "{}", driver.text());
 }
 
 #[test]
-fn a_deck_that_only_reads_shows_the_preview_and_asks_for_nothing() {
+fn read_only_previews_without_submitting() {
     let mut model = fixture::model();
     model.read_only = true;
     let mut driver = Driver::on(model);
@@ -278,7 +277,7 @@ fn a_deck_that_only_reads_shows_the_preview_and_asks_for_nothing() {
 }
 
 #[test]
-fn the_preview_of_a_maintenance_says_what_is_less_and_how_it_is_undone() {
+fn maintenance_preview() {
     for (width, height) in [(60, 16), (80, 24)] {
         let mut driver = Driver::new();
         driver.say(pooldeck::tui::Msg::Rows(height));

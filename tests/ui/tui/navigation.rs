@@ -12,7 +12,7 @@ use pooldeck::{
 
 use super::{driver::Driver, fixture};
 
-/// The palette at home, after these letters.
+/// Opens the palette from the home screen and types `text`.
 fn typed(text: &str) -> Driver {
     let mut driver = Driver::new();
     driver.press(":");
@@ -21,7 +21,7 @@ fn typed(text: &str) -> Driver {
 }
 
 #[test]
-fn every_command_of_a_screen_is_in_its_palette_by_name() {
+fn palette_lists_every_command() {
     let driver = typed("");
     let entries = TABLE.iter();
     for entry in entries.filter(|it| it.on.contains(&KeyContext::Pools)) {
@@ -34,7 +34,7 @@ fn every_command_of_a_screen_is_in_its_palette_by_name() {
 }
 
 #[test]
-fn the_palette_leads_to_pools_servers_and_runs_by_their_names() {
+fn palette_opens_objects_by_name() {
     for (name, target) in [
         ("pool lab", ProblemTarget::Pool("lab".parse().unwrap())),
         ("server s17", ProblemTarget::Server(fixture::name("s17"))),
@@ -49,7 +49,7 @@ fn the_palette_leads_to_pools_servers_and_runs_by_their_names() {
 }
 
 #[test]
-fn a_name_alone_leads_to_what_is_called_so_before_what_can_be_done_with_it() {
+fn palette_ranks_objects_before_actions() {
     for (typed_so, target) in [
         ("lab", ProblemTarget::Pool("lab".parse().unwrap())),
         ("s17", ProblemTarget::Server(fixture::name("s17"))),
@@ -61,7 +61,7 @@ fn a_name_alone_leads_to_what_is_called_so_before_what_can_be_done_with_it() {
 }
 
 #[test]
-fn the_palette_finds_what_people_call_otherwise_under_its_own_name() {
+fn palette_matches_aliases() {
     for word in ["shrink", "grow", "smaller", "larger"] {
         let text = typed(word).text();
         assert!(text.contains("resize a pool by"), "{word}: {text}");
@@ -82,12 +82,12 @@ fn the_palette_finds_what_people_call_otherwise_under_its_own_name() {
 }
 
 #[test]
-fn whoever_comes_to_the_runs_begins_on_the_first_and_whoever_comes_back_stays() {
+fn selection_resets_on_entry_but_not_on_back() {
     let mut driver = Driver::new();
     driver.press("3");
     let first = driver.model.target();
     driver.press("G Enter Esc");
-    assert_ne!(driver.model.target(), first, "Esc led to another row");
+    assert_ne!(driver.model.target(), first, "Esc changed the selection");
     driver.press("1 3");
     assert_eq!(driver.model.target(), first);
     driver.press("5");
@@ -97,7 +97,7 @@ fn whoever_comes_to_the_runs_begins_on_the_first_and_whoever_comes_back_stays() 
 }
 
 #[test]
-fn a_run_leads_to_the_size_of_its_pool() {
+fn resize_opens_from_run() {
     for keys in ["3 R", "3 Enter R"] {
         let mut driver = Driver::new();
         driver.press(keys);
@@ -111,7 +111,7 @@ fn a_run_leads_to_the_size_of_its_pool() {
 }
 
 #[test]
-fn letters_in_the_palette_are_text_and_what_it_opens_still_wants_its_confirmation() {
+fn palette_does_not_bypass_confirmation() {
     let mut driver = typed("qRAoY");
     assert_eq!(driver.model.place(), KeyContext::Palette);
     driver.press("Enter");
@@ -128,7 +128,7 @@ fn letters_in_the_palette_are_text_and_what_it_opens_still_wants_its_confirmatio
 }
 
 #[test]
-fn tab_takes_the_chosen_words_over_and_backspace_takes_letters_away() {
+fn palette_supports_completion_and_editing() {
     let mut driver = typed("pool la");
     driver.press("Tab");
     assert!(driver.text().contains(":pool lab"), "{}", driver.text());
@@ -146,7 +146,7 @@ fn tab_takes_the_chosen_words_over_and_backspace_takes_letters_away() {
 }
 
 #[test]
-fn an_item_that_is_gone_when_it_is_chosen_opens_nothing() {
+fn outdated_palette_item_opens_nothing() {
     let mut driver = Driver::new();
     driver.press(":");
     driver.type_text("pause run");
@@ -161,7 +161,7 @@ fn an_item_that_is_gone_when_it_is_chosen_opens_nothing() {
 }
 
 #[test]
-fn problems_and_history_open_what_their_line_is_about() {
+fn problems_and_history_open_their_target() {
     let mut driver = Driver::new();
     driver.press("4");
     let about = driver.model.target().unwrap();
@@ -172,7 +172,7 @@ fn problems_and_history_open_what_their_line_is_about() {
 }
 
 #[test]
-fn the_menu_on_a_problem_is_about_what_the_problem_is_about() {
+fn problem_menu_includes_target_actions() {
     let mut driver = Driver::new();
     driver.press("Tab j j");
     let about = driver.model.target();
@@ -186,7 +186,7 @@ fn the_menu_on_a_problem_is_about_what_the_problem_is_about() {
 }
 
 #[test]
-fn esc_at_home_says_how_to_leave_and_leaves_nothing() {
+fn esc_on_home_does_not_quit() {
     let mut driver = Driver::new();
     driver.press("Esc Backspace");
     assert!(!driver.effects.contains(&Effect::Quit));
@@ -194,7 +194,7 @@ fn esc_at_home_says_how_to_leave_and_leaves_nothing() {
 }
 
 #[test]
-fn esc_while_a_filter_is_typed_drops_it_and_enter_keeps_it() {
+fn esc_clears_filter_and_enter_keeps_it() {
     let mut driver = Driver::new();
     driver.press("2 / s 1 7 Esc");
     assert_eq!(driver.model.servers.shown.len(), 60);
@@ -203,21 +203,21 @@ fn esc_while_a_filter_is_typed_drops_it_and_enter_keeps_it() {
 }
 
 #[test]
-fn rows_that_came_while_something_else_was_looked_at_stand_in_their_place_afterwards() {
+fn deferred_sort_applies_on_return() {
     let mut driver = Driver::new();
     let before = driver.model.servers.shown.clone();
     driver.press("3");
     let gone = ["s03", "s21"].map(str::to_owned);
     driver.see(fixture::without(&gone.into()));
     driver.see(fixture::world());
-    assert_ne!(driver.model.servers.shown, before, "no row moves meanwhile");
+    assert_ne!(driver.model.servers.shown, before, "order should be frozen");
     driver.press("2");
     assert_eq!(driver.model.servers.shown, before);
     assert!(!driver.text().contains("order frozen"));
 }
 
 #[test]
-fn what_is_copied_is_what_is_selected_and_on_a_preview_the_command_line() {
+fn copy_uses_selection_or_command_line() {
     let copied = |keys: &str| {
         let mut driver = Driver::new();
         driver.plan = Some(fixture::shrink());
@@ -238,7 +238,7 @@ fn what_is_copied_is_what_is_selected_and_on_a_preview_the_command_line() {
 }
 
 #[test]
-fn the_command_line_of_a_preview_is_shown_for_the_fleet_that_is_looked_at() {
+fn preview_command_includes_fleet_flags() {
     let mut model = fixture::model();
     "pooldeck --store sqlite:/srv/x.db".clone_into(&mut model.program);
     let mut driver = Driver::on(model);
@@ -252,7 +252,7 @@ fn the_command_line_of_a_preview_is_shown_for_the_fleet_that_is_looked_at() {
 }
 
 #[test]
-fn k9s_opens_on_the_pool_that_is_meant_and_never_from_a_deck_that_only_reads() {
+fn k9s_opens_selected_pool_unless_read_only() {
     let visited = |read_only: bool, keys: &str| {
         let mut model = fixture::model();
         model.read_only = read_only;
@@ -279,7 +279,7 @@ fn k9s_opens_on_the_pool_that_is_meant_and_never_from_a_deck_that_only_reads() {
 }
 
 #[test]
-fn the_wheel_moves_only_while_the_mouse_is_the_decks() {
+fn mouse_toggle_and_wheel_scroll() {
     let mut driver = Driver::new();
     driver.press("2 m");
     assert_eq!(driver.effects.last(), Some(&Effect::Mouse(true)));
@@ -293,7 +293,7 @@ fn the_wheel_moves_only_while_the_mouse_is_the_decks() {
 }
 
 #[test]
-fn the_help_of_every_place_is_whole_on_the_narrowest_screen() {
+fn help_fits_minimum_width() {
     for place in KeyContext::ALL.into_iter().filter(|place| !place.is_text()) {
         let mut driver = Driver::new();
         driver
@@ -318,14 +318,14 @@ fn the_help_of_every_place_is_whole_on_the_narrowest_screen() {
 }
 
 #[test]
-fn an_item_that_was_chosen_and_cannot_be_done_any_more_is_not_done() {
+fn removed_menu_item_is_disarmed() {
     let mut driver = Driver::new();
     driver.press("A j j Enter");
     assert!(driver.text().contains("applies it"), "{}", driver.text());
     driver.see(fixture::world());
     assert!(
         driver.text().contains("applies it"),
-        "an unchanged world disarmed it"
+        "an unchanged status disarmed the item"
     );
     driver.see(fixture::world_without_runs());
     let text = driver.text();
@@ -336,7 +336,7 @@ fn an_item_that_was_chosen_and_cannot_be_done_any_more_is_not_done() {
 }
 
 #[test]
-fn no_other_item_slides_under_a_cursor_whose_own_is_gone_and_keys_on_their_way_are_deaf() {
+fn removed_menu_item_clears_selection() {
     let mut driver = Driver::new();
     driver.press("A j j");
     driver.see(fixture::world_without_runs());
@@ -359,7 +359,7 @@ fn no_other_item_slides_under_a_cursor_whose_own_is_gone_and_keys_on_their_way_a
 }
 
 #[test]
-fn a_burst_of_keys_chooses_and_agrees_to_nothing_that_nobody_saw() {
+fn type_ahead_cannot_confirm_menu_item() {
     let mut driver = Driver::new();
     for key in ["A", "j", "j", "Enter", "y"] {
         driver.say(Msg::Key(fixture::key_of(key)));
@@ -370,7 +370,7 @@ fn a_burst_of_keys_chooses_and_agrees_to_nothing_that_nobody_saw() {
 }
 
 #[test]
-fn what_was_asked_from_a_menu_is_answered_beside_a_preview_and_not_in_it() {
+fn menu_result_does_not_affect_preview() {
     let mut driver = Driver::new();
     driver.plan = Some(fixture::shrink());
     driver.press("A j j Enter y Esc j j R 7 2 Enter Tab");
@@ -384,7 +384,7 @@ fn what_was_asked_from_a_menu_is_answered_beside_a_preview_and_not_in_it() {
 }
 
 #[test]
-fn a_captain_whose_word_is_from_the_future_is_not_believed_to_be_there() {
+fn future_heartbeat_counts_as_no_captain() {
     let store = fixture::store();
     let mut captain = fixture::captain();
     captain.at = fixture::ago(-3600);

@@ -6,26 +6,24 @@ use pooldeck::status::FleetStatus;
 
 use super::{driver::Driver, fixture};
 
-/// What a person reads after these keys.
+/// Returns the screen after pressing `keys`.
 pub fn screen(keys: &str) -> Vec<String> {
     let mut driver = Driver::new();
     driver.press(keys);
     lines(&driver)
 }
 
-/// On a screen on which nothing is left out.
+/// Renders at a size that avoids truncation.
 pub fn lines(driver: &Driver) -> Vec<String> {
     let text = driver.text_at(160, 70);
     text.lines().map(str::to_owned).collect()
 }
 
-/// What stands in a line.
 pub fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-/// The cells of a table by their headings: row's first word to heading to cell. Cells stand under their heading, on
-/// the side on which the heading ends or begins; so a cell is the word that shares a column with it.
+/// Parses a table as row name → heading → cell. A cell is the word that overlaps its heading.
 pub fn table(lines: &[String], first: &str) -> BTreeMap<String, BTreeMap<String, String>> {
     let top = lines
         .iter()
@@ -47,7 +45,7 @@ pub fn table(lines: &[String], first: &str) -> BTreeMap<String, BTreeMap<String,
     let mut heads = spans(&lines[top]);
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for (_, _, head) in &mut heads {
-        // `used` of CPUs and `used` of memory.
+        // Number duplicate headings, such as `used` for CPUs and memory.
         let n = seen.entry(head.clone()).or_default();
         *n += 1;
         if *n > 1 {
@@ -55,7 +53,7 @@ pub fn table(lines: &[String], first: &str) -> BTreeMap<String, BTreeMap<String,
         }
     }
     let mut rows = BTreeMap::new();
-    // The heading of a group is no row.
+    // Skip group headings.
     let is_group = |line: &&String| line.ends_with(" servers") || line.ends_with(" server");
     for line in lines[top + 1..].iter().filter(|line| !is_group(line)) {
         let cells = spans(line);
@@ -76,7 +74,7 @@ pub fn table(lines: &[String], first: &str) -> BTreeMap<String, BTreeMap<String,
     rows
 }
 
-/// The number behind a word: `used 41`, `asked 96`.
+/// Returns the number that follows `word`.
 pub fn after(line: &str, word: &str) -> String {
     let words = words(line);
     let at = words
@@ -88,7 +86,7 @@ pub fn after(line: &str, word: &str) -> String {
         .to_owned()
 }
 
-/// The line that begins so.
+/// Returns the first line that starts with `first`.
 pub fn line<'a>(lines: &'a [String], first: &str) -> &'a str {
     let found = lines
         .iter()
@@ -96,16 +94,16 @@ pub fn line<'a>(lines: &'a [String], first: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no line `{first}` in {}", lines.join("\n")))
 }
 
-/// The room's, as home lists them.
+/// Fixture pools in display order.
 pub const POOLS: [&str; 3] = ["batch", "lab", "web"];
 
-/// Home's keys to a pool's row.
+/// Returns the keys that select `pool` on the home screen.
 fn to(pool: &str) -> String {
     "j ".repeat(POOLS.iter().position(|it| *it == pool).unwrap())
 }
 
 #[test]
-fn a_pools_four_numbers_are_the_same_at_home_in_its_own_screen_and_in_its_dialogs() {
+fn pool_totals_match_across_screens() {
     let home = table(&screen(""), "POOL");
     for pool in POOLS {
         let (row, own) = (&home[pool], screen(&format!("{}Enter", to(pool))));
@@ -135,7 +133,7 @@ fn a_pools_four_numbers_are_the_same_at_home_in_its_own_screen_and_in_its_dialog
 }
 
 #[test]
-fn what_a_preview_calls_before_is_what_home_shows_and_its_after_is_what_was_asked() {
+fn preview_matches_home_and_dialog() {
     let home = table(&screen(""), "POOL");
     let preview = screen("j j R 1 1 2 Enter");
     let (cpus, gib) = (
@@ -153,7 +151,7 @@ fn what_a_preview_calls_before_is_what_home_shows_and_its_after_is_what_was_aske
 }
 
 #[test]
-fn a_servers_numbers_are_the_same_in_every_list_on_its_own_screen_and_in_the_dialog() {
+fn server_numbers_match_across_screens() {
     let servers = table(&screen("2"), "SERVER");
     let mut compared = 0;
     for pool in POOLS {
@@ -195,7 +193,7 @@ fn a_servers_numbers_are_the_same_in_every_list_on_its_own_screen_and_in_the_dia
 }
 
 #[test]
-fn a_pools_hardware_is_the_sum_of_its_workers() {
+fn pool_capacity_is_sum_of_workers() {
     let home = table(&screen(""), "POOL");
     for pool in POOLS {
         let own = table(&screen(&format!("{}Enter", to(pool))), "SERVER");
@@ -215,7 +213,7 @@ fn a_pools_hardware_is_the_sum_of_its_workers() {
 }
 
 #[test]
-fn spare_and_not_usable_are_the_same_two_counts_everywhere() {
+fn spare_counts_match_across_screens() {
     let home = screen("");
     let spare = after(line(&home, "spare"), "spare");
     let mut driver = Driver::new();
@@ -253,7 +251,7 @@ fn spare_and_not_usable_are_the_same_two_counts_everywhere() {
         assert_eq!(rows.to_string(), spare, "{}", dialog.join("\n"));
     }
 
-    // With one spare server left nothing can be suggested for a first pool: the sentence has the same two counts.
+    // One spare is too few for a first pool, so onboarding shows the counts instead.
     let mut snapshot = fixture::world().snapshot;
     snapshot.fleet.pools.clear();
     snapshot
@@ -276,7 +274,7 @@ fn spare_and_not_usable_are_the_same_two_counts_everywhere() {
 }
 
 #[test]
-fn counts_of_servers_problems_and_runs_are_as_many_as_are_listed() {
+fn header_counts_match_rows() {
     let home = screen("");
     let problems = after(line(&home, "PROBLEMS"), "PROBLEMS");
     let running = after(line(&home, "RUNNING"), "RUNNING");

@@ -22,12 +22,12 @@ use super::{
     pty::{self, Pty},
 };
 
-/// The room as it was before anybody offered anything: seen, and with all that a room has on it.
+/// The fixture fleet with no servers enabled.
 pub fn world() -> FleetStatus {
     FleetStatus::new(Snapshot::read(&store("inventory")).unwrap(), fixture::now())
 }
 
-/// A store in which nobody offered anything, of the inventory there.
+/// Builds a store with no servers enabled and `place` as the inventory path.
 pub fn store(place: &str) -> MemoryStore {
     let store = fixture::empty();
     fixture::list(&store, false);
@@ -37,7 +37,6 @@ pub fn store(place: &str) -> MemoryStore {
     store
 }
 
-/// The deck in its first hour.
 pub fn model() -> Model {
     fixture::model_of(world(), fixture::PALETTE)
 }
@@ -47,10 +46,10 @@ fn driver() -> Driver {
 }
 
 #[test]
-fn it_opens_by_itself_where_nothing_is_offered_and_nothing_was_made() {
+fn opens_automatically_for_new_fleet() {
     assert!(matches!(model().screen(), Screen::Offer));
     assert!(matches!(fixture::model().screen(), Screen::Pools));
-    // The inventory may be read only after the deck was opened.
+    // The inventory may load after the dashboard starts.
     let nothing = FleetStatus::new(Snapshot::read(&fixture::empty()).unwrap(), fixture::now());
     let mut late = Driver::on(fixture::model_of(nothing, fixture::PALETTE));
     assert!(matches!(late.model.screen(), Screen::Pools));
@@ -58,13 +57,13 @@ fn it_opens_by_itself_where_nothing_is_offered_and_nothing_was_made() {
     assert!(matches!(late.model.screen(), Screen::Offer));
     late.press("Esc");
     late.see(world());
-    assert!(matches!(late.model.screen(), Screen::Pools), "it asks once");
+    assert!(matches!(late.model.screen(), Screen::Pools), "should open only once");
     late.press("O");
     assert!(matches!(late.model.screen(), Screen::Offer));
 }
 
 #[test]
-fn every_server_is_listed_at_once_with_its_reason_when_the_network_is_down() {
+fn unreachable_servers_are_listed_with_reason() {
     let mut snapshot = world().snapshot;
     for seen in snapshot.observed.servers.values_mut() {
         *seen = ServerStatus {
@@ -92,12 +91,12 @@ fn every_server_is_listed_at_once_with_its_reason_when_the_network_is_down() {
     driver.press("*");
     assert!(
         driver.model.offer.ticked.is_empty(),
-        "nobody knows what runs there"
+        "unprobed servers were selected"
     );
 }
 
 #[test]
-fn what_is_in_use_or_not_ours_cannot_be_ticked_and_says_why() {
+fn ineligible_servers_cannot_be_selected() {
     let mut driver = driver();
     for (row, word) in [
         ("s26", "slapd"),
@@ -115,7 +114,7 @@ fn what_is_in_use_or_not_ours_cannot_be_ticked_and_says_why() {
 }
 
 #[test]
-fn one_rack_is_found_by_typing_and_ticked_alone() {
+fn select_all_respects_filter() {
     let mut driver = driver();
     driver.press("/ s 0 Enter *");
     let ticked: Vec<&str> = driver
@@ -136,7 +135,7 @@ fn one_rack_is_found_by_typing_and_ticked_alone() {
 }
 
 #[test]
-fn what_is_found_on_a_server_that_is_not_offered_makes_it_no_candidate() {
+fn probed_servers_stay_disabled() {
     let world = world();
     let now = fixture::now();
     for (name, seen) in &world.snapshot.observed.servers {
@@ -147,7 +146,7 @@ fn what_is_found_on_a_server_that_is_not_offered_makes_it_no_candidate() {
 }
 
 #[test]
-fn a_tick_stays_on_its_name_and_goes_when_something_is_found_there() {
+fn foreign_workload_deselects_server() {
     let mut driver = driver();
     driver.press("*");
     let before = driver.model.offer.ticked.clone();
@@ -166,7 +165,7 @@ fn a_tick_stays_on_its_name_and_goes_when_something_is_found_there() {
     assert!(driver.text().contains("deselected"), "{}", driver.text());
 }
 
-/// The room's inventory as a folder, and a deck that looks at it.
+/// Writes the fixture inventory to a temporary directory and opens the dashboard on it.
 fn on_disk() -> (tempfile::TempDir, Driver) {
     let folder = tempfile::tempdir().unwrap();
     let hosts: Vec<String> = (1..=60).map(|n| format!("    s{n:02}:\n")).collect();
@@ -202,7 +201,7 @@ fn writes(driver: &Driver) -> usize {
 }
 
 #[test]
-fn lines_are_shown_before_they_are_written_and_y_writes_what_was_shown() {
+fn fragment_is_previewed_before_write() {
     let (_folder, mut driver) = on_disk();
     driver.press("Space Space w");
     let names = compose(&mut driver).unwrap();
@@ -216,14 +215,14 @@ fn lines_are_shown_before_they_are_written_and_y_writes_what_was_shown() {
     }
     assert!(text.contains("pooldeck-enabled.yaml"), "{text}");
     driver.press("Enter w Space");
-    assert_eq!(writes(&driver), 0, "only y says yes");
+    assert_eq!(writes(&driver), 0, "written without confirmation");
     driver.press("y Y");
-    assert_eq!(writes(&driver), 1, "once");
-    assert!(driver.asked.is_empty(), "the captain is asked nothing");
+    assert_eq!(writes(&driver), 1, "expected exactly one write");
+    assert!(driver.asked.is_empty(), "unexpected captain command");
 }
 
 #[test]
-fn on_a_terminal_the_question_is_there_at_once_and_its_lines_reach_the_disk() {
+fn enables_server_end_to_end() {
     let (folder, _) = on_disk();
     let file = folder.path().join("pooldeck-enabled.yaml");
     let mut command = pty::deck("offer");
@@ -233,7 +232,7 @@ fn on_a_terminal_the_question_is_there_at_once_and_its_lines_reach_the_disk() {
     assert!(took < Duration::from_millis(900), "{took:?}");
     pty.press(" w");
     pty.until("will be created");
-    assert!(!file.exists(), "shown first");
+    assert!(!file.exists(), "written before confirmation");
     std::thread::sleep(std::time::Duration::from_millis(600));
     pty.press("y");
     pty.until("Written to");
@@ -245,14 +244,14 @@ fn on_a_terminal_the_question_is_there_at_once_and_its_lines_reach_the_disk() {
 }
 
 #[test]
-fn nothing_is_written_before_the_lines_are_on_the_screen() {
+fn confirm_is_ignored_until_fragment_is_shown() {
     let (_folder, mut driver) = on_disk();
     driver.press("y * y w y");
     assert_eq!(writes(&driver), 0);
 }
 
 #[test]
-fn read_only_writes_no_lines_by_any_command() {
+fn read_only_never_writes_fragment() {
     for entry in TABLE {
         let (_folder, mut driver) = on_disk();
         driver.model.read_only = true;
@@ -270,7 +269,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn whatever_is_pressed_only_what_was_found_free_is_offered(
+    fn only_ready_servers_are_enabled(
         keys in prop::collection::vec(prop::sample::select(vec!["j", "k", "G", "g", "Space", "*", "C", "w", "y", "Esc", "O", "Enter"]), 1..40),
     ) {
         let (_folder, mut driver) = on_disk();
@@ -290,7 +289,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_to_be_done_by_hand_is_named_with_keys_and_whole_commands() {
+fn setup_tasks_show_fingerprints_and_commands() {
     let mut driver = driver();
     driver.press("A");
     for (width, height) in [(80, 24), (60, 16)] {

@@ -39,7 +39,7 @@ fn told(snapshot: &Snapshot, minutes: i64) -> FleetStatus {
     )
 }
 
-/// The room in which somebody knows that s17 is silent.
+/// Returns a snapshot with `s17/unreachable` acknowledged.
 fn room() -> Snapshot {
     let mut snapshot = fixture::world().snapshot;
     snapshot
@@ -48,7 +48,6 @@ fn room() -> Snapshot {
     snapshot
 }
 
-/// Its deck.
 pub fn acknowledged() -> Model {
     fixture::model_of(told(&room(), 0), fixture::PALETTE)
 }
@@ -73,7 +72,7 @@ fn acknowledged_problem_sorts_last_until_expiry() {
     assert_eq!(world.problem_counts(), (before.0 - 1, 1));
     assert!(world.problems.last().unwrap().acknowledged.is_some());
     assert!(is_known(&told(&room(), 348)));
-    assert!(!is_known(&told(&room(), 349)), "its time is over");
+    assert!(!is_known(&told(&room(), 349)), "should have expired");
 }
 
 #[test]
@@ -87,7 +86,7 @@ fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
     assert_ne!(of_it.id, silent());
     assert_eq!(of_it.acknowledged, None);
 
-    // The same name, and a worse light: known as a warning, it is critical now.
+    // The same problem ID at a different severity.
     let store_full: ProblemId = "fleet/store-full".parse().unwrap();
     let full = |megabytes: u64, severity| {
         let mut snapshot = fixture::world().snapshot;
@@ -100,9 +99,9 @@ fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
         world.problem(&store_full).unwrap().acknowledged.is_some()
     };
     assert!(full(900, Severity::Warning));
-    assert!(!full(100, Severity::Warning), "it became worse");
+    assert!(!full(100, Severity::Warning), "severity increased");
     assert!(full(100, Severity::Critical));
-    assert!(full(900, Severity::Critical), "it became better");
+    assert!(full(900, Severity::Critical), "severity decreased");
 }
 
 #[test]
@@ -141,7 +140,7 @@ fn menu_unacknowledges() {
     let mut driver = Driver::on(acknowledged());
     driver.press("Tab G");
     choose(&mut driver, "", "unacknowledge s17/unreachable");
-    assert!(driver.asked.is_empty(), "Enter asked");
+    assert!(driver.asked.is_empty(), "submitted by Enter alone");
     driver.press("y");
     let back = CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(silent()));
     assert_eq!(driver.asked[0].what(), &back);

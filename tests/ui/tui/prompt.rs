@@ -15,14 +15,14 @@ use proptest::prelude::*;
 
 use super::{driver::Driver, fixture};
 
-/// To the question that takes the protection of web away.
+/// Opens the prompt that unprotects `web`.
 fn unprotecting() -> Driver {
     let mut driver = Driver::new();
     choose(&mut driver, "j j", "unprotect web …");
     driver
 }
 
-/// Opens the menu after these keys and chooses an item by its words.
+/// Presses the keys in `way`, opens the menu and chooses the item with `label`.
 pub fn choose(driver: &mut Driver, way: &str, label: &str) {
     driver.press(way);
     driver.press("A");
@@ -36,7 +36,7 @@ pub fn choose(driver: &mut Driver, way: &str, label: &str) {
 }
 
 #[test]
-fn words_are_typed_and_confirmed_by_y_on_the_last_line_only() {
+fn confirms_only_on_last_row() {
     let mut driver = unprotecting();
     assert_eq!(driver.model.place(), KeyContext::Field);
     driver.press("w e b");
@@ -56,7 +56,7 @@ fn words_are_typed_and_confirmed_by_y_on_the_last_line_only() {
 }
 
 #[test]
-fn a_yes_that_comes_too_soon_to_have_been_meant_confirms_nothing_and_says_so() {
+fn early_confirm_is_ignored_with_notice() {
     let mut driver = unprotecting();
     driver.press("w e b Enter");
     driver.say(Msg::Key(fixture::key_of("Y")));
@@ -67,7 +67,7 @@ fn a_yes_that_comes_too_soon_to_have_been_meant_confirms_nothing_and_says_so() {
 }
 
 #[test]
-fn backspace_on_the_last_line_goes_back_to_what_was_written() {
+fn backspace_returns_to_last_field() {
     let mut driver = unprotecting();
     driver.press("w e x Enter Backspace");
     assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
@@ -76,7 +76,7 @@ fn backspace_on_the_last_line_goes_back_to_what_was_written() {
 }
 
 #[test]
-fn enter_on_the_last_line_never_confirms_and_drops_nothing_that_was_written() {
+fn enter_neither_confirms_nor_discards_input() {
     let mut driver = unprotecting();
     driver.press("w e b Enter Enter Enter");
     assert!(driver.asked.is_empty());
@@ -91,7 +91,7 @@ fn enter_on_the_last_line_never_confirms_and_drops_nothing_that_was_written() {
 }
 
 #[test]
-fn a_field_takes_every_letter_also_those_that_are_keys_elsewhere() {
+fn field_accepts_shortcut_letters() {
     let mut driver = unprotecting();
     driver.press("Y y q j k ? R A /");
     let Screen::Question(question) = driver.model.screen() else {
@@ -102,7 +102,7 @@ fn a_field_takes_every_letter_also_those_that_are_keys_elsewhere() {
 }
 
 #[test]
-fn a_wrong_word_is_said_beside_its_field_and_y_leads_back_to_it() {
+fn invalid_field_shows_error_and_regains_focus() {
     let mut driver = unprotecting();
     driver.press("w e Tab");
     assert!(
@@ -118,9 +118,9 @@ fn a_wrong_word_is_said_beside_its_field_and_y_leads_back_to_it() {
 }
 
 #[test]
-fn what_comes_within_400_ms_of_a_new_picture_is_a_word_whole_but_no_answer() {
+fn input_guard_blocks_confirm_but_not_text() {
     let mut driver = unprotecting();
-    // Of `12h`, typed in a hurry, no `2h` must be left.
+    // Dropping early characters could turn `12h` into `2h`.
     driver.say(Msg::Key(fixture::key_of("w")));
     driver.press("e b");
     driver.wait(1000);
@@ -129,7 +129,7 @@ fn what_comes_within_400_ms_of_a_new_picture_is_a_word_whole_but_no_answer() {
     driver.say(Msg::Key(fixture::key_of("Y")));
     assert!(
         driver.asked.is_empty(),
-        "what was typed in a hurry confirmed"
+        "confirmed during the input guard"
     );
     driver.wait(1);
     driver.say(Msg::Key(fixture::key_of("Y")));
@@ -137,7 +137,7 @@ fn what_comes_within_400_ms_of_a_new_picture_is_a_word_whole_but_no_answer() {
 }
 
 #[test]
-fn a_name_that_is_wanted_cannot_be_pasted() {
+fn confirmation_name_cannot_be_pasted() {
     let mut driver = unprotecting();
     driver.wait(1000);
     driver.say(Msg::Paste("web".to_owned()));
@@ -151,7 +151,7 @@ fn a_name_that_is_wanted_cannot_be_pasted() {
 }
 
 #[test]
-fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
+fn rejection_keeps_prompt_and_success_closes_it() {
     let answered = |answer: CommandResult| {
         let mut driver = unprotecting();
         driver.press("w e b Tab Y");
@@ -159,7 +159,7 @@ fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
         driver.see(fixture::world());
         driver.model.now = fixture::now();
         driver.say(Msg::Key(fixture::key_of("Esc")));
-        assert_eq!(driver.model.place(), KeyContext::Question, "asked is asked");
+        assert_eq!(driver.model.place(), KeyContext::Question, "closed while pending");
         let store = fixture::store();
         let ask = Command {
             by: "me".to_owned(),
@@ -195,7 +195,7 @@ fn a_refusal_stands_in_the_question_and_an_answer_closes_it() {
 }
 
 #[test]
-fn a_pool_without_protection_is_protected_by_one_y() {
+fn protect_needs_no_typed_name() {
     let mut driver = Driver::new();
     let label = "protect batch: require its name to remove servers";
     let unprotected = |world: FleetStatus| {
@@ -223,7 +223,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn no_row_of_keys_asks_before_every_field_is_as_it_should_be(
+    fn invalid_input_is_never_submitted(
         keys in prop::collection::vec(
             prop::sample::select(vec!["w", "e", "b", "Y", "y", "Enter", "Tab", "Up", "Down", "Backspace", "Space"]),
             1..25,
@@ -238,7 +238,7 @@ proptest! {
                 _ => return Ok(()),
             };
             driver.press(key);
-            prop_assert!(driver.asked.is_empty() || (complete && key == "Y"), "{} asked", key);
+            prop_assert!(driver.asked.is_empty() || (complete && key == "Y"), "{} submitted", key);
             if !driver.asked.is_empty() {
                 return Ok(());
             }

@@ -20,7 +20,7 @@ use proptest::prelude::*;
 
 use super::{driver::Driver, fixture, onboarding};
 
-/// Every place, reached as a person reaches it.
+/// Every key context and the keys that reach it.
 pub const PLACES: [(KeyContext, &str); 21] = [
     (KeyContext::Pools, ""),
     (KeyContext::Pool, "Enter"),
@@ -45,7 +45,7 @@ pub const PLACES: [(KeyContext, &str); 21] = [
     (KeyContext::ToDo, "O A"),
 ];
 
-/// Somebody who is there.
+/// Navigates to a key context.
 pub fn at(place: KeyContext, way: &str, read_only: bool) -> Model {
     let mut model = match place {
         KeyContext::Lines => onboarding::model(),
@@ -62,7 +62,7 @@ pub fn at(place: KeyContext, way: &str, read_only: bool) -> Model {
     driver.model
 }
 
-/// The lines come, without a disk.
+/// Delivers a stub inventory fragment.
 fn composed(driver: &mut Driver) {
     let names = driver.model.offer.ticked.clone();
     driver.say(Msg::Composed(
@@ -77,7 +77,7 @@ fn composed(driver: &mut Driver) {
     ));
 }
 
-/// Everything that a finger reaches.
+/// Returns all printable, named and Ctrl keys under test.
 fn keys() -> Vec<String> {
     let named = "Space Enter Esc Tab Shift-Tab Up Down Backspace F1".split(' ');
     let letters = ('!'..='~').map(String::from);
@@ -86,7 +86,7 @@ fn keys() -> Vec<String> {
     named.chain(letters).chain(with_ctrl).collect()
 }
 
-/// What reaches the world, a file, or a cluster's administrator.
+/// Returns whether an effect changes the fleet, writes a file or exposes admin credentials.
 fn reaches(effect: &Effect) -> bool {
     matches!(
         effect,
@@ -95,7 +95,7 @@ fn reaches(effect: &Effect) -> bool {
 }
 
 #[test]
-fn at_every_place_no_single_key_asks_or_writes_but_the_yes_to_what_is_shown() {
+fn only_designated_keys_have_side_effects() {
     assert!(
         KeyContext::ALL
             .iter()
@@ -123,7 +123,7 @@ fn at_every_place_no_single_key_asks_or_writes_but_the_yes_to_what_is_shown() {
 }
 
 #[test]
-fn read_only_neither_asks_nor_writes_nor_visits_by_any_key_or_command_at_any_place() {
+fn read_only_has_no_side_effects() {
     for (place, way) in PLACES {
         let model = at(place, way, true);
         let none = |driver: &Driver, by: &str| {
@@ -145,7 +145,7 @@ fn read_only_neither_asks_nor_writes_nor_visits_by_any_key_or_command_at_any_pla
     }
 }
 
-/// What a person is shown that can be confirmed, and since when it is in sight.
+/// The displayed plan and when it appeared.
 #[derive(Default)]
 struct Sight(Option<(PlanId, Timestamp)>);
 
@@ -160,7 +160,7 @@ impl Sight {
         }
     }
 
-    /// True when that is what was on the screen, long enough to be read.
+    /// Returns whether `effect` matches what the user had time to review.
     fn was_shown(&self, before: &Model, effect: &Effect) -> bool {
         let asked = match effect {
             Effect::LaunchTool(pool) => return before.status.pool(pool).is_some(),
@@ -197,7 +197,7 @@ impl Sight {
 }
 
 #[test]
-fn whatever_is_pressed_each_ask_is_the_plan_the_item_or_the_words_that_were_shown() {
+fn submissions_match_displayed_content() {
     let ways = prop::sample::select(vec![
         "A j j Enter y",
         "R + Enter Y",
@@ -226,7 +226,7 @@ fn whatever_is_pressed_each_ask_is_the_plan_the_item_or_the_words_that_were_show
         "=",
     ]);
     let gone = prop::option::weighted(0.1, prop::sample::select(vec!["s24", "s23", "s08", "s21"]));
-    // A person takes a second, a burst of keys on a slow link nothing.
+    // Mix normal typing with the bursts that a slow link produces.
     let pauses = prop::sample::select(vec![0, 150, 1000, 1000, 1000]);
     let pauses = prop::collection::vec(pauses, 5);
     let steps = prop::collection::vec((ways, pauses, gone), 1..12);
@@ -245,7 +245,7 @@ fn whatever_is_pressed_each_ask_is_the_plan_the_item_or_the_words_that_were_show
                     asks.set(asks.get() + usize::from(!matches!(effect, Effect::LaunchTool(_))));
                     prop_assert!(sight.was_shown(&before, effect) , "{} in {}: {:?}", key, way, effect);
                 }
-                // The next one is no answer to the last.
+                // Allow the next submission.
                 driver.model.waiting = None;
             }
             if let Some(gone) = gone {
@@ -254,5 +254,5 @@ fn whatever_is_pressed_each_ask_is_the_plan_the_item_or_the_words_that_were_show
         }
     });
     let asks = asks.get();
-    assert!(asks > 20, "only {asks} times something was asked");
+    assert!(asks > 20, "only {asks} submissions");
 }

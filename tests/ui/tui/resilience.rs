@@ -24,7 +24,8 @@ use super::{
 fn stalled_terminal_resumes_with_the_latest_frame() {
     let mut pty = Pty::mute(pty::deck("room"));
     thread::sleep(Duration::from_millis(700));
-    // Each is a whole screen, and the kernel holds ten at most: the rest is left out, not queued.
+    // Each key redraws the screen and the kernel buffers at most ten frames. The rest must be
+    // dropped.
     for _ in 0..40 {
         pty.press("2");
         thread::sleep(Duration::from_millis(60));
@@ -74,7 +75,7 @@ fn worker_survives_a_panicking_job() {
         pty.until("closest fit");
         pty.press("\r");
         pty.until("Y confirms");
-        // The room's clock stands still, and so do the 400 ms in which nothing can be confirmed.
+        // Close the preview without confirming.
         pty.press("qq");
         thread::sleep(Duration::from_millis(200));
     }
@@ -88,7 +89,7 @@ fn worker_survives_a_panicking_job() {
     assert!(!pty.screen().contents().contains("panicked"));
 }
 
-/// The numbers of a row of `pool list` or of home, but for what is used just now.
+/// Extracts a pool row's numbers, except for the fluctuating usage.
 fn numbers(text: &str, name: &str) -> Vec<String> {
     let Some(line) = text.lines().find(|line| line.starts_with(name)) else {
         return Vec::new();
@@ -115,7 +116,7 @@ fn run_survives_a_lost_session() {
     let mut first = Pty::start(demo.deck());
     first.until("web");
     let begin = Instant::now();
-    // The two ways to see have the same numbers, once everything was looked at.
+    // The CLI and the dashboard agree once every server has been probed.
     loop {
         let (listed, shown) = (demo.says("pool list"), first.screen().contents());
         let same = ["web", "batch", "lab", "spare"].into_iter().all(|name| {
@@ -132,7 +133,7 @@ fn run_survives_a_lost_session() {
         thread::sleep(Duration::from_millis(200));
     }
 
-    // What is to open k9s says why it cannot, and the deck is back: the program around the deck holds its own output.
+    // The demo cannot launch k9s. The dashboard must report that and resume.
     first.press("o");
     first.until("a demo's store");
     let asked = demo.says("pool resize web --cores +48 --yes --no-wait");
@@ -153,7 +154,7 @@ fn run_survives_a_lost_session() {
     second.until("succeeded");
 }
 
-/// The deck as it is opened first of all: with an inventory, and no captain. Every server is behind a door that is closed.
+/// Starts the dashboard with no captain and an inventory whose servers refuse SSH.
 fn first_login(folder: &Path) -> Pty {
     let hosts = "all:\n  vars: { ansible_port: 1, pooldeck_use: true }\n  hosts:\n    \
         s1: { ansible_host: 127.0.0.1 }\n    s2: { ansible_host: 127.0.0.2 }\n";

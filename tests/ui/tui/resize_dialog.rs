@@ -20,7 +20,7 @@ fn form(driver: &Driver) -> &Form {
 }
 
 #[test]
-fn one_step_less_lets_one_server_go_and_one_more_takes_one() {
+fn plus_and_minus_change_one_server() {
     for (keys, workers) in [
         ("j j R -", 7),
         ("j j R - -", 6),
@@ -40,7 +40,7 @@ fn one_step_less_lets_one_server_go_and_one_more_takes_one() {
 }
 
 #[test]
-fn a_backspace_too_many_loses_neither_who_was_picked_nor_the_dialog() {
+fn extra_backspace_keeps_selection() {
     let mut driver = Driver::new();
     driver.press("j j R Down Down Space");
     let picked = form(&driver).ticked.clone();
@@ -51,7 +51,7 @@ fn a_backspace_too_many_loses_neither_who_was_picked_nor_the_dialog() {
 }
 
 #[test]
-fn both_numbers_that_were_typed_stand_and_what_was_not_typed_says_so() {
+fn only_empty_field_shrinks_proportionally() {
     let mut driver = Driver::new();
     driver.press("j j R 7 2");
     assert!(driver.text().contains("shrinks too"), "{}", driver.text());
@@ -59,18 +59,18 @@ fn both_numbers_that_were_typed_stand_and_what_was_not_typed_says_so() {
     let (cores, memory) = (form(&driver).cores.clone(), form(&driver).memory.clone());
     assert_eq!((cores.as_str(), memory.as_str()), ("72", "300"));
     assert!(!driver.text().contains("shrinks too"), "{}", driver.text());
-    // 300 GiB hold a seventh server.
+    // 300 GiB requires a seventh server.
     assert_eq!(form(&driver).ticked.len(), 7);
     driver.press("Backspace Backspace Backspace");
     assert_eq!(
         form(&driver).ticked.len(),
         6,
-        "an empty field shrinks alike again"
+        "a cleared field should shrink proportionally"
     );
 }
 
 #[test]
-fn it_says_which_number_keeps_more_servers_than_the_typed_one_wants() {
+fn shows_limiting_resource() {
     let mut snapshot = fixture::world().snapshot;
     let web = snapshot.fleet.pools.get_mut("web").unwrap();
     let workers = web
@@ -91,7 +91,7 @@ fn it_says_which_number_keeps_more_servers_than_the_typed_one_wants() {
 }
 
 #[test]
-fn it_says_why_nobody_goes_when_the_other_number_holds_them() {
+fn explains_why_no_server_can_be_removed() {
     let mut driver = Driver::new();
     driver.press("j j R Down 3 7 6 Up 4 8");
     assert_eq!(form(&driver).ticked.len(), 8);
@@ -100,7 +100,7 @@ fn it_says_why_nobody_goes_when_the_other_number_holds_them() {
 }
 
 #[test]
-fn a_new_pool_that_was_asked_for_cpus_wants_no_memory_of_its_own() {
+fn new_pool_memory_is_unconstrained_by_default() {
     let mut driver = Driver::new();
     driver.press("A j Enter d b Enter 3 0");
     let text = driver.text();
@@ -108,7 +108,7 @@ fn a_new_pool_that_was_asked_for_cpus_wants_no_memory_of_its_own() {
 }
 
 #[test]
-fn a_total_that_nobody_ever_asked_for_is_any_and_no_number() {
+fn unconstrained_resource_does_not_shrink() {
     let mut snapshot = fixture::world().snapshot;
     let web = snapshot.fleet.pools.get_mut("web").unwrap();
     web.desired.memory.0 = 0;
@@ -124,7 +124,7 @@ fn a_total_that_nobody_ever_asked_for_is_any_and_no_number() {
 }
 
 #[test]
-fn on_a_server_more_and_less_tick_it_and_say_that_the_numbers_do_not_count() {
+fn plus_and_minus_toggle_focused_server() {
     let mut driver = Driver::new();
     driver.press("j j R Down Down");
     let FormFocus::Server(name) = form(&driver).cursor.clone() else {
@@ -142,7 +142,7 @@ fn on_a_server_more_and_less_tick_it_and_say_that_the_numbers_do_not_count() {
 }
 
 #[test]
-fn a_newcomer_shrinks_a_pool_by_one_server_with_what_the_footers_say() {
+fn footer_hints_suffice_to_shrink_pool() {
     let mut driver = Driver::new();
     assert!(driver.text().contains("R resize"));
     driver.press("j j R");
@@ -158,7 +158,7 @@ fn a_newcomer_shrinks_a_pool_by_one_server_with_what_the_footers_say() {
     );
 }
 
-/// The words before `over` or `short`, on lines about memory.
+/// Returns the excess shown on the row that starts with `line`.
 fn over(text: &str, line: &str) -> Option<String> {
     let line = text.lines().find(|it| it.trim_start().starts_with(line))?;
     let (before, _) = line.split_once(" over")?;
@@ -166,7 +166,7 @@ fn over(text: &str, line: &str) -> Option<String> {
 }
 
 #[test]
-fn the_dialog_and_the_preview_say_the_same_overshoot() {
+fn dialog_and_preview_show_same_excess() {
     let mut snapshot = fixture::world().snapshot;
     let pool = snapshot.fleet.pools.get_mut("web").unwrap();
     for member in pool.members.values_mut() {
@@ -186,7 +186,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn a_key_changes_nothing_but_what_is_under_the_cursor(
+    fn keys_change_only_focused_field(
         keys in prop::collection::vec(prop::sample::select(vec!["Up", "Down", "Tab", "+", "-", "4", "9", "Backspace"]), 1..25),
     ) {
         let mut driver = Driver::on(fixture::model());
@@ -195,7 +195,7 @@ proptest! {
             let Screen::Form(before) = driver.model.screen().clone() else { break };
             driver.press(key);
             let Screen::Form(after) = driver.model.screen() else { break };
-            // A number typed on a server goes to the CPUs, with the cursor.
+            // A digit typed in the server list moves the focus to the CPU field.
             let number = matches!(before.cursor, FormFocus::Server(_)) && after.cursor == FormFocus::Cores;
             let cpus = before.cursor == FormFocus::Cores || number;
             prop_assert!(before.cores == after.cores || cpus, "{}", key);

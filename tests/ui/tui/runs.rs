@@ -38,22 +38,22 @@ fn blocked() -> Driver {
 }
 
 #[test]
-fn a_drain_that_waits_says_for_what_since_when_and_what_comes_of_it() {
+fn blocked_drain_details() {
     snapshots("run_waits", || Story::blocked().model(), "3 g Enter");
 }
 
 #[test]
-fn home_names_a_drain_that_waits_as_a_problem_and_in_its_runs_line() {
+fn blocked_drain_on_home() {
     snapshots("pools_waits", || Story::blocked().model(), "");
 }
 
 #[test]
-fn the_menu_of_a_drain_that_waits_begins_with_its_answers() {
+fn blocked_drain_menu() {
     snapshots("menu_waits", || Story::blocked().model(), "3 g Enter A");
 }
 
 #[test]
-fn evicting_by_force_says_what_breaks_before_it_wants_the_name() {
+fn force_eviction_prompt() {
     snapshots(
         "force",
         || Story::blocked().model(),
@@ -62,17 +62,17 @@ fn evicting_by_force_says_what_breaks_before_it_wants_the_name() {
 }
 
 #[test]
-fn a_run_that_stands_still_says_since_when_where_and_that_nothing_goes_on_by_itself() {
+fn paused_run() {
     snapshots("run_stopped", || Story::stopped().model(), "3 g Enter");
 }
 
 #[test]
-fn a_run_that_ended_says_what_came_of_what_was_foretold() {
+fn finished_run() {
     snapshots("run_ended", fixture::model, "3 G Enter");
 }
 
 #[test]
-fn a_run_that_was_pruned_says_so_and_how_it_ended() {
+fn pruned_run() {
     let model = || {
         let mut world = fixture::world();
         let run = world.snapshot.runs.get_mut(&RunId(11)).unwrap();
@@ -84,11 +84,11 @@ fn a_run_that_was_pruned_says_so_and_how_it_ended() {
 }
 
 #[test]
-fn a_run_that_ended_without_a_server_says_what_its_pool_has_instead() {
+fn partial_run_shows_actual_capacity() {
     let mut driver = Driver::on(Story::ended().model());
     driver.press("3 j Enter");
     let text = driver.text();
-    // s10 has left, s11 has not: 12 CPUs less than before, not 24.
+    // Only s10 was removed, so the pool lost 12 CPUs instead of 24.
     let came = "ended without some: capacity ✖ 84 CPUs, 329 GiB  took 3m07s";
     assert!(text.contains(came), "{text}");
     assert!(
@@ -98,7 +98,7 @@ fn a_run_that_ended_without_a_server_says_what_its_pool_has_instead() {
 }
 
 #[test]
-fn a_run_that_was_cancelled_before_it_changed_anything_says_of_nothing_that_it_is_wrong() {
+fn early_cancel_shows_no_failure() {
     let mut world = fixture::world();
     let run = world.snapshot.runs.get_mut(&RunId(11)).unwrap();
     run.outcome = Some(Outcome::Cancelled);
@@ -115,7 +115,7 @@ fn a_run_that_was_cancelled_before_it_changed_anything_says_of_nothing_that_it_i
 }
 
 #[test]
-fn without_a_captain_a_run_says_whether_it_goes_on_by_itself() {
+fn stalled_run_explains_how_it_resumes() {
     for (seconds, then) in [
         (300, "The next captain resumes the run automatically."),
         (1200, "The next captain will wait for an operator"),
@@ -133,12 +133,12 @@ fn without_a_captain_a_run_says_whether_it_goes_on_by_itself() {
 }
 
 #[test]
-fn the_log_of_a_step_is_followed_until_somebody_moves() {
+fn step_log() {
     snapshots("log", || Story::blocked().model(), "3 g Enter l");
 }
 
 #[test]
-fn an_answer_is_asked_for_only_after_enter_and_y() {
+fn resolution_requires_confirmation() {
     let mut driver = blocked();
     driver.press("3 g Enter A");
     driver.press("y Y");
@@ -161,7 +161,7 @@ fn an_answer_is_asked_for_only_after_enter_and_y() {
     driver.wait(1000);
     driver.type_text("db/pg");
     driver.press("Enter Y");
-    // web is protected: the budget's name alone is not what is wanted.
+    // `web` is protected, so the pool name is required as well.
     assert!(driver.asked.is_empty(), "{}", driver.text());
     let mut driver = blocked();
     driver.press("3 g Enter A j j j Enter");
@@ -176,7 +176,7 @@ fn an_answer_is_asked_for_only_after_enter_and_y() {
 }
 
 #[test]
-fn an_answer_stands_on_the_run_with_who_gave_it_and_back_leads_to_where_it_was_opened() {
+fn resolution_is_shown_without_reopening_run() {
     let store = Story::answered().store();
     let mut driver = Driver::on(blocked_drain::model_at(&store, fixture::now()));
     driver.press("3 g Enter A Enter y");
@@ -198,7 +198,7 @@ fn an_answer_stands_on_the_run_with_who_gave_it_and_back_leads_to_where_it_was_o
 }
 
 #[test]
-fn a_deck_that_only_reads_gives_no_answer() {
+fn read_only_cannot_resolve() {
     let mut model = Story::blocked().model();
     model.read_only = true;
     let mut driver = Driver::on(model);
@@ -208,7 +208,7 @@ fn a_deck_that_only_reads_gives_no_answer() {
 }
 
 #[test]
-fn no_column_of_a_run_is_cut_and_where_all_do_not_fit_the_cursors_is_shown() {
+fn grid_keeps_selected_column_visible() {
     let words = [
         "preflight",
         "prepare",
@@ -269,7 +269,7 @@ fn no_column_of_a_run_is_cut_and_where_all_do_not_fit_the_cursors_is_shown() {
 }
 
 #[test]
-fn a_run_has_an_ascii_twin_for_every_symbol() {
+fn run_renders_in_ascii() {
     let look = Appearance {
         theme: pooldeck::tui::Theme::MONO,
         ascii: true,
@@ -291,7 +291,7 @@ fn a_run_has_an_ascii_twin_for_every_symbol() {
 }
 
 #[test]
-fn a_step_without_lines_says_why() {
+fn step_without_output_shows_reason() {
     let mut driver = blocked();
     driver.press("3 g Enter G");
     driver.say(Msg::StepOutput(RunId(13), StepId(16), Vec::new()));
@@ -304,7 +304,7 @@ fn a_step_without_lines_says_why() {
 }
 
 #[test]
-fn the_cursor_in_a_log_stays_on_its_line_while_others_come_and_go() {
+fn log_cursor_survives_truncation() {
     let lines = |from: usize, to: usize| -> Vec<OutputLine> {
         let line = |n: usize| OutputLine {
             at: fixture::now(),
@@ -342,11 +342,11 @@ fn the_cursor_in_a_log_stays_on_its_line_while_others_come_and_go() {
 }
 
 #[test]
-fn what_is_left_of_a_run_is_said_only_where_it_was_measured() {
+fn estimate_requires_past_timings() {
     let mut driver = Driver::new();
     driver.press("3 Enter");
     assert!(driver.text().contains(" left "), "{}", driver.text());
-    // Nobody ever drained here, and a person is waited for.
+    // There are no drain timings, and the run is waiting for an operator.
     let mut driver = blocked();
     driver.press("3 g Enter");
     assert!(!driver.text().contains(" left "), "{}", driver.text());

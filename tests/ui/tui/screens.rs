@@ -35,7 +35,7 @@ pub fn has_snapshot(name: &str, width: u16) -> bool {
     )
 }
 
-/// The screen, and below it which cells are reversed, coloured, bold or dim.
+/// Renders the screen's text followed by a map of cell styles.
 pub fn picture(driver: &Driver, width: u16, height: u16) -> String {
     let terminal = driver.draw(width, height);
     let buffer = terminal.backend().buffer();
@@ -58,7 +58,7 @@ pub fn picture(driver: &Driver, width: u16, height: u16) -> String {
     )
 }
 
-/// One screen at all sizes, reached with these keys.
+/// Checks the screen reached by `keys` at every size.
 pub fn snapshots(name: &str, model: impl Fn() -> pooldeck::tui::Model, keys: &str) {
     for (width, height) in SIZES {
         let mut driver = Driver::on(model());
@@ -72,8 +72,7 @@ pub fn snapshots(name: &str, model: impl Fn() -> pooldeck::tui::Model, keys: &st
     }
 }
 
-/// The other looks need no pictures of their own. Mono is the palette's picture without its colours, ASCII the same
-/// with one twin for each symbol; the other sets are the same text.
+/// Checks that other themes differ only in colour and that every symbol has an ASCII fallback.
 fn looks(driver: &Driver, width: u16, height: u16) {
     let shown = |theme, ascii| {
         let mut other = Driver::on(driver.model.clone());
@@ -99,10 +98,10 @@ fn looks(driver: &Driver, width: u16, height: u16) {
                 symbol == twin || !symbol.is_ascii(),
                 "{symbol} became {twin}"
             );
-            // `?` is the word for unknown: a symbol without a twin would say that.
+            // Symbols without a fallback become `?`, which would read as "unknown".
             assert!(
                 twin != "?" || symbol == "?",
-                "`{symbol}` has no twin in ASCII"
+                "`{symbol}` has no ASCII fallback"
             );
         }
     }
@@ -111,7 +110,7 @@ fn looks(driver: &Driver, width: u16, height: u16) {
     }
 }
 
-/// States that a person tells apart by their symbol.
+/// Health symbols that must stay distinct in ASCII.
 const TOLD_APART: [&str; 5] = ["●", "◐", "▲", "✖", "■"];
 
 fn twin(symbol: &str) -> String {
@@ -122,7 +121,7 @@ fn twin(symbol: &str) -> String {
     buffer[(0, 0)].symbol().to_owned()
 }
 
-/// The cursor's row looks like no other row.
+/// Asserts that exactly one row is highlighted.
 pub fn cursor_differs(driver: &Driver) {
     let terminal = driver.draw(80, 24);
     let buffer = terminal.backend().buffer();
@@ -137,12 +136,12 @@ pub fn cursor_differs(driver: &Driver) {
 }
 
 #[test]
-fn home_shows_every_pool_with_its_four_numbers_what_is_wrong_and_what_runs() {
+fn home_screen() {
     snapshots("pools", fixture::model, "");
 }
 
 #[test]
-fn home_has_room_for_twelve_pools_the_worst_problems_and_what_runs_at_80x24() {
+fn home_fits_twelve_pools_at_80x24() {
     let mut snapshot = Snapshot::read(&fixture::store()).unwrap();
     let lab = snapshot.fleet.pools["lab"].clone();
     for n in 4..=12 {
@@ -174,67 +173,67 @@ fn home_has_room_for_twelve_pools_the_worst_problems_and_what_runs_at_80x24() {
 }
 
 #[test]
-fn one_pool_shows_its_cluster_and_its_members() {
+fn pool_detail() {
     snapshots("pool", fixture::model, "j Enter j");
 }
 
 #[test]
-fn servers_show_marks_by_name_and_their_sum() {
+fn server_list_with_marks() {
     snapshots("servers", fixture::model, "2 j j Space Space");
 }
 
 #[test]
-fn one_server_says_what_it_is_to_us_and_why() {
+fn server_detail() {
     snapshots("server", fixture::model, "2 / s 1 7 Enter Enter");
 }
 
 #[test]
-fn the_resize_dialog_suggests_servers_for_the_numbers() {
+fn resize_dialog() {
     snapshots("resize", fixture::model, "j j R 7 2");
 }
 
 #[test]
-fn the_dialog_for_a_new_pool_shows_its_control_plane() {
+fn create_dialog() {
     snapshots("create", fixture::model, "A j Enter d b Enter 3 0");
 }
 
 #[test]
-fn the_preview_shows_the_biggest_loss_first() {
+fn preview_with_data_loss() {
     snapshots("preview", fixture::marked, fixture::TO_A_LOSS);
 }
 
 #[test]
-fn one_run_shows_phases_across_and_servers_down() {
+fn run_detail() {
     snapshots("run", fixture::model, "3 Enter");
 }
 
 #[test]
-fn runs_are_listed_with_open_ones_first() {
+fn run_list() {
     snapshots("runs", fixture::model, "3");
 }
 
 #[test]
-fn the_menu_offers_what_can_be_done_to_what_is_under_the_cursor() {
+fn action_menu() {
     snapshots("menu", fixture::model, "A");
 }
 
 #[test]
-fn problems_stand_worst_first_and_the_selected_one_in_full() {
+fn problem_list() {
     snapshots("problems", fixture::model, "4 j");
 }
 
 #[test]
-fn history_says_who_did_what_and_how_it_ended() {
+fn history_screen() {
     snapshots("history", fixture::model, "5");
 }
 
 #[test]
-fn the_palette_lies_over_the_screen_that_it_was_opened_on() {
+fn command_palette() {
     snapshots("palette", fixture::model, ": p o o");
 }
 
 #[test]
-fn a_question_says_what_would_be_done_and_what_its_fields_take() {
+fn prompt_dialog() {
     snapshots("question", fixture::model, "j j A j j j Enter w e");
     snapshots(
         "question_wrong",
@@ -244,13 +243,13 @@ fn a_question_says_what_would_be_done_and_what_its_fields_take() {
 }
 
 #[test]
-fn a_problem_that_somebody_knows_of_stands_last_and_says_who_until_when_and_why() {
+fn acknowledged_problem() {
     snapshots("acknowledged", problems::acknowledged, "Tab");
     snapshots("acknowledge", fixture::model, "Tab j A Enter 2 h Tab");
 }
 
 #[test]
-fn a_server_in_maintenance_says_until_when_and_why() {
+fn server_maintenance() {
     snapshots(
         "maintenance",
         maintenance::maintained,
@@ -269,7 +268,7 @@ fn a_server_in_maintenance_says_until_when_and_why() {
 }
 
 #[test]
-fn help_is_made_of_the_command_table() {
+fn help_screen() {
     snapshots("help", fixture::model, "2 ?");
 }
 
@@ -278,13 +277,13 @@ fn read(store: &dyn pooldeck::store::Store) -> FleetStatus {
 }
 
 #[test]
-fn without_an_inventory_the_deck_says_what_one_is_and_names_the_demo() {
+fn no_inventory() {
     let empty = || fixture::model_of(read(&fixture::empty()), fixture::PALETTE);
     snapshots("no_inventory", empty, "");
 }
 
 #[test]
-fn with_servers_and_no_pool_it_says_what_a_first_pool_could_be() {
+fn no_pools() {
     let fresh = || {
         let store = fixture::store();
         let gone = |name: &str| (key::pool(&name.parse().unwrap()), None);
@@ -299,7 +298,7 @@ fn with_servers_and_no_pool_it_says_what_a_first_pool_could_be() {
 }
 
 #[test]
-fn the_first_question_is_which_servers_may_be_used_and_nothing_is_touched() {
+fn enable_servers() {
     let midst = || {
         let mut model = onboarding::model();
         model.offer.list.select(fixture::name("s27"));
@@ -309,7 +308,7 @@ fn the_first_question_is_which_servers_may_be_used_and_nothing_is_touched() {
 }
 
 #[test]
-fn the_lines_are_shown_with_the_file_that_they_would_stand_in() {
+fn inventory_fragment_preview() {
     let mut driver = Driver::on(onboarding::model());
     driver.press("j Space j Space w");
     let names = driver.model.offer.ticked.clone();
@@ -328,7 +327,7 @@ fn the_lines_are_shown_with_the_file_that_they_would_stand_in() {
 }
 
 #[test]
-fn without_a_captain_nothing_claims_to_be_current() {
+fn no_captain() {
     let alone = || {
         let store = fixture::store();
         let mut captain = fixture::captain();
@@ -340,7 +339,7 @@ fn without_a_captain_nothing_claims_to_be_current() {
 }
 
 #[test]
-fn ascii_has_a_twin_for_every_symbol() {
+fn screens_render_in_ascii() {
     let look = Appearance {
         theme: Theme::MONO,
         ascii: true,
@@ -371,7 +370,7 @@ fn ascii_has_a_twin_for_every_symbol() {
 }
 
 #[test]
-fn on_a_slow_link_a_mark_takes_the_clocks_place_and_no_bar_moves() {
+fn slow_link_hides_clock_and_bars() {
     let mut driver = Driver::new();
     let bars = |driver: &Driver| {
         let text = driver.text_at(132, 43);
@@ -395,7 +394,7 @@ fn on_a_slow_link_a_mark_takes_the_clocks_place_and_no_bar_moves() {
 }
 
 #[test]
-fn a_terminal_that_is_too_small_gets_a_sentence_and_no_size_panics() {
+fn renders_at_any_terminal_size() {
     for (place, way) in random_keys::PLACES {
         let driver = Driver::on(random_keys::at(place, way, false));
         for width in (0..140).step_by(23) {

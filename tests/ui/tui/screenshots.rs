@@ -10,10 +10,10 @@ use ratatui::{
 
 use super::{driver::Driver, fixture};
 
-/// Cells of a monospaced font of 15 px.
+/// Cell size in pixels for a 15 px monospace font.
 const WIDTH: usize = 9;
 const HEIGHT: usize = 19;
-/// Around the screen.
+/// Margin in pixels.
 const EDGE: usize = 14;
 const PAPER: &str = "#16181d";
 const INK: &str = "#d7dae0";
@@ -28,7 +28,6 @@ fn ink(cell: &Cell) -> &'static str {
     }
 }
 
-/// What a run of cells has in common.
 fn style(cell: &Cell) -> (&'static str, Modifier) {
     (ink(cell), cell.modifier)
 }
@@ -39,7 +38,7 @@ fn escape(text: &str) -> String {
         .replace('>', "&gt;")
 }
 
-/// One row: runs of cells of one style, each at its place, so that no font can shift the columns.
+/// Positions each run of equally styled cells explicitly, so the font cannot shift columns.
 fn row(svg: &mut String, buffer: &Buffer, y: u16) {
     let width = buffer.area.width;
     let mut x = 0;

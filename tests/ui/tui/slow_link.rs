@@ -23,11 +23,11 @@ fn slow_link_is_detected_and_builds_no_backlog() {
         deck.until(text);
         pressed.elapsed()
     };
-    // A whole screen of 2.5 kB is 0.3 s on its way, and it comes 0.3 s later.
+    // A 2.5 kB frame takes 0.3 s to send, plus 0.3 s of latency.
     let took = answer(&mut deck, "2", "ZONE");
     assert!(took < Duration::from_millis(1500), "{took:?}");
 
-    // A finger that leafs faster than the line carries.
+    // Switch screens faster than the link can carry them.
     for key in ["1", "2"].into_iter().cycle().take(80) {
         deck.press(key);
         thread::sleep(Duration::from_millis(60));

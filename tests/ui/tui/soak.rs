@@ -17,7 +17,7 @@ use ratatui::{Terminal, backend::TestBackend};
 
 use super::{demo::Demo, driver::Driver, fixture, pty::Pty};
 
-/// The bytes that are allocated now. What the kernel says of a process comes in pages and hides small leaks.
+/// Bytes currently allocated. RSS is page-granular and would hide small leaks.
 static HELD: AtomicUsize = AtomicUsize::new(0);
 
 struct Counting;
@@ -29,28 +29,28 @@ static COUNTING: Counting = Counting;
     unsafe_code,
     reason = "an allocator is an unsafe trait; this one only counts"
 )]
-// SAFETY: everything is done by the system's allocator, with the same layouts.
+// SAFETY: delegates to the system allocator with unchanged layouts.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller keeps the same promises.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         HELD.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller keeps the same promises.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { System.dealloc(at, layout) }
     }
 }
 
-/// One for each hour of a day: every kind of screen, a filter, a mark, a plan.
+/// One key per simulated hour, covering the main screens, filtering and marking.
 const KEYS: &str = "2 Space C / s Esc Enter Esc 3 Enter l Esc Esc 4 5 ? Esc : Esc 1 R Esc A Esc";
 
-/// A deck reads the store once a second. Each hour stands for one such reading here.
+/// Store reads per simulated day. The real dashboard reads once a second.
 const DAY: usize = 24;
 
-/// Of those days in which growth counts.
+/// Store reads after the warm-up.
 const READINGS: usize = 28 * DAY;
 
 #[test]
@@ -61,11 +61,11 @@ fn month_of_use_leaks_no_memory() {
     let text = String::from_utf8_lossy(&out.stdout).into_owned();
     let grown = text.split("grown by ").nth(1);
     let grown = grown.and_then(|it| it.split_whitespace().next()?.parse::<usize>().ok());
-    // 1 MiB a day is 12 bytes with each of 86,400 readings.
+    // 1 MiB per day is 12 bytes for each of 86,400 reads.
     assert!(grown.is_some_and(|it| it < 12 * READINGS), "{text}");
 }
 
-/// The month itself, in a process of its own where nothing else is allocated.
+/// Runs by name in a child process, so other tests do not affect the allocation count.
 #[test]
 fn month() {
     if std::env::var_os("DECK_SOAK").is_none() {
@@ -100,7 +100,7 @@ fn month() {
         }
         HELD.load(Ordering::Relaxed)
     };
-    // What is kept of the past has its full length after two days.
+    // Warm up until history buffers are full.
     let before = days(2);
     let after = days(READINGS / DAY);
     println!("grown by {} bytes", after.saturating_sub(before));
@@ -111,7 +111,7 @@ fn repeated_navigation_leaks_no_threads_or_files() {
     let demo = Demo::start();
     let mut deck = Pty::start(demo.deck());
     deck.until("spare         7 servers");
-    // Not batch, the first: its simulated operator may be at work there.
+    // Skip `batch`, which the demo's simulated operator may be changing.
     deck.press("j");
     let mut round = || {
         for keys in ["2", "3", "?", "q", "4", "1", "R", "80", "\r"] {

@@ -18,7 +18,7 @@ use super::{
     screens::{SIZES, snapshots},
 };
 
-/// The room two minutes after the captain's gateway fell silent, and every third server with it.
+/// Simulates a partition: the gateway and every third server have been unreachable for two minutes.
 fn in_a_storm() -> Model {
     let mut snapshot = fixture::world().snapshot;
     for n in (1..29).step_by(3) {
@@ -50,12 +50,12 @@ fn in_a_storm() -> Model {
 }
 
 #[test]
-fn in_a_storm_one_line_says_so_and_whoever_is_silent_is_unknown_and_not_lost() {
+fn partition_marks_servers_unknown() {
     snapshots("storm", in_a_storm, "");
     snapshots("storm_servers", in_a_storm, "2");
     let mut driver = Driver::on(in_a_storm());
     let silent = |text: &str| text.matches("no ssh").count();
-    // s17 was silent long before.
+    // s17 was unreachable before the partition.
     assert_eq!(
         silent(&driver.text_at(200, 60)),
         2,
@@ -72,7 +72,7 @@ fn in_a_storm_one_line_says_so_and_whoever_is_silent_is_unknown_and_not_lost() {
 }
 
 #[test]
-fn read_only_stands_first_on_every_screen_at_every_size_with_or_without_a_captain() {
+fn read_only_badge_is_always_visible() {
     let now = fixture::world().snapshot;
     let (mut never, mut gone) = (now.clone(), now.clone());
     never.captain = None;
@@ -102,7 +102,7 @@ fn read_only_stands_first_on_every_screen_at_every_size_with_or_without_a_captai
 }
 
 #[test]
-fn a_store_that_cannot_be_read_is_an_alarm_until_it_can() {
+fn store_error_is_shown_until_recovery() {
     let mut driver = Driver::new();
     driver.say(Msg::StoreError("the disk is gone".to_owned()));
     for keys in ["", "2", "3 Enter"] {
@@ -118,7 +118,7 @@ fn a_store_that_cannot_be_read_is_an_alarm_until_it_can() {
     assert!(!driver.text().contains("STORE READ ERROR"));
 }
 
-/// The room in which s20, of lab, was seen last so many seconds ago.
+/// Returns a model in which s20 was last seen `seconds` ago.
 fn seen_last(seconds: i64) -> Model {
     let mut snapshot = fixture::world().snapshot;
     let seen = snapshot.observed.servers.get_mut("s20").unwrap();
@@ -126,7 +126,7 @@ fn seen_last(seconds: i64) -> Model {
     fixture::model_of(FleetStatus::new(snapshot, fixture::now()), fixture::PALETTE)
 }
 
-/// LOAD and USED of s20 with their looks, and the whole line.
+/// Returns `(text, is_dim)` for the LOAD and USED cells of s20, and the full row.
 fn row(model: Model, keys: &str) -> (Vec<(String, bool)>, String) {
     let mut driver = Driver::on(model);
     driver.press(keys);
@@ -150,7 +150,7 @@ fn row(model: Model, keys: &str) -> (Vec<(String, bool)>, String) {
 }
 
 #[test]
-fn load_and_used_are_dim_with_their_age_after_two_looks_and_no_numbers_after_a_quarter_of_an_hour()
+fn stale_usage_is_dimmed_then_hidden()
 {
     for keys in ["2", "j Enter"] {
         let of = |seconds| row(seen_last(seconds), keys);
@@ -182,7 +182,7 @@ fn load_and_used_are_dim_with_their_age_after_two_looks_and_no_numbers_after_a_q
 type Change = fn(&mut Snapshot);
 
 #[test]
-fn a_servers_node_is_a_fact_of_its_own() {
+fn node_status_is_shown_separately() {
     let node = |change: Change| {
         let mut snapshot = fixture::world().snapshot;
         change(&mut snapshot);
@@ -235,7 +235,7 @@ fn a_servers_node_is_a_fact_of_its_own() {
 }
 
 #[test]
-fn a_server_whose_pool_does_not_answer_is_not_called_well() {
+fn unreachable_api_makes_node_state_unknown() {
     let state = |change: fn(&mut Snapshot)| {
         let mut snapshot = fixture::world().snapshot;
         change(&mut snapshot);
@@ -248,7 +248,7 @@ fn a_server_whose_pool_does_not_answer_is_not_called_well() {
         it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
     };
     assert_eq!(state(silent), "no API");
-    // What its node said last is no more known than that it was well.
+    // The last reported cordon is equally unreliable.
     let cordoned = |it: &mut Snapshot| {
         of_s04(it).cordoned = true;
         it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
@@ -261,7 +261,7 @@ fn of_s04(snapshot: &mut Snapshot) -> &mut pooldeck::model::NodeStatus {
     pool.nodes.get_mut("s04").unwrap()
 }
 
-/// The colour of a number of memory on home, where so much per cent of max is used, or requested.
+/// Returns a memory cell's colour for the given percentages of allocatable memory.
 fn colour(used: u64, requested: u64, column: &str) -> Color {
     let mut world = fixture::world();
     let web = world
@@ -274,7 +274,7 @@ fn colour(used: u64, requested: u64, column: &str) -> Color {
     } = web.memory;
     let part = |percent: u64| {
         max.map(|mut it| {
-            // Rounded up, so that it is no hair below.
+            // Round up to reach the threshold.
             it.value = (it.value * percent).div_ceil(100);
             it
         })
@@ -294,7 +294,7 @@ fn colour(used: u64, requested: u64, column: &str) -> Color {
 }
 
 #[test]
-fn memory_in_use_warns_from_85_per_cent_of_max_and_requested_memory_from_90() {
+fn memory_warning_thresholds() {
     let look = fixture::PALETTE;
     let fg = |style: Style| style.fg.unwrap_or(Color::Reset);
     let (plain, warn, alarm) = (Color::Reset, fg(look.warn()), fg(look.alarm()));
@@ -317,7 +317,7 @@ fn memory_in_use_warns_from_85_per_cent_of_max_and_requested_memory_from_90() {
 }
 
 #[test]
-fn the_trend_stands_there_from_110_columns_on() {
+fn sparkline_appears_from_110_columns() {
     let shows = |width| {
         let text = Driver::new().text_at(width, 24);
         text.contains("5 minutes")
@@ -326,7 +326,7 @@ fn the_trend_stands_there_from_110_columns_on() {
 }
 
 #[test]
-fn what_people_did_stands_among_what_runs_did() {
+fn history_includes_operator_actions() {
     let mut snapshot = fixture::world().snapshot;
     let refused = "run 7 has ended\nhint: `pooldeck run list`";
     for (name, seconds, what, reason) in [
@@ -346,7 +346,7 @@ fn what_people_did_stands_among_what_runs_did() {
 }
 
 #[test]
-fn what_somebody_answered_to_a_run_is_in_the_history() {
+fn history_includes_run_resolutions() {
     let mut driver = Driver::on(Story::answered().model());
     driver.press("5");
     let text = driver.text_at(132, 43);

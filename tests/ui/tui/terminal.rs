@@ -22,10 +22,9 @@ use portable_pty::CommandBuilder;
 
 use super::{fixture, onboarding, pty, pty::Pty};
 
-/// A store with a fault: whoever asks for its version dies of it, or whoever writes.
+/// A store that panics in `version` or `commit`.
 struct Faulty(MemoryStore, Fault);
 
-/// Which fault.
 #[derive(PartialEq)]
 enum Fault {
     Version,
@@ -46,11 +45,11 @@ impl Store for Faulty {
         self.0.list(prefix)
     }
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
-        assert!(self.1 != Fault::Commit, "a fault in the working thread");
+        assert!(self.1 != Fault::Commit, "injected worker panic");
         self.0.commit(commit)
     }
     fn version(&self) -> Result<u64, StoreError> {
-        assert!(self.1 != Fault::Version, "a fault in the reading thread");
+        assert!(self.1 != Fault::Version, "injected store watcher panic");
         self.0.version()
     }
     fn revision(&self) -> Result<Revision, StoreError> {
@@ -82,24 +81,24 @@ impl Store for Faulty {
     }
 }
 
-/// A clock that breaks after the first looks at it: a fault in the deck's own thread.
+/// A clock that panics on the UI thread after eight calls.
 fn broken_clock() -> Timestamp {
     static LOOKS: AtomicU32 = AtomicU32::new(0);
     assert!(
         LOOKS.fetch_add(1, Ordering::SeqCst) < 8,
-        "a fault in the deck"
+        "injected UI panic"
     );
     fixture::now()
 }
 
-/// The room's time, going on: what is deaf for a moment hears again.
+/// A clock that advances from the fixture time, so input guards expire.
 fn running_clock() -> Timestamp {
     static BEGAN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     let since = BEGAN.get_or_init(std::time::Instant::now).elapsed();
     fixture::now() + jiff::SignedDuration::try_from(since).unwrap()
 }
 
-/// The deck itself, when a test below has started this program in a pty; nothing otherwise.
+/// Runs the dashboard when re-executed by name in a PTY. Otherwise does nothing.
 #[test]
 fn child() {
     let Ok(mode) = std::env::var("DECK_CHILD") else {
@@ -145,7 +144,7 @@ fn first_frame_needs_no_terminal_queries() {
         "$p",
         "\x1b]11;?",
     ] {
-        assert!(!bytes.contains(question), "asked {question:?}");
+        assert!(!bytes.contains(question), "sent terminal query {question:?}");
     }
 }
 
@@ -246,7 +245,8 @@ fn hangup_exits_promptly() {
         !status.success() && took < Duration::from_millis(300),
         "{took:?}"
     );
-    // The signal goes to the session's first process, which is the shell: the deck has to notice by itself.
+    // SIGHUP goes to the session leader, here a shell, so the dashboard must detect the hangup
+    // itself.
     let mut command = CommandBuilder::new("sh");
     let again = pty::deck("room");
     command.args(["-c", "trap '' HUP; \"$0\" \"$@\"; exit $?"]);
@@ -254,7 +254,7 @@ fn hangup_exits_promptly() {
     for (name, value) in again.iter_full_env_as_str() {
         command.env(name, value);
     }
-    // Nobody reads here: a reader would hold the terminal open.
+    // A reader thread would keep the terminal open.
     let mut pty = Pty::mute(command);
     thread::sleep(Duration::from_millis(900));
     pty.hang_up();
@@ -362,7 +362,7 @@ fn no_color_keeps_the_cursor_reversed() {
             .count()
     };
     let rows: Vec<u16> = (0..24).filter(|row| reversed(*row) == 80).collect();
-    // Header, headings of the columns and of the group, one row above.
+    // Below the header, column headings, group heading and first server.
     assert_eq!(rows, [4], "{}", screen.contents());
     let text = String::from_utf8_lossy(&pty.bytes()).into_owned();
     assert!(text.contains("\x1b[7m"));

@@ -18,7 +18,7 @@ fn before(line: &str, word: &str) -> u64 {
     words[at - 1].parse().unwrap()
 }
 
-/// How many servers these are, and their CPUs and GiB as the table under this heading shows them.
+/// Returns the count, CPUs and GiB of the named rows in the server table.
 fn sum(lines: &[String], names: &BTreeSet<String>) -> (u64, u64, u64) {
     let rows = table(lines, "SERVER");
     let of = |head: &str| {
@@ -28,14 +28,14 @@ fn sum(lines: &[String], names: &BTreeSet<String>) -> (u64, u64, u64) {
     (names.len().try_into().unwrap(), of("CPUs"), of("GiB"))
 }
 
-/// The servers whose row begins with this.
+/// Returns the servers whose row starts with `mark`.
 fn rows_with(lines: &[String], mark: &str) -> BTreeSet<String> {
     let marked = lines.iter().filter_map(|line| line.strip_prefix(mark));
     marked.map(|row| words(row)[0].to_owned()).collect()
 }
 
 #[test]
-fn what_is_marked_adds_up_to_what_stands_below_the_list() {
+fn marked_total_matches_rows() {
     let mut driver = Driver::new();
     driver.press("2 Space j j j j j Space j j j j j j j j Space");
     let list = lines(&driver);
@@ -52,7 +52,7 @@ fn what_is_marked_adds_up_to_what_stands_below_the_list() {
 }
 
 #[test]
-fn what_is_ticked_in_the_first_hour_adds_up_and_so_does_what_is_to_do() {
+fn onboarding_totals_match_rows() {
     let mut driver = Driver::on(onboarding::model());
     driver.press("* j j Space");
     let list = lines(&driver);
@@ -95,7 +95,7 @@ fn what_is_ticked_in_the_first_hour_adds_up_and_so_does_what_is_to_do() {
 }
 
 #[test]
-fn what_a_resize_would_make_of_a_pool_is_the_sum_of_its_ticked_servers() {
+fn resize_result_matches_selection() {
     let home = table(&screen(""), "POOL");
     for keys in ["j j R", "j j R 7 2", "j j R 1 2 0"] {
         let dialog = screen(keys);
@@ -123,7 +123,7 @@ fn what_a_resize_would_make_of_a_pool_is_the_sum_of_its_ticked_servers() {
 }
 
 #[test]
-fn a_run_is_as_far_at_home_in_the_list_and_on_its_own_screen() {
+fn run_progress_matches_across_screens() {
     let (home, runs, own) = (screen(""), screen("3"), screen("3 Enter"));
     let at_home = line(&home, "◐ grow batch");
     let listed = line(&runs, "◐");
@@ -146,7 +146,7 @@ fn a_run_is_as_far_at_home_in_the_list_and_on_its_own_screen() {
     assert_eq!((left(at_home), left(listed)), (left(title), left(title)));
     assert_eq!(words(listed)[1], after(title, "run"), "{title}");
 
-    // What it makes of the pool is what home shows once its servers count there.
+    // The home screen already counts the joining servers.
     let foretold = line(&own, "planned:");
     let batch = &table(&home, "POOL")["batch"];
     assert_eq!(

@@ -14,13 +14,13 @@ use pooldeck::{
 
 use super::{driver::Driver, fixture, maintenance::maintained, prompt::choose};
 
-/// The key as the command table has it.
+/// Returns the default undo key.
 fn key_back() -> String {
     let entry = TABLE.iter().find(|it| it.command == UiCommand::TakeBack);
     entry.unwrap().keys[0].to_string()
 }
 
-/// The captain does what it was asked last, and answers.
+/// Simulates the captain completing the last command.
 fn done(driver: &mut Driver, answer: CommandResult, does: impl FnOnce(&mut Snapshot)) {
     driver.say(pooldeck::tui::Msg::Submitted(Ok(key::command("1"))));
     let mut snapshot = driver.model.status.snapshot.clone();
@@ -58,11 +58,11 @@ fn paused() -> Driver {
 }
 
 #[test]
-fn a_key_opens_the_reverse_of_what_was_just_done_and_does_not_do_it() {
+fn undo_requires_confirmation() {
     let mut driver = paused();
     let said = format!("{} to undo", key_back());
     assert!(driver.text().contains(&said), "{}", driver.text());
-    // The `y` that was on its way is no answer to it.
+    // Type-ahead must not confirm the undo.
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of(&key_back())));
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of("y")));
     assert_eq!(driver.asked.len(), 1, "{}", driver.text());
@@ -76,7 +76,7 @@ fn a_key_opens_the_reverse_of_what_was_just_done_and_does_not_do_it() {
 }
 
 #[test]
-fn a_maintenance_that_was_prolonged_is_not_ended_in_passing() {
+fn maintenance_extension_cannot_be_undone() {
     let mut driver = Driver::on(maintained());
     choose(
         &mut driver,
@@ -106,7 +106,7 @@ fn a_maintenance_that_was_prolonged_is_not_ended_in_passing() {
 }
 
 #[test]
-fn esc_keeps_what_was_done_and_after_ten_seconds_the_key_takes_nothing_back() {
+fn undo_can_be_cancelled_and_expires() {
     let mut driver = paused();
     let before = driver.model.place();
     driver.press(&key_back());
@@ -121,7 +121,7 @@ fn esc_keeps_what_was_done_and_after_ten_seconds_the_key_takes_nothing_back() {
 }
 
 #[test]
-fn what_wants_words_to_be_taken_back_asks_for_them() {
+fn undoing_protect_prompts_for_name() {
     let mut driver = Driver::new();
     let mut snapshot = fixture::world().snapshot;
     let web = |snapshot: &mut Snapshot, on| {

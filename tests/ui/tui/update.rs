@@ -15,12 +15,12 @@ use proptest::prelude::*;
 
 use super::{driver::Driver, fixture};
 
-/// What a person does to the servers' list, a filter's letters among it.
+/// Keys for the server list, which also serve as filter input.
 const KEYS: [&str; 16] = [
     "j", "k", "Space", "V", "*", "s", "S", "v", "f", "G", "g", "/", "2", "Enter", "Esc", "C",
 ];
 
-/// Servers that are not in the inventory now.
+/// Generates servers to remove from the inventory.
 fn missing() -> impl Strategy<Value = BTreeSet<String>> {
     prop::collection::btree_set((1..30_u32).prop_map(|n| format!("s{n:02}")), 0..12)
 }
@@ -29,7 +29,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn cursor_and_marks_stay_on_their_names_whatever_comes_goes_is_sorted_or_filtered(
+    fn selection_and_marks_track_server_names(
         steps in prop::collection::vec((prop::sample::select(KEYS.to_vec()), prop::option::of(missing())), 1..30),
     ) {
         let mut driver = Driver::new();
@@ -42,7 +42,7 @@ proptest! {
             let servers = driver.model.servers.clone();
             driver.see(fixture::without(&missing));
             let now = &driver.model.servers;
-            // The cursor is on the same name or on none; it never slides onto another.
+            // The selection is either preserved or cleared.
             prop_assert_eq!(now.list.selected(), servers.list.selected().filter(|it| stays(it)));
             let kept: BTreeSet<ServerName> = servers.marks.into_iter().filter(stays).collect();
             prop_assert_eq!(&now.marks, &kept);
@@ -52,13 +52,13 @@ proptest! {
             }
             let came: Vec<&String> = away.difference(&missing).collect();
             let all = now.filter.is_empty();
-            prop_assert!(!all || came.iter().all(|it| now.shown.contains(&fixture::name(it))), "who came is not shown");
+            prop_assert!(!all || came.iter().all(|it| now.shown.contains(&fixture::name(it))), "a restored server is missing");
             away = missing;
         }
     }
 
     #[test]
-    fn every_mark_is_on_the_screen_or_named_as_hidden(
+    fn marks_are_visible_or_reported_hidden(
         marks in prop::collection::btree_set(1..60_u32, 1..40),
         filter in "[a-d]?[0-9]{0,2}",
     ) {
@@ -81,14 +81,14 @@ proptest! {
 }
 
 #[test]
-fn within_a_place_no_key_means_two_things_and_everywhere_a_key_means_the_same() {
+fn key_bindings_are_unique() {
     for place in KeyContext::ALL {
         let mut seen = BTreeSet::new();
         for entry in TABLE.iter().filter(|entry| entry.on.contains(&place)) {
             for key in entry.keys {
                 assert!(
                     seen.insert(key.to_string()),
-                    "{key} means two things at {place:?}"
+                    "{key} is bound twice in {place:?}"
                 );
             }
         }
@@ -107,7 +107,7 @@ fn within_a_place_no_key_means_two_things_and_everywhere_a_key_means_the_same() 
 }
 
 #[test]
-fn no_command_hangs_on_a_key_that_tmux_screen_or_a_shell_takes() {
+fn bindings_avoid_multiplexer_and_shell_keys() {
     for entry in TABLE {
         let ctrl: String = entry
             .keys
@@ -126,7 +126,7 @@ fn no_command_hangs_on_a_key_that_tmux_screen_or_a_shell_takes() {
 }
 
 #[test]
-fn a_key_of_the_footer_is_a_key_of_the_table() {
+fn footer_keys_are_bound() {
     for place in KeyContext::ALL {
         for (key, word) in keymap::footer(&KeyMap::default(), place) {
             let entry = TABLE
@@ -141,7 +141,7 @@ fn a_key_of_the_footer_is_a_key_of_the_table() {
 }
 
 #[test]
-fn quit_is_said_once_and_only_by_its_keys() {
+fn quit_keys() {
     let leave = |keys: &str| {
         let mut driver = Driver::new();
         driver.press(keys);
@@ -149,8 +149,8 @@ fn quit_is_said_once_and_only_by_its_keys() {
     };
     assert!(leave("q"));
     assert!(leave("2 Ctrl-c"));
-    assert!(leave("2 / Ctrl-c"), "behind the slash");
-    assert!(leave("A j Enter d Ctrl-c"), "typed into a name");
+    assert!(leave("2 / Ctrl-c"), "in a filter");
+    assert!(leave("A j Enter d Ctrl-c"), "in a name field");
     assert!(!leave("2 q"));
     assert!(leave("2 q q"));
     assert_eq!(
@@ -160,7 +160,7 @@ fn quit_is_said_once_and_only_by_its_keys() {
 }
 
 #[test]
-fn a_pools_screen_opens_its_members_and_asks_for_its_own_size() {
+fn pool_screen_opens_members_and_resize() {
     let mut driver = Driver::new();
     driver.press("Enter");
     let Screen::Pool(pool, members) = driver.model.screen() else {
@@ -183,7 +183,7 @@ fn a_pools_screen_opens_its_members_and_asks_for_its_own_size() {
 }
 
 #[test]
-fn on_a_pools_screen_the_menu_is_about_the_pool_and_the_server_under_the_cursor() {
+fn pool_menu_includes_selected_member() {
     let mut driver = Driver::new();
     driver.press("Enter j");
     let Screen::Pool(pool, members) = driver.model.screen() else {
@@ -198,8 +198,8 @@ fn on_a_pools_screen_the_menu_is_about_the_pool_and_the_server_under_the_cursor(
 }
 
 #[test]
-fn after_the_end_of_a_text_the_first_key_up_moves_it() {
-    // All but the clock.
+fn scrolls_up_immediately_after_end() {
+    // Skip the header, which contains the clock.
     let shown = |driver: &Driver| driver.text().split_once('\n').unwrap().1.to_owned();
     let mut driver = Driver::new();
     driver.press("? G");
@@ -212,7 +212,7 @@ fn after_the_end_of_a_text_the_first_key_up_moves_it() {
 }
 
 #[test]
-fn the_output_of_a_step_is_read_again_after_a_dialog_or_another_run_stood_over_it() {
+fn output_resumes_after_closing_overlay() {
     let mut driver = Driver::new();
     driver.press("3 Enter");
     let followed = driver.effects.last().cloned();
@@ -225,7 +225,7 @@ fn the_output_of_a_step_is_read_again_after_a_dialog_or_another_run_stood_over_i
 }
 
 #[test]
-fn the_screen_of_a_pool_that_ended_says_so_and_changes_nothing() {
+fn destroyed_pool_has_no_actions() {
     let mut driver = Driver::new();
     driver.press("Enter");
     let mut snapshot = fixture::world().snapshot;
@@ -239,7 +239,7 @@ fn the_screen_of_a_pool_that_ended_says_so_and_changes_nothing() {
         panic!("{}", driver.text());
     };
     let labels: Vec<&str> = menu.items.iter().map(|it| it.label.as_str()).collect();
-    assert_eq!(labels, ["new pool …"], "nothing of another pool is offered");
+    assert_eq!(labels, ["new pool …"], "unexpected pool actions");
     driver.press("Esc");
     assert!(
         driver.text().contains("There is no pool"),
@@ -251,7 +251,7 @@ fn the_screen_of_a_pool_that_ended_says_so_and_changes_nothing() {
 }
 
 #[test]
-fn the_dialog_of_a_pool_that_changed_meanwhile_begins_anew_and_says_so() {
+fn resize_dialog_resets_when_pool_changes() {
     let mut driver = Driver::new();
     driver.press("R -");
     let Screen::Form(form) = driver.model.screen() else {
@@ -269,13 +269,13 @@ fn the_dialog_of_a_pool_that_changed_meanwhile_begins_anew_and_says_so() {
     };
     assert!(
         form.cores.is_empty(),
-        "what was typed was about another size"
+        "outdated input should be cleared"
     );
     assert!(driver.text().contains("has changed"), "{}", driver.text());
 }
 
 #[test]
-fn a_server_that_is_taken_meanwhile_is_no_longer_ticked() {
+fn unavailable_server_is_deselected() {
     let mut driver = Driver::new();
     driver.press("R");
     let Some(Screen::Form(form)) = driver.model.stack.last_mut() else {
@@ -290,7 +290,7 @@ fn a_server_that_is_taken_meanwhile_is_no_longer_ticked() {
 }
 
 #[test]
-fn the_first_pool_that_appears_is_selected() {
+fn first_pool_is_selected() {
     let mut driver = Driver::new();
     let mut none = fixture::world().snapshot;
     none.fleet.pools.clear();
@@ -305,7 +305,7 @@ fn the_first_pool_that_appears_is_selected() {
 }
 
 #[test]
-fn the_first_run_that_appears_is_selected_so_that_enter_opens_it() {
+fn first_run_is_selected() {
     let mut driver = Driver::new();
     let mut none = fixture::world().snapshot;
     none.runs.clear();

@@ -38,7 +38,7 @@ fn custom_keys_work_and_appear_in_prompts() {
     driver.press("1 1 2 Enter");
     assert!(driver.text().contains("p plan again"), "{}", driver.text());
     driver.press("Y");
-    assert!(driver.asked.is_empty(), "the table's key still confirms");
+    assert!(driver.asked.is_empty(), "the default key still confirms");
     assert!(driver.text().contains("W confirms"), "{}", driver.text());
     driver.press("W");
     assert_eq!(driver.asked.len(), 1);
@@ -84,7 +84,7 @@ fn invalid_file_is_reported_and_valid_file_is_applied() {
 }
 
 #[test]
-fn every_set_of_colours_draws_the_same_text() {
+fn themes_render_same_text() {
     for (name, theme) in Theme::NAMED {
         let mut driver = Driver::new();
         let text = driver.text();

@@ -86,7 +86,7 @@ fn never_opens_the_store() {
     let (status, _) = pty.ended();
     assert!(status.success());
     let there = fs::read_dir(dir.path()).unwrap().count();
-    assert_eq!(there, 1, "only the view is there");
+    assert_eq!(there, 1, "only the view file should exist");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn remote_feed_reconnects() {
     let calls = || fs::read_to_string(dir.path().join("calls")).unwrap_or_default();
     let end = Instant::now() + Duration::from_secs(10);
     while calls().lines().count() < 2 {
-        assert!(Instant::now() < end, "it was not called again");
+        assert!(Instant::now() < end, "timed out waiting for a reconnect");
         thread::sleep(Duration::from_millis(20));
     }
     let first = calls().lines().next().unwrap().to_owned();
@@ -193,7 +193,7 @@ fn feed_prints_json_lines_until_stdout_closes() {
             assert!(status.success());
             break;
         }
-        assert!(Instant::now() < end, "it does not end");
+        assert!(Instant::now() < end, "timed out waiting for exit");
         thread::sleep(Duration::from_millis(50));
     }
 }

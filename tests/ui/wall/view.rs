@@ -282,7 +282,7 @@ fn reader_follows_the_newest_path() {
     // The captain restarted with different options.
     write(&beside, 10);
     assert_eq!(reader.poll(), Some(view()));
-    assert_eq!(reader.poll(), None, "the same again");
+    assert_eq!(reader.poll(), None, "unchanged file was read again");
     write(&readers, 0);
     assert_eq!(reader.poll(), Some(view()));
 }
@@ -320,7 +320,7 @@ fn view_is_replaced_atomically_and_group_readable() {
     assert_eq!(
         fs::read_dir(dir.path()).unwrap().count(),
         1,
-        "nothing else is left"
+        "temporary file was left behind"
     );
     let nowhere = ViewFile {
         path: dir.path().join("not/there.json"),
