@@ -36,7 +36,7 @@ pub struct FragmentPreview {
 
 impl EnableForm {
     /// Rebuilds and filters the rows. Deselects and returns servers that can no longer be enabled.
-    pub fn look(
+    pub fn refresh(
         &mut self,
         status: &FleetStatus,
         now: jiff::Timestamp,

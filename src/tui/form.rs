@@ -27,12 +27,12 @@ pub struct Form {
     /// The workers after the change.
     pub ticked: BTreeSet<ServerName>,
     /// Whether the selection is manual rather than suggested by the planner.
-    pub by_hand: bool,
+    pub manual: bool,
     /// Accepts a placement up to 5% below the desired size.
     pub less: bool,
     /// Identifies the latest planner request.
     pub ticket: Option<u64>,
-    pub thought: PlanAttempt,
+    pub plan_attempt: PlanAttempt,
 }
 
 /// State of the planner request for the entered sizes.
@@ -93,10 +93,10 @@ impl Form {
             ticked: workers.clone(),
             workers,
             rows: Vec::new(),
-            by_hand: false,
+            manual: false,
             less: false,
             ticket: None,
-            thought: PlanAttempt::None,
+            plan_attempt: PlanAttempt::None,
         }
     }
 
@@ -107,7 +107,7 @@ impl Form {
                 self.ticked.insert(server.clone());
             }
         }
-        self.by_hand = !chosen.is_empty();
+        self.manual = !chosen.is_empty();
         self.order(status);
         self
     }
@@ -121,12 +121,12 @@ impl Form {
     }
 
     /// Returns the open run that blocks resizing the pool.
-    pub fn in_the_way(&self, status: &FleetStatus) -> Option<RunId> {
+    pub fn blocking_run(&self, status: &FleetStatus) -> Option<RunId> {
         Some(status.open_run_of(self.pool.as_ref()?)?.id())
     }
 
     /// Returns all focus targets from top to bottom.
-    pub fn spots(&self) -> Vec<FormFocus> {
+    pub fn focus_targets(&self) -> Vec<FormFocus> {
         let servers = self.rows.iter().cloned().map(FormFocus::Server);
         self.fields().into_iter().chain(servers).collect()
     }
@@ -190,7 +190,7 @@ impl Form {
             (true, false) => |it| it.memory.0,
             _ => return false,
         };
-        let spare = typed(self.would_be(status)).saturating_sub(typed(self.asked(status)));
+        let spare = typed(self.selected_capacity(status)).saturating_sub(typed(self.asked(status)));
         let stays = self.workers.intersection(&self.ticked);
         let mut sizes = stays.filter_map(|name| self.size(status, name));
         typed(self.asked(status)) < typed(self.now(status)) && sizes.any(|it| typed(it) <= spare)
@@ -216,10 +216,10 @@ impl Form {
 
     /// Selects the workers that the planner suggested.
     pub fn suggest(&mut self) {
-        let PlanAttempt::Plan(plan) = &self.thought else {
+        let PlanAttempt::Plan(plan) = &self.plan_attempt else {
             return;
         };
-        self.by_hand = false;
+        self.manual = false;
         let workers = |moves: &[crate::plan::MemberChange]| -> BTreeSet<ServerName> {
             let workers = moves.iter().filter(|it| it.role == Role::Worker);
             workers.map(|it| it.server.clone()).collect()
@@ -256,7 +256,7 @@ impl Form {
     }
 
     fn resize_request(&self, status: &FleetStatus, pool: &PoolName) -> Result<Request, String> {
-        let mut wish = Resize {
+        let mut request = Resize {
             pool: pool.clone(),
             cores: None,
             memory: None,
@@ -266,10 +266,10 @@ impl Form {
             accept_less: self.less,
             if_blocked: IfBlocked::Revert,
         };
-        if self.by_hand {
-            wish.add = self.ticked.difference(&self.workers).cloned().collect();
-            wish.remove = self.workers.difference(&self.ticked).cloned().collect();
-            if wish.add.is_empty() && wish.remove.is_empty() {
+        if self.manual {
+            request.add = self.ticked.difference(&self.workers).cloned().collect();
+            request.remove = self.workers.difference(&self.ticked).cloned().collect();
+            if request.add.is_empty() && request.remove.is_empty() {
                 return Err("no servers would be added or removed".to_owned());
             }
         } else {
@@ -277,15 +277,15 @@ impl Form {
                 return Err("type how many CPUs or GiB, or tick servers with Space".to_owned());
             }
             let (asked, now) = (self.asked(status), self.now(status));
-            wish.cores = (asked.cores != now.cores).then_some(SizeChange::To(asked.cores));
-            wish.memory = (asked.memory != now.memory).then_some(SizeChange::To(asked.memory));
+            request.cores = (asked.cores != now.cores).then_some(SizeChange::To(asked.cores));
+            request.memory = (asked.memory != now.memory).then_some(SizeChange::To(asked.memory));
             // The dialog shows the current size, so a smaller value is deliberate.
-            wish.shrink = asked.cores < now.cores || asked.memory < now.memory;
-            if wish.cores.is_none() && wish.memory.is_none() {
+            request.shrink = asked.cores < now.cores || asked.memory < now.memory;
+            if request.cores.is_none() && request.memory.is_none() {
                 return Err("the pool already has this size".to_owned());
             }
         }
-        Ok(Request::Resize(wish))
+        Ok(Request::Resize(request))
     }
 
     fn create_request(&self, status: &FleetStatus, name: &str) -> Result<Request, String> {
@@ -300,7 +300,7 @@ impl Form {
             cores: self.cores.parse().unwrap_or(0),
             memory: self.memory.parse().map_or(Bytes(0), Bytes::gib),
         };
-        let asked = if self.by_hand { chosen } else { typed };
+        let asked = if self.manual { chosen } else { typed };
         if asked.cores == 0 && asked.memory.0 == 0 {
             return Err("type how many CPUs or GiB, or tick servers with Space".to_owned());
         }
@@ -309,7 +309,7 @@ impl Form {
             desired: asked,
             control_planes: self.control_planes,
             version: None,
-            servers: if self.by_hand {
+            servers: if self.manual {
                 self.ticked.clone()
             } else {
                 BTreeSet::new()
@@ -323,7 +323,7 @@ impl Form {
 
     /// Returns whether CPUs and memory, respectively, are unconstrained.
     pub fn any(&self, status: &FleetStatus) -> (bool, bool) {
-        self.its_pool(status).map_or((false, false), |pool| {
+        self.target_pool(status).map_or((false, false), |pool| {
             let (cores, memory) = pool.desired.constraints();
             (cores.is_none(), memory.is_none())
         })
@@ -331,20 +331,20 @@ impl Form {
 
     /// Returns the current worker capacity.
     pub fn now(&self, status: &FleetStatus) -> Capacity {
-        self.its_pool(status)
+        self.target_pool(status)
             .map(Pool::capacity)
             .unwrap_or_default()
     }
 
     /// Returns the total capacity of the selected servers.
-    pub fn would_be(&self, status: &FleetStatus) -> Capacity {
+    pub fn selected_capacity(&self, status: &FleetStatus) -> Capacity {
         let one = |name: &ServerName| self.size(status, name);
         self.ticked.iter().filter_map(one).sum()
     }
 
     /// Returns the recorded capacity of a member, or the probed capacity of any other server.
     pub fn size(&self, status: &FleetStatus, name: &ServerName) -> Option<Capacity> {
-        let member = self.its_pool(status);
+        let member = self.target_pool(status);
         let member = member.and_then(|pool| Some(pool.members.get(name)?.capacity));
         member.or_else(|| status.server(name)?.capacity)
     }
@@ -365,7 +365,7 @@ impl Form {
             .unwrap_or_default()
     }
 
-    fn its_pool<'w>(&self, status: &'w FleetStatus) -> Option<&'w Pool> {
+    fn target_pool<'w>(&self, status: &'w FleetStatus) -> Option<&'w Pool> {
         status.snapshot.fleet.pools.get(self.pool.as_ref()?)
     }
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::{
     model::{Model, Screen},
-    preview::DEAF,
+    preview::INPUT_GUARD,
     prompt::PromptTopic,
 };
 use crate::{
@@ -82,10 +82,10 @@ impl Menu {
                 (name.to_string(), servers(status, &BTreeSet::from([name])))
             }
             Some(ProblemTarget::Run(id)) => {
-                let looked_at = looked_at(model, id);
+                let selected_server = selected_server(model, id);
                 (
-                    self::title(status, id, looked_at),
-                    run(status, id, looked_at),
+                    self::title(status, id, selected_server),
+                    run(status, id, selected_server),
                 )
             }
             Some(ProblemTarget::Fleet) | None => ("fleet".to_owned(), Vec::new()),
@@ -129,12 +129,12 @@ impl Menu {
         self.items.get(self.cursor?)
     }
 
-    pub fn is_deaf(&self, now: Timestamp) -> bool {
-        now.duration_since(self.changed) < DEAF
+    pub fn ignores_input(&self, now: Timestamp) -> bool {
+        now.duration_since(self.changed) < INPUT_GUARD
     }
 
     /// Builds a menu of destination pools for spare servers.
-    pub fn where_to(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Self {
+    pub fn choose_pool(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Self {
         let pools = status.pools.iter().map(|row| {
             item(
                 format!("add to {} …", row.name),
@@ -150,7 +150,7 @@ impl Menu {
 
     /// Lists the servers above the items if the title only counts them.
     fn naming(mut self, chosen: &BTreeSet<ServerName>) -> Self {
-        if chosen.len() > FEW {
+        if chosen.len() > MAX_TITLE_NAMES {
             self.named = chosen.iter().cloned().collect();
         }
         self
@@ -238,7 +238,7 @@ fn pool(status: &FleetStatus, name: &PoolName) -> Vec<MenuItem> {
     if let Some(open) = status.open_run_of(name) {
         items.extend(run(status, open.id(), None));
     }
-    items.extend(known(status, &ProblemTarget::Pool(name.clone())));
+    items.extend(acknowledgements(status, &ProblemTarget::Pool(name.clone())));
     items.push(protection(status, name));
     let destroy = |without_drain| {
         let pool = name.clone();
@@ -259,7 +259,7 @@ fn pool(status: &FleetStatus, name: &PoolName) -> Vec<MenuItem> {
 }
 
 /// Returns the target of the step selected on the run screen.
-fn looked_at(model: &Model, id: RunId) -> Option<&ServerName> {
+fn selected_server(model: &Model, id: RunId) -> Option<&ServerName> {
     let Screen::Run(_, steps) = model.screen() else {
         return None;
     };
@@ -267,9 +267,9 @@ fn looked_at(model: &Model, id: RunId) -> Option<&ServerName> {
     Some(&model.status.run(id)?.plan().step(*step)?.target)
 }
 
-pub fn title(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> String {
+pub fn title(status: &FleetStatus, id: RunId, selected_server: Option<&ServerName>) -> String {
     let run = status.run(id);
-    let waits = run.and_then(|run| blockade(run, looked_at));
+    let waits = run.and_then(|run| blocked_drain(run, selected_server));
     waits.map_or_else(
         || format!("run {id}"),
         |it| format!("run {id}: resolve {}", it.server),
@@ -277,22 +277,26 @@ pub fn title(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) ->
 }
 
 /// Returns the selected server's blocked drain, or else the first one.
-fn blockade<'a>(run: &'a Run, looked_at: Option<&ServerName>) -> Option<BlockedDrain<'a>> {
-    let blockade = looked_at.and_then(|server| run.blocked_drain(server));
-    blockade.or_else(|| run.blocked_drains().next())
+fn blocked_drain<'a>(
+    run: &'a Run,
+    selected_server: Option<&ServerName>,
+) -> Option<BlockedDrain<'a>> {
+    let blocked_drain = selected_server.and_then(|server| run.blocked_drain(server));
+    blocked_drain.or_else(|| run.blocked_drains().next())
 }
 
 /// Returns a run's actions, including resolutions for one blocked drain.
-pub fn run(status: &FleetStatus, id: RunId, looked_at: Option<&ServerName>) -> Vec<MenuItem> {
+pub fn run(status: &FleetStatus, id: RunId, selected_server: Option<&ServerName>) -> Vec<MenuItem> {
     let Some(run) = status.run(id).filter(|run| run.is_open()) else {
         return Vec::new();
     };
-    let mut items = blockade(run, looked_at).map_or_else(Vec::new, |it| answers(run, &it));
+    let mut items =
+        blocked_drain(run, selected_server).map_or_else(Vec::new, |it| answers(run, &it));
     let stuck = run.plan().targets().into_iter();
-    items.extend(stuck.filter_map(|server| without(status, run, server)));
+    items.extend(stuck.filter_map(|server| skip_item(status, run, server)));
     if run.paused.is_some() || !run.waiting.is_empty() {
         items.push(item(
-            format!("resume run {id}: {}", ahead(run)),
+            format!("resume run {id}: {}", remaining_summary(run)),
             MenuAction::Ask(CommandKind::Resume(id)),
         ));
     }
@@ -369,7 +373,7 @@ fn answers(run: &Run, it: &BlockedDrain<'_>) -> Vec<MenuItem> {
 }
 
 /// Returns an item that skips a joining server, if it is delaying the run.
-fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuItem> {
+fn skip_item(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuItem> {
     let seen = status.snapshot.observed.servers.get(server);
     let away = seen.and_then(|seen| seen.error.as_ref());
     let tried = |(step, progress): (&crate::plan::Step, &crate::run::StepProgress)| {
@@ -387,7 +391,7 @@ fn without(status: &FleetStatus, run: &Run, server: &ServerName) -> Option<MenuI
 }
 
 /// Summarizes the remaining steps.
-fn ahead(run: &Run) -> String {
+fn remaining_summary(run: &Run) -> String {
     let servers = run
         .remaining_steps()
         .into_iter()
@@ -433,7 +437,10 @@ fn servers(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Vec<MenuItem>
 fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
     let name = &row.name;
     let mut items = maintenance(row);
-    items.extend(known(status, &ProblemTarget::Server(name.clone())));
+    items.extend(acknowledgements(
+        status,
+        &ProblemTarget::Server(name.clone()),
+    ));
     if matches!(row.state, ServerState::NeedsCleanup(_)) {
         let clean = Request::Clean(Clean {
             server: name.clone(),
@@ -443,11 +450,11 @@ fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
             MenuAction::Preview(Box::new(clean)),
         ));
     }
-    let trouble = status.snapshot.observed.servers.get(name);
-    let Some(trouble) = trouble.and_then(|seen| seen.error.as_ref()) else {
+    let error = status.snapshot.observed.servers.get(name);
+    let Some(error) = error.and_then(|seen| seen.error.as_ref()) else {
         return items;
     };
-    match trouble.kind {
+    match error.kind {
         ConnectErrorKind::HostKeyUnknown => {
             items.push(item(
                 format!("probe {name} again after `pooldeck server trust {name}`"),
@@ -464,12 +471,12 @@ fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
 }
 
 /// Maximum number of server names in a title or label.
-const FEW: usize = 6;
+const MAX_TITLE_NAMES: usize = 6;
 
 fn names(chosen: &BTreeSet<ServerName>) -> String {
     let names: Vec<&str> = chosen.iter().map(ServerName::as_str).collect();
     match names.len() {
-        0..=FEW => names.join(" "),
+        0..=MAX_TITLE_NAMES => names.join(" "),
         n => format!("these {n} servers"),
     }
 }
@@ -516,7 +523,7 @@ fn problem(model: &Model) -> (String, Vec<MenuItem>) {
 }
 
 /// Returns an acknowledgement toggle for each problem of `target`.
-fn known(status: &FleetStatus, target: &ProblemTarget) -> Vec<MenuItem> {
+fn acknowledgements(status: &FleetStatus, target: &ProblemTarget) -> Vec<MenuItem> {
     let problems = status.problems.iter().filter(|it| it.target == *target);
     problems.map(acknowledgement).collect()
 }
@@ -560,13 +567,13 @@ pub fn maintenance(row: &ServerRow) -> Vec<MenuItem> {
         )
     };
     let give_back = |pool: &PoolName| {
-        let wish = Return {
+        let request = Return {
             pool: pool.clone(),
             server: name.clone(),
         };
         item(
             format!("return {name} to {pool} …"),
-            MenuAction::Preview(Box::new(Request::Return(wish))),
+            MenuAction::Preview(Box::new(Request::Return(request))),
         )
     };
     if row.active_run().is_some() {

@@ -14,7 +14,7 @@ use super::{
     list::List,
     menu::Menu,
     palette::Palette,
-    preview::{DEAF, Preview},
+    preview::{INPUT_GUARD, Preview},
     prompt::Prompt,
     trend::Trend,
     ui::Appearance,
@@ -60,11 +60,11 @@ pub struct Model {
     /// When the captain autostart began.
     pub autostarted: Option<Timestamp>,
     /// Current store write error.
-    pub unsaid: Option<String>,
+    pub write_error: Option<String>,
     /// Since when the display has been up to date. `None` while a slow link delays a frame.
     pub shown: Option<Timestamp>,
     /// Current store read error.
-    pub trouble: Option<String>,
+    pub read_error: Option<String>,
     /// The run whose selection tracks the active step. Cleared when the user moves the cursor.
     pub follows: Option<RunId>,
     /// The last command, for undo.
@@ -104,8 +104,8 @@ pub enum Screen {
     Menu(Box<Menu>),
     Palette(Box<Palette>),
     Question(Box<Prompt>),
-    Offer,
-    ToDo(usize),
+    Enable,
+    SetupTasks(usize),
     Lines(Box<FragmentPreview>),
 }
 
@@ -139,9 +139,9 @@ impl Model {
             notice: None,
             waiting: None,
             autostarted: None,
-            unsaid: None,
+            write_error: None,
             shown: Some(Timestamp::MIN),
-            trouble: None,
+            read_error: None,
             follows: None,
             done: None,
             printed: None,
@@ -151,10 +151,10 @@ impl Model {
             slow: false,
             dropped: 0,
         };
-        super::update::arrive(&mut model, status);
+        super::update::apply_status(&mut model, status);
         model.home.pools.refocus(&model.pool_names());
         model.servers.list.refocus(&model.servers.shown);
-        super::update::greet(&mut model);
+        super::update::open_if_new_fleet(&mut model);
         model
     }
 
@@ -163,9 +163,9 @@ impl Model {
     }
 
     /// Returns whether the display has been up to date long enough to accept a confirmation.
-    pub fn is_seen(&self) -> bool {
+    pub fn is_display_current(&self) -> bool {
         let since = self.shown.map(|at| self.now.duration_since(at));
-        since.is_some_and(|since| since >= DEAF)
+        since.is_some_and(|since| since >= INPUT_GUARD)
     }
 
     /// Returns the active key context.
@@ -173,17 +173,17 @@ impl Model {
         if self.is_typing() {
             KeyContext::Text
         } else {
-            self.there()
+            self.screen_context()
         }
     }
 
     /// Returns whether this screen's filter is being edited.
     pub fn is_typing(&self) -> bool {
-        self.typing == Some(self.there())
+        self.typing == Some(self.screen_context())
     }
 
     /// Returns the screen's key context, ignoring filter editing.
-    fn there(&self) -> KeyContext {
+    fn screen_context(&self) -> KeyContext {
         match self.screen() {
             Screen::Pools => KeyContext::Pools,
             Screen::Pool(..) => KeyContext::Pool,
@@ -200,8 +200,8 @@ impl Model {
             Screen::Menu(_) => KeyContext::Menu,
             Screen::Palette(_) => KeyContext::Palette,
             Screen::Question(question) => question.place(),
-            Screen::Offer => KeyContext::Offer,
-            Screen::ToDo(_) => KeyContext::ToDo,
+            Screen::Enable => KeyContext::Enable,
+            Screen::SetupTasks(_) => KeyContext::SetupTasks,
             Screen::Lines(_) => KeyContext::Lines,
         }
     }
@@ -272,8 +272,9 @@ impl Model {
 
     /// Returns the problems that match the filter, most severe first.
     pub fn problems(&self) -> Vec<&Problem> {
-        let holds = |it: &&Problem| self.holds(KeyContext::Problems, &[&it.subject, &it.message]);
-        self.status.problems.iter().filter(holds).collect()
+        let matches_filter =
+            |it: &&Problem| self.matches_filter(KeyContext::Problems, &[&it.subject, &it.message]);
+        self.status.problems.iter().filter(matches_filter).collect()
     }
 
     pub fn problem_keys(&self) -> Vec<ProblemKey> {
@@ -288,60 +289,66 @@ impl Model {
     }
 
     /// Returns the history entries that match the filter, newest first.
-    pub fn acts(&self) -> Vec<&HistoryEntry> {
-        let holds =
-            |it: &&HistoryEntry| self.holds(KeyContext::History, &[&it.by, &it.description]);
-        self.status.history.iter().filter(holds).collect()
+    pub fn history_entries(&self) -> Vec<&HistoryEntry> {
+        let matches_filter = |it: &&HistoryEntry| {
+            self.matches_filter(KeyContext::History, &[&it.by, &it.description])
+        };
+        self.status.history.iter().filter(matches_filter).collect()
     }
 
-    pub fn act_keys(&self) -> Vec<HistoryKey> {
-        let acts = self.acts().into_iter();
-        acts.map(|act| act.key.clone()).collect()
+    pub fn history_keys(&self) -> Vec<HistoryKey> {
+        let history_entries = self.history_entries().into_iter();
+        history_entries.map(|act| act.key.clone()).collect()
     }
 
     /// Returns the bindings of a context that match the help filter.
     pub fn entries(&self, place: KeyContext) -> impl Iterator<Item = &'static Binding> {
         let here = TABLE.iter().filter(move |entry| entry.on.contains(&place));
-        here.filter(|entry| self.holds(KeyContext::Help, &[entry.name, entry.help]))
+        here.filter(|entry| self.matches_filter(KeyContext::Help, &[entry.name, entry.help]))
     }
 
     /// Returns the runs that match the filter, open runs first.
     pub fn run_rows(&self) -> Vec<RunId> {
-        let holds = |id: &&RunId| {
+        let matches_filter = |id: &&RunId| {
             self.status.run(**id).is_none_or(|run| {
                 let title = &run.plan().summary.title;
-                self.holds(KeyContext::Runs, &[&id.to_string(), title, &run.record.by])
+                self.matches_filter(KeyContext::Runs, &[&id.to_string(), title, &run.record.by])
             })
         };
-        self.status.runs.iter().filter(holds).copied().collect()
+        self.status
+            .runs
+            .iter()
+            .filter(matches_filter)
+            .copied()
+            .collect()
     }
 
     pub fn filter(&self) -> &str {
-        match self.there() {
+        match self.screen_context() {
             KeyContext::Servers => &self.servers.filter,
-            there => self.filter_of(there),
+            screen_context => self.filter_of(screen_context),
         }
     }
 
     pub fn filter_mut(&mut self) -> &mut String {
-        match self.there() {
+        match self.screen_context() {
             KeyContext::Servers => &mut self.servers.filter,
-            there => self.filters.entry(there).or_default(),
+            screen_context => self.filters.entry(screen_context).or_default(),
         }
     }
 
     /// Returns `(matching, total)` row counts if a filter is active.
-    pub fn let_through(&self) -> Option<(usize, usize)> {
+    pub fn filter_counts(&self) -> Option<(usize, usize)> {
         if self.filter().is_empty() {
             return None;
         }
         let (status, shown) = (&self.status, &self.servers.shown);
         Some(match self.screen() {
             Screen::Servers => (shown.len(), status.servers.len()),
-            Screen::Offer => (self.offer.names.len(), self.offer.rows.len()),
+            Screen::Enable => (self.offer.names.len(), self.offer.rows.len()),
             Screen::Runs => (self.run_rows().len(), status.runs.len()),
             Screen::Problems => (self.problems().len(), status.problems.len()),
-            Screen::History => (self.acts().len(), status.history.len()),
+            Screen::History => (self.history_entries().len(), status.history.len()),
             Screen::Help(place, _) => {
                 let all = TABLE.iter().filter(|entry| entry.on.contains(place));
                 (self.entries(*place).count(), all.count())
@@ -354,16 +361,16 @@ impl Model {
         self.filters.get(&place).map_or("", String::as_str)
     }
 
-    fn holds(&self, place: KeyContext, texts: &[&str]) -> bool {
+    fn matches_filter(&self, place: KeyContext, texts: &[&str]) -> bool {
         let wanted = self.filter_of(place).to_lowercase();
         let mut texts = texts.iter();
         wanted.is_empty() || texts.any(|text| text.to_lowercase().contains(&wanted))
     }
 
     /// Returns whether an autostarted captain is still expected to send its first heartbeat.
-    pub fn is_summoning(&self) -> bool {
+    pub fn is_autostarting(&self) -> bool {
         let since = self.autostarted.map(|at| self.now.duration_since(at));
-        since.is_some_and(|since| since < LONGEST)
+        since.is_some_and(|since| since < AUTOSTART_TIMEOUT)
             && self.status.no_captain_since(self.now).is_some()
     }
 }
@@ -389,7 +396,7 @@ pub struct CompletedCommand {
     pub what: CommandKind,
     pub at: Timestamp,
     /// Whether the result notice and its undo hint are still visible.
-    pub is_said: bool,
+    pub notice_visible: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -453,4 +460,4 @@ pub enum GroupBy {
 }
 
 /// The autostart timeout for acquiring the lease, plus time for the first heartbeat.
-const LONGEST: SignedDuration = SignedDuration::from_secs(20);
+const AUTOSTART_TIMEOUT: SignedDuration = SignedDuration::from_secs(20);

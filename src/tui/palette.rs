@@ -13,10 +13,10 @@ use crate::{
 };
 
 /// Maximum number of results.
-const MOST: usize = 100;
+const MAX_RESULTS: usize = 100;
 
 /// Search aliases for destroying a pool.
-const END: &str = "destroy delete";
+const DESTROY_ALIASES: &str = "destroy delete";
 
 #[derive(Debug, Clone)]
 pub struct Palette {
@@ -112,14 +112,19 @@ impl Palette {
                 ),
                 leads: PaletteTarget::Command(entry.command),
             });
-        let acts = TABLE
+        let has_menu = TABLE
             .iter()
             .any(|entry| entry.command == UiCommand::Actions && entry.on.contains(&below));
-        let items = acts.then(|| Menu::of(model).items).into_iter().flatten();
+        let items = has_menu
+            .then(|| Menu::of(model).items)
+            .into_iter()
+            .flatten();
         let items = items.map(|item| Suggestion {
             note: "A  in the action menu".to_owned(),
             also: match &item.does {
-                MenuAction::Preview(request) if matches!(**request, Request::Destroy(_)) => END,
+                MenuAction::Preview(request) if matches!(**request, Request::Destroy(_)) => {
+                    DESTROY_ALIASES
+                }
                 _ => "",
             },
             leads: PaletteTarget::Item(item.label.clone()),
@@ -154,7 +159,7 @@ impl Palette {
         }
         found.retain(means);
         found.sort_by_key(|it| it.distance(typed.trim()));
-        found.truncate(MOST);
+        found.truncate(MAX_RESULTS);
         self.found = found;
         self.cursor = 0;
     }
@@ -187,7 +192,7 @@ fn named(status: &FleetStatus) -> impl Iterator<Item = Suggestion> {
     });
     let ends = status.pools.iter().map(|row| Suggestion {
         label: format!("destroy {} …", row.name),
-        also: END,
+        also: DESTROY_ALIASES,
         note: "opens a preview first".to_owned(),
         leads: PaletteTarget::End(row.name.clone()),
     });

@@ -7,7 +7,7 @@ use crate::plan::{Confirmation, Plan, Request};
 
 /// How long input is ignored after a dialog changes, so that keys in flight on a slow link cannot
 /// confirm content the user has not seen.
-pub const DEAF: SignedDuration = SignedDuration::from_millis(400);
+pub const INPUT_GUARD: SignedDuration = SignedDuration::from_millis(400);
 
 #[derive(Debug, Clone)]
 pub struct Preview {
@@ -62,7 +62,7 @@ impl Preview {
 
     /// Returns whether the name field is visible and focused. Stale plans have no field.
     pub fn is_in_field(&self) -> bool {
-        self.in_field && self.stale.is_empty() && self.name_wanted().is_some()
+        self.in_field && self.stale.is_empty() && self.required_name().is_some()
     }
 
     /// Returns the plan if planning succeeded and it is not empty.
@@ -80,24 +80,24 @@ impl Preview {
     }
 
     /// Returns the name that must be typed to confirm.
-    pub fn name_wanted(&self) -> Option<&str> {
+    pub fn required_name(&self) -> Option<&str> {
         match &self.ready()?.summary.confirm {
             Confirmation::TypeName { name, .. } => Some(name),
             Confirmation::Yes => None,
         }
     }
 
-    pub fn is_deaf(&self, now: Timestamp) -> bool {
-        now.duration_since(self.changed) < DEAF
+    pub fn ignores_input(&self, now: Timestamp) -> bool {
+        now.duration_since(self.changed) < INPUT_GUARD
     }
 
     /// Returns the plan and typed name if confirmation is currently allowed.
     pub fn confirmed(&self, now: Timestamp) -> Option<(&Plan, Option<String>)> {
         let plan = self.ready()?;
-        if self.is_deaf(now) || !self.stale.is_empty() {
+        if self.ignores_input(now) || !self.stale.is_empty() {
             return None;
         }
-        match self.name_wanted() {
+        match self.required_name() {
             None => Some((plan, None)),
             Some(name) if name == self.typed => Some((plan, Some(self.typed.clone()))),
             Some(_) => None,

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
-use super::{keymap::KeyContext, preview::DEAF};
+use super::{keymap::KeyContext, preview::INPUT_GUARD};
 use crate::{
     model::{
         PoolName, RunId, ServerName, note,
@@ -137,7 +137,7 @@ impl Prompt {
         }
     }
 
-    pub const fn is_first_of_two(&self) -> bool {
+    pub const fn leads_to_preview(&self) -> bool {
         matches!(self.topic, PromptTopic::Empty(..))
     }
 
@@ -147,7 +147,7 @@ impl Prompt {
     /// Returns the index of the first invalid field.
     pub fn end(&self, now: Timestamp, zone: &TimeZone) -> Result<PromptResult, usize> {
         let mut fields = self.fields.iter();
-        if let Some(wrong) = fields.position(|field| field.trouble(now, zone).is_some()) {
+        if let Some(wrong) = fields.position(|field| field.validation_error(now, zone).is_some()) {
             return Err(wrong);
         }
         let text = |at: usize| {
@@ -158,13 +158,13 @@ impl Prompt {
             |at: usize| parse_expiry(&text(at).unwrap_or_default(), now, zone).map_err(|_| at);
         Ok(PromptResult::Ask(match &self.topic {
             PromptTopic::Empty(pool, server) => {
-                let wish = Maintain {
+                let request = Maintain {
                     pool: pool.clone(),
                     server: server.clone(),
                     until: time(0)?,
                     reason: text(1).unwrap_or_default(),
                 };
-                return Ok(PromptResult::Preview(Box::new(Request::Maintain(wish))));
+                return Ok(PromptResult::Preview(Box::new(Request::Maintain(request))));
             }
             PromptTopic::Unprotect(pool) => CommandKind::Protect {
                 pool: pool.clone(),
@@ -208,7 +208,7 @@ impl Prompt {
     }
 
     /// Returns whether any field has text, in which case Enter must not cancel.
-    pub fn is_written(&self) -> bool {
+    pub fn has_input(&self) -> bool {
         self.fields.iter().any(|field| !field.text.is_empty())
     }
 
@@ -216,8 +216,8 @@ impl Prompt {
         self.fields.get(self.focus)
     }
 
-    pub fn is_deaf(&self, now: Timestamp) -> bool {
-        now.duration_since(self.changed) < DEAF
+    pub fn ignores_input(&self, now: Timestamp) -> bool {
+        now.duration_since(self.changed) < INPUT_GUARD
     }
 
     /// Moves the focus. Reaching the confirmation row restarts the type-ahead guard.
@@ -238,8 +238,8 @@ impl Prompt {
 
 /// Describes the effect of overriding a PDB on each pod.
 fn force(status: &FleetStatus, run: RunId, server: &ServerName, budget: &str) -> String {
-    let blockade = status.run(run).and_then(|run| run.blocked_drain(server));
-    let breaks = blockade.map_or_else(Vec::new, |it| it.override_effects(budget));
+    let blocked_drain = status.run(run).and_then(|run| run.blocked_drain(server));
+    let breaks = blocked_drain.map_or_else(Vec::new, |it| it.override_effects(budget));
     let more = match breaks.len().saturating_sub(NAMED) {
         0 => String::new(),
         n => format!("; and {n} more under the same PDB"),
@@ -291,7 +291,7 @@ impl PromptField {
     }
 
     /// Returns the validation error, if any.
-    pub fn trouble(&self, now: Timestamp, zone: &TimeZone) -> Option<String> {
+    pub fn validation_error(&self, now: Timestamp, zone: &TimeZone) -> Option<String> {
         match &self.kind {
             PromptFieldKind::Words => self
                 .text

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::status::ResourceTotals;
 
 /// Sampling interval, long enough to keep an idle screen from redrawing often.
-const EVERY: SignedDuration = SignedDuration::from_secs(30);
+const SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// Five minutes of samples.
 pub const SAMPLES: usize = 10;
 const STEPS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -24,7 +24,7 @@ impl Trend {
     pub fn see(&mut self, cpus: &ResourceTotals, now: Timestamp) {
         if self
             .last
-            .is_some_and(|last| now.duration_since(last) < EVERY)
+            .is_some_and(|last| now.duration_since(last) < SAMPLE_INTERVAL)
         {
             return;
         }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::status::Total;
 
-    fn four(used: Option<u64>) -> ResourceTotals {
+    fn totals(used: Option<u64>) -> ResourceTotals {
         let figure = |value| Total {
             value,
             partial: false,
@@ -73,14 +73,14 @@ mod tests {
     fn samples_every_30s_with_gaps_for_unknown() {
         let mut trend = Trend::default();
         let at = |seconds| Timestamp::UNIX_EPOCH + SignedDuration::from_secs(seconds);
-        trend.see(&four(Some(0)), at(0));
-        trend.see(&four(Some(80)), at(29));
-        trend.see(&four(None), at(30));
-        trend.see(&four(Some(45)), at(60));
-        trend.see(&four(Some(100)), at(90));
+        trend.see(&totals(Some(0)), at(0));
+        trend.see(&totals(Some(80)), at(29));
+        trend.see(&totals(None), at(30));
+        trend.see(&totals(Some(45)), at(60));
+        trend.see(&totals(Some(100)), at(90));
         assert_eq!(trend.cells(), "      ▁ ▅█");
         for n in 4..40 {
-            trend.see(&four(Some(10)), at(n * 30));
+            trend.see(&totals(Some(10)), at(n * 30));
         }
         assert_eq!(trend.cells(), "▂▂▂▂▂▂▂▂▂▂");
     }

@@ -65,7 +65,7 @@ impl Pty {
     }
 
     /// Captures output over a simulated link with limited bandwidth and added latency.
-    pub fn read_slowly(&mut self, a_second: usize, late: Duration) {
+    pub fn read_slowly(&mut self, bytes_per_second: usize, late: Duration) {
         const TURN: Duration = Duration::from_millis(50);
         let mut reader = self.master.as_ref().unwrap().try_clone_reader().unwrap();
         let written = Arc::clone(&self.written);
@@ -77,7 +77,7 @@ impl Pty {
             }
         });
         thread::spawn(move || {
-            let mut bytes = vec![0; a_second / 20];
+            let mut bytes = vec![0; bytes_per_second / 20];
             while let Ok(n @ 1..) = reader.read(&mut bytes) {
                 let on_its_way = (Instant::now() + late, bytes[..n].to_vec());
                 drop(way.send(on_its_way));
@@ -114,7 +114,7 @@ impl Pty {
     }
 
     /// Forces a repaint and asserts that the screen is unchanged.
-    pub fn draws_the_same_anew(&mut self, within: Duration) {
+    pub fn assert_repaint_unchanged(&mut self, within: Duration) {
         // Trailing spaces and erased cells look the same.
         let seen = |pty: &Self| {
             let text = pty.screen().contents();
@@ -195,7 +195,10 @@ impl Pty {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return (status, begin.elapsed());
             }
-            assert!(begin.elapsed() < Duration::from_secs(5), "timed out waiting for exit");
+            assert!(
+                begin.elapsed() < Duration::from_secs(5),
+                "timed out waiting for exit"
+            );
             thread::sleep(Duration::from_millis(2));
         }
     }

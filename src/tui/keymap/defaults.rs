@@ -25,12 +25,12 @@ const ACTION_BINDINGS: &[Binding] = &[
         C::Mark,
         "mark",
         &[ch(' ')],
-        &[P::Servers, P::Resize, P::Create, P::Offer],
+        &[P::Servers, P::Resize, P::Create, P::Enable],
         "mark a server, or select it in a dialog",
     )
     .foot(&[
         (P::Servers, "mark"),
-        (P::Offer, "tick"),
+        (P::Enable, "tick"),
         (P::Resize, "tick"),
         (P::Create, "tick"),
     ]),
@@ -78,10 +78,10 @@ const ACTION_BINDINGS: &[Binding] = &[
         C::Lines,
         "lines",
         &[ch('w')],
-        &[P::Offer],
+        &[P::Enable],
         "preview the inventory file for the selection",
     )
-    .foot(&[(P::Offer, "lines")]),
+    .foot(&[(P::Enable, "lines")]),
     entry(
         C::Open,
         "open",
@@ -93,7 +93,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         (P::Pools, "open"),
         (P::Pool, "server"),
         (P::Servers, "open"),
-        (P::Offer, "why"),
+        (P::Enable, "why"),
         (P::Runs, "open"),
         (P::Problems, "open"),
         (P::History, "open"),
@@ -136,12 +136,12 @@ const ACTION_BINDINGS: &[Binding] = &[
             P::Runs,
             P::Run,
             P::Problems,
-            P::Offer,
+            P::Enable,
         ],
         "open the action menu",
     )
     .foot(&[
-        (P::Offer, "host keys, sudo …"),
+        (P::Enable, "host keys, sudo …"),
         (P::Problems, "actions"),
         (P::Pools, "actions"),
         (P::Pool, "actions"),
@@ -151,7 +151,7 @@ const ACTION_BINDINGS: &[Binding] = &[
         (P::Run, "resolve, pause, cancel …"),
     ]),
     entry(
-        C::TakeBack,
+        C::Undo,
         "undo",
         &[ch('u')],
         P::VIEWS,
@@ -230,12 +230,12 @@ const COPIED: &[P] = &[
     P::Problems,
     P::History,
     P::Preview,
-    P::ToDo,
+    P::SetupTasks,
 ];
 
 /// Contexts that support filtering or search.
 const SEARCHED: &[P] = &[
-    P::Offer,
+    P::Enable,
     P::Servers,
     P::Runs,
     P::Problems,
@@ -309,7 +309,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         (P::History, "find"),
     ]),
     entry(
-        C::Visit,
+        C::LaunchTool,
         "k9s",
         &[ch('o')],
         &[P::Pools, P::Pool, P::Servers, P::Server, P::Runs, P::Run],
@@ -326,7 +326,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
     )
     .foot(&[
         (P::Preview, "copy the command"),
-        (P::ToDo, "copy the command"),
+        (P::SetupTasks, "copy the command"),
     ]),
     entry(
         C::Mouse,
@@ -336,7 +336,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         "toggle mouse wheel scrolling",
     ),
     entry(
-        C::Offer,
+        C::Enable,
         "enable",
         &[ch('O')],
         P::VIEWS,
@@ -366,7 +366,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
     )
     .foot(&[(P::Log, "next match")]),
     entry(
-        C::MatchBefore,
+        C::PreviousMatch,
         "previous match",
         &[ch('N')],
         SEARCHED,
@@ -376,10 +376,10 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         C::MarkAll,
         "mark all",
         &[ch('*')],
-        &[P::Servers, P::Offer],
+        &[P::Servers, P::Enable],
         "mark all servers that are shown",
     )
-    .foot(&[(P::Offer, "all free")]),
+    .foot(&[(P::Enable, "all free")]),
     entry(
         C::MarkTo,
         "mark to here",
@@ -391,7 +391,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
         C::ClearMarks,
         "clear marks",
         &[ch('C')],
-        &[P::Servers, P::Offer],
+        &[P::Servers, P::Enable],
         "clear all marks",
     ),
     entry(
@@ -448,7 +448,7 @@ pub const NAVIGATION_BINDINGS: &[Binding] = &[
     )
     .foot(&[
         (P::Help, "down"),
-        (P::ToDo, "down"),
+        (P::SetupTasks, "down"),
         (P::Run, "step"),
         (P::Log, "line"),
     ]),
@@ -507,8 +507,8 @@ pub const NAVIGATION_BINDINGS: &[Binding] = &[
         (P::Text, "back"),
         (P::Field, "back"),
         (P::Question, "back"),
-        (P::Offer, "back"),
-        (P::ToDo, "back"),
+        (P::Enable, "back"),
+        (P::SetupTasks, "back"),
         (P::Lines, "back"),
     ]),
     entry(

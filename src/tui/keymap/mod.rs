@@ -31,14 +31,14 @@ pub enum UiCommand {
     ShowHidden,
     Filter,
     Match,
-    MatchBefore,
+    PreviousMatch,
     Sort,
     Reverse,
     Hold,
     Group,
     Resize,
     Actions,
-    TakeBack,
+    Undo,
     ShowPools,
     ShowServers,
     ShowRuns,
@@ -46,7 +46,7 @@ pub enum UiCommand {
     ShowHistory,
     Palette,
     Copy,
-    Visit,
+    LaunchTool,
     Mouse,
     Theme,
     Log,
@@ -57,7 +57,7 @@ pub enum UiCommand {
     Blocked,
     Confirm,
     Agree,
-    Offer,
+    Enable,
     Lines,
     Help,
     Repaint,
@@ -265,8 +265,8 @@ pub enum KeyContext {
     Field,
     /// A prompt's confirmation row.
     Question,
-    Offer,
-    ToDo,
+    Enable,
+    SetupTasks,
     Lines,
 }
 
@@ -290,8 +290,8 @@ impl KeyContext {
         Self::Text,
         Self::Field,
         Self::Question,
-        Self::Offer,
-        Self::ToDo,
+        Self::Enable,
+        Self::SetupTasks,
         Self::Lines,
     ];
     const VIEWS: &'static [Self] = &[
@@ -305,7 +305,7 @@ impl KeyContext {
         Self::Problems,
         Self::History,
         Self::Help,
-        Self::Offer,
+        Self::Enable,
     ];
 
     /// Returns whether this is a browsing screen rather than a dialog.
@@ -334,8 +334,8 @@ impl KeyContext {
         Self::Preview,
         Self::Menu,
         Self::Question,
-        Self::Offer,
-        Self::ToDo,
+        Self::Enable,
+        Self::SetupTasks,
         Self::Lines,
     ];
 }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Number of trailing footer keys (back and help) that are never dropped.
-const LAST: usize = 2;
+const PINNED_KEYS: usize = 2;
 
 /// Splits `area` into header, body and footer. The footer grows so notices never cover the body.
 pub fn areas(model: &Model, area: Rect) -> [Rect; 3] {
@@ -48,8 +48,8 @@ fn place(model: &Model) -> String {
         Screen::Preview(_) => "Preview".to_owned(),
         Screen::Menu(_) | Screen::Question(_) => "Actions".to_owned(),
         Screen::Palette(_) => "Find".to_owned(),
-        Screen::Offer => "Enable".to_owned(),
-        Screen::ToDo(_) => "Enable › to do".to_owned(),
+        Screen::Enable => "Enable".to_owned(),
+        Screen::SetupTasks(_) => "Enable › to do".to_owned(),
         Screen::Lines(_) => "Enable › lines".to_owned(),
     }
 }
@@ -64,10 +64,10 @@ fn counts(model: &Model) -> String {
             let offered = model.status.enabled;
             format!("{offered} of {all} enabled")
         }
-        Screen::Offer if model.status.enabled == 0 && model.status.pools.is_empty() => {
+        Screen::Enable if model.status.enabled == 0 && model.status.pools.is_empty() => {
             "no servers enabled yet".to_owned()
         }
-        Screen::Offer => format!("{} of {all} enabled", model.status.enabled),
+        Screen::Enable => format!("{} of {all} enabled", model.status.enabled),
         _ => String::new(),
     }
 }
@@ -123,13 +123,13 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
         Line::from(vec![Span::styled(said, style), Span::raw(clock.clone())])
     };
     let alarm = |what: &str| said(what, look.alarm());
-    if model.trouble.is_some() {
+    if model.read_error.is_some() {
         return alarm("STORE READ ERROR");
     }
-    if model.unsaid.is_some() {
+    if model.write_error.is_some() {
         return alarm("STORE WRITE ERROR");
     }
-    if model.is_summoning() {
+    if model.is_autostarting() {
         return said("starting a captain", look.warn());
     }
     let seen = &model.status.snapshot.captain;
@@ -162,11 +162,11 @@ fn oldest(model: &Model) -> String {
 }
 
 /// Maximum lines in a notice.
-const NOTICE: usize = 4;
+const MAX_NOTICE_LINES: usize = 4;
 
 fn notice(model: &Model, width: u16) -> Vec<String> {
-    let back = done(model).filter(|it| it.is_said).map(|_| {
-        let key = model.keys.word(UiCommand::TakeBack);
+    let back = done(model).filter(|it| it.notice_visible).map(|_| {
+        let key = model.keys.word(UiCommand::Undo);
         format!("   {key} to undo")
     });
     let back = back.unwrap_or_default();
@@ -174,10 +174,10 @@ fn notice(model: &Model, width: u16) -> Vec<String> {
     let mut lines: Vec<String> = words
         .flat_map(|words| format::wrap(&words, width.into()))
         .collect();
-    if lines.len() > NOTICE {
-        lines.truncate(NOTICE);
-        let last = format!("{} …", lines[NOTICE - 1]);
-        lines[NOTICE - 1] = format::cut(&last, width.into());
+    if lines.len() > MAX_NOTICE_LINES {
+        lines.truncate(MAX_NOTICE_LINES);
+        let last = format!("{} …", lines[MAX_NOTICE_LINES - 1]);
+        lines[MAX_NOTICE_LINES - 1] = format::cut(&last, width.into());
     }
     lines
 }
@@ -206,13 +206,13 @@ pub fn footer(model: &Model, frame: &mut Frame, area: Rect) {
 
 /// Formats `12 of 118 (filter: web)`, so a filtered list is not mistaken for a complete one.
 fn filtered(model: &Model) -> Option<String> {
-    let (shown, all) = model.let_through()?;
+    let (shown, all) = model.filter_counts()?;
     let text = format::cut(model.filter(), 20);
     Some(format!("{shown} of {all} (filter: {text})"))
 }
 
 /// Returns `(key, label)` hints in priority order.
-fn wanted(model: &Model) -> Vec<(String, String)> {
+fn key_hints(model: &Model) -> Vec<(String, String)> {
     let word = |command| model.keys.word(command);
     let keys = |all: &[(String, &str)]| {
         let own = |(key, word): &(String, &str)| (key.clone(), (*word).to_owned());
@@ -224,7 +224,7 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
             (word(UiCommand::Agree), "applies it"),
             (word(UiCommand::Back), "cancels"),
         ]),
-        Screen::Question(it) if it.is_first_of_two() && it.field().is_none() => keys(&[
+        Screen::Question(it) if it.leads_to_preview() && it.field().is_none() => keys(&[
             (word(UiCommand::Open), "preview"),
             (word(UiCommand::Next), "first field"),
             (word(UiCommand::Back), "back"),
@@ -246,7 +246,7 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
             let others = of_place.iter().filter(|(key, _)| *key != actions);
             keys(&others.cloned().collect::<Vec<_>>())
         }
-        Screen::Form(form) => match form.in_the_way(&model.status) {
+        Screen::Form(form) => match form.blocking_run(&model.status) {
             None => keys(&of_place),
             Some(run) => {
                 let shows = |(key, word): (String, &str)| match word {
@@ -262,7 +262,7 @@ fn wanted(model: &Model) -> Vec<(String, String)> {
 
 fn keys(model: &Model, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
-    let mut keys = wanted(model);
+    let mut keys = key_hints(model);
     // The server list displays its own filter status.
     let filtered = filtered(model).filter(|_| !matches!(model.screen(), Screen::Servers));
     let filtered = filtered.map(|text| Span::styled(format!("{text}  "), model.appearance.warn()));
@@ -272,7 +272,7 @@ fn keys(model: &Model, width: usize) -> Line<'static> {
     let need = |(key, word): &(String, String)| key.chars().count() + word.chars().count() + 3;
     // Drop hints from the right, but keep Enter, back and help.
     while keys.iter().map(need).sum::<usize>() > width + 2 {
-        let others = keys.len().saturating_sub(LAST);
+        let others = keys.len().saturating_sub(PINNED_KEYS);
         let Some(at) = (0..others).rev().find(|at| keys[*at].0 != enter) else {
             break;
         };

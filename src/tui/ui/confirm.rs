@@ -53,7 +53,7 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
         return lines;
     }
     if model.status.no_captain_since(model.now).is_some() {
-        lines.push(Line::styled(nobody_takes_it(), look.warn()));
+        lines.push(Line::styled(no_captain_warning(), look.warn()));
     }
     lines.extend(confirm(model, preview, plan, width));
     lines
@@ -62,14 +62,14 @@ pub fn foot(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<
 /// Describes a pending command.
 pub(super) fn asked(model: &Model, waiting: &PendingCommand) -> String {
     let took = format::elapsed(model.now.duration_since(waiting.since));
-    format!("submitted, {took}: {}", void())
+    format!("submitted, {took}: {}", expiry_text())
 }
 
-pub(super) fn nobody_takes_it() -> String {
-    format!("no captain is running; the command {}", void())
+pub(super) fn no_captain_warning() -> String {
+    format!("no captain is running; the command {}", expiry_text())
 }
 
-fn void() -> String {
+fn expiry_text() -> String {
     format!("expires after {} s", COMMAND_TTL.as_secs())
 }
 

@@ -128,7 +128,7 @@ fn name_field(form: &Form, look: Appearance) -> Line<'static> {
 fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
     let (look, status) = (model.appearance, &model.status);
     let (now, asked) = (form.now(status), form.asked(status));
-    let sum = form.would_be(status);
+    let sum = form.selected_capacity(status);
     let gib = |capacity: Capacity| format::amount(capacity.memory.0, 1 << 30);
     let (any_cores, any_memory) = form.any(status);
     // A resource that was never specified is unconstrained.
@@ -156,7 +156,7 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
         spans.push(gap);
         Line::from(spans)
     };
-    let by_numbers = !form.by_hand && (!form.cores.is_empty() || !form.memory.is_empty());
+    let by_numbers = !form.manual && (!form.cores.is_empty() || !form.memory.is_empty());
     let held = by_numbers && form.is_held(status);
     let gap =
         |[typed, follows]: [&str; 2], [now, asked, would]: [u64; 3], unit: u64, other: &str| {

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Line limit that leaves space for servers on a small terminal.
-const MOST: usize = 4;
+const MAX_LINES: usize = 4;
 
 /// Returns the notes in priority order.
 pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
@@ -22,24 +22,24 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
         let lines = words.lines().flat_map(|line| format::wrap(line, width));
         notes.extend(lines.map(|line| Line::styled(line, look.warn())));
     };
-    if let (Some(run), Some(pool)) = (form.in_the_way(&model.status), &form.pool) {
+    if let (Some(run), Some(pool)) = (form.blocking_run(&model.status), &form.pool) {
         warn(&format!(
             "run {run} is changing {pool} and must finish first; Enter shows it"
         ));
     }
-    match &form.thought {
-        _ if form.by_hand => notes.push(Line::from(vec![
+    match &form.plan_attempt {
+        _ if form.manual => notes.push(Line::from(vec![
             Span::raw("manual selection: the sizes are ignored   "),
             Span::styled("=", look.bold()),
             Span::raw(" uses them again"),
         ])),
         // The blocking run was reported above.
-        PlanAttempt::Refused(_) if form.in_the_way(&model.status).is_some() => (),
+        PlanAttempt::Refused(_) if form.blocking_run(&model.status).is_some() => (),
         PlanAttempt::Refused(reason) => warn(reason),
         PlanAttempt::Plan(plan) => {
-            let nobody = plan.summary.cannot_shrink.as_ref();
-            let nobody = nobody.map(|reason| reason.message.as_str());
-            nobody.into_iter().for_each(&mut warn);
+            let cannot_shrink = plan.summary.cannot_shrink.as_ref();
+            let cannot_shrink = cannot_shrink.map(|reason| reason.message.as_str());
+            cannot_shrink.into_iter().for_each(&mut warn);
             notes.extend(plan.summary.near_match.as_ref().map(|offer| {
                 Line::from(vec![
                     Span::styled(offer.text.clone(), look.warn()),
@@ -54,7 +54,7 @@ pub fn notes(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
         }
         PlanAttempt::None | PlanAttempt::Asked => (),
     }
-    notes.truncate(MOST - 1);
+    notes.truncate(MAX_LINES - 1);
     notes.extend(zones(model, form, width));
     notes
 }

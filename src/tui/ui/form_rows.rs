@@ -66,8 +66,8 @@ pub fn cells(model: &Model, form: &Form, name: &ServerName) -> Cells {
 }
 
 fn controls(form: &Form) -> impl Iterator<Item = &ServerName> {
-    let plan = match &form.thought {
-        PlanAttempt::Plan(plan) if !form.by_hand => Some(plan),
+    let plan = match &form.plan_attempt {
+        PlanAttempt::Plan(plan) if !form.manual => Some(plan),
         _ => None,
     };
     plan.into_iter()
@@ -77,8 +77,8 @@ fn controls(form: &Form) -> impl Iterator<Item = &ServerName> {
 }
 
 fn why(form: &Form, server: &ServerRow, member: bool) -> String {
-    if let PlanAttempt::Plan(plan) = &form.thought
-        && !form.by_hand
+    if let PlanAttempt::Plan(plan) = &form.plan_attempt
+        && !form.manual
     {
         let effects = &plan.summary;
         let moved = effects.incoming.iter().chain(&effects.outgoing);

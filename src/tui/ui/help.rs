@@ -88,7 +88,7 @@ pub fn draw(
         "Only {} and {} change the fleet, and both ask for confirmation. {} adds an inventory file after showing its content.",
         word(UiCommand::Actions),
         word(UiCommand::Resize),
-        word(UiCommand::Offer),
+        word(UiCommand::Enable),
     );
     said.extend(format::wrap(&rule, width).into_iter().map(Line::raw));
     for error in model.config_errors.iter().map(ToString::to_string) {

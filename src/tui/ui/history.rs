@@ -9,8 +9,11 @@ use crate::{
 };
 
 /// Lets the user column grow to a sixth of the width and gives the rest to the description.
-fn columns(acts: &[&HistoryEntry], width: u16) -> [Column; 4] {
-    let longest = acts.iter().map(|act| act.by.chars().count()).max();
+fn columns(history_entries: &[&HistoryEntry], width: u16) -> [Column; 4] {
+    let longest = history_entries
+        .iter()
+        .map(|act| act.by.chars().count())
+        .max();
     let who = u16::try_from(longest.unwrap_or(0)).unwrap_or(width);
     [
         Column::text("WHEN", 12, 0),
@@ -22,8 +25,8 @@ fn columns(acts: &[&HistoryEntry], width: u16) -> [Column; 4] {
 
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
-    let acts = model.acts();
-    if acts.is_empty() {
+    let history_entries = model.history_entries();
+    if history_entries.is_empty() {
         let none = "No history yet.";
         for (y, line) in (0..).zip(format::wrap(none, area.width.into())) {
             row(
@@ -36,14 +39,19 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         }
         return;
     }
-    let keys = model.act_keys();
+    let keys = model.history_keys();
     let detail = detail(model, area.width.into());
     let under = u16::try_from(detail.len())
         .unwrap_or(0)
         .min(area.height / 2);
     let height = usize::from(area.height - under).saturating_sub(1);
-    let first = window(model.history.row(&keys), height, acts.len());
-    let shown: Vec<&HistoryEntry> = acts.iter().copied().skip(first).take(height).collect();
+    let first = window(model.history.row(&keys), height, history_entries.len());
+    let shown: Vec<&HistoryEntry> = history_entries
+        .iter()
+        .copied()
+        .skip(first)
+        .take(height)
+        .collect();
     let rows: Vec<Cells> = shown.iter().map(|act| cells(model, act)).collect();
     let table = TableView::fit_numbers(&columns(&shown, area.width), &rows, area.width, 1);
     row(frame.buffer_mut(), area, 0, &table.heading(look), None);

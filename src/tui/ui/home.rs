@@ -112,7 +112,13 @@ const fn below(area: Rect, rows: u16) -> Rect {
 fn cells(model: &Model, pool: &PoolRow) -> Cells {
     let look = model.appearance;
     // Bars change with every update and duplicate the numbers, so slow links omit them.
-    let bar = |four: &ResourceTotals| if model.slow { String::new() } else { bar(four) };
+    let bar = |totals: &ResourceTotals| {
+        if model.slow {
+            String::new()
+        } else {
+            bar(totals)
+        }
+    };
     let plain = Style::new();
     let of = |up: Option<usize>, all: usize| {
         let up = up.map_or_else(|| "-".to_owned(), |up| up.to_string());
@@ -183,17 +189,17 @@ fn filled(
 }
 
 /// Renders used, requested and allocatable as fractions of capacity.
-fn bar(four: &ResourceTotals) -> String {
+fn bar(totals: &ResourceTotals) -> String {
     const CELLS: u64 = 14;
-    let Some(hw) = four.capacity.filter(|hw| hw.value > 0) else {
+    let Some(hw) = totals.capacity.filter(|hw| hw.value > 0) else {
         return String::new();
     };
     let cells = |figure: Option<Total>| {
         figure.map_or(0, |it| (it.value * CELLS).div_ceil(hw.value).min(CELLS))
     };
-    let used = cells(four.used);
-    let req = cells(four.requested).saturating_sub(used);
-    let max = cells(four.allocatable).saturating_sub(used + req);
+    let used = cells(totals.used);
+    let req = cells(totals.requested).saturating_sub(used);
+    let max = cells(totals.allocatable).saturating_sub(used + req);
     let part = |symbol: &str, n: u64| symbol.repeat(usize::try_from(n).unwrap_or(0));
     format!("{}{}{}", part("█", used), part("▓", req), part("░", max))
 }

@@ -214,7 +214,7 @@ pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
         );
         return Line::styled(said, look.dim());
     }
-    let (what, since, advice) = in_words(model, problem);
+    let (what, since, advice) = problem_parts(model, problem);
     Line::from(vec![
         Span::styled(problem.health.symbol(), look.health(problem.health)),
         Span::raw(format!(" {:<8} {what}", problem.subject)),
@@ -224,7 +224,7 @@ pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
 }
 
 /// Returns a problem's message, start time and hint, in display order.
-pub fn in_words<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, String) {
+pub fn problem_parts<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, String) {
     let since = problem
         .since
         .map(|at| format::moment(at, model.now, &model.zone));

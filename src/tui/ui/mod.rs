@@ -67,7 +67,7 @@ pub fn view(model: &Model, frame: &mut Frame) -> Option<usize> {
 
 fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option<usize> {
     // The server list has its own empty state, which keeps marks visible.
-    if matches!(model.let_through(), Some((0, _))) && !matches!(screen, Screen::Servers) {
+    if matches!(model.filter_counts(), Some((0, _))) && !matches!(screen, Screen::Servers) {
         let none = format!("No match for `{}`; Esc shows all.", model.filter());
         table::row(frame.buffer_mut(), area, 0, &Line::raw(none), None);
         return None;
@@ -79,7 +79,7 @@ fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option
         Screen::Help(place, scroll) => {
             return Some(help::draw(model, *place, *scroll, frame, area));
         }
-        Screen::ToDo(scroll) => return Some(setup_tasks::draw(model, *scroll, frame, area)),
+        Screen::SetupTasks(scroll) => return Some(setup_tasks::draw(model, *scroll, frame, area)),
         Screen::Lines(it) => return Some(enable::lines(model, it, frame, area)),
         Screen::Preview(it) => return Some(preview::draw(model, it, frame, area)),
         Screen::Pools => home::draw(model, frame, area),
@@ -90,7 +90,7 @@ fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option
         Screen::Problems => problems::draw(model, frame, area),
         Screen::History => history::draw(model, frame, area),
         Screen::Log(id, step, at) => log::draw(model, (*id, *step), *at, frame, area),
-        Screen::Offer => enable::draw(model, frame, area),
+        Screen::Enable => enable::draw(model, frame, area),
         Screen::Form(it) => form::draw(model, it, frame, area),
         Screen::Menu(it) => {
             if let Some(below) = model.stack.iter().rev().nth(1) {

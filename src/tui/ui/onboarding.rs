@@ -14,7 +14,7 @@ use crate::{
 
 pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
-    if model.is_summoning() {
+    if model.is_autostarting() {
         let words = "Starting a captain to read the inventory and probe the servers.";
         let words = format::wrap(words, area.width.into());
         let said: Vec<Line> = words.into_iter().map(Line::raw).collect();

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Minimum height for showing the backup and CIDR rows.
-const SMALL: u16 = 18;
+const COMPACT_HEIGHT: u16 = 18;
 
 fn columns(longest: u16) -> [Column; 11] {
     [
@@ -55,7 +55,7 @@ pub fn draw(
         row(frame.buffer_mut(), area, 0, &gone, None);
         return;
     };
-    let head = head(model, pool, found, area.height < SMALL);
+    let head = head(model, pool, found, area.height < COMPACT_HEIGHT);
     for (y, line) in (0..area.height).zip(&head) {
         row(frame.buffer_mut(), area, y, line, None);
     }
@@ -120,7 +120,7 @@ fn member(model: &Model, server: &ServerRow, cluster: Option<&ClusterStatus>) ->
     let unknown = || "-".to_owned();
     let number = |text: Option<String>| (text.unwrap_or_else(unknown), Style::new());
     let gib = |bytes: crate::model::Bytes| format::amount(bytes.0, 1 << 30);
-    let [load, used, age] = servers::doing(model, server, Style::new());
+    let [load, used, age] = servers::usage_cells(model, server, Style::new());
     let pods = node.filter(|_| cluster.is_some_and(|it| counts(model, it)));
     vec![
         (server.name.to_string(), Style::new()),
@@ -183,7 +183,7 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
             "CPUs",
             format!(
                 "{}   desired {}",
-                four(&row.cpus, format::cpus),
+                totals(&row.cpus, format::cpus),
                 asked.0.map_or_else(any, |cores| cores.to_string())
             ),
         ),
@@ -191,7 +191,7 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
             "GiB",
             format!(
                 "{}   desired {}",
-                four(&row.memory, format::gib),
+                totals(&row.memory, format::gib),
                 asked.1.map_or_else(any, |it| format::amount(it.0, 1 << 30))
             ),
         ),
@@ -254,13 +254,13 @@ fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
     Line::from(spans)
 }
 
-fn four(four: &ResourceTotals, shown: fn(Option<crate::status::Total>) -> String) -> String {
+fn totals(totals: &ResourceTotals, shown: fn(Option<crate::status::Total>) -> String) -> String {
     let ResourceTotals {
         used,
         requested: req,
         allocatable: max,
         capacity: hw,
-    } = *four;
+    } = *totals;
     let parts = [("used", used), ("req", req), ("max", max), ("hw", hw)];
     let parts = parts.map(|(word, figure)| format!("{word} {}", shown(figure)));
     parts.join("   ")

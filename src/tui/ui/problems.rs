@@ -48,7 +48,7 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
         return Vec::new();
     };
     let mut lines = vec![Line::styled("─".repeat(width), look.dim())];
-    let (what, since, advice) = home_lists::in_words(model, problem);
+    let (what, since, advice) = home_lists::problem_parts(model, problem);
     // Include the fleet flags so the command works when pasted. List rows use the short form.
     let advice = replace_program(&model.program, &advice);
     let said = format!("{}: {what}{since}{advice}", problem.subject);

@@ -19,10 +19,10 @@ use crate::{
 };
 
 /// Maximum popup width.
-const WIDEST: u16 = 76;
+const MAX_WIDTH: u16 = 76;
 
 pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
-    let width = area.width.min(WIDEST);
+    let width = area.width.min(MAX_WIDTH);
     let room = usize::from(width.saturating_sub(4));
     let lines = content(model, question, room);
     let height = u16::try_from(lines.len() + 2).unwrap_or(area.height);
@@ -89,7 +89,7 @@ fn words(
         Span::styled(format!("{:<label$}", field.label), look.dim()),
         Span::styled(format!("[ {typed:<room$} ]"), style),
     ])];
-    let below = match field.trouble(model.now, &model.zone) {
+    let below = match field.validation_error(model.now, &model.zone) {
         Some(reason) if field.left && !here => Some((reason, look.warn())),
         _ if here => Some((field.hint(model.now, &model.zone), look.dim())),
         _ => None,
@@ -131,10 +131,10 @@ fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
     }
     let mut lines = Vec::new();
     if model.status.no_captain_since(model.now).is_some() {
-        lines.extend(said(&confirm::nobody_takes_it(), look.warn()));
+        lines.extend(said(&confirm::no_captain_warning(), look.warn()));
     }
     let at_end = question.field().is_none();
-    if question.is_first_of_two() {
+    if question.leads_to_preview() {
         let style = if at_end { look.cursor() } else { Style::new() };
         lines.push(Line::from(vec![
             Span::styled("[ Preview ]", style),
@@ -153,7 +153,7 @@ fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
         Span::styled(model.keys.word(UiCommand::Confirm), look.bold()),
         Span::styled(say, if at_end { Style::new() } else { look.dim() }),
     ];
-    let spans: Vec<Span<'_>> = if question.is_written() {
+    let spans: Vec<Span<'_>> = if question.has_input() {
         let esc = [
             Span::raw("   "),
             Span::styled("Esc", look.bold()),

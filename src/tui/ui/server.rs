@@ -44,7 +44,7 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
         Span::styled(format!("{:<12}", name.as_str()), look.bold()),
         Span::styled(servers::state(model, row), look.health(row.health)),
     ])];
-    said.push(fact(model, "role", to_us(model, row)));
+    said.push(fact(model, "role", role_summary(model, row)));
     if let Some(Maintenance { note, .. }) = &row.maintenance {
         let until = format::moment(note.until, model.now, &model.zone);
         let over = if note.is_active(model.now) {
@@ -58,12 +58,12 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
     if let Some(run) = row.active_run() {
         said.push(fact(model, "run", format!("in use by {run}")));
     }
-    said.extend(three_facts(model, row));
+    said.extend(connectivity(model, row));
     said.extend(server_diagnosis::wrong(model, row, width));
     said.extend(server_diagnosis::history(model, row, width));
     said.push(Line::default());
     if let Some(server) = model.status.snapshot.fleet.servers.get(name) {
-        said.extend(written(model, server));
+        said.extend(inventory_settings(model, server));
     }
     let seen = model.status.snapshot.observed.servers.get(name);
     if let Some(facts) = seen.and_then(|seen| seen.facts.as_ref()) {
@@ -76,50 +76,50 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
     }
     if let Some(usage) = seen.and_then(|seen| seen.usage) {
         let up = jiff::SignedDuration::from_secs(i64::try_from(usage.uptime).unwrap_or(i64::MAX));
-        let [(load, _), (used, style), (age, _)] = servers::doing(model, row, Style::new());
+        let [(load, _), (used, style), (age, _)] = servers::usage_cells(model, row, Style::new());
         let ago = if age.is_empty() {
             age
         } else {
             format!("   {age} ago")
         };
         let up = format::age(up);
-        let mut doing = fact(
+        let mut line = fact(
             model,
             "usage",
             format!("load {load}, {used} GiB in use, up {up}{ago}"),
         );
-        doing.spans[1].style = style;
-        said.push(doing);
+        line.spans[1].style = style;
+        said.push(line);
     }
     said
 }
 
-fn to_us(model: &Model, row: &ServerRow) -> String {
+fn role_summary(model: &Model, row: &ServerRow) -> String {
     let fleet = &model.status.snapshot.fleet;
     let role = row
         .role
         .map(|role| format!(", as {}", role.as_str()))
         .unwrap_or_default();
-    let debt = fleet
+    let cleanup = fleet
         .pending_cleanups
         .get(&row.name)
         .filter(|_| row.pool.is_some());
-    let debt = debt
-        .map(|debt| format!("; cleanup pending from {}", debt.pool))
+    let cleanup = cleanup
+        .map(|cleanup| format!("; cleanup pending from {}", cleanup.pool))
         .unwrap_or_default();
     // Maintenance details have their own row, in the local time zone.
     let standing = match &row.state {
         it @ ServerState::Maintenance(_) => it.label().to_owned(),
         it => it.to_string(),
     };
-    format!("{standing}{role}{debt}")
+    format!("{standing}{role}{cleanup}")
 }
 
 /// Renders network, SSH and node status separately, since they fail independently.
-fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
+fn connectivity(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
     let look = model.appearance;
     let seen = model.status.snapshot.observed.servers.get(&row.name);
-    let trouble = seen.and_then(|seen| seen.error.as_ref());
+    let error = seen.and_then(|seen| seen.error.as_ref());
     let ago = |at| format::age(model.now.duration_since(at));
     let line = |label: &str, health: Health, value: String| {
         Line::from(vec![
@@ -128,7 +128,7 @@ fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
             Span::raw(format!(" {value}")),
         ])
     };
-    let (network, ssh) = match (trouble, seen.and_then(|seen| seen.last_seen)) {
+    let (network, ssh) = match (error, seen.and_then(|seen| seen.last_seen)) {
         (None, None) => (
             (Health::Unknown, "-".to_owned()),
             (Health::Unknown, "not tried yet".to_owned()),
@@ -137,12 +137,12 @@ fn three_facts(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
             (Health::Ok, "reachable".to_owned()),
             (Health::Ok, format!("ok{}", format::ago(at, model.now))),
         ),
-        (Some(trouble), last) => {
-            let (reach, how) = trouble.stage();
+        (Some(error), last) => {
+            let (reach, how) = error.stage();
             let last = last.map_or("never seen".to_owned(), |at| {
                 format!("last seen {} ago", ago(at))
             });
-            let since = ago(trouble.since);
+            let since = ago(error.since);
             let network = match reach {
                 ConnectStage::NoResponse => {
                     (Health::Degraded, format!("unreachable for {since}: {how}"))
@@ -214,7 +214,7 @@ fn node(model: &Model, row: &ServerRow) -> (Health, String) {
 }
 
 /// Renders the server's inventory settings.
-fn written(model: &Model, server: &Server) -> Vec<Line<'static>> {
+fn inventory_settings(model: &Model, server: &Server) -> Vec<Line<'static>> {
     let access = &server.access;
     let user = access
         .user

@@ -20,17 +20,17 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
     let seen = snapshot.observed.servers.get(&row.name);
     let server = snapshot.fleet.servers.get(&row.name);
     let mut said = Vec::new();
-    let trouble = seen.and_then(|seen| seen.error.as_ref());
-    if let Some(trouble) = trouble {
-        let since = format::moment(trouble.since, model.now, &model.zone);
+    let error = seen.and_then(|seen| seen.error.as_ref());
+    if let Some(error) = error {
+        let since = format::moment(error.since, model.now, &model.zone);
         head(
             model,
             &mut said,
             "LAST ERROR",
-            format!("{} since {since}", trouble.kind.label()),
+            format!("{} since {since}", error.kind.label()),
         );
-        prose(&mut said, &trouble.message(), width);
-        let steps = server.map(|server| runbook::for_connect_error(trouble.kind, server));
+        prose(&mut said, &error.message(), width);
+        let steps = server.map(|server| runbook::for_connect_error(error.kind, server));
         to_do(model, &mut said, &steps.unwrap_or_default(), width);
     } else if snapshot.inventory.captain_host.as_ref() != Some(&row.name) {
         to_do(
@@ -40,18 +40,18 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
             width,
         );
     }
-    if let Some(debt) = snapshot.fleet.pending_cleanups.get(&row.name) {
-        let since = format::moment(debt.since, model.now, &model.zone);
+    if let Some(cleanup) = snapshot.fleet.pending_cleanups.get(&row.name) {
+        let since = format::moment(cleanup.since, model.now, &model.zone);
         head(
             model,
             &mut said,
             "CLEANUP",
             format!(
                 "pending from {} since {since}, left by run {}",
-                debt.pool, debt.run
+                cleanup.pool, cleanup.run
             ),
         );
-        prose(&mut said, &debt.reason, width);
+        prose(&mut said, &cleanup.reason, width);
     }
     if let Some((run, step, reason)) = last_failure_on(&model.status, &row.name) {
         head(

@@ -94,7 +94,7 @@ fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
     let mark = if marked { "*" } else { " " };
     let unknown = || "-".to_owned();
     let capacity = server.capacity;
-    let [load, used, age] = doing(model, server, secondary);
+    let [load, used, age] = usage_cells(model, server, secondary);
     vec![
         (
             format!("{mark}{}", server.name),
@@ -132,14 +132,14 @@ fn cells(model: &Model, server: &ServerRow, marked: bool) -> Cells {
 
 /// Returns the LOAD, USED and AGE cells. Values are dimmed after two missed probes and shown as `-`
 /// once expired.
-pub fn doing(model: &Model, server: &ServerRow, fresh: Style) -> [(String, Style); 3] {
-    let two_looks = model
+pub fn usage_cells(model: &Model, server: &ServerRow, fresh: Style) -> [(String, Style); 3] {
+    let two_intervals = model
         .status
         .snapshot
         .fleet
         .probe_interval(server.active_run().is_some())
         * 2;
-    let old = format::older(server.last_seen, model.now, two_looks);
+    let old = format::older(server.last_seen, model.now, two_intervals);
     let dim = model.appearance.dim();
     let style = if old.is_empty() { fresh } else { dim };
     let unknown = || "-".to_owned();

@@ -152,7 +152,7 @@ impl Appearance {
             Health::Down => StyleRole::Down,
             Health::Maintenance => StyleRole::Maintenance,
             Health::Unknown => StyleRole::Unknown,
-            Health::Unavailable => StyleRole::Apart,
+            Health::Unavailable => StyleRole::Unavailable,
             Health::Disabled => StyleRole::Dim,
         })
     }
@@ -185,7 +185,7 @@ impl Appearance {
 /// Replaces each non-ASCII symbol with a single-cell ASCII equivalent.
 pub fn to_ascii(buffer: &mut Buffer) {
     for cell in &mut buffer.content {
-        let twin = match cell.symbol() {
+        let fallback = match cell.symbol() {
             symbol if symbol.is_ascii() => continue,
             "●" => "o",
             "◐" => "~",
@@ -209,7 +209,7 @@ pub fn to_ascii(buffer: &mut Buffer) {
             "█" => "#",
             _ => "?",
         };
-        cell.set_symbol(twin);
+        cell.set_symbol(fallback);
     }
 }
 
@@ -221,7 +221,7 @@ pub enum StyleRole {
     Degraded,
     Down,
     Unknown,
-    Apart,
+    Unavailable,
     Maintenance,
     Dim,
     Strong,
@@ -239,7 +239,7 @@ impl StyleRole {
         Self::Degraded,
         Self::Down,
         Self::Unknown,
-        Self::Apart,
+        Self::Unavailable,
         Self::Maintenance,
         Self::Dim,
         Self::Strong,
@@ -257,7 +257,7 @@ impl StyleRole {
             Self::Degraded => "degraded",
             Self::Down => "down",
             Self::Unknown => "unknown",
-            Self::Apart => "unavailable",
+            Self::Unavailable => "unavailable",
             Self::Maintenance => "maintenance",
             Self::Dim => "dim",
             Self::Strong => "strong",

@@ -18,8 +18,8 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
         Screen::Pool(pool, _) => model.members(pool),
         _ => Vec::new(),
     };
-    let acts = match model.screen() {
-        Screen::History => model.act_keys(),
+    let history_entries = match model.screen() {
+        Screen::History => model.history_keys(),
         _ => Vec::new(),
     };
     let runs = match model.screen() {
@@ -36,14 +36,14 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
         },
         Some(Screen::Pool(_, list)) => list.step(&members, by),
         Some(Screen::Servers) => model.servers.list.step(&model.servers.shown, by),
-        Some(Screen::Offer) => {
+        Some(Screen::Enable) => {
             let names = std::sync::Arc::clone(&model.offer.names);
             model.offer.list.step(&names, by);
         }
         Some(Screen::Lines(it)) => scroll(&mut it.scroll, by, end),
         Some(Screen::Runs) => model.runs.step(&runs, by),
         Some(Screen::Problems) => model.home.problems.step(&problems, by),
-        Some(Screen::History) => model.history.step(&acts, by),
+        Some(Screen::History) => model.history.step(&history_entries, by),
         Some(Screen::Palette(it)) => palette::step(it, by),
         Some(Screen::Run(id, steps)) => {
             if let Some(run) = status.run(*id) {
@@ -60,7 +60,7 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
         Some(Screen::Preview(it)) => {
             scroll(&mut it.scroll, by, end);
         }
-        Some(Screen::Server(_, at) | Screen::Help(_, at) | Screen::ToDo(at)) => {
+        Some(Screen::Server(_, at) | Screen::Help(_, at) | Screen::SetupTasks(at)) => {
             scroll(at, by, end);
         }
         None => (),

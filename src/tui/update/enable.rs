@@ -11,12 +11,12 @@ use crate::{
         enable::FragmentPreview,
         keymap::{KeyContext, UiCommand},
         model::{Model, Screen},
-        preview::DEAF,
+        preview::INPUT_GUARD,
     },
 };
 
 /// Opens the screen automatically if the fleet has no enabled servers and no pools.
-pub fn greet(model: &mut Model) {
+pub fn open_if_new_fleet(model: &mut Model) {
     let status = &model.status;
     let first = !status.servers.is_empty() && status.enabled == 0 && status.pools.is_empty();
     if first && matches!(model.stack[..], [Screen::Pools]) {
@@ -26,12 +26,12 @@ pub fn greet(model: &mut Model) {
 
 pub fn open(model: &mut Model) {
     let status = std::sync::Arc::clone(&model.status);
-    let wanted = model.filter_of(KeyContext::Offer).to_owned();
-    model.offer.look(&status, model.now, &wanted);
+    let wanted = model.filter_of(KeyContext::Enable).to_owned();
+    model.offer.refresh(&status, model.now, &wanted);
     let names = std::sync::Arc::clone(&model.offer.names);
     model.offer.list.refocus(&names);
-    if !matches!(model.screen(), Screen::Offer) {
-        model.stack.push(Screen::Offer);
+    if !matches!(model.screen(), Screen::Enable) {
+        model.stack.push(Screen::Enable);
     }
 }
 
@@ -40,13 +40,13 @@ pub fn arrived(model: &mut Model) {
     if !model
         .stack
         .iter()
-        .any(|screen| matches!(screen, Screen::Offer))
+        .any(|screen| matches!(screen, Screen::Enable))
     {
         return;
     }
     let status = std::sync::Arc::clone(&model.status);
-    let wanted = model.filter_of(KeyContext::Offer).to_owned();
-    let gone = model.offer.look(&status, model.now, &wanted);
+    let wanted = model.filter_of(KeyContext::Enable).to_owned();
+    let gone = model.offer.refresh(&status, model.now, &wanted);
     let refused = |name: &ServerName| {
         model
             .offer
@@ -163,7 +163,7 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
     };
     if draft
         .came
-        .is_none_or(|came| now.duration_since(came) < DEAF)
+        .is_none_or(|came| now.duration_since(came) < INPUT_GUARD)
     {
         return Vec::new();
     }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Maximum characters of copied text echoed in the notice.
-const SAID: usize = 40;
+const MAX_ECHO_CHARS: usize = 40;
 
 /// Copies the selection, or a preview's equivalent command line.
 pub fn copy(model: &mut Model) -> Vec<Effect> {
@@ -24,7 +24,7 @@ pub fn copy(model: &mut Model) -> Vec<Effect> {
     };
     model.notice = Some(format!(
         "sent to the terminal's clipboard (OSC 52): {}",
-        cut(text.lines().next().unwrap_or_default(), SAID)
+        cut(text.lines().next().unwrap_or_default(), MAX_ECHO_CHARS)
     ));
     vec![Effect::Copy(text)]
 }
@@ -44,7 +44,7 @@ fn selected(model: &Model) -> Option<String> {
             let plan = preview.ready()?;
             Some(with_program(&model.program, &plan.command_line()))
         }
-        Screen::ToDo(_) => SetupTasks::new(&model.status, &model.offer.rows).clipboard_text(),
+        Screen::SetupTasks(_) => SetupTasks::new(&model.status, &model.offer.rows).clipboard_text(),
         Screen::Problems => {
             let problem = model.problem()?;
             let advice = replace_program(&model.program, &problem.hint_suffix());

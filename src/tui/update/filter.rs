@@ -36,7 +36,7 @@ pub fn seek(model: &mut Model, forward: bool) -> Vec<Effect> {
 }
 
 /// Clears the filter. Returns `false` if none was set or being edited.
-pub fn drop_it(model: &mut Model) -> bool {
+pub fn clear(model: &mut Model) -> bool {
     let typed = model.is_typing();
     model.typing = None;
     let filtered = !model.filter().is_empty();
@@ -66,18 +66,19 @@ pub fn type_text(model: &mut Model, text: &str) {
 /// Edits the filter, keeping the selection if it still matches.
 fn edit(model: &mut Model, change: impl FnOnce(&mut String)) {
     change(model.filter_mut());
-    let (runs, problems, acts) = (model.run_rows(), model.problem_keys(), model.act_keys());
+    let (runs, problems, history_entries) =
+        (model.run_rows(), model.problem_keys(), model.history_keys());
     match model.stack.last_mut() {
-        Some(Screen::Servers) => servers::arrange(model, servers::ReorderCause::Person),
-        Some(Screen::Offer) => {
-            let wanted = model.filter_of(KeyContext::Offer).to_owned();
+        Some(Screen::Servers) => servers::arrange(model, servers::ReorderCause::UserAction),
+        Some(Screen::Enable) => {
+            let wanted = model.filter_of(KeyContext::Enable).to_owned();
             model.offer.show(&wanted);
             let names = std::sync::Arc::clone(&model.offer.names);
             model.offer.list.refocus(&names);
         }
         Some(Screen::Runs) => model.runs.refocus(&runs),
         Some(Screen::Problems) => model.home.problems.refocus(&problems),
-        Some(Screen::History) => model.history.refocus(&acts),
+        Some(Screen::History) => model.history.refocus(&history_entries),
         Some(Screen::Help(_, scroll)) => *scroll = 0,
         _ => (),
     }

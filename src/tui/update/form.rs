@@ -56,13 +56,13 @@ pub fn open(model: &mut Model, form: Form) -> Vec<Effect> {
 
 /// Moves between fields and servers.
 pub fn step(form: &mut Form, by: isize) {
-    let spots = form.spots();
-    let at = spots
+    let focus_targets = form.focus_targets();
+    let at = focus_targets
         .iter()
         .position(|spot| *spot == form.cursor)
         .unwrap_or(0);
-    let to = at.saturating_add_signed(by).min(spots.len() - 1);
-    form.cursor = spots[to].clone();
+    let to = at.saturating_add_signed(by).min(focus_targets.len() - 1);
+    form.cursor = focus_targets[to].clone();
 }
 
 /// Cycles the focus through the fields and the server list.
@@ -138,7 +138,7 @@ pub fn enter(model: &mut Model) -> Vec<Effect> {
         form.cursor = FormFocus::Cores;
         return Vec::new();
     }
-    if let Some(run) = form.in_the_way(&status) {
+    if let Some(run) = form.blocking_run(&status) {
         return navigation::show_run(model, run);
     }
     match form.request(&status) {
@@ -172,7 +172,7 @@ fn toggle(model: &mut Model) {
     if !form.ticked.remove(&name) {
         form.ticked.insert(name);
     }
-    form.by_hand = true;
+    form.manual = true;
 }
 
 /// Handles `+` and `-`: adjusts the focused number or toggles the focused server.
@@ -203,9 +203,9 @@ fn change(model: &mut Model, more: bool) -> Vec<Effect> {
         }
         return Vec::new();
     }
-    let (asked, there) = (form.asked(&status), form.would_be(&status));
+    let (asked, there) = (form.asked(&status), form.selected_capacity(&status));
     // Grow from at least the selected capacity, so that each press adds a server.
-    let from = match (form.by_hand, more) {
+    let from = match (form.manual, more) {
         (true, _) => there,
         (false, true) => {
             Capacity::new(asked.cores.max(there.cores), asked.memory.max(there.memory))
@@ -239,7 +239,7 @@ fn ask(model: &mut Model) -> Vec<Effect> {
     let Some(form) = form(model) else {
         return Vec::new();
     };
-    form.by_hand = false;
+    form.manual = false;
     form.less = false;
     form.order(&status);
     question(model)
@@ -252,14 +252,14 @@ pub fn question(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     };
     let Ok(request) = it.question(&status) else {
-        (it.ticket, it.thought) = (None, PlanAttempt::None);
+        (it.ticket, it.plan_attempt) = (None, PlanAttempt::None);
         it.ticked.clone_from(&it.workers);
         return Vec::new();
     };
-    let (ticket, effects) = preview::think(model, request);
+    let (ticket, effects) = preview::request_plan(model, request);
     if let Some(form) = form(model) {
         form.ticket = Some(ticket);
-        form.thought = PlanAttempt::Asked;
+        form.plan_attempt = PlanAttempt::Asked;
     }
     effects
 }
@@ -269,12 +269,12 @@ fn suggest(model: &mut Model) -> Vec<Effect> {
     let Some(form) = form(model) else {
         return Vec::new();
     };
-    if form.by_hand {
-        form.by_hand = false;
+    if form.manual {
+        form.manual = false;
         return question(model);
     }
     let offer =
-        matches!(&form.thought, PlanAttempt::Plan(plan) if plan.summary.near_match.is_some());
+        matches!(&form.plan_attempt, PlanAttempt::Plan(plan) if plan.summary.near_match.is_some());
     if offer || form.less {
         form.less = !form.less;
         return question(model);
@@ -286,11 +286,11 @@ fn suggest(model: &mut Model) -> Vec<Effect> {
 pub fn planned(form: &mut Form, plan: Result<Box<Plan>, String>) {
     match plan {
         Ok(plan) => {
-            form.thought = PlanAttempt::Plan(plan);
-            if !form.by_hand {
+            form.plan_attempt = PlanAttempt::Plan(plan);
+            if !form.manual {
                 form.suggest();
             }
         }
-        Err(reason) => form.thought = PlanAttempt::Refused(reason),
+        Err(reason) => form.plan_attempt = PlanAttempt::Refused(reason),
     }
 }

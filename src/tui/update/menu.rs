@@ -100,7 +100,7 @@ pub fn resize(model: &mut Model) -> Vec<Effect> {
             Vec::new()
         }
         [] => {
-            let menu = Menu::where_to(&status, &chosen);
+            let menu = Menu::choose_pool(&status, &chosen);
             model.stack.push(Screen::Menu(Box::new(menu)));
             Vec::new()
         }
@@ -172,7 +172,7 @@ pub fn choose(model: &mut Model) -> Vec<Effect> {
     let Some(Screen::Menu(menu)) = model.stack.last_mut() else {
         return Vec::new();
     };
-    if menu.is_deaf(now) {
+    if menu.ignores_input(now) {
         return Vec::new();
     }
     let Some(item) = menu.chosen().cloned() else {
@@ -209,7 +209,7 @@ pub fn agree(model: &mut Model) -> Vec<Effect> {
     let Some(Screen::Menu(menu)) = model.stack.last() else {
         return Vec::new();
     };
-    if menu.is_deaf(model.now) {
+    if menu.ignores_input(model.now) {
         return Vec::new();
     }
     let item = menu.chosen().cloned();

@@ -19,7 +19,9 @@ mod undo;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-pub use self::{enable::greet, export::pool, menu::chosen, refresh::arrive, undo::done};
+pub use self::{
+    enable::open_if_new_fleet, export::pool, menu::chosen, refresh::apply_status, undo::done,
+};
 use super::{
     effect::Effect,
     keymap,
@@ -45,8 +47,8 @@ pub fn update(model: &mut Model, msg: Msg) -> Vec<Effect> {
         Msg::Paste(text) => paste(model, &text),
         Msg::Rows(rows) => model.rows = rows,
         Msg::Status(status) => {
-            model.trouble = None;
-            arrive(model, status);
+            model.read_error = None;
+            apply_status(model, status);
             if model.status.no_captain_since(model.now).is_none() {
                 model.autostarted = None;
             }
@@ -54,17 +56,17 @@ pub fn update(model: &mut Model, msg: Msg) -> Vec<Effect> {
             form::arrived(model);
             menu::arrived(model);
             enable::arrived(model);
-            let mut effects = submit::listen(model);
-            effects.extend(preview::look_again(model));
+            let mut effects = submit::poll_result(model);
+            effects.extend(preview::revalidate(model));
             effects.extend(navigation::follow(model));
             return effects;
         }
-        Msg::StoreError(reason) => model.trouble = Some(reason),
+        Msg::StoreError(reason) => model.read_error = Some(reason),
         Msg::HeartbeatError(reason) => {
-            if let (None, Some(reason)) = (&model.unsaid, &reason) {
+            if let (None, Some(reason)) = (&model.write_error, &reason) {
                 model.notice = Some(reason.replace('\n', "  "));
             }
-            model.unsaid = reason;
+            model.write_error = reason;
         }
         Msg::Shown(all) => model.shown = all.then_some(model.now),
         Msg::AutostartFailed(reason) => {
@@ -115,7 +117,7 @@ fn press(model: &mut Model, key: &KeyEvent) -> Vec<Effect> {
 fn answer(model: &mut Model, key: &KeyEvent) -> Vec<Effect> {
     model.notice = None;
     if let Some(done) = &mut model.done {
-        done.is_said = false;
+        done.notice_visible = false;
     }
     if let Some(effects) = form::type_key(model, key) {
         return effects;
@@ -184,7 +186,7 @@ fn type_key(model: &mut Model, key: &KeyEvent) {
 /// Executes a command in the given context.
 pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<Effect> {
     match command {
-        UiCommand::Confirm | UiCommand::Agree if !model.is_seen() => {
+        UiCommand::Confirm | UiCommand::Agree if !model.is_display_current() => {
             model.notice = Some("key ignored: the display was not up to date".to_owned());
         }
         UiCommand::Quit => return vec![Effect::Quit],
@@ -202,9 +204,11 @@ pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<
         UiCommand::Close => return navigation::close(model),
         UiCommand::Open => return navigation::open(model),
         UiCommand::Resize => return menu::resize(model),
-        UiCommand::Actions if place == KeyContext::Offer => model.stack.push(Screen::ToDo(0)),
+        UiCommand::Actions if place == KeyContext::Enable => {
+            model.stack.push(Screen::SetupTasks(0))
+        }
         UiCommand::Actions => return menu::open(model),
-        UiCommand::TakeBack => return undo::open(model),
+        UiCommand::Undo => return undo::open(model),
         // `Y` is accepted wherever `y` is.
         UiCommand::Agree | UiCommand::Confirm if place == KeyContext::Lines => {
             return enable::agree(model);
@@ -225,7 +229,7 @@ pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<
         UiCommand::ShowHistory => return navigation::root(model, Screen::History),
         UiCommand::Palette => palette::open(model),
         UiCommand::Copy => return export::copy(model),
-        UiCommand::Visit => return export::visit(model),
+        UiCommand::LaunchTool => return export::visit(model),
         UiCommand::Mouse => return export::mouse(model),
         UiCommand::Mark | UiCommand::More | UiCommand::Less | UiCommand::Suggest
             if matches!(model.screen(), Screen::Form(_)) =>
@@ -233,18 +237,18 @@ pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<
             return form::perform(model, command);
         }
         UiCommand::More | UiCommand::Less | UiCommand::Suggest => (),
-        UiCommand::Offer => enable::open(model),
+        UiCommand::Enable => enable::open(model),
         UiCommand::Lines => return enable::lines(model),
         UiCommand::Mark | UiCommand::MarkAll | UiCommand::ClearMarks
-            if place == KeyContext::Offer =>
+            if place == KeyContext::Enable =>
         {
             enable::tick(model, command);
         }
         UiCommand::Filter => filter::open(model),
         UiCommand::Match => return filter::seek(model, true),
-        UiCommand::MatchBefore => return filter::seek(model, false),
+        UiCommand::PreviousMatch => return filter::seek(model, false),
         UiCommand::Theme => config::next_theme(model),
-        UiCommand::Blocked => return preview::another_answer(model),
+        UiCommand::Blocked => return preview::cycle_drain_policy(model),
         UiCommand::Sort
         | UiCommand::Reverse
         | UiCommand::Hold

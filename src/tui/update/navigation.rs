@@ -17,7 +17,7 @@ use crate::{
 pub fn root(model: &mut Model, screen: Screen) -> Vec<Effect> {
     let asks = model.stack.iter().any(asks);
     let mut effects = if asks && model.status.no_captain_since(model.now).is_some() {
-        super::submit::turn_away(model)
+        super::submit::withdraw(model)
     } else {
         Vec::new()
     };
@@ -34,7 +34,7 @@ pub fn root(model: &mut Model, screen: Screen) -> Vec<Effect> {
     model.home.problems.refocus(&model.problem_keys());
     // History always opens at the newest entry.
     model.history = List::default();
-    model.history.refocus(&model.act_keys());
+    model.history.refocus(&model.history_keys());
     effects.push(Effect::Follow(None));
     effects
 }
@@ -69,7 +69,7 @@ pub fn close(model: &mut Model) -> Vec<Effect> {
 
 /// Goes back one level. Never quits, because Esc is often pressed repeatedly.
 pub fn back(model: &mut Model) -> Vec<Effect> {
-    if super::filter::drop_it(model) {
+    if super::filter::clear(model) {
         return Vec::new();
     }
     let asks = asks(model.screen());
@@ -89,9 +89,9 @@ pub fn back(model: &mut Model) -> Vec<Effect> {
     }
     if model.stack.len() > 1 {
         let left = model.stack.pop();
-        super::preview::seen_again(model);
+        super::preview::restart_input_guard(model);
         if asks {
-            return super::submit::turn_away(model);
+            return super::submit::withdraw(model);
         }
         if let (Some(Screen::Run(..)), Some(Screen::Run(run, _))) = (&left, model.stack.last()) {
             model.follows = Some(*run);
@@ -105,7 +105,7 @@ pub fn back(model: &mut Model) -> Vec<Effect> {
             (Some(Screen::Run(..)), _) => vec![Effect::Follow(None)],
             // The suggestion may be out of date.
             (Some(Screen::Preview(_)), Some(Screen::Form(form)))
-                if !form.by_hand && form.ticket.is_some() =>
+                if !form.manual && form.ticket.is_some() =>
             {
                 super::form::question(model)
             }
@@ -143,7 +143,7 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
             None => Vec::new(),
         },
         Screen::Palette(_) => super::palette::perform(model),
-        Screen::Offer => {
+        Screen::Enable => {
             if let Some(name) = model.offer.list.selected().cloned() {
                 model.stack.push(Screen::Server(name, 0));
             }
@@ -165,7 +165,7 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
         Screen::Server(..)
         | Screen::Log(..)
         | Screen::Help(..)
-        | Screen::ToDo(_)
+        | Screen::SetupTasks(_)
         | Screen::Lines(_) => Vec::new(),
     }
 }

@@ -77,11 +77,11 @@ pub fn perform(model: &mut Model) -> Vec<Effect> {
             Vec::new()
         }
         PaletteTarget::End(pool) => {
-            let wish = Destroy {
+            let request = Destroy {
                 pool,
                 without_drain: false,
             };
-            preview::open(model, Request::Destroy(wish))
+            preview::open(model, Request::Destroy(request))
         }
         PaletteTarget::Server(name) => {
             model.stack.push(Screen::Server(name, 0));

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Requests a plan and returns the ticket that identifies the result.
-pub fn think(model: &mut Model, request: Request) -> (u64, Vec<Effect>) {
+pub fn request_plan(model: &mut Model, request: Request) -> (u64, Vec<Effect>) {
     model.ticket += 1;
     let effect = Effect::Plan {
         ticket: model.ticket,
@@ -25,7 +25,7 @@ pub fn think(model: &mut Model, request: Request) -> (u64, Vec<Effect>) {
 }
 
 pub fn open(model: &mut Model, request: Request) -> Vec<Effect> {
-    let (ticket, effects) = think(model, request.clone());
+    let (ticket, effects) = request_plan(model, request.clone());
     let mut preview = Preview::new(request, ticket, model.now);
     // Read-only previews have no name field.
     preview.in_field = !model.read_only;
@@ -76,12 +76,12 @@ fn newest(model: &mut Model) -> Option<&mut Preview> {
 }
 
 /// Revalidates the displayed plan after a status update.
-pub fn look_again(model: &mut Model) -> Vec<Effect> {
+pub fn revalidate(model: &mut Model) -> Vec<Effect> {
     let due = |it: &&mut Preview| it.check.is_none() && it.ready().is_some();
     let Some(request) = newest(model).filter(due).map(|it| it.request.clone()) else {
         return Vec::new();
     };
-    let (ticket, effects) = think(model, request);
+    let (ticket, effects) = request_plan(model, request);
     if let Some(preview) = newest(model) {
         preview.check = Some(ticket);
     }
@@ -89,7 +89,7 @@ pub fn look_again(model: &mut Model) -> Vec<Effect> {
 }
 
 /// Restarts the type-ahead guard when the preview is uncovered.
-pub fn seen_again(model: &mut Model) {
+pub fn restart_input_guard(model: &mut Model) {
     let now = model.now;
     if let Some(Screen::Preview(preview)) = model.stack.last_mut() {
         preview.changed = now;
@@ -101,7 +101,7 @@ pub fn again(model: &mut Model) -> Vec<Effect> {
     let Screen::Preview(preview) = model.screen() else {
         return Vec::new();
     };
-    let (ticket, effects) = think(model, preview.request.clone());
+    let (ticket, effects) = request_plan(model, preview.request.clone());
     if let Some(Screen::Preview(preview)) = model.stack.last_mut() {
         preview.ticket = ticket;
         preview.check = None;
@@ -110,24 +110,24 @@ pub fn again(model: &mut Model) -> Vec<Effect> {
 }
 
 /// Cycles the blocked-drain policy and replans, since the policy is part of the plan.
-pub fn another_answer(model: &mut Model) -> Vec<Effect> {
+pub fn cycle_drain_policy(model: &mut Model) -> Vec<Effect> {
     let now = model.now;
     let Some(Screen::Preview(preview)) = model.stack.last_mut() else {
         return Vec::new();
     };
     // The key may be part of a name whose field has just disappeared.
-    if preview.is_deaf(now) {
+    if preview.ignores_input(now) {
         return Vec::new();
     }
     let may = preview.has_drains() && !preview.asked;
-    let Request::Resize(wish) = &mut preview.request else {
+    let Request::Resize(request) = &mut preview.request else {
         return Vec::new();
     };
     if !may {
         model.notice = Some("this plan drains no nodes".to_owned());
         return Vec::new();
     }
-    wish.if_blocked = match wish.if_blocked {
+    request.if_blocked = match request.if_blocked {
         IfBlocked::Revert => IfBlocked::Wait,
         IfBlocked::Wait => IfBlocked::Suggest,
         IfBlocked::Suggest => IfBlocked::Revert,
@@ -141,10 +141,12 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
     let Screen::Preview(preview) = model.screen() else {
         return Vec::new();
     };
-    let deaf = preview.is_deaf(model.now);
+    let deaf = preview.ignores_input(model.now);
     let Some((plan, typed)) = preview.confirmed(model.now) else {
         if !deaf {
-            let wanted = preview.name_wanted().filter(|name| *name != preview.typed);
+            let wanted = preview
+                .required_name()
+                .filter(|name| *name != preview.typed);
             let way = if preview.is_in_field() {
                 ""
             } else {
@@ -171,7 +173,7 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
 
 /// Toggles the focus between the name field and Cancel.
 pub fn next_field(preview: &mut Preview) {
-    if preview.name_wanted().is_some() {
+    if preview.required_name().is_some() {
         preview.in_field = !preview.in_field;
     }
 }
@@ -181,7 +183,7 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) {
     let Some(Screen::Preview(preview)) = model.stack.last_mut() else {
         return;
     };
-    if preview.is_deaf(now) {
+    if preview.ignores_input(now) {
         return;
     }
     match key.code {

@@ -17,14 +17,14 @@ pub fn open(model: &mut Model, topic: PromptTopic) -> Vec<Effect> {
 }
 
 /// Returns the unsubmitted prompt once the type-ahead guard has expired.
-fn listening(model: &mut Model) -> Option<&mut Prompt> {
+fn ready_prompt(model: &mut Model) -> Option<&mut Prompt> {
     let now = model.now;
-    writing(model).filter(|it| !it.is_deaf(now))
+    editable_prompt(model).filter(|it| !it.ignores_input(now))
 }
 
 /// Returns the unsubmitted prompt. Text bypasses the type-ahead guard, which could otherwise turn
 /// `12h` into `2h`.
-fn writing(model: &mut Model) -> Option<&mut Prompt> {
+fn editable_prompt(model: &mut Model) -> Option<&mut Prompt> {
     match model.stack.last_mut() {
         Some(Screen::Question(it)) if !it.asked => Some(it),
         _ => None,
@@ -32,7 +32,7 @@ fn writing(model: &mut Model) -> Option<&mut Prompt> {
 }
 
 pub fn type_key(model: &mut Model, key: &KeyEvent) {
-    let Some(question) = writing(model) else {
+    let Some(question) = editable_prompt(model) else {
         return;
     };
     let at = question.focus;
@@ -48,7 +48,7 @@ pub fn type_key(model: &mut Model, key: &KeyEvent) {
 
 /// Pastes into the focused field unless it is a typed confirmation. Returns whether it did.
 pub fn paste(model: &mut Model, text: &str) -> bool {
-    let Some(question) = listening(model) else {
+    let Some(question) = ready_prompt(model) else {
         return false;
     };
     let at = question.focus;
@@ -63,7 +63,7 @@ pub fn paste(model: &mut Model, text: &str) -> bool {
 
 pub fn step(model: &mut Model, by: isize) {
     let now = model.now;
-    if let Some(question) = listening(model) {
+    if let Some(question) = ready_prompt(model) {
         question.go(question.focus.saturating_add_signed(by), now);
     }
 }
@@ -71,7 +71,7 @@ pub fn step(model: &mut Model, by: isize) {
 /// Cycles the focus through the fields and the confirmation row.
 pub fn next(model: &mut Model, forward: bool) {
     let now = model.now;
-    if let Some(question) = listening(model) {
+    if let Some(question) = ready_prompt(model) {
         let stops = question.fields.len() + 1;
         let by = if forward { 1 } else { stops - 1 };
         question.go((question.focus + by) % stops, now);
@@ -81,13 +81,13 @@ pub fn next(model: &mut Model, forward: bool) {
 /// Advances the focus. On the last row, opens the preview or cancels an empty prompt. Never
 /// confirms.
 pub fn enter(model: &mut Model) -> Vec<Effect> {
-    let Some(question) = listening(model) else {
+    let Some(question) = ready_prompt(model) else {
         return Vec::new();
     };
     let at_end = question.field().is_none();
-    match (at_end, question.is_first_of_two()) {
+    match (at_end, question.leads_to_preview()) {
         (true, true) => end(model),
-        (true, false) if question.is_written() => {
+        (true, false) if question.has_input() => {
             let yes = model.keys.word(UiCommand::Confirm);
             model.notice = Some(format!("{yes} confirms, Esc discards"));
             Vec::new()
@@ -101,10 +101,10 @@ pub fn enter(model: &mut Model) -> Vec<Effect> {
 }
 
 pub fn confirm(model: &mut Model) -> Vec<Effect> {
-    if listening(model).is_some_and(|question| question.field().is_none()) {
+    if ready_prompt(model).is_some_and(|question| question.field().is_none()) {
         return end(model);
     }
-    if writing(model).is_some() {
+    if editable_prompt(model).is_some() {
         let yes = model.keys.word(UiCommand::Confirm);
         model.notice = Some(format!("review the dialog, then press {yes} again"));
     }
@@ -114,7 +114,7 @@ pub fn confirm(model: &mut Model) -> Vec<Effect> {
 /// Submits the command or opens the preview. Focuses the first invalid field if there is one.
 fn end(model: &mut Model) -> Vec<Effect> {
     let (now, zone) = (model.now, model.zone.clone());
-    let Some(question) = listening(model) else {
+    let Some(question) = ready_prompt(model) else {
         return Vec::new();
     };
     let what = match question.end(now, &zone) {

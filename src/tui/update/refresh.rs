@@ -9,12 +9,12 @@ use crate::{
     tui::model::{Model, Screen},
 };
 
-pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
+pub fn apply_status(model: &mut Model, status: Arc<FleetStatus>) {
     let first_pool = model.status.pools.is_empty();
     let first_servers = model.status.servers.is_empty();
     let first_run = model.status.runs.is_empty();
     let first_problem = model.problem_keys().is_empty();
-    let first_act = model.act_keys().is_empty();
+    let first_act = model.history_keys().is_empty();
     model.status = status;
     trends(model);
     let status = Arc::clone(&model.status);
@@ -34,16 +34,16 @@ pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
             .retain(|mark| status.server(mark).is_some());
         model.notice.clone_from(&marked);
     }
-    servers::arrange(model, servers::ReorderCause::World);
+    servers::arrange(model, servers::ReorderCause::StatusUpdate);
     let (pools, problems, open) = (model.pool_names(), model.problem_keys(), model.open_runs());
     settle_members(model);
     if first_servers && !status.servers.is_empty() {
-        super::enable::greet(model);
+        super::enable::open_if_new_fleet(model);
     }
     model.home.problems.settle(&problems);
     model.home.runs.settle(&open);
     model.runs.settle(&model.run_rows());
-    model.history.settle(&model.act_keys());
+    model.history.settle(&model.history_keys());
     // Select the first row of lists that were empty.
     if first_pool {
         model.home.pools.refocus(&pools);
@@ -55,7 +55,7 @@ pub fn arrive(model: &mut Model, status: Arc<FleetStatus>) {
         model.home.problems.refocus(&problems);
     }
     if first_act {
-        model.history.refocus(&model.act_keys());
+        model.history.refocus(&model.history_keys());
     }
     let lost_pool = model.home.pools.settle(&pools);
     let lost_server = model.servers.list.settle(&model.servers.shown);

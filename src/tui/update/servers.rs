@@ -16,8 +16,8 @@ pub const MARKED: &str = "*";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReorderCause {
-    World,
-    Person,
+    StatusUpdate,
+    UserAction,
 }
 
 pub fn perform(model: &mut Model, command: UiCommand) {
@@ -27,14 +27,14 @@ pub fn perform(model: &mut Model, command: UiCommand) {
         UiCommand::MarkAll => servers.marks.extend(servers.shown.iter().cloned()),
         UiCommand::ClearMarks => {
             servers.marks.clear();
-            arrange(model, ReorderCause::World);
+            arrange(model, ReorderCause::StatusUpdate);
             // With the `*` filter the list is now empty, so clear the selection.
             model.servers.list.settle(&model.servers.shown);
         }
         UiCommand::MarkTo => mark_to(model),
         UiCommand::ShowHidden => {
             servers.filter.clear();
-            arrange(model, ReorderCause::Person);
+            arrange(model, ReorderCause::UserAction);
         }
         UiCommand::ClearHidden => {
             let shown: std::collections::BTreeSet<_> = servers.shown.iter().collect();
@@ -49,15 +49,15 @@ pub fn perform(model: &mut Model, command: UiCommand) {
                 SortBy::Load => SortBy::Name,
             };
             servers.reversed = false;
-            arrange(model, ReorderCause::Person);
+            arrange(model, ReorderCause::UserAction);
         }
         UiCommand::Reverse => {
             servers.reversed = !servers.reversed;
-            arrange(model, ReorderCause::Person);
+            arrange(model, ReorderCause::UserAction);
         }
         UiCommand::Hold => {
             servers.held = !servers.held;
-            arrange(model, ReorderCause::World);
+            arrange(model, ReorderCause::StatusUpdate);
         }
         UiCommand::Group => {
             servers.group = match servers.group {
@@ -65,7 +65,7 @@ pub fn perform(model: &mut Model, command: UiCommand) {
                 GroupBy::Zone => GroupBy::None,
                 GroupBy::None => GroupBy::Pool,
             };
-            arrange(model, ReorderCause::Person);
+            arrange(model, ReorderCause::UserAction);
         }
         _ => (),
     }
@@ -106,7 +106,7 @@ fn mark_to(model: &mut Model) {
 /// Filters and sorts the list. While the order is frozen, status updates only remove and append
 /// rows.
 pub fn arrange(model: &mut Model, reason: ReorderCause) {
-    let frozen = reason == ReorderCause::World && is_held(model);
+    let frozen = reason == ReorderCause::StatusUpdate && is_held(model);
     let filter = model.servers.filter.to_lowercase();
     let mut rows: Vec<&ServerRow> = model
         .status
@@ -139,7 +139,7 @@ pub fn arrange(model: &mut Model, reason: ReorderCause) {
         model.servers.shown = wanted;
     }
     model.servers.heads = heads(model);
-    if reason == ReorderCause::Person {
+    if reason == ReorderCause::UserAction {
         model.servers.list.refocus(&model.servers.shown);
     }
 }
@@ -172,7 +172,7 @@ fn heads(model: &Model) -> Vec<(usize, String)> {
 /// Applies a deferred sort once the order is no longer frozen.
 pub fn catch_up(model: &mut Model) {
     if model.servers.resort_due && !is_held(model) {
-        arrange(model, ReorderCause::World);
+        arrange(model, ReorderCause::StatusUpdate);
     }
 }
 

@@ -50,7 +50,7 @@ pub fn asked(model: &mut Model, result: Result<String, String>) -> Vec<Effect> {
 }
 
 /// Withdraws the pending command when the user leaves its dialog.
-pub fn turn_away(model: &mut Model) -> Vec<Effect> {
+pub fn withdraw(model: &mut Model) -> Vec<Effect> {
     let Some(waiting) = &mut model.waiting else {
         return Vec::new();
     };
@@ -86,7 +86,7 @@ pub fn withdrawn(model: &mut Model, result: Result<bool, String>) {
 }
 
 /// Checks the pending command for a result or a timeout.
-pub fn listen(model: &mut Model) -> Vec<Effect> {
+pub fn poll_result(model: &mut Model) -> Vec<Effect> {
     let Some(waiting) = model.waiting.clone() else {
         return Vec::new();
     };

@@ -13,19 +13,23 @@ use crate::{
 };
 
 /// How long the undo key is available after a command completes.
-const WITHIN: SignedDuration = SignedDuration::from_secs(10);
+const UNDO_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
 /// Returns the last command if it can still be undone.
 pub fn done(model: &Model) -> Option<&CompletedCommand> {
     let done = model.done.as_ref()?;
-    (model.now.duration_since(done.at) < WITHIN).then_some(done)
+    (model.now.duration_since(done.at) < UNDO_WINDOW).then_some(done)
 }
 
 /// Records a completed command if it has an inverse.
 pub fn begin(model: &mut Model, what: CommandKind) {
-    let (at, is_said) = (model.now, true);
+    let (at, notice_visible) = (model.now, true);
     let back = Menu::back(&model.status, &what);
-    model.done = back.map(|_| CompletedCommand { what, at, is_said });
+    model.done = back.map(|_| CompletedCommand {
+        what,
+        at,
+        notice_visible,
+    });
 }
 
 pub fn open(model: &mut Model) -> Vec<Effect> {

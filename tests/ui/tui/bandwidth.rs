@@ -37,7 +37,7 @@ impl ByteCounter {
     }
 
     /// Draws a frame and returns its size in bytes.
-    fn weigh(&mut self, model: &Model) -> usize {
+    fn frame_bytes(&mut self, model: &Model) -> usize {
         self.terminal
             .draw(|frame| {
                 view(model, frame);
@@ -49,9 +49,13 @@ impl ByteCounter {
     }
 
     /// Returns mean bytes per second over a minute, applying `change` every two seconds.
-    fn a_second(&mut self, driver: &mut Driver, change: impl Fn(&mut FleetStatus, i64)) -> usize {
+    fn bytes_per_second(
+        &mut self,
+        driver: &mut Driver,
+        change: impl Fn(&mut FleetStatus, i64),
+    ) -> usize {
         let seconds = 60;
-        self.weigh(&driver.model);
+        self.frame_bytes(&driver.model);
         let mut bytes = 0;
         for second in 0..seconds {
             driver.wait(1000);
@@ -62,7 +66,7 @@ impl ByteCounter {
                 let world = FleetStatus::new(world.snapshot, driver.model.now);
                 driver.say(Msg::Status(Arc::new(world)));
             }
-            bytes += self.weigh(&driver.model);
+            bytes += self.frame_bytes(&driver.model);
         }
         bytes / usize::try_from(seconds).unwrap()
     }
@@ -85,7 +89,7 @@ fn seen_now(world: &mut FleetStatus, now: jiff::Timestamp) {
 }
 
 /// Varies a server's load and memory usage.
-fn stir(world: &mut FleetStatus, name: &ServerName, by: i64) {
+fn vary_usage(world: &mut FleetStatus, name: &ServerName, by: i64) {
     let by = u32::try_from(by).unwrap();
     if let Some(seen) = world.snapshot.observed.servers.get_mut(name) {
         seen.usage = Some(Usage {
@@ -118,7 +122,7 @@ fn full_screen_fits_its_byte_budget() {
         let mut driver = Driver::new();
         driver.press(keys);
         for (width, height, most) in [(80, 24, 4000), (200, 60, 11_000)] {
-            let bytes = ByteCounter::of(width, height).weigh(&driver.model);
+            let bytes = ByteCounter::of(width, height).frame_bytes(&driver.model);
             println!("`{keys}` at {width}x{height}: {bytes} bytes");
             assert!(bytes <= most, "`{keys}` at {width}x{height}: {bytes} bytes");
         }
@@ -130,9 +134,9 @@ fn unchanged_frame_writes_nothing() {
     for keys in ["", "2", "j j Enter", "3 Enter", "j j R 7 2 Enter", "?"] {
         let mut driver = Driver::new();
         driver.press(keys);
-        let mut scales = ByteCounter::of(80, 24);
-        scales.weigh(&driver.model);
-        assert_eq!(scales.weigh(&driver.model), 0, "{keys}");
+        let mut counter = ByteCounter::of(80, 24);
+        counter.frame_bytes(&driver.model);
+        assert_eq!(counter.frame_bytes(&driver.model), 0, "{keys}");
     }
 }
 
@@ -150,11 +154,16 @@ fn idle_screen_without_clock_writes_nothing() {
         driver.press(keys);
         // The fixture's heartbeat expires after ten seconds.
         driver.model.now = fixture::now();
-        let mut scales = ByteCounter::of(80, 24);
-        scales.weigh(&driver.model);
+        let mut counter = ByteCounter::of(80, 24);
+        counter.frame_bytes(&driver.model);
         for _ in 0..8 {
             driver.wait(1000);
-            assert_eq!(scales.weigh(&driver.model), 0, "{keys}: {}", driver.text());
+            assert_eq!(
+                counter.frame_bytes(&driver.model),
+                0,
+                "{keys}: {}",
+                driver.text()
+            );
         }
     }
 }
@@ -162,15 +171,15 @@ fn idle_screen_without_clock_writes_nothing() {
 #[test]
 fn clock_costs_at_most_40_bytes_per_second() {
     let mut driver = servers();
-    let mut scales = ByteCounter::of(80, 24);
-    scales.weigh(&driver.model);
+    let mut counter = ByteCounter::of(80, 24);
+    counter.frame_bytes(&driver.model);
     for _ in 0..90 {
         driver.wait(1000);
         // Refresh the probes so that only the clock changes.
         let mut world = fixture::world();
         seen_now(&mut world, driver.model.now);
         driver.model.status = Arc::new(FleetStatus::new(world.snapshot, driver.model.now));
-        let bytes = scales.weigh(&driver.model);
+        let bytes = counter.frame_bytes(&driver.model);
         assert!(bytes <= 40, "{bytes} bytes");
     }
 }
@@ -179,18 +188,18 @@ fn clock_costs_at_most_40_bytes_per_second() {
 fn changing_rows_fit_their_byte_budget() {
     let mut driver = servers();
     let few = driver.model.servers.shown.clone();
-    let bytes = ByteCounter::of(80, 24).a_second(&mut driver, |world, second| {
-        stir(world, &few[3], second + 1);
-        stir(world, &few[11], second + 4);
+    let bytes = ByteCounter::of(80, 24).bytes_per_second(&mut driver, |world, second| {
+        vary_usage(world, &few[3], second + 1);
+        vary_usage(world, &few[11], second + 4);
     });
     println!("a tenth: {bytes} bytes a second");
     assert!(bytes <= 150, "{bytes} bytes a second");
 
     let mut driver = servers();
     let all = driver.model.servers.shown.clone();
-    let bytes = ByteCounter::of(80, 24).a_second(&mut driver, |world, second| {
+    let bytes = ByteCounter::of(80, 24).bytes_per_second(&mut driver, |world, second| {
         for (n, name) in (0..).zip(&all) {
-            stir(world, name, second * 3 + n);
+            vary_usage(world, name, second * 3 + n);
         }
     });
     println!("all: {bytes} bytes a second");
@@ -200,10 +209,10 @@ fn changing_rows_fit_their_byte_budget() {
 #[test]
 fn cursor_move_costs_less_than_two_rows() {
     let mut driver = servers();
-    let mut scales = ByteCounter::of(80, 24);
-    scales.weigh(&driver.model);
+    let mut counter = ByteCounter::of(80, 24);
+    counter.frame_bytes(&driver.model);
     driver.press("j");
-    let bytes = scales.weigh(&driver.model);
+    let bytes = counter.frame_bytes(&driver.model);
     println!("a move: {bytes} bytes");
     assert!(bytes <= 260, "{bytes} bytes");
 }
@@ -228,15 +237,15 @@ proptest! {
     )) {
         let mut driver = Driver::new();
         driver.plan = Some(fixture::shrink());
-        let mut scales = ByteCounter::of(80, 24);
-        scales.weigh(&driver.model);
+        let mut counter = ByteCounter::of(80, 24);
+        counter.frame_bytes(&driver.model);
         for key in keys {
             driver.press(key);
-            scales.weigh(&driver.model);
+            counter.frame_bytes(&driver.model);
             let terminal = driver.draw(80, 24);
             let drawn = terminal.backend().buffer();
             for (x, y) in (0..24).flat_map(|y| (0..80).map(move |x| (x, y))) {
-                let (cell, shown) = (&drawn[(x, y)], scales.shown.screen().cell(y, x).unwrap());
+                let (cell, shown) = (&drawn[(x, y)], counter.shown.screen().cell(y, x).unwrap());
                 let blank = cell.symbol() == " ";
                 prop_assert_eq!(if shown.has_contents() { shown.contents() } else { " " }, cell.symbol());
                 prop_assert_eq!(shown.inverse(), cell.modifier.contains(Modifier::REVERSED));

@@ -90,7 +90,11 @@ fn name_field_has_initial_focus() {
     driver.press("w e b");
     assert_eq!(driver.effects.len(), planned, "typing triggered a replan");
     driver.press("Tab b");
-    assert_eq!(driver.effects.len(), planned + 1, "Tab should enable shortcuts");
+    assert_eq!(
+        driver.effects.len(),
+        planned + 1,
+        "Tab should enable shortcuts"
+    );
     driver.press("b b Tab w e b Y");
     assert_eq!(driver.asked.len(), 1, "{}", driver.text());
 }
@@ -154,7 +158,7 @@ fn replan_shows_differences() {
 #[test]
 fn replan_scrolls_to_top() {
     let mut driver = Driver::on(fixture::marked());
-    driver.press(fixture::TO_A_LOSS);
+    driver.press(fixture::PREVIEW_DATA_LOSS);
     driver.press("Tab G");
     let Screen::Preview(preview) = driver.model.screen() else {
         panic!("{}", driver.text());
@@ -170,7 +174,7 @@ fn replan_scrolls_to_top() {
 #[test]
 fn changing_drain_policy_replans() {
     let mut driver = Driver::on(fixture::marked());
-    driver.press(fixture::TO_A_LOSS);
+    driver.press(fixture::PREVIEW_DATA_LOSS);
     driver.press("Tab");
     assert!(driver.text().contains("b if blocked"), "{}", driver.text());
     assert!(driver.text().contains("back into the pool"));
@@ -185,10 +189,10 @@ fn changing_drain_policy_replans() {
     let [CommandKind::Confirm { plan, .. }] = confirmed(&driver)[..] else {
         panic!("{}", driver.text());
     };
-    let Request::Resize(wish) = &plan.request else {
+    let Request::Resize(request) = &plan.request else {
         panic!("{:?}", plan.request);
     };
-    assert_eq!(wish.if_blocked, IfBlocked::Suggest);
+    assert_eq!(request.if_blocked, IfBlocked::Suggest);
     let mut driver = Driver::new();
     driver.press("j j R 1 1 2 Enter b");
     assert!(
@@ -382,7 +386,7 @@ fn marked_spares_prompt_for_pool() {
 #[test]
 fn name_field_is_visible_at_minimum_size() {
     let mut driver = Driver::on(fixture::marked());
-    driver.press(fixture::TO_A_LOSS);
+    driver.press(fixture::PREVIEW_DATA_LOSS);
     driver.type_text("we");
     for (width, height) in [(60, 16), (80, 24)] {
         let text = driver.text_at(width, height);

@@ -56,7 +56,10 @@ impl Demo {
             if said.contains(text) {
                 return said;
             }
-            assert!(Instant::now() < end, "timed out waiting for `{text}`: {said}");
+            assert!(
+                Instant::now() < end,
+                "timed out waiting for `{text}`: {said}"
+            );
             thread::sleep(Duration::from_millis(200));
         }
     }

@@ -121,7 +121,11 @@ fn run_follows_active_step_until_cursor_moves() {
     assert_eq!(driver.effects.last(), Some(&follows));
     let mut driver = Driver::new();
     driver.press("3 Enter k j");
-    assert_eq!(next(&mut driver), Some(StepId(4)), "manual selection was lost");
+    assert_eq!(
+        next(&mut driver),
+        Some(StepId(4)),
+        "manual selection was lost"
+    );
 }
 
 #[test]

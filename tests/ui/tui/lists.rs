@@ -29,7 +29,7 @@ fn filter_shows_matches_and_count() {
         let part = driver.text_at(132, 60);
         let said = format!("(filter: {text})");
         assert!(part.contains(&said), "{list}: {part}");
-        let (shown, of) = driver.model.let_through().unwrap();
+        let (shown, of) = driver.model.filter_counts().unwrap();
         assert!(
             0 < shown && shown < of,
             "{list} {all}: {shown} of {of}\n{part}"
@@ -37,7 +37,7 @@ fn filter_shows_matches_and_count() {
         driver.press("Esc");
         let rows = |text: &str| text.lines().filter(|line| !line.trim().is_empty()).count();
         assert!(rows(&driver.text_at(132, 60)) > rows(&part), "{list}");
-        assert_eq!(driver.model.let_through(), None);
+        assert_eq!(driver.model.filter_counts(), None);
         driver.press("/");
         driver.type_text("nowhere");
         driver.press("Enter");

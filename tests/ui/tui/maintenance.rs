@@ -154,10 +154,10 @@ fn worker_maintenance_requires_preview() {
     };
     assert_eq!(plan.request.maintenance_target(), Some(&server));
     assert_eq!(typed.as_deref(), Some("web"));
-    let Request::Maintain(wish) = &plan.request else {
+    let Request::Maintain(request) = &plan.request else {
         panic!("{:?}", plan.request);
     };
-    assert_eq!(wish.reason, "disk");
+    assert_eq!(request.reason, "disk");
 }
 
 #[test]

@@ -47,19 +47,22 @@ fn driver() -> Driver {
 
 #[test]
 fn opens_automatically_for_new_fleet() {
-    assert!(matches!(model().screen(), Screen::Offer));
+    assert!(matches!(model().screen(), Screen::Enable));
     assert!(matches!(fixture::model().screen(), Screen::Pools));
     // The inventory may load after the dashboard starts.
     let nothing = FleetStatus::new(Snapshot::read(&fixture::empty()).unwrap(), fixture::now());
     let mut late = Driver::on(fixture::model_of(nothing, fixture::PALETTE));
     assert!(matches!(late.model.screen(), Screen::Pools));
     late.see(world());
-    assert!(matches!(late.model.screen(), Screen::Offer));
+    assert!(matches!(late.model.screen(), Screen::Enable));
     late.press("Esc");
     late.see(world());
-    assert!(matches!(late.model.screen(), Screen::Pools), "should open only once");
+    assert!(
+        matches!(late.model.screen(), Screen::Pools),
+        "should open only once"
+    );
     late.press("O");
-    assert!(matches!(late.model.screen(), Screen::Offer));
+    assert!(matches!(late.model.screen(), Screen::Enable));
 }
 
 #[test]
@@ -131,7 +134,7 @@ fn select_all_respects_filter() {
     assert!(!driver.text().contains("s11"), "{}", driver.text());
     driver.press("Esc");
     assert!(driver.text().contains("s11"), "{}", driver.text());
-    assert!(matches!(driver.model.screen(), Screen::Offer));
+    assert!(matches!(driver.model.screen(), Screen::Enable));
 }
 
 #[test]

@@ -127,10 +127,7 @@ fn input_guard_blocks_confirm_but_not_text() {
     driver.say(Msg::Key(fixture::key_of("Tab")));
     driver.wait(399);
     driver.say(Msg::Key(fixture::key_of("Y")));
-    assert!(
-        driver.asked.is_empty(),
-        "confirmed during the input guard"
-    );
+    assert!(driver.asked.is_empty(), "confirmed during the input guard");
     driver.wait(1);
     driver.say(Msg::Key(fixture::key_of("Y")));
     assert_eq!(driver.asked.len(), 1, "{}", driver.text());
@@ -159,7 +156,11 @@ fn rejection_keeps_prompt_and_success_closes_it() {
         driver.see(fixture::world());
         driver.model.now = fixture::now();
         driver.say(Msg::Key(fixture::key_of("Esc")));
-        assert_eq!(driver.model.place(), KeyContext::Question, "closed while pending");
+        assert_eq!(
+            driver.model.place(),
+            KeyContext::Question,
+            "closed while pending"
+        );
         let store = fixture::store();
         let ask = Command {
             by: "me".to_owned(),

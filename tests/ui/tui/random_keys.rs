@@ -40,9 +40,9 @@ pub const PLACES: [(KeyContext, &str); 21] = [
     (KeyContext::Text, "2 /"),
     (KeyContext::Field, "j j A j j j Enter"),
     (KeyContext::Question, "j j A j j j Enter w e b Tab"),
-    (KeyContext::Offer, "O"),
+    (KeyContext::Enable, "O"),
     (KeyContext::Lines, "j Space w"),
-    (KeyContext::ToDo, "O A"),
+    (KeyContext::SetupTasks, "O A"),
 ];
 
 /// Navigates to a key context.
@@ -103,7 +103,7 @@ fn only_designated_keys_have_side_effects() {
     );
     let visit = TABLE
         .iter()
-        .find(|it| it.command == UiCommand::Visit)
+        .find(|it| it.command == UiCommand::LaunchTool)
         .unwrap();
     for (place, way) in PLACES {
         let model = at(place, way, false);
@@ -147,9 +147,9 @@ fn read_only_has_no_side_effects() {
 
 /// The displayed plan and when it appeared.
 #[derive(Default)]
-struct Sight(Option<(PlanId, Timestamp)>);
+struct DisplayedPlan(Option<(PlanId, Timestamp)>);
 
-impl Sight {
+impl DisplayedPlan {
     fn look(&mut self, model: &Model) {
         let plan = match model.screen() {
             Screen::Preview(preview) => preview.ready().map(|plan| plan.id.clone()),
@@ -178,7 +178,7 @@ impl Sight {
                 let read = SignedDuration::from_millis(400);
                 let shown = self.0.as_ref();
                 it.stale.is_empty()
-                    && it.name_wanted() == typed.as_deref()
+                    && it.required_name() == typed.as_deref()
                     && shown.is_some_and(|(id, at)| {
                         *id == plan.id && read <= before.now.duration_since(*at)
                     })
@@ -233,7 +233,7 @@ fn submissions_match_displayed_content() {
     let asks = Cell::new(0);
     proptest!(ProptestConfig::with_cases(200), |(steps in steps)| {
         let mut driver = Driver::new();
-        let mut sight = Sight::default();
+        let mut sight = DisplayedPlan::default();
         for (way, pauses, gone) in steps {
             for (key, pause) in way.split(' ').zip(pauses.iter().cycle()) {
                 driver.wait(*pause);

@@ -38,7 +38,7 @@ fn stalled_terminal_resumes_with_the_latest_frame() {
     thread::sleep(Duration::from_millis(1500));
     let bytes = pty.bytes().len();
     assert!(bytes < 40_000, "{bytes} bytes were queued");
-    pty.draws_the_same_anew(Duration::from_millis(400));
+    pty.assert_repaint_unchanged(Duration::from_millis(400));
     pty.press("?G");
     pty.until("frames were dropped");
 }

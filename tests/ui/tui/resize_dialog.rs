@@ -133,7 +133,7 @@ fn plus_and_minus_toggle_focused_server() {
     let ticked = form(&driver).ticked.contains(&name);
     driver.press(if ticked { "-" } else { "+" });
     assert_ne!(form(&driver).ticked.contains(&name), ticked);
-    assert!(form(&driver).cores.is_empty() && form(&driver).by_hand);
+    assert!(form(&driver).cores.is_empty() && form(&driver).manual);
     assert!(
         driver.text().contains("manual selection"),
         "{}",

@@ -105,13 +105,13 @@ fn looks(driver: &Driver, width: u16, height: u16) {
             );
         }
     }
-    for pair in TOLD_APART.windows(2) {
+    for pair in HEALTH_SYMBOLS.windows(2) {
         assert_ne!(twin(pair[0]), twin(pair[1]));
     }
 }
 
 /// Health symbols that must stay distinct in ASCII.
-const TOLD_APART: [&str; 5] = ["●", "◐", "▲", "✖", "■"];
+const HEALTH_SYMBOLS: [&str; 5] = ["●", "◐", "▲", "✖", "■"];
 
 fn twin(symbol: &str) -> String {
     let area = ratatui::layout::Rect::new(0, 0, 1, 1);
@@ -199,7 +199,7 @@ fn create_dialog() {
 
 #[test]
 fn preview_with_data_loss() {
-    snapshots("preview", fixture::marked, fixture::TO_A_LOSS);
+    snapshots("preview", fixture::marked, fixture::PREVIEW_DATA_LOSS);
 }
 
 #[test]

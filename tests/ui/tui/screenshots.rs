@@ -116,6 +116,12 @@ fn pools_screenshot_is_current() {
 
 #[test]
 fn preview_and_run_screenshots_are_current() {
-    picture("preview", fixture::marked(), fixture::TO_A_LOSS, 84, 34);
+    picture(
+        "preview",
+        fixture::marked(),
+        fixture::PREVIEW_DATA_LOSS,
+        84,
+        34,
+    );
     picture("run", fixture::model(), "3 Enter", 84, 24);
 }

@@ -36,5 +36,5 @@ fn slow_link_is_detected_and_builds_no_backlog() {
     assert!(took < Duration::from_secs(3), "{took:?} behind");
     deck.until("slow link");
     thread::sleep(Duration::from_secs(2));
-    deck.draws_the_same_anew(Duration::from_secs(2));
+    deck.assert_repaint_unchanged(Duration::from_secs(2));
 }

@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Simulates a partition: the gateway and every third server have been unreachable for two minutes.
-fn in_a_storm() -> Model {
+fn partitioned() -> Model {
     let mut snapshot = fixture::world().snapshot;
     for n in (1..29).step_by(3) {
         let seen = snapshot
@@ -51,9 +51,9 @@ fn in_a_storm() -> Model {
 
 #[test]
 fn partition_marks_servers_unknown() {
-    snapshots("storm", in_a_storm, "");
-    snapshots("storm_servers", in_a_storm, "2");
-    let mut driver = Driver::on(in_a_storm());
+    snapshots("storm", partitioned, "");
+    snapshots("storm_servers", partitioned, "2");
+    let mut driver = Driver::on(partitioned());
     let silent = |text: &str| text.matches("no ssh").count();
     // s17 was unreachable before the partition.
     assert_eq!(
@@ -150,8 +150,7 @@ fn row(model: Model, keys: &str) -> (Vec<(String, bool)>, String) {
 }
 
 #[test]
-fn stale_usage_is_dimmed_then_hidden()
-{
+fn stale_usage_is_dimmed_then_hidden() {
     for keys in ["2", "j Enter"] {
         let of = |seconds| row(seen_last(seconds), keys);
         let cells =

@@ -144,7 +144,10 @@ fn first_frame_needs_no_terminal_queries() {
         "$p",
         "\x1b]11;?",
     ] {
-        assert!(!bytes.contains(question), "sent terminal query {question:?}");
+        assert!(
+            !bytes.contains(question),
+            "sent terminal query {question:?}"
+        );
     }
 }
 

@@ -147,17 +147,17 @@ fn run_progress_matches_across_screens() {
     assert_eq!(words(listed)[1], after(title, "run"), "{title}");
 
     // The home screen already counts the joining servers.
-    let foretold = line(&own, "planned:");
+    let planned = line(&own, "planned:");
     let batch = &table(&home, "POOL")["batch"];
     assert_eq!(
-        before(foretold, "CPUs").to_string(),
+        before(planned, "CPUs").to_string(),
         batch["hw"],
-        "{foretold}"
+        "{planned}"
     );
     assert_eq!(
-        before(foretold, "GiB").to_string(),
+        before(planned, "GiB").to_string(),
         batch["hw2"],
-        "{foretold}"
+        "{planned}"
     );
 
     let ended = (line(&home, "✓ grow web"), line(&runs, "✓"));

@@ -15,8 +15,8 @@ use pooldeck::{
 use super::{driver::Driver, fixture, maintenance::maintained, prompt::choose};
 
 /// Returns the default undo key.
-fn key_back() -> String {
-    let entry = TABLE.iter().find(|it| it.command == UiCommand::TakeBack);
+fn undo_key() -> String {
+    let entry = TABLE.iter().find(|it| it.command == UiCommand::Undo);
     entry.unwrap().keys[0].to_string()
 }
 
@@ -60,10 +60,10 @@ fn paused() -> Driver {
 #[test]
 fn undo_requires_confirmation() {
     let mut driver = paused();
-    let said = format!("{} to undo", key_back());
+    let said = format!("{} to undo", undo_key());
     assert!(driver.text().contains(&said), "{}", driver.text());
     // Type-ahead must not confirm the undo.
-    driver.say(pooldeck::tui::Msg::Key(fixture::key_of(&key_back())));
+    driver.say(pooldeck::tui::Msg::Key(fixture::key_of(&undo_key())));
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of("y")));
     assert_eq!(driver.asked.len(), 1, "{}", driver.text());
     let text = driver.text();
@@ -96,7 +96,7 @@ fn maintenance_extension_cannot_be_undone() {
         text.contains("it is so") && !text.contains("to undo"),
         "{text}"
     );
-    driver.press(&key_back());
+    driver.press(&undo_key());
     assert_eq!(
         driver.model.place(),
         KeyContext::Servers,
@@ -109,13 +109,13 @@ fn maintenance_extension_cannot_be_undone() {
 fn undo_can_be_cancelled_and_expires() {
     let mut driver = paused();
     let before = driver.model.place();
-    driver.press(&key_back());
+    driver.press(&undo_key());
     driver.press("Esc");
     assert_eq!(driver.model.place(), before);
     let mut driver = paused();
     driver.wait(10_000);
     assert!(!driver.text().contains("to undo"), "{}", driver.text());
-    driver.press(&key_back());
+    driver.press(&undo_key());
     assert_eq!(driver.model.place(), before);
     assert!(driver.text().contains("nothing to undo"));
 }
@@ -135,7 +135,7 @@ fn undoing_protect_prompts_for_name() {
     driver.press("y");
     let answer = CommandResult::Done("web is protected from now on".to_owned());
     done(&mut driver, answer, |snapshot| web(snapshot, true));
-    driver.press(&key_back());
+    driver.press(&undo_key());
     assert_eq!(driver.model.place(), KeyContext::Field, "{}", driver.text());
     assert!(driver.text().contains("Unprotect web"));
     assert_eq!(driver.asked.len(), 1);

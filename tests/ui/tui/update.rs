@@ -267,10 +267,7 @@ fn resize_dialog_resets_when_pool_changes() {
     let Screen::Form(form) = driver.model.screen() else {
         panic!("{}", driver.text());
     };
-    assert!(
-        form.cores.is_empty(),
-        "outdated input should be cleared"
-    );
+    assert!(form.cores.is_empty(), "outdated input should be cleared");
     assert!(driver.text().contains("has changed"), "{}", driver.text());
 }
 

@@ -19,12 +19,12 @@ pub fn lines(
     width: usize,
 ) -> Vec<Line<'static>> {
     let look = model.appearance;
-    let by_hand = format!("manual procedure: `pooldeck run manual {}`", run.id());
-    let by_hand = replace_program(&model.program, &by_hand);
-    let by_hand = || set(&by_hand, width, look.dim());
+    let manual = format!("manual procedure: `pooldeck run manual {}`", run.id());
+    let manual = replace_program(&model.program, &manual);
+    let manual = || set(&manual, width, look.dim());
     if !run.is_open() {
         return if run.is_stuck() && !run.is_pruned() {
-            by_hand()
+            manual()
         } else {
             Vec::new()
         };
@@ -40,15 +40,15 @@ pub fn lines(
         }
     }
     // Expand the drain that the action menu applies to and summarize the others.
-    let looked_at = selected.and_then(|step| run.blocked_drain(&step.target));
-    let full = looked_at.or_else(|| run.blocked_drains().next());
+    let selected_server = selected.and_then(|step| run.blocked_drain(&step.target));
+    let full = selected_server.or_else(|| run.blocked_drains().next());
     if let Some(it) = &full {
-        lines.extend(blockade(model, it, width));
+        lines.extend(blocked_drain(model, it, width));
         let pool = run.plan().request.pool();
         let cluster = pool.and_then(|pool| model.status.snapshot.observed.pools.get(pool));
-        let homeless = cluster.and_then(|cluster| it.unschedulable_replacement(cluster));
+        let unschedulable = cluster.and_then(|cluster| it.unschedulable_replacement(cluster));
         lines.extend(
-            homeless
+            unschedulable
                 .iter()
                 .flat_map(|text| below(text, width, look.warn())),
         );
@@ -65,7 +65,7 @@ pub fn lines(
         lines.extend(set(&text, width, look.warn()));
     }
     if run.is_stuck() || model.status.no_captain_since(model.now).is_some() {
-        lines.extend(by_hand());
+        lines.extend(manual());
     }
     lines
 }
@@ -120,7 +120,7 @@ fn stopped(model: &Model, run: &Run) -> Option<String> {
     Some(format!("NO CAPTAIN for {since}: stalled{at}\n{then}"))
 }
 
-fn blockade(model: &Model, it: &BlockedDrain<'_>, width: usize) -> Vec<Line<'static>> {
+fn blocked_drain(model: &Model, it: &BlockedDrain<'_>, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
     let mut lines = Vec::new();
     let Some(first) = it.pods.first() else {

@@ -50,9 +50,9 @@ pub fn lines(
     if let Some(came) = came(model, run) {
         lines.extend(set(&came, width, look.dim()));
     } else {
-        let foretold = set(&foretold(model, run), width, look.dim());
-        if lines.len() + foretold.len() + news.len() <= most {
-            lines.extend(foretold);
+        let planned = set(&planned(model, run), width, look.dim());
+        if lines.len() + planned.len() + news.len() <= most {
+            lines.extend(planned);
         } else if lines.len() + news.len() > most {
             lines.truncate(1);
         }
@@ -125,7 +125,7 @@ fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
 }
 
 /// Summarizes the plan as it was confirmed.
-fn foretold(model: &Model, run: &Run) -> String {
+fn planned(model: &Model, run: &Run) -> String {
     let PlanSummary {
         before,
         after,
@@ -194,8 +194,8 @@ fn came(model: &Model, run: &Run) -> Option<String> {
         _ => (),
     }
     let took = format::elapsed(run.record.accepted.duration_until(run.last_event_at));
-    let foretold = time(model, run).map_or_else(String::new, |it| format!(" (estimated {it})"));
-    parts.push(format!("took {took}{foretold}"));
+    let planned = time(model, run).map_or_else(String::new, |it| format!(" (estimated {it})"));
+    parts.push(format!("took {took}{planned}"));
     let reason = match outcome {
         Outcome::Failed(reason) | Outcome::Stuck(reason) => format!("\n{reason}"),
         _ => String::new(),
