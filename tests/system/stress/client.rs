@@ -160,7 +160,10 @@ pub fn work(sandbox: &Sandbox, task: &Task, until: Instant) -> Vec<Invocation> {
                 let run = grown.run;
                 results.push(grown);
                 if let Some(run) = run {
-                    results.push(submit(sandbox, &format!("run cancel {run} --no-wait")));
+                    results.push(submit(
+                        sandbox,
+                        &format!("run cancel {run} --yes --no-wait"),
+                    ));
                 }
             }
         }
