@@ -10,7 +10,7 @@ manual_exit() {
 
 # Never call this in a condition: that would disable `set -e` inside the step.
 manual_run() (
-    eval "$(source_lib; source_leave; "source_$step_script")"
+    eval "$(source_lib; source_cleanup_lib; "source_$step_script")"
     main "$1"
 )
 

@@ -2,9 +2,9 @@
 # Shared by all step scripts: the entry point `main`, result records, claim and epoch checks, the host lock, atomic
 # file updates and polling. Secrets never go to output, argv or disk. See docs/protocol.md.
 #
-# Facts: a host receives the environment, this file, leave.sh, the step's script and `main VERB`, and runs them as
+# Facts: a host receives the environment, this file, cleanup-lib.sh, the step's script and `main VERB`, and runs them as
 # root. flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
-# To lint a step: cat lib.sh leave.sh STEP.sh | shellcheck -s sh -
+# To lint a step: cat lib.sh cleanup-lib.sh STEP.sh | shellcheck -s sh -
 set -u
 umask 022
 unset KUBECONFIG

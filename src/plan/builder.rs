@@ -192,7 +192,7 @@ fn remove_worker(
 
 /// Adds the steps that reset, clean and release a server.
 fn wipe(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId]) -> Vec<StepId> {
-    let actions = [Action::Reset, Action::Clean, Action::ProveClean];
+    let actions = [Action::Reset, Action::Clean, Action::VerifyClean];
     let clean = builder.chain(name, needs, actions.map(|action| (action, Env::new())));
     let release = builder.add(Action::Release, name, &clean, Env::new());
     builder

@@ -216,7 +216,7 @@ impl SimHost {
             .or_else(|| self.foreign.cluster.clone())
     }
 
-    /// Lists what pooldeck or Kubernetes left on the host, like `list_leftovers` in leave.sh.
+    /// Lists what pooldeck or Kubernetes left on the host, like `list_leftovers` in cleanup-lib.sh.
     pub fn traces(&self) -> Vec<String> {
         let disk = &self.disk;
         let found = [

@@ -12,9 +12,9 @@ pub fn render(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option
     if script.name == "probe" {
         return Some(format!("{exports}{step}"));
     }
-    let (library, leave) = (file("lib")?, file("leave")?);
+    let (library, cleanup) = (file("lib")?, file("cleanup-lib")?);
     Some(format!(
-        "{exports}{library}\n{leave}\n{step}\nmain \"$1\"\n"
+        "{exports}{library}\n{cleanup}\n{step}\nmain \"$1\"\n"
     ))
 }
 

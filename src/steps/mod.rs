@@ -67,7 +67,7 @@ registry! {
     RemoveNode => node::REMOVE_NODE,
     Reset => teardown::RESET,
     Clean => teardown::CLEAN,
-    ProveClean => teardown::PROVE_CLEAN,
+    VerifyClean => teardown::VERIFY_CLEAN,
     Release => teardown::RELEASE,
     VerifyPool => node::VERIFY_POOL,
 }
@@ -81,7 +81,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("upload-manual"),
     script!("upload-state"),
     script!("kubeconfig"),
-    script!("leave"),
+    script!("cleanup-lib"),
     script!("lib"),
     script!("probe"),
     script!("token"),

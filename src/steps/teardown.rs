@@ -48,7 +48,7 @@ pub(super) const CLEAN: StepSpec = StepSpec {
     )
 };
 
-pub(super) const PROVE_CLEAN: StepSpec = StepSpec {
+pub(super) const VERIFY_CLEAN: StepSpec = StepSpec {
     description: "Verify that nothing of the pool remains",
     label: "verifying",
     hint: "remove the items listed in the step's log, then retry",
@@ -56,7 +56,7 @@ pub(super) const PROVE_CLEAN: StepSpec = StepSpec {
     applies_to: AppliesTo::Leaving,
     after: &[Action::Clean],
     ..StepSpec::new(
-        script!("prove-clean"),
+        script!("verify-clean"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Verify,
@@ -69,7 +69,7 @@ pub(super) const RELEASE: StepSpec = StepSpec {
     hint: "check that /var/lib/pooldeck on the server is writable",
     timeout_s: 30,
     applies_to: AppliesTo::Leaving,
-    after: &[Action::ProveClean],
+    after: &[Action::VerifyClean],
     ..StepSpec::new(
         script!("release"),
         RunsOn::Target,

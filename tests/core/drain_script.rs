@@ -42,7 +42,7 @@ fn run(command: &str, (key, value): (&str, &str)) -> (String, String) {
     let log = directory.path().join("deleted");
     let script = [
         include_str!("../../assets/steps/lib.sh"),
-        include_str!("../../assets/steps/leave.sh"),
+        include_str!("../../assets/steps/cleanup-lib.sh"),
         include_str!("../../assets/steps/drain.sh"),
         FAKE_KUBECTL,
         command,

@@ -73,7 +73,7 @@ interrupted_prepare() {
         expect 0 s07 claim apply
         interrupt s07 prepare "$seconds"
         expect 0 s07 clean apply
-        expect 0 s07 prove-clean check
+        expect 0 s07 verify-clean check
         expect 0 s07 release apply
         [ "$before" = "$(state s07)" ] || { diff <(echo "$before") <(state s07); die "not restored after interrupting prepare at $seconds s"; }
     done
@@ -115,13 +115,13 @@ interrupted_join() {
     interrupt s07 join 1
     expect 0 s07 reset apply
     expect 0 s07 clean apply
-    expect 0 s07 prove-clean check
+    expect 0 s07 verify-clean check
     expect 0 s07 release apply
     interrupt s01 init 4
     expect 0 s01 reset apply
     expect 0 s01 reset check
     expect 0 s01 clean apply
-    expect 0 s01 prove-clean check
+    expect 0 s01 verify-clean check
 }
 
 workloads() {
@@ -238,6 +238,6 @@ rollback() {
             [ "$step" != init ] || ends=${address[s01]} expect 0 "$s" await-ready undo
             [ "$step" != init ] || ends=${address[s01]} undone=1 expect 1 "$s" await-ready check
         done
-        expect 0 "$s" prove-clean check
+        expect 0 "$s" verify-clean check
     done
 }

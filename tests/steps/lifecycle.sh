@@ -60,8 +60,8 @@ step_once() { number=$((number + 1)); expect 0 "$1" "$2" apply; expect 0 "$1" "$
 leave() {
     step "$1" reset
     step "$1" clean
-    expect 0 "$1" prove-clean check
-    expect 0 "$1" prove-clean apply
+    expect 0 "$1" verify-clean check
+    expect 0 "$1" verify-clean apply
     step "$1" release
 }
 # Creates a pool as the captain does: check, apply, check, on all servers in parallel.

@@ -251,7 +251,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::StopKubelet => kubeadm::is_stopped(machine),
         Action::Reset => kubeadm::is_reset(machine),
         Action::Clean => kubeadm::is_cleaned(machine),
-        Action::ProveClean => kubeadm::has_no_traces(machine),
+        Action::VerifyClean => kubeadm::has_no_traces(machine),
         Action::Cordon | Action::Drain | Action::RemoveNode
             if node::pool_is_destroyed(world, call) =>
         {
@@ -298,7 +298,7 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Init | Action::Join, Undo) | (Action::Reset, Apply) => kubeadm::reset(shell).await,
         (Action::StopKubelet, Apply) => kubeadm::stop_kubelet(shell).await,
         (Action::Clean, Apply) => kubeadm::clean(shell).await,
-        (Action::ProveClean, Apply) => kubeadm::verify_clean(shell).await,
+        (Action::VerifyClean, Apply) => kubeadm::verify_clean(shell).await,
         (Action::AwaitReady, Apply) => node::await_ready(shell).await,
         (Action::AwaitReady, Undo) | (Action::RemoveNode, Apply) => node::remove(shell).await,
         (Action::Cordon, Apply) => node::cordon(shell).await,

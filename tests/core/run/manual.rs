@@ -377,7 +377,7 @@ fn worker_in_a_large_run_stores_only_its_own_steps() {
 
 #[test]
 fn finished_run_lists_only_pending_cleanups() {
-    use Action::{Clean, ProveClean, Release, RemoveNode, Reset, StopKubelet};
+    use Action::{Clean, Release, RemoveNode, Reset, StopKubelet, VerifyClean};
     let mut driver = RunDriver::new(small_create());
     driver.run_to_end(&[]);
     assert_eq!(driver.run.outcome, Some(Outcome::Succeeded));
@@ -409,7 +409,7 @@ fn finished_run_lists_only_pending_cleanups() {
     let actions: Vec<Action> = steps.iter().map(|step| step.action).collect();
     assert_eq!(
         actions,
-        [StopKubelet, RemoveNode, Reset, Clean, ProveClean, Release]
+        [StopKubelet, RemoveNode, Reset, Clean, VerifyClean, Release]
     );
 }
 

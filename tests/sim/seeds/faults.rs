@@ -361,7 +361,7 @@ const SCRIPTS: [(&str, bool); 19] = [
     ("remove-node", false),
     ("reset", false),
     ("clean", false),
-    ("prove-clean", false),
+    ("verify-clean", false),
     ("release", false),
     ("verify-pool", false),
     ("fence", false),

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Cleanup functions shared by reset, clean, prove-clean and the undo verbs. Sent after lib.sh with every step.
+# Cleanup functions shared by reset, clean, verify-clean and the undo verbs. Sent after lib.sh with every step.
 # They remove only what pooldeck or its cluster created, never flush a firewall, and refuse to touch a node
 # of another cluster.
 # Facts: `kubeadm reset` leaves /etc/cni/net.d, cni0, routes, about 130 iptables rules, /etc/kubernetes/pki,
