@@ -32,15 +32,19 @@ pub fn detach(
     plan: Option<PlanJson>,
     status: &str,
 ) -> CliResult {
+    let (run, _) = client::read_run(&*opened.store, id)?;
     if ctx.flags.json {
-        let (run, _) = client::read_run(&*opened.store, id)?;
         return ctx.print_json(&OperationJson {
             plan,
             run: (&run).into(),
         });
     }
     ctx.print(format!("run {id} {status}"))?;
-    ctx.hint(format!("follow it with `pooldeck run show {id} --wait`"))?;
+    ctx.hint(if run.paused.is_some() {
+        format!("continue with `pooldeck run resume {id}`")
+    } else {
+        format!("follow it with `pooldeck run show {id} --wait`")
+    })?;
     Ok(CliExit::Success)
 }
 

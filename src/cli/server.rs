@@ -204,10 +204,10 @@ fn fact_lines(facts: &Facts) -> Vec<String> {
     let sockets = count(facts.sockets as usize, "socket");
     let claim = facts.claim.as_ref().map(|claim| {
         format!(
-            "{}, pool {}, run {}",
-            claim.describe(),
+            "pool {}, run {} ({})",
             claim.pool,
-            claim.run
+            claim.run,
+            claim.describe()
         )
     });
     vec![

@@ -49,12 +49,12 @@ fn resolving_a_blocked_drain_requires_confirmation() {
 
     let shown = fleet.run(&format!("run show {id}"));
     for part in [
-        "s02 drain waits for db/pg since",
+        "s02 drain blocked by db/pg since",
         "PDB db/pg allows no disruption (4 of 4 ready)",
         "s02 is uncordoned and stays in its pool",
         // The printed command must refer to the same store.
         "hint: `pooldeck --store sqlite:",
-        &format!(" run resolve {id} s02 revert`, or wait, another, evict --pdb db/pg"),
+        &format!(" run resolve {id} s02 revert`, or wait, suggest, force --pdb db/pg"),
     ] {
         assert!(shown.stdout.contains(part), "{part}: {}", shown.stdout);
     }

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 35] = [
+const COMMANDS: [(&str, Requires); 36] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -36,6 +36,7 @@ const COMMANDS: [(&str, Requires); 35] = [
         Requires::Yes,
     ),
     ("pool resize web --add s04", Requires::Yes),
+    ("pool reboot web", Requires::Name),
     ("pool destroy web", Requires::Name),
     ("run list", Requires::Nothing),
     ("run history", Requires::Nothing),
@@ -52,7 +53,7 @@ const COMMANDS: [(&str, Requires); 35] = [
     ("stop", Requires::Nothing),
     ("problem list", Requires::Nothing),
     ("problem ack", Requires::TestedElsewhere),
-    ("problem unack s04/no-ssh", Requires::Nothing),
+    ("problem unack s04/unreachable", Requires::Nothing),
     ("stop --clear", Requires::Nothing),
 ];
 

@@ -72,14 +72,7 @@ fn demo_populates_and_removes_its_temporary_store() {
         .label()
     });
     let states: std::collections::BTreeSet<&str> = states.collect();
-    for state in [
-        "ok",
-        "spare",
-        "in use",
-        "not ours",
-        "unknown",
-        "not offered",
-    ] {
+    for state in ["ok", "spare", "in use", "foreign", "unknown", "disabled"] {
         assert!(states.contains(state), "{state} is missing: {states:?}");
     }
     let file = Path::new(demo.location.strip_prefix("sqlite:").unwrap()).to_owned();

@@ -54,10 +54,10 @@ fn reports_missing_claim() {
         Some(fleet.run("doctor")).filter(|output| output.code == 1)
     });
     assert!(
-        found.stdout.contains("critical s02: it is in pool web"),
+        found.stdout.contains("critical s02: member of pool web"),
         "{found:?}"
     );
-    assert!(found.stdout.contains("hint: look who removed"), "{found:?}");
+    assert!(found.stdout.contains("hint: find out why"), "{found:?}");
     let document = fleet.json("doctor");
     assert_matches_schema(&document, "DoctorJson");
     assert_eq!(document["findings"][0]["subject"], "s02");
@@ -76,7 +76,7 @@ fn creates_no_store_and_starts_no_captain() {
     let output = doctor(&file);
     assert_eq!(output.code, 1, "{output:?}");
     assert!(
-        output.stdout.contains("nobody holds the lease"),
+        output.stdout.contains("no captain holds the lease"),
         "{output:?}"
     );
     assert_eq!(
@@ -100,7 +100,7 @@ fn reports_world_readable_and_corrupt_stores() {
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
     let output = doctor(&file);
     assert!(
-        output.stdout.contains("everybody may read or write"),
+        output.stdout.contains("accessible to all users"),
         "{output:?}"
     );
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();

@@ -90,6 +90,14 @@ fn output_matches_schema() {
     assert_eq!(done["sections"], serde_json::json!([]), "{done}");
     fleet.await_healthy("web");
     check("inventory enable", "CandidateListJson");
+    check(
+        concat!(
+            "inventory check --inventory ",
+            env!("CARGO_MANIFEST_DIR"),
+            "/inventory"
+        ),
+        "InventoryJson",
+    );
     check("server list", "ServerListJson");
     check("server show s02", "ServerDetailJson");
     check("server show s05", "ServerDetailJson");
@@ -102,7 +110,7 @@ fn output_matches_schema() {
     assert_eq!(
         history.as_array().map(Vec::len),
         Some(2),
-        "a confirmation and an end: {history}"
+        "expected a confirmation and a result: {history}"
     );
     check("stop", "MessageJson");
     check("stop --clear", "MessageJson");
@@ -122,7 +130,7 @@ fn output_matches_schema() {
     assert_eq!(fleet.run("server return s04").code, 0);
     assert_eq!(fleet.run("server return s04").code, 1, "returned twice");
     eventually("s04 is reported", || has_problems().then_some(()));
-    let ack = fleet.run("problem ack s04/no-ssh --until 2h --reason known");
+    let ack = fleet.run("problem ack s04/unreachable --until 2h --reason known");
     assert_eq!(ack.code, 0, "{ack:?} {:?}", fleet.run("problem list"));
     check("problem list", "ProblemListJson");
     check("server show s04", "ServerDetailJson");

@@ -27,14 +27,14 @@ fn worker_maintenance_lifecycle() {
     let shown = fleet.json("server show s02");
     assert_eq!(shown["state"], "maintenance", "{shown}");
     assert_eq!(shown["pool"], "web");
-    assert_eq!(shown["maintenance"]["why"], "disk");
+    assert_eq!(shown["maintenance"]["reason"], "disk");
     assert_eq!(fleet.run("problem list").code, 0);
     let other = fleet.run("server maintain s03 --until 2h --reason disk --confirm web");
     assert!(other.stderr.contains("one at a time"), "{other:?}");
     let extended = fleet.run("server maintain s02 --until 3h --reason memory");
     assert_eq!(extended.code, 0, "{extended:?}");
     let shown = fleet.json("server show s02");
-    assert_eq!(shown["maintenance"]["why"], "memory");
+    assert_eq!(shown["maintenance"]["reason"], "memory");
 
     let returned = fleet.json("server return s02 --plan-only");
     assert_eq!(returned["request"], "pooldeck server return s02");

@@ -2,6 +2,7 @@
 
 mod blocked_drain;
 mod confirmation;
+mod credentials;
 mod demo;
 mod demo_store;
 mod doctor;
@@ -27,7 +28,7 @@ fn pool_lifecycle() {
         fleet.run("pool create web --cores 16 --memory 64GiB --server s02 s03 --plan-only");
     assert_eq!(preview.code, 0, "{preview:?}");
     for part in [
-        "CPUs hw",
+        "CPUs total",
         "QUORUM",
         "ADD       ",
         "s02",
@@ -59,7 +60,10 @@ fn pool_lifecycle() {
     let shrink = fleet.run("pool resize web --cores 8 --memory 16GiB --yes");
     assert_eq!(shrink.code, 1, "{shrink:?}");
     assert!(shrink.stderr.contains("shrink by 8"), "{shrink:?}");
-    assert!(shrink.stderr.contains("hint: `--shrink`"), "{shrink:?}");
+    assert!(
+        shrink.stderr.contains("hint: pass `--shrink`"),
+        "{shrink:?}"
+    );
 
     let yes_only = fleet.run("pool destroy web --yes");
     assert_eq!(yes_only.code, 1);
@@ -145,7 +149,7 @@ fn server_list_never_shows_disabled_server_as_spare() {
         server["availability"].as_str().unwrap().to_owned()
     };
     assert_eq!(state("s01"), "spare");
-    assert_eq!(state("s05"), "not offered");
+    assert_eq!(state("s05"), "disabled");
     let table = fleet.run("server list");
     assert!(
         table.stdout.starts_with("SERVER  POOL   ROLE"),
@@ -186,21 +190,21 @@ fn acknowledged_problem_does_not_fail_the_check() {
         })
     };
     await_code(1);
-    let ack = "problem ack s04/no-ssh --until";
+    let ack = "problem ack s04/unreachable --until";
     let refused = fleet.run(&format!("{ack} yesterday --reason known"));
     assert_eq!(refused.code, 2, "{refused:?}");
     let refused = fleet.run(&format!("{ack} 2h --reason known --read-only"));
     assert_eq!(refused.code, 1, "{refused:?}");
-    let refused = fleet.run("problem ack s03/no-ssh --until 2h --reason known");
+    let refused = fleet.run("problem ack s03/unreachable --until 2h --reason known");
     assert!(refused.stderr.contains("not found"), "{refused:?}");
     let acknowledged = fleet.run(&format!("{ack} 2h --reason known"));
     assert_eq!(acknowledged.code, 0, "{acknowledged:?}");
     let listed = await_code(0);
     assert!(
-        listed.stdout.contains("acknowledged  s04/no-ssh"),
+        listed.stdout.contains("acknowledged  s04/unreachable"),
         "{listed:?}"
     );
-    assert_eq!(fleet.run("problem unack s04/no-ssh").code, 0);
+    assert_eq!(fleet.run("problem unack s04/unreachable").code, 0);
     await_code(1);
 }
 
@@ -350,7 +354,7 @@ fn enable_rejects_server_with_foreign_workloads() {
     let spare = fleet.json("pool list")["spare"].to_string();
     assert!(
         !spare.contains(&last),
-        "looking makes no candidate: {spare}"
+        "a disabled server must not become spare: {spare}"
     );
 }
 

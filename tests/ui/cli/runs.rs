@@ -9,9 +9,13 @@ use super::{
 
 #[test]
 fn wait_exits_when_the_run_needs_an_operator() {
-    for (pause, hint) in [
-        ("run pause 1", "see `pooldeck run show 1`"),
-        ("stop --all", "with `pooldeck stop --clear`"),
+    for (pause, hint, resume) in [
+        (
+            "run pause 1",
+            "see `pooldeck run show 1`",
+            "run resume 1 --yes --wait",
+        ),
+        ("stop --all", "with `pooldeck stop --clear`", "stop --clear"),
     ] {
         let fleet = CliFleet::new(&SIZES).probed();
         // Slow down a step so that the run is still open when it is paused.
@@ -33,6 +37,12 @@ fn wait_exits_when_the_run_needs_an_operator() {
         let stderr = output.stderr.replace(&store_flag(&output.stderr), "");
         assert!(stderr.contains("needs operator action"), "{output:?}");
         assert!(stderr.contains(hint), "{stderr}");
+        let resumed = fleet.run(resume);
+        assert_eq!(resumed.code, 0, "{resumed:?}");
+        assert_eq!(
+            resumed.stdout.contains("succeeded"),
+            resume.ends_with("--wait")
+        );
     }
 }
 

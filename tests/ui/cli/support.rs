@@ -15,7 +15,10 @@ use assert_cmd::Command;
 use jiff::Timestamp;
 use pooldeck::{
     captain::{ControllerOptions, InventoryProvider, Retention, captain},
-    model::{BootId, Bytes, Capacity, MachineId, Server, ServerName},
+    model::{
+        BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server,
+        ServerName, SshAccess,
+    },
     sim::{
         Clock, Simulator,
         host::{SimHardware, SimHost},
@@ -164,7 +167,7 @@ impl Drop for CliFleet {
     }
 }
 
-/// Runs the binary with `cwd` as its working and home directory.
+/// Runs the binary with `cwd` as its working and home directory, and `cwd/bin` first in `PATH`.
 pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
     let mut command = Command::cargo_bin("pooldeck").unwrap();
     command.args(line.split_whitespace());
@@ -174,6 +177,10 @@ pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
     let output = command
         .current_dir(cwd)
         .env("HOME", cwd)
+        .env(
+            "PATH",
+            format!("{}/bin:{}", cwd.display(), std::env::var("PATH").unwrap()),
+        )
         .env_remove("POOLDECK_INVENTORY")
         .env_remove("XDG_CONFIG_HOME")
         .env_remove("XDG_STATE_HOME")
@@ -188,12 +195,23 @@ pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
 }
 
 fn server(name: &ServerName, enabled: bool) -> Server {
-    serde_json::from_value(serde_json::json!({
-        "name": name, "access": {"host": name, "port": null, "user": null, "key_file": null, "sudo": false},
-        "offered": enabled, "zone": null, "labels": {}, "expect": {"cores": null, "memory": null},
-        "node_address": null, "sources": {}, "place": {"file": "", "line": 0, "column": 0},
-    }))
-    .unwrap()
+    Server {
+        name: name.clone(),
+        access: SshAccess {
+            host: name.to_string(),
+            port: None,
+            user: None,
+            key_file: None,
+            sudo: false,
+        },
+        enabled,
+        zone: None,
+        labels: BTreeMap::new(),
+        expected: ExpectedHardware::default(),
+        node_address: None,
+        repos: Repos::default(),
+        location: FileLocation::default(),
+    }
 }
 
 /// Polls until `poll` returns a value. The deadline only keeps a failing test from hanging.

@@ -31,7 +31,7 @@ impl Demo {
         let mut lives = String::new();
         let mut notes = BufReader::new(captain.stderr.take().unwrap());
         notes.read_line(&mut lives).unwrap();
-        assert!(lives.contains("lives in"), "{lives}");
+        assert!(lives.contains("fleet is running"), "{lives}");
         let demo = Self {
             home,
             captain,

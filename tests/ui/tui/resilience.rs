@@ -208,6 +208,6 @@ fn autostart_failure_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("captain.log")).unwrap();
     let deck = first_login(folder.path());
-    deck.until("no captain can be started");
+    deck.until("failed to start a captain");
     deck.until("NO CAPTAIN yet");
 }
