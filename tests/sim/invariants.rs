@@ -115,9 +115,9 @@ impl InvariantChecker {
     }
 
     /// Records the true result of a check, ignoring injected faults.
-    pub fn record_check(&self, server: &ServerName, check: &Script, rack: &Simulator) {
+    pub fn record_check(&self, server: &ServerName, check: &Script, sim: &Simulator) {
         let text = |key: &str| check.env.get(key).cloned().unwrap_or_default();
-        let holds = rack.is_satisfied(server, check).then(|| rack.clock.now());
+        let holds = sim.is_satisfied(server, check).then(|| sim.clock.now());
         let key = (text("POOLDECK_RUN"), text("POOLDECK_STEP"));
         let value = (server.clone(), check.clone(), holds);
         self.tracked.lock().unwrap().checks.insert(key, value);
@@ -200,7 +200,7 @@ impl InvariantChecker {
             }
         }
         let mut tracked = self.tracked.lock().unwrap();
-        view.rack.with(|world| {
+        view.sim.with(|world| {
             let no_record = ServerRecord::default();
             let machines = || world.machines.iter();
             let claims =
@@ -249,7 +249,7 @@ impl InvariantChecker {
 
     /// Checks the lossy evictions since the last call.
     fn check_evictions(&self, view: &CheckContext<'_>) {
-        for (run, workload) in view.rack.take_data_losses() {
+        for (run, workload) in view.sim.take_data_losses() {
             let run = view.snapshot.runs.get(&RunId(run.parse().unwrap()));
             let confirmed = run.is_some_and(|run| {
                 let mut confirmed = run.plan().summary.pods.losing();
@@ -267,7 +267,7 @@ impl InvariantChecker {
 
     /// Checks the scripts started since the last call.
     fn check_executions(&self, view: &CheckContext<'_>) {
-        for execution in view.rack.take_started() {
+        for execution in view.sim.take_started() {
             let require = |invariant, holds, describe: &str| {
                 self.require(invariant, view.violations, holds, || {
                     format!("{describe}: {execution:?}")
@@ -410,7 +410,7 @@ impl InvariantChecker {
         let require = |invariant, holds, describe: &dyn Fn() -> String| {
             self.require(invariant, view.violations, holds, describe)
         };
-        let now = view.rack.clock.now();
+        let now = view.sim.clock.now();
         match &event.kind {
             EventKind::Started { step, executor, .. }
             | EventKind::UndoStarted { step, executor, .. } => {
@@ -430,7 +430,7 @@ impl InvariantChecker {
                 // The state may have changed between the check and the commit.
                 let is_recent = |at: &Timestamp| now.duration_since(*at) <= MAX_COMMIT_DELAY;
                 let holds = check.is_some_and(|(server, check, at)| {
-                    at.as_ref().is_some_and(is_recent) || view.rack.is_satisfied(server, check)
+                    at.as_ref().is_some_and(is_recent) || view.sim.is_satisfied(server, check)
                 });
                 let name = run
                     .plan()
@@ -456,10 +456,10 @@ impl InvariantChecker {
                 let undone = check.is_none_or(|(server, check, satisfied_at)| {
                     // A server that another fleet has claimed is not ours to undo.
                     let is_foreign = view
-                        .rack
+                        .sim
                         .claim(server)
                         .is_some_and(|it| it.fleet != view.fleet);
-                    satisfied_at.is_none() || is_foreign || !view.rack.is_satisfied(server, check)
+                    satisfied_at.is_none() || is_foreign || !view.sim.is_satisfied(server, check)
                 });
                 require(Invariant::Verified, undone, &|| {
                     let (name, server) = (step.action.name(), &step.target);
@@ -492,7 +492,7 @@ impl InvariantChecker {
 
 /// The state that invariants are checked against.
 pub struct CheckContext<'a> {
-    pub rack: &'a Simulator,
+    pub sim: &'a Simulator,
     pub fleet: &'a str,
     pub off_limits: &'a BTreeSet<ServerName>,
     /// Claimed servers that recovery left for the operator. They have no store record.
@@ -543,7 +543,7 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
     }
     let verified = drains.all(|(_, progress)| progress.state == StepState::Verified);
     let pool = run.plan().request.pool().map_or("", PoolName::as_str);
-    let empty = view.rack.cluster(pool, |cluster| {
+    let empty = view.sim.cluster(pool, |cluster| {
         let here = |pod: &SimPod| {
             pod.node.as_deref() == Some(step.target.as_str()) && pod.owner != PodController::Node
         };
@@ -563,7 +563,7 @@ pub fn may_leave(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
     match &run.plan().request {
         Request::Destroy(params) if params.without_drain => true,
         Request::Destroy(params) => {
-            let nodes = view.rack.nodes(params.pool.as_str()).unwrap_or_default();
+            let nodes = view.sim.nodes(params.pool.as_str()).unwrap_or_default();
             let may_remain = |node: &str| {
                 let node: ServerName = node.parse().unwrap();
                 is_control_plane(view, run, &node) || run.skipped.contains_key(&node)
@@ -597,7 +597,7 @@ pub fn quorum_losses(view: &CheckContext<'_>) -> Vec<(String, Vec<ServerName>)> 
             creates_pool && !steps.any(is_initialized)
         })
     };
-    view.rack.with(|world| {
+    view.sim.with(|world| {
         let clusters = world.clusters.iter();
         let newest = |id: &u64, pool: &str| {
             let mut later = world.clusters.range(id + 1..);

@@ -9,18 +9,18 @@ use crate::{
     steps::{NodeEffect, RunsOn, StepSpec},
 };
 
-/// A step that waits on a control plane is satisfied while its target is healthy. Any other step is
-/// satisfied once it has been applied.
+/// A step is satisfied once it has been applied and, if it restarts its host, the node is back.
 pub fn check(world: &mut SimState, call: &ScriptCall, spec: &StepSpec) -> Result<(), ScriptExit> {
     if spec.runs_on == RunsOn::ControlPlane {
         node::cluster(world, call)?;
-        if spec.waits_only {
-            return ScriptExit::require(is_target_healthy(world, call), "the node is not Ready");
-        }
     }
     ScriptExit::require(
         world.completed_steps.contains(&step_key(call)),
         "not applied yet",
+    )?;
+    ScriptExit::require(
+        spec.effect != NodeEffect::Reboots || is_healthy(world, call),
+        "the node is NotReady",
     )
 }
 
@@ -28,47 +28,71 @@ pub fn check(world: &mut SimState, call: &ScriptCall, spec: &StepSpec) -> Result
 pub async fn run(shell: &Shell, spec: &StepSpec) -> Result<(), ScriptExit> {
     let call = &shell.call;
     shell.sleep(500).await;
-    if spec.runs_on == RunsOn::ControlPlane {
-        shell
-            .world(|world| node::cluster(world, call).map(drop))
-            .map_err(node::retryable)?;
-    }
-    if call.verb == ScriptVerb::Undo {
-        shell.world(|world| world.completed_steps.remove(&step_key(call)));
-        return Ok(());
-    }
-    shell.world(|world| world.completed_steps.insert(step_key(call)));
     if spec.effect == NodeEffect::Reboots {
-        // The reboot discards this unit, so it never reports a result.
-        shell.sim.reboot(&call.server);
-        return std::future::pending().await;
+        return reboot(shell).await;
     }
-    for _ in 0..120 {
-        if shell.world(|world| check(world, call, spec)).is_ok() {
+    shell.world(|world| {
+        if spec.runs_on == RunsOn::ControlPlane {
+            node::cluster(world, call).map_err(node::retryable)?;
+        }
+        match call.verb {
+            ScriptVerb::Undo => world.completed_steps.remove(&step_key(call)),
+            _ => world.completed_steps.insert(step_key(call)),
+        };
+        Ok(())
+    })
+}
+
+/// The first attempt reboots the host. Later attempts only wait for it.
+async fn reboot(shell: &Shell) -> Result<(), ScriptExit> {
+    let key = step_key(&shell.call);
+    if shell.world(|world| world.completed_steps.contains(&key)) {
+        return wait_until_healthy(shell, 300, "not Ready 5 min after the reboot").await;
+    }
+    if !shell.env("POOLDECK_ETCD").is_empty() {
+        wait_until_healthy(shell, 30, "refusing to reboot a control plane").await?;
+    }
+    shell.world(|world| world.completed_steps.insert(key));
+    // The reboot discards this unit, so it never reports a result.
+    shell.sim.reboot(&shell.call.server);
+    std::future::pending().await
+}
+
+async fn wait_until_healthy(shell: &Shell, seconds: u32, failure: &str) -> Result<(), ScriptExit> {
+    for _ in 0..seconds {
+        if shell.world(|world| is_healthy(world, &shell.call)) {
             return Ok(());
         }
-        shell.sim.clock.sleep(Duration::from_millis(500)).await;
+        shell.sim.clock.sleep(Duration::from_secs(1)).await;
     }
-    Err(ScriptExit::retry("the node is not Ready within 60 s"))
+    Err(ScriptExit::fail(
+        failure,
+        "check the node and the control planes",
+    ))
 }
 
 fn step_key(call: &ScriptCall) -> [String; 3] {
     ["POOLDECK_FLEET", "POOLDECK_RUN", "POOLDECK_STEP"].map(|name| call.env(name).to_owned())
 }
 
-/// Also inspects the host, because a Node stays Ready for a while after its host goes down.
-fn is_target_healthy(world: &SimState, call: &ScriptCall) -> bool {
-    let target = call.env("POOLDECK_SERVER");
-    let (Some(id), Some(host)) = (world.api_on(&call.server), world.machines.get(target)) else {
+/// Returns whether the host is a Ready node and, if `POOLDECK_ETCD` is set, all control planes serve.
+fn is_healthy(world: &SimState, call: &ScriptCall) -> bool {
+    let Some(id) = world.cluster_of(call.env("POOLDECK_POOL")) else {
         return false;
     };
-    let node = world
-        .clusters
-        .get(&id)
-        .and_then(|cluster| cluster.nodes.get(target));
-    node.is_some_and(|node| {
-        node.ready
-            && host.is_alive_in(id, world.now())
-            && (!node.control_plane || host.serves_in(id, world.now()))
-    })
+    let cluster = &world.clusters[&id];
+    // A Node stays Ready for a while after its kubelet stops, so check the host too.
+    world
+        .machines
+        .get(&call.server)
+        .is_some_and(|host| host.is_alive_in(id, world.now()))
+        && cluster
+            .nodes
+            .get(call.server.as_str())
+            .is_some_and(|node| node.ready)
+        && (call.env("POOLDECK_ETCD").is_empty()
+            || cluster
+                .etcd
+                .keys()
+                .all(|member| world.api_on(member) == Some(id)))
 }

@@ -19,7 +19,7 @@ pub fn dump_state(site: &TestSite, run: RunId, ends_early: bool) -> String {
     if !ends_early {
         steps(site, &run, &mut text);
     }
-    site.rack.with(|world| {
+    site.sim.with(|world| {
         world.advance();
         machines(world, ends_early, &mut text);
         clusters(world, &mut text);
@@ -75,7 +75,7 @@ fn steps(site: &TestSite, run: &Run, text: &mut String) {
 fn counters(site: &TestSite) -> BTreeMap<(ServerName, String), usize> {
     let mut counted = BTreeMap::new();
     for server in site.snapshot().fleet.servers.into_keys() {
-        for line in site.rack.applied(&server) {
+        for line in site.sim.applied(&server) {
             *counted.entry((server.clone(), line)).or_default() += 1;
         }
     }

@@ -66,7 +66,7 @@ pub struct CrashSequence {
 impl CrashSequence {
     pub fn start(site: &TestSite, crashes: &[CrashPoint]) -> Self {
         let counters = Arc::<Counters>::default();
-        let (store, rack) = (Arc::clone(&site.store), site.rack.clone());
+        let (store, sim) = (Arc::clone(&site.store), site.sim.clone());
         let (options, shared) = (site.options(), Arc::clone(&counters));
         let mut crashes: Vec<CrashPoint> = crashes.iter().rev().copied().collect();
         let task = tokio::spawn(async move {
@@ -75,7 +75,7 @@ impl CrashSequence {
                 shared.commands.store(0, Ordering::SeqCst);
                 shared.polls.store(0, Ordering::SeqCst);
                 let crashing = Arc::new(CrashingTransport {
-                    transport: Arc::new(CheckedTransport::new(&rack, &store)),
+                    transport: Arc::new(CheckedTransport::new(&sim, &store)),
                     counters: Arc::clone(&shared),
                     point,
                     killed: Notify::new(),
@@ -86,11 +86,11 @@ impl CrashSequence {
                     _ => None,
                 };
                 if let Some(CrashPoint::Disconnect(at, cut)) = point {
-                    rack.disconnect(rack.commands() + at, cut);
+                    sim.disconnect(sim.commands() + at, cut);
                     shared.injected.fetch_add(1, Ordering::SeqCst);
                 }
                 let dyn_store: Arc<dyn Store> = store.clone();
-                let api = Arc::new(rack.clone());
+                let api = Arc::new(sim.clone());
                 let controller = captain(dyn_store, Arc::clone(&crashing), api, options.clone());
                 let exit = Box::pin(crashing.run_until_killed(controller)).await;
                 shared.injected.fetch_add(1, Ordering::SeqCst);

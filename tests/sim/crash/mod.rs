@@ -154,7 +154,7 @@ fn crash_during_large_create_reaches_baseline_state() {
 async fn long_step_survives_controller_crash() {
     let site = TestSite::new(18, 3);
     for server in site.snapshot().fleet.servers.keys() {
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             server,
             "prepare",
             ScriptVerb::Apply,
@@ -182,7 +182,7 @@ async fn long_step_survives_controller_crash() {
     );
     for (step, _) in site.run(run).progress() {
         let line = format!("{run} {} apply", step.id.0);
-        let done = site.rack.applied(&step.target);
+        let done = site.sim.applied(&step.target);
         let times = done.iter().filter(|it| **it == line).count();
         assert!(
             times <= 1 || step.action != Action::Prepare,
@@ -201,7 +201,7 @@ async fn controller_downtime_does_not_count_toward_step_timeout() {
     let server = joining_server(&site.run(run), Role::Worker);
     // The network step times out after a minute. Its second attempt fails long after that and must
     // still be retried.
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &server,
         "network",
         ScriptVerb::Apply,

@@ -1,12 +1,13 @@
 //! Runs crash trials in parallel and compares them with their baselines.
 
-#![expect(clippy::print_stdout, reason = "the summary line is read by scripts")]
+#![expect(
+    clippy::print_stdout,
+    reason = "reports how many crash points were covered"
+)]
 
 use std::{
     any::Any,
     fmt::Write as _,
-    fs::OpenOptions,
-    io::Write as _,
     num::NonZero,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
@@ -159,8 +160,7 @@ impl CrashReport {
         report
     }
 
-    /// Prints the summary, appends it to the `POOLDECK_PROOF` file and asserts that every trial
-    /// passed.
+    /// Prints the summary and asserts that every trial passed.
     pub fn assert_passed(&self) {
         let Self {
             crash_points,
@@ -173,14 +173,6 @@ impl CrashReport {
         println!(
             "crash_points={crash_points} cuts={cuts} pairs={pairs} requests={requests} failures={failures}"
         );
-        if let Some(path) = std::env::var_os("POOLDECK_PROOF") {
-            let json = serde_json::json!({
-                "proof": "moments", "crash_points": crash_points, "cuts": cuts, "pairs": pairs,
-                "requests": requests, "lost": failures,
-            });
-            let mut file = OpenOptions::new().append(true).create(true).open(path);
-            writeln!(file.as_mut().unwrap(), "{json}").unwrap();
-        }
         let mut text = String::new();
         for reason in self.failures.iter().take(10) {
             writeln!(text, "{reason}").unwrap();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pooldeck::{
-    model::{Bytes, Claim, PendingCleanup, Role, RunId, ServerName},
+    model::{Bytes, Claim, ErrorKind, PendingCleanup, Role, RunId, ServerName},
     plan::{Action, Request, Return},
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
     sim::{Clock, fleet, host::Prepared},
@@ -94,7 +94,7 @@ fn build_site(servers: usize, small: usize, large: usize, web: bool) -> TestSite
     generated.large.truncate(large_members);
     let site = TestSite::from_fleet(generated);
     // Remove half of the pods so that the rest fit on one worker.
-    site.rack.cluster("web", |cluster| {
+    site.sim.cluster("web", |cluster| {
         cluster.pods.retain(|pod| pod.workload != "shop/frontend");
     });
     site
@@ -104,13 +104,13 @@ fn build_site(servers: usize, small: usize, large: usize, web: bool) -> TestSite
 fn add_pending_cleanup(site: &TestSite) -> ServerName {
     let snapshot = site.snapshot();
     let servers: Vec<ServerName> = site
-        .rack
+        .sim
         .with(|world| world.machines.keys().cloned().collect());
     let mut spare = servers.into_iter();
     let server = spare.find(|name| snapshot.fleet.pool_of(name).is_none());
     let server = server.unwrap();
-    let now = site.rack.clock.now();
-    let machine = site.rack.machine(&server, |machine| {
+    let now = site.sim.clock.now();
+    let machine = site.sim.machine(&server, |machine| {
         machine.disk.claim = Some(Claim {
             fleet: snapshot.fleet.id.0.clone(),
             pool: "old".to_owned(),
@@ -175,15 +175,15 @@ impl Scenario {
                 captain.abort();
             }
             // PDBs would block the last drains, whose pods cannot be rescheduled.
-            Self::Destroy => drop(site.rack.cluster("web", |cluster| cluster.budgets.clear())),
+            Self::Destroy => drop(site.sim.cluster("web", |cluster| cluster.budgets.clear())),
             Self::ForcedDrain => {
                 let each = (10, Bytes(1 << 20));
-                site.rack.deploy("web", "db/hold", 2, Some(2), each);
+                site.sim.deploy("web", "db/hold", 2, Some(2), each);
                 let Request::Resize(params) = remove_worker(&site, "web") else {
                     unreachable!()
                 };
                 let leaving = params.remove.first().map(ToString::to_string);
-                site.rack.cluster("web", |cluster| {
+                site.sim.cluster("web", |cluster| {
                     let protected = cluster
                         .pods
                         .iter_mut()
@@ -299,8 +299,10 @@ async fn start_with_retry(site: &TestSite, request: &Request) -> RunId {
         match site.try_start(request).await {
             Ok(run) => return run,
             Err(reason) => {
-                let retryable = ["changed since the preview", "lost the SSH connection"];
-                assert!(retryable.iter().any(|it| reason.contains(it)), "{reason}");
+                assert!(
+                    matches!(reason.kind, ErrorKind::Conflict | ErrorKind::Unavailable),
+                    "{reason}"
+                );
                 sleep(Duration::from_secs(3)).await;
             }
         }

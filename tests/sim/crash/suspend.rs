@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use super::{final_state, runner::parallel_map, scenario::Scenario, stride};
-use crate::support::{report::append_report, site::TestSite};
+use crate::support::site::TestSite;
 
 /// Where to suspend, counted from the controller's start.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +41,7 @@ enum SuspendPoint {
 
 /// A transport that blocks in both directions while its controller is suspended.
 struct SuspendingTransport {
-    rack: Simulator,
+    sim: Simulator,
     point: SuspendPoint,
     commands: AtomicU64,
     /// Ensures that the controller is suspended only once.
@@ -73,14 +73,14 @@ impl Transport for SuspendingTransport {
         server: &Server,
         script: &Script,
     ) -> Result<ScriptOutput, TransportError> {
-        self.pass(self.rack.check(server, script)).await
+        self.pass(self.sim.check(server, script)).await
     }
     async fn fetch(
         &self,
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        self.pass(self.rack.fetch(server, script)).await
+        self.pass(self.sim.fetch(server, script)).await
     }
     async fn start(
         &self,
@@ -88,7 +88,7 @@ impl Transport for SuspendingTransport {
         unit: &UnitName,
         script: &Script,
     ) -> Result<(), TransportError> {
-        self.pass(self.rack.start(server, unit, script)).await
+        self.pass(self.sim.start(server, unit, script)).await
     }
     async fn follow(
         &self,
@@ -97,18 +97,18 @@ impl Transport for SuspendingTransport {
         from: u64,
         line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        self.pass(self.rack.follow(server, unit, from, line)).await
+        self.pass(self.sim.follow(server, unit, from, line)).await
     }
     async fn remove_units(
         &self,
         server: &Server,
         units: &[UnitName],
     ) -> Result<(), TransportError> {
-        self.pass(self.rack.remove_units(server, units)).await
+        self.pass(self.sim.remove_units(server, units)).await
     }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.wait_until_resumed().await;
-        self.rack.probe(server).await
+        self.sim.probe(server).await
     }
 }
 
@@ -120,17 +120,17 @@ struct SuspendedController {
 impl SuspendedController {
     fn start(site: &TestSite, point: SuspendPoint) -> Self {
         let transport = Arc::new(SuspendingTransport {
-            rack: site.rack.clone(),
+            sim: site.sim.clone(),
             point,
             commands: AtomicU64::new(0),
             was_suspended: AtomicBool::new(false),
             awake: watch::Sender::new(true),
         });
-        let (store, rack, options) = (site.store.clone(), site.rack.clone(), site.options());
+        let (store, sim, options) = (site.store.clone(), site.sim.clone(), site.options());
         let shared = Arc::clone(&transport);
         let task = tokio::spawn(async move {
             let (dyn_store, connection) = (store.clone() as Arc<dyn Store>, Arc::clone(&shared));
-            let mut controller = pin!(captain(dyn_store, connection, Arc::new(rack), options));
+            let mut controller = pin!(captain(dyn_store, connection, Arc::new(sim), options));
             loop {
                 shared.wait_until_resumed().await;
                 // Poll until the controller exits or is suspended.
@@ -220,7 +220,6 @@ fn run_isolated(
 
 #[test]
 fn resumed_stale_controller_changes_nothing() {
-    let mut tried = 0;
     for scenario in [Scenario::Create, Scenario::Shrink] {
         let (expected, commits, commands) = run_isolated(scenario, SuspendPoint::Never, None);
         let few = |all: u64| usize::try_from(all.div_ceil(4)).unwrap();
@@ -230,7 +229,6 @@ fn resumed_stale_controller_changes_nothing() {
         // The successor gets the lease after 10 seconds and works for the next 5.
         let delays = [None, Some(11), Some(13), Some(16)].map(|it| it.map(Duration::from_secs));
         let trials: Vec<_> = points.zip(delays.into_iter().cycle()).collect();
-        tried += trials.len();
         let states = parallel_map(&trials, |(point, delay)| {
             run_isolated(scenario, *point, *delay).0
         });
@@ -241,5 +239,4 @@ fn resumed_stale_controller_changes_nothing() {
             );
         }
     }
-    append_report(&serde_json::json!({ "proof": "zombies", "tried": tried }));
 }

@@ -23,7 +23,7 @@ use crate::{
 async fn blocked_drain_reverts_removal_without_forcing() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    site.rack
+    site.sim
         .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
     let run = site.start(remove_worker(&site, "web")).await;
     let outcome = site.wait_for_outcome(run).await;
@@ -34,7 +34,7 @@ async fn blocked_drain_reverts_removal_without_forcing() {
     );
     site.assert_consistent();
     let (cordoned, protected) = site
-        .rack
+        .sim
         .cluster("web", |cluster| {
             let cordoned = cluster
                 .nodes
@@ -68,7 +68,7 @@ async fn drain_evicts_only_unmanaged_pods_listed_in_preview() {
             let put = |cluster: &mut SimCluster| {
                 cluster.add_pod(name, PodController::None, 0, Bytes(0)).node = Some(server.clone());
             };
-            site.rack.cluster("web", put).unwrap();
+            site.sim.cluster("web", put).unwrap();
         };
         add_unmanaged_pod("debug/read");
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -76,7 +76,7 @@ async fn drain_evicts_only_unmanaged_pods_listed_in_preview() {
         let add_late_pod = async {
             let is_schedulable =
                 |cluster: &mut SimCluster| cluster.nodes[&server].cordoned.is_none();
-            while late && site.rack.cluster("web", is_schedulable).unwrap() {
+            while late && site.sim.cluster("web", is_schedulable).unwrap() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             if late {
@@ -100,7 +100,7 @@ async fn drain_evicts_only_unmanaged_pods_listed_in_preview() {
             [of("debug/read"), of("debug/late")]
         };
         let wanted = if late { [1, 1] } else { [0, 0] };
-        assert_eq!(site.rack.cluster("web", left).unwrap(), wanted);
+        assert_eq!(site.sim.cluster("web", left).unwrap(), wanted);
         site.assert_consistent();
     }
     captain.abort();
@@ -117,7 +117,7 @@ async fn cordon_undo_is_verified() {
         .unwrap()
         .0
         .clone();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &control_plane,
         "cordon",
         ScriptVerb::Undo,
@@ -127,7 +127,7 @@ async fn cordon_undo_is_verified() {
     let (run, server) = start_blocked_drain(&site, IfBlocked::Revert).await;
     let outcome = site.wait_for_outcome(run).await;
     let cordoned = |cluster: &mut SimCluster| cluster.nodes[server.as_str()].cordoned.is_some();
-    let cordoned = site.rack.cluster("web", cordoned).unwrap();
+    let cordoned = site.sim.cluster("web", cordoned).unwrap();
     let reported =
         matches!(&outcome, Outcome::Stuck(reason) if reason.to_string().contains("cordon"));
     assert_eq!(
@@ -141,7 +141,7 @@ async fn cordon_undo_is_verified() {
 
 /// Starts removing a worker whose pods a PDB protects.
 pub async fn start_blocked_drain(site: &TestSite, policy: IfBlocked) -> (RunId, ServerName) {
-    site.rack
+    site.sim
         .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
     let Request::Resize(mut params) = remove_worker(site, "web") else {
         unreachable!()
@@ -161,7 +161,7 @@ async fn blocked_drain_waits_for_operator_to_resume() {
     // A successful probe must not resume the drain.
     tokio::time::sleep(Duration::from_mins(30)).await;
     assert!(site.run(run).waiting.contains_key(&server));
-    site.rack
+    site.sim
         .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
     site.submit(CommandKind::Resume(run)).await;
     let outcome = site.wait_for_outcome(run).await;
@@ -208,10 +208,10 @@ async fn cancel_during_drain(known: bool) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     site.submit(CommandKind::Cancel(run)).await;
-    let cancelled_at = site.rack.clock.now();
+    let cancelled_at = site.sim.clock.now();
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     // The current attempt ends 20 seconds after its last progress.
-    let elapsed = site.rack.clock.now().duration_since(cancelled_at);
+    let elapsed = site.sim.clock.now().duration_since(cancelled_at);
     assert!(
         elapsed.as_secs() < 40,
         "{elapsed}: {}",
@@ -228,7 +228,7 @@ async fn blocked_drain_proposes_another_server() {
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Suggest).await;
     // Leave protected pods only on this server.
-    site.rack.cluster("web", |cluster| {
+    site.sim.cluster("web", |cluster| {
         let here = |pod: &SimPod| pod.node.as_deref() == Some(server.as_str());
         cluster
             .pods
@@ -279,7 +279,7 @@ async fn emergency_stop_does_not_count_toward_drain_timeout() {
     clear_stop(&site);
     tokio::time::sleep(Duration::from_mins(5)).await;
     assert!(site.run(run).is_open(), "{}", describe_run(&site.run(run)));
-    site.rack
+    site.sim
         .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(!site.pool("web").unwrap().members.contains_key(&server));
@@ -289,7 +289,7 @@ async fn emergency_stop_does_not_count_toward_drain_timeout() {
 /// Starts removing a worker of `web` and waits until the PDBs of `sets` block its drain.
 async fn drain_until_blocked(site: &TestSite, sets: &[&str]) -> (RunId, ServerName) {
     for set in sets {
-        site.rack
+        site.sim
             .deploy("web", set, 12, Some(12), (10, Bytes(1 << 20)));
     }
     let request = remove_worker(site, "web");
@@ -334,7 +334,7 @@ fn pods_on(site: &TestSite, server: &ServerName, set: &str) -> usize {
     let on = |pod: &&pooldeck::sim::cluster::SimPod| {
         pod.workload == set && pod.node.as_deref() == Some(server.as_str())
     };
-    site.rack
+    site.sim
         .cluster("web", |cluster| cluster.pods.iter().filter(on).count())
         .unwrap()
 }
@@ -354,10 +354,10 @@ async fn blocked_drain_reports_pod_pdb_and_deadline() {
         ("db/hold", "Deployment hold")
     );
     assert_eq!((pod.ready, pod.all), (12, 12));
-    let began = run.progress_of(blocked.step).unwrap().started_at.unwrap();
-    let timeout = blocked.until.unwrap().duration_since(began);
+    let started = run.progress_of(blocked.step).unwrap().started_at.unwrap();
+    let timeout = blocked.until.unwrap().duration_since(started);
     assert_eq!(timeout.as_secs(), 900);
-    assert!(began < blocked.since && blocked.since < blocked.until.unwrap());
+    assert!(started < blocked.since && blocked.since < blocked.until.unwrap());
     captain.abort();
 }
 
@@ -375,12 +375,12 @@ async fn wait_answer_restarts_timeout_then_awaits_operator() {
     let later = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
     assert!(later.duration_since(first).as_mins() >= 9, "{later}");
     site.wait_until_awaiting_operator(run, &server).await;
-    let now = site.rack.clock.now();
+    let now = site.sim.clock.now();
     assert!(first < now && site.run(run).is_open());
     // A second answer retries the drain, which succeeds once the PDB is gone.
     site.submit(answer_command(run, &server, Reply::Wait, None))
         .await;
-    site.rack
+    site.sim
         .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     site.assert_consistent();
@@ -404,7 +404,7 @@ async fn revert_answer_uncordons_and_keeps_server() {
             .contains("ops1@jump1")
     );
     assert!(site.pool("web").unwrap().members.contains_key(&server));
-    let cordoned = site.rack.cluster("web", |cluster| {
+    let cordoned = site.sim.cluster("web", |cluster| {
         cluster.nodes[server.as_str()].cordoned.is_some()
     });
     assert_eq!(cordoned, Some(false));
@@ -500,7 +500,7 @@ async fn answer_just_before_deadline_takes_effect() {
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let until = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
-    let left = until.duration_since(site.rack.clock.now());
+    let left = until.duration_since(site.sim.clock.now());
     let left = Duration::try_from(left).unwrap();
     tokio::time::sleep(left.saturating_sub(Duration::from_secs(3))).await;
     let wanted = if site.pool("web").unwrap().protected {
@@ -550,7 +550,7 @@ async fn skip_answer_drops_joining_server_without_sudo() {
     let captain = site.captain();
     let run = site.start(resize("batch", "+12")).await;
     let server = joining_server(&site.run(run), Role::Worker);
-    site.rack
+    site.sim
         .set_connect_error(&server, Some(ConnectErrorKind::SudoRefused));
     site.wait_until("server waiting", |snapshot| {
         let run = &snapshot.runs[&run];
@@ -584,7 +584,7 @@ async fn skip_answer_drops_powered_off_joining_server() {
     let server = joining_server(&site.run(run), Role::Worker);
     site.wait_for_step(run, Action::Claim, &server, &StepState::Verified)
         .await;
-    site.rack.power_off(&server);
+    site.sim.power_off(&server);
     site.submit(answer_command(run, &server, Reply::Skip, None))
         .await;
     assert!(site.run(run).skipped.contains_key(&server));

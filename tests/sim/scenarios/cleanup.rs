@@ -26,7 +26,7 @@ use crate::{
 pub async fn force_remove_worker(site: &TestSite, pool: &str) -> ServerName {
     let members = site.pool(pool).unwrap();
     let (dead, _) = members.with_role(Role::Worker).next().unwrap();
-    site.rack.power_off(dead);
+    site.sim.power_off(dead);
     site.wait_until("server lost", |snapshot| {
         snapshot.observed.is_lost(&members.name, dead).then_some(())
     })
@@ -46,14 +46,14 @@ fn cleanup_runs(snapshot: &Snapshot) -> Vec<&Run> {
 /// Starts an automatic cleanup that is delayed before it stops the kubelet.
 async fn start_slow_cleanup(site: &TestSite) -> (ServerName, RunId) {
     let server = force_remove_worker(site, "web").await;
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &server,
         "stop-kubelet",
         ScriptVerb::Check,
         ScriptFault::Slow(30),
         1,
     );
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     let cleans = |snapshot: &Snapshot| cleanup_runs(snapshot).first().map(|run| run.id());
     let run = site.wait_until("to be cleaned", cleans).await;
     (server, run)
@@ -61,7 +61,7 @@ async fn start_slow_cleanup(site: &TestSite) -> (ServerName, RunId) {
 
 /// Simulates `kubeadm reset` followed by a k3s installation.
 fn install_k3s(site: &TestSite, server: &ServerName) {
-    site.rack.machine(server, |machine| {
+    site.sim.machine(server, |machine| {
         machine.disk.kubernetes = None;
         (machine.disk.kubelet, machine.boot.kubelet) = (false, false);
         machine.foreign.listeners = vec!["tcp 6443 k3s-server".to_owned()];
@@ -70,7 +70,7 @@ fn install_k3s(site: &TestSite, server: &ServerName) {
 
 /// Returns the message and hint of each problem of `server`.
 fn problems(site: &TestSite, server: &ServerName) -> Vec<(String, String)> {
-    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let problems = world.problems.into_iter();
     let for_server = problems.filter(|it| it.subject == server.as_str());
     for_server.map(|it| (it.message, it.hint)).collect()
@@ -82,14 +82,14 @@ async fn cleanup_skips_server_claimed_by_later_run() {
     let captain = site.captain();
     let server = force_remove_worker(&site, "web").await;
     let cleanup = site.snapshot().fleet.pending_cleanups[&server].run;
-    site.rack.machine(&server, |machine| {
+    site.sim.machine(&server, |machine| {
         machine.disk.claim.as_mut().unwrap().run = (cleanup.0 + 1).to_string();
     });
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     tokio::time::sleep(Duration::from_mins(10)).await;
     assert!(site.snapshot().fleet.pending_cleanups.contains_key(&server));
     assert!(cleanup_runs(&site.snapshot()).is_empty());
-    assert!(site.rack.machine(&server, |it| it.disk.kubelet).unwrap());
+    assert!(site.sim.machine(&server, |it| it.disk.kubelet).unwrap());
     captain.abort();
 }
 
@@ -105,7 +105,7 @@ async fn cleanup_waiting_for_api_does_not_block_others() {
     let [(first, offline_pool), (second, _)] = &pending[..] else {
         unreachable!()
     };
-    site.rack
+    site.sim
         .set_api_fault(offline_pool, Some(ApiFault::Unavailable));
     site.wait_until("API unreachable", |snapshot| {
         snapshot.observed.pools[*offline_pool]
@@ -114,8 +114,8 @@ async fn cleanup_waiting_for_api_does_not_block_others() {
             .map(drop)
     })
     .await;
-    site.rack.power_on(first);
-    site.rack.power_on(second);
+    site.sim.power_on(first);
+    site.sim.power_on(second);
     let is_cleaned = |snapshot: &Snapshot, server: &ServerName| {
         let fleet = &snapshot.fleet;
         !fleet.pending_cleanups.contains_key(server) && !fleet.busy.contains_key(server)
@@ -125,7 +125,7 @@ async fn cleanup_waiting_for_api_does_not_block_others() {
     })
     .await;
     assert!(!is_cleaned(&site.snapshot(), first));
-    site.rack.set_api_fault(offline_pool, None);
+    site.sim.set_api_fault(offline_pool, None);
     site.wait_until("both servers cleaned", |snapshot| {
         is_cleaned(snapshot, first).then_some(())
     })
@@ -141,7 +141,7 @@ async fn cleanup_skips_server_removed_from_inventory() {
     let server = force_remove_worker(&site, "web").await;
     captain.abort();
     let entry = site.fleet.inventory.remove(&server).unwrap();
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     let captain = site.captain();
     tokio::time::sleep(Duration::from_mins(10)).await;
     let cleaned = !cleanup_runs(&site.snapshot()).is_empty();
@@ -163,7 +163,7 @@ async fn cleanup_of_repurposed_server_requires_confirmation() {
     let server = force_remove_worker(&site, "web").await;
     captain.abort();
     install_k3s(&site, &server);
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     let captain = site.captain();
     tokio::time::sleep(Duration::from_mins(10)).await;
     let cleaned = !cleanup_runs(&site.snapshot()).is_empty();
@@ -195,7 +195,7 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (server, run) = start_slow_cleanup(&site).await;
-    site.rack.machine(&server, |machine| {
+    site.sim.machine(&server, |machine| {
         machine.foreign.containers = 3;
     });
     let outcome = site.wait_for_outcome(run).await;
@@ -203,7 +203,7 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
         matches!(&outcome, Outcome::Failed(reason) if reason.to_string().contains("foreign workloads are now running: containers")),
         "{outcome:?}"
     );
-    let done = site.rack.applied(&server);
+    let done = site.sim.applied(&server);
     let steps = done.iter().filter(|line| !line.contains("manual"));
     assert_eq!(steps.count(), 0, "{done:?}");
     tokio::time::sleep(Duration::from_mins(10)).await;
@@ -221,7 +221,7 @@ async fn stale_routes_are_reported_until_synced() {
     let captain = site.captain();
     let pool = site.pool("batch").unwrap();
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         worker,
         "network",
         ScriptVerb::Check,
@@ -229,7 +229,7 @@ async fn stale_routes_are_reported_until_synced() {
         1,
     );
     let run = site.start(resize("batch", "+4")).await;
-    site.rack
+    site.sim
         .set_connect_error(worker, Some(ConnectErrorKind::Unreachable));
     let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![worker.clone()]);
@@ -245,7 +245,7 @@ async fn stale_routes_are_reported_until_synced() {
         "routes are synced once the server is enabled and reachable"
     );
     assert_eq!(site.snapshot().runs.len(), 1);
-    site.rack.set_connect_error(worker, None);
+    site.sim.set_connect_error(worker, None);
     site.wait_until("routes synced", |snapshot| {
         let member = &snapshot.fleet.pools["batch"].members[worker];
         let free = !snapshot.fleet.busy.contains_key(worker);
@@ -258,7 +258,7 @@ async fn stale_routes_are_reported_until_synced() {
         .map(|(_, it)| format!("{}={}", pool.node_cidr(it.cidr_index).unwrap(), it.address))
         .collect();
     wanted.sort();
-    let network = site.rack.machine(worker, |it| it.disk.network.clone());
+    let network = site.sim.machine(worker, |it| it.disk.network.clone());
     assert_eq!(network.flatten().unwrap().routes, wanted);
     assert_eq!(problems(&site, worker), []);
     site.assert_consistent();
@@ -273,7 +273,7 @@ async fn member_capacity_follows_hardware_change() {
     let (worker, member) = pool.with_role(Role::Worker).next().unwrap();
     let mut more = member.capacity;
     more.memory.0 *= 2;
-    site.rack
+    site.sim
         .machine(worker, |machine| machine.hardware.capacity = more);
     site.wait_until("capacity updated", |snapshot| {
         let member = &snapshot.fleet.pools["web"].members[worker];
@@ -292,7 +292,7 @@ async fn changed_node_address_is_reported() {
     let (worker, member) = pool.with_role(Role::Worker).next().unwrap();
     site.plan(&resize("web", "+0")).await.unwrap();
     assert_eq!(problems(&site, worker), []);
-    site.rack.machine(worker, |machine| {
+    site.sim.machine(worker, |machine| {
         machine.hardware.address = [198, 18, 99, 99].into();
     });
     tokio::time::sleep(Duration::from_mins(2)).await;
@@ -316,9 +316,9 @@ async fn cleanup_waits_while_server_is_disabled() {
     let (server, run) = start_slow_cleanup(&site).await;
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = false);
     let reason = site.wait_until_awaiting_operator(run, &server).await;
-    assert!(reason.starts_with("it was withdrawn"), "{reason}");
+    assert!(reason.starts_with("server was disabled"), "{reason}");
     tokio::time::sleep(Duration::from_hours(1)).await;
-    let done = site.rack.applied(&server);
+    let done = site.sim.applied(&server);
     assert!(done.iter().all(|line| line.contains("manual")), "{done:?}");
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
@@ -343,7 +343,7 @@ async fn cleanup_with_future_timestamp_still_runs() {
     let mut commit = Commit::default();
     commit.writes.insert(record, Some(written.to_string()));
     site.store.commit(&commit).unwrap();
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     site.wait_until("cleanup finished", |snapshot| {
         (!snapshot.fleet.pending_cleanups.contains_key(&server)).then_some(())
     })
@@ -375,17 +375,17 @@ async fn finished_run_does_not_release_server_taken_by_another_run() {
     let [early, late] = workers[..] else {
         unreachable!()
     };
-    site.rack
+    site.sim
         .inject_fault(late, "reset", ScriptVerb::Apply, ScriptFault::Hangs, 9);
     let shrinks = site.start(resize_by_name("web", &[early, late], &[])).await;
     site.wait_until("the first is spare", |snapshot| {
         let observed = snapshot.observed.servers.get(early);
-        let now = site.rack.clock.now();
+        let now = site.sim.clock.now();
         let state = server_state(&snapshot.fleet, observed, early, now);
         (state == ServerState::Spare).then_some(())
     })
     .await;
-    site.rack
+    site.sim
         .inject_fault(early, "prepare", ScriptVerb::Apply, ScriptFault::Hangs, 1);
     let grows = site.start(resize_by_name("batch", &[], &[early])).await;
     assert!(site.run(shrinks).is_open(), "it ended too soon");
@@ -403,10 +403,10 @@ async fn returning_server_is_cleaned_before_its_removal_run_ends() {
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.rack.power_off(dead);
+    site.sim.power_off(dead);
     let spare = site.wait_until("known to be dead, and a spare one", |snapshot| {
         let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
-        let now = site.rack.clock.now();
+        let now = site.sim.clock.now();
         let is_spare = |name: &&ServerName| {
             server_state(fleet, observed.servers.get(*name), name, now) == ServerState::Spare
         };
@@ -414,7 +414,7 @@ async fn returning_server_is_cleaned_before_its_removal_run_ends() {
         spare.filter(|_| observed.is_lost(&pool.name, dead))
     });
     let spare = spare.await;
-    site.rack
+    site.sim
         .inject_fault(&spare, "prepare", ScriptVerb::Apply, ScriptFault::Hangs, 9);
     let run = site.start(resize_by_name("web", &[dead], &[&spare])).await;
     site.wait_until("pending cleanup", |snapshot| {
@@ -422,7 +422,7 @@ async fn returning_server_is_cleaned_before_its_removal_run_ends() {
     })
     .await;
     assert!(!site.pool("web").unwrap().members.contains_key(dead));
-    site.rack.power_on(dead);
+    site.sim.power_on(dead);
     site.wait_for_cleanup(dead).await;
     assert!(site.run(run).is_open(), "{}", describe_run(&site.run(run)));
     captain.abort();

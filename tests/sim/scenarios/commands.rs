@@ -70,7 +70,7 @@ async fn acknowledgement_records_author_and_expires() {
         site.submit(CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
             problem: problem.clone(),
             severity: Severity::Warning,
-            until: site.rack.clock.now() + SignedDuration::from_mins(minutes),
+            until: site.sim.clock.now() + SignedDuration::from_mins(minutes),
             reason: reason.to_owned(),
         }))
     };
@@ -106,7 +106,7 @@ async fn acknowledgement_records_author_and_expires() {
         snapshot.acknowledged.is_empty().then_some(())
     })
     .await;
-    assert!(expiry <= site.rack.clock.now(), "forgotten too early");
+    assert!(expiry <= site.sim.clock.now(), "forgotten too early");
     captain.abort();
 }
 
@@ -114,7 +114,7 @@ fn audit_log(site: &TestSite) -> Vec<String> {
     let mut snapshot = site.snapshot();
     // Commands are pruned after an hour; the audit log must not depend on them.
     snapshot.commands.clear();
-    let world = FleetStatus::new(snapshot, site.rack.clock.now());
+    let world = FleetStatus::new(snapshot, site.sim.clock.now());
     let entries = world.history.iter().rev();
     entries
         .map(|entry| format!("{} {}", entry.by, entry.description))
@@ -127,10 +127,10 @@ async fn audit_log_outlives_commands() {
     let captain = site.captain();
     let member = site.pool("web").unwrap().members.into_keys().next();
     let member = member.unwrap();
-    let until = site.rack.clock.now() + SignedDuration::from_hours(2);
+    let until = site.sim.clock.now() + SignedDuration::from_hours(2);
     let reason = "fans".to_owned();
     let spare = site.wait_until("a spare one", |snapshot| {
-        let world = FleetStatus::new(snapshot.clone(), site.rack.clock.now());
+        let world = FleetStatus::new(snapshot.clone(), site.sim.clock.now());
         world.spares().next().map(|row| row.name.clone())
     });
     let spare = spare.await;
@@ -186,12 +186,12 @@ async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
     let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
     for other in workers.filter(|name| !params.remove.contains(*name)) {
         // SSH keeps working, so only the API server reveals the failure.
-        site.rack
+        site.sim
             .machine(other, |machine| machine.boot.kubelet = false);
     }
     sleep(Duration::from_mins(2)).await;
     // Make the API server respond later than the probes.
-    site.rack.set_api_fault("web", Some(ApiFault::Slow));
+    site.sim.set_api_fault("web", Some(ApiFault::Slow));
     let typed = match &plan.summary.confirm {
         Confirmation::Yes => None,
         Confirmation::TypeName { name, .. } => Some(name.clone()),

@@ -70,7 +70,7 @@ async fn ha_pool_has_three_voters_and_is_destroyed_cleanly() {
     let (site, captain) = empty_site().await;
     create_ha_pool(&site).await;
     let voters = site
-        .rack
+        .sim
         .cluster("web", |it| it.etcd.values().filter(|votes| **votes).count());
     assert_eq!(voters, Some(3));
     site.assert_consistent();
@@ -92,12 +92,12 @@ async fn ha_pool_survives_loss_of_any_control_plane() {
         let (site, captain) = empty_site().await;
         create_ha_pool(&site).await;
         let server = control_plane_names(&site).remove(lost);
-        site.rack.power_off(&server);
+        site.sim.power_off(&server);
         wait_for_ready(&site, 2).await;
         let worker = site.pool("web").unwrap();
         let (worker, _) = worker.with_role(Role::Worker).next().unwrap();
-        assert!(site.rack.nodes("web").unwrap().contains(worker.as_str()));
-        site.rack.power_on(&server);
+        assert!(site.sim.nodes("web").unwrap().contains(worker.as_str()));
+        site.sim.power_on(&server);
         wait_for_ready(&site, 3).await;
         site.assert_consistent();
         captain.abort();
@@ -109,7 +109,7 @@ async fn api_is_down_without_quorum() {
     let (site, captain) = empty_site().await;
     create_ha_pool(&site).await;
     for server in &control_plane_names(&site)[..2] {
-        site.rack.power_off(server);
+        site.sim.power_off(server);
     }
     site.wait_until("API unreachable", |snapshot| {
         snapshot
@@ -121,13 +121,13 @@ async fn api_is_down_without_quorum() {
             .map(|_| ())
     })
     .await;
-    assert_eq!(site.rack.nodes("web"), None);
+    assert_eq!(site.sim.nodes("web"), None);
     captain.abort();
 }
 
 /// Delays a script so that the test can act while it runs.
 fn slow(site: &TestSite, server: &ServerName, script: &'static str, times: u32) {
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         server,
         script,
         ScriptVerb::Apply,
@@ -168,7 +168,7 @@ async fn retried_control_plane_join_adds_one_etcd_member() {
     let (site, captain) = empty_site().await;
     let run = site.start(create_ha("web", 16, 32)).await;
     let second = site.run(run).plan().control_planes[1].clone();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &second,
         "join",
         ScriptVerb::Apply,
@@ -182,7 +182,7 @@ async fn retried_control_plane_join_adds_one_etcd_member() {
         "{}",
         describe_run(&site.run(run))
     );
-    assert_eq!(site.rack.cluster("web", |it| it.etcd.len()), Some(3));
+    assert_eq!(site.sim.cluster("web", |it| it.etcd.len()), Some(3));
     site.assert_consistent();
     captain.abort();
 }
@@ -203,10 +203,10 @@ async fn step_fails_over_to_another_control_plane() {
         matches.then(|| at.executor.clone()).flatten()
     });
     let host = host.unwrap();
-    site.rack.power_off(&host);
+    site.sim.power_off(&host);
     site.wait_for_step(run, Action::AwaitReady, &server, &StepState::Verified)
         .await;
-    site.rack.power_on(&host);
+    site.sim.power_on(&host);
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(
         outcome,

@@ -101,7 +101,7 @@ async fn new_pool_reports_no_error_before_its_api_exists() {
 }
 
 fn history(site: &TestSite, snapshot: &Snapshot) -> Vec<HistoryEntry> {
-    FleetStatus::new(snapshot.clone(), site.rack.clock.now()).history
+    FleetStatus::new(snapshot.clone(), site.sim.clock.now()).history
 }
 
 fn stored_run_bytes(site: &TestSite) -> usize {
@@ -195,13 +195,8 @@ async fn probes_continue_after_clock_is_set_back() {
     let (real_clock, offset) = (Arc::clone(&options.clock), Arc::clone(&ahead));
     options.clock =
         Arc::new(move || real_clock() + SignedDuration::from_secs(offset.load(Ordering::SeqCst)));
-    let rack = Arc::new(site.rack.clone());
-    let controller = tokio::spawn(captain(
-        site.store.clone(),
-        Arc::clone(&rack),
-        rack,
-        options,
-    ));
+    let sim = Arc::new(site.sim.clone());
+    let controller = tokio::spawn(captain(site.store.clone(), Arc::clone(&sim), sim, options));
     // The release is recorded with a timestamp 50 seconds in the future.
     let run = site.start(remove_worker(&site, "web")).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
@@ -209,12 +204,12 @@ async fn probes_continue_after_clock_is_set_back() {
     ahead.store(0, Ordering::SeqCst);
     let spare = site.wait_until("it is spare", |snapshot| {
         let observed = snapshot.observed.servers.get(&removed);
-        let now = site.rack.clock.now();
+        let now = site.sim.clock.now();
         let state = server_state(&snapshot.fleet, observed, &removed, now);
         (state == ServerState::Spare).then_some(())
     });
     timeout(Duration::from_secs(20), spare).await.unwrap();
-    site.rack.power_off(&removed);
+    site.sim.power_off(&removed);
     let observed = site.wait_until("seen to be off", |snapshot| {
         let observed = snapshot.observed.servers.get(&removed)?;
         observed.error.as_ref().map(drop)
@@ -235,14 +230,14 @@ async fn forget_with_pending_cleanup_requires_replaced_machine_and_retires_cidr(
         matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("needs cleanup"))
     );
     // A different machine takes over the name and address.
-    site.rack.machine(&dead, |it| {
+    site.sim.machine(&dead, |it| {
         it.disk = SimDisk {
             free: it.disk.free,
             ..SimDisk::default()
         };
         it.hardware.machine = MachineId("feedfacefeedfacefeedfacefeedface".to_owned());
     });
-    site.rack.power_on(&dead);
+    site.sim.power_on(&dead);
     let mismatch = site.wait_until("another machine", |snapshot| {
         let observed = snapshot.observed.servers.get(&dead)?;
         let kind = observed.error.as_ref()?.kind;

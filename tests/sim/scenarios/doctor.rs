@@ -26,7 +26,7 @@ use super::maintenance::{maintain, maintenance_request};
 use crate::support::site::{TestSite, create, describe_run, destroy, resize};
 
 fn run_doctor(site: &TestSite, snapshot: Snapshot, inspection: &LocalChecks) -> Vec<Problem> {
-    let now = site.rack.clock.now();
+    let now = site.sim.clock.now();
     findings(&FleetStatus::new(snapshot, now), inspection, now)
 }
 
@@ -122,12 +122,12 @@ async fn reports_stray_unit_and_unexpected_claim() {
     let (fleet, spare) = (snapshot.fleet.id.0.clone(), clean_spare(&snapshot));
     let unit = pooldeck::ssh::unit_name(&snapshot.fleet.id, 812, 3, 1, "apply");
     let inject = |server: &ServerName, unit: UnitName| {
-        let at = site.rack.clock.now();
+        let at = site.sim.clock.now();
         let boot = |machine: &mut pooldeck::sim::host::SimHost| {
             let left = pooldeck::sim::host::SimUnit::new(1, true, at);
             machine.boot.units.insert(unit, left);
         };
-        site.rack.machine(server, boot).unwrap();
+        site.sim.machine(server, boot).unwrap();
     };
     inject(&spare, unit.clone());
     let unit_found = fresh_findings(&site).await;
@@ -137,7 +137,7 @@ async fn reports_stray_unit_and_unexpected_claim() {
         unit_found[0].message.contains("unknown run 812"),
         "{unit_found:?}"
     );
-    site.rack
+    site.sim
         .machine(&spare, |machine| machine.boot.units.clear());
 
     let mut servers = snapshot.fleet.servers.values();
@@ -148,7 +148,7 @@ async fn reports_stray_unit_and_unexpected_claim() {
         run: "3".to_owned(),
         ..Claim::default()
     };
-    site.rack.machine(&disabled, |machine| {
+    site.sim.machine(&disabled, |machine| {
         machine.disk.claim = Some(claim.clone());
     });
     let found = fresh_findings(&site).await;
@@ -321,7 +321,7 @@ async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
         pool: "web".parse().unwrap(),
         machine: MachineId("m".to_owned()),
         run: RunId(1),
-        since: site.rack.clock.now(),
+        since: site.sim.clock.now(),
         reason: "it was gone".to_owned(),
         cidr_index: None,
     };
@@ -330,7 +330,7 @@ async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
     snapshot.fleet.pending_cleanups.insert(disabled, cleanup);
     let found = run_doctor(&site, snapshot, &inspect_store(&site));
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].message.contains("owes clean to web"), "{found:?}");
+    assert!(found[0].message.contains("removed from web"), "{found:?}");
     assert!(found[0].hint.contains("enable the server"), "{found:?}");
 
     let mut snapshot = site.snapshot();
@@ -371,7 +371,10 @@ async fn abandoned_and_paused_runs_suggest_resume() {
     let captain = site.captain();
     let found = fresh_findings(&site).await;
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].message.contains("stood still"), "{found:?}");
+    assert!(
+        found[0].message.contains("no captain was running"),
+        "{found:?}"
+    );
     assert!(
         found[0]
             .hint
@@ -382,8 +385,8 @@ async fn abandoned_and_paused_runs_suggest_resume() {
     let id = ProblemId::new(&format!("run {run}"), "paused");
     let note = pooldeck::model::Note::new(
         "ops1",
-        site.rack.clock.now(),
-        site.rack.clock.now() + SignedDuration::from_hours(1),
+        site.sim.clock.now(),
+        site.sim.clock.now() + SignedDuration::from_hours(1),
         "known",
     )
     .unwrap();

@@ -23,7 +23,7 @@ use crate::support::site::{TestSite, create, describe_run, destroy};
 
 /// A transport that can delay one script.
 struct DelayingTransport {
-    rack: Simulator,
+    sim: Simulator,
     /// The named script is sent only once the channel is true.
     delayed: Option<(&'static str, watch::Receiver<bool>)>,
     /// Releases another transport's delayed scripts before following a unit.
@@ -36,14 +36,14 @@ impl Transport for DelayingTransport {
         server: &Server,
         script: &Script,
     ) -> Result<ScriptOutput, TransportError> {
-        self.rack.check(server, script).await
+        self.sim.check(server, script).await
     }
     async fn fetch(
         &self,
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        self.rack.fetch(server, script).await
+        self.sim.fetch(server, script).await
     }
     async fn start(
         &self,
@@ -53,14 +53,14 @@ impl Transport for DelayingTransport {
     ) -> Result<(), TransportError> {
         let late = self.delayed.as_ref();
         let Some((_, open)) = late.filter(|(late, _)| *late == script.name) else {
-            return self.rack.start(server, unit, script).await;
+            return self.sim.start(server, unit, script).await;
         };
         // Spawned because a command in flight arrives even if its sender is dropped.
-        let (rack, mut open) = (self.rack.clone(), open.clone());
+        let (sim, mut open) = (self.sim.clone(), open.clone());
         let (server, unit, script) = (server.clone(), unit.clone(), script.clone());
         let sent = tokio::spawn(async move {
             open.wait_for(|open| *open).await.unwrap();
-            rack.start(&server, &unit, &script).await
+            sim.start(&server, &unit, &script).await
         });
         sent.await.unwrap()
     }
@@ -75,24 +75,24 @@ impl Transport for DelayingTransport {
             gate.send_replace(true);
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        self.rack.follow(server, unit, from, line).await
+        self.sim.follow(server, unit, from, line).await
     }
     async fn remove_units(
         &self,
         server: &Server,
         units: &[UnitName],
     ) -> Result<(), TransportError> {
-        self.rack.remove_units(server, units).await
+        self.sim.remove_units(server, units).await
     }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
-        self.rack.probe(server).await
+        self.sim.probe(server).await
     }
 }
 
 fn applied(site: &TestSite) -> Vec<String> {
     let servers = site.snapshot().fleet.servers.into_keys();
     servers
-        .flat_map(|server| site.rack.applied(&server))
+        .flat_map(|server| site.sim.applied(&server))
         // The current controller removes the manual procedure asynchronously after the run.
         .filter(|line| !line.contains(" manual "))
         .collect()
@@ -109,7 +109,7 @@ impl StaleController {
     /// Starts a controller whose `late` script is delayed until `open` is true.
     fn start(site: &TestSite, late: &'static str, open: watch::Receiver<bool>) -> Self {
         let link = Arc::new(DelayingTransport {
-            rack: site.rack.clone(),
+            sim: site.sim.clone(),
             delayed: Some((late, open)),
             release: None,
         });
@@ -117,7 +117,7 @@ impl StaleController {
         let mut controller = Box::pin(captain(
             store,
             link,
-            Arc::new(site.rack.clone()),
+            Arc::new(site.sim.clone()),
             site.options(),
         ));
         let (stopped, waker) = (
@@ -216,7 +216,7 @@ async fn rejected_stale_unit_does_not_fence_new_controller() {
     stale.suspend_at(Action::Prepare, &site, run).await;
 
     let next = site.captain_with_transport(Arc::new(DelayingTransport {
-        rack: site.rack.clone(),
+        sim: site.sim.clone(),
         delayed: None,
         release: Some(gate),
     }));

@@ -32,7 +32,7 @@ pub fn first_control_plane(site: &TestSite, pool: &str) -> ServerName {
 /// Starts removing a worker and returns while the drain's first check is in progress.
 pub async fn start_slow_drain_check(site: &TestSite) -> (RunId, ServerName) {
     let host = first_control_plane(site, "web");
-    site.rack
+    site.sim
         .inject_fault(&host, "drain", ScriptVerb::Check, ScriptFault::Slow(60), 1);
     let request = remove_worker(site, "web");
     let run = site.start(request).await;
@@ -84,7 +84,7 @@ async fn failure_does_not_clear_pause() {
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     let server = joining_server(&site.run(run), Role::ControlPlane);
-    site.rack
+    site.sim
         .inject_fault(&server, "init", ScriptVerb::Apply, ScriptFault::Hangs, 1);
     site.wait_for_step(run, Action::Init, &server, &StepState::Running)
         .await;
@@ -113,28 +113,28 @@ async fn different_machine_at_same_address_is_not_modified() {
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &server,
         "prepare",
         ScriptVerb::Check,
         ScriptFault::Slow(5),
         1,
     );
-    site.wait_until("claimed", |_| site.rack.claim(&server))
+    site.wait_until("claimed", |_| site.sim.claim(&server))
         .await;
-    let before = site.rack.machine(&server, |machine| {
+    let before = site.sim.machine(&server, |machine| {
         let other = MachineId("00000000000000000000000000000000".to_owned());
         std::mem::replace(&mut machine.hardware.machine, other)
     });
-    let applied = site.rack.applied(&server);
+    let applied = site.sim.applied(&server);
     tokio::time::sleep(Duration::from_hours(1)).await;
     assert_eq!(
-        site.rack.applied(&server),
+        site.sim.applied(&server),
         applied,
         "{}",
         describe_run(&site.run(run))
     );
-    site.rack.machine(&server, |machine| {
+    site.sim.machine(&server, |machine| {
         machine.hardware.machine = before.unwrap();
     });
     site.submit(CommandKind::Resume(run)).await;
@@ -149,7 +149,7 @@ async fn control_plane_login_failure_is_not_blamed_on_joining_server() {
     let host = first_control_plane(&site, "batch");
     let run = site.start(resize("batch", "+4")).await;
     let joining = joining_server(&site.run(run), Role::Worker);
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &joining,
         "join",
         ScriptVerb::Check,
@@ -158,7 +158,7 @@ async fn control_plane_login_failure_is_not_blamed_on_joining_server() {
     );
     site.wait_for_step(run, Action::Network, &joining, &StepState::Verified)
         .await;
-    site.rack
+    site.sim
         .set_connect_error(&host, Some(ConnectErrorKind::Authentication));
     let waiting = site.wait_until("server waiting", |snapshot| {
         let waiting = &snapshot.runs[&run].waiting;
@@ -166,7 +166,7 @@ async fn control_plane_login_failure_is_not_blamed_on_joining_server() {
     });
     let waiting = waiting.await;
     assert_eq!(waiting.keys().collect::<Vec<_>>(), [&host]);
-    site.rack.set_connect_error(&host, None);
+    site.sim.set_connect_error(&host, None);
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(
         outcome,
@@ -187,7 +187,7 @@ async fn released_server_is_spare_only_after_new_probe() {
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     let snapshot = site.snapshot();
     let left = snapshot.fleet.released_at[&leaving];
-    let now = site.rack.clock.now();
+    let now = site.sim.clock.now();
     let mut observed = snapshot.observed.servers[&leaving].clone();
     observed.last_seen = Some(left);
     let state_of = |observed| model::server_state(&snapshot.fleet, Some(observed), &leaving, now);
@@ -206,7 +206,7 @@ async fn unexpected_reboot_awaits_operator() {
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &server,
         "join",
         ScriptVerb::Apply,
@@ -236,7 +236,7 @@ async fn run_with_rebooted_server_can_be_cancelled() {
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &server,
         "join",
         ScriptVerb::Apply,
@@ -255,7 +255,7 @@ async fn external_uncordon_awaits_operator_then_cordons_again() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, leaving) = start_slow_drain_check(&site).await;
-    site.rack.cluster("web", |cluster| {
+    site.sim.cluster("web", |cluster| {
         cluster.nodes.get_mut(leaving.as_str()).unwrap().cordoned = None;
     });
     let reason = site.wait_until_awaiting_operator(run, &leaving).await;
@@ -289,7 +289,7 @@ async fn resume_is_rejected_when_server_is_no_longer_spare() {
     let worker = |it: &&MemberChange| it.role == Role::Worker;
     let server = plan.summary.incoming.iter().find(worker).unwrap();
     let server = server.server.clone();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &server,
         "claim",
         ScriptVerb::Check,
@@ -299,7 +299,7 @@ async fn resume_is_rejected_when_server_is_no_longer_spare() {
     let run = site.start(create("fast", 4, 4)).await;
     site.submit(CommandKind::Pause(run)).await;
     let set_listeners = |listeners: &[&str]| {
-        site.rack.machine(&server, |machine| {
+        site.sim.machine(&server, |machine| {
             machine.foreign.listeners = listeners.iter().map(ToString::to_string).collect();
         });
     };
@@ -322,7 +322,7 @@ async fn resume_is_rejected_when_server_is_no_longer_spare() {
 async fn start_slow_join_check(site: &TestSite) -> (RunId, ServerName) {
     let run = site.start(resize("batch", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
-    site.rack
+    site.sim
         .inject_fault(&server, "join", ScriptVerb::Check, ScriptFault::Slow(30), 1);
     site.wait_for_step(run, Action::Network, &server, &StepState::Verified)
         .await;
@@ -341,7 +341,7 @@ pub fn edit_inventory(site: &TestSite, edit: impl FnOnce(&mut BTreeMap<ServerNam
 }
 
 fn set_claim_epoch(site: &TestSite, server: &ServerName, epoch: u64) {
-    site.rack.with(|world| {
+    site.sim.with(|world| {
         let machine = world.machines.get_mut(server).unwrap();
         machine.disk.claim.as_mut().unwrap().epoch = epoch;
     });
@@ -358,9 +358,9 @@ async fn disabled_joining_server_waits_until_enabled() {
         reason.starts_with("server was disabled in the inventory"),
         "{reason}"
     );
-    let done = site.rack.applied(&server);
+    let done = site.sim.applied(&server);
     tokio::time::sleep(Duration::from_hours(1)).await;
-    assert_eq!(site.rack.applied(&server), done);
+    assert_eq!(site.sim.applied(&server), done);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
         matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled")),
@@ -384,7 +384,7 @@ async fn run_with_failing_fence(site: &TestSite, times: u32) -> (Outcome, String
     let captain = site.captain();
     let (run, server) = start_slow_join_check(site).await;
     captain.abort();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &server,
         "fence",
         ScriptVerb::Apply,
@@ -414,7 +414,7 @@ async fn edited_claim_blocks_only_its_server() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, server) = start_slow_join_check(&site).await;
-    let epoch = site.rack.claim(&server).unwrap().epoch;
+    let epoch = site.sim.claim(&server).unwrap().epoch;
     set_claim_epoch(&site, &server, 999_999);
     let reason = site.wait_until_awaiting_operator(run, &server).await;
     assert!(reason.contains("an edited claim"), "{reason}");
@@ -441,13 +441,13 @@ async fn node_with_different_machine_id_is_not_drained() {
     let (run, leaving) = start_slow_drain_check(&site).await;
     let pods = |site: &TestSite| {
         let on = |pod: &&SimPod| pod.node.as_deref() == Some(leaving.as_str());
-        site.rack
+        site.sim
             .cluster("web", |cluster| cluster.pods.iter().filter(on).count())
             .unwrap()
     };
     let before = pods(&site);
     assert!(before > 0);
-    site.rack.cluster("web", |cluster| {
+    site.sim.cluster("web", |cluster| {
         cluster.nodes.get_mut(leaving.as_str()).unwrap().machine = "f".repeat(32);
     });
     site.wait_for_outcome(run).await;
@@ -469,14 +469,14 @@ async fn joining_server_removed_from_inventory_waits() {
     let mut line = None;
     edit_inventory(&site, |all| line = all.remove(&server));
     site.wait_until_awaiting_operator(run, &server).await;
-    let done = site.rack.applied(&server);
+    let done = site.sim.applied(&server);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
         matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled")),
         "{refused:?}"
     );
     tokio::time::sleep(Duration::from_mins(10)).await;
-    assert_eq!(site.rack.applied(&server), done);
+    assert_eq!(site.sim.applied(&server), done);
     edit_inventory(&site, |all| drop(all.insert(server.clone(), line.unwrap())));
     site.submit(CommandKind::Resume(run)).await;
     let outcome = site.wait_for_outcome(run).await;
@@ -494,11 +494,11 @@ async fn cancel_leaves_inaccessible_server_pending_cleanup() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, server) = start_slow_join_check(&site).await;
-    site.rack
+    site.sim
         .set_connect_error(&server, Some(ConnectErrorKind::Authentication));
     site.wait_until("server waiting", |snapshot| {
-        let parked = &snapshot.runs[&run].waiting;
-        parked.contains_key(&server).then_some(())
+        let waiting = &snapshot.runs[&run].waiting;
+        waiting.contains_key(&server).then_some(())
     })
     .await;
     site.submit(CommandKind::Cancel(run)).await;
@@ -524,20 +524,20 @@ async fn power_loss_after_join_does_not_fail_the_join() {
         ScriptFault::Slow(60),
         ScriptFault::Fails(1),
     ] {
-        site.rack
+        site.sim
             .inject_fault(&server, "join", ScriptVerb::Check, fault, 1);
     }
     let steps = site.run(run).plan().steps.clone();
     let join = steps.iter().find(|step| step.action == Action::Join);
     let line = format!("{} {} apply", run.0, join.unwrap().id.0);
     site.wait_until("joined", |_| {
-        site.rack.applied(&server).contains(&line).then_some(())
+        site.sim.applied(&server).contains(&line).then_some(())
     })
     .await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    site.rack.power_off(&server);
+    site.sim.power_off(&server);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     site.wait_until_awaiting_operator(run, &server).await;
     site.submit(CommandKind::Resume(run)).await;
     let outcome = site.wait_for_outcome(run).await;

@@ -64,7 +64,7 @@ async fn server_claimed_by_another_fleet_is_skipped() {
         at: "2026-11-21T12:40:00Z".to_owned(),
         ..Claim::default()
     };
-    site.rack.machine(&taken, |machine| {
+    site.sim.machine(&taken, |machine| {
         machine.disk.claim = Some(foreign_claim.clone())
     });
     let outcome = site.wait_for_outcome(run).await;
@@ -74,7 +74,7 @@ async fn server_claimed_by_another_fleet_is_skipped() {
             .to_string()
             .contains("claimed by fleet feed")
     );
-    assert_eq!(site.rack.claim(&taken), Some(foreign_claim));
+    assert_eq!(site.sim.claim(&taken), Some(foreign_claim));
     assert!(!site.snapshot().fleet.pending_cleanups.contains_key(&taken));
     assert!(!captain.is_finished());
     captain.abort();
@@ -84,7 +84,7 @@ async fn reboot_during_rollback(site: &TestSite, run: RunId, server: &ServerName
     while site.run(run).rollback.is_none() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    site.rack.reboot(server);
+    site.sim.reboot(server);
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +95,7 @@ async fn undo_has_its_own_timeout() {
     let moves = site.run(run).plan().summary.incoming.clone();
     let control = moves.iter().find(|it| it.role == Role::ControlPlane);
     let server = control.unwrap().server.clone();
-    site.rack
+    site.sim
         .inject_fault(&server, "init", ScriptVerb::Apply, ScriptFault::Hangs, 1);
     reboot_during_rollback(&site, run, &server).await;
     let outcome = site.wait_for_outcome(run).await;
@@ -114,7 +114,7 @@ async fn failed_route_sync_keeps_member_and_is_retried() {
     let captain = site.captain();
     let pool = site.pool("batch").unwrap();
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         worker,
         "network",
         ScriptVerb::Apply,
@@ -163,7 +163,7 @@ async fn aborted_resize_restores_desired_size() {
 
 /// Counts the watches started per pool.
 struct CountingApi {
-    rack: Simulator,
+    sim: Simulator,
     watches: Mutex<BTreeMap<PoolName, usize>>,
 }
 
@@ -181,7 +181,7 @@ impl ClusterApi for CountingApi {
             .unwrap()
             .entry(pool.name.clone())
             .or_default() += 1;
-        self.rack
+        self.sim
             .watch(pool, control_plane, kubeconfig, on_update)
             .await
     }
@@ -191,12 +191,12 @@ impl ClusterApi for CountingApi {
 async fn watch_is_not_restarted_by_resizes() {
     let site = TestSite::new(18, 3);
     let counted = Arc::new(CountingApi {
-        rack: site.rack.clone(),
+        sim: site.sim.clone(),
         watches: Mutex::default(),
     });
     let store: Arc<dyn Store> = site.store.clone();
-    let rack = Arc::new(site.rack.clone());
-    let captain = tokio::spawn(captain(store, rack, Arc::clone(&counted), site.options()));
+    let sim = Arc::new(site.sim.clone());
+    let captain = tokio::spawn(captain(store, sim, Arc::clone(&counted), site.options()));
     for request in [resize("batch", "+4"), remove_worker(&site, "batch")] {
         let run = site.start(request).await;
         let outcome = site.wait_for_outcome(run).await;
@@ -234,7 +234,7 @@ async fn destroy_completes_despite_rollback_once_control_plane_stopped() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (control_plane, worker) = lab_members(&site).await;
-    site.rack.power_off(&worker);
+    site.sim.power_off(&worker);
     let run = site.start(destroy_without_drain()).await;
     site.wait_for_step(
         run,
@@ -253,7 +253,7 @@ async fn destroy_completes_despite_rollback_once_control_plane_stopped() {
         "{worker} is neither in a pool nor pending cleanup"
     );
 
-    site.rack.power_on(&worker);
+    site.sim.power_on(&worker);
     site.wait_until("cleanup finished", |it| {
         it.records[&worker].pending_cleanup.is_none().then_some(())
     })
@@ -270,7 +270,7 @@ async fn destroy_without_drain_completes_despite_cancel_once_worker_stopped() {
     let (control_plane, worker) = lab_members(&site).await;
     // Delay the control plane so that the worker leaves first.
     let slow = ScriptFault::Slow(20);
-    site.rack
+    site.sim
         .inject_fault(&control_plane, "stop-kubelet", ScriptVerb::Check, slow, 1);
     let run = site.start(destroy_without_drain()).await;
     site.wait_for_step(run, Action::StopKubelet, &worker, &StepState::Verified)
@@ -297,14 +297,14 @@ async fn rollback_verifies_node_deletion() {
         .collect();
     for control_plane in &control_planes {
         // The node never gets a pod CIDR, so it stays `NotReady`.
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             control_plane,
             "await-ready",
             ScriptVerb::Apply,
             ScriptFault::Fails(75),
             100,
         );
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             control_plane,
             "await-ready",
             ScriptVerb::Undo,
@@ -325,7 +325,7 @@ async fn rollback_verifies_node_deletion() {
     let node = |cluster: &mut pooldeck::sim::cluster::SimCluster| {
         cluster.nodes.contains_key(server.as_str())
     };
-    assert_eq!(site.rack.cluster("web", node), Some(false));
+    assert_eq!(site.sim.cluster("web", node), Some(false));
     site.assert_consistent();
     captain.abort();
 }

@@ -31,7 +31,7 @@ fn is_unreachable(snapshot: &Snapshot, server: &ServerName) -> bool {
 async fn lose_worker(site: &TestSite) -> (ServerName, Request) {
     let pool = site.pool("web").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.rack.power_off(dead);
+    site.sim.power_off(dead);
     site.wait_until("server lost", |snapshot| {
         let nodes = &snapshot.observed.pools.get(&pool.name)?.nodes;
         let node = nodes.get(dead.as_str())?;
@@ -58,7 +58,7 @@ async fn lost_worker_is_removed_and_pending_cleanup() {
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(!site.pool("web").unwrap().members.contains_key(&dead));
     assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
-    site.rack.power_on(&dead);
+    site.sim.power_on(&dead);
     site.wait_for_cleanup(&dead).await;
     site.assert_consistent();
     captain.abort();
@@ -84,7 +84,7 @@ async fn lost_worker_does_not_block_growth_and_is_synced_on_return() {
             .is_some(),
         "a powered-off member must have stale routes"
     );
-    site.rack.power_on(&dead);
+    site.sim.power_on(&dead);
     site.wait_until("routes synced", |snapshot| {
         let member = &snapshot.fleet.pools["web"].members[&dead];
         let free = !snapshot.fleet.busy.contains_key(&dead);
@@ -102,7 +102,7 @@ async fn new_controller_does_not_wait_for_force_removed_server() {
     let (dead, request) = lose_worker(&site).await;
     let pool = site.pool("web").unwrap();
     let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         control_plane,
         "remove-node",
         ScriptVerb::Apply,
@@ -125,7 +125,7 @@ async fn unreachable_worker_with_ready_node_is_not_force_removed() {
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (unreachable, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.rack
+    site.sim
         .set_connect_error(unreachable, Some(ConnectErrorKind::Unreachable));
     site.wait_until("unreachable", |snapshot| {
         is_unreachable(snapshot, unreachable).then_some(())
@@ -146,7 +146,7 @@ async fn start_slow_node_removal(site: &TestSite) -> (RunId, ServerName) {
     let (dead, request) = lose_worker(site).await;
     let pool = site.pool("web").unwrap();
     let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         control_plane,
         "remove-node",
         ScriptVerb::Check,
@@ -161,7 +161,7 @@ async fn lost_worker_that_returns_before_node_deletion_stays() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, dead) = start_slow_node_removal(&site).await;
-    site.rack.power_on(&dead);
+    site.sim.power_on(&dead);
     let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![dead.clone()]);
     assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
@@ -200,7 +200,7 @@ async fn lost_worker_is_removed_even_if_replacement_fails() {
     let spare = site
         .wait_until("spare", |snapshot| {
             let fleet = &snapshot.fleet;
-            let now = site.rack.clock.now();
+            let now = site.sim.clock.now();
             let spare = |name: &&ServerName| {
                 let observed = snapshot.observed.servers.get(*name);
                 server_state(fleet, observed, name, now) == ServerState::Spare
@@ -209,7 +209,7 @@ async fn lost_worker_is_removed_even_if_replacement_fails() {
         })
         .await;
     params.add = [spare.clone()].into();
-    site.rack
+    site.sim
         .inject_fault(&spare, "join", ScriptVerb::Apply, ScriptFault::Fails(1), 9);
     let run = site.start(Request::Resize(params)).await;
     let outcome = site.wait_for_outcome(run).await;
@@ -230,7 +230,7 @@ async fn worker_with_replaced_machine_can_be_removed() {
         ConnectErrorKind::HostKeyChanged,
         ConnectErrorKind::MachineIdMismatch,
     ] {
-        site.rack.set_connect_error(&dead, Some(kind));
+        site.sim.set_connect_error(&dead, Some(kind));
         site.wait_until("error observed", |snapshot| {
             let observed = &snapshot.observed.servers[&dead];
             let found = observed.error.as_ref().map(|error| error.kind);
@@ -255,7 +255,7 @@ async fn failed_node_deletion_keeps_member() {
     let (dead, request) = lose_worker(&site).await;
     let pool = site.pool("web").unwrap();
     let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         control_plane,
         "remove-node",
         ScriptVerb::Apply,
@@ -277,7 +277,7 @@ async fn removal_survives_transient_control_plane_machine_id_mismatch() {
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let control_plane = first_control_plane(&site, "web");
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &control_plane,
         "remove-node",
         ScriptVerb::Check,
@@ -288,7 +288,7 @@ async fn removal_survives_transient_control_plane_machine_id_mismatch() {
     tokio::time::sleep(Duration::from_secs(10)).await;
     let machine = |it: MachineId| {
         let put = |machine: &mut SimHost| std::mem::replace(&mut machine.hardware.machine, it);
-        site.rack.machine(&control_plane, put).unwrap()
+        site.sim.machine(&control_plane, put).unwrap()
     };
     let own = machine(MachineId("00000000000000000000000000000000".to_owned()));
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -329,10 +329,10 @@ async fn cleanup_waits_for_maintenance_to_end() {
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     let result = maintain(&site, &dead, 120).await;
     assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
-    let done = site.rack.applied(&dead);
-    site.rack.power_on(&dead);
+    let done = site.sim.applied(&dead);
+    site.sim.power_on(&dead);
     tokio::time::sleep(Duration::from_mins(30)).await;
-    assert_eq!(site.rack.applied(&dead), done, "cleaned during maintenance");
+    assert_eq!(site.sim.applied(&dead), done, "cleaned during maintenance");
     assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
     site.submit(CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(
         dead.clone(),

@@ -20,7 +20,7 @@ use crate::support::site::{TestSite, describe_run, resize};
 
 fn state_of(site: &TestSite, snapshot: &Snapshot, server: &ServerName) -> ServerState {
     let observed = snapshot.observed.servers.get(server);
-    server_state(&snapshot.fleet, observed, server, site.rack.clock.now())
+    server_state(&snapshot.fleet, observed, server, site.sim.clock.now())
 }
 
 async fn wait_for_spare(site: &TestSite) -> ServerName {
@@ -35,7 +35,7 @@ async fn wait_for_spare(site: &TestSite) -> ServerName {
 pub async fn maintain(site: &TestSite, server: &ServerName, minutes: i64) -> CommandResult {
     site.submit(CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
         server: server.clone(),
-        until: site.rack.clock.now() + SignedDuration::from_mins(minutes),
+        until: site.sim.clock.now() + SignedDuration::from_mins(minutes),
         reason: "a new disk".to_owned(),
     }))
     .await
@@ -83,12 +83,12 @@ async fn spare_in_maintenance_cannot_join_a_pool() {
     assert!(it.reason.contains("a new disk"), "{}", it.reason);
 
     // Powering off a server in maintenance must not raise a problem.
-    site.rack.power_off(&server);
+    site.sim.power_off(&server);
     tokio::time::sleep(std::time::Duration::from_mins(5)).await;
-    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let for_server = |it: &&pooldeck::status::Problem| it.subject == server.as_str();
     assert_eq!(world.problems.iter().find(for_server), None);
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
 
     let end = || CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server.clone()));
     assert!(matches!(site.submit(end()).await, CommandResult::Done(_)));
@@ -113,7 +113,7 @@ async fn spare_maintenance_expires() {
         snapshot.fleet.maintenance_windows.is_empty().then_some(())
     })
     .await;
-    assert!(until <= site.rack.clock.now(), "forgotten too early");
+    assert!(until <= site.sim.clock.now(), "forgotten too early");
     assert_eq!(
         wait_for_spare(&site).await,
         server,
@@ -170,7 +170,7 @@ fn node_state(site: &TestSite, server: &ServerName) -> (Option<String>, usize) {
         let here = pods.filter(is_evictable);
         (node.cordoned.clone(), here.count())
     };
-    site.rack.cluster("web", read_node).unwrap()
+    site.sim.cluster("web", read_node).unwrap()
 }
 
 /// Asserts that the server is cordoned by `run`, drained, still a member and recorded as in
@@ -227,7 +227,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
 
     // Observations from before the cordon must not make the state flicker.
     for _ in 0..60 {
-        let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+        let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
         let row = world.server(&server).unwrap();
         assert_eq!(
             (row.health, row.condition.label()),
@@ -235,12 +235,12 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
         );
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }
-    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let pool = world.pool(&"web".parse().unwrap()).unwrap();
     assert_eq!(
         pool.state.label(),
-        "maintenance must not degrade the pool",
-        "maintenance is no degradation"
+        "ok",
+        "maintenance must not degrade the pool"
     );
     let hardware = world.server(&server).unwrap().capacity.unwrap();
     let (max, hw) = (
@@ -257,18 +257,18 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
         .iter()
         .find(|it| it.subject == server.as_str());
     assert_eq!(reported, None);
-    site.rack.cluster("web", |cluster| {
+    site.sim.cluster("web", |cluster| {
         cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
     });
     tokio::time::sleep(std::time::Duration::from_mins(1)).await;
-    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let row = world.server(&server).unwrap();
     assert_eq!(
         row.condition.label(),
         "not cordoned",
         "somebody lifted the cordon"
     );
-    site.rack.cluster("web", |cluster| {
+    site.sim.cluster("web", |cluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
         node.cordoned = Some(run.to_string());
     });
@@ -305,7 +305,7 @@ async fn overdue_worker_maintenance_only_raises_a_problem() {
     maintain(&site, &server, 10).await;
     tokio::time::sleep(std::time::Duration::from_mins(20)).await;
     assert_in_maintenance(&site, &server, run, "over");
-    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let for_server = world
         .problems
         .iter()
@@ -328,7 +328,7 @@ async fn return_fails_on_foreign_cordon() {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
         node.cordoned = Some("somebody".to_owned());
     };
-    site.rack.cluster("web", foreign_cordon).unwrap();
+    site.sim.cluster("web", foreign_cordon).unwrap();
     let run = site.start(return_request(&server)).await;
     let outcome = site.wait_for_outcome(run).await;
     assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
@@ -359,7 +359,7 @@ async fn cancelled_or_blocked_maintenance_uncordons() {
     for cancelled in [true, false] {
         let site = TestSite::new(18, 3);
         let captain = site.captain();
-        site.rack
+        site.sim
             .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
         let (server, request) = maintenance_request(&site);
         let run = site.start(request).await;
@@ -434,7 +434,7 @@ async fn cancelled_maintenance_uncordons_after_crash_at_any_commit() {
     for at in 0..18 {
         let site = TestSite::new(18, 3);
         let pods = (10, Bytes(1 << 20));
-        site.rack.deploy("web", "db/hold", 12, Some(12), pods);
+        site.sim.deploy("web", "db/hold", 12, Some(12), pods);
         let written = at % 2 == 0;
         *site.store.crash_at.lock().unwrap() = Some((at, written));
         let captains = site.restarting_captain();
@@ -464,7 +464,7 @@ async fn resize_skips_member_in_maintenance_and_syncs_it_on_return() {
     let (server, request) = maintenance_request(&site);
     let run = site.start(request).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
-    site.rack.power_off(&server);
+    site.sim.power_off(&server);
     tokio::time::sleep(Duration::from_mins(1)).await;
 
     let grows = site.start(resize("web", "+8")).await;
@@ -491,7 +491,7 @@ async fn resize_skips_member_in_maintenance_and_syncs_it_on_return() {
     let stale_routes = |site: &TestSite| site.pool("web").unwrap().members[&server].stale_routes;
     assert_eq!(stale_routes(&site), Some(grows));
 
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     site.wait_until("its node is Ready", |snapshot| {
         let node = snapshot.observed.pools["web"].nodes.get(server.as_str())?;
         node.ready.then_some(())

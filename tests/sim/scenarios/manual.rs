@@ -19,7 +19,7 @@ fn stored_procedures(site: &TestSite) -> Vec<(ServerName, String)> {
     let servers = site.snapshot().fleet.servers.into_keys();
     let text = |server: ServerName| {
         let text = site
-            .rack
+            .sim
             .machine(&server, |it| it.disk.manual.text().map(str::to_owned));
         Some((server, text.flatten()?))
     };
@@ -63,7 +63,7 @@ async fn procedure_is_stored_during_run_and_removed_afterwards() {
     let run = site.start(create("fresh", 8, 16)).await;
     let control_plane = joining_server(&site.run(run), Role::ControlPlane);
     for action in ["prepare", "init", "await-ready"] {
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             &control_plane,
             action,
             ScriptVerb::Apply,
@@ -83,7 +83,7 @@ async fn procedure_is_stored_during_run_and_removed_afterwards() {
     for request in [remove_worker(&site, "web"), destroy("fresh")] {
         let run = site.start(request).await;
         let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             &leaving,
             "reset",
             ScriptVerb::Apply,
@@ -113,11 +113,11 @@ async fn paused_run_has_current_procedure_that_survives_crash() {
     site.submit(CommandKind::Pause(run)).await;
     wait_for_upload().await;
     assert_procedures(&site, run);
-    let stamp = manual::version(&site.run(run));
+    let version = manual::version(&site.run(run));
     let before = stored_procedures(&site);
     assert!(!before.is_empty());
     for (server, text) in &before {
-        assert!(text.contains(&format!("({stamp})")), "{server}: {text}");
+        assert!(text.contains(&format!("({version})")), "{server}: {text}");
     }
     captain.abort();
     wait_for_upload().await;
@@ -137,7 +137,7 @@ async fn server_pending_cleanup_keeps_cleanup_procedure() {
     let captain = site.captain();
     let run = site.start(remove_worker(&site, "web")).await;
     let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &leaving,
         "clean",
         ScriptVerb::Apply,
@@ -165,7 +165,7 @@ async fn server_pending_cleanup_keeps_cleanup_procedure() {
 
 /// Simulates a manual teardown: deletes the nodes and everything on the servers except the claims.
 fn wipe_manually(site: &TestSite, members: &[ServerName]) {
-    site.rack.with(|world| {
+    site.sim.with(|world| {
         for server in members {
             for cluster in world.clusters.values_mut() {
                 cluster.nodes.remove(server.as_str());
@@ -205,7 +205,7 @@ async fn manually_finished_destroy_completes_without_api() {
         describe_run(&site.run(run))
     );
     assert_eq!(site.pool("web"), None);
-    assert!(members.iter().all(|it| site.rack.claim(it).is_none()));
+    assert!(members.iter().all(|it| site.sim.claim(it).is_none()));
     site.assert_consistent();
     captain.abort();
 }
@@ -217,7 +217,7 @@ async fn manually_rolled_back_create_completes_without_api() {
     let run = site.start(create("fresh", 8, 16)).await;
     let [control_plane, worker] =
         [Role::ControlPlane, Role::Worker].map(|it| joining_server(&site.run(run), it));
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         &control_plane,
         "await-ready",
         ScriptVerb::Apply,
@@ -239,7 +239,7 @@ async fn manually_rolled_back_create_completes_without_api() {
         describe_run(&site.run(run))
     );
     assert_eq!(site.pool("fresh"), None);
-    assert!(members.iter().all(|it| site.rack.claim(it).is_none()));
+    assert!(members.iter().all(|it| site.sim.claim(it).is_none()));
     site.assert_consistent();
     captain.abort();
 }

@@ -22,12 +22,12 @@ fn half_of_fleet(site: &TestSite) -> Vec<ServerName> {
 fn set_unreachable(site: &TestSite, servers: &[ServerName], off: bool) {
     for name in servers {
         let error = off.then_some(ConnectErrorKind::Unreachable);
-        site.rack.set_connect_error(name, error);
+        site.sim.set_connect_error(name, error);
     }
 }
 
 fn fleet_status(site: &TestSite) -> FleetStatus {
-    FleetStatus::new(site.snapshot(), site.rack.clock.now())
+    FleetStatus::new(site.snapshot(), site.sim.clock.now())
 }
 
 async fn wait_for_partition(site: &TestSite, wanted: bool) {
@@ -117,10 +117,14 @@ async fn unreachable_gateway_is_reported_and_blocks_new_runs() {
         .unwrap()
         .unreachable_since()
         .unwrap();
-    assert!(first <= last && last < site.rack.clock.now());
+    assert!(first <= last && last < site.sim.clock.now());
     let message = fleet_status(&site).problems[0].message.clone();
     assert_eq!(message, "the captain's gateway 10.7.0.1 is silent");
-    let reason = site.try_start(&resize("batch", "+4")).await.unwrap_err();
+    let reason = site
+        .try_start(&resize("batch", "+4"))
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(
         reason.contains("gateway 10.7.0.1 is unreachable"),
         "{reason}"

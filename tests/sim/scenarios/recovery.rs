@@ -40,7 +40,7 @@ fn recovery_site(backups: bool) -> TestSite {
 
 /// Adds step logs of another fleet with the same run numbers, which recovery must ignore.
 fn add_foreign_step_logs(site: &TestSite) {
-    site.rack.with(|world| {
+    site.sim.with(|world| {
         let machines = world.machines.iter_mut();
         for (_, machine) in machines.filter(|(name, _)| !site.store.off_limits.contains(*name)) {
             let steps = (1..=4).flat_map(|run| (0..=40).map(move |step| (run, step)));
@@ -61,7 +61,7 @@ fn step_logs(site: &TestSite) -> BTreeMap<ServerName, Vec<String>> {
     let servers = inventory_of(site).into_keys();
     servers
         .map(|name| {
-            let lines = site.rack.applied(&name);
+            let lines = site.sim.applied(&name);
             (name, lines)
         })
         .collect()
@@ -69,30 +69,30 @@ fn step_logs(site: &TestSite) -> BTreeMap<ServerName, Vec<String>> {
 
 /// Collects evidence twice and asserts that this is read-only and repeatable.
 async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
-    let before = (step_logs(site), site.rack.claims());
+    let before = (step_logs(site), site.sim.claims());
     // Units started by the lost controller may finish during collection.
-    let is_quiet = site.rack.with(|world| {
+    let is_quiet = site.sim.with(|world| {
         let mut units = world
             .machines
             .values()
             .flat_map(|it| it.boot.units.values());
         units.all(|unit| unit.result.is_some())
     });
-    let clock = site.rack.clock;
+    let clock = site.sim.clock;
     let servers = inventory_of(site);
     let at = clock.now();
-    let evidence = collect_evidence(&site.rack, &servers, None, true, || at)
+    let evidence = collect_evidence(&site.sim, &servers, None, true, || at)
         .await
         .unwrap();
     let rebuilt = rebuild(&evidence);
     let again = rebuild(
-        &collect_evidence(&site.rack, &servers, None, true, || at)
+        &collect_evidence(&site.sim, &servers, None, true, || at)
             .await
             .unwrap(),
     );
     if is_quiet && rebuilt.busy.is_empty() {
         assert_eq!(
-            (step_logs(site), site.rack.claims()),
+            (step_logs(site), site.sim.claims()),
             before,
             "collection must be read-only"
         );
@@ -150,7 +150,7 @@ async fn finish_recovery(site: &TestSite, context: &str) {
     });
     cleaned.await;
     let left: Vec<ServerName> = {
-        let (snapshot, now) = (site.snapshot(), site.rack.clock.now());
+        let (snapshot, now) = (site.snapshot(), site.sim.clock.now());
         let names = snapshot.fleet.servers.keys();
         let left = names.filter(|name| {
             let observed = snapshot.observed.servers.get(*name);
@@ -257,7 +257,7 @@ async fn lose_and_recover(
     }
     site.lose_store();
     let (evidence, rebuilt) = recover_store(&site).await;
-    let off = site.rack.powered_off();
+    let off = site.sim.powered_off();
     assert!(
         rebuilt.unreachable.keys().all(|name| off.contains(name)),
         "{context}: {:?}",
@@ -322,9 +322,9 @@ async fn collection_is_read_only_and_nonempty_store_is_detected() {
     let captain = site.captain();
     tokio::time::sleep(Duration::from_secs(40)).await;
     captain.abort();
-    let before = (step_logs(&site), site.rack.claims());
+    let before = (step_logs(&site), site.sim.claims());
     let (_, rebuilt) = collect_and_rebuild(&site).await;
-    assert_eq!((step_logs(&site), site.rack.claims()), before);
+    assert_eq!((step_logs(&site), site.sim.claims()), before);
     assert!(require_empty(&site.snapshot()).is_err());
     let pools: BTreeSet<&PoolName> = rebuilt.pools.keys().collect();
     let fleet = site.snapshot().fleet;
@@ -362,7 +362,7 @@ fn slow_down(site: &TestSite, name: &str, request: &Request) {
         }
     };
     for server in servers {
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             &server,
             script,
             ScriptVerb::Apply,
@@ -419,7 +419,7 @@ async fn recover_moved_server(offline: bool) {
     captain.abort();
     site.lose_store();
     if offline {
-        site.rack.power_off(&moved);
+        site.sim.power_off(&moved);
     }
     let (evidence, rebuilt) = recover_store(&site).await;
     assert!(evidence.backup.unwrap().open_runs.contains_key(&run));
@@ -430,7 +430,7 @@ async fn recover_moved_server(offline: bool) {
         .filter(|pool| pool.members.contains_key(&moved));
     let pools: Vec<&str> = pools.map(|pool| pool.name.as_str()).collect();
     assert_eq!(pools, ["batch"]);
-    site.rack.power_on(&moved);
+    site.sim.power_on(&moved);
     let captain = site.captain();
     finish_recovery(&site, "moved server").await;
     site.assert_consistent();
@@ -454,7 +454,7 @@ async fn controller_of_lost_store_is_fenced() {
         recovered.unfenced.is_empty().then_some(())
     });
     all.await;
-    for (server, claim) in site.rack.claims() {
+    for (server, claim) in site.sim.claims() {
         assert!(rebuilt.epoch < Epoch(claim.epoch), "{server}: {claim:?}");
     }
     // The old controller is still running and receives a request.
@@ -493,7 +493,7 @@ fn plant_backup(site: &TestSite, bytes: &[u8]) -> ServerName {
     let pool = site.pool("lab").unwrap();
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
     let header = format!("{} 999999", site.store.fleet());
-    site.rack.with(|world| {
+    site.sim.with(|world| {
         let disk = &mut world.machines.get_mut(worker).unwrap().disk;
         (disk.copy, disk.copy_of) = (Some(STANDARD.encode(bytes)), Some(header));
     });
@@ -521,7 +521,7 @@ fn forge_backup(site: &TestSite) -> Vec<u8> {
                     pool: pool.name.clone(),
                     machine: member.machine.clone(),
                     run: RunId(999),
-                    since: site.rack.clock.now(),
+                    since: site.sim.clock.now(),
                     reason: ATTACKER.to_owned(),
                     cidr_index: None,
                 }),
@@ -558,7 +558,7 @@ async fn forged_backup_cannot_inject_repos_hosts_plans_or_cleanups() {
         let compromised = plant_backup(&site, &forge_backup(&site));
         site.lose_store();
         for (name, _) in web.with_role(Role::ControlPlane).filter(|_| api_down) {
-            site.rack.power_off(name);
+            site.sim.power_off(name);
         }
 
         let (evidence, _) = recover_store(&site).await;
@@ -581,8 +581,8 @@ async fn invalid_or_oversized_backup_is_rejected_and_can_be_skipped() {
     for (size, expected) in [(4096, "not a database"), ((32 << 20) + 1, "size limit")] {
         let site = recovery_site(true);
         let compromised = plant_backup(&site, &vec![7; size]);
-        let (servers, at) = (inventory_of(&site), site.rack.clock.now());
-        let collect = |use_backup| collect_evidence(&site.rack, &servers, None, use_backup, || at);
+        let (servers, at) = (inventory_of(&site), site.sim.clock.now());
+        let collect = |use_backup| collect_evidence(&site.sim, &servers, None, use_backup, || at);
         let rejected = collect(true).await.unwrap().rejected_backups;
         assert_eq!(rejected[0].0, compromised);
         assert!(rejected[0].1.contains(expected), "{rejected:?}");

@@ -19,15 +19,15 @@ fn name(text: &str) -> ServerName {
 fn server(text: &str) -> Server {
     serde_json::from_value(serde_json::json!({
         "name": text, "access": {"host": text, "port": null, "user": null, "key_file": null, "sudo": false},
-        "offered": true, "zone": null, "labels": {}, "expect": {"cores": null, "memory": null},
-        "node_address": null, "sources": {}, "place": {"file": "", "line": 0, "column": 0},
+        "enabled": true, "zone": null, "labels": {}, "expected": {"cores": null, "memory": null},
+        "node_address": null, "repos": {}, "location": {"file": "", "line": 0, "column": 0},
     }))
     .unwrap()
 }
 
-fn rack_with(names: &[&str]) -> Simulator {
+fn simulator_with(names: &[&str]) -> Simulator {
     let start: Timestamp = "2026-01-05T09:00:00Z".parse().unwrap();
-    let rack = Simulator::new(Clock::starting(start, 1), 7);
+    let sim = Simulator::new(Clock::starting(start, 1), 7);
     for (n, text) in names.iter().enumerate() {
         let number = u8::try_from(n + 1).unwrap();
         let hardware = SimHardware {
@@ -40,10 +40,10 @@ fn rack_with(names: &[&str]) -> Simulator {
             host_key: "SHA256:x".to_owned(),
             seed: n as u64,
         };
-        let boot = rack.with(|world| pooldeck::model::BootId(world.prng.uuid()));
-        rack.add(SimHost::new(hardware, boot, start));
+        let boot = sim.with(|world| pooldeck::model::BootId(world.prng.uuid()));
+        sim.add(SimHost::new(hardware, boot, start));
     }
-    rack
+    sim
 }
 
 fn claim(epoch: u64, fleet: &str) -> Script {
@@ -64,9 +64,9 @@ fn unit(text: &str) -> UnitName {
     UnitName(text.to_owned())
 }
 
-async fn wait_for_unit(rack: &Simulator, server: &Server, unit: &UnitName) -> (i32, Vec<String>) {
+async fn wait_for_unit(sim: &Simulator, server: &Server, unit: &UnitName) -> (i32, Vec<String>) {
     let mut lines = Vec::new();
-    let state = rack
+    let state = sim
         .follow(server, unit, 0, &mut |line| lines.push(line))
         .await
         .unwrap();
@@ -78,63 +78,63 @@ async fn wait_for_unit(rack: &Simulator, server: &Server, unit: &UnitName) -> (i
 
 #[tokio::test(start_paused = true)]
 async fn unit_survives_disconnect_and_starts_once() {
-    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.disconnect(0, Disconnect::During);
-    let lost = rack
+    let (sim, s01, unit_name) = (simulator_with(&["s01"]), server("s01"), unit("one"));
+    sim.disconnect(0, Disconnect::During);
+    let lost = sim
         .start(&s01, &unit_name, &claim(1, "aaaa"))
         .await
         .unwrap_err();
     assert_eq!(lost.kind, ConnectErrorKind::Disconnected);
-    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+    sim.start(&s01, &unit_name, &claim(1, "aaaa"))
         .await
         .unwrap();
-    let (code, lines) = wait_for_unit(&rack, &s01, &unit_name).await;
+    let (code, lines) = wait_for_unit(&sim, &s01, &unit_name).await;
     assert_eq!((code, lines), (0, vec!["claimed for pool web".to_owned()]));
-    assert_eq!(rack.applied(&s01.name), ["1 0 apply"]);
+    assert_eq!(sim.applied(&s01.name), ["1 0 apply"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn disconnect_before_command_leaves_no_unit() {
-    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.disconnect(0, Disconnect::Before);
-    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+    let (sim, s01, unit_name) = (simulator_with(&["s01"]), server("s01"), unit("one"));
+    sim.disconnect(0, Disconnect::Before);
+    sim.start(&s01, &unit_name, &claim(1, "aaaa"))
         .await
         .unwrap_err();
-    let state = rack.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
+    let state = sim.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
     assert_eq!(state, UnitState::Absent);
 }
 
 #[tokio::test(start_paused = true)]
 async fn reboot_clears_units_and_keeps_disk() {
-    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+    let (sim, s01, unit_name) = (simulator_with(&["s01"]), server("s01"), unit("one"));
+    sim.start(&s01, &unit_name, &claim(1, "aaaa"))
         .await
         .unwrap();
-    wait_for_unit(&rack, &s01, &unit_name).await;
-    rack.reboot(&s01.name);
-    let off = rack
+    wait_for_unit(&sim, &s01, &unit_name).await;
+    sim.reboot(&s01.name);
+    let off = sim
         .follow(&s01, &unit_name, 0, &mut |_| ())
         .await
         .unwrap_err();
     assert_eq!(off.kind, ConnectErrorKind::Unreachable);
     tokio::time::sleep(Duration::from_secs(9)).await;
-    let state = rack.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
+    let state = sim.follow(&s01, &unit_name, 0, &mut |_| ()).await.unwrap();
     assert_eq!(state, UnitState::Absent);
     assert_eq!(
-        rack.claim(&s01.name).map(|claim| claim.pool),
+        sim.claim(&s01.name).map(|claim| claim.pool),
         Some("web".to_owned())
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn foreign_fleet_and_stale_epoch_are_rejected() {
-    let (rack, s01) = (rack_with(&["s01"]), server("s01"));
+    let (sim, s01) = (simulator_with(&["s01"]), server("s01"));
     let scripts = [claim(5, "aaaa"), claim(4, "aaaa"), claim(9, "bbbb")];
     let mut results = Vec::new();
     for (n, script) in scripts.iter().enumerate() {
         let unit = unit(&n.to_string());
-        rack.start(&s01, &unit, script).await.unwrap();
-        results.push(wait_for_unit(&rack, &s01, &unit).await);
+        sim.start(&s01, &unit, script).await.unwrap();
+        results.push(wait_for_unit(&sim, &s01, &unit).await);
     }
     assert_eq!(results[0].0, 0);
     assert_eq!(results[1].0, 79);
@@ -148,7 +148,7 @@ async fn foreign_fleet_and_stale_epoch_are_rejected() {
         "{results:?}"
     );
     assert_eq!(
-        rack.applied(&s01.name).len(),
+        sim.applied(&s01.name).len(),
         1,
         "refused work is not counted"
     );
@@ -156,39 +156,39 @@ async fn foreign_fleet_and_stale_epoch_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn check_detects_false_success() {
-    let (rack, s01, unit_name) = (rack_with(&["s01"]), server("s01"), unit("one"));
-    rack.inject_fault(
+    let (sim, s01, unit_name) = (simulator_with(&["s01"]), server("s01"), unit("one"));
+    sim.inject_fault(
         &s01.name,
         "claim",
         ScriptVerb::Apply,
         ScriptFault::FalseSuccess,
         1,
     );
-    rack.start(&s01, &unit_name, &claim(1, "aaaa"))
+    sim.start(&s01, &unit_name, &claim(1, "aaaa"))
         .await
         .unwrap();
-    assert_eq!(wait_for_unit(&rack, &s01, &unit_name).await.0, 0);
+    assert_eq!(wait_for_unit(&sim, &s01, &unit_name).await.0, 0);
     let mut check = claim(1, "aaaa");
     check.verb = ScriptVerb::Check;
-    assert_eq!(rack.check(&s01, &check).await.unwrap().code, 1);
+    assert_eq!(sim.check(&s01, &check).await.unwrap().code, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn powered_off_server_is_unreachable_until_booted() {
-    let (rack, s01) = (rack_with(&["s01"]), server("s01"));
+    let (sim, s01) = (simulator_with(&["s01"]), server("s01"));
     let boot = |text: &str| {
         text.lines()
             .find(|line| line.starts_with("boot_id="))
             .map(str::to_owned)
     };
-    let before = boot(&rack.probe(&s01).await.unwrap().text);
-    rack.power_off(&s01.name);
+    let before = boot(&sim.probe(&s01).await.unwrap().text);
+    sim.power_off(&s01.name);
     assert_eq!(
-        rack.probe(&s01).await.unwrap_err().kind,
+        sim.probe(&s01).await.unwrap_err().kind,
         ConnectErrorKind::Unreachable
     );
-    rack.power_on(&s01.name);
+    sim.power_on(&s01.name);
     tokio::time::sleep(Duration::from_secs(9)).await;
-    let after = boot(&rack.probe(&s01).await.unwrap().text);
+    let after = boot(&sim.probe(&s01).await.unwrap().text);
     assert!(before.is_some() && before != after, "{before:?} {after:?}");
 }

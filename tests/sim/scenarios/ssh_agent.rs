@@ -20,12 +20,12 @@ fn spawn_controller(
     forwarded_agent: bool,
 ) -> JoinHandle<Result<ExitReason, StoreError>> {
     let store: Arc<dyn Store> = site.store.clone();
-    let rack = Arc::new(site.rack.clone());
+    let sim = Arc::new(site.sim.clone());
     let options = ControllerOptions {
         forwarded_agent,
         ..site.options()
     };
-    tokio::spawn(captain(store, Arc::clone(&rack), rack, options))
+    tokio::spawn(captain(store, Arc::clone(&sim), sim, options))
 }
 
 /// Plans with the controller's published host details, as the CLI and dashboard do.
@@ -36,18 +36,18 @@ async fn preview(site: &TestSite) -> Plan {
         Some(snapshot.captain.as_ref()?.site())
     });
     let (host, it) = (host.await, site.snapshot());
-    let now = site.rack.clock.now();
+    let now = site.sim.clock.now();
     plan(&it.fleet, &it.observed, &request, now, &host).unwrap()
 }
 
 fn set_connect_error(site: &TestSite, error: Option<ConnectErrorKind>) {
     let servers = site.snapshot().fleet.servers.into_keys();
-    servers.for_each(|server| site.rack.set_connect_error(&server, error));
+    servers.for_each(|server| site.sim.set_connect_error(&server, error));
 }
 
 fn waiting_for_key(run: &Run) -> Vec<ServerName> {
-    let parked = run.waiting.iter();
-    let wait = parked.filter(|(_, reason)| reason.kind == ErrorKind::PermissionDenied);
+    let waiting = run.waiting.iter();
+    let wait = waiting.filter(|(_, reason)| reason.kind == ErrorKind::PermissionDenied);
     wait.map(|(server, _)| server.clone()).collect()
 }
 
@@ -98,7 +98,7 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
         "the run must not need an operator: {}",
         describe_run(&it)
     );
-    let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+    let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     for server in &servers {
         let mut problems = world.problems.iter();
         let mentions_key = |text: &str| text.contains(&format!("SSH authentication to {server}"));
@@ -124,7 +124,7 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
     assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&it));
     for (step, _) in it.progress() {
         let line = format!("{run} {} apply", step.id.0);
-        let applied = site.rack.applied(&step.target);
+        let applied = site.sim.applied(&step.target);
         assert!(
             applied.iter().filter(|it| **it == line).count() <= 1,
             "{line}"

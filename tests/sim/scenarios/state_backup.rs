@@ -20,7 +20,7 @@ use crate::{
 fn backups(site: &TestSite) -> Vec<(ServerName, String)> {
     let servers = site.snapshot().fleet.servers.into_keys();
     let copy = |server: ServerName| {
-        let text = site.rack.machine(&server, |it| it.disk.copy.clone());
+        let text = site.sim.machine(&server, |it| it.disk.copy.clone());
         Some((server, text.flatten()?))
     };
     servers.filter_map(copy).collect()
@@ -62,7 +62,7 @@ async fn long_run_is_backed_up_every_five_minutes() {
     wait_for_upload().await;
     let plan = site.plan(&resize("batch", "+4")).await.unwrap();
     let server = &plan.summary.incoming[0].server;
-    site.rack.inject_fault(
+    site.sim.inject_fault(
         server,
         "prepare",
         ScriptVerb::Apply,
@@ -87,15 +87,14 @@ async fn failed_backup_is_reported_and_retried() {
         .map(|(server, _)| server)
         .collect();
     for server in &stored {
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             server,
             "upload-state",
             ScriptVerb::Apply,
             ScriptFault::Fails(1),
             1,
         );
-        site.rack
-            .machine(server, |machine| machine.disk.copy = None);
+        site.sim.machine(server, |machine| machine.disk.copy = None);
     }
     site.start(resize("batch", "+4")).await;
     let error = site.wait_until("error reported", |snapshot| {

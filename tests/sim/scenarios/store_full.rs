@@ -40,7 +40,7 @@ fn repeated_steps(site: &TestSite, run: RunId) -> Vec<String> {
     let mut found = Vec::new();
     for (step, _) in run.progress() {
         let line = format!("{} {} apply", run.id(), step.id.0);
-        let applied = site.rack.applied(&step.target);
+        let applied = site.sim.applied(&step.target);
         if 1 < applied.iter().filter(|it| **it == line).count() {
             found.push(format!("{} of {}", step.action.script(), step.target));
         }
@@ -72,7 +72,7 @@ async fn run_waits_while_disk_is_full() {
         // Let steps that are already running finish.
         sleep(Duration::from_mins(1)).await;
         let before = site.run(run);
-        let claims = site.rack.claims();
+        let claims = site.sim.claims();
         sleep(Duration::from_mins(1)).await;
         let after = site.run(run);
         assert_eq!(
@@ -81,7 +81,7 @@ async fn run_waits_while_disk_is_full() {
             "{context}: {}",
             describe_run(&after)
         );
-        assert_eq!(claims, site.rack.claims(), "{context}");
+        assert_eq!(claims, site.sim.claims(), "{context}");
         assert!(after.is_open(), "{context}: {}", describe_run(&after));
         assert!(!captain.is_finished(), "{context}: the captain has ended");
         set_free_space(&site, None);
@@ -103,7 +103,11 @@ async fn low_disk_space_blocks_new_work_with_reason() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     set_free_space(&site, Some(LOW_SPACE));
-    let refused = site.try_start(&resize("batch", "+4")).await.unwrap_err();
+    let refused = site
+        .try_start(&resize("batch", "+4"))
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("199 MB are free"), "{refused}");
     assert_eq!(site.snapshot().runs.len(), 0);
     set_free_space(&site, None);

@@ -25,15 +25,15 @@ use crate::{
 
 /// Returns a site with the same inventory and its own store.
 fn second_site(first: &TestSite) -> TestSite {
-    let clock = first.rack.clock;
+    let clock = first.sim.clock;
     let moment = move || BootTime {
         boot: BootId("virtual".to_owned()),
         uptime: Duration::from_millis(clock.now().as_millisecond().unsigned_abs()),
     };
     let inner = MemoryStore::with(FleetId("5ec02dffeeddccbb".to_owned()), Arc::new(moment));
-    let store = CheckedStore::new(inner, first.rack.clone(), BTreeSet::new());
+    let store = CheckedStore::new(inner, first.sim.clone(), BTreeSet::new());
     TestSite {
-        rack: first.rack.clone(),
+        sim: first.sim.clone(),
         store: Arc::new(store),
         unreachable_timeout: first.unreachable_timeout,
         retention: first.retention,
@@ -139,7 +139,7 @@ async fn claim_race_fails_the_second_run() {
     for server in incoming_servers(&plan) {
         let late = ScriptFault::Slow(90);
         first
-            .rack
+            .sim
             .inject_fault(&server, "claim", ScriptVerb::Check, late, 1);
     }
     let late = accepted(&other, same).await;

@@ -23,10 +23,10 @@ async fn unreachable_servers_do_not_starve_probes() {
     // More than the probe concurrency limit.
     let offline: Vec<&ServerName> = spare.take(80).collect();
     for name in &offline {
-        site.rack.power_off(name);
+        site.sim.power_off(name);
     }
     tokio::time::sleep(Duration::from_mins(3)).await;
-    let now = site.rack.clock.now();
+    let now = site.sim.clock.now();
     let observed = site.snapshot().observed.servers;
     for name in pools.servers.keys() {
         let ago = now.duration_since(observed[name].last_attempt.unwrap());
@@ -44,10 +44,10 @@ async fn create_survives_ten_minute_control_plane_outage() {
     let server = joining_server(&site.run(run), Role::ControlPlane);
     site.wait_for_step(run, Action::Prepare, &server, &StepState::Verified)
         .await;
-    site.rack
+    site.sim
         .set_connect_error(&server, Some(ConnectErrorKind::Unreachable));
     tokio::time::sleep(Duration::from_mins(10)).await;
-    site.rack.set_connect_error(&server, None);
+    site.sim.set_connect_error(&server, None);
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(
         outcome,
@@ -65,7 +65,7 @@ async fn destroy_without_drain_leaves_dead_server_pending_cleanup() {
     let captain = site.captain();
     let pool = site.pool("lab").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.rack.power_off(dead);
+    site.sim.power_off(dead);
     tokio::time::sleep(Duration::from_secs(30)).await;
     let request = Request::Destroy(Destroy {
         pool: "lab".parse().unwrap(),
@@ -77,7 +77,7 @@ async fn destroy_without_drain_leaves_dead_server_pending_cleanup() {
     assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     assert!(site.pool("lab").is_none());
     assert!(site.snapshot().fleet.pending_cleanups.contains_key(dead));
-    site.rack.power_on(dead);
+    site.sim.power_on(dead);
     site.wait_for_cleanup(dead).await;
     site.assert_consistent();
     captain.abort();
@@ -89,9 +89,9 @@ async fn failed_undo_keeps_claim_until_cleanup() {
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
-    site.rack
+    site.sim
         .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Slow(20), 1);
-    site.rack
+    site.sim
         .inject_fault(&server, "join", ScriptVerb::Undo, ScriptFault::Fails(1), 1);
     site.wait_for_step(run, Action::Join, &server, &StepState::Running)
         .await;
@@ -99,9 +99,9 @@ async fn failed_undo_keeps_claim_until_cleanup() {
     let outcome = site.wait_for_outcome(run).await;
     assert!(matches!(outcome, Outcome::Stuck(_)), "{outcome:?}");
     let details = describe_run(&site.run(run));
-    assert!(site.rack.claim(&server).is_some(), "{details}");
+    assert!(site.sim.claim(&server).is_some(), "{details}");
     let is_reported = || {
-        let world = FleetStatus::new(site.snapshot(), site.rack.clock.now());
+        let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
         let id = format!("run-{run}/stuck").parse().unwrap();
         world.problem(&id).is_some()
     };
@@ -125,7 +125,7 @@ async fn undo_is_verified() {
         let captain = site.captain();
         let run = site.start(resize("batch", "+4")).await;
         let server = joining_server(&site.run(run), Role::Worker);
-        site.rack.inject_fault(
+        site.sim.inject_fault(
             &server,
             "network",
             ScriptVerb::Undo,
@@ -161,7 +161,7 @@ async fn duplicate_host_is_neither_spare_nor_cleanable() {
     snapshot.fleet.machines.insert(second.clone(), machine);
     snapshot.fleet.find_duplicates();
     let observed = &snapshot.observed.servers[&member];
-    let now = site.rack.clock.now();
+    let now = site.sim.clock.now();
     let found = server_state(&snapshot.fleet, Some(observed), &second, now);
     assert_eq!(
         found,
@@ -177,9 +177,9 @@ async fn resize_succeeds_without_server_whose_undo_failed() {
     let run = site.start(resize("batch", "+36")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     assert!(site.run(run).plan().summary.incoming.len() > 1);
-    site.rack
+    site.sim
         .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Fails(1), 1);
-    site.rack
+    site.sim
         .inject_fault(&server, "join", ScriptVerb::Undo, ScriptFault::Fails(1), 1);
     let outcome = site.wait_for_outcome(run).await;
     let without = Outcome::SucceededWithout(vec![server.clone()]);
@@ -203,10 +203,10 @@ async fn undo_does_not_wait_again_for_unreachable_server() {
     let server = joining_server(&site.run(run), Role::Worker);
     site.wait_for_step(run, Action::Prepare, &server, &StepState::Running)
         .await;
-    site.rack.power_off(&server);
-    let off = site.rack.clock.now();
+    site.sim.power_off(&server);
+    let off = site.sim.clock.now();
     let outcome = site.wait_for_outcome(run).await;
-    let elapsed = site.rack.clock.now().duration_since(off);
+    let elapsed = site.sim.clock.now().duration_since(off);
     let without = Outcome::SucceededWithout(vec![server.clone()]);
     assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     // The undo of prepare alone has a 30-minute timeout.
@@ -215,7 +215,7 @@ async fn undo_does_not_wait_again_for_unreachable_server() {
         "{elapsed}: {}",
         describe_run(&site.run(run))
     );
-    site.rack.power_on(&server);
+    site.sim.power_on(&server);
     site.wait_for_cleanup(&server).await;
     site.assert_consistent();
     captain.abort();
@@ -228,7 +228,7 @@ async fn destroy_does_not_wait_for_reinstalled_control_plane() {
     let pool = site.pool("lab").unwrap();
     let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
     // SSH still works, but every script reports a machine ID mismatch.
-    site.rack.machine(control_plane, |machine| {
+    site.sim.machine(control_plane, |machine| {
         machine.hardware.machine = MachineId("0".repeat(32));
     });
     tokio::time::sleep(Duration::from_mins(2)).await;
@@ -238,7 +238,7 @@ async fn destroy_does_not_wait_for_reinstalled_control_plane() {
     });
     // The API server is unreachable, which this request tolerates.
     let it = site.snapshot();
-    let now = site.rack.clock.now();
+    let now = site.sim.clock.now();
     let plan = plan(&it.fleet, &it.observed, &request, now, &Place::default()).unwrap();
     let confirmed = CommandKind::Confirm {
         plan: Box::new(plan),
@@ -248,7 +248,7 @@ async fn destroy_does_not_wait_for_reinstalled_control_plane() {
         panic!("{:?}", site.snapshot().commands);
     };
     let outcome = site.wait_for_outcome(run).await;
-    let elapsed = site.rack.clock.now().duration_since(now);
+    let elapsed = site.sim.clock.now().duration_since(now);
     assert!(
         elapsed.as_secs() < 45,
         "{elapsed:?}: the run waited for a timeout"
@@ -274,7 +274,7 @@ async fn run_ends_when_server_and_controller_fail_together() {
     site.wait_for_step(run, Action::Prepare, &control_plane, &StepState::Running)
         .await;
     first.abort();
-    site.rack.power_off(&control_plane);
+    site.sim.power_off(&control_plane);
 
     let second = site.captain();
     let outcome = site.wait_for_outcome(run).await;
@@ -282,7 +282,7 @@ async fn run_ends_when_server_and_controller_fail_together() {
         matches!(outcome, Outcome::Failed(_) | Outcome::Stuck(_)),
         "{outcome:?}"
     );
-    site.rack.power_on(&control_plane);
+    site.sim.power_on(&control_plane);
     site.wait_until("cleanup finished", |it| {
         it.records[&control_plane]
             .pending_cleanup

@@ -26,27 +26,31 @@ use super::{faults::random_index, simulation::Simulation};
 const SUBMIT_ATTEMPTS: u32 = 3;
 
 /// Submits `count` random requests in sequence.
-pub async fn submit_requests(sim: &Simulation, mut prng: Prng, count: u64) {
+pub async fn submit_requests(simulation: &Simulation, mut prng: Prng, count: u64) {
     for _ in 0..count {
         sleep(Duration::from_millis(prng.between(100, 3_000))).await;
-        let choice = sim.site.store.with(|it| random_action(sim, it, &mut prng));
+        let choice = simulation
+            .site
+            .store
+            .with(|it| random_action(simulation, it, &mut prng));
         let Some((label, command)) = choice else {
             continue;
         };
-        sim.record_request(label);
+        simulation.record_request(label);
         let request = match command {
             RandomAction::Command(command) => {
-                sim.submit(*command).await;
+                simulation.submit(*command).await;
                 continue;
             }
             RandomAction::Run(request) => *request,
         };
         for _ in 0..SUBMIT_ATTEMPTS {
-            if let Some(run) = confirm(sim, &request).await {
-                sim.wait(Duration::from_secs(prng.between(5, 90)), |it| {
-                    it.runs.get(&run).is_none_or(|run| !run.is_open())
-                })
-                .await;
+            if let Some(run) = confirm(simulation, &request).await {
+                simulation
+                    .wait(Duration::from_secs(prng.between(5, 90)), |it| {
+                        it.runs.get(&run).is_none_or(|run| !run.is_open())
+                    })
+                    .await;
                 break;
             }
             sleep(Duration::from_secs(5)).await;
@@ -55,9 +59,9 @@ pub async fn submit_requests(sim: &Simulation, mut prng: Prng, count: u64) {
 }
 
 /// Plans and confirms a request. Returns `None` if either is rejected.
-pub async fn confirm(sim: &Simulation, request: &Request) -> Option<RunId> {
-    let snapshot = sim.site.snapshot();
-    let now = sim.site.rack.clock.now();
+pub async fn confirm(simulation: &Simulation, request: &Request) -> Option<RunId> {
+    let snapshot = simulation.site.snapshot();
+    let now = simulation.site.sim.clock.now();
     let plan: Plan = plan(
         &snapshot.fleet,
         &snapshot.observed,
@@ -65,17 +69,20 @@ pub async fn confirm(sim: &Simulation, request: &Request) -> Option<RunId> {
         now,
         &Place::default(),
     )
-    .map_err(|reason| sim.trace(|| format!("no plan: {reason}")))
+    .map_err(|reason| simulation.trace(|| format!("no plan: {reason}")))
     .ok()?;
     let typed = match &plan.summary.confirm {
         Confirmation::Yes => None,
         Confirmation::TypeName { name, .. } => Some(name.clone()),
     };
     let plan = Box::new(plan);
-    match sim.submit(CommandKind::Confirm { plan, typed }).await? {
+    match simulation
+        .submit(CommandKind::Confirm { plan, typed })
+        .await?
+    {
         CommandResult::Run(run) => Some(run),
         other => {
-            sim.trace(|| format!("no run: {other:?}"));
+            simulation.trace(|| format!("no run: {other:?}"));
             None
         }
     }
@@ -87,7 +94,7 @@ enum RandomAction {
 }
 
 fn random_action(
-    sim: &Simulation,
+    simulation: &Simulation,
     it: &Snapshot,
     prng: &mut Prng,
 ) -> Option<(&'static str, RandomAction)> {
@@ -110,7 +117,7 @@ fn random_action(
     let spare = spare
         .get(random_index(prng, spare.len()))
         .map(|name| (*name).clone());
-    let until = sim.site.rack.clock.now() + Duration::from_hours(2);
+    let until = simulation.site.sim.clock.now() + Duration::from_hours(2);
     let reason = "a new fan".to_owned();
     let run = |request| RandomAction::Run(Box::new(request));
     Some(match prng.below(22) {
@@ -179,19 +186,19 @@ fn random_action(
                 )
             }
         }
-        _ => return random_command(sim, it, prng, pool, spare),
+        _ => return random_command(simulation, it, prng, pool, spare),
     })
 }
 
 /// Picks a command that needs no run.
 fn random_command(
-    sim: &Simulation,
+    simulation: &Simulation,
     it: &Snapshot,
     prng: &mut Prng,
     pool: Option<PoolName>,
     spare: Option<ServerName>,
 ) -> Option<(&'static str, RandomAction)> {
-    let until = sim.site.rack.clock.now() + Duration::from_hours(2);
+    let until = simulation.site.sim.clock.now() + Duration::from_hours(2);
     let reason = "a new disk".to_owned();
     Some(match prng.below(3) {
         0 => {
@@ -259,11 +266,11 @@ fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
 }
 
 /// Randomly pauses, resumes, cancels, rolls back or answers open runs.
-pub async fn interrupt_runs(sim: &Simulation, mut prng: Prng) {
+pub async fn interrupt_runs(simulation: &Simulation, mut prng: Prng) {
     for _ in 0..prng.below(4) {
         sleep(Duration::from_millis(prng.between(500, 12_000))).await;
         let open = |run: &&Run| run.is_open();
-        let runs: Vec<Run> = sim
+        let runs: Vec<Run> = simulation
             .site
             .store
             .with(|it| it.runs.values().filter(open).cloned().collect());
@@ -277,13 +284,13 @@ pub async fn interrupt_runs(sim: &Simulation, mut prng: Prng) {
             3 => ("pause", CommandKind::Pause(id)),
             4 => ("resume", CommandKind::Resume(id)),
             _ => {
-                let subjects: Vec<_> = run.plan().targets().into_iter().collect();
-                let server = subjects[random_index(&mut prng, subjects.len())].clone();
+                let targets: Vec<_> = run.plan().targets().into_iter().collect();
+                let server = targets[random_index(&mut prng, targets.len())].clone();
                 ("answer", random_answer(run, &server, &mut prng))
             }
         };
-        sim.record_request(label);
-        sim.submit(command).await;
+        simulation.record_request(label);
+        simulation.submit(command).await;
     }
 }
 
@@ -310,7 +317,7 @@ fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> CommandKind
 const MAX_INTERVENTIONS: usize = 12;
 
 /// Resumes waiting runs and answers blocked drains forever. Cancels runs that make no progress.
-pub async fn unblock_runs(sim: &Simulation, mut prng: Prng) {
+pub async fn unblock_runs(simulation: &Simulation, mut prng: Prng) {
     let mut refused = 0;
     let mut resumed: BTreeMap<RunId, usize> = BTreeMap::new();
     loop {
@@ -322,21 +329,22 @@ pub async fn unblock_runs(sim: &Simulation, mut prng: Prng) {
                     || !run.waiting.is_empty())
         };
         let open = |run: &&Run| run.is_open();
-        let (waiting, blocked): (Vec<RunId>, Vec<(Run, ServerName)>) = sim.site.store.with(|it| {
-            let waiting = it.runs.values().filter(waits).map(Run::id).collect();
-            let blocked = it.runs.values().filter(open).flat_map(|run| {
-                let drains = run
-                    .plan()
-                    .steps
-                    .iter()
-                    .filter(|step| step.action == Action::Drain);
-                let stalled = drains.filter(|step| run.blocked.contains_key(&step.id));
-                stalled
-                    .map(|step| (run.clone(), step.target.clone()))
-                    .collect::<Vec<_>>()
+        let (waiting, blocked): (Vec<RunId>, Vec<(Run, ServerName)>) =
+            simulation.site.store.with(|it| {
+                let waiting = it.runs.values().filter(waits).map(Run::id).collect();
+                let blocked = it.runs.values().filter(open).flat_map(|run| {
+                    let drains = run
+                        .plan()
+                        .steps
+                        .iter()
+                        .filter(|step| step.action == Action::Drain);
+                    let stalled = drains.filter(|step| run.blocked.contains_key(&step.id));
+                    stalled
+                        .map(|step| (run.clone(), step.target.clone()))
+                        .collect::<Vec<_>>()
+                });
+                (waiting, blocked.collect())
             });
-            (waiting, blocked.collect())
-        });
         for id in waiting {
             let times = resumed.entry(id).or_default();
             *times += 1;
@@ -345,16 +353,18 @@ pub async fn unblock_runs(sim: &Simulation, mut prng: Prng) {
             } else {
                 CommandKind::Resume(id)
             };
-            match sim.submit(command).await {
+            match simulation.submit(command).await {
                 Some(CommandResult::Rejected(_)) => refused += 1,
                 _ => refused = 0,
             }
         }
         for (run, server) in blocked {
             if run.answers.len() > MAX_INTERVENTIONS {
-                sim.submit(CommandKind::Cancel(run.id())).await;
+                simulation.submit(CommandKind::Cancel(run.id())).await;
             } else if prng.chance(60) {
-                sim.submit(random_answer(&run, &server, &mut prng)).await;
+                simulation
+                    .submit(random_answer(&run, &server, &mut prng))
+                    .await;
             }
         }
     }
@@ -362,10 +372,10 @@ pub async fn unblock_runs(sim: &Simulation, mut prng: Prng) {
 
 /// Creates pods at random times, so that they are missing from previews. Most are unmanaged or have
 /// local data.
-pub async fn create_pods(sim: &Simulation, mut prng: Prng) {
+pub async fn create_pods(simulation: &Simulation, mut prng: Prng) {
     for number in 0..prng.below(3) {
         sleep(Duration::from_millis(prng.between(100, 15_000))).await;
-        let pools: Vec<PoolName> = sim
+        let pools: Vec<PoolName> = simulation
             .site
             .store
             .with(|it| it.fleet.pools.keys().cloned().collect());
@@ -378,57 +388,59 @@ pub async fn create_pods(sim: &Simulation, mut prng: Prng) {
         } else {
             PodController::Deployment
         };
-        sim.site.rack.cluster(pool.as_str(), |cluster| {
+        simulation.site.sim.cluster(pool.as_str(), |cluster| {
             let set = format!("ci/job{number}");
             cluster.add_pod(&set, owner, 50, Bytes(32 << 20)).local = local;
         });
-        sim.trace(|| format!("new pod in {pool}, unmanaged: {bare}, local data: {local}"));
+        simulation.trace(|| format!("new pod in {pool}, unmanaged: {bare}, local data: {local}"));
     }
 }
 
 /// Does what the controller leaves to an operator: destroys pools that lost every control plane and
 /// cleans reachable servers pending cleanup.
-pub async fn finish_cleanup(sim: &Simulation) {
-    for pool in sim
+pub async fn finish_cleanup(simulation: &Simulation) {
+    for pool in simulation
         .site
         .store
-        .with(|it| pools_without_control_plane(sim, it))
+        .with(|it| pools_without_control_plane(simulation, it))
     {
         let without_drain = true;
         confirm(
-            sim,
+            simulation,
             &Request::Destroy(Destroy {
                 pool,
                 without_drain,
             }),
         )
         .await;
-        sim.wait_until_idle().await;
+        simulation.wait_until_idle().await;
     }
     let pending =
         |it: &Snapshot| -> Vec<ServerName> { it.fleet.pending_cleanups.keys().cloned().collect() };
-    for server in sim.site.store.with(pending) {
-        if sim.lost.lock().unwrap().contains(&server) || sim.initial[&server].0 {
+    for server in simulation.site.store.with(pending) {
+        if simulation.lost.lock().unwrap().contains(&server) || simulation.initial[&server].0 {
             continue;
         }
         // A server in maintenance cannot be cleaned.
-        if sim
+        if simulation
             .site
             .store
             .with(|it| it.fleet.maintenance_windows.contains_key(&server))
         {
             let update = MetadataUpdate::EndMaintenance(server.clone());
-            sim.submit(CommandKind::UpdateMetadata(update)).await;
+            simulation.submit(CommandKind::UpdateMetadata(update)).await;
         }
         // Request a probe: after a login failure the server is probed only every three minutes.
-        sim.submit(CommandKind::Check(vec![server.clone()])).await;
-        confirm(sim, &Request::Clean(Clean { server })).await;
-        sim.wait_until_idle().await;
+        simulation
+            .submit(CommandKind::Check(vec![server.clone()]))
+            .await;
+        confirm(simulation, &Request::Clean(Clean { server })).await;
+        simulation.wait_until_idle().await;
     }
 }
 
-fn pools_without_control_plane(sim: &Simulation, it: &Snapshot) -> Vec<PoolName> {
-    let lost = sim.lost.lock().unwrap();
+fn pools_without_control_plane(simulation: &Simulation, it: &Snapshot) -> Vec<PoolName> {
+    let lost = simulation.lost.lock().unwrap();
     let pools = it.fleet.pools.values();
     let gone = pools.filter(|pool| {
         let mut control_planes = pool.with_role(Role::ControlPlane);

@@ -99,18 +99,18 @@ impl ControllerHandle {
 /// Runs controllers that share one store.
 pub struct Supervisor {
     pub store: Arc<CheckedStore>,
-    pub rack: Simulator,
+    pub sim: Simulator,
     pub options: ControllerOptions,
     pub running: Arc<Mutex<Vec<Arc<ControllerHandle>>>>,
     tasks: JoinSet<()>,
 }
 
 impl Supervisor {
-    pub fn new(store: Arc<CheckedStore>, rack: Simulator, options: ControllerOptions) -> Self {
+    pub fn new(store: Arc<CheckedStore>, sim: Simulator, options: ControllerOptions) -> Self {
         let (running, tasks) = (Arc::default(), JoinSet::new());
         Self {
             store,
-            rack,
+            sim,
             options,
             running,
             tasks,
@@ -119,13 +119,13 @@ impl Supervisor {
 
     /// Adds a controller that is restarted whenever it exits.
     pub fn spawn(&mut self) {
-        let (store, rack) = (Arc::clone(&self.store), self.rack.clone());
+        let (store, sim) = (Arc::clone(&self.store), self.sim.clone());
         let (options, running) = (self.options.clone(), Arc::clone(&self.running));
         self.tasks.spawn(async move {
             loop {
                 let handle = Arc::new(ControllerHandle::default());
                 running.lock().unwrap().push(Arc::clone(&handle));
-                let future = AssertUnwindSafe(run_controller(&store, &rack, &options, &handle));
+                let future = AssertUnwindSafe(run_controller(&store, &sim, &options, &handle));
                 let Ok(exit) = future.catch_unwind().await else {
                     store.require(Invariant::NoUnexpectedExit, false, || {
                         "the controller panicked".to_owned()
@@ -154,12 +154,12 @@ impl Supervisor {
 /// Runs a controller until it exits. Returns `None` if it was killed.
 async fn run_controller(
     store: &Arc<CheckedStore>,
-    rack: &Simulator,
+    sim: &Simulator,
     options: &ControllerOptions,
     handle: &Arc<ControllerHandle>,
 ) -> Option<Result<ExitReason, StoreError>> {
     let transport = CheckedTransport {
-        rack: rack.clone(),
+        sim: sim.clone(),
         store: Arc::clone(store),
         suspended: handle.suspended.subscribe(),
     };
@@ -170,7 +170,7 @@ async fn run_controller(
     let mut controller = Some(Box::pin(captain(
         killable,
         Arc::new(transport),
-        Arc::new(rack.clone()),
+        Arc::new(sim.clone()),
         options.clone(),
     )));
     poll_fn(move |context| {
@@ -181,7 +181,7 @@ async fn run_controller(
         let Some(running) = controller.as_mut().filter(|_| !handle.on_poll()) else {
             // Dropping the future aborts all of its tasks.
             controller = None;
-            rack.with(|world| world.record_fault("kill anywhere".to_owned()));
+            sim.with(|world| world.record_fault("kill anywhere".to_owned()));
             return Poll::Ready(None);
         };
         running.as_mut().poll(context).map(Some)
@@ -216,8 +216,8 @@ impl Store for KillableStore {
         let mut left = self.handle.commits.lock().unwrap();
         if let Some((0, written)) = *left {
             self.handle.dead.store(true, Ordering::SeqCst);
-            let rack = &self.store.rack;
-            rack.with(|world| world.record_fault("kill at a commit".to_owned()));
+            let sim = &self.store.sim;
+            sim.with(|world| world.record_fault("kill at a commit".to_owned()));
             if written {
                 self.store.commit(commit)?;
             }

@@ -11,8 +11,8 @@ use pooldeck::{
 use super::simulation::Simulation;
 
 /// Returns every mismatch. Skips the pools and servers of stuck runs, which need an operator.
-pub fn find_mismatches(sim: &Simulation) -> Vec<String> {
-    let snapshot = sim.site.store.with(Clone::clone);
+pub fn find_mismatches(simulation: &Simulation) -> Vec<String> {
+    let snapshot = simulation.site.store.with(Clone::clone);
     let stuck = |run: &&Run| matches!(run.outcome, Some(Outcome::Stuck(_)));
     let stuck: Vec<&Run> = snapshot.runs.values().filter(stuck).collect();
     let mut mismatches = Vec::new();
@@ -21,17 +21,22 @@ pub fn find_mismatches(sim: &Simulation) -> Vec<String> {
         pools.any(|it| it.name == pool.name)
     };
     for pool in snapshot.fleet.pools.values().filter(|pool| !is_stuck(pool)) {
-        check_pool(sim, &snapshot, pool, &mut mismatches);
+        check_pool(simulation, &snapshot, pool, &mut mismatches);
     }
     let excluded: BTreeSet<&ServerName> =
         stuck.iter().flat_map(|run| run.plan().targets()).collect();
-    check_servers(sim, &snapshot, &excluded, &mut mismatches);
+    check_servers(simulation, &snapshot, &excluded, &mut mismatches);
     mismatches
 }
 
-fn check_pool(sim: &Simulation, snapshot: &Snapshot, pool: &Pool, mismatches: &mut Vec<String>) {
-    let (rack, lost) = (&sim.site.rack, sim.lost.lock().unwrap());
-    let claims = rack.claims();
+fn check_pool(
+    simulation: &Simulation,
+    snapshot: &Snapshot,
+    pool: &Pool,
+    mismatches: &mut Vec<String>,
+) {
+    let (sim, lost) = (&simulation.site.sim, simulation.lost.lock().unwrap());
+    let claims = sim.claims();
     for member in pool.members.keys() {
         let claim = claims.get(member).map(|claim| claim.pool.as_str());
         if claim != Some(pool.name.as_str()) {
@@ -41,7 +46,7 @@ fn check_pool(sim: &Simulation, snapshot: &Snapshot, pool: &Pool, mismatches: &m
             ));
         }
     }
-    check_routes(sim, pool, &lost, mismatches);
+    check_routes(simulation, pool, &lost, mismatches);
     let control_planes = pool
         .members
         .iter()
@@ -53,7 +58,7 @@ fn check_pool(sim: &Simulation, snapshot: &Snapshot, pool: &Pool, mismatches: &m
         return;
     }
     let members: BTreeSet<String> = pool.members.keys().map(ToString::to_string).collect();
-    let mut nodes = rack.nodes(pool.name.as_str());
+    let mut nodes = sim.nodes(pool.name.as_str());
     // An unreachable server pending cleanup may still have a Node object.
     let needs_cleanup = |name: &String| {
         snapshot
@@ -71,7 +76,7 @@ fn check_pool(sim: &Simulation, snapshot: &Snapshot, pool: &Pool, mismatches: &m
             pool.name
         ));
     }
-    let bad: Option<Vec<String>> = rack.cluster(pool.name.as_str(), |cluster| {
+    let bad: Option<Vec<String>> = sim.cluster(pool.name.as_str(), |cluster| {
         let nodes = cluster
             .nodes
             .iter()
@@ -105,7 +110,7 @@ fn check_pool(sim: &Simulation, snapshot: &Snapshot, pool: &Pool, mismatches: &m
 /// Checks that every member has a route to every other. The step's own check only compares against
 /// the routes that the controller sent.
 fn check_routes(
-    sim: &Simulation,
+    simulation: &Simulation,
     pool: &Pool,
     lost: &BTreeSet<ServerName>,
     mismatches: &mut Vec<String>,
@@ -113,7 +118,10 @@ fn check_routes(
     let is_synced =
         |(name, it): &(&ServerName, &Member)| it.stale_routes.is_none() && !lost.contains(*name);
     for (name, _) in pool.members.iter().filter(is_synced) {
-        let network = sim.site.rack.machine(name, |it| it.disk.network.clone());
+        let network = simulation
+            .site
+            .sim
+            .machine(name, |it| it.disk.network.clone());
         let routes = network.flatten().map(|it| it.routes).unwrap_or_default();
         for (other, it) in pool.members.iter().filter(|(other, _)| *other != name) {
             let wanted = format!("{}={}", pool.node_cidr(it.cidr_index).unwrap(), it.address);
@@ -125,13 +133,13 @@ fn check_routes(
 }
 
 fn check_servers(
-    sim: &Simulation,
+    simulation: &Simulation,
     snapshot: &Snapshot,
     excluded: &BTreeSet<&ServerName>,
     mismatches: &mut Vec<String>,
 ) {
-    let rack = &sim.site.rack;
-    let claims = rack.claims();
+    let sim = &simulation.site.sim;
+    let claims = sim.claims();
     let servers = snapshot.fleet.servers.iter();
     for (name, server) in servers.filter(|(name, _)| !excluded.contains(name)) {
         let record = snapshot.records.get(name).cloned().unwrap_or_default();
@@ -142,7 +150,8 @@ fn check_servers(
         if member && record.pending_cleanup.is_some() {
             mismatches.push(format!("{name} is both a member and pending cleanup"));
         }
-        let reachable = !sim.lost.lock().unwrap().contains(name) && !sim.initial[name].0;
+        let reachable =
+            !simulation.lost.lock().unwrap().contains(name) && !simulation.initial[name].0;
         if record.pending_cleanup.is_some() && reachable {
             mismatches.push(format!(
                 "{name} is reachable but still pending cleanup: {:?}",
@@ -150,8 +159,8 @@ fn check_servers(
             ));
         }
         let free = !member && record.pending_cleanup.is_none();
-        if free && server.enabled && !sim.site.store.off_limits.contains(name) {
-            let traces = rack.traces(name);
+        if free && server.enabled && !simulation.site.store.off_limits.contains(name) {
+            let traces = sim.traces(name);
             if !traces.is_empty() || claims.contains_key(name) {
                 mismatches.push(format!(
                     "{name} is spare but has traces: {traces:?}, claim: {:?}",

@@ -6,6 +6,7 @@ use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use pooldeck::{
     model::{Bytes, ConnectErrorKind, ScriptVerb, Server, ServerName},
     sim::{ApiFault, Disconnect, LinkFault, ScriptFault, prng::Prng},
+    steps::{Action, RunsOn, Undo},
     store::{
         Commit, Store, StoreError,
         record::{EmergencyStop, key},
@@ -21,8 +22,8 @@ use crate::support::site::TestSite;
 const FAULT_SECONDS: (u64, u64) = (1, 25);
 
 /// Injects a random number of faults, which may overlap, and waits until the transient ones end.
-pub async fn inject_faults(sim: &Simulation, mut prng: Prng) {
-    let (min, max) = if sim.large { (4, 30) } else { (0, 9) };
+pub async fn inject_faults(simulation: &Simulation, mut prng: Prng) {
+    let (min, max) = if simulation.large { (4, 30) } else { (0, 9) };
     let mut active = FuturesUnordered::new();
     for _ in 0..prng.between(min, max) {
         let pause = sleep(Duration::from_millis(prng.between(50, 10_000)));
@@ -34,7 +35,7 @@ pub async fn inject_faults(sim: &Simulation, mut prng: Prng) {
                 Some(()) = active.next() => (),
             }
         }
-        active.push(inject_fault(sim, &mut prng));
+        active.push(inject_fault(simulation, &mut prng));
     }
     while active.next().await.is_some() {}
 }
@@ -43,25 +44,25 @@ pub async fn inject_faults(sim: &Simulation, mut prng: Prng) {
 type ActiveFault<'a> = LocalBoxFuture<'a, ()>;
 
 fn revert_after<'a>(
-    sim: &'a Simulation,
+    simulation: &'a Simulation,
     duration: Duration,
     revert: impl FnOnce(&Simulation) + 'a,
 ) -> ActiveFault<'a> {
     Box::pin(async move {
         sleep(duration).await;
-        revert(sim);
+        revert(simulation);
     })
 }
 
-fn inject_fault<'a>(sim: &'a Simulation, prng: &mut Prng) -> ActiveFault<'a> {
-    let server = pick_server(sim, prng);
-    let rack = &sim.site.rack;
+fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<'a> {
+    let server = pick_server(simulation, prng);
+    let sim = &simulation.site.sim;
     let duration = Duration::from_secs(prng.between(FAULT_SECONDS.0, FAULT_SECONDS.1));
     match prng.below(36) {
-        0..=2 => kill_controller(sim, prng),
+        0..=2 => kill_controller(simulation, prng),
         3 => {
             return Box::pin(suspend_controller(
-                sim,
+                simulation,
                 prng.between(0, 4),
                 prng.between(8, 45),
             ));
@@ -69,27 +70,29 @@ fn inject_fault<'a>(sim: &'a Simulation, prng: &mut Prng) -> ActiveFault<'a> {
         4..=6 => {
             let cut =
                 [Disconnect::Before, Disconnect::During, Disconnect::After][random_index(prng, 3)];
-            rack.disconnect(rack.commands() + prng.below(3), cut);
-            sim.trace(|| format!("scheduled: cut {}", cut.label()));
+            sim.disconnect(sim.commands() + prng.below(3), cut);
+            simulation.trace(|| format!("scheduled: cut {}", cut.label()));
         }
         7..=9 => {
-            rack.reboot(&server);
-            sim.record_fault("reboot");
+            sim.reboot(&server);
+            simulation.record_fault("reboot");
         }
         10 | 11 => {
-            rack.power_off(&server);
-            sim.record_fault("power lost");
-            return revert_after(sim, duration, move |sim| {
+            sim.power_off(&server);
+            simulation.record_fault("power lost");
+            return revert_after(simulation, duration, move |simulation| {
                 // Servers that started powered off or are permanently lost stay off.
-                if !sim.lost.lock().unwrap().contains(&server) && !sim.initial[&server].0 {
-                    sim.site.rack.power_on(&server);
+                if !simulation.lost.lock().unwrap().contains(&server)
+                    && !simulation.initial[&server].0
+                {
+                    simulation.site.sim.power_on(&server);
                 }
             });
         }
-        12 if sim.lost.lock().unwrap().is_empty() && prng.chance(50) => {
-            rack.power_off(&server);
-            sim.lost.lock().unwrap().insert(server);
-            sim.record_fault("power lost permanently");
+        12 if simulation.lost.lock().unwrap().is_empty() && prng.chance(50) => {
+            sim.power_off(&server);
+            simulation.lost.lock().unwrap().insert(server);
+            simulation.record_fault("power lost permanently");
         }
         13 | 14 => {
             let kinds = [
@@ -101,34 +104,38 @@ fn inject_fault<'a>(sim: &'a Simulation, prng: &mut Prng) -> ActiveFault<'a> {
                 ("sshd refuses", ConnectErrorKind::Refused),
             ];
             let (label, kind) = kinds[random_index(prng, kinds.len())];
-            rack.set_connect_error(&server, Some(kind));
-            sim.record_fault(label);
-            return revert_after(sim, duration, move |it| {
-                it.site.rack.set_connect_error(&server, None)
+            sim.set_connect_error(&server, Some(kind));
+            simulation.record_fault(label);
+            return revert_after(simulation, duration, move |it| {
+                it.site.sim.set_connect_error(&server, None)
             });
         }
         15 | 16 => {
-            rack.set_free_disk(&server, Bytes(0));
-            sim.record_fault("disk full");
-            return revert_after(sim, duration, move |sim| sim.restore_disk(&server));
-        }
-        17 => {
-            rack.set_clock_skew(&server, 300.0);
-            sim.record_fault("clock skew");
-            return revert_after(sim, duration, move |it| {
-                it.site.rack.set_clock_skew(&server, 0.0);
+            sim.set_free_disk(&server, Bytes(0));
+            simulation.record_fault("disk full");
+            return revert_after(simulation, duration, move |simulation| {
+                simulation.restore_disk(&server)
             });
         }
-        18 | 19 => return inject_api_fault(sim, prng, duration),
-        20 => rack.with(|world| {
+        17 => {
+            sim.set_clock_skew(&server, 300.0);
+            simulation.record_fault("clock skew");
+            return revert_after(simulation, duration, move |it| {
+                it.site.sim.set_clock_skew(&server, 0.0);
+            });
+        }
+        18 | 19 => return inject_api_fault(simulation, prng, duration),
+        20 => sim.with(|world| {
             let clusters = world.clusters.values_mut();
             clusters.for_each(|it| it.stale_tokens += 1);
         }),
-        21 => return inject_inventory_fault(sim, &server, prng, duration),
+        21 => return inject_inventory_fault(simulation, &server, prng, duration),
         22 => {
-            set_stop(&sim.site);
-            sim.record_fault("emergency stop");
-            return revert_after(sim, duration, |sim| clear_stop(&sim.site));
+            set_stop(&simulation.site);
+            simulation.record_fault("emergency stop");
+            return revert_after(simulation, duration, |simulation| {
+                clear_stop(&simulation.site)
+            });
         }
         23 | 24 => {
             let kinds = [
@@ -138,34 +145,34 @@ fn inject_fault<'a>(sim: &'a Simulation, prng: &mut Prng) -> ActiveFault<'a> {
                 ("probes lost", LinkFault::LosesProbes),
             ];
             let (label, kind) = kinds[random_index(prng, kinds.len())];
-            rack.set_link_fault(&server, Some(kind));
-            sim.record_fault(label);
-            return revert_after(sim, duration, move |it| {
-                it.site.rack.set_link_fault(&server, None)
+            sim.set_link_fault(&server, Some(kind));
+            simulation.record_fault(label);
+            return revert_after(simulation, duration, move |it| {
+                it.site.sim.set_link_fault(&server, None)
             });
         }
         25 => {
             // No space, too little to commit, or too little to start a step.
             let free = [0, 10, 100][random_index(prng, 3)] * 1_000_000;
-            *sim.site.store.free.lock().unwrap() = Some(free);
-            sim.record_fault("store full");
-            return revert_after(sim, duration, |sim| {
-                *sim.site.store.free.lock().unwrap() = None;
+            *simulation.site.store.free.lock().unwrap() = Some(free);
+            simulation.record_fault("store full");
+            return revert_after(simulation, duration, |simulation| {
+                *simulation.site.store.free.lock().unwrap() = None;
             });
         }
-        _ => inject_script_fault(sim, &server, prng),
+        _ => inject_script_fault(simulation, &server, prng),
     }
     Box::pin(ready(()))
 }
 
 fn inject_api_fault<'a>(
-    sim: &'a Simulation,
+    simulation: &'a Simulation,
     prng: &mut Prng,
     duration: Duration,
 ) -> ActiveFault<'a> {
     let names =
         |it: &Snapshot| -> Vec<String> { it.fleet.pools.keys().map(ToString::to_string).collect() };
-    let pools = sim.site.store.with(names);
+    let pools = simulation.site.store.with(names);
     let kinds = [
         ("API unresponsive", ApiFault::Unavailable),
         ("API stale", ApiFault::StaleWatch),
@@ -175,19 +182,19 @@ fn inject_api_fault<'a>(
     let Some(pool) = pools.get(random_index(prng, pools.len())).cloned() else {
         return Box::pin(ready(()));
     };
-    sim.site.rack.set_api_fault(&pool, Some(kind));
-    sim.record_fault(label);
-    revert_after(sim, duration, move |it| {
-        it.site.rack.set_api_fault(&pool, None)
+    simulation.site.sim.set_api_fault(&pool, Some(kind));
+    simulation.record_fault(label);
+    revert_after(simulation, duration, move |it| {
+        it.site.sim.set_api_fault(&pool, None)
     })
 }
 
 /// Picks a server, preferring those in an open run.
-fn pick_server(sim: &Simulation, prng: &mut Prng) -> ServerName {
-    let (busy, all): (Vec<ServerName>, Vec<ServerName>) = sim.site.store.with(|it| {
+fn pick_server(simulation: &Simulation, prng: &mut Prng) -> ServerName {
+    let (busy, all): (Vec<ServerName>, Vec<ServerName>) = simulation.site.store.with(|it| {
         (
             it.fleet.busy.keys().cloned().collect(),
-            sim.site.fleet.inventory.keys().cloned().collect(),
+            simulation.site.fleet.inventory.keys().cloned().collect(),
         )
     });
     let from = if !busy.is_empty() && prng.chance(80) {
@@ -198,25 +205,25 @@ fn pick_server(sim: &Simulation, prng: &mut Prng) -> ServerName {
     from[random_index(prng, from.len())].clone()
 }
 
-fn kill_controller(sim: &Simulation, prng: &mut Prng) {
-    let supervisor = sim.supervisor.lock().unwrap();
+fn kill_controller(simulation: &Simulation, prng: &mut Prng) {
+    let supervisor = simulation.supervisor.lock().unwrap();
     let running = supervisor.running.lock().unwrap();
     let Some(handle) = running.get(random_index(prng, running.len())) else {
         return;
     };
     if prng.chance(50) {
         handle.kill_at_commit(prng.below(4), prng.chance(50));
-        sim.trace(|| "scheduled: kill at a commit".to_owned());
+        simulation.trace(|| "scheduled: kill at a commit".to_owned());
     } else {
         handle.kill_after(prng.below(60));
-        sim.trace(|| "scheduled: kill at a poll".to_owned());
+        simulation.trace(|| "scheduled: kill at a poll".to_owned());
     }
 }
 
 /// Suspends a controller, lets another take over, then resumes the first.
-async fn suspend_controller(sim: &Simulation, commits: u64, seconds: u64) {
+async fn suspend_controller(simulation: &Simulation, commits: u64, seconds: u64) {
     let handle = {
-        let mut supervisor = sim.supervisor.lock().unwrap();
+        let mut supervisor = simulation.supervisor.lock().unwrap();
         let handle = supervisor.running.lock().unwrap().first().cloned();
         if supervisor.running.lock().unwrap().len() < 2 {
             supervisor.spawn();
@@ -233,13 +240,13 @@ async fn suspend_controller(sim: &Simulation, commits: u64, seconds: u64) {
         sleep(Duration::from_millis(100)).await;
     }
     handle.suspend();
-    sim.record_fault("suspend");
+    simulation.record_fault("suspend");
     sleep(Duration::from_secs(seconds)).await;
     handle.resume();
 }
 
 fn inject_inventory_fault<'a>(
-    sim: &'a Simulation,
+    simulation: &'a Simulation,
     server: &ServerName,
     prng: &mut Prng,
     duration: Duration,
@@ -247,15 +254,15 @@ fn inject_inventory_fault<'a>(
     let label = match prng.below(4) {
         0 => {
             let problem = "hosts.yaml:3:1: unknown key".to_owned();
-            drop(sim.inventory.send_replace(Err(vec![problem])));
+            drop(simulation.inventory.send_replace(Err(vec![problem])));
             "inventory broken"
         }
         1 => {
-            sim.edit_inventory(|list| drop(list.remove(server)));
+            simulation.edit_inventory(|list| drop(list.remove(server)));
             "server taken out of the inventory"
         }
         2 => {
-            sim.edit_inventory(|list| {
+            simulation.edit_inventory(|list| {
                 edit_server(list, server, |it| {
                     "198.18.255.1".clone_into(&mut it.access.host);
                 });
@@ -263,12 +270,14 @@ fn inject_inventory_fault<'a>(
             "address changed"
         }
         _ => {
-            sim.edit_inventory(|list| edit_server(list, server, |it| it.enabled = false));
+            simulation.edit_inventory(|list| edit_server(list, server, |it| it.enabled = false));
             "server disabled"
         }
     };
-    sim.record_fault(label);
-    revert_after(sim, duration, |sim| sim.edit_inventory(|_| ()))
+    simulation.record_fault(label);
+    revert_after(simulation, duration, |simulation| {
+        simulation.edit_inventory(|_| ())
+    })
 }
 
 fn edit_server(
@@ -285,7 +294,7 @@ fn edit_server(
 pub fn set_stop(site: &TestSite) {
     let stop = EmergencyStop {
         by: "ops2@jump1".to_owned(),
-        at: site.rack.clock.now(),
+        at: site.sim.clock.now(),
         all: true,
     };
     write_stop(site, Some(serde_json::to_string(&stop).unwrap()));
@@ -311,26 +320,26 @@ pub fn random_index(prng: &mut Prng, len: usize) -> usize {
 }
 
 /// Reverts every fault except permanent power loss.
-pub fn clear_faults(sim: &Simulation) {
-    let rack = &sim.site.rack;
-    *sim.site.store.free.lock().unwrap() = None;
-    let lost = sim.lost.lock().unwrap().clone();
-    for server in sim.site.fleet.inventory.keys() {
-        let (off, ahead) = sim.initial[server];
-        rack.machine(server, |machine| {
+pub fn clear_faults(simulation: &Simulation) {
+    let sim = &simulation.site.sim;
+    *simulation.site.store.free.lock().unwrap() = None;
+    let lost = simulation.lost.lock().unwrap().clone();
+    for server in simulation.site.fleet.inventory.keys() {
+        let (off, ahead) = simulation.initial[server];
+        sim.machine(server, |machine| {
             machine.faults = pooldeck::sim::fault::HostFaults::default();
             machine.clock_ahead = ahead;
         });
-        sim.restore_disk(server);
-        let on = rack.machine(server, |machine| machine.power).unwrap();
+        simulation.restore_disk(server);
+        let on = sim.machine(server, |machine| machine.power).unwrap();
         if !on && !off && !lost.contains(server) {
-            rack.power_on(server);
+            sim.power_on(server);
         }
         if on && off {
-            rack.power_off(server);
+            sim.power_off(server);
         }
     }
-    rack.with(|world| {
+    sim.with(|world| {
         world.api_faults.clear();
         world.disconnects.clear();
         world
@@ -338,58 +347,33 @@ pub fn clear_faults(sim: &Simulation) {
             .values_mut()
             .for_each(|it| it.stale_tokens = 0);
     });
-    sim.edit_inventory(|_| ());
-    clear_stop(&sim.site);
-    let supervisor = sim.supervisor.lock().unwrap();
+    simulation.edit_inventory(|_| ());
+    clear_stop(&simulation.site);
+    let supervisor = simulation.supervisor.lock().unwrap();
     let running = supervisor.running.lock().unwrap();
     running.iter().for_each(|handle| handle.resume());
 }
 
-/// Scripts that can be faulted, and whether each has an undo.
-const SCRIPTS: [(&str, bool); 19] = [
-    ("claim", true),
-    ("preflight", false),
-    ("prepare", true),
-    ("network", true),
-    ("init", true),
-    ("join", true),
-    ("await-ready", true),
-    ("cordon", true),
-    ("drain", false),
-    ("uncordon", false),
-    ("stop-kubelet", false),
-    ("remove-node", false),
-    ("reset", false),
-    ("clean", false),
-    ("verify-clean", false),
-    ("release", false),
-    ("verify-pool", false),
-    ("fence", false),
-    ("upload-state", false),
-];
+/// Scripts outside plans that can be faulted.
+const SUPPORT_SCRIPTS: [&str; 2] = ["fence", "upload-state"];
 
 /// Makes the next one or two executions of a random script misbehave.
-pub fn inject_script_fault(sim: &Simulation, server: &ServerName, prng: &mut Prng) {
-    let (script, has_undo) = SCRIPTS[random_index(prng, SCRIPTS.len())];
-    let rack = &sim.site.rack;
+pub fn inject_script_fault(simulation: &Simulation, server: &ServerName, prng: &mut Prng) {
+    let scripts = [&Action::ALL.map(Action::script)[..], &SUPPORT_SCRIPTS].concat();
+    let script = scripts[random_index(prng, scripts.len())];
+    let action = Action::from_script(script);
+    let has_undo = action.is_some_and(|action| action.undo() == Undo::Reversible);
+    let sim = &simulation.site.sim;
     let times = u32::try_from(prng.between(1, 2)).unwrap();
     // Scripts that use kubectl must be faulted on a control plane, where they run.
-    let control_planes = sim.site.store.with(|it| {
+    let control_planes = simulation.site.store.with(|it| {
         let pools = it.fleet.pools.values();
         pools
             .flat_map(|pool| pool.with_role(pooldeck::model::Role::ControlPlane))
             .map(|(name, _)| name.clone())
             .collect::<Vec<_>>()
     });
-    let on_control_plane = [
-        "await-ready",
-        "cordon",
-        "drain",
-        "uncordon",
-        "remove-node",
-        "verify-pool",
-    ]
-    .contains(&script);
+    let on_control_plane = action.is_some_and(|action| action.runs_on() == RunsOn::ControlPlane);
     let server = if on_control_plane && !control_planes.is_empty() {
         &control_planes[random_index(prng, control_planes.len())]
     } else {
@@ -399,7 +383,7 @@ pub fn inject_script_fault(sim: &Simulation, server: &ServerName, prng: &mut Prn
         0 => {
             let script = ["token", "kubeconfig"][random_index(prng, 2)];
             for control_plane in &control_planes {
-                rack.inject_fault(
+                sim.inject_fault(
                     control_plane,
                     script,
                     ScriptVerb::Fetch,
@@ -407,7 +391,7 @@ pub fn inject_script_fault(sim: &Simulation, server: &ServerName, prng: &mut Prn
                     times,
                 );
             }
-            sim.trace(|| format!("scheduled: {script} fetch fault"));
+            simulation.trace(|| format!("scheduled: {script} fetch fault"));
         }
         1 => {
             let fault = if times > 1 {
@@ -415,8 +399,8 @@ pub fn inject_script_fault(sim: &Simulation, server: &ServerName, prng: &mut Prn
             } else {
                 ScriptFault::Fails(3)
             };
-            rack.inject_fault(server, script, ScriptVerb::Check, fault, times);
-            sim.trace(|| format!("scheduled: {script} check fault"));
+            sim.inject_fault(server, script, ScriptVerb::Check, fault, times);
+            simulation.trace(|| format!("scheduled: {script} check fault"));
         }
         _ => {
             let faults = [
@@ -439,8 +423,8 @@ pub fn inject_script_fault(sim: &Simulation, server: &ServerName, prng: &mut Prn
             } else {
                 ScriptVerb::Apply
             };
-            rack.inject_fault(server, script, verb, fault, times);
-            sim.trace(|| format!("scheduled: {script} fault"));
+            sim.inject_fault(server, script, verb, fault, times);
+            simulation.trace(|| format!("scheduled: {script} fault"));
         }
     }
 }

@@ -33,7 +33,7 @@ const MAX_FAILURES: u64 = 5;
 
 /// Seeds that found a bug in the past.
 fn regression_seeds() -> Vec<u64> {
-    let lines = include_str!("../seeds.txt").lines();
+    let lines = include_str!("regressions.txt").lines();
     let seeds = lines.filter(|line| !line.starts_with('#'));
     seeds
         .map(|line| line.split(' ').next().unwrap().parse().unwrap())
@@ -113,7 +113,6 @@ fn invariants_hold_under_random_faults() {
         violations.into_inner().unwrap(),
     );
     println!("{}", totals.summary(violations.len()));
-    totals.write_report(violations.len());
     assert!(
         violations.is_empty(),
         "{} of {} seeds failed:\n{}",

@@ -80,14 +80,14 @@ impl Simulation {
         site.store
             .stub_backups
             .store(prng.chance(10), Ordering::SeqCst);
-        let mut supervisor = Supervisor::new(site.store.clone(), site.rack.clone(), options);
+        let mut supervisor = Supervisor::new(site.store.clone(), site.sim.clone(), options);
         supervisor.spawn();
         if prng.chance(15) {
             supervisor.spawn();
         }
         let machine = |name: &ServerName| {
             let found = site
-                .rack
+                .sim
                 .machine(name, |it| (it.power, it.clock_ahead, it.disk.free));
             found.unwrap()
         };
@@ -125,13 +125,13 @@ impl Simulation {
     /// Prints a trace line when a single seed is replayed.
     pub fn trace(&self, text: impl FnOnce() -> String) {
         if self.verbose {
-            let now = self.site.rack.clock.now();
+            let now = self.site.sim.clock.now();
             super::print_trace(&format!("{} {}", now.strftime("%H:%M:%S%.3f"), text()));
         }
     }
 
     pub fn restore_disk(&self, server: &ServerName) {
-        self.site.rack.set_free_disk(server, self.disks[server]);
+        self.site.sim.set_free_disk(server, self.disks[server]);
     }
 
     /// Publishes the original inventory with `change` applied.
@@ -163,7 +163,7 @@ impl Simulation {
             key::command(&format!("test-{number}")),
             "ops1@jump1".to_owned(),
         );
-        let at = self.site.rack.clock.now();
+        let at = self.site.sim.clock.now();
         let command = Command {
             by,
             at,
@@ -256,39 +256,39 @@ pub struct SimulationResult {
 }
 
 pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
-    let sim = Simulation::new(seed, verbose);
+    let simulation = Simulation::new(seed, verbose);
     let fork_prng = |salt: u64| Prng::new(pooldeck::sim::prng::mix(seed) ^ salt);
     let mut prng = fork_prng(0);
     let (first, second) = (prng.between(1, 2), prng.below(4) / 3);
     let scenario = async {
         tokio::join!(
-            inject_faults(&sim, fork_prng(1)),
-            submit_requests(&sim, fork_prng(2), first),
-            submit_requests(&sim, fork_prng(3), second * first),
-            interrupt_runs(&sim, fork_prng(4)),
-            create_pods(&sim, fork_prng(6)),
+            inject_faults(&simulation, fork_prng(1)),
+            submit_requests(&simulation, fork_prng(2), first),
+            submit_requests(&simulation, fork_prng(3), second * first),
+            interrupt_runs(&simulation, fork_prng(4)),
+            create_pods(&simulation, fork_prng(6)),
         );
-        clear_faults(&sim);
-        sim.trace(|| "faults stopped".to_owned());
-        if sim.wait_until_idle().await {
+        clear_faults(&simulation);
+        simulation.trace(|| "faults stopped".to_owned());
+        if simulation.wait_until_idle().await {
             // Give servers time to boot and the controller time to run automatic cleanups.
             sleep(Duration::from_secs(10)).await;
-            let api_is_up = |pool: &PoolName| sim.site.rack.nodes(pool.as_str()).is_some();
+            let api_is_up = |pool: &PoolName| simulation.site.sim.nodes(pool.as_str()).is_some();
             let is_healthy =
                 |it: &Snapshot| is_reconciled(it) && it.fleet.pools.keys().all(api_is_up);
-            sim.wait(Duration::from_secs(15), is_healthy).await;
-            sim.wait_until_idle().await;
-            finish_cleanup(&sim).await;
+            simulation.wait(Duration::from_secs(15), is_healthy).await;
+            simulation.wait_until_idle().await;
+            finish_cleanup(&simulation).await;
         }
     };
     tokio::select! {
         biased;
         () = scenario => (),
-        () = unblock_runs(&sim, fork_prng(5)) => (),
+        () = unblock_runs(&simulation, fork_prng(5)) => (),
     }
-    let store = &sim.site.store;
+    let store = &simulation.site.store;
     if store.violations.lock().unwrap().is_empty() {
-        let mismatches = find_mismatches(&sim);
+        let mismatches = find_mismatches(&simulation);
         store.require(Invariant::Converges, mismatches.is_empty(), || {
             mismatches.join("; ")
         });
@@ -301,13 +301,13 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
                 .for_each(|run| super::print_trace(&describe_run(run)));
         });
     }
-    let mut stats = std::mem::take(&mut *sim.stats.lock().unwrap());
+    let mut stats = std::mem::take(&mut *simulation.stats.lock().unwrap());
     stats.seeds = 1;
-    for (kind, count) in sim.site.rack.take_triggered() {
+    for (kind, count) in simulation.site.sim.take_triggered() {
         *stats.faults.entry(kind).or_default() += count;
     }
     stats.commits = store.log.lock().unwrap().len() as u64;
-    stats.commands = sim.site.rack.commands();
+    stats.commands = simulation.site.sim.commands();
     stats.invariants = store.invariants.evaluations.lock().unwrap().clone();
     store.with(|it| {
         stats.runs = it.runs.len() as u64;

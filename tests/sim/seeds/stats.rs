@@ -1,6 +1,6 @@
 //! Coverage statistics of seeded simulations.
 
-use std::{collections::BTreeMap, fs::OpenOptions, io::Write as _};
+use std::collections::BTreeMap;
 
 use crate::invariants::Invariant;
 
@@ -43,7 +43,7 @@ impl SimulationStats {
                 .sum()
         };
         format!(
-            "seeds={} faults={} kills={} suspends={} cuts={} reboots={} power={} script_faults={} requests={} runs={} commits={} commands={} invariants={} evaluations={} violations={violations}",
+            "seeds={} faults={} kills={} suspends={} cuts={} reboots={} power={} script_faults={} requests={} runs={} commits={} commands={} invariants={} evaluations={} violations={violations}\nrequests: {:?}\noutcomes: {:?}",
             self.seeds,
             kind(""),
             kind("kill"),
@@ -58,34 +58,9 @@ impl SimulationStats {
             self.commands,
             self.invariants.len(),
             self.invariants.values().sum::<u64>(),
+            self.request_kinds,
+            self.outcomes,
         )
-    }
-
-    /// Appends the full breakdown as JSON to the file named by `POOLDECK_PROOF`, if set.
-    pub fn write_report(&self, violations: usize) {
-        let Some(file) = std::env::var_os("POOLDECK_PROOF") else {
-            return;
-        };
-        let invariants: BTreeMap<String, u64> = self
-            .invariants
-            .iter()
-            .map(|(invariant, count)| (format!("{invariant:?}"), *count))
-            .collect();
-        let json = serde_json::json!({
-            "proof": "seeds",
-            "seeds": self.seeds,
-            "runs": self.runs,
-            "requests": self.requests,
-            "commits": self.commits,
-            "commands": self.commands,
-            "faults": self.faults,
-            "request_kinds": self.request_kinds,
-            "outcomes": self.outcomes,
-            "invariants": invariants,
-            "violations": violations,
-        });
-        let mut file = OpenOptions::new().append(true).create(true).open(file);
-        writeln!(file.as_mut().unwrap(), "{json}").unwrap();
     }
 }
 

@@ -1,6 +1,5 @@
 //! The simulation harness.
 
-pub mod report;
 mod requests;
 pub mod site;
 pub mod store;

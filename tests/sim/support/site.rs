@@ -11,7 +11,7 @@ use std::{
 
 use pooldeck::{
     captain::{ControllerOptions, ExitReason, InventoryProvider, Retention, captain},
-    model::{BootId, FleetId, Pool, PoolName, Role, RunId, ServerName},
+    model::{BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName},
     plan::{Action, Confirmation, Plan, PlanError, Request, Site as Place, plan},
     run::{Outcome, Run, StepState},
     sim::{Clock, Simulator, fleet, populate},
@@ -33,7 +33,7 @@ use crate::invariants::Invariant;
 
 /// A simulated fleet and a store that checks the invariants on every commit.
 pub struct TestSite {
-    pub rack: Simulator,
+    pub sim: Simulator,
     pub store: Arc<CheckedStore>,
     /// How long a run waits for an unreachable server. Shorter than in production to keep
     /// simulations short.
@@ -82,7 +82,7 @@ impl TestSite {
         let off_limits = off_limits.map(|server| server.name.clone()).collect();
         let store = CheckedStore::new(inner, fleet.sim.clone(), off_limits);
         Self {
-            rack: fleet.sim.clone(),
+            sim: fleet.sim.clone(),
             store: Arc::new(store),
             unreachable_timeout: Duration::from_mins(3),
             retention: Retention::default(),
@@ -93,15 +93,15 @@ impl TestSite {
 
     /// Replaces the store with an empty one that has a different fleet ID.
     pub fn lose_store(&mut self) {
-        let inner = empty_store("0f0f0f0f0f0f0f0f", self.rack.clock);
+        let inner = empty_store("0f0f0f0f0f0f0f0f", self.sim.clock);
         let off_limits = self.store.off_limits.clone();
-        self.store = Arc::new(CheckedStore::new(inner, self.rack.clone(), off_limits));
+        self.store = Arc::new(CheckedStore::new(inner, self.sim.clone(), off_limits));
     }
 
     /// Returns a site that manages the same servers through another store.
     pub fn with_store(other: &Self, store: Arc<CheckedStore>) -> Self {
         Self {
-            rack: other.rack.clone(),
+            sim: other.sim.clone(),
             store,
             unreachable_timeout: other.unreachable_timeout,
             retention: other.retention,
@@ -112,7 +112,7 @@ impl TestSite {
 
     /// Spawns a controller whose remote commands are checked against the invariants.
     pub fn captain(&self) -> JoinHandle<Result<ExitReason, StoreError>> {
-        self.captain_with_transport(Arc::new(CheckedTransport::new(&self.rack, &self.store)))
+        self.captain_with_transport(Arc::new(CheckedTransport::new(&self.sim, &self.store)))
     }
 
     pub fn captain_with_transport<T: Transport>(
@@ -123,7 +123,7 @@ impl TestSite {
         tokio::spawn(captain(
             store,
             transport,
-            Arc::new(self.rack.clone()),
+            Arc::new(self.sim.clone()),
             self.options(),
         ))
     }
@@ -131,15 +131,15 @@ impl TestSite {
     /// Spawns a controller and restarts it whenever the store injects a crash.
     pub fn restarting_captain(&self) -> JoinHandle<()> {
         let store = Arc::clone(&self.store);
-        let transport = Arc::new(CheckedTransport::new(&self.rack, &self.store));
-        let (rack, options) = (Arc::new(self.rack.clone()), self.options());
+        let transport = Arc::new(CheckedTransport::new(&self.sim, &self.store));
+        let (sim, options) = (Arc::new(self.sim.clone()), self.options());
         tokio::spawn(async move {
             loop {
                 let shared: Arc<dyn Store> = store.clone();
                 let exit = captain(
                     shared,
                     Arc::clone(&transport),
-                    Arc::clone(&rack),
+                    Arc::clone(&sim),
                     options.clone(),
                 )
                 .await;
@@ -153,7 +153,7 @@ impl TestSite {
     }
 
     pub fn options(&self) -> ControllerOptions {
-        let (clock, off) = (self.rack.clock, Arc::clone(&self.gateway_off));
+        let (clock, off) = (self.sim.clock, Arc::clone(&self.gateway_off));
         ControllerOptions {
             source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
             holder: "ops1 on jump1".to_owned(),
@@ -210,7 +210,7 @@ impl TestSite {
             snapshot
                 .commands
                 .values()
-                .map(|ask| &ask.result)
+                .map(|command| &command.result)
                 .collect::<Vec<_>>()
         );
     }
@@ -229,16 +229,13 @@ impl TestSite {
             (pools.clone().all(|pool| is_observed(&pool)) && all).then(|| snapshot.clone())
         });
         let it = ready.await;
-        let now = self.rack.clock.now();
+        let now = self.sim.clock.now();
         plan(&it.fleet, &it.observed, request, now, &Place::default())
     }
 
-    /// Plans and confirms a request. Returns the run or the rejection message.
-    pub async fn try_start(&self, request: &Request) -> Result<RunId, String> {
-        let plan = self
-            .plan(request)
-            .await
-            .map_err(|error| error.to_string())?;
+    /// Plans and confirms a request. Returns the run or the reason for its rejection.
+    pub async fn try_start(&self, request: &Request) -> Result<RunId, Diagnostic> {
+        let plan = self.plan(request).await?;
         let typed = match &plan.summary.confirm {
             Confirmation::Yes => None,
             Confirmation::TypeName { name, .. } => Some(name.clone()),
@@ -251,7 +248,8 @@ impl TestSite {
             .await
         {
             CommandResult::Run(run) => Ok(run),
-            other => Err(format!("{other:?}")),
+            CommandResult::Rejected(reason) => Err(reason),
+            other => panic!("unexpected result: {other:?}"),
         }
     }
 
@@ -260,7 +258,7 @@ impl TestSite {
         for _ in 0..6 {
             match self.try_start(&request).await {
                 Ok(run) => return run,
-                Err(reason) if reason.contains("changed since the preview") => {
+                Err(reason) if reason.kind == ErrorKind::Conflict => {
                     tokio::time::sleep(Duration::from_secs(3)).await;
                 }
                 Err(reason) => panic!("{reason}"),
@@ -274,7 +272,7 @@ impl TestSite {
         let name = key::command(&format!("test-{}", self.snapshot().commands.len()));
         let command = Command {
             by: "ops1@jump1".to_owned(),
-            at: self.rack.clock.now(),
+            at: self.sim.clock.now(),
             kind,
             result: None,
         };
@@ -332,11 +330,11 @@ impl TestSite {
         let snapshot = self.snapshot();
         let open = snapshot.runs.values().any(Run::is_open);
         assert!(!open, "a run is open");
-        let claims = self.rack.claims();
+        let claims = self.sim.claims();
         for pool in snapshot.fleet.pools.values() {
             let members: BTreeSet<String> = pool.members.keys().map(ToString::to_string).collect();
             assert_eq!(
-                self.rack.nodes(pool.name.as_str()),
+                self.sim.nodes(pool.name.as_str()),
                 Some(members),
                 "nodes of {}",
                 pool.name
@@ -358,7 +356,7 @@ impl TestSite {
             let free = snapshot.fleet.pool_of(name).is_none() && record.pending_cleanup.is_none();
             if free && server.enabled && !self.store.off_limits.contains(name) {
                 assert_eq!(
-                    self.rack.traces(name),
+                    self.sim.traces(name),
                     Vec::<String>::new(),
                     "{name} is free and not clean"
                 );
@@ -402,7 +400,7 @@ pub fn describe_run(run: &Run) -> String {
     });
     let steps: Vec<String> = steps.collect();
     format!(
-        "{}: {:?} parked {:?} unwinding {:?}\n{}",
+        "{}: {:?} waiting {:?} rollback {:?}\n{}",
         run.plan().summary.title,
         run.outcome,
         run.waiting,

@@ -23,7 +23,7 @@ use crate::invariants::{CheckContext, Invariant, InvariantChecker};
 /// controller.
 pub struct CheckedStore {
     pub inner: MemoryStore,
-    pub rack: Simulator,
+    pub sim: Simulator,
     /// Servers that must never be claimed.
     pub off_limits: BTreeSet<ServerName>,
     /// Number of commits made by controllers.
@@ -56,10 +56,10 @@ pub struct CheckedStore {
 }
 
 impl CheckedStore {
-    pub fn new(inner: MemoryStore, rack: Simulator, off_limits: BTreeSet<ServerName>) -> Self {
+    pub fn new(inner: MemoryStore, sim: Simulator, off_limits: BTreeSet<ServerName>) -> Self {
         Self {
             inner,
-            rack,
+            sim,
             off_limits,
             commits: AtomicU64::new(0),
             log: Mutex::default(),
@@ -168,7 +168,7 @@ impl CheckedStore {
 
     fn view<'a>(&'a self, snapshot: &'a Snapshot) -> CheckContext<'a> {
         CheckContext {
-            rack: &self.rack,
+            sim: &self.sim,
             fleet: &snapshot.fleet.id.0,
             off_limits: &self.off_limits,
             unresolved: &self.unresolved,

@@ -14,16 +14,16 @@ use super::store::CheckedStore;
 
 /// One controller's connection to the simulated servers. Blocks while that controller is suspended.
 pub struct CheckedTransport {
-    pub rack: Simulator,
+    pub sim: Simulator,
     pub store: Arc<CheckedStore>,
     pub suspended: watch::Receiver<bool>,
 }
 
 impl CheckedTransport {
     /// Creates a transport that is never suspended.
-    pub fn new(rack: &Simulator, store: &Arc<CheckedStore>) -> Self {
+    pub fn new(sim: &Simulator, store: &Arc<CheckedStore>) -> Self {
         Self {
-            rack: rack.clone(),
+            sim: sim.clone(),
             store: Arc::clone(store),
             suspended: watch::channel(false).1,
         }
@@ -51,10 +51,10 @@ impl Transport for CheckedTransport {
         script: &Script,
     ) -> Result<ScriptOutput, TransportError> {
         self.before_send(script).await;
-        let output = self.rack.check(server, script).await;
+        let output = self.sim.check(server, script).await;
         self.store
             .invariants
-            .record_check(&server.name, script, &self.rack);
+            .record_check(&server.name, script, &self.sim);
         self.wait_until_resumed().await;
         output
     }
@@ -64,7 +64,7 @@ impl Transport for CheckedTransport {
         script: &Script,
     ) -> Result<SecretString, TransportError> {
         self.before_send(script).await;
-        let secret = self.rack.fetch(server, script).await;
+        let secret = self.sim.fetch(server, script).await;
         self.wait_until_resumed().await;
         secret
     }
@@ -75,7 +75,7 @@ impl Transport for CheckedTransport {
         script: &Script,
     ) -> Result<(), TransportError> {
         self.before_send(script).await;
-        let started = self.rack.start(server, unit, script).await;
+        let started = self.sim.start(server, unit, script).await;
         self.store.check_invariants();
         self.wait_until_resumed().await;
         started
@@ -88,7 +88,7 @@ impl Transport for CheckedTransport {
         line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
         self.wait_until_resumed().await;
-        let state = self.rack.follow(server, unit, from, line).await;
+        let state = self.sim.follow(server, unit, from, line).await;
         self.store.check_invariants();
         self.wait_until_resumed().await;
         state
@@ -99,13 +99,13 @@ impl Transport for CheckedTransport {
         units: &[UnitName],
     ) -> Result<(), TransportError> {
         self.wait_until_resumed().await;
-        let forgotten = self.rack.remove_units(server, units).await;
+        let forgotten = self.sim.remove_units(server, units).await;
         self.wait_until_resumed().await;
         forgotten
     }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.wait_until_resumed().await;
-        let text = self.rack.probe(server).await;
+        let text = self.sim.probe(server).await;
         self.wait_until_resumed().await;
         text
     }
