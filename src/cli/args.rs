@@ -436,6 +436,9 @@ pub enum RunCommand {
         /// Run ID
         #[arg(value_parser = run_id)]
         id: RunId,
+        /// Print manual.sh, the standalone script that runs these steps
+        #[arg(long, conflicts_with = "output")]
+        script: bool,
     },
 }
 

@@ -1,17 +1,22 @@
-//! `pooldeck run manual`: prints the remaining steps of a run as shell commands. Needs no captain.
+//! `pooldeck run manual`: lists or exports the remaining steps of a run. Needs no captain.
 
-use super::{CliContext, CliResult, session};
+use super::{CliContext, CliExit, CliResult, session};
 use crate::{
     client,
     model::RunId,
     run::{PRUNED, manual::ManualProcedure},
 };
 
-pub fn manual(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
+pub fn manual(ctx: &mut CliContext<'_>, id: RunId, script: bool) -> CliResult {
     let opened = session::open(ctx)?;
     let (run, _) = client::read_run(opened.store.as_ref(), id)?;
     let snapshot = opened.snapshot()?;
     let procedure = ManualProcedure::new(&run, &snapshot.fleet);
+    if script {
+        // `print` would rewrite commands and control characters inside the scripts.
+        ctx.stdout.write_all(procedure.script().as_bytes())?;
+        return Ok(CliExit::Success);
+    }
     if ctx.flags.json {
         return ctx.print_json(&procedure);
     }

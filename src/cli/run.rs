@@ -35,7 +35,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
         RunCommand::Resolve(ref args) => resolve(ctx, args),
         RunCommand::Cancel { id } => abort(ctx, id, CommandKind::Cancel(id)),
         RunCommand::Rollback { id } => abort(ctx, id, CommandKind::Rollback(id)),
-        RunCommand::Manual { id } => manual::manual(ctx, id),
+        RunCommand::Manual { id, script } => manual::manual(ctx, id, script),
     }
 }
 

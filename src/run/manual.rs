@@ -23,6 +23,8 @@ const MAX_SHARED_STEPS: usize = 100;
 const FULL_COPIES: usize = 3;
 const INSTRUCTIONS: &str = "\
 Stop the controller first (`pooldeck stop --all`) and copy manual.sh to each server.
+`pooldeck run manual ID --script` prints that file.
+
 Run the commands of one section in order, as root, on the server shown. Each one
 verifies its result; continue only after it succeeds. Pipe the output of `token`
 into the `apply` that follows it. If pooldeck will resume or cancel the run

@@ -86,6 +86,13 @@ fn output_matches_schema() {
     check(&format!("{create} --yes --no-wait"), "OperationJson");
     check("run manual 1", "ManualProcedure");
     check("run show 1 --wait", "OperationJson");
+    let script = fleet.run("run manual 1 --script --read-only");
+    assert!(
+        script
+            .stdout
+            .contains(pooldeck::steps::source("lib").unwrap()),
+        "{script:?}"
+    );
     let done = fleet.json("run manual 1 --read-only");
     assert_eq!(done["sections"], serde_json::json!([]), "{done}");
     fleet.await_healthy("web");
