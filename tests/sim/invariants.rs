@@ -45,11 +45,11 @@ pub enum Invariant {
     Verified,
     /// At most one step changes a server at a time.
     OneStep,
-    /// Control planes join and leave one at a time, unless the pool is being destroyed.
+    /// Control planes join, leave and reboot one at a time, unless the pool is being destroyed.
     OneControlPlane,
     /// No run costs a pool its etcd quorum, unless the pool is being destroyed.
     Quorum,
-    /// A server leaves its pool only after its drain was verified.
+    /// A server reboots or leaves its pool only after its drain was verified.
     Drained,
     /// A `PodDisruptionBudget` is overridden only when an operator names it.
     PdbRespected,
@@ -157,7 +157,8 @@ impl InvariantChecker {
                         format!("two steps change {} at once", step.target)
                     });
                     control_planes += usize::from(
-                        changes_membership(step) && is_control_plane(view, run, &step.target),
+                        (changes_membership(step) || step.action == Action::Reboot)
+                            && is_control_plane(view, run, &step.target),
                     );
                 }
             }
@@ -339,6 +340,13 @@ impl InvariantChecker {
                     Invariant::PdbRespected,
                     approved,
                     "no operator approved overriding this PDB",
+                );
+            }
+            if step.action == Action::Reboot {
+                require(
+                    Invariant::Drained,
+                    is_drained(view, run, step),
+                    "rebooted before its drain",
                 );
             }
             let leaves = changes_membership(step)
@@ -538,8 +546,8 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
         .peekable();
     if drains.peek().is_none() {
         // Lost servers and pools destroyed without a drain have no drain step.
-        let resizes = matches!(run.plan().request, Request::Resize(_));
-        return !resizes || run.is_force_removed(&step.target);
+        let needs_drain = matches!(run.plan().request, Request::Resize(_) | Request::Reboot(_));
+        return !needs_drain || run.is_force_removed(&step.target);
     }
     let verified = drains.all(|(_, progress)| progress.state == StepState::Verified);
     let pool = run.plan().request.pool().map_or("", PoolName::as_str);

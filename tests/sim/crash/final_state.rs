@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use pooldeck::{
     model::{RunId, ServerName},
-    plan::RunsOn,
+    plan::{Action, RunsOn},
     run::Run,
     sim::simulator::SimState,
 };
@@ -62,7 +62,8 @@ fn steps(site: &TestSite, run: &Run, text: &mut String) {
     for (step, at) in run.progress() {
         let (number, server, script) = (step.id.0, &step.target, step.action.script());
         writeln!(text, "step {number} {server} {script} {:?}", at.state).unwrap();
-        if step.action.runs_on() == RunsOn::Target {
+        // A reboot is applied again to wait for the node, unless the node is already back.
+        if step.action.runs_on() == RunsOn::Target && step.action != Action::Reboot {
             for verb in ["apply", "undo"] {
                 let line = format!("{} {number} {verb}", run.id());
                 let count = counted.get(&(server.clone(), line)).unwrap_or(&0);

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::remove_worker;
 use crate::{
     scenarios::{control_planes::create_ha, maintenance::maintenance_request},
-    support::site::{TestSite, create, describe_run, destroy, joining_server, resize},
+    support::site::{TestSite, create, describe_run, destroy, joining_server, reboot, resize},
 };
 
 /// One request on a small fleet, from confirmation to outcome.
@@ -30,12 +30,14 @@ pub enum Scenario {
     Destroy,
     Maintain,
     Return,
+    Reboot,
     /// The controller cleans a server pending cleanup automatically.
     Clean,
     /// Creates a pool with three control planes.
     HaCreate,
     HaGrow,
     HaShrink,
+    HaReboot,
     HaDestroy,
     /// Cancels that creation once etcd has two voters.
     HaCancelled,
@@ -52,17 +54,19 @@ pub enum Scenario {
 }
 
 /// Scenarios without operator intervention.
-pub const REQUESTS: [Scenario; 11] = [
+pub const REQUESTS: [Scenario; 13] = [
     Scenario::Create,
     Scenario::Grow,
     Scenario::Shrink,
     Scenario::Destroy,
     Scenario::Maintain,
     Scenario::Return,
+    Scenario::Reboot,
     Scenario::Clean,
     Scenario::HaCreate,
     Scenario::HaGrow,
     Scenario::HaShrink,
+    Scenario::HaReboot,
     Scenario::HaDestroy,
 ];
 
@@ -154,16 +158,20 @@ impl Scenario {
             Self::Grow | Self::RolledBack => build_site(12, 0, 2, true),
             Self::Clean => build_site(12, 0, 1, true),
             Self::HaCreate | Self::HaCancelled | Self::HaDestroy => build_site(12, 3, 1, false),
-            Self::HaGrow | Self::HaShrink => build_site(12, 3, 2, false),
+            Self::HaGrow | Self::HaShrink | Self::HaReboot => build_site(12, 3, 2, false),
             Self::Large => build_site(120, 10, 90, false),
             _ => build_site(12, 0, 0, true),
         };
         match self {
             Self::Clean => drop(add_pending_cleanup(&site)),
-            Self::HaGrow | Self::HaShrink | Self::HaDestroy => {
+            Self::HaGrow | Self::HaShrink | Self::HaReboot | Self::HaDestroy => {
                 let captain = site.captain();
                 // 33 cores need two workers.
-                let cores = if self == Self::HaShrink { 33 } else { 4 };
+                let cores = if matches!(self, Self::HaShrink | Self::HaReboot) {
+                    33
+                } else {
+                    4
+                };
                 let run = start_with_retry(&site, &create_ha("fast", cores, 4)).await;
                 assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
                 captain.abort();
@@ -212,6 +220,8 @@ impl Scenario {
             Self::HaCreate | Self::HaCancelled => create_ha("fast", 4, 4),
             Self::HaGrow => resize("fast", "+4"),
             Self::HaShrink => remove_worker(site, "fast"),
+            Self::Reboot => reboot("web", 1, true),
+            Self::HaReboot => reboot("fast", 1, false),
             Self::HaDestroy => destroy("fast"),
             Self::Clean => unreachable!("the controller starts this run itself"),
         }

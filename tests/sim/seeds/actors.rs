@@ -22,6 +22,7 @@ use pooldeck::{
 use tokio::time::sleep;
 
 use super::{faults::random_index, simulation::Simulation};
+use crate::support::site::reboot;
 
 const SUBMIT_ATTEMPTS: u32 = 3;
 
@@ -120,7 +121,7 @@ fn random_action(
     let until = simulation.site.sim.clock.now() + Duration::from_hours(2);
     let reason = "a new fan".to_owned();
     let run = |request| RandomAction::Run(Box::new(request));
-    Some(match prng.below(22) {
+    Some(match prng.below(24) {
         0..=3 => ("create", run(random_create(prng))),
         4..=6 => (
             "resize up",
@@ -186,6 +187,14 @@ fn random_action(
                 )
             }
         }
+        19 | 20 => (
+            "reboot",
+            run(reboot(
+                pool?.as_str(),
+                1 + random_index(prng, 2),
+                prng.chance(30),
+            )),
+        ),
         _ => return random_command(simulation, it, prng, pool, spare),
     })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use pooldeck::{
     model::{Bytes, Capacity, SizeChange},
+    ops::Reboot,
     plan::{Create, Destroy, IfBlocked, Request, Resize},
 };
 
@@ -40,5 +41,15 @@ pub fn destroy(pool: &str) -> Request {
     Request::Destroy(Destroy {
         pool: pool.parse().unwrap(),
         without_drain: false,
+    })
+}
+
+/// Reboots every server of a pool, `max_unavailable` workers at a time.
+pub fn reboot(pool: &str, max_unavailable: usize, update_os: bool) -> Request {
+    Request::Reboot(Reboot {
+        pool: pool.parse().unwrap(),
+        max_unavailable: max_unavailable.try_into().unwrap(),
+        update_os,
+        servers: Vec::new(),
     })
 }

@@ -27,7 +27,7 @@ use pooldeck::{
 };
 use tokio::task::JoinHandle;
 
-pub use super::requests::{create, destroy, resize};
+pub use super::requests::{create, destroy, reboot, resize};
 use super::{store::CheckedStore, transport::CheckedTransport};
 use crate::invariants::Invariant;
 
