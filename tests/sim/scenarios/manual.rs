@@ -60,8 +60,9 @@ async fn wait_for_upload() {
 async fn procedure_is_stored_during_run_and_removed_afterwards() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let run = site.start(create("fresh", 8, 16)).await;
-    let control_plane = joining_server(&site.run(run), Role::ControlPlane);
+    // Inject the delays before the run starts, or prepare could begin without its delay.
+    let plan = site.plan(&create("fresh", 8, 16)).await.unwrap();
+    let control_plane = plan.control_planes[0].clone();
     for action in ["prepare", "init", "await-ready"] {
         site.sim.inject_fault(
             &control_plane,
@@ -71,6 +72,7 @@ async fn procedure_is_stored_during_run_and_removed_afterwards() {
             1,
         );
     }
+    let run = site.start(create("fresh", 8, 16)).await;
     for action in [Action::Prepare, Action::Init, Action::AwaitReady] {
         site.wait_for_step(run, action, &control_plane, &StepState::Running)
             .await;

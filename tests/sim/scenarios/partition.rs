@@ -119,7 +119,7 @@ async fn unreachable_gateway_is_reported_and_blocks_new_runs() {
         .unwrap();
     assert!(first <= last && last < site.sim.clock.now());
     let message = fleet_status(&site).problems[0].message.clone();
-    assert_eq!(message, "the captain's gateway 10.7.0.1 is silent");
+    assert_eq!(message, "the captain's gateway 10.7.0.1 is unreachable");
     let reason = site
         .try_start(&resize("batch", "+4"))
         .await

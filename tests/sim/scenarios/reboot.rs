@@ -7,7 +7,7 @@ use pooldeck::{
     plan::Action,
     run::{Outcome, StepState},
     sim::ScriptFault,
-    store::record::CommandKind,
+    store::command::CommandKind,
 };
 
 use crate::{
