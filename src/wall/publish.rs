@@ -416,13 +416,13 @@ mod tests {
     #[test]
     fn shared_directory_is_restricted_to_the_group() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("pooldeck-wall");
+        let shared = dir.path().join("pooldeck-wall");
         let gid = rustix::process::getegid().as_raw();
-        let file = shared_path(&folder, gid).unwrap();
-        assert_eq!(file, folder.join("view.json"));
-        let mode = fs::metadata(&folder).unwrap().permissions().mode();
+        let file = shared_path(&shared, gid).unwrap();
+        assert_eq!(file, shared.join("view.json"));
+        let mode = fs::metadata(&shared).unwrap().permissions().mode();
         assert_eq!(mode & 0o7777, 0o750);
-        assert!(shared_path(&folder, gid).is_ok());
+        assert!(shared_path(&shared, gid).is_ok());
         let error = shared_path(&dir.path().join("not/there"), gid).unwrap_err();
         assert!(error.to_string().contains("`RuntimeDirectory="));
     }

@@ -26,6 +26,12 @@ pub const FORMAT: u32 = 1;
 /// Size limit for readers. A fleet of 10,000 servers produces about 50 kB.
 pub const MAX_VIEW_BYTES: usize = 1 << 20;
 
+/// Limit on problems and, separately, on runs.
+const MAX_ITEMS: usize = 40;
+
+/// Interval at which the cluster watcher polls an idle API server.
+const API_POLL_SECONDS: i64 = 10;
+
 /// A redacted summary of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallView {
@@ -267,12 +273,6 @@ impl WallView {
 fn parse_error(error: &serde_json::Error) -> Diagnostic {
     Diagnostic::new(ErrorKind::InvalidInput, "invalid view").with_cause(error)
 }
-
-/// Limit on problems and, separately, on runs.
-const MAX_ITEMS: usize = 40;
-
-/// Interval at which the cluster watcher polls an idle API server.
-const API_POLL_SECONDS: i64 = 10;
 
 impl WallCaptain {
     pub fn new(captain: &ControllerStatus) -> Self {

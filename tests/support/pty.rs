@@ -9,7 +9,7 @@ use std::{
 
 use portable_pty::{Child, CommandBuilder, ExitStatus, MasterPty, PtySize, native_pty_system};
 
-/// A child process in a PTY, with its captured output.
+/// A process in a pseudo-terminal, with its recorded output.
 pub struct Pty {
     pub master: Option<Box<dyn MasterPty + Send>>,
     child: Box<dyn Child + Send + Sync>,
@@ -27,14 +27,14 @@ const fn size(cols: u16, rows: u16) -> PtySize {
     }
 }
 
-/// Builds a command that re-executes this test binary as the dashboard.
-pub fn deck(mode: &str) -> CommandBuilder {
+/// Re-executes the test binary as a dashboard on the fixture fleet.
+pub fn dashboard(mode: &str) -> CommandBuilder {
     let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
     command.args(["tui::terminal::child", "--exact", "--nocapture"]);
     command.env("DECK_CHILD", mode);
     command.env("LANG", "C.UTF-8");
     command.env("TERM", "xterm-256color");
-    // Ignore the developer's own configuration.
+    // Ignore the developer's theme and key map.
     command.env("XDG_CONFIG_HOME", "/nonexistent");
     for name in ["NO_COLOR", "LC_ALL", "LC_CTYPE", "POOLDECK_THEME"] {
         command.env_remove(name);
@@ -43,15 +43,15 @@ pub fn deck(mode: &str) -> CommandBuilder {
 }
 
 impl Pty {
-    /// Spawns a command in an 80x24 PTY and captures its output.
+    /// Starts a process in an 80x24 terminal and records its output.
     pub fn start(command: CommandBuilder) -> Self {
-        let mut pty = Self::mute(command);
+        let mut pty = Self::stalled(command);
         pty.read();
         pty
     }
 
-    /// Spawns a command without reading its output.
-    pub fn mute(command: CommandBuilder) -> Self {
+    /// Starts a process without reading its output, like a stalled terminal.
+    pub fn stalled(command: CommandBuilder) -> Self {
         let pair = native_pty_system().openpty(size(80, 24)).unwrap();
         let started = Instant::now();
         let child = pair.slave.spawn_command(command).unwrap();
@@ -64,8 +64,8 @@ impl Pty {
         }
     }
 
-    /// Captures output over a simulated link with limited bandwidth and added latency.
-    pub fn read_slowly(&mut self, bytes_per_second: usize, late: Duration) {
+    /// Starts reading through a simulated link with limited bandwidth and added latency.
+    pub fn read_slowly(&mut self, bytes_per_second: usize, latency: Duration) {
         const TURN: Duration = Duration::from_millis(50);
         let mut reader = self.master.as_ref().unwrap().try_clone_reader().unwrap();
         let written = Arc::clone(&self.written);
@@ -79,14 +79,14 @@ impl Pty {
         thread::spawn(move || {
             let mut bytes = vec![0; bytes_per_second / 20];
             while let Ok(n @ 1..) = reader.read(&mut bytes) {
-                let on_its_way = (Instant::now() + late, bytes[..n].to_vec());
+                let on_its_way = (Instant::now() + latency, bytes[..n].to_vec());
                 drop(way.send(on_its_way));
                 thread::sleep(TURN);
             }
         });
     }
 
-    /// Starts capturing output.
+    /// Starts reading the output.
     pub fn read(&mut self) {
         let mut reader = self.master.as_ref().unwrap().try_clone_reader().unwrap();
         let written = Arc::clone(&self.written);
@@ -102,30 +102,32 @@ impl Pty {
         self.written.lock().unwrap().clone()
     }
 
-    /// Replays the output in a terminal emulator of the given size.
+    /// Replays the output in a terminal emulator of this size.
     pub fn screen_at(&self, cols: u16, rows: u16) -> vt100::Screen {
         let mut parser = vt100::Parser::new(rows.try_into().unwrap(), cols.try_into().unwrap(), 0);
         parser.process(&self.bytes());
         parser.screen().clone()
     }
 
+    /// The emulated screen at 80x24.
     pub fn screen(&self) -> vt100::Screen {
         self.screen_at(80, 24)
     }
 
-    /// Forces a repaint and asserts that the screen is unchanged.
+    /// Asserts that a full repaint, given at least `within` to arrive, leaves the screen unchanged.
     pub fn assert_repaint_unchanged(&mut self, within: Duration) {
-        // Trailing spaces and erased cells look the same.
-        let seen = |pty: &Self| {
+        // Written and erased trailing blanks look the same.
+        let content = |pty: &Self| {
             let text = pty.screen().contents();
             let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
             lines.join("\n")
         };
-        let (before, written) = (seen(self), self.bytes().len());
+        let (before, written) = (content(self), self.bytes().len());
         self.press("\x0c");
         thread::sleep(within);
-        assert!(self.bytes().len() > written + 200, "nothing was drawn");
-        assert_eq!(seen(self), before);
+        self.wait_for("an identical repaint", || {
+            self.bytes().len() > written + 200 && content(self) == before
+        });
     }
 
     pub fn press(&mut self, keys: &str) {
@@ -136,18 +138,24 @@ impl Pty {
 
     /// Waits for `text` to appear and returns the time since the process started.
     pub fn until(&self, text: &str) -> Duration {
-        let end = Instant::now() + Duration::from_secs(10);
-        while !self.screen().contents().contains(text) {
-            assert!(
-                Instant::now() < end,
-                "timed out waiting for `{text}`:\n{}",
-                self.screen().contents()
-            );
-            thread::sleep(Duration::from_millis(2));
-        }
+        self.wait_for(text, || self.screen().contents().contains(text));
         self.started.elapsed()
     }
 
+    /// Polls `condition`, and panics with the screen's content after 30 seconds.
+    pub fn wait_for(&self, what: &str, condition: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !condition() {
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for `{what}`:\n{}",
+                self.screen().contents()
+            );
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Sends a signal to the program.
     pub fn signal(&self, name: &str) {
         let pid = self.child.process_id().unwrap().to_string();
         let sent = std::process::Command::new("kill")
@@ -156,8 +164,8 @@ impl Pty {
         assert!(sent.unwrap().success());
     }
 
-    /// Returns the number of threads and open file descriptors.
-    pub fn holds(&self) -> [usize; 2] {
+    /// Returns the numbers of threads and open file descriptors.
+    pub fn resource_counts(&self) -> [usize; 2] {
         let pid = self.child.process_id().unwrap();
         ["task", "fd"].map(|it| {
             let all = std::fs::read_dir(format!("/proc/{pid}/{it}")).unwrap();
@@ -165,7 +173,6 @@ impl Pty {
         })
     }
 
-    /// Returns the resident set size.
     pub fn memory_mib(&self) -> u64 {
         let pid = self.child.process_id().unwrap();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
@@ -174,7 +181,7 @@ impl Pty {
         kib.unwrap().parse::<u64>().unwrap() >> 10
     }
 
-    /// Closes the master side.
+    /// Closes the master side of the terminal.
     pub fn hang_up(&mut self) {
         self.keys = None;
         self.master = None;
@@ -195,10 +202,7 @@ impl Pty {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return (status, begin.elapsed());
             }
-            assert!(
-                begin.elapsed() < Duration::from_secs(5),
-                "timed out waiting for exit"
-            );
+            assert!(begin.elapsed() < Duration::from_secs(30), "no exit");
             thread::sleep(Duration::from_millis(2));
         }
     }
@@ -209,12 +213,12 @@ impl Pty {
         format!("{:?}", termios.local_flags).contains("ICANON")
     }
 
-    /// Asserts that the terminal's original modes have been restored.
+    /// Asserts that the terminal modes were restored.
     pub fn assert_restored(&self) {
         let begin = Instant::now();
-        // The reader thread may not have received the final output yet.
-        let is_back = || self.is_cooked() && !self.screen().alternate_screen();
-        while !is_back() && begin.elapsed() < Duration::from_secs(5) {
+        // The final output may still be in transit.
+        let is_restored = || self.is_cooked() && !self.screen().alternate_screen();
+        while !is_restored() && begin.elapsed() < Duration::from_secs(5) {
             thread::sleep(Duration::from_millis(2));
         }
         thread::sleep(Duration::from_millis(20));

@@ -367,7 +367,7 @@ pub const VIEW_BINDINGS: &[Binding] = &[
     .foot(&[(P::Log, "next match")]),
     entry(
         C::PreviousMatch,
-        "previous match",
+        "prev match",
         &[ch('N')],
         SEARCHED,
         "go to the previous match",

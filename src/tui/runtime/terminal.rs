@@ -100,7 +100,7 @@ back "$2" && [ "$(stty -g <&3)" = "$modes" ] && stty sane <&3"#;
 static GUARD_STDIN: Mutex<Option<ChildStdin>> = Mutex::new(None);
 
 /// Starts the guard shell. Failure is ignored, since a normal exit restores the terminal anyway.
-pub fn spawn_guard(acquired: &AtomicBool, leave: &str) {
+fn spawn_guard(acquired: &AtomicBool, leave: &str) {
     let shell = Command::new("sh")
         .args(["-c", GUARD_SCRIPT, "sh", leave, &owner_groups()])
         .stdin(Stdio::piped())
@@ -123,7 +123,7 @@ fn owner_groups() -> String {
 }
 
 /// Reads `acquired` under the lock, so that the last line sent is always current.
-pub fn notify_guard(acquired: &AtomicBool) {
+fn notify_guard(acquired: &AtomicBool) {
     if let Some(pipe) = &mut *GUARD_STDIN.lock().unwrap_or_else(PoisonError::into_inner) {
         drop(writeln!(pipe, "{}", acquired.load(Ordering::SeqCst)));
     }

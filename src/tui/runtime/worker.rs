@@ -153,7 +153,6 @@ impl Worker {
 
 /// Turns a panic into an error, so that later jobs still run.
 fn catch_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        Err("internal error: the task panicked; check the run list before retrying".to_owned())
-    })
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|_| Err("internal error; check the run list before retrying".to_owned()))
 }

@@ -47,5 +47,5 @@ fn concurrent_change_makes_preview_stale() {
         "{asked}\n{runs}"
     );
     deck.press("r");
-    deck.until("`r1-03` cannot be taken");
+    deck.until("cannot add r1-03");
 }

@@ -177,14 +177,14 @@ fn changing_drain_policy_replans() {
     driver.press(fixture::PREVIEW_DATA_LOSS);
     driver.press("Tab");
     assert!(driver.text().contains("b if blocked"), "{}", driver.text());
-    assert!(driver.text().contains("back into the pool"));
+    assert!(driver.text().contains("is uncordoned and stays"));
     driver.press("b");
     let text = driver.text_at(132, 43);
-    assert!(text.contains("then for a person"), "{text}");
+    assert!(text.contains("the run waits for the operator"), "{text}");
     assert!(text.contains("--if-blocked wait"), "{text}");
     driver.press("b");
     let text = driver.text_at(132, 43);
-    assert!(text.contains("--if-blocked another"), "{text}");
+    assert!(text.contains("--if-blocked suggest"), "{text}");
     driver.press("Tab w e b Y");
     let [CommandKind::Confirm { plan, .. }] = confirmed(&driver)[..] else {
         panic!("{}", driver.text());

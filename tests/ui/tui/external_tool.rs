@@ -17,7 +17,7 @@ fn with_k9s() -> tempfile::TempDir {
 }
 
 fn deck(folder: &tempfile::TempDir) -> portable_pty::CommandBuilder {
-    let mut command = pty::deck("visit");
+    let mut command = pty::dashboard("visit");
     let path = std::env::var("PATH").unwrap();
     command.env("PATH", format!("{}:{path}", folder.path().display()));
     command.env("XDG_RUNTIME_DIR", folder.path());
@@ -87,7 +87,7 @@ fn kubeconfig_failure_is_reported() {
 
 #[test]
 fn copy_uses_osc52_and_mouse_is_opt_in() {
-    let (mut command, folder) = (pty::deck("room"), tempfile::tempdir().unwrap());
+    let (mut command, folder) = (pty::dashboard("room"), tempfile::tempdir().unwrap());
     command.env("XDG_RUNTIME_DIR", folder.path());
     let mut pty = Pty::start(command);
     pty.until("PROBLEMS");
@@ -118,11 +118,11 @@ fn copy_uses_osc52_and_mouse_is_opt_in() {
 #[test]
 fn exit_message_lists_open_runs() {
     let without = [
-        ("q", true, "goes on: grow batch"),
+        ("q", true, "continues in the background: grow batch"),
         (
             "2\x03",
             false,
-            "stands still until there is a captain: grow batch",
+            "is halted until a captain starts: grow batch",
         ),
     ];
     for (keys, captain_acts, said) in without {

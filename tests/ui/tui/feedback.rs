@@ -46,7 +46,7 @@ fn resize_dialog_links_to_blocking_run() {
     let mut driver = Driver::new();
     driver.press("R 6 0");
     driver.see(fixture::world_without_runs());
-    assert!(!driver.text().contains("at work"), "{}", driver.text());
+    assert!(!driver.text().contains("is changing"), "{}", driver.text());
     driver.press("Enter");
     assert!(!matches!(driver.model.screen(), Screen::Run(..)));
 }
@@ -201,10 +201,10 @@ fn unconstrained_resource_is_shown_as_any() {
     driver.press("j j Enter");
     let text = driver.text();
     assert!(
-        text.contains("asked 24") && text.contains("asked any"),
+        text.contains("desired 24") && text.contains("desired any"),
         "{text}"
     );
-    assert!(!text.contains("asked 0"), "{text}");
+    assert!(!text.contains("desired 0"), "{text}");
     assert_eq!(
         Capacity::new(0, Bytes::gib(64)).format_desired(),
         "any CPUs, 64 GiB"
@@ -220,7 +220,10 @@ fn resize_dialog_shows_capacity_change() {
         .difference(&form(&driver).ticked)
         .count();
     let text = driver.text();
-    assert!(text.contains(&format!("go: {} CPUs", gone * 12)), "{text}");
+    assert!(
+        text.contains(&format!("leave: {} CPUs", gone * 12)),
+        "{text}"
+    );
 }
 
 #[test]
@@ -229,8 +232,5 @@ fn suggest_label_does_not_imply_input() {
     driver.press("3 g Enter A");
     let text = driver.text();
     assert!(text.contains("resolve s11"), "{text}");
-    assert!(
-        text.contains("the run names another") && !text.contains("name one"),
-        "{text}"
-    );
+    assert!(text.contains("suggest another server"), "{text}");
 }

@@ -14,7 +14,7 @@ use super::{pty, pty::Pty};
 fn shell(words: &[&str]) -> (Pty, String) {
     let mut command = CommandBuilder::new(words[0]);
     command.args(&words[1..]);
-    let deck = pty::deck("room");
+    let deck = pty::dashboard("room");
     for (name, value) in deck.iter_full_env_as_str() {
         command.env(name, value);
     }
@@ -78,7 +78,7 @@ fn guard_leaves_another_programs_terminal_alone() {
     let (mut pty, pid) = shell(&["bash", "--norc", "--noprofile", "-i"]);
     signal("STOP", &pid);
     pty.until("shell>");
-    let other = pty::deck("room").get_argv().clone();
+    let other = pty::dashboard("room").get_argv().clone();
     let other: Vec<String> = other.iter().map(|it| it.to_string_lossy().into()).collect();
     pty.press(&format!("{}\r", other.join(" ")));
     soon(|| !pty.screen().contents().contains("shell>"));
@@ -93,7 +93,7 @@ fn guard_leaves_another_programs_terminal_alone() {
 
 #[test]
 fn guard_does_nothing_after_normal_exit() {
-    let mut pty = Pty::start(pty::deck("room"));
+    let mut pty = Pty::start(pty::dashboard("room"));
     pty.until("PROBLEMS");
     pty.press("qq");
     assert!(pty.ended().0.success());

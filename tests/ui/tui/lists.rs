@@ -41,7 +41,11 @@ fn filter_shows_matches_and_count() {
         driver.press("/");
         driver.type_text("nowhere");
         driver.press("Enter");
-        assert!(driver.text().contains("olds "), "{list}: {}", driver.text());
+        assert!(
+            driver.text().contains("Esc shows all"),
+            "{list}: {}",
+            driver.text()
+        );
     }
 }
 

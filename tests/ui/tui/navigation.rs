@@ -178,11 +178,7 @@ fn problem_menu_includes_target_actions() {
     let about = driver.model.target();
     assert_eq!(about, Some(ProblemTarget::Server(fixture::name("s17"))));
     driver.press("A");
-    assert!(
-        driver.text().contains("look at s17 now"),
-        "{}",
-        driver.text()
-    );
+    assert!(driver.text().contains("probe s17 now"), "{}", driver.text());
 }
 
 #[test]

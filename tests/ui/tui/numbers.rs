@@ -137,8 +137,8 @@ fn preview_matches_home_and_dialog() {
     let home = table(&screen(""), "POOL");
     let preview = screen("j j R 1 1 2 Enter");
     let (cpus, gib) = (
-        words(line(&preview, "CPUs hw")),
-        words(line(&preview, "GiB hw")),
+        words(line(&preview, "CPUs total")),
+        words(line(&preview, "GiB total")),
     );
     assert_eq!(
         (cpus[2], gib[2]),
@@ -186,7 +186,7 @@ fn server_numbers_match_across_screens() {
         let hardware = words(line(&detail, "hardware"));
         assert_eq!(hardware[1], servers[name]["CPUs"], "{name}");
         assert_eq!(hardware[hardware.len() - 2], servers[name]["GiB"], "{name}");
-        let now = line(&detail, "doing ");
+        let now = line(&detail, "usage ");
         assert_eq!(after(now, "load"), servers[name]["LOAD"], "{name}");
         assert_eq!(words(now)[3], servers[name]["USED"], "{name}");
     }
@@ -297,7 +297,7 @@ fn header_counts_match_rows() {
     assert_eq!(rows.len().to_string(), all);
     let taken = rows.values().filter(|row| {
         row.get("STATE")
-            .is_some_and(|state| !state.starts_with("not"))
+            .is_some_and(|state| !state.starts_with("disabled"))
     });
     assert_eq!(taken.count().to_string(), offered, "{}", servers.join("\n"));
     assert_eq!(words(&home[0])[3], offered);

@@ -1,6 +1,6 @@
 //! Enabling servers from the dashboard.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, fs};
 
 use pooldeck::{
     inventory::{self, enable},
@@ -105,8 +105,8 @@ fn ineligible_servers_cannot_be_selected() {
         ("s26", "slapd"),
         ("s27", "old-a"),
         ("s24", "host key"),
-        ("s25", "root"),
-        ("s17", "not probed"),
+        ("s25", "sudo"),
+        ("s17", "not been probed"),
     ] {
         driver.model.offer.list.select(fixture::name(row));
         driver.press("Space");
@@ -228,11 +228,11 @@ fn fragment_is_previewed_before_write() {
 fn enables_server_end_to_end() {
     let (folder, _) = on_disk();
     let file = folder.path().join("pooldeck-enabled.yaml");
-    let mut command = pty::deck("offer");
+    let mut command = pty::dashboard("offer");
     command.env("DECK_INVENTORY", folder.path());
     let mut pty = Pty::start(command);
     let took = pty.until("Which of your 60 servers");
-    assert!(took < Duration::from_millis(900), "{took:?}");
+    assert!(took < crate::tui::latency_limit(900), "{took:?}");
     pty.press(" w");
     pty.until("will be created");
     assert!(!file.exists(), "written before confirmation");

@@ -195,7 +195,7 @@ fn every_kind_of_problem_has_a_next_action() {
         } else {
             kind
         };
-        let id = format!("s22/{}", one.label().replace(' ', "-"));
+        let id = format!("s22/{}", one.label().replace(' ', "-").to_lowercase());
         assert_actionable(&id, &hint(snapshot, &id));
     }
     for kind in PressureKind::iter() {

@@ -106,7 +106,7 @@ fn invalid_field_shows_error_and_regains_focus() {
     let mut driver = unprotecting();
     driver.press("w e Tab");
     assert!(
-        driver.text().contains("this is not the name"),
+        driver.text().contains("the name does not match"),
         "{}",
         driver.text()
     );

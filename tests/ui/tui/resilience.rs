@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::fs::PermissionsExt,
     path::Path,
     process::Command,
     thread,
@@ -22,8 +23,8 @@ use super::{
 
 #[test]
 fn stalled_terminal_resumes_with_the_latest_frame() {
-    let mut pty = Pty::mute(pty::deck("room"));
-    thread::sleep(Duration::from_millis(700));
+    let mut pty = Pty::stalled(pty::dashboard("room"));
+    pty.wait_for("raw mode", || !pty.is_cooked());
     // Each key redraws the screen and the kernel buffers at most ten frames. The rest must be
     // dropped.
     for _ in 0..40 {
@@ -45,7 +46,7 @@ fn stalled_terminal_resumes_with_the_latest_frame() {
 
 #[test]
 fn slow_link_hides_clock_and_handles_keys() {
-    let mut pty = Pty::start(pty::deck("slow"));
+    let mut pty = Pty::start(pty::dashboard("slow"));
     pty.until("slow link");
     thread::sleep(Duration::from_millis(1500));
     let before = pty.bytes().len();
@@ -57,7 +58,7 @@ fn slow_link_hides_clock_and_handles_keys() {
 
 #[test]
 fn huge_paste_is_ignored() {
-    let mut pty = Pty::start(pty::deck("room"));
+    let mut pty = Pty::start(pty::dashboard("room"));
     pty.until("PROBLEMS");
     let bomb = "RAyY\r\x03q\x1b[A".repeat(20_000);
     pty.press(&format!("\x1b[200~{bomb}\x1b[201~"));
@@ -68,7 +69,7 @@ fn huge_paste_is_ignored() {
 
 #[test]
 fn worker_survives_a_panicking_job() {
-    let mut pty = Pty::start(pty::deck("unwritable"));
+    let mut pty = Pty::start(pty::dashboard("unwritable"));
     pty.until("PROBLEMS");
     for _ in 0..2 {
         pty.press("1jjR112");
@@ -83,7 +84,7 @@ fn worker_survives_a_panicking_job() {
     pty.until("y applies it");
     thread::sleep(Duration::from_millis(600));
     pty.press("y");
-    pty.until("the task panicked");
+    pty.until("internal error");
     pty.press("1jjR112");
     pty.until("closest fit");
     assert!(!pty.screen().contents().contains("panicked"));
@@ -135,15 +136,15 @@ fn run_survives_a_lost_session() {
 
     // The demo cannot launch k9s. The dashboard must report that and resume.
     first.press("o");
-    first.until("a demo's store");
+    first.until("needs real servers");
     let asked = demo.says("pool resize web --cores +48 --yes --no-wait");
     first.press("3");
     first.until("grow web");
     first.press("\r");
-    first.until("proved");
+    first.until("verify");
     first.signal("HUP");
     let (_, took) = first.ended();
-    assert!(took < Duration::from_millis(800), "{took:?}");
+    assert!(took < crate::tui::latency_limit(800), "{took:?}");
     let meanwhile = demo.says("run list");
     assert!(!meanwhile.contains("succeeded"), "{meanwhile}");
     let done = demo.wait("succeeded", "run list");
@@ -164,6 +165,12 @@ fn first_login(folder: &Path) -> Pty {
     command.args(["--inventory", &format!("{}/hosts.yaml", folder.display())]);
     command.env("LANG", "C.UTF-8");
     command.env("HOME", folder);
+    let ssh = folder.join("ssh");
+    let script =
+        "#!/bin/sh\necho 'ssh: connect to host s port 1: Connection refused' >&2\nexit 255\n";
+    fs::write(&ssh, script).unwrap();
+    fs::set_permissions(&ssh, fs::Permissions::from_mode(0o755)).unwrap();
+    command.env("PATH", format!("{}:/usr/bin:/bin", folder.display()));
     command.env("XDG_CONFIG_HOME", folder);
     Pty::start(command)
 }

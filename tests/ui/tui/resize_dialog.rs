@@ -177,7 +177,7 @@ fn dialog_and_preview_show_same_excess() {
     driver.press("j j R Down 3 0 0");
     let dialog = over(&driver.text(), "memory GiB");
     driver.press("Enter");
-    let preview = over(&driver.text(), "GiB hw");
+    let preview = over(&driver.text(), "GiB total");
     assert!(dialog.is_some(), "{}", driver.text());
     assert_eq!(dialog, preview);
 }

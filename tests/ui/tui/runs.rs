@@ -89,7 +89,7 @@ fn partial_run_shows_actual_capacity() {
     driver.press("3 j Enter");
     let text = driver.text();
     // Only s10 was removed, so the pool lost 12 CPUs instead of 24.
-    let came = "ended without some: capacity ✖ 84 CPUs, 329 GiB  took 3m07s";
+    let came = "partially succeeded: capacity ✖ 84 CPUs, 329 GiB  took 3m07s";
     assert!(text.contains(came), "{text}");
     assert!(
         text.contains("▲ s11 stays in the pool: reverted by ops2@jump1"),
@@ -128,7 +128,7 @@ fn stalled_run_explains_how_it_resumes() {
         driver.press("3 g Enter");
         let text = driver.text();
         assert!(text.contains(then), "{text}");
-        assert!(text.contains("stands still in s11 drain"), "{text}");
+        assert!(text.contains("stalled in s11 drain"), "{text}");
     }
 }
 
@@ -191,7 +191,7 @@ fn resolution_is_shown_without_reopening_run() {
     world.snapshot.commands.insert(key::command("1"), ask);
     driver.see(world);
     let text = driver.text();
-    let said = "s11: ops2@jump1 said at 12:40: evict by force the pods that the disruption";
+    let said = "s11: resolved by ops2@jump1 at 12:40: force-delete the pods blocked by PDB";
     assert!(text.contains(said), "{text}");
     driver.press("q");
     assert!(driver.text().contains("Runs  "), "{}", driver.text());
@@ -219,7 +219,7 @@ fn grid_keeps_selected_column_visible() {
         "leave",
         "reset",
         "clean",
-        "proved",
+        "verify",
     ];
     for width in (60..=132).step_by(4) {
         let mut driver = Driver::on(Story::wide().model());
@@ -296,7 +296,7 @@ fn step_without_output_shows_reason() {
     driver.press("3 g Enter G");
     driver.say(Msg::StepOutput(RunId(13), StepId(16), Vec::new()));
     let text = driver.text();
-    assert!(text.contains("s01 proof of the pool"), "{text}");
+    assert!(text.contains("s01 verify-pool"), "{text}");
     assert!(
         text.contains("Runs after s10 release, s11 release."),
         "{text}"

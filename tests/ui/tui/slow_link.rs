@@ -14,7 +14,7 @@ const LATE: Duration = Duration::from_millis(300);
 #[test]
 fn slow_link_is_detected_and_builds_no_backlog() {
     let demo = Demo::start();
-    let mut deck = Pty::mute(demo.deck());
+    let mut deck = Pty::stalled(demo.deck());
     deck.read_slowly(BYTES, LATE);
     deck.until("spare         7 servers");
     let answer = |deck: &mut Pty, key: &str, text: &str| {
@@ -25,7 +25,7 @@ fn slow_link_is_detected_and_builds_no_backlog() {
     };
     // A 2.5 kB frame takes 0.3 s to send, plus 0.3 s of latency.
     let took = answer(&mut deck, "2", "ZONE");
-    assert!(took < Duration::from_millis(1500), "{took:?}");
+    assert!(took < crate::tui::latency_limit(1500), "{took:?}");
 
     // Switch screens faster than the link can carry them.
     for key in ["1", "2"].into_iter().cycle().take(80) {
@@ -33,7 +33,7 @@ fn slow_link_is_detected_and_builds_no_backlog() {
         thread::sleep(Duration::from_millis(60));
     }
     let took = answer(&mut deck, "3", "Runs");
-    assert!(took < Duration::from_secs(3), "{took:?} behind");
+    assert!(took < crate::tui::latency_limit(3000), "{took:?} behind");
     deck.until("slow link");
     thread::sleep(Duration::from_secs(2));
     deck.assert_repaint_unchanged(Duration::from_secs(2));

@@ -120,9 +120,9 @@ fn repeated_navigation_leaks_no_threads_or_files() {
         }
         deck.until("Preview");
         deck.press("qq1o");
-        deck.until("a demo's store");
+        deck.until("needs real servers");
         deck.press("1");
-        deck.holds()
+        deck.resource_counts()
     };
     let before = round();
     for _ in 0..9 {

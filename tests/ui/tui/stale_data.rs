@@ -54,11 +54,11 @@ fn partition_marks_servers_unknown() {
     snapshots("storm", partitioned, "");
     snapshots("storm_servers", partitioned, "2");
     let mut driver = Driver::on(partitioned());
-    let silent = |text: &str| text.matches("no ssh").count();
-    // s17 was unreachable before the partition.
+    let silent = |text: &str| text.matches("unreachable").count();
+    // Once for the partition, and twice for s17, which was unreachable before it.
     assert_eq!(
         silent(&driver.text_at(200, 60)),
-        2,
+        3,
         "{}",
         driver.text_at(200, 60)
     );
@@ -68,7 +68,10 @@ fn partition_marks_servers_unknown() {
         run.contains("SUSPENDED") && run.contains("gateway 10.7.0.1"),
         "{run}"
     );
-    assert!(run.contains("goes on by itself when that is over"), "{run}");
+    assert!(
+        run.contains("continues automatically when this clears"),
+        "{run}"
+    );
 }
 
 #[test]
@@ -167,7 +170,7 @@ fn stale_usage_is_dimmed_then_hidden() {
         let mut driver = Driver::on(seen_last(seconds));
         driver.press("2 / s 2 0 Enter Enter");
         let text = driver.text_at(132, 60);
-        let line = text.lines().find(|line| line.starts_with("doing"));
+        let line = text.lines().find(|line| line.starts_with("usage"));
         line.unwrap().to_owned()
     };
     assert!(detail(300).contains("load 0.1, 2 GiB in use") && detail(300).ends_with("5m ago"));
@@ -200,20 +203,20 @@ fn node_status_is_shown_separately() {
         "node ● Ready 21 pods, req 7.3 of 12 CPUs, 23 of 46 GiB v1.33.13"
     );
     let cases: [(Change, &str); 6] = [
-        (|it| of_s04(it).ready = false, "▲ not Ready"),
+        (|it| of_s04(it).ready = false, "▲ NotReady"),
         (|it| of_s04(it).cordoned = true, "▲ Ready, cordoned"),
         (
             |it| {
                 of_s04(it).ready = false;
                 of_s04(it).not_ready_since = Some(ago(120));
             },
-            "▲ not Ready for 2m",
+            "▲ NotReady for 2m",
         ),
         (
             |it| {
                 of_s04(it).ready = false;
             },
-            "▲ not Ready for -",
+            "▲ NotReady for -",
         ),
         (
             |it| {
@@ -349,5 +352,5 @@ fn history_includes_run_resolutions() {
     let mut driver = Driver::on(Story::answered().model());
     driver.press("5");
     let text = driver.text_at(132, 43);
-    assert!(text.contains("answered for s11, "), "{text}");
+    assert!(text.contains("resolved s11: "), "{text}");
 }

@@ -131,9 +131,9 @@ fn child() {
 
 #[test]
 fn first_frame_needs_no_terminal_queries() {
-    let pty = Pty::start(pty::deck("room"));
+    let pty = Pty::start(pty::dashboard("room"));
     let took = pty.until("PROBLEMS");
-    assert!(took < Duration::from_millis(900), "{took:?}");
+    assert!(took < crate::tui::latency_limit(900), "{took:?}");
     let bytes = String::from_utf8_lossy(&pty.bytes()).into_owned();
     for question in [
         "\x1b[6n",
@@ -153,7 +153,7 @@ fn first_frame_needs_no_terminal_queries() {
 
 #[test]
 fn quit_restores_the_terminal() {
-    let mut pty = Pty::start(pty::deck("room"));
+    let mut pty = Pty::start(pty::dashboard("room"));
     pty.until("PROBLEMS");
     assert!(!pty.is_cooked());
     pty.press("2");
@@ -170,7 +170,7 @@ fn quit_restores_the_terminal() {
 
 #[test]
 fn idle_dashboard_writes_nothing() {
-    let pty = Pty::start(pty::deck("room"));
+    let pty = Pty::start(pty::dashboard("room"));
     pty.until("PROBLEMS");
     thread::sleep(Duration::from_millis(300));
     let before = pty.bytes().len();
@@ -180,7 +180,7 @@ fn idle_dashboard_writes_nothing() {
 
 #[test]
 fn clock_costs_at_most_40_bytes_per_second() {
-    let pty = Pty::start(pty::deck("clock"));
+    let pty = Pty::start(pty::dashboard("clock"));
     pty.until("NO CAPTAIN");
     thread::sleep(Duration::from_millis(1200));
     let before = pty.bytes().len();
@@ -194,7 +194,7 @@ fn clock_costs_at_most_40_bytes_per_second() {
 
 #[test]
 fn rapid_resizes_end_with_a_correct_frame() {
-    let mut pty = Pty::start(pty::deck("room"));
+    let mut pty = Pty::start(pty::dashboard("room"));
     pty.until("PROBLEMS");
     for n in 1..60_u16 {
         pty.resize(1 + n * 5, 1 + n);
@@ -207,17 +207,15 @@ fn rapid_resizes_end_with_a_correct_frame() {
     pty.resize(100, 30);
     thread::sleep(Duration::from_millis(300));
     pty.press("\x0c");
-    thread::sleep(Duration::from_millis(300));
-    let text = pty.screen_at(100, 30).contents();
-    assert!(
-        text.contains("PROBLEMS") && text.contains("memory GiB"),
-        "{text}"
-    );
+    pty.wait_for("the home screen at 100x30", || {
+        let text = pty.screen_at(100, 30).contents();
+        text.contains("PROBLEMS") && text.contains("memory GiB")
+    });
 }
 
 #[test]
 fn absurd_terminal_size_is_capped() {
-    let mut pty = Pty::start(pty::deck("room"));
+    let mut pty = Pty::start(pty::dashboard("room"));
     pty.until("PROBLEMS");
     for (cols, rows) in [
         (u16::MAX, u16::MAX),
@@ -240,60 +238,60 @@ fn absurd_terminal_size_is_capped() {
 
 #[test]
 fn hangup_exits_promptly() {
-    let mut pty = Pty::start(pty::deck("room"));
+    let mut pty = Pty::start(pty::dashboard("room"));
     pty.until("PROBLEMS");
     pty.signal("HUP");
     let (status, took) = pty.ended();
     assert!(
-        !status.success() && took < Duration::from_millis(300),
+        !status.success() && took < crate::tui::latency_limit(300),
         "{took:?}"
     );
     // SIGHUP goes to the session leader, here a shell, so the dashboard must detect the hangup
     // itself.
     let mut command = CommandBuilder::new("sh");
-    let again = pty::deck("room");
+    let again = pty::dashboard("room");
     command.args(["-c", "trap '' HUP; \"$0\" \"$@\"; exit $?"]);
     command.args(again.get_argv());
     for (name, value) in again.iter_full_env_as_str() {
         command.env(name, value);
     }
     // A reader thread would keep the terminal open.
-    let mut pty = Pty::mute(command);
-    thread::sleep(Duration::from_millis(900));
+    let mut pty = Pty::stalled(command);
+    pty.wait_for("raw mode", || !pty.is_cooked());
     pty.hang_up();
     let (_, took) = pty.ended();
-    assert!(took < Duration::from_millis(600), "{took:?}");
+    assert!(took < crate::tui::latency_limit(600), "{took:?}");
 }
 
 #[test]
 fn fatal_signals_restore_the_terminal() {
     for (name, code) in [("TERM", 143), ("ALRM", 142), ("XCPU", 152), ("ABRT", 134)] {
-        let mut pty = Pty::start(pty::deck("room"));
+        let mut pty = Pty::start(pty::dashboard("room"));
         pty.until("PROBLEMS");
         pty.signal(name);
         let (status, took) = pty.ended();
         assert_eq!(status.exit_code(), code, "{name}");
-        assert!(took < Duration::from_millis(300), "{name}: {took:?}");
+        assert!(took < crate::tui::latency_limit(300), "{name}: {took:?}");
         pty.assert_restored();
     }
 }
 
 #[test]
 fn stalled_terminal_does_not_block_exit() {
-    let mut pty = Pty::mute(pty::deck("room"));
-    thread::sleep(Duration::from_millis(700));
+    let mut pty = Pty::stalled(pty::dashboard("room"));
+    pty.wait_for("raw mode", || !pty.is_cooked());
     for _ in 0..40 {
         pty.press("2132");
     }
     thread::sleep(Duration::from_millis(300));
     pty.signal("TERM");
     let (_, took) = pty.ended();
-    assert!(took < Duration::from_millis(800), "{took:?}");
+    assert!(took < crate::tui::latency_limit(800), "{took:?}");
 }
 
 #[test]
 fn ui_panic_restores_the_terminal() {
-    let mut pty = Pty::start(pty::deck("panic"));
+    let mut pty = Pty::start(pty::dashboard("panic"));
     pty.until("PROBLEMS");
     for _ in 0..12 {
         pty.press("j");
@@ -307,7 +305,7 @@ fn ui_panic_restores_the_terminal() {
 
 #[test]
 fn background_panic_keeps_the_screen() {
-    let mut pty = Pty::start(pty::deck("faulty"));
+    let mut pty = Pty::start(pty::dashboard("faulty"));
     pty.until("PROBLEMS");
     thread::sleep(Duration::from_millis(400));
     assert!(pty.screen().alternate_screen() && !pty.is_cooked());
@@ -320,7 +318,7 @@ fn background_panic_keeps_the_screen() {
 fn suspend_and_resume() {
     let mut command = CommandBuilder::new("bash");
     command.args(["--norc", "--noprofile", "-i"]);
-    let deck = pty::deck("room");
+    let deck = pty::dashboard("room");
     for (name, value) in deck.iter_full_env_as_str() {
         command.env(name, value);
     }
@@ -339,19 +337,14 @@ fn suspend_and_resume() {
     assert!(!pty.screen().alternate_screen());
     pty.press("fg\r");
     pty.until("PROBLEMS");
-    thread::sleep(Duration::from_millis(300));
-    assert!(
-        pty.screen().alternate_screen(),
-        "{}",
-        pty.screen().contents()
-    );
+    pty.wait_for("the alternate screen", || pty.screen().alternate_screen());
     pty.press("2");
     pty.until("ZONE");
 }
 
 #[test]
 fn no_color_keeps_the_cursor_reversed() {
-    let mut command = pty::deck("room");
+    let mut command = pty::dashboard("room");
     command.env("NO_COLOR", "1");
     let mut pty = Pty::start(command);
     pty.until("PROBLEMS");

@@ -72,7 +72,7 @@ fn onboarding_totals_match_rows() {
         "{said}"
     );
     assert!(
-        said.contains(&format!("{} not ours", found(" not ours: "))),
+        said.contains(&format!("{} foreign", found(" foreign: "))),
         "{said}"
     );
 

@@ -192,7 +192,7 @@ fn pool_menu_includes_selected_member() {
     let (pool, second) = (pool.clone(), members.selected().cloned().unwrap());
     driver.press("A");
     let text = driver.text();
-    for item in [format!("resize {pool}"), format!("look at {second} now")] {
+    for item in [format!("resize {pool}"), format!("probe {second} now")] {
         assert!(text.contains(&item), "{text}");
     }
 }
@@ -242,7 +242,7 @@ fn destroyed_pool_has_no_actions() {
     assert_eq!(labels, ["new pool …"], "unexpected pool actions");
     driver.press("Esc");
     assert!(
-        driver.text().contains("There is no pool"),
+        driver.text().contains("no longer exists"),
         "{}",
         driver.text()
     );

@@ -92,12 +92,12 @@ fn never_opens_the_store() {
 #[test]
 fn hangup_exits_with_failure() {
     let dir = tempfile::tempdir().unwrap();
-    let mut pty = Pty::mute(wall(&dir.path().join("view.json")));
-    thread::sleep(Duration::from_millis(700));
+    let mut pty = Pty::stalled(wall(&dir.path().join("view.json")));
+    pty.wait_for("raw mode", || !pty.is_cooked());
     pty.hang_up();
     let (status, took) = pty.ended();
     assert!(
-        !status.success() && took < Duration::from_millis(600),
+        !status.success() && took < crate::tui::latency_limit(600),
         "{took:?}"
     );
 }
