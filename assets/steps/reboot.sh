@@ -37,6 +37,8 @@ control_plane_ready() {
     done
 }
 
+dns_available() { [ -n "$(k -n kube-system get deployment coredns -o 'jsonpath={.status.availableReplicas}')" ]; }
+
 apply() {
     if has_rebooted; then
         say "rebooted; waiting until node $POOLDECK_NODE is Ready"
@@ -52,6 +54,8 @@ apply() {
     trap 'exit 75' TERM HUP
     if [ "$(systemctl is-system-running)" != stopping ]; then
         require_our_cluster
+        # CoreDNS replicas that the drain moved cannot start while the API server is down.
+        [ -z "${POOLDECK_ETCD:-}" ] || wait_until 120 dns_available || say 'warning: no CoreDNS replica is available'
         # The preview may be old, so check quorum immediately before taking a member down.
         wait_until 30 control_plane_ready || reason=$(control_plane_ready) ||
             fail "refusing to reboot a control plane: $reason" 'all control planes must be healthy to keep etcd quorum'

@@ -34,7 +34,7 @@ apply() {
     # apt refuses to run after an interrupted dpkg. If this fails too, the upgrade reports why.
     dpkg --force-confold --configure -a </dev/null || :
     # By default apt only warns about an unreachable repository, and the server would seem up to date.
-    apt_get --error-on=any update || fail '`apt-get update` failed' "check the apt sources and proxy on $POOLDECK_SERVER"
+    apt_get -q --error-on=any update || fail '`apt-get update` failed' "check the apt sources and proxy on $POOLDECK_SERVER"
     write_file "$work/refreshed" 644 "$POOLDECK_FLEET $POOLDECK_RUN"
     apt_get --with-new-pkgs upgrade || fail '`apt-get upgrade` failed' "check /var/log/apt/term.log on $POOLDECK_SERVER"
 }

@@ -68,13 +68,13 @@ class Reboot(Scenario):
         versions = lambda packages: {self.lab.sh(name, f"dpkg-query -W {packages}") for name in members}
         before, pinned = self.boot_ids(), versions("containerd kubelet kubernetes-cni")
 
-        print(self.lab.pooldeck("pool", "reboot", "web", "--update-os", "--confirm", "web", "--wait", code=3))
+        self.lab.pooldeck("pool", "reboot", "web", "--update-os", "--confirm", "web", "--wait", code=3)
         self.assertEqual(self.rebooted(before), {"s01"})
         self.assertEqual(self.cordoned(), ["s03"])
 
         before = self.boot_ids()
         self.lab.sh("s03", f"rm {BROKEN_SOURCE}")
-        self.lab.pooldeck("run", "resume", self.last_run()["id"], "--confirm", "web")
+        self.lab.pooldeck("run", "resume", self.last_run()["id"], "--yes")
         self.assert_succeeds()
         self.assertEqual(self.rebooted(before), {"s03", "s05"})
         self.assertEqual(versions("example"), {"example\t2"})
@@ -110,7 +110,7 @@ class Reboot(Scenario):
         self.lab.sh("s05", "mv /root/etcd.yaml /etc/kubernetes/manifests/")
         eventually("s05 serves the API", lambda: self.lab.kubectl("s05", "get", "--raw=/readyz"), 300)
         eventually("every node is Ready", lambda: all(self.lab.nodes("s01").values()), 300)
-        self.lab.pooldeck("run", "resume", self.last_run()["id"], "--confirm", "web")
+        self.lab.pooldeck("run", "resume", self.last_run()["id"], "--yes")
         self.assert_succeeds()
         self.assertEqual(self.rebooted(before), set(before))
 

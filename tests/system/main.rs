@@ -1,4 +1,4 @@
-//! Tests that need OpenSSH, tmux or root. Run with `cargo test --features system --test system`.
+//! Tests that need OpenSSH, tmux or root. Run with `cargo test --test system`.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 

@@ -8,9 +8,9 @@ use pooldeck::{
 
 use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};
 
-/// A pool with workers w1 to w3 and control planes counted from c1.
+/// A pool with workers w4 to w6 and control planes counted from c1.
 fn web(control_planes: u8) -> TestFleet {
-    let workers = ["w1", "w2", "w3"];
+    let workers = ["w4", "w5", "w6"];
     let small = ["c1", "c2", "c3"].map(|name| server(name).size(2, 4));
     let fixture = fleet_of(small.into_iter().chain(workers.map(server)));
     let request = Create {
@@ -57,7 +57,7 @@ fn control_planes_go_one_at_a_time_and_workers_in_batches() {
     let plan = web(3).plan(&reboot(2, &[])).unwrap();
     assert_eq!(
         order(&plan),
-        ["c1<", "c2<c1", "c3<c2", "w1<c3", "w2<c3", "w3<w1,w2"]
+        ["c1<", "c2<c1", "c3<c2", "w4<c3", "w5<c3", "w6<w4,w5"]
     );
     assert_eq!(lint(&plan), Vec::<String>::new());
     assert!(
@@ -74,30 +74,30 @@ fn single_control_plane_requires_confirming_api_downtime() {
     let summary = web(1).plan(&reboot(1, &[])).unwrap().summary;
     assert_eq!(summary.warnings[0].kind, WarningKind::Disruption);
     assert_ne!(summary.confirm, Confirmation::Yes);
-    let workers_only = web(1).plan(&reboot(1, &["w2"])).unwrap();
+    let workers_only = web(1).plan(&reboot(1, &["w5"])).unwrap();
     assert!(workers_only.summary.warnings.is_empty());
 }
 
 #[test]
 fn cordoned_node_is_skipped_unless_named() {
     let mut fixture = web(1);
-    node(&mut fixture, "w2").cordoned = true;
+    node(&mut fixture, "w5").cordoned = true;
     assert_eq!(
         order(&fixture.plan(&reboot(1, &[])).unwrap()),
-        ["c1<", "w1<c1", "w3<w1"]
+        ["c1<", "w4<c1", "w6<w4"]
     );
-    assert!(fixture.plan(&reboot(1, &["w2"])).is_err());
+    assert!(fixture.plan(&reboot(1, &["w5"])).is_err());
 }
 
 #[test]
 fn rejects_servers_that_cannot_be_rebooted_safely() {
     let mut fixture = web(3);
     node(&mut fixture, "c3").ready = false;
-    fixture.fleet.servers.get_mut("w1").unwrap().enabled = false;
+    fixture.fleet.servers.get_mut("w4").unwrap().enabled = false;
     for (server, reason) in [
         ("c1", "quorum"),
         ("c3", "NotReady"),
-        ("w1", "not enabled"),
+        ("w4", "not enabled"),
         ("w9", "not a member"),
     ] {
         let error = fixture.plan(&reboot(1, &[server])).unwrap_err().to_string();
