@@ -11,6 +11,7 @@ needs_proxy() { true; }
 
 apt_get() {
     NEEDRESTART_SUSPEND=1 apt-get -q -y -o Dir::Etc::Preferences="$work/preferences" -o DPkg::Lock::Timeout=120 \
+        -o Dir::Etc::SourceParts="$work/sources" -o APT::Get::List-Cleanup=0 \
         -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 -o Acquire::Retries=2 "$@" </dev/null
 }
 
@@ -19,6 +20,13 @@ pins() {
     dpkg-query -W -f '${Package} ${Version}\n' $excluded 2>/dev/null |
         awk '$2 { printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2 }'
     [ ! -e /etc/apt/preferences ] || cat /etc/apt/preferences
+}
+
+# Omits the Kubernetes repository: nothing is upgraded from it, and its expired key must not block OS patches.
+link_sources() {
+    rm -rf "$work/sources"
+    mkdir -p "$work/sources"
+    find /etc/apt/sources.list.d -mindepth 1 -maxdepth 1 ! -name pooldeck.list -exec ln -s -t "$work/sources" {} +
 }
 
 check() {
@@ -31,6 +39,7 @@ check() {
 apply() {
     packages_wait
     write_file "$work/preferences" 644 "$(pins)"
+    link_sources
     # apt refuses to run after an interrupted dpkg. If this fails too, the upgrade reports why.
     dpkg --force-confold --configure -a </dev/null || :
     # By default apt only warns about an unreachable repository, and the server would seem up to date.

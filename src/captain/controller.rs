@@ -209,16 +209,16 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             }
             ControllerInput::Line { run, step, text } => self.cache.line(run, step, now, text),
             ControllerInput::Probed { server, result } => {
-                self.on_probe_result(&server, result, now)?
+                self.on_probe_result(&server, result, now)?;
             }
             ControllerInput::Cluster { pool, status } => {
-                self.on_cluster_update(&pool, &status, now)?
+                self.on_cluster_update(&pool, &status, now)?;
             }
             ControllerInput::ClusterLost { pool, reason } => {
-                self.on_cluster_lost(&pool, reason, now)
+                self.on_cluster_lost(&pool, reason, now);
             }
             ControllerInput::FenceAttempted { server, outcome } => {
-                self.on_fence_outcome(&server, outcome, now)?
+                self.on_fence_outcome(&server, outcome, now)?;
             }
             ControllerInput::InventoryChanged => self.on_inventory_changed(now)?,
             ControllerInput::HigherEpoch { server, reason } => {

@@ -122,7 +122,7 @@ pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
             Ok(None) => (),
             Ok(started) => client::await_observations(&*opened.store, started)?,
             Err(CliError::Failed(error)) if opened.snapshot()?.inventory.loaded_at.is_some() => {
-                ctx.warn(error)?
+                ctx.warn(error)?;
             }
             Err(error) => return Err(error),
         }

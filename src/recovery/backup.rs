@@ -208,7 +208,7 @@ async fn upload_backup<T: Transport>(
     script.secret = Some(SecretString::from(text.to_owned()));
     let mut output = Vec::new();
     let result = run_upload(transport, server, unit, &script, &mut |line| {
-        output.push(line)
+        output.push(line);
     })
     .await;
     let reason = match result {

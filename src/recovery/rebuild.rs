@@ -326,7 +326,7 @@ impl<'a> PoolEvidence<'a> {
                     }
                 }
                 Some(Err(error)) => {
-                    failure = Some(format!("failed to query the API server on {name}: {error}"))
+                    failure = Some(format!("failed to query the API server on {name}: {error}"));
                 }
                 None => failure = Some(format!("the API server on {name} was not queried")),
             }

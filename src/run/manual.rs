@@ -239,7 +239,7 @@ impl<'a> ManualProcedure<'a> {
         }
         lines.extend(INSTRUCTIONS.lines().map(str::to_owned));
         if let Some(server) = only {
-            let hosts = join(&self.full_copy_hosts(), ", ");
+            let hosts = join(self.full_copy_hosts(), ", ");
             lines.push(format!(
                 "This copy covers only {server}. The full procedure is on {hosts}."
             ));

@@ -146,7 +146,7 @@ impl InvariantChecker {
         self.check_evictions(view);
         self.check_quorum(view);
         let require = |invariant, holds, describe: &dyn Fn() -> String| {
-            self.require(invariant, view.violations, holds, describe)
+            self.require(invariant, view.violations, holds, describe);
         };
         let mut busy: BTreeSet<&ServerName> = BTreeSet::new();
         for run in view.snapshot.runs.values().filter(|run| run.is_open()) {
@@ -189,7 +189,7 @@ impl InvariantChecker {
 
     fn check_membership(&self, view: &CheckContext<'_>) {
         let require = |invariant, holds, describe: &dyn Fn() -> String| {
-            self.require(invariant, view.violations, holds, describe)
+            self.require(invariant, view.violations, holds, describe);
         };
         let mut membership: BTreeMap<&ServerName, &PoolName> = BTreeMap::new();
         for pool in view.snapshot.fleet.pools.values() {
@@ -370,7 +370,7 @@ impl InvariantChecker {
     /// Checks a commit before it is applied to the snapshot in `view`.
     pub fn check_commit(&self, view: &CheckContext<'_>, writes: &BTreeMap<String, Option<String>>) {
         let require = |invariant, holds, describe: &dyn Fn() -> String| {
-            self.require(invariant, view.violations, holds, describe)
+            self.require(invariant, view.violations, holds, describe);
         };
         for (name, value) in writes {
             let text = value.as_deref().unwrap_or_default();
@@ -416,7 +416,7 @@ impl InvariantChecker {
     /// Compares a new run event with the real state of the servers.
     fn check_event(&self, view: &CheckContext<'_>, run: &Run, event: &Event) {
         let require = |invariant, holds, describe: &dyn Fn() -> String| {
-            self.require(invariant, view.violations, holds, describe)
+            self.require(invariant, view.violations, holds, describe);
         };
         let now = view.sim.clock.now();
         match &event.kind {

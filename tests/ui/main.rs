@@ -3,5 +3,5 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod cli;
-pub mod tui;
+mod tui;
 mod wall;

@@ -301,7 +301,7 @@ pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {
         match shell.world(|world| is_pool_healthy(world, &shell.call)) {
             Ok(()) => break,
             Err(error) if error.code == 1 => {
-                shell.sim.clock.sleep(Duration::from_millis(500)).await
+                shell.sim.clock.sleep(Duration::from_millis(500)).await;
             }
             Err(error) => return Err(retryable(error)),
         }

@@ -42,7 +42,7 @@ pub fn parse_keys(text: &str) -> Result<KeyMap, Diagnostic> {
         for other in TABLE.iter().filter(|other| must_differ(binding, other)) {
             if let Some(key) = map.of(binding).iter().find(|it| map.of(other).contains(it)) {
                 let (first, second) = (binding.name, other.name);
-                let message = format!("`{first}` and `{second}` are error bound to {key}");
+                let message = format!("`{first}` and `{second}` are both bound to {key}");
                 return Err(Diagnostic::invalid_input(message, "rebind one of them"));
             }
         }
@@ -139,7 +139,7 @@ mod tests {
     fn keys_conflict_only_on_the_same_screen() {
         let error = read("sort: v").unwrap_err();
         assert!(
-            error.contains("`sort` and `group` are error bound to v"),
+            error.contains("`sort` and `group` are both bound to v"),
             "{error}"
         );
         assert!(

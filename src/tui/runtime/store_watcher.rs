@@ -97,7 +97,7 @@ impl StoreWatcher {
                     self.follow_lines();
                 }
                 Ok(WatcherRequest::PollFast) => {
-                    self.fast_until = Some(Instant::now() + 10 * RUN_INTERVAL)
+                    self.fast_until = Some(Instant::now() + 10 * RUN_INTERVAL);
                 }
                 Err(RecvTimeoutError::Timeout) => self.poll(),
                 Err(RecvTimeoutError::Disconnected) => break,

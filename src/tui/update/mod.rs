@@ -205,7 +205,7 @@ pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<
         UiCommand::Open => return navigation::open(model),
         UiCommand::Resize => return menu::resize(model),
         UiCommand::Actions if place == KeyContext::Enable => {
-            model.stack.push(Screen::SetupTasks(0))
+            model.stack.push(Screen::SetupTasks(0));
         }
         UiCommand::Actions => return menu::open(model),
         UiCommand::Undo => return undo::open(model),

@@ -71,7 +71,7 @@ pub fn preview(plan: &Plan) -> String {
     match &summary.confirm {
         Confirmation::Yes => line("confirm", "Y".to_owned()),
         Confirmation::TypeName { name, reason } => {
-            line("confirm", format!("type `{name}`: {reason}"))
+            line("confirm", format!("type `{name}`: {reason}"));
         }
     }
     out

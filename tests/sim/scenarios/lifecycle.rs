@@ -65,7 +65,7 @@ async fn server_claimed_by_another_fleet_is_skipped() {
         ..Claim::default()
     };
     site.sim.machine(&taken, |machine| {
-        machine.disk.claim = Some(foreign_claim.clone())
+        machine.disk.claim = Some(foreign_claim.clone());
     });
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![taken.clone()]));

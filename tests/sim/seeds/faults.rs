@@ -107,14 +107,14 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
             sim.set_connect_error(&server, Some(kind));
             simulation.record_fault(label);
             return revert_after(simulation, duration, move |it| {
-                it.site.sim.set_connect_error(&server, None)
+                it.site.sim.set_connect_error(&server, None);
             });
         }
         15 | 16 => {
             sim.set_free_disk(&server, Bytes(0));
             simulation.record_fault("disk full");
             return revert_after(simulation, duration, move |simulation| {
-                simulation.restore_disk(&server)
+                simulation.restore_disk(&server);
             });
         }
         17 => {
@@ -134,7 +134,7 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
             set_stop(&simulation.site);
             simulation.record_fault("emergency stop");
             return revert_after(simulation, duration, |simulation| {
-                clear_stop(&simulation.site)
+                clear_stop(&simulation.site);
             });
         }
         23 | 24 => {
@@ -148,7 +148,7 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
             sim.set_link_fault(&server, Some(kind));
             simulation.record_fault(label);
             return revert_after(simulation, duration, move |it| {
-                it.site.sim.set_link_fault(&server, None)
+                it.site.sim.set_link_fault(&server, None);
             });
         }
         25 => {
@@ -185,7 +185,7 @@ fn inject_api_fault<'a>(
     simulation.site.sim.set_api_fault(&pool, Some(kind));
     simulation.record_fault(label);
     revert_after(simulation, duration, move |it| {
-        it.site.sim.set_api_fault(&pool, None)
+        it.site.sim.set_api_fault(&pool, None);
     })
 }
 
@@ -276,7 +276,7 @@ fn inject_inventory_fault<'a>(
     };
     simulation.record_fault(label);
     revert_after(simulation, duration, |simulation| {
-        simulation.edit_inventory(|_| ())
+        simulation.edit_inventory(|_| ());
     })
 }
 

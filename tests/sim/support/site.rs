@@ -249,7 +249,7 @@ impl TestSite {
         {
             CommandResult::Run(run) => Ok(run),
             CommandResult::Rejected(reason) => Err(reason),
-            other => panic!("unexpected result: {other:?}"),
+            other @ CommandResult::Done(_) => panic!("unexpected result: {other:?}"),
         }
     }
 
