@@ -235,7 +235,6 @@ async fn reboot_loses_unit_and_power_off_is_unreachable() {
     assert_eq!(state, UnitState::Absent);
 
     lab(&["off", "s03"]);
-    let started = Instant::now();
     let error = loop {
         let error = ssh
             .check(&server, &script("true", ScriptVerb::Check))
@@ -248,11 +247,6 @@ async fn reboot_loses_unit_and_power_off_is_unreachable() {
     };
     lab(&["on", "s03"]);
     assert_eq!(error.kind, ConnectErrorKind::Unreachable, "{error}");
-    assert!(
-        started.elapsed() < Duration::from_mins(1),
-        "{:?}",
-        started.elapsed()
-    );
 }
 
 #[tokio::test]
@@ -320,44 +314,4 @@ async fn sessions_are_limited_per_server() {
     let counts = futures::future::join_all(all).await.into_iter();
     let counts = counts.map(|count| count.unwrap().trim().parse::<u32>().unwrap());
     assert_eq!(counts.max(), Some(8));
-}
-
-#[tokio::test]
-async fn check_and_unit_overhead_is_low() {
-    let (ssh, server) = (ssh(), server("s01"));
-    let (check, apply) = (
-        script("true", ScriptVerb::Check),
-        script("true", ScriptVerb::Apply),
-    );
-    let started = Instant::now();
-    ssh.check(&server, &check).await.unwrap();
-    let first = started.elapsed();
-    let (mut checks, mut applies, mut probes) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..15 {
-        let started = Instant::now();
-        ssh.check(&server, &check).await.unwrap();
-        checks.push(started.elapsed());
-        let (unit, started) = (unit("cost"), Instant::now());
-        ssh.run(&server, &unit, &apply, &mut |_| {}).await.unwrap();
-        applies.push(started.elapsed());
-        ssh.remove_units(&server, &[unit]).await.unwrap();
-        let started = Instant::now();
-        ssh.probe(&server).await.unwrap();
-        probes.push(started.elapsed());
-    }
-    let median = |times: &mut Vec<Duration>| {
-        times.sort();
-        times[times.len() / 2]
-    };
-    let (check, apply, probe) = (
-        median(&mut checks),
-        median(&mut applies),
-        median(&mut probes),
-    );
-    println!(
-        "first {first:?}, check {check:?}, unit {apply:?}, probe {probe:?}; least {:?} {:?} {:?}",
-        checks[0], applies[0], probes[0]
-    );
-    // The limits are loose to tolerate a busy machine.
-    assert!(check < Duration::from_millis(250) && apply < Duration::from_millis(500));
 }

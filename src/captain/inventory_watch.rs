@@ -220,16 +220,20 @@ mod tests {
         fs::write(&file, "all: {}\n").unwrap();
         let (sender, mut receiver) = mpsc::channel(8);
         let _watcher = watch(directory.path(), sender).unwrap();
-        let mut notified = async || {
-            let notified = tokio::time::timeout(Duration::from_millis(300), receiver.recv()).await;
-            notified.is_ok()
-        };
+        let mut notified =
+            async |within: Duration| tokio::time::timeout(within, receiver.recv()).await.is_ok();
         let writer = fs::File::create(&file).unwrap();
         writer.set_len(7).unwrap();
-        assert!(!notified().await, "truncated and partly written");
+        assert!(
+            !notified(Duration::from_millis(300)).await,
+            "truncated and partly written"
+        );
         drop(writer);
-        assert!(notified().await, "closed");
+        assert!(notified(Duration::from_mins(1)).await, "closed");
         fs::rename(&file, directory.path().join("all.yaml")).unwrap();
-        assert!(notified().await, "renamed, as editors do");
+        assert!(
+            notified(Duration::from_mins(1)).await,
+            "renamed, as editors do"
+        );
     }
 }

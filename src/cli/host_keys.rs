@@ -209,16 +209,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fingerprints_include_certificate_authorities() {
-        let key =
-            "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ0mLBQbm0Xv0gM9Wn7OQd1kYp2cW1Bq0hQ0oTn8nJ5Z";
-        let listed = fingerprints(&format!("s01 {key}\n@cert-authority * {key}\n")).unwrap();
-        assert_eq!(listed.len(), 2, "{listed:?}");
-        assert!(listed[1].starts_with("certificate authority"), "{listed:?}");
-        assert!(fingerprints(&format!("s01 {key}\ns02 nonsense\n")).is_err());
-    }
-
-    #[test]
     fn only_entries_for_inventory_hosts_apply() {
         let inventory_hosts =
             BTreeSet::from(["s01.room7.example".to_owned(), "10.0.0.5".to_owned()]);

@@ -33,7 +33,7 @@ fn server() -> tempfile::TempDir {
 /// Returns a script's source, including a test-only script that checks cluster ownership.
 fn file(name: &str) -> Option<&'static str> {
     match name {
-        "whose" => Some("check() { require_our_cluster; }"),
+        "ownership" => Some("check() { require_our_cluster; }"),
         _ => scripts::file(name),
     }
 }
@@ -53,8 +53,8 @@ fn run(dir: &Path, script: &Script) -> (String, i32) {
         .args(["-c", &text, "sh", script.verb.as_str()])
         .output()
         .unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    (said, output.status.code().unwrap_or(-1))
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    (stdout, output.status.code().unwrap_or(-1))
 }
 
 fn files(dir: &Path) -> Vec<(String, Vec<u8>)> {
@@ -163,7 +163,7 @@ fn detects_control_plane_rejoined_to_foreign_cluster() {
     );
     let ip = dir.path().join("ip");
     fs::set_permissions(ip, fs::Permissions::from_mode(0o755)).unwrap();
-    let script = Script::new("whose", ScriptVerb::Check).with("POOLDECK_POOL", &"web");
+    let script = Script::new("ownership", ScriptVerb::Check).with("POOLDECK_POOL", &"web");
     let check_endpoint = |host: &str| {
         put(
             "kubelet.conf",

@@ -23,7 +23,8 @@ use super::{now, text};
 /// Checks that a store is either rejected as undecodable or can be replayed and displayed.
 pub fn events(data: &[u8]) {
     match load_store(data) {
-        Err(error) => assert!(error.to_string().contains("failed to decode"), "{error}"),
+        // The in-memory store does no I/O, so a backend error is a decoding error.
+        Err(error) => assert!(matches!(error, StoreError::Backend(_)), "{error}"),
         Ok(snapshot) => check_status(snapshot),
     }
 }

@@ -8,6 +8,15 @@ use std::{
 };
 
 use portable_pty::{Child, CommandBuilder, ExitStatus, MasterPty, PtySize, native_pty_system};
+use rustix::process::{Pid, Signal, kill_process};
+
+/// Only keeps a failing test from hanging.
+const TIMEOUT: Duration = Duration::from_mins(2);
+
+pub fn signal(pid: u32, signal: Signal) {
+    let pid = Pid::from_raw(pid.try_into().unwrap()).unwrap();
+    kill_process(pid, signal).unwrap();
+}
 
 /// A process in a pseudo-terminal, with its recorded output.
 pub struct Pty {
@@ -15,7 +24,6 @@ pub struct Pty {
     child: Box<dyn Child + Send + Sync>,
     keys: Option<Box<dyn Write + Send>>,
     written: Arc<Mutex<Vec<u8>>>,
-    pub started: Instant,
 }
 
 const fn size(cols: u16, rows: u16) -> PtySize {
@@ -31,7 +39,7 @@ const fn size(cols: u16, rows: u16) -> PtySize {
 pub fn dashboard(mode: &str) -> CommandBuilder {
     let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
     command.args(["tui::terminal::child", "--exact", "--nocapture"]);
-    command.env("DECK_CHILD", mode);
+    command.env("POOLDECK_TEST_CHILD", mode);
     command.env("LANG", "C.UTF-8");
     command.env("TERM", "xterm-256color");
     // Ignore the developer's theme and key map.
@@ -53,25 +61,23 @@ impl Pty {
     /// Starts a process without reading its output, like a stalled terminal.
     pub fn stalled(command: CommandBuilder) -> Self {
         let pair = native_pty_system().openpty(size(80, 24)).unwrap();
-        let started = Instant::now();
         let child = pair.slave.spawn_command(command).unwrap();
         Self {
             keys: Some(pair.master.take_writer().unwrap()),
             master: Some(pair.master),
             child,
             written: Arc::default(),
-            started,
         }
     }
 
     /// Starts reading through a simulated link with limited bandwidth and added latency.
     pub fn read_slowly(&mut self, bytes_per_second: usize, latency: Duration) {
-        const TURN: Duration = Duration::from_millis(50);
+        const READ_INTERVAL: Duration = Duration::from_millis(50);
         let mut reader = self.master.as_ref().unwrap().try_clone_reader().unwrap();
         let written = Arc::clone(&self.written);
-        let (way, end) = channel::<(Instant, Vec<u8>)>();
+        let (sender, receiver) = channel::<(Instant, Vec<u8>)>();
         thread::spawn(move || {
-            for (due, bytes) in end {
+            for (due, bytes) in receiver {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
                 written.lock().unwrap().extend(bytes);
             }
@@ -79,9 +85,9 @@ impl Pty {
         thread::spawn(move || {
             let mut bytes = vec![0; bytes_per_second / 20];
             while let Ok(n @ 1..) = reader.read(&mut bytes) {
-                let on_its_way = (Instant::now() + latency, bytes[..n].to_vec());
-                drop(way.send(on_its_way));
-                thread::sleep(TURN);
+                let packet = (Instant::now() + latency, bytes[..n].to_vec());
+                drop(sender.send(packet));
+                thread::sleep(READ_INTERVAL);
             }
         });
     }
@@ -114,8 +120,34 @@ impl Pty {
         self.screen_at(80, 24)
     }
 
-    /// Asserts that a full repaint, given at least `within` to arrive, leaves the screen unchanged.
-    pub fn assert_repaint_unchanged(&mut self, within: Duration) {
+    /// Returns whether `text` was on the screen at any time.
+    pub fn has_shown(&self, text: &str) -> bool {
+        let mut parser = vt100::Parser::new(24.try_into().unwrap(), 80.try_into().unwrap(), 0);
+        self.bytes()
+            .split_inclusive(|byte| *byte == 0x1b)
+            .any(|chunk| {
+                parser.process(chunk);
+                parser.screen().contents().contains(text)
+            })
+    }
+
+    /// Counts the bytes that arrive during the next `window`.
+    pub fn bytes_during(&self, window: Duration) -> usize {
+        let before = self.bytes().len();
+        thread::sleep(window);
+        self.bytes().len() - before
+    }
+
+    /// Waits until there has been no output for several clock ticks.
+    pub fn until_idle(&self) {
+        self.wait_for("the output to stop", || {
+            self.bytes_during(Duration::from_millis(2500)) == 0
+        });
+    }
+
+    /// Asserts that a full repaint leaves the idle screen unchanged.
+    pub fn assert_repaint_unchanged(&mut self) {
+        self.until_idle();
         // Written and erased trailing blanks look the same.
         let content = |pty: &Self| {
             let text = pty.screen().contents();
@@ -124,7 +156,6 @@ impl Pty {
         };
         let (before, written) = (content(self), self.bytes().len());
         self.press("\x0c");
-        thread::sleep(within);
         self.wait_for("an identical repaint", || {
             self.bytes().len() > written + 200 && content(self) == before
         });
@@ -136,15 +167,24 @@ impl Pty {
         pipe.flush().unwrap();
     }
 
-    /// Waits for `text` to appear and returns the time since the process started.
-    pub fn until(&self, text: &str) -> Duration {
+    /// Waits for `text` to appear.
+    pub fn until(&self, text: &str) {
         self.wait_for(text, || self.screen().contents().contains(text));
-        self.started.elapsed()
     }
 
-    /// Polls `condition`, and panics with the screen's content after 30 seconds.
-    pub fn wait_for(&self, what: &str, condition: impl Fn() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(30);
+    /// Presses `y` until `text` appears. Dialogs ignore it briefly after they change.
+    pub fn confirm_until(&mut self, text: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.has_shown(text) {
+            assert!(Instant::now() < deadline, "timed out waiting for `{text}`");
+            self.press("y");
+            thread::sleep(Duration::from_secs(1));
+        }
+    }
+
+    /// Polls `condition`, and panics with the screen's content on timeout.
+    pub fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
         while !condition() {
             assert!(
                 Instant::now() < deadline,
@@ -155,18 +195,17 @@ impl Pty {
         }
     }
 
-    /// Sends a signal to the program.
-    pub fn signal(&self, name: &str) {
-        let pid = self.child.process_id().unwrap().to_string();
-        let sent = std::process::Command::new("kill")
-            .args(["-s", name, &pid])
-            .status();
-        assert!(sent.unwrap().success());
+    pub fn pid(&self) -> u32 {
+        self.child.process_id().unwrap()
+    }
+
+    pub fn signal(&self, number: Signal) {
+        signal(self.pid(), number);
     }
 
     /// Returns the numbers of threads and open file descriptors.
     pub fn resource_counts(&self) -> [usize; 2] {
-        let pid = self.child.process_id().unwrap();
+        let pid = self.pid();
         ["task", "fd"].map(|it| {
             let all = std::fs::read_dir(format!("/proc/{pid}/{it}")).unwrap();
             all.count()
@@ -174,7 +213,7 @@ impl Pty {
     }
 
     pub fn memory_mib(&self) -> u64 {
-        let pid = self.child.process_id().unwrap();
+        let pid = self.pid();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let line = status.lines().find(|line| line.starts_with("VmRSS:"));
         let kib = line.and_then(|line| line.split_whitespace().nth(1));
@@ -195,14 +234,14 @@ impl Pty {
             .unwrap();
     }
 
-    /// Waits for the process to exit and returns its status and the time waited.
-    pub fn ended(&mut self) -> (ExitStatus, Duration) {
+    /// Waits for the process to exit.
+    pub fn ended(&mut self) -> ExitStatus {
         let begin = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
-                return (status, begin.elapsed());
+                return status;
             }
-            assert!(begin.elapsed() < Duration::from_secs(30), "no exit");
+            assert!(begin.elapsed() < TIMEOUT, "timed out waiting for exit");
             thread::sleep(Duration::from_millis(2));
         }
     }
@@ -215,18 +254,11 @@ impl Pty {
 
     /// Asserts that the terminal modes were restored.
     pub fn assert_restored(&self) {
-        let begin = Instant::now();
         // The final output may still be in transit.
-        let is_restored = || self.is_cooked() && !self.screen().alternate_screen();
-        while !is_restored() && begin.elapsed() < Duration::from_secs(5) {
-            thread::sleep(Duration::from_millis(2));
-        }
-        thread::sleep(Duration::from_millis(20));
-        let screen = self.screen();
-        assert!(self.is_cooked(), "the terminal is still raw");
-        assert!(!screen.alternate_screen(), "still on the alternate screen");
-        assert!(!screen.hide_cursor(), "the cursor is still hidden");
-        assert!(!screen.bracketed_paste(), "pastes are still bracketed");
+        self.wait_for("canonical mode", || self.is_cooked());
+        self.wait_for("the main screen", || !self.screen().alternate_screen());
+        self.wait_for("the cursor", || !self.screen().hide_cursor());
+        self.wait_for("bracketed paste off", || !self.screen().bracketed_paste());
     }
 }
 

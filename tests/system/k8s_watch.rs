@@ -1,6 +1,6 @@
 //! Tests the Kubernetes watch over a tunnel through a real sshd. The lab covers real clusters.
 
-use std::{sync::Arc, time::Duration};
+use std::{fs, sync::Arc};
 
 use pooldeck::{
     k8s::{ClusterApi, watch::KubeApi},
@@ -9,14 +9,14 @@ use pooldeck::{
 };
 use secrecy::SecretString;
 
-use crate::ssh::sshd::TestSshd;
+use crate::ssh::sshd::{TestSshd, wait_until};
 
 #[tokio::test]
 async fn watch_reports_closed_ssh_connection() {
-    let bench = TestSshd::start();
+    let sshd = TestSshd::start();
     let (ssh, server) = (
-        Arc::new(bench.transport(|name| (name == "probe").then_some("true"))),
-        bench.server(),
+        Arc::new(sshd.transport(|name| (name == "probe").then_some("true"))),
+        sshd.server(),
     );
     let kubeconfig = "apiVersion: v1\nkind: Config\nclusters: [{name: c, cluster: {server: 'https://x:1'}}]\n\
                    users: [{name: u, user: {exec: {command: touch, args: [/nowhere/x]}}}]\n\
@@ -41,8 +41,10 @@ async fn watch_reports_closed_ssh_connection() {
     let mut count = |_| snapshots += 1;
     let watch = api.watch(&pool, &server, SecretString::from(kubeconfig), &mut count);
     let disconnect = async {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        bench.kill_connections();
+        // No API server listens, so sshd logs each forwarded request as a failure.
+        let log = || fs::read_to_string(sshd.path("sshd.log")).unwrap();
+        wait_until("the tunnel is in use", || log().contains("connect_to")).await;
+        sshd.kill_connections();
     };
     let (reason, ()) = tokio::join!(watch, disconnect);
     assert!(reason.contains("the SSH connection closed"), "{reason}");

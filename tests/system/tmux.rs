@@ -1,4 +1,4 @@
-//! The deck as most people have it: in tmux, at 80x24, started from a shell. The demo is what they see.
+//! The demo dashboard in tmux at 80x24, started from a shell.
 
 use std::{
     path::PathBuf,
@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A tmux of its own with one window, in which a shell waits.
+/// A private tmux server with one shell window.
 struct Tmux {
     folder: tempfile::TempDir,
 }
@@ -21,7 +21,7 @@ impl Tmux {
         let shell = format!("env HOME={home} XDG_CONFIG_HOME={home} LANG=C.UTF-8 PS1='ready: ' sh");
         let status = ["start-server", ";", "set", "-g", "status", "off", ";"];
         let window = ["new-session", "-d", "-x", "80", "-y", "24", &shell];
-        tmux.tell(&[&status[..], &window[..]].concat());
+        tmux.run(&[&status[..], &window[..]].concat());
         tmux
     }
 
@@ -29,31 +29,34 @@ impl Tmux {
         self.folder.path().join("socket")
     }
 
-    fn tell(&self, words: &[&str]) -> String {
+    fn run(&self, args: &[&str]) -> String {
         let mut command = Command::new("tmux");
         command.args(["-u", "-f", "/dev/null", "-S"]);
-        let said = command.arg(self.socket()).args(words).output();
-        let said = said.expect("`tmux` is there: .ci/run installs it");
-        assert!(said.status.success(), "tmux {words:?}: {said:?}");
-        String::from_utf8(said.stdout).unwrap()
+        let output = command.arg(self.socket()).args(args).output();
+        let output = output.expect("tmux must be installed");
+        assert!(output.status.success(), "tmux {args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// The window's rows.
     fn rows(&self) -> Vec<String> {
-        let pane = self.tell(&["capture-pane", "-p"]);
+        let pane = self.run(&["capture-pane", "-p"]);
         pane.lines().map(ToOwned::to_owned).collect()
     }
 
-    /// Waits until the rows are as they should be.
-    fn until(&self, what: &str, so: impl Fn(&[String]) -> bool) {
-        let end = Instant::now() + Duration::from_secs(10);
+    /// Waits until the rows satisfy `condition`.
+    fn until(&self, what: &str, condition: impl Fn(&[String]) -> bool) {
+        let end = Instant::now() + Duration::from_mins(2);
         loop {
             let rows = self.rows();
-            if so(&rows) {
+            if condition(&rows) {
                 return;
             }
             let shown = rows.join("\n");
-            assert!(Instant::now() < end, "{what} did not come:\n{shown}");
+            assert!(
+                Instant::now() < end,
+                "timed out waiting for {what}:\n{shown}"
+            );
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -62,7 +65,7 @@ impl Tmux {
         self.until(text, |rows| rows.iter().any(|row| row.contains(text)));
     }
 
-    /// Waits for a screen: its name above, and something below it.
+    /// Waits for the header and footer of a screen.
     fn until_screen(&self, name: &str) {
         let head = format!("pooldeck › {name}");
         self.until(&head, |rows| {
@@ -70,24 +73,24 @@ impl Tmux {
         });
     }
 
-    /// Keys by tmux's names; what begins with a colon is typed into the palette.
+    /// Sends keys by their tmux names. `:text` is typed into the palette.
     fn press(&self, keys: &[&str]) {
         for key in keys {
             match key.strip_prefix(':') {
                 Some(typed) if !typed.is_empty() => {
-                    self.tell(&["send-keys", ":"]);
-                    self.tell(&["send-keys", "-l", typed]);
-                    self.tell(&["send-keys", "Enter"]);
+                    self.run(&["send-keys", ":"]);
+                    self.run(&["send-keys", "-l", typed]);
+                    self.run(&["send-keys", "Enter"]);
                 }
-                _ => drop(self.tell(&["send-keys", key])),
+                _ => drop(self.run(&["send-keys", key])),
             }
         }
     }
 
-    /// Presses it until the screen is there: some keys are not heard for a moment.
+    /// Repeats `key` until the screen appears. Dialogs ignore input briefly after they change.
     fn press_until(&self, key: &str, head: &str) {
         let head = format!("pooldeck › {head}");
-        for _ in 0..50 {
+        for _ in 0..600 {
             self.press(&[key]);
             let end = Instant::now() + Duration::from_millis(200);
             while Instant::now() < end {
@@ -110,7 +113,7 @@ impl Drop for Tmux {
 
 const HOME: &str = "Pools  ";
 
-/// Each screen with the keys that lead there from home, and the same through the palette.
+/// Each screen, with its key sequence and its palette commands from the home screen.
 const SCREENS: &[(&str, &[&str], &[&str])] = &[
     ("Servers  ", &["2"], &[":servers"]),
     ("Runs  ", &["3"], &[":runs"]),
@@ -143,7 +146,7 @@ fn every_screen_is_reachable_and_the_shell_is_restored() {
     tmux.press(&[&demo, "Enter"]);
     tmux.until_text("spare         7 servers");
 
-    // Something to look at: a pool grows because somebody has read what that means and said yes.
+    // Start a run to populate the run screens.
     tmux.press(&["j", "R", "4", "8"]);
     tmux.until_text("closest fit");
     tmux.press(&["Enter"]);
@@ -162,22 +165,22 @@ fn every_screen_is_reachable_and_the_shell_is_restored() {
     tmux.press_until("Escape", HOME);
     for (columns, rows) in [(132, 43), (60, 16), (80, 24)] {
         let [x, y] = [columns, rows].map(|n: usize| n.to_string());
-        tmux.tell(&["resize-window", "-x", &x, "-y", &y]);
-        tmux.until("the picture in its new size", |all| {
-            // The clock ends the first row, the keys stand in the last.
+        tmux.run(&["resize-window", "-x", &x, "-y", &y]);
+        tmux.until("the resized frame", |all| {
+            // The header ends with the clock; the last row has the key hints.
             let ends = all[0].chars().count() == columns && all[0].ends_with(char::is_numeric);
             ends && all.len() == rows && !all[rows - 1].is_empty()
         });
     }
 
     tmux.press(&["q"]);
-    tmux.until("the shell as it was", |rows| {
+    tmux.until("the restored shell", |rows| {
         let last = rows.iter().rfind(|row| !row.is_empty());
         rows.iter().any(|row| row == "before") && last.is_some_and(|row| row == "ready:")
     });
     tmux.press(&["echo $((6 * 7))", "Enter"]);
     tmux.until("an answer", |rows| rows.iter().any(|row| row == "42"));
-    let left = tmux.tell(&[
+    let left = tmux.run(&[
         "display",
         "-p",
         "#{alternate_on} #{cursor_flag} #{mouse_any_flag}",

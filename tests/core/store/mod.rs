@@ -411,7 +411,7 @@ fn restore_is_atomic_and_requires_free_lease(fixture: &Fixture) {
         revision: 90_000,
         records: BTreeMap::from([("b".to_owned(), "new".to_owned())]),
     };
-    let epoch = store.campaign("somebody").unwrap().unwrap();
+    let epoch = store.campaign("other").unwrap().unwrap();
     let read = store.revision().unwrap();
     assert!(matches!(
         other.restore(read, &state),

@@ -339,7 +339,7 @@ async fn cleanup_with_future_timestamp_still_runs() {
     let record = key::server(&server);
     let written = site.store.get(&record).unwrap().unwrap().value;
     let mut written: serde_json::Value = serde_json::from_str(&written).unwrap();
-    written["debt"]["since"] = "2099-01-01T00:00:00Z".into();
+    *written.pointer_mut("/pending_cleanup/since").unwrap() = "2099-01-01T00:00:00Z".into();
     let mut commit = Commit::default();
     commit.writes.insert(record, Some(written.to_string()));
     site.store.commit(&commit).unwrap();

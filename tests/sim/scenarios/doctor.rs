@@ -225,13 +225,13 @@ const FAULTS: [(&str, InjectFault); 21] = [
     ("has epoch 99", |it, _| {
         edit_facts(it, first_member, |it| it.claim.as_mut().unwrap().epoch = 99);
     }),
-    ("node `stranger` is in the cluster", |it, _| {
+    ("node `unmanaged` is in the cluster", |it, _| {
         let pool = it.observed.pools.values_mut().next().unwrap();
         let node = NodeStatus {
             ready: true,
             ..NodeStatus::default()
         };
-        pool.nodes.insert("stranger".to_owned(), node);
+        pool.nodes.insert("unmanaged".to_owned(), node);
     }),
     ("no node", |it, _| {
         let name = first_member(it);

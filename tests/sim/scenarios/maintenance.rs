@@ -133,7 +133,7 @@ async fn maintenance_update_rejects_members_and_disabled_servers() {
     let mut servers = snapshot.fleet.servers.values();
     let other = servers.find(|it| !it.enabled).unwrap();
     assert_rejected(&maintain(&site, &other.name, 60).await, "is not enabled");
-    let unknown: ServerName = "nobody".parse().unwrap();
+    let unknown: ServerName = "unknown".parse().unwrap();
     assert_rejected(&maintain(&site, &unknown, 60).await, "not found");
     captain.abort();
 }
@@ -266,7 +266,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     assert_eq!(
         row.condition.label(),
         "not cordoned",
-        "somebody lifted the cordon"
+        "the node was uncordoned externally"
     );
     site.sim.cluster("web", |cluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
@@ -326,13 +326,13 @@ async fn return_fails_on_foreign_cordon() {
     run_to_success(&site, &request, "maintain").await;
     let foreign_cordon = |cluster: &mut SimCluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
-        node.cordoned = Some("somebody".to_owned());
+        node.cordoned = Some("admin".to_owned());
     };
     site.sim.cluster("web", foreign_cordon).unwrap();
     let run = site.start(return_request(&server)).await;
     let outcome = site.wait_for_outcome(run).await;
     assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
-    assert_eq!(node_state(&site, &server).0.as_deref(), Some("somebody"));
+    assert_eq!(node_state(&site, &server).0.as_deref(), Some("admin"));
     assert!(
         site.snapshot()
             .fleet

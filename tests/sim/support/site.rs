@@ -294,8 +294,8 @@ impl TestSite {
 
     pub async fn wait_for_cleanup(&self, server: &ServerName) {
         self.wait_until("cleanup finished", |snapshot| {
-            let (debts, busy) = (&snapshot.fleet.pending_cleanups, &snapshot.fleet.busy);
-            (!debts.contains_key(server) && !busy.contains_key(server)).then_some(())
+            let (pending, busy) = (&snapshot.fleet.pending_cleanups, &snapshot.fleet.busy);
+            (!pending.contains_key(server) && !busy.contains_key(server)).then_some(())
         })
         .await;
     }

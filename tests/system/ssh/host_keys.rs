@@ -61,3 +61,31 @@ async fn conflicting_key_is_rejected_with_hashed_names() {
     assert_eq!((result.added, result.conflicts.len()), (0, 1));
     assert_eq!(fs::read_to_string(&other.file).unwrap(), text);
 }
+
+#[test]
+fn import_lists_certificate_authorities_and_rejects_invalid_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(
+        dir.path().join("hosts.yaml"),
+        "all:\n  hosts:\n    s01:\n    s02:\n",
+    )
+    .unwrap();
+    // Without `--yes` or a terminal, the command stops at the confirmation.
+    let preview = |keys: String| {
+        fs::write(dir.path().join("keys"), keys).unwrap();
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_pooldeck"))
+            .args(["inventory", "import-host-keys", "keys"])
+            .args(["--inventory", "hosts.yaml"])
+            .current_dir(dir.path())
+            .env("HOME", dir.path())
+            .output()
+            .unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ0mLBQbm0Xv0gM9Wn7OQd1kYp2cW1Bq0hQ0oTn8nJ5Z";
+    let listed = preview(format!("s01 {key}\n@cert-authority * {key}\n"));
+    assert_eq!(listed.matches("SHA256:").count(), 2, "{listed}");
+    assert!(listed.contains("certificate authority"), "{listed}");
+    let rejected = preview(format!("s01 {key}\ns02 ssh-ed25519 nonsense\n"));
+    assert!(rejected.contains("1 invalid line"), "{rejected}");
+}

@@ -3,7 +3,7 @@
 mod host_keys;
 pub mod sshd;
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{fs, sync::Arc};
 
 use pooldeck::{
     model::{ConnectErrorKind, Script, ScriptVerb},
@@ -29,7 +29,9 @@ fn scripts(name: &str) -> Option<&'static str> {
             "fetch() { echo a hint >&2; printf 'the token\\n'; exit \"${POOLDECK_CODE:-0}\"; }"
         }
         "lines" => "apply() { cat; echo one; sleep 0.3; echo two; printf half; exit 7; }",
-        "slow" => "apply() { echo begun; sleep 1.5; echo done; }",
+        "slow" => {
+            "apply() { echo begun; while [ -e \"$POOLDECK_HOLD\" ]; do sleep 0.1; done; echo done; }"
+        }
         "crowd" => {
             "check() { touch \"$POOLDECK_DIR/$$\"; set -- \"$POOLDECK_DIR\"/*; echo $#; sleep 0.2; rm \"$POOLDECK_DIR/$$\"; }"
         }
@@ -148,7 +150,8 @@ async fn unit_runs_once_and_keeps_output_and_result() {
 async fn unit_survives_disconnect() {
     let sshd = TestSshd::start();
     let (ssh, server, unit) = (sshd.transport(scripts), sshd.server(), unit("slow"));
-    let script = script("slow", ScriptVerb::Apply);
+    let hold = tempfile::NamedTempFile::new().unwrap();
+    let script = script("slow", ScriptVerb::Apply).with("POOLDECK_HOLD", &hold.path().display());
     let mut lines = Vec::new();
     let mut cut = |line: String| {
         if line == "begun" {
@@ -162,6 +165,7 @@ async fn unit_survives_disconnect() {
         .unwrap_err();
     assert_eq!(error.kind, ConnectErrorKind::Disconnected, "{error}");
     assert_eq!(lines, ["begun"]);
+    drop(hold);
     let mut rest = Vec::new();
     let state = ssh
         .follow(&server, &unit, 1, &mut |line| rest.push(line))
@@ -178,18 +182,22 @@ async fn unit_survives_disconnect() {
 async fn cancelling_follow_stops_the_remote_follower() {
     let sshd = TestSshd::start();
     let (ssh, server, unit) = (sshd.transport(scripts), sshd.server(), unit("left"));
-    let script = script("slow", ScriptVerb::Apply);
+    let hold = tempfile::NamedTempFile::new().unwrap();
+    let script = script("slow", ScriptVerb::Apply).with("POOLDECK_HOLD", &hold.path().display());
     ssh.start(&server, &unit, &script).await.unwrap();
     {
-        let mut ignore = |_| {};
-        let following = ssh.follow(&server, &unit, 0, &mut ignore);
-        let cut = tokio::time::timeout(Duration::from_millis(300), following).await;
-        assert!(cut.is_err(), "the unit exited before follow was cancelled");
+        let attached = tokio::sync::Notify::new();
+        let mut notify = |_| attached.notify_one();
+        tokio::select! {
+            state = ssh.follow(&server, &unit, 0, &mut notify) => panic!("ended early: {state:?}"),
+            () = attached.notified() => (),
+        }
     }
     wait_until("the follower has exited", || {
         sshd.remote_processes().is_empty()
     })
     .await;
+    drop(hold);
     let state = ssh.follow(&server, &unit, 0, &mut |_| {}).await.unwrap();
     assert!(
         matches!(state, UnitState::Finished { code: 0, .. }),

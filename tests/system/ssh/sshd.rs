@@ -123,8 +123,7 @@ impl TestSshd {
 
     pub fn kill_connections(&self) {
         for id in self.masters() {
-            let killed = Command::new("kill").args(["-9", &id.to_string()]).status();
-            assert!(killed.is_ok_and(|status| status.success()));
+            crate::pty::signal(id, rustix::process::Signal::KILL);
         }
     }
 
@@ -154,7 +153,7 @@ impl Drop for TestSshd {
 
 /// Polls `condition` and panics on timeout.
 pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_mins(2);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -208,7 +207,7 @@ fn serve(dir: &Path, port: u16, host_key: &str) -> Child {
         .stderr(log)
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_mins(2);
     while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
         let output = fs::read_to_string(dir.join("sshd.log")).unwrap_or_default();
         assert!(

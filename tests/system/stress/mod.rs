@@ -1,5 +1,5 @@
 //! Runs a controller, a dashboard, a wall feed and several CLI clients against one store, kills the
-//! controller halfway, and checks that the store matches what the clients were told.
+//! controller halfway, and checks that the store matches the results the clients received.
 //!
 //! `POOLDECK_STRESS` sets the duration in seconds (default 5).
 
@@ -230,10 +230,7 @@ fn concurrent_clients_lose_no_commands() {
     // The replacement controller must process commands too.
     let last = client::submit(&sandbox, "server check r1-01");
     assert_eq!(last.code, 0, "{last:?}");
-    assert!(
-        dashboard.screen().contents().contains("SERVER")
-            || dashboard.screen().contents().contains("POOL")
-    );
+    dashboard.until("POOL");
     drop((dashboard, feed, captain));
 
     results.push(last);

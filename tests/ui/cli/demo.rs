@@ -5,6 +5,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::support::{eventually, run};
 
 /// Kills the demo process on drop.
@@ -56,8 +58,6 @@ fn headless_demo_serves_other_processes() {
     let read_only = pooldeck("pool list --read-only");
     assert_eq!(read_only.code, 0, "{read_only:?}");
 
-    let pid = demo.0.id().to_string();
-    let killed = Command::new("kill").args(["-TERM", &pid]).status().unwrap();
-    assert!(killed.success());
+    kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();
     assert_eq!(demo.0.wait().unwrap().code(), Some(0));
 }

@@ -22,7 +22,7 @@ fn small() -> DemoOptions {
 fn observed_snapshot(demo: &Demo) -> Snapshot {
     let file = Path::new(demo.location.strip_prefix("sqlite:").unwrap());
     let other: Arc<dyn Store> = StoreLocation::Explicit(file.to_owned()).open().unwrap();
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_mins(2);
     loop {
         let snapshot = Snapshot::read(other.as_ref()).unwrap();
         let reachable = snapshot

@@ -146,7 +146,7 @@ fn output_matches_schema() {
 #[test]
 fn wall_feed_matches_schema() {
     use std::io::{BufRead, BufReader};
-    let view = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/deck/wall/view-1.json");
+    let view = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ui/wall/view-1.json");
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_pooldeck"));
     let command = command.args(["wall", "--feed", "--view", view]);
     let mut child = command
@@ -159,5 +159,6 @@ fn wall_feed_matches_schema() {
     child.kill().unwrap();
     child.wait().unwrap();
     let value: Value = serde_json::from_str(&line).unwrap();
+    assert!(value["view"].is_object(), "{value}");
     assert_matches_schema(&value, "FeedMessage");
 }

@@ -267,12 +267,12 @@ fn late_result_keeps_screen_and_marks() {
 
 #[test]
 fn leaving_without_captain_withdraws_command() {
-    let said = [
+    let cases = [
         (Ok(true), false, ": withdrawn"),
         (Ok(false), true, "the captain already processed it"),
         (Err("locked".to_owned()), true, "within 29 s: locked"),
     ];
-    for (result, waits, said) in said {
+    for (result, waits, expected) in cases {
         let mut driver = Driver::new();
         driver.press("j j R 1 1 2 Enter Y");
         driver.say(Msg::Submitted(Ok(key::command("1"))));
@@ -282,8 +282,8 @@ fn leaving_without_captain_withdraws_command() {
         let back = Effect::Withdraw(key::command("1"));
         assert_eq!(driver.effects.last(), Some(&back));
         driver.say(Msg::Withdrawn(result));
-        assert!(driver.text().contains(said), "{}", driver.text());
-        assert_eq!(driver.model.waiting.is_some(), waits, "{said}");
+        assert!(driver.text().contains(expected), "{}", driver.text());
+        assert_eq!(driver.model.waiting.is_some(), waits, "{expected}");
     }
 }
 

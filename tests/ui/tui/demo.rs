@@ -17,7 +17,7 @@ pub struct Demo {
     home: tempfile::TempDir,
     captain: Child,
     /// Kept open so the captain does not write to a closed pipe.
-    _notes: BufReader<ChildStderr>,
+    _stderr: BufReader<ChildStderr>,
 }
 
 impl Demo {
@@ -28,44 +28,44 @@ impl Demo {
         command.args(["demo", "--headless", "--servers", "24"]);
         let mut captain = command.stderr(Stdio::piped()).spawn().unwrap();
         // Wait for the lease, or the first command would autostart a second captain.
-        let mut lives = String::new();
-        let mut notes = BufReader::new(captain.stderr.take().unwrap());
-        notes.read_line(&mut lives).unwrap();
-        assert!(lives.contains("fleet is running"), "{lives}");
+        let mut first_line = String::new();
+        let mut stderr = BufReader::new(captain.stderr.take().unwrap());
+        stderr.read_line(&mut first_line).unwrap();
+        assert!(first_line.contains("fleet is running"), "{first_line}");
         let demo = Self {
             home,
             captain,
-            _notes: notes,
+            _stderr: stderr,
         };
         demo.wait("web", "pool list");
         demo
     }
 
     /// Runs a CLI command and returns its stdout and stderr.
-    pub fn says(&self, verb: &str) -> String {
+    pub fn run(&self, line: &str) -> String {
         let mut command = pooldeck(self.home.path());
-        let said = command.args(verb.split(' ')).output().unwrap();
-        String::from_utf8(said.stdout).unwrap() + &String::from_utf8(said.stderr).unwrap()
+        let output = command.args(line.split(' ')).output().unwrap();
+        String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap()
     }
 
     /// Repeats a command until its output contains `text`.
-    pub fn wait(&self, text: &str, verb: &str) -> String {
+    pub fn wait(&self, text: &str, line: &str) -> String {
         let end = Instant::now() + Duration::from_secs(90);
         loop {
-            let said = self.says(verb);
-            if said.contains(text) {
-                return said;
+            let output = self.run(line);
+            if output.contains(text) {
+                return output;
             }
             assert!(
                 Instant::now() < end,
-                "timed out waiting for `{text}`: {said}"
+                "timed out waiting for `{text}`: {output}"
             );
             thread::sleep(Duration::from_millis(200));
         }
     }
 
     /// Builds a command that opens the dashboard on this fleet.
-    pub fn deck(&self) -> CommandBuilder {
+    pub fn dashboard(&self) -> CommandBuilder {
         let folder = self.home.path();
         let mut command = CommandBuilder::new(env!("CARGO_BIN_EXE_pooldeck"));
         command.args(["--store", &store(folder)]);

@@ -2,6 +2,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
+use rustix::process::Signal;
+
 use super::{fixture::Files, pty, pty::Pty};
 
 /// Creates a stub k9s that prints its kubeconfig, traps SIGINT and reads one line.
@@ -9,14 +11,14 @@ fn with_k9s() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let k9s = folder.path().join("k9s");
     let script = "#!/bin/sh\ntrap 'echo INTERRUPTED' INT\ncat \"$KUBECONFIG\"\nstat -c 'mode %a' \"$KUBECONFIG\"\n\
-        echo \"file $KUBECONFIG\" >\"$XDG_RUNTIME_DIR/told\"\necho READY\n\
-        while ! read -r line; do :; done\necho \"heard $line\" >\"$XDG_RUNTIME_DIR/heard\"\n";
+        echo READY\n\
+        while ! read -r line; do :; done\necho \"input $line\" >\"$XDG_RUNTIME_DIR/input\"\n";
     fs::write(&k9s, script).unwrap();
     fs::set_permissions(&k9s, fs::Permissions::from_mode(0o755)).unwrap();
     folder
 }
 
-fn deck(folder: &tempfile::TempDir) -> portable_pty::CommandBuilder {
+fn dashboard(folder: &tempfile::TempDir) -> portable_pty::CommandBuilder {
     let mut command = pty::dashboard("visit");
     let path = std::env::var("PATH").unwrap();
     command.env("PATH", format!("{}:{path}", folder.path().display()));
@@ -35,7 +37,7 @@ fn files(folder: &tempfile::TempDir) -> Vec<PathBuf> {
 #[test]
 fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
     let folder = with_k9s();
-    let mut pty = Pty::start(deck(&folder));
+    let mut pty = Pty::start(dashboard(&folder));
     pty.until("PROBLEMS");
     pty.press("o");
     pty.until("READY");
@@ -47,26 +49,26 @@ fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
     pty.until("INTERRUPTED");
     pty.press("all of it\n");
     pty.until("PROBLEMS");
-    let heard = fs::read_to_string(folder.path().join("heard")).unwrap();
-    assert_eq!(heard.trim(), "heard all of it");
+    let input = fs::read_to_string(folder.path().join("input")).unwrap();
+    assert_eq!(input.trim(), "input all of it");
     assert_eq!(files(&folder), Vec::<PathBuf>::new());
     pty.press("2");
     pty.until("ZONE");
     pty.press("qq");
-    assert!(pty.ended().0.success());
+    assert!(pty.ended().success());
     pty.assert_restored();
 }
 
 #[test]
 fn hangup_during_k9s_removes_the_kubeconfig() {
     let folder = with_k9s();
-    let mut pty = Pty::start(deck(&folder));
+    let mut pty = Pty::start(dashboard(&folder));
     pty.until("PROBLEMS");
     pty.press("o");
     pty.until("READY");
     assert_eq!(files(&folder).len(), 1);
-    pty.signal("HUP");
-    let (status, _) = pty.ended();
+    pty.signal(Signal::HUP);
+    let status = pty.ended();
     assert!(!status.success());
     assert_eq!(files(&folder), Vec::<PathBuf>::new());
 }
@@ -74,20 +76,23 @@ fn hangup_during_k9s_removes_the_kubeconfig() {
 #[test]
 fn kubeconfig_failure_is_reported() {
     let folder = with_k9s();
-    let mut command = deck(&folder);
-    command.env("DECK_KUBECONFIG", "echo error: nobody answers >&2; exit 1");
+    let mut command = dashboard(&folder);
+    command.env(
+        "POOLDECK_TEST_KUBECONFIG",
+        "echo error: connection refused >&2; exit 1",
+    );
     let mut pty = Pty::start(command);
     pty.until("PROBLEMS");
     pty.press("o");
-    pty.until("error: nobody answers");
+    pty.until("error: connection refused");
     pty.press("q");
-    assert!(pty.ended().0.success());
+    assert!(pty.ended().success());
     pty.assert_restored();
 }
 
 #[test]
 fn copy_uses_osc52_and_mouse_is_opt_in() {
-    let (mut command, folder) = (pty::dashboard("room"), tempfile::tempdir().unwrap());
+    let (mut command, folder) = (pty::dashboard("default"), tempfile::tempdir().unwrap());
     command.env("XDG_RUNTIME_DIR", folder.path());
     let mut pty = Pty::start(command);
     pty.until("PROBLEMS");
@@ -106,11 +111,10 @@ fn copy_uses_osc52_and_mouse_is_opt_in() {
     pty.press("2");
     pty.until("ZONE");
     pty.press("\x1b[<65;10;10M\x1b[<0;10;10M\x1b[<0;10;10m");
-    std::thread::sleep(std::time::Duration::from_millis(300));
     pty.press("\r");
     pty.until("Servers › s15");
     pty.press("qqq");
-    assert!(pty.ended().0.success());
+    assert!(pty.ended().success());
     pty.assert_restored();
     assert!(written(&pty).contains("\x1b[?1006l\x1b[?1000l\x1b[?2004l"));
 }
@@ -125,7 +129,7 @@ fn exit_message_lists_open_runs() {
             "is halted until a captain starts: grow batch",
         ),
     ];
-    for (keys, captain_acts, said) in without {
+    for (keys, captain_acts, expected) in without {
         let files = Files::new();
         if captain_acts {
             files.lead();
@@ -137,10 +141,10 @@ fn exit_message_lists_open_runs() {
         let mut pty = Pty::start(command);
         pty.until("PROBLEMS");
         pty.press(keys);
-        assert!(pty.ended().0.success());
+        assert!(pty.ended().success());
         pty.assert_restored();
         let text = pty.screen().contents();
         let last = text.trim_end().rsplit("run 12 ").next().unwrap();
-        assert!(last.starts_with(said), "{text}");
+        assert!(last.starts_with(expected), "{text}");
     }
 }

@@ -105,8 +105,8 @@ fn resize_from_problem_targets_its_pool() {
                 dialogs += 1;
             } else {
                 let text = driver.text();
-                let said = text.contains("nothing to resize");
-                assert!(said, "{name} {target:?}: {text}");
+                let explained = text.contains("nothing to resize");
+                assert!(explained, "{name} {target:?}: {text}");
             }
         }
         assert!(
@@ -168,7 +168,7 @@ fn footer_shows_contextual_keys() {
     }
 }
 
-fn told(notice: &str) -> Model {
+fn with_notice(notice: &str) -> Model {
     let mut model = fixture::model();
     model.notice = Some(notice.to_owned());
     model
@@ -181,7 +181,7 @@ proptest! {
     fn truncated_notice_ends_with_ellipsis(
         words in prop::collection::vec("[a-z]{1,12}", 1..60), width in 60_u16..140, height in 16_u16..40,
     ) {
-        let driver = Driver::on(told(&words.join(" ")));
+        let driver = Driver::on(with_notice(&words.join(" ")));
         let text = driver.text_at(width, height);
         let shown: Vec<&str> = text.split_whitespace().collect();
         let whole = shown.ends_with(&words.iter().map(String::as_str).collect::<Vec<_>>());

@@ -1,21 +1,18 @@
 //! The terminal is restored when the dashboard is killed.
 
-use std::{
-    process::Command,
-    thread,
-    time::{Duration, Instant},
-};
+use std::fs;
 
 use portable_pty::CommandBuilder;
+use rustix::process::Signal;
 
 use super::{pty, pty::Pty};
 
-/// Starts the dashboard from a shell and returns the PTY and the dashboard's PID.
-fn shell(words: &[&str]) -> (Pty, String) {
+/// Starts the dashboard from a shell and returns the PTY, the dashboard's PID and its guard's.
+fn shell(words: &[&str]) -> (Pty, u32, u32) {
     let mut command = CommandBuilder::new(words[0]);
     command.args(&words[1..]);
-    let deck = pty::dashboard("room");
-    for (name, value) in deck.iter_full_env_as_str() {
+    let dashboard = pty::dashboard("default");
+    for (name, value) in dashboard.iter_full_env_as_str() {
         command.env(name, value);
     }
     command.env("PS1", "shell> ");
@@ -23,7 +20,10 @@ fn shell(words: &[&str]) -> (Pty, String) {
     let pid = folder.path().join("pid");
     let mut pty = Pty::start(command);
     pty.until("shell>");
-    let argv = deck.get_argv().iter().map(|word| word.to_string_lossy());
+    let argv = dashboard
+        .get_argv()
+        .iter()
+        .map(|word| word.to_string_lossy());
     let argv: Vec<String> = argv.map(Into::into).collect();
     pty.press(&format!(
         "sh -c 'echo $$ >{}; exec \"$0\" \"$@\"' {}\r",
@@ -31,38 +31,56 @@ fn shell(words: &[&str]) -> (Pty, String) {
         argv.join(" ")
     ));
     pty.until("PROBLEMS");
-    let pid = std::fs::read_to_string(pid).unwrap().trim().to_owned();
-    // The terminal guard process starts after the first frame.
-    let children = |pid: &str| Command::new("pgrep").args(["-P", pid]).output().unwrap();
-    soon(|| !children(&pid).stdout.is_empty());
-    (pty, pid)
+    let pid = fs::read_to_string(pid).unwrap().trim().parse().unwrap();
+    let guard = wait_for_guard(&pty, pid);
+    (pty, pid, guard)
 }
 
-fn signal(name: &str, pid: &str) {
-    let sent = Command::new("kill").args(["-s", name, pid]).status();
-    assert!(sent.unwrap().success());
+// Field numbers from proc_pid_stat(5).
+const STATE: usize = 3;
+const PPID: usize = 4;
+const CMINFLT: usize = 11;
+
+/// Reads a field of `/proc/PID/stat`; `None` if the process is gone.
+fn stat(pid: u32, field: usize) -> Option<String> {
+    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let (_, fields) = text.rsplit_once(") ")?;
+    fields.split(' ').nth(field - STATE).map(str::to_owned)
 }
 
-fn soon(is_so: impl Fn() -> bool) {
-    let end = Instant::now() + Duration::from_secs(10);
-    while !is_so() {
-        assert!(Instant::now() < end, "timed out waiting for condition");
-        thread::sleep(Duration::from_millis(5));
-    }
+/// Returns the PID of the terminal guard once it has saved the terminal modes.
+fn wait_for_guard(pty: &Pty, dashboard: u32) -> u32 {
+    let mut guard = None;
+    pty.wait_for("the guard to start", || {
+        guard = fs::read_dir("/proc")
+            .unwrap()
+            .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
+            .filter(|pid| stat(*pid, PPID) == Some(dashboard.to_string()))
+            // Page faults of children are counted only after `stty` has exited.
+            .find(|pid| stat(*pid, CMINFLT).is_some_and(|faults| faults != "0"));
+        guard.is_some()
+    });
+    guard.unwrap()
+}
+
+fn wait_for_exit(pty: &Pty, guard: u32) {
+    pty.wait_for("the guard to exit", || {
+        stat(guard, STATE).is_none_or(|state| state == "Z")
+    });
 }
 
 #[test]
 fn sigkill_restores_the_terminal() {
     for words in [&["bash", "--norc", "--noprofile", "-i"][..], &["sh", "-i"]] {
-        let (mut pty, pid) = shell(words);
-        signal("KILL", &pid);
-        soon(|| !pty.screen().alternate_screen() && !pty.screen().hide_cursor());
+        let (mut pty, pid, guard) = shell(words);
+        pty::signal(pid, Signal::KILL);
+        wait_for_exit(&pty, guard);
+        pty.wait_for("the main screen", || {
+            !pty.screen().alternate_screen() && !pty.screen().hide_cursor()
+        });
         if words[0] == "sh" {
             // Unlike bash, sh does not reset the terminal mode itself.
-            soon(|| pty.is_cooked());
-        } else {
-            // Wait for the guard's delayed check of the terminal mode.
-            thread::sleep(Duration::from_millis(600));
+            assert!(pty.is_cooked());
         }
         pty.press("echo it-is-$((40+2))\r");
         pty.until("it-is-42");
@@ -75,17 +93,19 @@ fn sigkill_restores_the_terminal() {
 
 #[test]
 fn guard_leaves_another_programs_terminal_alone() {
-    let (mut pty, pid) = shell(&["bash", "--norc", "--noprofile", "-i"]);
-    signal("STOP", &pid);
+    let (mut pty, pid, guard) = shell(&["bash", "--norc", "--noprofile", "-i"]);
+    pty::signal(pid, Signal::STOP);
     pty.until("shell>");
-    let other = pty::dashboard("room").get_argv().clone();
+    let other = pty::dashboard("default").get_argv().clone();
     let other: Vec<String> = other.iter().map(|it| it.to_string_lossy().into()).collect();
     pty.press(&format!("{}\r", other.join(" ")));
-    soon(|| !pty.screen().contents().contains("shell>"));
+    pty.wait_for("the second dashboard", || {
+        !pty.screen().contents().contains("shell>")
+    });
     pty.press("2");
     pty.until("ZONE");
-    signal("KILL", &pid);
-    thread::sleep(Duration::from_millis(600));
+    pty::signal(pid, Signal::KILL);
+    wait_for_exit(&pty, guard);
     assert!(pty.screen().alternate_screen() && !pty.is_cooked());
     pty.press("1");
     pty.until("PROBLEMS");
@@ -93,11 +113,14 @@ fn guard_leaves_another_programs_terminal_alone() {
 
 #[test]
 fn guard_does_nothing_after_normal_exit() {
-    let mut pty = Pty::start(pty::dashboard("room"));
+    let mut pty = Pty::start(pty::dashboard("default"));
     pty.until("PROBLEMS");
+    let guard = wait_for_guard(&pty, pty.pid());
     pty.press("qq");
-    assert!(pty.ended().0.success());
-    thread::sleep(Duration::from_millis(300));
+    assert!(pty.ended().success());
+    wait_for_exit(&pty, guard);
+    pty.assert_restored();
+    pty.until_idle();
     let text = String::from_utf8_lossy(&pty.bytes()).into_owned();
     assert_eq!(text.matches("\x1b[?1049l").count(), 1);
 }

@@ -27,8 +27,8 @@ fn filter_shows_matches_and_count() {
         assert_eq!(driver.model.place(), KeyContext::Text);
         driver.press("Enter");
         let part = driver.text_at(132, 60);
-        let said = format!("(filter: {text})");
-        assert!(part.contains(&said), "{list}: {part}");
+        let expected = format!("(filter: {text})");
+        assert!(part.contains(&expected), "{list}: {part}");
         let (shown, of) = driver.model.filter_counts().unwrap();
         assert!(
             0 < shown && shown < of,

@@ -28,7 +28,7 @@ fn spare() -> ServerName {
 }
 
 /// Returns a snapshot with s23 in maintenance.
-fn room(minutes: i64) -> Snapshot {
+fn fleet_in_maintenance(minutes: i64) -> Snapshot {
     let mut snapshot = fixture::world().snapshot;
     snapshot
         .fleet
@@ -39,7 +39,7 @@ fn room(minutes: i64) -> Snapshot {
 
 pub fn maintained() -> Model {
     fixture::model_of(
-        FleetStatus::new(room(349), fixture::now()),
+        FleetStatus::new(fleet_in_maintenance(349), fixture::now()),
         fixture::PALETTE,
     )
 }
@@ -53,14 +53,14 @@ fn spare_maintenance_takes_time_and_reason() {
     driver.wait(1000);
     driver.type_text("2h");
     driver.press("Tab d i s k Tab Y");
-    let said = driver.asked[0].what().clone();
+    let submitted = driver.asked[0].what().clone();
     let CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
         server,
         until,
         reason,
-    }) = said
+    }) = submitted
     else {
-        panic!("{said:?}");
+        panic!("{submitted:?}");
     };
     let hours = until.duration_since(driver.model.now);
     assert_eq!((server, reason.as_str()), (spare(), "disk"));
@@ -70,7 +70,7 @@ fn spare_maintenance_takes_time_and_reason() {
 #[test]
 fn server_in_maintenance_is_unavailable() {
     let before = fixture::world();
-    let world = FleetStatus::new(room(60), fixture::now());
+    let world = FleetStatus::new(fleet_in_maintenance(60), fixture::now());
     assert_eq!(world.spare.0, before.spare.0 - 1);
     assert_eq!(world.problems, before.problems);
     let mut driver = Driver::on(maintained());

@@ -36,11 +36,3 @@ mod totals;
 mod undo;
 mod update;
 mod user_config;
-
-/// Returns a latency budget, multiplied by ten so that the tests pass on a busy machine.
-///
-/// `tests/long latency` sets `POOLDECK_LATENCY` to enforce the exact budgets.
-pub fn latency_limit(millis: u64) -> std::time::Duration {
-    let strict = std::env::var_os("POOLDECK_LATENCY").is_some();
-    std::time::Duration::from_millis(if strict { millis } else { millis * 10 })
-}

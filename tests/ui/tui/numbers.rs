@@ -261,16 +261,16 @@ fn spare_counts_match_across_screens() {
     let mut driver = Driver::new();
     driver.see(FleetStatus::new(snapshot, fixture::now()));
     let first = lines(&driver);
-    let said = first
+    let summary = first
         .iter()
         .find(|line| line.contains("a pool needs"))
         .unwrap();
     assert_eq!(
-        after(said, "spare"),
+        after(summary, "spare"),
         after(line(&first, "spare "), "spare"),
-        "{said}"
+        "{summary}"
     );
-    assert_eq!(after(said, "usable"), "2", "{said}");
+    assert_eq!(after(summary, "usable"), "2", "{summary}");
 }
 
 #[test]

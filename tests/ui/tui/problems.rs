@@ -32,7 +32,7 @@ fn known(severity: Severity) -> Acknowledged {
     }
 }
 
-fn told(snapshot: &Snapshot, minutes: i64) -> FleetStatus {
+fn status_after(snapshot: &Snapshot, minutes: i64) -> FleetStatus {
     FleetStatus::new(
         snapshot.clone(),
         fixture::now() + SignedDuration::from_mins(minutes),
@@ -40,7 +40,7 @@ fn told(snapshot: &Snapshot, minutes: i64) -> FleetStatus {
 }
 
 /// Returns a snapshot with `s17/unreachable` acknowledged.
-fn room() -> Snapshot {
+fn acknowledged_fleet() -> Snapshot {
     let mut snapshot = fixture::world().snapshot;
     snapshot
         .acknowledged
@@ -49,7 +49,7 @@ fn room() -> Snapshot {
 }
 
 pub fn acknowledged() -> Model {
-    fixture::model_of(told(&room(), 0), fixture::PALETTE)
+    fixture::model_of(status_after(&acknowledged_fleet(), 0), fixture::PALETTE)
 }
 
 fn is_known(world: &FleetStatus) -> bool {
@@ -68,19 +68,22 @@ fn problem_ids_are_unique() {
 #[test]
 fn acknowledged_problem_sorts_last_until_expiry() {
     let before = fixture::world().problem_counts();
-    let world = told(&room(), 0);
+    let world = status_after(&acknowledged_fleet(), 0);
     assert_eq!(world.problem_counts(), (before.0 - 1, 1));
     assert!(world.problems.last().unwrap().acknowledged.is_some());
-    assert!(is_known(&told(&room(), 348)));
-    assert!(!is_known(&told(&room(), 349)), "should have expired");
+    assert!(is_known(&status_after(&acknowledged_fleet(), 348)));
+    assert!(
+        !is_known(&status_after(&acknowledged_fleet(), 349)),
+        "should have expired"
+    );
 }
 
 #[test]
 fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
-    let mut other = room();
+    let mut other = acknowledged_fleet();
     let seen = other.observed.servers.get_mut("s17").unwrap();
     seen.error.as_mut().unwrap().kind = ConnectErrorKind::HostKeyChanged;
-    let world = told(&other, 0);
+    let world = status_after(&other, 0);
     let of_it = world.problems.iter().find(|it| it.subject == "s17");
     let of_it = of_it.unwrap();
     assert_ne!(of_it.id, silent());
@@ -95,7 +98,7 @@ fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
         snapshot
             .acknowledged
             .insert(store_full.clone(), known(severity));
-        let world = told(&snapshot, 0);
+        let world = status_after(&snapshot, 0);
         world.problem(&store_full).unwrap().acknowledged.is_some()
     };
     assert!(full(900, Severity::Warning));

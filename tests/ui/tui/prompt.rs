@@ -176,11 +176,11 @@ fn rejection_keeps_prompt_and_success_closes_it() {
         driver
     };
     let refused = answered(CommandResult::Rejected(
-        Diagnostic::new(ErrorKind::Conflict, "somebody was faster").with_hint("look"),
+        Diagnostic::new(ErrorKind::Conflict, "concurrent update").with_hint("look"),
     ));
     assert_eq!(refused.model.place(), KeyContext::Question);
     assert!(
-        refused.text().contains("somebody was faster"),
+        refused.text().contains("concurrent update"),
         "{}",
         refused.text()
     );

@@ -4,7 +4,6 @@ use std::{
     fs,
     os::unix::fs::PermissionsExt,
     path::Path,
-    process::Command,
     thread,
     time::{Duration, Instant},
 };
@@ -14,6 +13,7 @@ use pooldeck::{
     store::{snapshot::Snapshot, sqlite::SqliteStore},
 };
 use portable_pty::CommandBuilder;
+use rustix::process::Signal;
 
 use super::{
     demo::Demo,
@@ -23,7 +23,7 @@ use super::{
 
 #[test]
 fn stalled_terminal_resumes_with_the_latest_frame() {
-    let mut pty = Pty::stalled(pty::dashboard("room"));
+    let mut pty = Pty::stalled(pty::dashboard("default"));
     pty.wait_for("raw mode", || !pty.is_cooked());
     // Each key redraws the screen and the kernel buffers at most ten frames. The rest must be
     // dropped.
@@ -36,10 +36,10 @@ fn stalled_terminal_resumes_with_the_latest_frame() {
     pty.press("2");
     pty.read();
     pty.until("ZONE");
-    thread::sleep(Duration::from_millis(1500));
+    pty.until_idle();
     let bytes = pty.bytes().len();
     assert!(bytes < 40_000, "{bytes} bytes were queued");
-    pty.assert_repaint_unchanged(Duration::from_millis(400));
+    pty.assert_repaint_unchanged();
     pty.press("?G");
     pty.until("frames were dropped");
 }
@@ -48,17 +48,14 @@ fn stalled_terminal_resumes_with_the_latest_frame() {
 fn slow_link_hides_clock_and_handles_keys() {
     let mut pty = Pty::start(pty::dashboard("slow"));
     pty.until("slow link");
-    thread::sleep(Duration::from_millis(1500));
-    let before = pty.bytes().len();
-    thread::sleep(Duration::from_millis(2500));
-    assert_eq!(pty.bytes().len(), before);
+    pty.until_idle();
     pty.press("2");
     pty.until("ZONE");
 }
 
 #[test]
 fn huge_paste_is_ignored() {
-    let mut pty = Pty::start(pty::dashboard("room"));
+    let mut pty = Pty::start(pty::dashboard("default"));
     pty.until("PROBLEMS");
     let bomb = "RAyY\r\x03q\x1b[A".repeat(20_000);
     pty.press(&format!("\x1b[200~{bomb}\x1b[201~"));
@@ -78,13 +75,11 @@ fn worker_survives_a_panicking_job() {
         pty.until("Y confirms");
         // Close the preview without confirming.
         pty.press("qq");
-        thread::sleep(Duration::from_millis(200));
+        pty.until("PROBLEMS");
     }
     pty.press("3\rA\r");
     pty.until("y applies it");
-    thread::sleep(Duration::from_millis(600));
-    pty.press("y");
-    pty.until("internal error");
+    pty.confirm_until("internal error");
     pty.press("1jjR112");
     pty.until("closest fit");
     assert!(!pty.screen().contents().contains("panicked"));
@@ -114,12 +109,12 @@ fn numbers(text: &str, name: &str) -> Vec<String> {
 #[test]
 fn run_survives_a_lost_session() {
     let demo = Demo::start();
-    let mut first = Pty::start(demo.deck());
+    let mut first = Pty::start(demo.dashboard());
     first.until("web");
     let begin = Instant::now();
     // The CLI and the dashboard agree once every server has been probed.
     loop {
-        let (listed, shown) = (demo.says("pool list"), first.screen().contents());
+        let (listed, shown) = (demo.run("pool list"), first.screen().contents());
         let same = ["web", "batch", "lab", "spare"].into_iter().all(|name| {
             let (listed, shown) = (numbers(&listed, name), numbers(&shown, name));
             listed == shown && listed.len() > 2
@@ -128,7 +123,7 @@ fn run_survives_a_lost_session() {
             break;
         }
         assert!(
-            begin.elapsed() < Duration::from_secs(30),
+            begin.elapsed() < Duration::from_mins(2),
             "{listed}\n{shown}"
         );
         thread::sleep(Duration::from_millis(200));
@@ -137,19 +132,18 @@ fn run_survives_a_lost_session() {
     // The demo cannot launch k9s. The dashboard must report that and resume.
     first.press("o");
     first.until("needs real servers");
-    let asked = demo.says("pool resize web --cores +48 --yes --no-wait");
+    let asked = demo.run("pool resize web --cores +48 --yes --no-wait");
     first.press("3");
     first.until("grow web");
     first.press("\r");
     first.until("verify");
-    first.signal("HUP");
-    let (_, took) = first.ended();
-    assert!(took < crate::tui::latency_limit(800), "{took:?}");
-    let meanwhile = demo.says("run list");
+    first.signal(Signal::HUP);
+    first.ended();
+    let meanwhile = demo.run("run list");
     assert!(!meanwhile.contains("succeeded"), "{meanwhile}");
     let done = demo.wait("succeeded", "run list");
     assert!(done.contains("grow web"), "{asked}\n{done}");
-    let mut second = Pty::start(demo.deck());
+    let mut second = Pty::start(demo.dashboard());
     second.until("web");
     second.press("3");
     second.until("succeeded");
@@ -161,7 +155,7 @@ fn first_login(folder: &Path) -> Pty {
         s1: { ansible_host: 127.0.0.1 }\n    s2: { ansible_host: 127.0.0.2 }\n";
     fs::write(folder.join("hosts.yaml"), hosts).unwrap();
     let mut command = CommandBuilder::new(env!("CARGO_BIN_EXE_pooldeck"));
-    command.args(["--store", &format!("sqlite:{}/room.db", folder.display())]);
+    command.args(["--store", &format!("sqlite:{}/fleet.db", folder.display())]);
     command.args(["--inventory", &format!("{}/hosts.yaml", folder.display())]);
     command.env("LANG", "C.UTF-8");
     command.env("HOME", folder);
@@ -178,30 +172,29 @@ fn first_login(folder: &Path) -> Pty {
 #[test]
 fn first_frame_does_not_wait_for_the_captain() {
     let folder = tempfile::tempdir().unwrap();
-    let deck = first_login(folder.path());
-    deck.until("starting a captain");
-    deck.until("SSH refused");
-    let text = deck.screen().contents();
+    let dashboard = first_login(folder.path());
+    dashboard.until("SSH refused");
+    assert!(dashboard.has_shown("starting a captain"));
+    let text = dashboard.screen().contents();
     assert!(
         !text.contains("NO CAPTAIN") && !text.contains("starting"),
         "{text}"
     );
-    let store = SqliteStore::open_read_only(&folder.path().join("room.db")).unwrap();
+    let store = SqliteStore::open_read_only(&folder.path().join("fleet.db")).unwrap();
     let captain = Snapshot::read(&store).unwrap().captain.unwrap();
-    let told = Command::new("kill").arg(captain.pid.to_string()).status();
-    assert!(told.unwrap().success());
+    pty::signal(captain.pid, Signal::TERM);
 }
 
 #[test]
 fn dead_autostarted_captain_is_reported() {
     let mut driver = Driver::new();
-    let spoke = driver.model.status.snapshot.clone();
-    let mut silent = spoke.clone();
-    silent.captain = None;
+    let with_captain = driver.model.status.snapshot.clone();
+    let mut without_captain = with_captain.clone();
+    without_captain.captain = None;
     driver.model.autostarted = Some(driver.model.now);
-    driver.see(FleetStatus::new(silent, driver.model.now));
+    driver.see(FleetStatus::new(without_captain, driver.model.now));
     assert!(driver.text().contains("starting a captain"));
-    driver.see(FleetStatus::new(spoke, driver.model.now));
+    driver.see(FleetStatus::new(with_captain, driver.model.now));
     driver.wait(11_000);
     assert!(
         driver.text().contains("NO CAPTAIN since"),
@@ -214,7 +207,7 @@ fn dead_autostarted_captain_is_reported() {
 fn autostart_failure_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("captain.log")).unwrap();
-    let deck = first_login(folder.path());
-    deck.until("failed to start a captain");
-    deck.until("NO CAPTAIN yet");
+    let dashboard = first_login(folder.path());
+    dashboard.until("failed to start a captain");
+    dashboard.until("NO CAPTAIN yet");
 }

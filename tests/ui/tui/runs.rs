@@ -191,8 +191,8 @@ fn resolution_is_shown_without_reopening_run() {
     world.snapshot.commands.insert(key::command("1"), ask);
     driver.see(world);
     let text = driver.text();
-    let said = "s11: resolved by ops2@jump1 at 12:40: force-delete the pods blocked by PDB";
-    assert!(text.contains(said), "{text}");
+    let expected = "s11: resolved by ops2@jump1 at 12:40: force-delete the pods blocked by PDB";
+    assert!(text.contains(expected), "{text}");
     driver.press("q");
     assert!(driver.text().contains("Runs  "), "{}", driver.text());
 }

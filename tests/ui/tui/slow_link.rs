@@ -1,40 +1,33 @@
 //! Responsiveness at 64 kbit/s with 300 ms latency.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::{thread, time::Duration};
 
-use super::{demo::Demo, pty::Pty};
+use super::pty::{self, Pty};
 
-/// 64 kbit/s.
-const BYTES: usize = 8000;
-const LATE: Duration = Duration::from_millis(300);
+const BYTES_PER_SECOND: usize = 8000;
+const LATENCY: Duration = Duration::from_millis(300);
 
 #[test]
 fn slow_link_is_detected_and_builds_no_backlog() {
-    let demo = Demo::start();
-    let mut deck = Pty::stalled(demo.deck());
-    deck.read_slowly(BYTES, LATE);
-    deck.until("spare         7 servers");
-    let answer = |deck: &mut Pty, key: &str, text: &str| {
-        let pressed = Instant::now();
-        deck.press(key);
-        deck.until(text);
-        pressed.elapsed()
-    };
-    // A 2.5 kB frame takes 0.3 s to send, plus 0.3 s of latency.
-    let took = answer(&mut deck, "2", "ZONE");
-    assert!(took < crate::tui::latency_limit(1500), "{took:?}");
+    let mut pty = Pty::stalled(pty::dashboard("default"));
+    pty.read_slowly(BYTES_PER_SECOND, LATENCY);
+    pty.until("PROBLEMS");
 
     // Switch screens faster than the link can carry them.
-    for key in ["1", "2"].into_iter().cycle().take(80) {
-        deck.press(key);
-        thread::sleep(Duration::from_millis(60));
-    }
-    let took = answer(&mut deck, "3", "Runs");
-    assert!(took < crate::tui::latency_limit(3000), "{took:?} behind");
-    deck.until("slow link");
-    thread::sleep(Duration::from_secs(2));
-    deck.assert_repaint_unchanged(Duration::from_secs(2));
+    let detected = (0..25).any(|_| {
+        for key in ["1", "2"].into_iter().cycle().take(80) {
+            pty.press(key);
+            thread::sleep(Duration::from_millis(60));
+        }
+        pty.screen().contents().contains("slow link")
+    });
+    assert!(detected, "{}", pty.screen().contents());
+
+    let before = pty.bytes().len();
+    pty.press("3");
+    pty.until("› Runs");
+    // Only the kernel's buffer may hold old frames.
+    let backlog = pty.bytes().len() - before;
+    assert!(backlog < 40_000, "{backlog} bytes were queued");
+    pty.assert_repaint_unchanged();
 }

@@ -57,7 +57,7 @@ const READINGS: usize = 28 * DAY;
 fn month_of_use_leaks_no_memory() {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["tui::soak::month", "--exact", "--nocapture"]);
-    let out = command.env("DECK_SOAK", "1").output().unwrap();
+    let out = command.env("POOLDECK_TEST_SOAK", "1").output().unwrap();
     let text = String::from_utf8_lossy(&out.stdout).into_owned();
     let grown = text.split("grown by ").nth(1);
     let grown = grown.and_then(|it| it.split_whitespace().next()?.parse::<usize>().ok());
@@ -68,7 +68,7 @@ fn month_of_use_leaks_no_memory() {
 /// Runs by name in a child process, so other tests do not affect the allocation count.
 #[test]
 fn month() {
-    if std::env::var_os("DECK_SOAK").is_none() {
+    if std::env::var_os("POOLDECK_TEST_SOAK").is_none() {
         return;
     }
     assert_eq!(KEYS.split(' ').count(), DAY);
@@ -109,20 +109,20 @@ fn month() {
 #[test]
 fn repeated_navigation_leaks_no_threads_or_files() {
     let demo = Demo::start();
-    let mut deck = Pty::start(demo.deck());
-    deck.until("spare         7 servers");
+    let mut dashboard = Pty::start(demo.dashboard());
+    dashboard.until("spare         7 servers");
     // Skip `batch`, which the demo's simulated operator may be changing.
-    deck.press("j");
+    dashboard.press("j");
     let mut round = || {
         for keys in ["2", "3", "?", "q", "4", "1", "R", "80", "\r"] {
-            deck.press(keys);
+            dashboard.press(keys);
             thread::sleep(Duration::from_millis(20));
         }
-        deck.until("Preview");
-        deck.press("qq1o");
-        deck.until("needs real servers");
-        deck.press("1");
-        deck.resource_counts()
+        dashboard.until("Preview");
+        dashboard.press("qq1o");
+        dashboard.until("needs real servers");
+        dashboard.press("1");
+        dashboard.resource_counts()
     };
     let before = round();
     for _ in 0..9 {

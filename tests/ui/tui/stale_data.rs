@@ -230,9 +230,12 @@ fn node_status_is_shown_separately() {
             "? - the API server was never reached",
         ),
     ];
-    for (change, said) in cases {
+    for (change, expected) in cases {
         let line = node(change);
-        assert!(line.starts_with(&format!("node {said}")), "{said}: {line}");
+        assert!(
+            line.starts_with(&format!("node {expected}")),
+            "{expected}: {line}"
+        );
     }
 }
 

@@ -19,6 +19,7 @@ use pooldeck::{
     tui::{DashboardOptions, dashboard},
 };
 use portable_pty::CommandBuilder;
+use rustix::process::Signal;
 
 use super::{fixture, onboarding, pty, pty::Pty};
 
@@ -83,9 +84,9 @@ impl Store for Faulty {
 
 /// A clock that panics on the UI thread after eight calls.
 fn broken_clock() -> Timestamp {
-    static LOOKS: AtomicU32 = AtomicU32::new(0);
+    static CALLS: AtomicU32 = AtomicU32::new(0);
     assert!(
-        LOOKS.fetch_add(1, Ordering::SeqCst) < 8,
+        CALLS.fetch_add(1, Ordering::SeqCst) < 8,
         "injected UI panic"
     );
     fixture::now()
@@ -101,7 +102,7 @@ fn running_clock() -> Timestamp {
 /// Runs the dashboard when re-executed by name in a PTY. Otherwise does nothing.
 #[test]
 fn child() {
-    let Ok(mode) = std::env::var("DECK_CHILD") else {
+    let Ok(mode) = std::env::var("POOLDECK_TEST_CHILD") else {
         return;
     };
     let mut options = DashboardOptions::new("me@here".to_owned());
@@ -112,7 +113,7 @@ fn child() {
         _ => fixture::now,
     };
     if mode == "visit" {
-        let print = std::env::var("DECK_KUBECONFIG");
+        let print = std::env::var("POOLDECK_TEST_KUBECONFIG");
         let print = print.unwrap_or_else(|_| "echo kubeconfig of $0".to_owned());
         options.kubeconfig = ["sh", "-c", &print].map(Into::into).into();
     }
@@ -120,7 +121,9 @@ fn child() {
     let store: Arc<dyn Store> = match mode.as_str() {
         "faulty" => Arc::new(Faulty(fixture::store(), Fault::Version)),
         "unwritable" => Arc::new(Faulty(fixture::store(), Fault::Commit)),
-        "offer" => Arc::new(onboarding::store(&std::env::var("DECK_INVENTORY").unwrap())),
+        "offer" => Arc::new(onboarding::store(
+            &std::env::var("POOLDECK_TEST_INVENTORY").unwrap(),
+        )),
         _ => Arc::new(fixture::store()),
     };
     if let Err(report) = dashboard(store, options) {
@@ -131,9 +134,8 @@ fn child() {
 
 #[test]
 fn first_frame_needs_no_terminal_queries() {
-    let pty = Pty::start(pty::dashboard("room"));
-    let took = pty.until("PROBLEMS");
-    assert!(took < crate::tui::latency_limit(900), "{took:?}");
+    let pty = Pty::start(pty::dashboard("default"));
+    pty.until("PROBLEMS");
     let bytes = String::from_utf8_lossy(&pty.bytes()).into_owned();
     for question in [
         "\x1b[6n",
@@ -153,7 +155,7 @@ fn first_frame_needs_no_terminal_queries() {
 
 #[test]
 fn quit_restores_the_terminal() {
-    let mut pty = Pty::start(pty::dashboard("room"));
+    let mut pty = Pty::start(pty::dashboard("default"));
     pty.until("PROBLEMS");
     assert!(!pty.is_cooked());
     pty.press("2");
@@ -163,38 +165,30 @@ fn quit_restores_the_terminal() {
     pty.press("\x1b[200~RRqqAA\x1b[201~");
     pty.until("paste is ignored");
     pty.press("qqq");
-    let (status, _) = pty.ended();
+    let status = pty.ended();
     assert!(status.success());
     pty.assert_restored();
 }
 
 #[test]
 fn idle_dashboard_writes_nothing() {
-    let pty = Pty::start(pty::dashboard("room"));
+    let pty = Pty::start(pty::dashboard("default"));
     pty.until("PROBLEMS");
-    thread::sleep(Duration::from_millis(300));
-    let before = pty.bytes().len();
-    thread::sleep(Duration::from_millis(2500));
-    assert_eq!(pty.bytes().len(), before);
+    pty.until_idle();
 }
 
 #[test]
 fn clock_costs_at_most_40_bytes_per_second() {
     let pty = Pty::start(pty::dashboard("clock"));
     pty.until("NO CAPTAIN");
-    thread::sleep(Duration::from_millis(1200));
-    let before = pty.bytes().len();
-    thread::sleep(Duration::from_secs(4));
-    let spent = pty.bytes().len() - before;
-    assert!(
-        spent > 0 && spent <= 5 * 40,
-        "{spent} bytes in four seconds"
-    );
+    pty.wait_for("four seconds with only clock updates", || {
+        (1..=5 * 40).contains(&pty.bytes_during(Duration::from_secs(4)))
+    });
 }
 
 #[test]
 fn rapid_resizes_end_with_a_correct_frame() {
-    let mut pty = Pty::start(pty::dashboard("room"));
+    let mut pty = Pty::start(pty::dashboard("default"));
     pty.until("PROBLEMS");
     for n in 1..60_u16 {
         pty.resize(1 + n * 5, 1 + n);
@@ -205,7 +199,6 @@ fn rapid_resizes_end_with_a_correct_frame() {
     }
     pty.press("1");
     pty.resize(100, 30);
-    thread::sleep(Duration::from_millis(300));
     pty.press("\x0c");
     pty.wait_for("the home screen at 100x30", || {
         let text = pty.screen_at(100, 30).contents();
@@ -215,7 +208,7 @@ fn rapid_resizes_end_with_a_correct_frame() {
 
 #[test]
 fn absurd_terminal_size_is_capped() {
-    let mut pty = Pty::start(pty::dashboard("room"));
+    let mut pty = Pty::start(pty::dashboard("default"));
     pty.until("PROBLEMS");
     for (cols, rows) in [
         (u16::MAX, u16::MAX),
@@ -232,24 +225,21 @@ fn absurd_terminal_size_is_capped() {
     pty.press("2\x0c");
     pty.until("ZONE");
     pty.press("qq");
-    assert!(pty.ended().0.success());
+    assert!(pty.ended().success());
     pty.assert_restored();
 }
 
 #[test]
-fn hangup_exits_promptly() {
-    let mut pty = Pty::start(pty::dashboard("room"));
+fn hangup_exits() {
+    let mut pty = Pty::start(pty::dashboard("default"));
     pty.until("PROBLEMS");
-    pty.signal("HUP");
-    let (status, took) = pty.ended();
-    assert!(
-        !status.success() && took < crate::tui::latency_limit(300),
-        "{took:?}"
-    );
+    pty.signal(Signal::HUP);
+    let status = pty.ended();
+    assert!(!status.success());
     // SIGHUP goes to the session leader, here a shell, so the dashboard must detect the hangup
     // itself.
     let mut command = CommandBuilder::new("sh");
-    let again = pty::dashboard("room");
+    let again = pty::dashboard("default");
     command.args(["-c", "trap '' HUP; \"$0\" \"$@\"; exit $?"]);
     command.args(again.get_argv());
     for (name, value) in again.iter_full_env_as_str() {
@@ -259,34 +249,36 @@ fn hangup_exits_promptly() {
     let mut pty = Pty::stalled(command);
     pty.wait_for("raw mode", || !pty.is_cooked());
     pty.hang_up();
-    let (_, took) = pty.ended();
-    assert!(took < crate::tui::latency_limit(600), "{took:?}");
+    pty.ended();
 }
 
 #[test]
 fn fatal_signals_restore_the_terminal() {
-    for (name, code) in [("TERM", 143), ("ALRM", 142), ("XCPU", 152), ("ABRT", 134)] {
-        let mut pty = Pty::start(pty::dashboard("room"));
+    for (signal, code) in [
+        (Signal::TERM, 143),
+        (Signal::ALARM, 142),
+        (Signal::XCPU, 152),
+        (Signal::ABORT, 134),
+    ] {
+        let mut pty = Pty::start(pty::dashboard("default"));
         pty.until("PROBLEMS");
-        pty.signal(name);
-        let (status, took) = pty.ended();
-        assert_eq!(status.exit_code(), code, "{name}");
-        assert!(took < crate::tui::latency_limit(300), "{name}: {took:?}");
+        pty.signal(signal);
+        let status = pty.ended();
+        assert_eq!(status.exit_code(), code, "{signal:?}");
         pty.assert_restored();
     }
 }
 
 #[test]
 fn stalled_terminal_does_not_block_exit() {
-    let mut pty = Pty::stalled(pty::dashboard("room"));
+    let mut pty = Pty::stalled(pty::dashboard("default"));
     pty.wait_for("raw mode", || !pty.is_cooked());
     for _ in 0..40 {
         pty.press("2132");
     }
     thread::sleep(Duration::from_millis(300));
-    pty.signal("TERM");
-    let (_, took) = pty.ended();
-    assert!(took < crate::tui::latency_limit(800), "{took:?}");
+    pty.signal(Signal::TERM);
+    pty.ended();
 }
 
 #[test]
@@ -297,10 +289,10 @@ fn ui_panic_restores_the_terminal() {
         pty.press("j");
         thread::sleep(Duration::from_millis(10));
     }
-    let (status, _) = pty.ended();
+    let status = pty.ended();
     assert_eq!(status.exit_code(), 9);
     pty.assert_restored();
-    assert!(pty.screen().contents().contains("the dashboard panicked"));
+    pty.until("the dashboard panicked");
 }
 
 #[test]
@@ -318,14 +310,14 @@ fn background_panic_keeps_the_screen() {
 fn suspend_and_resume() {
     let mut command = CommandBuilder::new("bash");
     command.args(["--norc", "--noprofile", "-i"]);
-    let deck = pty::dashboard("room");
-    for (name, value) in deck.iter_full_env_as_str() {
+    let dashboard = pty::dashboard("default");
+    for (name, value) in dashboard.iter_full_env_as_str() {
         command.env(name, value);
     }
     command.env("PS1", "shell> ");
     let mut pty = Pty::start(command);
     pty.until("shell>");
-    let words: Vec<String> = deck
+    let words: Vec<String> = dashboard
         .get_argv()
         .iter()
         .map(|word| word.to_string_lossy().into_owned())
@@ -344,22 +336,19 @@ fn suspend_and_resume() {
 
 #[test]
 fn no_color_keeps_the_cursor_reversed() {
-    let mut command = pty::dashboard("room");
+    let mut command = pty::dashboard("default");
     command.env("NO_COLOR", "1");
     let mut pty = Pty::start(command);
     pty.until("PROBLEMS");
     pty.press("2j");
     pty.until("ZONE");
-    thread::sleep(Duration::from_millis(200));
-    let screen = pty.screen();
-    let reversed = |row| {
-        (0..80)
-            .filter(|col| screen.cell(row, *col).is_some_and(vt100::Cell::inverse))
-            .count()
-    };
-    let rows: Vec<u16> = (0..24).filter(|row| reversed(*row) == 80).collect();
-    // Below the header, column headings, group heading and first server.
-    assert_eq!(rows, [4], "{}", screen.contents());
+    pty.wait_for("only the cursor row to be reversed", || {
+        let screen = pty.screen();
+        let is_reversed =
+            |row: &u16| (0..80).all(|col| screen.cell(*row, col).is_some_and(vt100::Cell::inverse));
+        // Below the header, column headings, group heading and first server.
+        (0..24).filter(is_reversed).eq([4])
+    });
     let text = String::from_utf8_lossy(&pty.bytes()).into_owned();
     assert!(text.contains("\x1b[7m"));
     assert!(

@@ -41,14 +41,14 @@ fn marked_total_matches_rows() {
     let list = lines(&driver);
     let marked = rows_with(&list, "*");
     let plain: Vec<String> = list.iter().map(|row| row.replacen('*', " ", 1)).collect();
-    let said = line(&list, "marked ");
+    let summary = line(&list, "marked ");
     let shown = (
-        after(said, "marked").parse().unwrap(),
-        before(said, "CPUs"),
-        before(said, "GiB"),
+        after(summary, "marked").parse().unwrap(),
+        before(summary, "CPUs"),
+        before(summary, "GiB"),
     );
-    assert_eq!(shown, sum(&plain, &marked), "{said}");
-    assert_eq!(marked.len(), 3, "{said}");
+    assert_eq!(shown, sum(&plain, &marked), "{summary}");
+    assert_eq!(marked.len(), 3, "{summary}");
 }
 
 #[test]
@@ -56,24 +56,28 @@ fn onboarding_totals_match_rows() {
     let mut driver = Driver::on(onboarding::model());
     driver.press("* j j Space");
     let list = lines(&driver);
-    let said = line(&list, &format!("{} ticked", rows_with(&list, "[x]").len()));
+    let summary = line(&list, &format!("{} ticked", rows_with(&list, "[x]").len()));
     let shown = (
-        before(said, "ticked:"),
-        before(said, "CPUs"),
-        before(said, "GiB"),
+        before(summary, "ticked:"),
+        before(summary, "CPUs"),
+        before(summary, "GiB"),
     );
-    assert_eq!(shown, sum(&list, &rows_with(&list, "[x]")), "{said}");
+    assert_eq!(shown, sum(&list, &rows_with(&list, "[x]")), "{summary}");
 
     let free = rows_with(&list, "[x]").len() + rows_with(&list, "[ ]").len();
-    assert_eq!(before(said, "free"), u64::try_from(free).unwrap(), "{said}");
+    assert_eq!(
+        before(summary, "free"),
+        u64::try_from(free).unwrap(),
+        "{summary}"
+    );
     let found = |what: &str| list.iter().filter(|row| row.contains(what)).count();
     assert!(
-        said.contains(&format!("{} in use", found(" in use: "))),
-        "{said}"
+        summary.contains(&format!("{} in use", found(" in use: "))),
+        "{summary}"
     );
     assert!(
-        said.contains(&format!("{} foreign", found(" foreign: "))),
-        "{said}"
+        summary.contains(&format!("{} foreign", found(" foreign: "))),
+        "{summary}"
     );
 
     let left = line(

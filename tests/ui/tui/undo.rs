@@ -60,8 +60,8 @@ fn paused() -> Driver {
 #[test]
 fn undo_requires_confirmation() {
     let mut driver = paused();
-    let said = format!("{} to undo", undo_key());
-    assert!(driver.text().contains(&said), "{}", driver.text());
+    let expected = format!("{} to undo", undo_key());
+    assert!(driver.text().contains(&expected), "{}", driver.text());
     // Type-ahead must not confirm the undo.
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of(&undo_key())));
     driver.say(pooldeck::tui::Msg::Key(fixture::key_of("y")));
@@ -88,12 +88,12 @@ fn maintenance_extension_cannot_be_undone() {
     driver.press("Tab d i s k Tab Y");
     done(
         &mut driver,
-        CommandResult::Done("it is so".to_owned()),
+        CommandResult::Done("change applied".to_owned()),
         |_| (),
     );
     let text = driver.text();
     assert!(
-        text.contains("it is so") && !text.contains("to undo"),
+        text.contains("change applied") && !text.contains("to undo"),
         "{text}"
     );
     driver.press(&undo_key());

@@ -73,7 +73,7 @@ fn invalid_file_is_reported_and_valid_file_is_applied() {
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("theme.yaml"), "focus: gren\n").unwrap();
     fs::write(dir.join("keys.yaml"), "servers: x\n").unwrap();
-    let mut command = pty::dashboard("room");
+    let mut command = pty::dashboard("default");
     command.env("XDG_CONFIG_HOME", home.path());
     let mut pty = Pty::start(command);
     pty.until("theme.yaml: focus: unknown style `gren`   ? for details");

@@ -210,7 +210,7 @@ fn unknown_fields_and_health_levels_are_tolerated() {
 #[test]
 fn invalid_file_is_reported_and_last_view_is_kept() {
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("room.wall.json");
+    let file = dir.path().join("fleet.wall.json");
     let whole = include_str!("view-1.json");
     let mut reader = ViewReader::new(vec![file.clone()]);
     assert_eq!(reader.poll(), None);
