@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154
-# Runs one step of a manual procedure the way the controller does: check, apply or undo, check again.
+# Runs one step of a manual procedure the way the captain does: check, apply or undo, check again.
 # src/run/manual.rs appends the step_ID, token_ID and source_NAME functions and the call to manual_main.
 # step_ID and token_ID export the script's variables and set step_script, step_hosts, step_machines and step_reversible.
 
@@ -16,7 +16,7 @@ manual_run() (
 
 manual_claim_value() { sed -n "s/^$1=//p" /var/lib/pooldeck/claim 2>/dev/null; }
 
-# Checks that the step may run on this host, and sets the variables that a controller would supply.
+# Checks that the step may run on this host, and sets the variables that a captain would supply.
 manual_prepare() {
     POOLDECK_HOST_MACHINE=$(cat /etc/machine-id 2>/dev/null)
     case " $step_machines " in
@@ -28,7 +28,7 @@ manual_prepare() {
         manual_exit 79 "error: this procedure is obsolete: run $claim_run has claimed the server since"
     [ -z "$(systemctl list-units --plain --no-legend --state=running "pooldeck-$POOLDECK_FLEET-*" 2>/dev/null)" ] ||
         manual_exit 75 'error: a pooldeck step is still running on this server; wait for it to finish'
-    # The host's own epoch passes its fence without locking out the next controller.
+    # The host's own epoch passes its fence without locking out the next captain.
     POOLDECK_EPOCH=$({
         echo 1
         manual_claim_value epoch

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Waits for the units of earlier controllers, then records this controller's epoch so that older ones are rejected.
+# Waits for the units of earlier captains, then records this captain's epoch so that older ones are rejected.
 #
 # kubectl steps are stopped immediately. Steps that change this host run until their own timeout, because interrupting
 # apt or kubeadm is worse than waiting. Units of this or a later epoch are never stopped.

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Reports past controller activity for `pooldeck recover`: epoch, state backup, running units and applied steps.
+# Reports past captain activity for `pooldeck recover`: epoch, state backup, running units and applied steps.
 # Read-only: it has only a check, which needs neither the lock nor a claim.
 # Facts: unit names start with pooldeck- and the 16-digit fleet ID. `applied` is in chronological order, and one run
 # adds fewer than 400 lines to it.

@@ -58,7 +58,7 @@ require_current_epoch() {
     exit_with 79 "a newer captain (epoch $1) has taken over; this one has epoch $POOLDECK_EPOCH" \
         'no action needed: the newer captain continues the run'
 }
-# The highest epoch seen from this fleet. It outlives the claim, so a stale controller cannot claim a released server.
+# The highest epoch seen from this fleet. It outlives the claim, so a stale captain cannot claim a released server.
 recorded_epoch() { sed -n "s/^$POOLDECK_FLEET \([0-9]*\)$/\1/p" "$STATE/epoch" 2>/dev/null; }
 record_epoch() { write_file "$STATE/epoch" 644 "$POOLDECK_FLEET $POOLDECK_EPOCH"; }
 

@@ -1,19 +1,19 @@
 # shellcheck shell=sh
-# The pool's first network on this server, for a flat layer-2 room: a bridge for its pods, a route to every other member's, masquerade
-# of what leaves the pool, forwarding accepted. It is files and a unit, so it is back after a reboot, and after a cable or a switch
-# was gone, without a captain.
-# It must never write into a chain that is not ours, but for one jump in FORWARD and one in POSTROUTING, nor touch a route of others.
-# Facts: a pod that starts before kube-proxy has written its rules sends what is for a service out of the room, where it dies; the
-# connection is tracked without a translation, so each of its retries dies too (CoreDNS sat there for 7 and 20 s after a create).
-# What is refused is not tracked and is tried again at once. Routes of ours carry protocol 173, which no routing daemon has;
-# kube-proxy puts its own jumps before ours, Docker and ufw drop after them; systemd-networkd removes routes that it does not know
-# when it restarts, unless ManageForeignRoutes=no. When a link loses its carrier, networkd and NetworkManager take its addresses
-# away, the kernel all routes that lead through it, and only their own ones come back; a reloaded firewall forgets our jumps.
-# cloud-init (`manage_etc_hosts`) writes /etc/hosts anew at each boot, and kubelet knows its API by a name in it alone.
+# Configures the pod network for a flat layer-2 network: a bridge, a route to each other member's node CIDR, forwarding
+# and masquerading. A systemd unit restores it after a reboot or link loss, without a captain.
+# Other routes and chains must stay untouched, except for one jump each in FORWARD and POSTROUTING.
+# Facts:
+# - Service traffic sent before kube-proxy has written its rules is tracked without NAT, so its retries fail too (this
+#   delayed CoreDNS by up to 20 s). Rejected packets are not tracked.
+# - No routing daemon uses protocol 173, so it identifies our routes.
+# - kube-proxy inserts its jumps before ours; Docker and ufw drop after them. A firewall reload removes ours.
+# - systemd-networkd removes unknown routes on restart unless ManageForeignRoutes=no.
+# - After a carrier loss, networkd and NetworkManager restore only their own routes.
+# - cloud-init (`manage_etc_hosts`) rewrites /etc/hosts at boot, and the kubelet needs it to resolve the API endpoint.
 conflist=/etc/cni/net.d/10-pooldeck.conflist
 unit=pooldeck-network.service
 
-# routes_text prints `RANGE ADDRESS` lines, sorted as `ip route` is compared.
+# Prints sorted `CIDR ADDRESS` lines for comparison with `ip route`.
 routes_text() { for route in $POOLDECK_ROUTES; do say "${route%%=*} ${route#*=}"; done | sort; }
 # Pods get the MTU of the link that the members share.
 mtu() {
@@ -22,7 +22,7 @@ mtu() {
     [ -n "$link" ] || link=$(ip -o route show default | sed -n '1s/.* dev \([^ ]*\).*/\1/p')
     cat "/sys/class/net/$link/mtu" 2>/dev/null || echo 1500
 }
-# Our names in /etc/hosts, as prepare and preflight have put them there.
+# Prints the /etc/hosts entries written by prepare and preflight.
 names_text() { sed -n '/^# pooldeck-begin /,/^# pooldeck-end /p' /etc/hosts; }
 conflist_text() {
     printf '{"cniVersion":"1.0.0","name":"pooldeck","plugins":[
@@ -48,9 +48,8 @@ RestartSec=2
 WantedBy=multi-user.target
 EOT
 }
-# The unit's script: the same at boot and now; it makes the live state equal to /etc/pooldeck/routes, and puts back the names that
-# somebody has taken out of /etc/hosts. `keep` does so again whenever a link or an address changes (but for pods' own links), and once
-# a minute, since nobody tells of a firewall's reload.
+# Prints the unit's script, which restores the routes, firewall rules and /etc/hosts entries. `keep` repeats it when a
+# non-pod link or address changes, and every minute because firewall reloads raise no event.
 script_text() {
     cat <<EOT
 # $MARK; run by $unit
@@ -74,7 +73,7 @@ if [ -e /etc/pooldeck/hosts ] &&
         mv /etc/pooldeck/new /etc/hosts || echo '/etc/hosts cannot be written'
 fi
 echo 1 >/proc/sys/net/ipv4/ip_forward
-# An /etc/sysctl.conf is read after ours at boot.
+# /etc/sysctl.conf can override our setting at boot.
 [ ! -e /proc/sys/net/bridge/bridge-nf-call-iptables ] ||
     echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
 iptables-restore -w 10 --noflush <<RULES
@@ -112,19 +111,19 @@ EOT
 }
 
 check() {
-    file_equals "$conflist" "$(conflist_text)" || { unsatisfied 'the pod network is not configured so'; return; }
+    file_equals "$conflist" "$(conflist_text)" || { unsatisfied 'the CNI configuration is missing or outdated'; return; }
     file_equals /etc/pooldeck/network "$(script_text)" && file_equals "/etc/systemd/system/$unit" "$(unit_text)" && file_equals /etc/pooldeck/routes "$(routes_text)" ||
-        { unsatisfied 'the network'"'"'s files are otherwise'; return; }
+        { unsatisfied 'the pod network files are missing or outdated'; return; }
     names=$(names_text)
-    [ -z "$names" ] || file_equals /etc/pooldeck/hosts "$names" || { unsatisfied 'our names in /etc/hosts would not survive its being written anew'; return; }
+    [ -z "$names" ] || file_equals /etc/pooldeck/hosts "$names" || { unsatisfied 'the saved /etc/hosts entries are missing or outdated'; return; }
     systemctl -q is-enabled "$unit" && systemctl -q is-active "$unit" || { unsatisfied "$unit is not active"; return; }
     live=$(ip route show proto 173 | awk '{print $1, $3}' | sort) || inconclusive 'routes cannot be read'
-    [ "$live" = "$(routes_text)" ] || { unsatisfied 'the routes are otherwise'; return; }
-    [ "$(cat /proc/sys/net/ipv4/ip_forward)" = 1 ] || { unsatisfied 'packets are not forwarded'; return; }
+    [ "$live" = "$(routes_text)" ] || { unsatisfied 'pod routes are missing or outdated'; return; }
+    [ "$(cat /proc/sys/net/ipv4/ip_forward)" = 1 ] || { unsatisfied 'IP forwarding is disabled'; return; }
     iptables -w 5 -C FORWARD -j POOLDECK-FORWARD 2>/dev/null &&
         iptables -w 5 -C POOLDECK-FORWARD -s "$POOLDECK_POD_CIDR" -d "$POOLDECK_SERVICE_CIDR" -j REJECT 2>/dev/null && iptables -w 5 -C POOLDECK-FORWARD -s "$POOLDECK_POD_CIDR" -j ACCEPT 2>/dev/null &&
         iptables -w 5 -t nat -C POSTROUTING -j POOLDECK-MASQ 2>/dev/null && iptables -w 5 -t nat -C POOLDECK-MASQ -s "$POOLDECK_POD_CIDR" -j MASQUERADE 2>/dev/null ||
-        unsatisfied 'the rules are otherwise'
+        unsatisfied 'iptables rules are missing'
 }
 
 apply() {
@@ -138,11 +137,11 @@ ManageForeignRoutes=no"
     changed=
     write_file /etc/pooldeck/network 755 "$(script_text)"
     write_file "/etc/systemd/system/$unit" 644 "$(unit_text)"
-    # enable reads the files anew by itself
+    # `enable` implies a daemon-reload.
     if ! systemctl -q is-enabled "$unit" 2>/dev/null; then systemctl -q enable "$unit"; elif [ -n "$changed" ]; then systemctl daemon-reload; fi
     systemctl restart "$unit" || {
         journalctl -q -o cat -n 5 -u "$unit"
-        # A cable that is out for a moment is no other network: whether it is one, the step's deadline decides.
+        # A brief link loss looks like a routed network, so retry until the step's deadline.
         retry_later 'the pod network could not be set up' 'servers of one pool have to be on one layer-2 network'
     }
 }

@@ -1,4 +1,4 @@
-//! Controller helpers for the benchmarks: stopping a real one and faking its writes.
+//! Captain helpers for the benchmarks: stopping a real one and faking its writes.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +25,13 @@ use crate::fleet;
 /// Probes per second in a large fleet.
 const PROBES_PER_SECOND: usize = 50;
 
-/// Waits for the automatically started controller, stops it and clears its heartbeat.
+/// Waits for the automatically started captain, stops it and clears its heartbeat.
 pub fn stop(store: &SqliteStore) {
     let start = Instant::now();
     let wait = || {
         assert!(
             start.elapsed() < Duration::from_secs(20),
-            "the controller did not start"
+            "the captain did not start"
         );
         thread::sleep(Duration::from_millis(5));
     };
@@ -59,7 +59,7 @@ pub fn clear_heartbeat(store: &SqliteStore) {
     store.write_cache(&none).unwrap();
 }
 
-/// Writes the heartbeats and probe results of a healthy controller.
+/// Writes the heartbeats and probe results of a healthy captain.
 pub struct FakeController {
     stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,

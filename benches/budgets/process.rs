@@ -138,7 +138,7 @@ pub fn all() -> Vec<Measurement> {
     vec![first_frame(), keys(), idle(), memory()]
 }
 
-/// Measures a normal start, which also launches a controller.
+/// Measures a normal start, which also launches a captain.
 fn first_frame() -> Measurement {
     let (dir, store) = store(200, false);
     let inventory = dir.path().join("hosts.yaml");

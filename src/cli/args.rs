@@ -99,7 +99,7 @@ pub enum CliCommand {
     /// Try pooldeck on a simulated fleet
     #[command(after_help = example("demo --servers 100"))]
     Demo(DemoArgs),
-    /// Run the controller that probes servers and executes runs
+    /// Run the captain, which probes servers and executes runs
     ///
     /// Other commands start a temporary captain when needed. In production, run it as a systemd
     /// service.

@@ -57,7 +57,7 @@ impl Vars {
             }
         }
         // Validate now, so that an invalid value is reported even if it is overridden.
-        if let Ok(placeholder) = "anybody".parse() {
+        if let Ok(placeholder) = "placeholder".parse() {
             drop(vars.to_server(placeholder, FileLocation::default(), errors));
         }
         vars

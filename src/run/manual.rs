@@ -22,8 +22,9 @@ const MAX_SHARED_STEPS: usize = 100;
 /// Minimum number of servers that store the whole procedure, so that two can be lost.
 const FULL_COPIES: usize = 3;
 const INSTRUCTIONS: &str = "\
-Stop the controller first (`pooldeck stop --all`) and copy manual.sh to each server.
+Stop the captain first (`pooldeck stop --all`) and copy manual.sh to each server.
 `pooldeck run manual ID --script` prints that file.
+It runs as root, so use only a copy from a host that you trust.
 
 Run the commands of one section in order, as root, on the server shown. Each one
 verifies its result; continue only after it succeeds. Pipe the output of `token`

@@ -356,7 +356,7 @@ mod tests {
         let base = tempfile::tempdir().unwrap();
         let dead = base.path().join(format!("{}4194399-abc", dir_prefix()));
         let alive = base.path().join(format!("{}1-abc", dir_prefix()));
-        let foreign = base.path().join("somebody-4194399-abc");
+        let foreign = base.path().join("other-4194399-abc");
         for dir in [&dead, &alive, &foreign] {
             fs::create_dir(dir).unwrap();
         }

@@ -38,11 +38,13 @@ pub fn local_time(at: Timestamp) -> String {
 
 /// Formats the age of an observation: empty if fresh, `-` if there is none.
 pub fn staleness(observed: Option<Timestamp>, now: Timestamp) -> String {
-    older(observed, now, FRESH)
+    age_if_stale(observed, now, FRESH)
 }
 
-/// Like [`staleness`], for data that stays fresh for at least `fresh`.
-pub fn older(observed: Option<Timestamp>, now: Timestamp, fresh: SignedDuration) -> String {
+/// Formats the age of an observation: empty while it is fresh, `-` if there is none.
+///
+/// `fresh` can extend the threshold that [`staleness`] uses, but not shorten it.
+pub fn age_if_stale(observed: Option<Timestamp>, now: Timestamp, fresh: SignedDuration) -> String {
     match observed {
         None => "-".to_owned(),
         Some(at) if now.duration_since(at) < fresh.max(FRESH) => String::new(),

@@ -533,7 +533,7 @@ mod tests {
             })
             .unwrap();
         assert!(assert_consistent().stop.is_none());
-        store.campaign("somebody").unwrap();
+        store.campaign("other").unwrap();
         assert!(assert_consistent().lease.is_some());
         cache(&[("server/s1", Some("nonsense"))]);
         assert!(reader.refresh(&store).is_err() && reader.refresh(&store).is_err());

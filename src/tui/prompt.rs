@@ -331,8 +331,8 @@ impl PromptField {
 
     /// Appends printable characters up to the length limit.
     pub fn push(&mut self, text: &str) {
-        let room = MAX_REASON_CHARS.saturating_sub(self.text.chars().count());
+        let space = MAX_REASON_CHARS.saturating_sub(self.text.chars().count());
         let plain = text.chars().filter(|c| !is_unprintable(*c));
-        self.text.extend(plain.take(room));
+        self.text.extend(plain.take(space));
     }
 }

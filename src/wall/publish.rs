@@ -431,8 +431,8 @@ mod tests {
     fn view_paths_follow_the_explicit_file_or_store() {
         let file = PathBuf::from("/somewhere/view.json");
         assert_eq!(view_paths(Some(file.clone()), None).unwrap(), [file]);
-        let next_to_store = view_paths(None, Some("sqlite:/tmp/room.db")).unwrap();
-        assert_eq!(next_to_store, [Path::new("/tmp/room.wall.json")]);
+        let next_to_store = view_paths(None, Some("sqlite:/tmp/fleet.db")).unwrap();
+        assert_eq!(next_to_store, [Path::new("/tmp/fleet.wall.json")]);
         assert!(view_paths(None, Some("memory:")).is_err());
     }
 }

@@ -175,7 +175,7 @@ mod tests {
     fn results_of_user_actions_count_as_input() {
         let answer = Msg::Planned {
             ticket: 1,
-            plan: Err("no room".to_owned()),
+            plan: Err("no space".to_owned()),
         };
         assert_eq!(RedrawCause::of(&answer), RedrawCause::Input);
         assert_eq!(

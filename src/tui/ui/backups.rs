@@ -9,16 +9,16 @@ pub fn line(model: &Model, width: u16) -> Line<'static> {
     let pools = &model.status.pools;
     let mut spans = vec![Span::styled("BACKUP", model.appearance.bold())];
     // Reserve space for the label and overflow count.
-    let mut room = usize::from(width).saturating_sub("BACKUP   99 more".len());
+    let mut space = usize::from(width).saturating_sub("BACKUP   99 more".len());
     for (at, pool) in pools.iter().enumerate() {
         let (name, age) = (pool.name.to_string(), age(model, &pool.backup));
         let needs = name.len() + age.len() + 4;
-        if room < needs {
+        if space < needs {
             let more = format!("   {} more", pools.len() - at);
             spans.push(Span::styled(more, model.appearance.dim()));
             break;
         }
-        room -= needs;
+        space -= needs;
         spans.push(Span::raw(format!("   {name} ")));
         spans.push(Span::styled(age, model.appearance.dim()));
     }

@@ -88,25 +88,25 @@ pub fn header(model: &Model, frame: &mut Frame, area: Rect) {
             right = longer;
         }
     }
-    let room = width.saturating_sub(right.width()).max(badge.len());
+    let space = width.saturating_sub(right.width()).max(badge.len());
     let mut left = vec![Span::styled(badge, look.warn())];
     let name = model.status.snapshot.inventory.name().unwrap_or("pooldeck");
     let name = format!("{} › ", format::short(name, 16));
-    if name.chars().count() + least <= room {
+    if name.chars().count() + least <= space {
         left.push(Span::styled(name, look.dim()));
     }
     left.push(Span::styled(place, look.bold()));
     let counts = counts(model);
     let used: usize = left.iter().map(Span::width).sum();
-    if !counts.is_empty() && used + counts.len() + 4 < room {
+    if !counts.is_empty() && used + counts.len() + 4 < space {
         left.push(Span::raw("   "));
         left.push(Span::raw(counts));
     }
-    let room = u16::try_from(room).unwrap_or(area.width).min(area.width);
+    let space = u16::try_from(space).unwrap_or(area.width).min(area.width);
     let buffer = frame.buffer_mut();
     let left = Line::from(left);
-    put(buffer, (area.x, area.y), &left, room.saturating_sub(1));
-    put(buffer, (area.x + room, area.y), &right, area.width - room);
+    put(buffer, (area.x, area.y), &left, space.saturating_sub(1));
+    put(buffer, (area.x + space, area.y), &right, area.width - space);
 }
 
 /// Renders the captain status and clock. `means` is appended to warnings.
@@ -117,12 +117,12 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
     } else {
         format::clock(model.now, &model.zone)
     };
-    let said = |what: &str, style| {
+    let status_line = |what: &str, style| {
         let colon = if means.is_empty() { "" } else { ":" };
-        let said = format!("{what}{colon} {means}");
-        Line::from(vec![Span::styled(said, style), Span::raw(clock.clone())])
+        let text = format!("{what}{colon} {means}");
+        Line::from(vec![Span::styled(text, style), Span::raw(clock.clone())])
     };
-    let alarm = |what: &str| said(what, look.alarm());
+    let alarm = |what: &str| status_line(what, look.alarm());
     if model.read_error.is_some() {
         return alarm("STORE READ ERROR");
     }
@@ -130,7 +130,7 @@ fn captain(model: &Model, means: &str) -> Line<'static> {
         return alarm("STORE WRITE ERROR");
     }
     if model.is_autostarting() {
-        return said("starting a captain", look.warn());
+        return status_line("starting a captain", look.warn());
     }
     let seen = &model.status.snapshot.captain;
     match (model.status.no_captain_since(model.now), seen) {
@@ -249,11 +249,15 @@ fn key_hints(model: &Model) -> Vec<(String, String)> {
         Screen::Form(form) => match form.blocking_run(&model.status) {
             None => keys(&of_place),
             Some(run) => {
-                let shows = |(key, word): (String, &str)| match word {
-                    "preview" => (key, format!("run {run}")),
-                    word => (key, word.to_owned()),
+                let open = word(UiCommand::Open);
+                let relabel = |(key, label): (String, &str)| {
+                    if key == open {
+                        (key, format!("run {run}"))
+                    } else {
+                        (key, label.to_owned())
+                    }
                 };
-                of_place.into_iter().map(shows).collect()
+                of_place.into_iter().map(relabel).collect()
             }
         },
         _ => keys(&of_place),

@@ -126,9 +126,9 @@ fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
         format::amount(hw.memory.0, 1 << 30)
     );
     let apart = apart.join("   ");
-    let room = ticked.chars().count() + 3 + apart.chars().count() <= width;
+    let space = ticked.chars().count() + 3 + apart.chars().count() <= width;
     let ticked = Span::styled(ticked, look.bold());
-    let mut lines = if room {
+    let mut lines = if space {
         vec![Line::from(vec![ticked, Span::raw(format!("   {apart}"))])]
     } else {
         vec![Line::from(ticked), Line::raw(apart)]
@@ -148,10 +148,10 @@ fn sums(model: &Model, width: usize) -> Vec<Line<'static>> {
 pub fn lines(model: &Model, draft: &FragmentPreview, frame: &mut Frame, area: Rect) -> usize {
     let look = model.appearance;
     let width = usize::from(area.width);
-    let mut said = Vec::new();
+    let mut body = Vec::new();
     let mut say = |text: &str, style: Style| {
         let lines = text.lines().flat_map(|line| format::wrap(line, width));
-        said.extend(lines.map(|line| Line::styled(line, style)));
+        body.extend(lines.map(|line| Line::styled(line, style)));
     };
     match &draft.lines {
         None => say("Reading the inventory …", look.dim()),
@@ -181,9 +181,9 @@ pub fn lines(model: &Model, draft: &FragmentPreview, frame: &mut Frame, area: Re
                 say(&single, look.warn());
             }
             // Wrapping would change the meaning of the YAML.
-            said.push(Line::default());
-            said.extend(lines.text.lines().map(|line| Line::raw(line.to_owned())));
+            body.push(Line::default());
+            body.extend(lines.text.lines().map(|line| Line::raw(line.to_owned())));
         }
     }
-    super::lines(model, &said, draft.scroll, frame, area)
+    super::lines(model, &body, draft.scroll, frame, area)
 }

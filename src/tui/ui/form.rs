@@ -158,31 +158,30 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
     };
     let by_numbers = !form.manual && (!form.cores.is_empty() || !form.memory.is_empty());
     let held = by_numbers && form.is_held(status);
-    let gap =
-        |[typed, follows]: [&str; 2], [now, asked, would]: [u64; 3], unit: u64, other: &str| {
-            if !by_numbers || typed.is_empty() && follows == "any" {
-                return Span::raw("");
-            }
-            let from = match (typed.is_empty(), &form.pool) {
-                (false, _) if held => format!(": {other} need it"),
-                (false, _) => String::new(),
-                (true, None) => "   any".to_owned(),
-                (true, Some(_)) if asked < now => "   shrinks too".to_owned(),
-                (true, Some(_)) => "   unchanged".to_owned(),
-            };
-            // Round as the displayed values are, so that a fraction does not count as excess.
-            let whole = |it: u64| (it + unit / 2) / unit * unit;
-            let over = whole(would).saturating_sub(whole(asked));
-            if would < asked {
-                let short = format::amount(asked - would, unit);
-                Span::styled(format!("   {short} short{from}"), look.warn())
-            } else if asked > 0 && over * 2 >= unit {
-                let over = format::amount(over, unit);
-                Span::styled(format!("   {over} over{from}"), look.dim())
-            } else {
-                Span::styled(from, look.dim())
-            }
+    let gap = |typed: &str, any: bool, [now, asked, would]: [u64; 3], unit: u64, other: &str| {
+        if !by_numbers || typed.is_empty() && any {
+            return Span::raw("");
+        }
+        let from = match (typed.is_empty(), &form.pool) {
+            (false, _) if held => format!(": {other} need it"),
+            (false, _) => String::new(),
+            (true, None) => "   any".to_owned(),
+            (true, Some(_)) if asked < now => "   shrinks too".to_owned(),
+            (true, Some(_)) => "   unchanged".to_owned(),
         };
+        // Round as the displayed values are, so that a fraction does not count as excess.
+        let whole = |it: u64| (it + unit / 2) / unit * unit;
+        let over = whole(would).saturating_sub(whole(asked));
+        if would < asked {
+            let short = format::amount(asked - would, unit);
+            Span::styled(format!("   {short} short{from}"), look.warn())
+        } else if asked > 0 && over * 2 >= unit {
+            let over = format::amount(over, unit);
+            Span::styled(format!("   {over} over{from}"), look.dim())
+        } else {
+            Span::styled(from, look.dim())
+        }
+    };
     [
         Line::styled(
             format!(
@@ -198,7 +197,8 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
             [&form.cores, &cores],
             sum.cores.to_string(),
             gap(
-                [&form.cores, &cores],
+                &form.cores,
+                any_cores,
                 [now.cores, asked.cores, sum.cores].map(u64::from),
                 1,
                 &format!("{memory} GiB"),
@@ -211,7 +211,8 @@ fn totals(model: &Model, form: &Form, width: u16) -> [Line<'static>; 4] {
             [&form.memory, &memory],
             gib(sum),
             gap(
-                [&form.memory, &memory],
+                &form.memory,
+                any_memory,
                 [now, asked, sum].map(|it| it.memory.0),
                 1 << 30,
                 &asked.cpus(),
@@ -231,7 +232,7 @@ const MOVES: usize = 49;
 /// Names the joining and leaving servers, whose rows may be off screen. Includes capacity if it
 /// fits.
 fn moves(model: &Model, form: &Form, width: u16) -> String {
-    let room = usize::from(width).saturating_sub(MOVES);
+    let space = usize::from(width).saturating_sub(MOVES);
     let come: Vec<&ServerName> = form.ticked.difference(&form.workers).collect();
     let go: Vec<&ServerName> = form.workers.difference(&form.ticked).collect();
     let part = |names: &[&ServerName], one: &str, many: &str, (most, whole): (usize, bool)| {
@@ -256,7 +257,7 @@ fn moves(model: &Model, form: &Form, width: u16) -> String {
         };
         Some(format!("{}{more} {verb}{size}", few.join(" ")))
     };
-    let said = |how: (usize, bool), between: &str| {
+    let describe = |how: (usize, bool), between: &str| {
         let parts = [
             part(&come, "joins", "join", how),
             part(&go, "leaves", "leave", how),
@@ -267,8 +268,8 @@ fn moves(model: &Model, form: &Form, width: u16) -> String {
             .collect::<Vec<_>>()
             .join(between)
     };
-    let whole = [usize::MAX, 3].map(|most| said((most, true), "; "));
-    let fits = |line: &String| line.chars().count() <= room;
-    let few = || format::cut(&said((3, false), ", "), room);
+    let whole = [usize::MAX, 3].map(|most| describe((most, true), "; "));
+    let fits = |line: &String| line.chars().count() <= space;
+    let few = || format::cut(&describe((3, false), ", "), space);
     whole.into_iter().find(fits).unwrap_or_else(few)
 }

@@ -71,9 +71,9 @@ fn zones(model: &Model, form: &Form, width: usize) -> Vec<Line<'static>> {
         ]));
     }
     if !survives.is_empty() {
-        let room = width.saturating_sub(survives.chars().count());
+        let space = width.saturating_sub(survives.chars().count());
         match lines.last_mut() {
-            Some(line) if line.width() + 3 <= room => {
+            Some(line) if line.width() + 3 <= space => {
                 line.push_span(Span::raw(format!("   {survives}")));
             }
             _ => lines.push(Line::raw(survives)),

@@ -28,7 +28,7 @@ pub fn draw(
 ) -> usize {
     let look = model.appearance;
     let width = usize::from(area.width);
-    let mut said = Vec::new();
+    let mut body = Vec::new();
     for entry in model.entries(place) {
         let keys = model.keys.of(entry).iter().map(ToString::to_string);
         let mut keys: Vec<String> = keys.collect();
@@ -36,22 +36,22 @@ pub fn draw(
             // Unbound commands are available through the palette.
             keys.push(format!("{} …", model.keys.word(UiCommand::Palette)));
         }
-        let room = width.saturating_sub(KEYS + NAME).max(20);
+        let space = width.saturating_sub(KEYS + NAME).max(20);
         let mut left = vec![
             Span::styled(format!("{:<KEYS$}", keys.join("  ")), look.bold()),
             Span::raw(format!("{:<NAME$}", entry.name)),
         ];
-        for text in format::wrap(entry.help, room) {
+        for text in format::wrap(entry.help, space) {
             left.push(Span::styled(text, look.dim()));
-            said.push(Line::from(left));
+            body.push(Line::from(left));
             left = vec![Span::raw(" ".repeat(KEYS + NAME))];
         }
     }
     // Omit the legend from search results.
     if !model.filter().is_empty() {
-        return super::lines(model, &said, scroll, frame, area);
+        return super::lines(model, &body, scroll, frame, area);
     }
-    said.push(Line::default());
+    body.push(Line::default());
     let lights = [
         (Health::Ok, "ok"),
         (Health::Changing, "changing"),
@@ -69,7 +69,7 @@ pub fn draw(
                 look.health(*health),
             )
         });
-        said.push(legend.collect());
+        body.push(legend.collect());
     }
     for text in [
         "used   usage on schedulable nodes; for CPUs, the load average capped at the core count",
@@ -80,9 +80,9 @@ pub fn draw(
         "41?    at least 41: some servers did not report",
         "8!     memory is tight: 85% of allocatable used, or 90% requested",
     ] {
-        said.extend(format::wrap(text, width).into_iter().map(Line::raw));
+        body.extend(format::wrap(text, width).into_iter().map(Line::raw));
     }
-    said.push(Line::default());
+    body.push(Line::default());
     let word = |command| model.keys.word(command);
     let rule = format!(
         "Only {} and {} change the fleet, and both ask for confirmation. {} adds an inventory file after showing its content.",
@@ -90,17 +90,17 @@ pub fn draw(
         word(UiCommand::Resize),
         word(UiCommand::Enable),
     );
-    said.extend(format::wrap(&rule, width).into_iter().map(Line::raw));
+    body.extend(format::wrap(&rule, width).into_iter().map(Line::raw));
     for error in model.config_errors.iter().map(ToString::to_string) {
         let lines = error.lines().flat_map(|line| format::wrap(line, width));
-        said.push(Line::default());
-        said.extend(lines.map(|line| Line::styled(line, look.warn())));
+        body.push(Line::default());
+        body.extend(lines.map(|line| Line::styled(line, look.warn())));
     }
     if model.dropped > 0 {
-        said.push(Line::styled(
+        body.push(Line::styled(
             format!("the link is slow: {} frames were dropped", model.dropped),
             look.warn(),
         ));
     }
-    super::lines(model, &said, scroll, frame, area)
+    super::lines(model, &body, scroll, frame, area)
 }

@@ -81,9 +81,9 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
         (HistoryKey::Run(run, _), _) => format!(" (run {run})"),
         (HistoryKey::Audit(_), _) => String::new(),
     };
-    let said = format!("{when}  {}  {}{of}", act.by, act.description);
+    let message = format!("{when}  {}  {}{of}", act.by, act.description);
     let rule = Line::styled("─".repeat(width), model.appearance.dim());
-    let wrapped = format::wrap(&said, width).into_iter().map(Line::raw);
+    let wrapped = format::wrap(&message, width).into_iter().map(Line::raw);
     [rule].into_iter().chain(wrapped).collect()
 }
 

@@ -23,7 +23,7 @@ use crate::{
 const COLUMNS: [Column; 16] = [
     Column::name("POOL", 8, 0).growing(24),
     Column::name("ENV", 4, 4),
-    Column::text("STATE", 11, 0),
+    Column::text("STATE", 12, 0),
     Column::number("CTRL", 4, 5),
     Column::number("WORK", 5, 1),
     Column::number("used", 4, 2),
@@ -33,7 +33,7 @@ const COLUMNS: [Column; 16] = [
     // Dropped before the sparkline, which is more informative.
     Column::text("█used▓req░max", 14, 10),
     Column::text("5 minutes", 10, 9),
-    Column::number("used", 5, 2),
+    Column::number("used", 4, 2),
     Column::number("req", 5, 6),
     Column::number("max", 5, 7),
     Column::number("hw", 5, 1),
@@ -45,18 +45,18 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         onboarding::no_inventory(model, frame, area);
         return;
     }
-    let said = if model.status.pools.is_empty() {
+    let intro = if model.status.pools.is_empty() {
         onboarding::no_pool(model, area)
     } else {
         Vec::new()
     };
-    let taken = u16::try_from(said.len()).unwrap_or(area.height);
-    let room = home_lists::share(model, area.height.saturating_sub(taken));
+    let taken = u16::try_from(intro.len()).unwrap_or(area.height);
+    let space = home_lists::share(model, area.height.saturating_sub(taken));
     let look = model.appearance;
     let names = model.pool_names();
     let selected = model.home.pools.row(&names);
-    let first = window(selected, room.pools, names.len());
-    let pools = model.status.pools.iter().skip(first).take(room.pools);
+    let first = window(selected, space.pools, names.len());
+    let pools = model.status.pools.iter().skip(first).take(space.pools);
     let mut rows: Vec<Cells> = pools.clone().map(|pool| cells(model, pool)).collect();
     rows.push(spare(model));
     let table = TableView::fit_numbers(&COLUMNS, &rows, area.width, 1);
@@ -83,12 +83,12 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     {
         put(frame, &line, None);
     }
-    if room.legend {
+    if space.legend {
         let legend = "used: now   req: requested   max: allocatable   hw: capacity   ! tight";
         put(frame, &Line::styled(legend, look.dim()), None);
     }
     // Use the empty space to the left of the group headings.
-    let shown = position(first, room.pools, names.len());
+    let shown = position(first, space.pools, names.len());
     frame
         .buffer_mut()
         .set_string(area.x, area.y, shown, look.dim());
@@ -97,8 +97,8 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
         height: area.height.saturating_sub(y),
         ..area
     };
-    super::lines(model, &said, 0, frame, rest);
-    home_lists::draw(model, &room, frame, below(rest, taken));
+    super::lines(model, &intro, 0, frame, rest);
+    home_lists::draw(model, &space, frame, below(rest, taken));
 }
 
 const fn below(area: Rect, rows: u16) -> Rect {
@@ -179,12 +179,12 @@ fn filled(
     high: u64,
     full: u64,
 ) -> (String, Style) {
-    let said = format::gib(part);
+    let amount = format::gib(part);
     let of = |(part, whole): (Total, Total)| (part.value * 100).checked_div(whole.value);
     match part.zip(whole).and_then(of) {
-        Some(percent) if percent >= full => (format!("{said}!"), look.alarm()),
-        Some(percent) if percent >= high => (format!("{said}!"), look.warn()),
-        _ => (said, Style::new()),
+        Some(percent) if percent >= full => (format!("{amount}!"), look.alarm()),
+        Some(percent) if percent >= high => (format!("{amount}!"), look.warn()),
+        _ => (amount, Style::new()),
     }
 }
 
@@ -228,30 +228,30 @@ fn not_usable(model: &Model, width: u16) -> Option<Line<'static>> {
 /// Lists servers in maintenance, which pool health does not reflect.
 fn maintenance(model: &Model, width: u16) -> Option<Line<'static>> {
     let all = &model.status.in_maintenance;
-    let said = all.iter().take(MAX_NAMED).filter_map(|name| {
+    let entries = all.iter().take(MAX_NAMED).filter_map(|name| {
         let row = model.status.server(name)?;
         let until = row.maintenance.as_ref()?.note.until;
         let until = format::moment(until, model.now, &model.zone);
         let of = row.pool.as_ref().map(|pool| format!(" of {pool}"));
         Some(format!("{name}{} until {until}", of.unwrap_or_default()))
     });
-    let said: Vec<String> = said.collect();
-    named_servers(model, "maintenance", &said, all.len(), width)
+    let entries: Vec<String> = entries.collect();
+    named_servers(model, "maintenance", &entries, all.len(), width)
 }
 
 fn named_servers(
     model: &Model,
     label: &str,
-    said: &[String],
+    entries: &[String],
     all: usize,
     width: u16,
 ) -> Option<Line<'static>> {
     let label = format!("{label:<13}");
-    let room = usize::from(width).saturating_sub(label.len());
-    (!said.is_empty()).then(|| {
+    let space = usize::from(width).saturating_sub(label.len());
+    (!entries.is_empty()).then(|| {
         Line::from(vec![
             Span::styled(label, model.appearance.dim()),
-            Span::raw(format::listed(said, all, room)),
+            Span::raw(format::listed(entries, all, space)),
         ])
     })
 }

@@ -42,7 +42,7 @@ impl RowBudget {
 /// all but two problems, all but two runs, then pools.
 pub fn share(model: &Model, height: u16) -> RowBudget {
     let open = model.open_runs().len();
-    let mut room = RowBudget {
+    let mut space = RowBudget {
         pools: model.status.pools.len(),
         legend: true,
         blanks: true,
@@ -52,52 +52,52 @@ pub fn share(model: &Model, height: u16) -> RowBudget {
     };
     let away = usize::from(!model.status.in_maintenance.is_empty());
     // Fixed rows: two headings, spare and not usable. Each list adds its own heading.
-    let need = |room: &RowBudget| {
+    let need = |space: &RowBudget| {
         let part = |rows: usize| {
             if rows > 0 {
-                rows + 1 + usize::from(room.blanks)
+                rows + 1 + usize::from(space.blanks)
             } else {
                 0
             }
         };
-        let backups = usize::from(room.backups) * (1 + usize::from(room.is_apart()));
+        let backups = usize::from(space.backups) * (1 + usize::from(space.is_apart()));
         4 + away
-            + room.pools
-            + usize::from(room.legend)
-            + part(room.problems)
-            + part(room.runs)
+            + space.pools
+            + usize::from(space.legend)
+            + part(space.problems)
+            + part(space.runs)
             + backups
     };
     let height = usize::from(height);
-    if need(&room) > height {
-        room.blanks = false;
+    if need(&space) > height {
+        space.blanks = false;
     }
-    if need(&room) > height {
-        room.runs = open;
+    if need(&space) > height {
+        space.runs = open;
     }
-    if need(&room) > height {
-        room.backups = false;
+    if need(&space) > height {
+        space.backups = false;
     }
-    if need(&room) > height {
-        room.legend = false;
+    if need(&space) > height {
+        space.legend = false;
     }
-    while need(&room) > height && room.problems > 2 {
-        room.problems -= 1;
+    while need(&space) > height && space.problems > 2 {
+        space.problems -= 1;
     }
-    while need(&room) > height && room.runs > 2 {
-        room.runs -= 1;
+    while need(&space) > height && space.runs > 2 {
+        space.runs -= 1;
     }
-    while need(&room) > height && room.pools > 1 {
-        room.pools -= 1;
+    while need(&space) > height && space.pools > 1 {
+        space.pools -= 1;
     }
     // Only needed for onboarding at the minimum terminal size.
-    if need(&room) > height {
-        room.problems = room.problems.min(1);
+    if need(&space) > height {
+        space.problems = space.problems.min(1);
     }
-    if need(&room) > height {
-        room.runs = room.runs.min(1);
+    if need(&space) > height {
+        space.runs = space.runs.min(1);
     }
-    room
+    space
 }
 
 /// Returns the latest run that finished within the past hour.
@@ -110,7 +110,7 @@ fn ended(model: &Model) -> Option<&Run> {
     (age < jiff::SignedDuration::from_hours(1)).then_some(last)
 }
 
-pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
+pub fn draw(model: &Model, space: &RowBudget, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
     let mut y = 0;
     let mut put = |frame: &mut Frame, line: &Line<'_>, here: bool| {
@@ -130,21 +130,21 @@ pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
             Span::styled(note, look.dim()),
         ])
     };
-    if room.problems > 0 {
-        if room.blanks {
+    if space.problems > 0 {
+        if space.blanks {
             put(frame, &Line::default(), false);
         }
         let focus = model.home.section == HomeSection::Problems;
         let all = model.status.problems.len();
         let keys = model.problem_keys();
         let at = model.home.problems.row(&keys);
-        let first = window(at, room.problems, all);
+        let first = window(at, space.problems, all);
         let (wrong, known) = model.status.problem_counts();
         let apart = match known {
             0 => String::new(),
             n => format!("   {n} acknowledged"),
         };
-        let hidden = all - room.problems.min(all);
+        let hidden = all - space.problems.min(all);
         let more = if hidden > 0 {
             format!(
                 "   {hidden} more, {} and down",
@@ -163,13 +163,13 @@ pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
             false,
         );
         let shown = model.status.problems.iter().zip(&keys).skip(first);
-        for (it, key) in shown.take(room.problems) {
+        for (it, key) in shown.take(space.problems) {
             let here = focus && model.home.problems.selected() == Some(key);
             put(frame, &problem(model, it), here);
         }
     }
-    if room.runs > 0 {
-        if room.blanks {
+    if space.runs > 0 {
+        if space.blanks {
             put(frame, &Line::default(), false);
         }
         let focus = model.home.section == HomeSection::Runs;
@@ -179,11 +179,11 @@ pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
             n => format!("RUNNING {n}"),
         };
         put(frame, &title(&running, String::new(), focus), false);
-        let rows = room.runs.min(ids.len());
+        let rows = space.runs.min(ids.len());
         let first = window(model.home.runs.row(&ids), rows, ids.len());
         let shown = ids[first..first + rows].iter();
         let shown: Vec<&Run> = shown.filter_map(|id| model.status.run(*id)).collect();
-        let last = ended(model).filter(|_| room.runs > ids.len());
+        let last = ended(model).filter(|_| space.runs > ids.len());
         let all = shown.iter().copied().chain(last);
         let columns = RunLines::of(model, all, false, area.width);
         for run in shown {
@@ -194,8 +194,8 @@ pub fn draw(model: &Model, room: &RowBudget, frame: &mut Frame, area: Rect) {
             put(frame, &columns.line(model, run), false);
         }
     }
-    if room.backups {
-        if room.is_apart() {
+    if space.backups {
+        if space.is_apart() {
             put(frame, &Line::default(), false);
         }
         put(frame, &backups::line(model, area.width), false);
@@ -207,12 +207,12 @@ pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
     if let Some(known) = &problem.acknowledged {
         let until = format::moment(known.until, model.now, &model.zone);
         let (symbol, id) = (problem.health.symbol(), &problem.id);
-        let said = format!(
+        let message = format!(
             "{symbol} {id}  acknowledged by {} until {until}: {}",
             known.user(),
             known.reason
         );
-        return Line::styled(said, look.dim());
+        return Line::styled(message, look.dim());
     }
     let (what, since, advice) = problem_parts(model, problem);
     Line::from(vec![

@@ -146,8 +146,8 @@ fn lines(model: &Model, lines: &[Line<'_>], scroll: usize, frame: &mut Frame, ar
     let last_row = lines.get(first(height) + height.saturating_sub(1));
     let taken = last_row.map_or(0, Line::width);
     let widest = format!(" {all}-{all} of {all} ").len();
-    let room = usize::from(area.width).saturating_sub(widest);
-    if all > height && taken > room {
+    let space = usize::from(area.width).saturating_sub(widest);
+    if all > height && taken > space {
         height = height.saturating_sub(1);
     }
     let from = first(height);

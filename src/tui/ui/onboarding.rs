@@ -17,11 +17,11 @@ pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
     if model.is_autostarting() {
         let words = "Starting a captain to read the inventory and probe the servers.";
         let words = format::wrap(words, area.width.into());
-        let said: Vec<Line> = words.into_iter().map(Line::raw).collect();
-        super::lines(model, &said, 0, frame, area);
+        let body: Vec<Line> = words.into_iter().map(Line::raw).collect();
+        super::lines(model, &body, 0, frame, area);
         return;
     }
-    let mut said = vec![
+    let mut body = vec![
         Line::default(),
         Line::styled("No servers yet.", look.bold()),
         Line::default(),
@@ -30,22 +30,22 @@ pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
     let what = "An inventory is a YAML file, or a folder of them, that names your servers and how to reach them; \
         Ansible reads the same. Only servers with `pooldeck_use: true` are ever used. \
         Point at it with `pooldeck --inventory DIR`.";
-    said.extend(format::wrap(what, width).into_iter().map(Line::raw));
-    said.push(Line::default());
-    said.push(Line::from(vec![
+    body.extend(format::wrap(what, width).into_iter().map(Line::raw));
+    body.push(Line::default());
+    body.push(Line::from(vec![
         Span::raw("Without hardware: "),
         Span::styled("pooldeck demo", look.bold()),
         Span::raw(" opens a simulated fleet."),
     ]));
     for problem in &model.status.snapshot.inventory.problems {
-        said.push(Line::default());
-        said.extend(
+        body.push(Line::default());
+        body.extend(
             problem
                 .lines()
                 .map(|line| Line::styled(line.to_owned(), look.warn())),
         );
     }
-    super::lines(model, &said, 0, frame, area);
+    super::lines(model, &body, 0, frame, area);
 }
 
 /// Minimum height for a leading blank line.
@@ -55,8 +55,8 @@ const TIGHT: u16 = 16;
 pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
     let look = model.appearance;
     let spares: Vec<&ServerRow> = model.status.spares().collect();
-    let mut said = vec![Line::default(); usize::from(area.height >= TIGHT)];
-    said.push(Line::styled("No pool yet.", look.bold()));
+    let mut body = vec![Line::default(); usize::from(area.height >= TIGHT)];
+    body.push(Line::styled("No pool yet.", look.bold()));
     if let Some((control, workers)) = first_pool(&spares) {
         let hw: Capacity = workers.iter().filter_map(|row| row.capacity).sum();
         let names: Vec<&str> = workers.iter().map(|row| row.name.as_str()).collect();
@@ -68,24 +68,24 @@ pub fn no_pool(model: &Model, area: Rect) -> Vec<Line<'static>> {
             format::amount(hw.memory.0, 1 << 30)
         );
         let wrapped = format::wrap(&what, usize::from(area.width));
-        said.extend(wrapped.into_iter().map(Line::raw));
-        said.push(Line::from(vec![
+        body.extend(wrapped.into_iter().map(Line::raw));
+        body.push(Line::from(vec![
             Span::styled(model.keys.word(UiCommand::Actions), look.bold()),
             Span::raw(", then `new pool`. Nothing changes before you confirm."),
         ]));
     } else if model.status.enabled == 0 {
-        said.push(Line::from(vec![
+        body.push(Line::from(vec![
             Span::raw("No servers are enabled, so none will be changed. "),
             Span::styled("O", look.bold()),
             Span::raw(" enables servers."),
         ]));
     } else {
-        said.push(Line::raw(format!(
+        body.push(Line::raw(format!(
             "{}; a pool needs at least a control plane and a worker.",
             format::spares(&model.status)
         )));
     }
-    said
+    body
 }
 
 /// Picks the smallest control plane that meets kubeadm's minimum (2 CPUs, 2 GiB) and up to three

@@ -26,10 +26,7 @@ pub fn news(model: &Model, pool: &Pool, rows: u16, width: u16) -> Vec<Line<'stat
     }
     if rows == 1 {
         let warned = recent(model, pool).map_or("-".to_owned(), |all| all.len().to_string());
-        let note = format!(
-            "in the last hour   {} of this pool",
-            format::count(runs.len(), "run")
-        );
+        let note = format!("in the last hour   RUNS {}", runs.len());
         return vec![head(model, &format!("WARNINGS {warned}"), &note)];
     }
     lines.push(Line::default());

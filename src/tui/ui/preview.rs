@@ -63,9 +63,9 @@ pub fn draw(model: &Model, preview: &Preview, frame: &mut Frame, area: Rect) -> 
     end
 }
 
-/// Trims leading paragraphs to fit `room`, keeping the confirmation controls.
-fn last<'l>(foot: &'l [Line<'l>], room: usize) -> &'l [Line<'l>] {
-    let Some(cut) = foot.len().checked_sub(room).filter(|cut| *cut > 0) else {
+/// Trims leading paragraphs to fit `space`, keeping the confirmation controls.
+fn last<'l>(foot: &'l [Line<'l>], space: usize) -> &'l [Line<'l>] {
+    let Some(cut) = foot.len().checked_sub(space).filter(|cut| *cut > 0) else {
         return foot;
     };
     let paragraph = foot[cut..].iter().position(|line| line.width() == 0);
@@ -113,9 +113,9 @@ fn title(model: &Model, preview: &Preview, plan: &Plan) -> Line<'static> {
 }
 
 /// Renders a label with wrapped text beside it.
-fn said(label: &str, tone: Style, text: &str, width: usize) -> Vec<Line<'static>> {
-    let room = width.saturating_sub(LABEL).max(20);
-    let wrapped = text.lines().flat_map(|line| format::wrap(line, room));
+fn labelled_lines(label: &str, tone: Style, text: &str, width: usize) -> Vec<Line<'static>> {
+    let space = width.saturating_sub(LABEL).max(20);
+    let wrapped = text.lines().flat_map(|line| format::wrap(line, space));
     wrapped
         .enumerate()
         .map(|(n, line)| {
@@ -134,7 +134,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
     let mut say = |label: &str, style: Style, texts: &[String]| {
         for (n, text) in texts.iter().enumerate() {
             let label = if n == 0 { label } else { "" };
-            lines.extend(said(label, style, text, width));
+            lines.extend(labelled_lines(label, style, text, width));
         }
     };
     say("CHANGED", look.warn(), &preview.differs);
@@ -146,7 +146,7 @@ fn body(model: &Model, preview: &Preview, plan: &Plan, width: usize) -> Vec<Line
     let mut say = |label: &str, texts: Vec<String>| {
         for (n, text) in texts.iter().enumerate() {
             let label = if n == 0 { label } else { "" };
-            lines.extend(said(label, look.dim(), text, width));
+            lines.extend(labelled_lines(label, look.dim(), text, width));
         }
     };
     say(
@@ -205,15 +205,15 @@ fn left_out(effects: &PlanSummary) -> Option<String> {
 
 /// Groups membership changes by role, capacity and reason.
 fn moved(moves: &[MemberChange]) -> Vec<String> {
-    let mut said: Vec<(String, Vec<&str>)> = Vec::new();
+    let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for it in moves {
         let (hw, gib) = (it.capacity, format::amount(it.capacity.memory.0, 1 << 30));
         let what = format!("{}, {}, {gib} GiB: {}", it.role, hw.cpus(), it.reason);
-        match said.iter_mut().find(|(same, _)| *same == what) {
+        match groups.iter_mut().find(|(same, _)| *same == what) {
             Some((_, servers)) => servers.push(it.server.as_str()),
-            None => said.push((what, vec![it.server.as_str()])),
+            None => groups.push((what, vec![it.server.as_str()])),
         }
     }
     let line = |(what, servers): (String, Vec<&str>)| format!("{}  {what}", servers.join(" "));
-    said.into_iter().map(line).collect()
+    groups.into_iter().map(line).collect()
 }

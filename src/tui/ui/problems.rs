@@ -51,8 +51,8 @@ fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     let (what, since, advice) = home_lists::problem_parts(model, problem);
     // Include the fleet flags so the command works when pasted. List rows use the short form.
     let advice = replace_program(&model.program, &advice);
-    let said = format!("{}: {what}{since}{advice}", problem.subject);
-    lines.extend(format::wrap(&said, width).into_iter().map(Line::raw));
+    let message = format!("{}: {what}{since}{advice}", problem.subject);
+    lines.extend(format::wrap(&message, width).into_iter().map(Line::raw));
     let opens = match &problem.target {
         ProblemTarget::Fleet => return lines,
         ProblemTarget::Pool(name) => format!("pool {name}"),

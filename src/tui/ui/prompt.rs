@@ -23,8 +23,8 @@ const MAX_WIDTH: u16 = 76;
 
 pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
     let width = area.width.min(MAX_WIDTH);
-    let room = usize::from(width.saturating_sub(4));
-    let lines = content(model, question, room);
+    let space = usize::from(width.saturating_sub(4));
+    let lines = content(model, question, space);
     let height = u16::try_from(lines.len() + 2).unwrap_or(area.height);
     let at = area.centered(
         Constraint::Length(width),
@@ -51,13 +51,13 @@ pub fn draw(model: &Model, question: &Prompt, frame: &mut Frame, area: Rect) {
 
 fn content(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
-    let said = |text: &str, style: Style| {
+    let paragraph = |text: &str, style: Style| {
         let lines = format::wrap(text, width).into_iter();
         lines.map(move |line| Line::styled(line, style))
     };
     let mut lines: Vec<Line<'static>> =
-        said(&format::sentence(&question.title), look.bold()).collect();
-    lines.extend(said(&question.consequence, Style::new()));
+        paragraph(&format::sentence(&question.title), look.bold()).collect();
+    lines.extend(paragraph(&question.consequence, Style::new()));
     lines.push(Line::default());
     let labels = question.fields.iter().map(|field| field.label.len());
     let label = labels.max().unwrap_or(0) + 2;
@@ -66,7 +66,7 @@ fn content(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>>
     }
     lines.push(Line::default());
     for reason in &question.refused {
-        lines.extend(said(reason, look.warn()));
+        lines.extend(paragraph(reason, look.warn()));
     }
     lines.extend(end(model, question, width));
     lines
@@ -81,13 +81,13 @@ fn words(
     width: usize,
 ) -> Vec<Line<'static>> {
     let look = model.appearance;
-    let room = width.saturating_sub(label + 4);
+    let space = width.saturating_sub(label + 4);
     let cursor = if here { "▏" } else { "" };
-    let typed = tail(&format!("{}{cursor}", field.text), room);
+    let typed = tail(&format!("{}{cursor}", field.text), space);
     let style = if here { look.focus() } else { Style::new() };
     let mut lines = vec![Line::from(vec![
         Span::styled(format!("{:<label$}", field.label), look.dim()),
-        Span::styled(format!("[ {typed:<room$} ]"), style),
+        Span::styled(format!("[ {typed:<space$} ]"), style),
     ])];
     let below = match field.validation_error(model.now, &model.zone) {
         Some(reason) if field.left && !here => Some((reason, look.warn())),
@@ -119,19 +119,19 @@ fn tail(text: &str, width: usize) -> String {
 /// Renders the confirmation controls or why they are disabled.
 fn end(model: &Model, question: &Prompt, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
-    let said = |text: &str, style: Style| -> Vec<Line<'static>> {
+    let paragraph = |text: &str, style: Style| -> Vec<Line<'static>> {
         let lines = format::wrap(text, width).into_iter();
         lines.map(|line| Line::styled(line, style)).collect()
     };
     if let (Some(waiting), true) = (&model.waiting, question.asked) {
-        return said(&confirm::asked(model, waiting), look.focus());
+        return paragraph(&confirm::asked(model, waiting), look.focus());
     }
     if model.read_only {
-        return said("read only: actions are disabled", look.dim());
+        return paragraph("read only: actions are disabled", look.dim());
     }
     let mut lines = Vec::new();
     if model.status.no_captain_since(model.now).is_some() {
-        lines.extend(said(&confirm::no_captain_warning(), look.warn()));
+        lines.extend(paragraph(&confirm::no_captain_warning(), look.warn()));
     }
     let at_end = question.field().is_none();
     if question.leads_to_preview() {

@@ -21,8 +21,8 @@ pub fn draw(
     frame: &mut Frame,
     area: Rect,
 ) -> usize {
-    let said = content(model, name, area.width);
-    super::lines(model, &said, scroll, frame, area)
+    let body = content(model, name, area.width);
+    super::lines(model, &body, scroll, frame, area)
 }
 
 /// Width of the label column.
@@ -40,11 +40,11 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
     let Some(row) = model.status.server(name) else {
         return vec![Line::raw(format!("{name} is no longer in the fleet."))];
     };
-    let mut said = vec![Line::from(vec![
+    let mut body = vec![Line::from(vec![
         Span::styled(format!("{:<12}", name.as_str()), look.bold()),
         Span::styled(servers::state(model, row), look.health(row.health)),
     ])];
-    said.push(fact(model, "role", role_summary(model, row)));
+    body.push(fact(model, "role", role_summary(model, row)));
     if let Some(Maintenance { note, .. }) = &row.maintenance {
         let until = format::moment(note.until, model.now, &model.zone);
         let over = if note.is_active(model.now) {
@@ -53,24 +53,24 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
             ", expired"
         };
         let text = format!("until {until}{over}, by {}: {}", note.by, note.reason);
-        said.push(fact(model, "maintenance", text));
+        body.push(fact(model, "maintenance", text));
     }
     if let Some(run) = row.active_run() {
-        said.push(fact(model, "run", format!("in use by {run}")));
+        body.push(fact(model, "run", format!("in use by {run}")));
     }
-    said.extend(connectivity(model, row));
-    said.extend(server_diagnosis::wrong(model, row, width));
-    said.extend(server_diagnosis::history(model, row, width));
-    said.push(Line::default());
+    body.extend(connectivity(model, row));
+    body.extend(server_diagnosis::wrong(model, row, width));
+    body.extend(server_diagnosis::history(model, row, width));
+    body.push(Line::default());
     if let Some(server) = model.status.snapshot.fleet.servers.get(name) {
-        said.extend(inventory_settings(model, server));
+        body.extend(inventory_settings(model, server));
     }
     let seen = model.status.snapshot.observed.servers.get(name);
     if let Some(facts) = seen.and_then(|seen| seen.facts.as_ref()) {
         let beside = usize::from(width).saturating_sub(LABEL);
         for (mut label, value) in facts_of(facts) {
             for line in format::wrap(&value, beside) {
-                said.push(fact(model, std::mem::take(&mut label), line));
+                body.push(fact(model, std::mem::take(&mut label), line));
             }
         }
     }
@@ -89,9 +89,9 @@ fn content(model: &Model, name: &ServerName, width: u16) -> Vec<Line<'static>> {
             format!("load {load}, {used} GiB in use, up {up}{ago}"),
         );
         line.spans[1].style = style;
-        said.push(line);
+        body.push(line);
     }
-    said
+    body
 }
 
 fn role_summary(model: &Model, row: &ServerRow) -> String {
@@ -160,15 +160,15 @@ fn connectivity(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
             (network, ssh)
         }
     };
-    let mut said = vec![
+    let mut body = vec![
         line("network", network.0, network.1),
         line("ssh", ssh.0, ssh.1),
     ];
     let (health, value) = node(model, row);
     if row.pool.is_some() {
-        said.push(line("node", health, value));
+        body.push(line("node", health, value));
     }
-    said
+    body
 }
 
 /// Describes the Kubernetes node status and its age.
@@ -205,11 +205,14 @@ fn node(model: &Model, row: &ServerRow) -> (Health, String) {
         amount(node.allocatable_memory.0, 1 << 30),
     );
     let pods = format::count(node.pods as usize, "pod");
-    let heard = cluster.last_seen;
-    let heard = heard.map_or_else(String::new, |at| format::ago(at, model.now));
+    let last_seen = cluster.last_seen;
+    let last_seen = last_seen.map_or_else(String::new, |at| format::ago(at, model.now));
     (
         health,
-        format!("{ready}{since}   {pods}, {asked}{heard}   {}", node.version),
+        format!(
+            "{ready}{since}   {pods}, {asked}{last_seen}   {}",
+            node.version
+        ),
     )
 }
 
@@ -226,14 +229,14 @@ fn inventory_settings(model: &Model, server: &Server) -> Vec<Line<'static>> {
         .map(|port| format!(" port {port}"))
         .unwrap_or_default();
     let sudo = if access.sudo { ", sudo" } else { "" };
-    let mut said = vec![fact(
+    let mut body = vec![fact(
         model,
         "address",
         format!("{user}{}{port}{sudo}", access.host),
     )];
     // Demo servers have no source location.
     let place = Some(server.location.to_string()).filter(|place| !place.is_empty());
-    said.extend(place.map(|place| fact(model, "defined in", place)));
-    said.extend(server.zone.clone().map(|zone| fact(model, "zone", zone)));
-    said
+    body.extend(place.map(|place| fact(model, "defined in", place)));
+    body.extend(server.zone.clone().map(|zone| fact(model, "zone", zone)));
+    body
 }

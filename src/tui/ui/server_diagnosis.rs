@@ -19,23 +19,23 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
     let snapshot = &model.status.snapshot;
     let seen = snapshot.observed.servers.get(&row.name);
     let server = snapshot.fleet.servers.get(&row.name);
-    let mut said = Vec::new();
+    let mut body = Vec::new();
     let error = seen.and_then(|seen| seen.error.as_ref());
     if let Some(error) = error {
         let since = format::moment(error.since, model.now, &model.zone);
         head(
             model,
-            &mut said,
+            &mut body,
             "LAST ERROR",
             format!("{} since {since}", error.kind.label()),
         );
-        prose(&mut said, &error.message(), width);
+        prose(&mut body, &error.message(), width);
         let steps = server.map(|server| runbook::for_connect_error(error.kind, server));
-        to_do(model, &mut said, &steps.unwrap_or_default(), width);
+        to_do(model, &mut body, &steps.unwrap_or_default(), width);
     } else if snapshot.inventory.captain_host.as_ref() != Some(&row.name) {
         to_do(
             model,
-            &mut said,
+            &mut body,
             &runbook::for_state(&row.state, &row.name),
             width,
         );
@@ -44,27 +44,27 @@ pub fn wrong(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
         let since = format::moment(cleanup.since, model.now, &model.zone);
         head(
             model,
-            &mut said,
+            &mut body,
             "CLEANUP",
             format!(
                 "pending from {} since {since}, left by run {}",
                 cleanup.pool, cleanup.run
             ),
         );
-        prose(&mut said, &cleanup.reason, width);
+        prose(&mut body, &cleanup.reason, width);
     }
     if let Some((run, step, reason)) = last_failure_on(&model.status, &row.name) {
         head(
             model,
-            &mut said,
+            &mut body,
             "FAILED LAST",
             format!("{} in run {run}", step.script()),
         );
-        prose(&mut said, reason.lines().next().unwrap_or_default(), width);
-        to_do(model, &mut said, &runbook::for_step(step), width);
+        prose(&mut body, reason.lines().next().unwrap_or_default(), width);
+        to_do(model, &mut body, &runbook::for_step(step), width);
     }
-    said.extend(rules(model, row));
-    said
+    body.extend(rules(model, row));
+    body
 }
 
 /// Renders eligibility checks, except for pool members.
@@ -80,24 +80,24 @@ fn rules(model: &Model, row: &ServerRow) -> Vec<Line<'static>> {
         .into_iter()
         .partition(|it| it.failure.is_some());
     let good: Vec<&str> = good.iter().map(|check| check.name).collect();
-    let mut said = vec![
+    let mut body = vec![
         Line::default(),
         fact(model, "CHECKS", format!("✓ {}", good.join(", "))),
     ];
-    said.extend(bad.into_iter().map(|check| {
+    body.extend(bad.into_iter().map(|check| {
         let reason = check.failure.unwrap_or_default();
         Line::styled(
             format!("            ▲ {}: {reason}", check.name),
             model.appearance.warn(),
         )
     }));
-    said
+    body
 }
 
 /// Lists the runs that involved the server, newest first.
 pub fn history(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>> {
     let runs: Vec<&Run> = model.status.runs_on(&row.name).collect();
-    let mut said = vec![Line::default()];
+    let mut body = vec![Line::default()];
     let more = match runs.len().saturating_sub(RUNS) {
         0 => String::new(),
         n => format!("   and {n} older"),
@@ -107,30 +107,30 @@ pub fn history(model: &Model, row: &ServerRow, width: u16) -> Vec<Line<'static>>
     } else {
         format!("{}{more}", format::count(runs.len(), "run"))
     };
-    said.push(fact(model, "HISTORY", count));
+    body.push(fact(model, "HISTORY", count));
     let shown = runs.into_iter().take(RUNS);
     let columns = RunLines::of(model, shown.clone(), true, width);
-    said.extend(shown.map(|run| columns.line(model, run)));
-    said
+    body.extend(shown.map(|run| columns.line(model, run)));
+    body
 }
 
-fn head(model: &Model, said: &mut Vec<Line<'static>>, label: &str, value: String) {
-    said.push(Line::default());
-    said.push(Line::from(vec![
+fn head(model: &Model, body: &mut Vec<Line<'static>>, label: &str, value: String) {
+    body.push(Line::default());
+    body.push(Line::from(vec![
         Span::styled(format!("{label:<12}"), model.appearance.bold()),
         Span::styled(value, model.appearance.warn()),
     ]));
 }
 
-fn prose(said: &mut Vec<Line<'static>>, words: &str, width: u16) {
+fn prose(body: &mut Vec<Line<'static>>, words: &str, width: u16) {
     let lines = words
         .lines()
         .flat_map(|line| format::wrap(line, width.into()));
-    said.extend(lines.map(Line::raw));
+    body.extend(lines.map(Line::raw));
 }
 
 /// Appends runbook steps in order.
-fn to_do(model: &Model, said: &mut Vec<Line<'static>>, steps: &[String], width: u16) {
+fn to_do(model: &Model, body: &mut Vec<Line<'static>>, steps: &[String], width: u16) {
     for (at, step) in steps.iter().enumerate() {
         let label = if at == 0 { "WHAT TO DO" } else { "" };
         let step = replace_program(&model.program, step);
@@ -138,7 +138,7 @@ fn to_do(model: &Model, said: &mut Vec<Line<'static>>, steps: &[String], width: 
         for (line, words) in lines.into_iter().enumerate() {
             let label = if line == 0 { label } else { "" };
             let style = model.appearance.bold();
-            said.push(Line::from(vec![
+            body.push(Line::from(vec![
                 Span::styled(format!("{label:<12}"), style),
                 Span::raw(words),
             ]));

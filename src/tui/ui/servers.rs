@@ -139,7 +139,7 @@ pub fn usage_cells(model: &Model, server: &ServerRow, fresh: Style) -> [(String,
         .fleet
         .probe_interval(server.active_run().is_some())
         * 2;
-    let old = format::older(server.last_seen, model.now, two_intervals);
+    let old = format::age_if_stale(server.last_seen, model.now, two_intervals);
     let dim = model.appearance.dim();
     let style = if old.is_empty() { fresh } else { dim };
     let unknown = || "-".to_owned();
@@ -182,12 +182,12 @@ fn strip(model: &Model, width: usize) -> Vec<Line<'static>> {
         let hw = model.status.capacity(&servers.marks);
         let names: Vec<&str> = servers.marks.iter().map(ServerName::as_str).collect();
         let head = format!("marked {}: ", names.len());
-        let room = width.saturating_sub(head.len());
-        for (n, said) in format::names(&names, room, NAMED).into_iter().enumerate() {
+        let space = width.saturating_sub(head.len());
+        for (n, message) in format::names(&names, space, NAMED).into_iter().enumerate() {
             let front = if n == 0 { head.as_str() } else { "" };
             let front = format!("{front:wide$}", wide = head.len());
             let front = Span::styled(front, look.bold());
-            lines.push(Line::from(vec![front, Span::raw(said)]));
+            lines.push(Line::from(vec![front, Span::raw(message)]));
         }
         let gib = format::amount(hw.memory.0, 1 << 30);
         let sum = format!("   {}, {gib} GiB in all", hw.cpus());
@@ -253,6 +253,6 @@ fn order(look: Appearance, model: &Model) -> Line<'static> {
     } else {
         String::new()
     };
-    let said = format!("{group}by {by}{reversed}{filter}{held}");
-    Line::styled(said, look.dim())
+    let message = format!("{group}by {by}{reversed}{filter}{held}");
+    Line::styled(message, look.dim())
 }

@@ -14,13 +14,13 @@ use crate::{
 
 pub fn draw(model: &Model, scroll: usize, frame: &mut Frame, area: Rect) -> usize {
     let todo = SetupTasks::new(&model.status, &model.offer.rows);
-    let said = content(model, &todo, usize::from(area.width));
-    super::lines(model, &said, scroll, frame, area)
+    let body = content(model, &todo, usize::from(area.width));
+    super::lines(model, &body, scroll, frame, area)
 }
 
 fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
-    let mut said = Vec::new();
+    let mut body = Vec::new();
     let plain = |text: &str| -> Vec<Line<'static>> {
         format::wrap(text, width)
             .into_iter()
@@ -44,12 +44,12 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
         lines.map(line).collect()
     };
     if let Some(trust) = todo.trust_command() {
-        said.push(head(
+        body.push(head(
             "HOST KEYS",
             todo.untrusted_keys.len(),
             "verify each on the server's console:",
         ));
-        said.extend(command("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"));
+        body.extend(command("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"));
         for (name, shown) in &todo.untrusted_keys {
             let shown = shown.as_deref().unwrap_or("-   no host key received yet");
             let line = format!("{:<8} {shown}", name.as_str());
@@ -60,36 +60,36 @@ fn content(model: &Model, todo: &SetupTasks, width: usize) -> Vec<Line<'static>>
                 }
                 _ => (line, None),
             };
-            said.extend([Some(above), below].into_iter().flatten().map(Line::raw));
+            body.extend([Some(above), below].into_iter().flatten().map(Line::raw));
         }
-        said.extend(plain("To review the keys and add them to known_hosts:"));
-        said.extend(command(&trust));
-        said.extend(plain(
+        body.extend(plain("To review the keys and add them to known_hosts:"));
+        body.extend(command(&trust));
+        body.extend(plain(
             "Or all at once, from a known_hosts file that you trust:",
         ));
-        said.extend(command("pooldeck inventory import-host-keys FILE"));
-        said.push(Line::default());
+        body.extend(command("pooldeck inventory import-host-keys FILE"));
+        body.push(Line::default());
     }
     if !todo.changed_keys.is_empty() {
         let then = "possible man-in-the-middle attack";
-        said.push(head("CHANGED KEYS", todo.changed_keys.len(), then));
-        said.extend(plain(&names(&todo.changed_keys)));
-        said.push(Line::default());
+        body.push(head("CHANGED KEYS", todo.changed_keys.len(), then));
+        body.extend(plain(&names(&todo.changed_keys)));
+        body.push(Line::default());
     }
     for (line, servers) in &todo.sudoers {
         let then = "add with `visudo -f /etc/sudoers.d/pooldeck`:";
-        said.push(head("SUDO", servers.len(), then));
-        said.extend(command(line));
-        said.extend(plain(&names(servers)));
-        said.push(Line::default());
+        body.push(head("SUDO", servers.len(), then));
+        body.extend(command(line));
+        body.extend(plain(&names(servers)));
+        body.push(Line::default());
     }
     if !todo.not_probed.is_empty() {
         let then = "Enter on a server shows the cause";
-        said.push(head("NOT PROBED", todo.not_probed.len(), then));
-        said.extend(plain(&names(&todo.not_probed)));
+        body.push(head("NOT PROBED", todo.not_probed.len(), then));
+        body.extend(plain(&names(&todo.not_probed)));
     }
-    if said.is_empty() {
-        said.push(Line::styled("No setup tasks.", look.dim()));
+    if body.is_empty() {
+        body.push(Line::styled("No setup tasks.", look.dim()));
     }
-    said
+    body
 }

@@ -170,9 +170,9 @@ impl TableView {
                 at += usize::from(*width + self.gap);
             }
             let Some(from) = from else { continue };
-            let room = to.saturating_sub(from);
+            let space = to.saturating_sub(from);
             text.push_str(&" ".repeat(from.saturating_sub(x)));
-            let over = format!("{:─^room$}", format!(" {title} "));
+            let over = format!("{:─^space$}", format!(" {title} "));
             text.push_str(&over);
             x = to;
         }
@@ -208,12 +208,12 @@ pub fn put(buffer: &mut Buffer, (mut x, y): (u16, u16), line: &Line<'_>, width: 
     for span in &line.spans {
         let style = line.style.patch(span.style);
         if !span.content.bytes().all(|c| matches!(c, b' '..=b'~')) {
-            let room = usize::from(end.saturating_sub(x));
-            (x, _) = buffer.set_stringn(x, y, &span.content, room, style);
+            let space = usize::from(end.saturating_sub(x));
+            (x, _) = buffer.set_stringn(x, y, &span.content, space, style);
             continue;
         }
-        let room = usize::from(end.saturating_sub(x));
-        for letter in span.content.chars().take(room) {
+        let space = usize::from(end.saturating_sub(x));
+        for letter in span.content.chars().take(space) {
             if let Some(cell) = buffer.cell_mut((x, y)) {
                 cell.set_char(letter).set_style(style);
             }

@@ -139,13 +139,13 @@ fn no_pool(model: &Model) -> String {
     match model.target() {
         Some(ProblemTarget::Server(name)) => format!("{name} is in no pool: nothing to resize"),
         Some(ProblemTarget::Run(id)) => {
-            format!("the pool of run {id} is not there: nothing to resize")
+            format!("the pool of run {id} does not exist: nothing to resize")
         }
         Some(ProblemTarget::Pool(name)) => {
-            format!("{name} is not there any more: nothing to resize")
+            format!("{name} no longer exists: nothing to resize")
         }
         Some(ProblemTarget::Fleet) => "no pool is selected: nothing to resize".to_owned(),
-        None if model.status.pools.is_empty() => "there is no pool yet: `A` makes one".to_owned(),
+        None if model.status.pools.is_empty() => "there is no pool yet: `A` creates one".to_owned(),
         None => "nothing is selected: move to select".to_owned(),
     }
 }

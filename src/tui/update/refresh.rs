@@ -66,8 +66,8 @@ pub fn apply_status(model: &mut Model, status: Arc<FleetStatus>) {
     };
     if lost {
         let selected = "what was selected is gone: move to select again";
-        let said = marked.map_or_else(String::new, |marked| format!("{marked}; "));
-        model.notice = Some(said + selected);
+        let message = marked.map_or_else(String::new, |marked| format!("{marked}; "));
+        model.notice = Some(message + selected);
     }
 }
 

@@ -52,8 +52,8 @@ pub fn lines(
     let names = shown.iter().map(|name| name.as_str().chars().count());
     let name = names.chain([range.len()]).max().unwrap_or(0).clamp(6, 24) + 2;
     let column = selected.and_then(|step| phases.iter().position(|it| *it == step.action.phase()));
-    let room = usize::from(width).saturating_sub(name);
-    let fit = VisibleColumns::of(&phases, &cells, column.unwrap_or(0), room);
+    let space = usize::from(width).saturating_sub(name);
+    let fit = VisibleColumns::of(&phases, &cells, column.unwrap_or(0), space);
     let mut heading = format!("{range:<name$}");
     for (n, at) in fit.shown.clone().enumerate() {
         let mark = match n {
@@ -98,7 +98,7 @@ struct VisibleColumns {
 
 impl VisibleColumns {
     /// Tries full labels, then symbols only, then a window around the selected column.
-    fn of(phases: &[Phase], cells: &[Vec<GridCell>], column: usize, room: usize) -> Self {
+    fn of(phases: &[Phase], cells: &[Vec<GridCell>], column: usize, space: usize) -> Self {
         let widths = |short: bool, gap: usize| -> Vec<usize> {
             let of = |at: usize| {
                 let words = cells.iter().map(|row| {
@@ -113,7 +113,7 @@ impl VisibleColumns {
         for (short, gap) in [(false, 3), (false, 1), (true, 1)] {
             let widths = widths(short, gap);
             // The last column needs no trailing gap.
-            if widths.iter().sum::<usize>() <= room + gap {
+            if widths.iter().sum::<usize>() <= space + gap {
                 return Self {
                     shown: all,
                     widths,
@@ -126,10 +126,10 @@ impl VisibleColumns {
         let (mut from, mut to) = (column, column + 1);
         let mut used = widths[column];
         loop {
-            if to < phases.len() && used + widths[to] < room {
+            if to < phases.len() && used + widths[to] < space {
                 used += widths[to];
                 to += 1;
-            } else if from > 0 && used + widths[from - 1] < room {
+            } else if from > 0 && used + widths[from - 1] < space {
                 from -= 1;
                 used += widths[from];
             } else {

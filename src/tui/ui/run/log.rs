@@ -64,8 +64,8 @@ pub fn draw(
     }
     let cursor = at.unwrap_or(printed.len() - 1).min(printed.len() - 1);
     let height = usize::from(area.height.saturating_sub(1 + u16::from(is_cut)));
-    let room = usize::from(area.width).saturating_sub(TEXT);
-    for (n, part, text) in around(printed, cursor, height, room) {
+    let space = usize::from(area.width).saturating_sub(TEXT);
+    for (n, part, text) in around(printed, cursor, height, space) {
         let time = match part {
             0 => format::clock(printed[n].at, &model.zone),
             _ => String::new(),
@@ -84,10 +84,12 @@ fn around(
     printed: &[record::OutputLine],
     cursor: usize,
     height: usize,
-    room: usize,
+    space: usize,
 ) -> Vec<(usize, usize, String)> {
     let rows = |n: usize| {
-        let parts = format::wrap(&printed[n].text, room).into_iter().enumerate();
+        let parts = format::wrap(&printed[n].text, space)
+            .into_iter()
+            .enumerate();
         parts.map(move |(part, text)| (n, part, text))
     };
     let first = window(cursor, height, printed.len());

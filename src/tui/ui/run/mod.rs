@@ -45,9 +45,9 @@ pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, a
     put(frame, vec![Line::default()]);
     let Some(step) = selected else { return };
     put(frame, output::head(model, run, step, area.width));
-    let room = usize::from(area.height.saturating_sub(y));
+    let space = usize::from(area.height.saturating_sub(y));
     let lines = output::lines(model, run, step, area.width);
-    let skip = lines.len().saturating_sub(room);
+    let skip = lines.len().saturating_sub(space);
     for line in lines.into_iter().skip(skip) {
         row(frame.buffer_mut(), area, y, &line, None);
         y += 1;
@@ -56,8 +56,8 @@ pub fn draw(model: &Model, id: RunId, steps: &List<StepId>, frame: &mut Frame, a
 
 /// Wraps text with a hanging indent.
 fn wrapped(text: &str, width: usize, inset: usize) -> Vec<String> {
-    let room = width.saturating_sub(inset).max(20);
-    let lines = text.lines().flat_map(|line| format::wrap(line, room));
+    let space = width.saturating_sub(inset).max(20);
+    let lines = text.lines().flat_map(|line| format::wrap(line, space));
     let set_in = |(n, line): (usize, String)| {
         let inset = if n == 0 { 0 } else { inset };
         format!("{:inset$}{line}", "")

@@ -84,7 +84,7 @@ pub fn tries(model: &Model, run: &Run, step: &Step) -> String {
 pub fn lines(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'static>> {
     let look = model.appearance;
     let printed = printed(model, run, step);
-    let room = usize::from(width).saturating_sub(10);
+    let space = usize::from(width).saturating_sub(10);
     if printed.is_empty() {
         return set(&nothing(run, step), usize::from(width), look.dim());
     }
@@ -102,7 +102,7 @@ pub fn lines(model: &Model, run: &Run, step: &Step, width: u16) -> Vec<Line<'sta
         }
         lines.push(Line::from(vec![
             Span::styled(format::clock(line.at, &model.zone), look.dim()),
-            Span::raw(format!("  {}", format::cut(&line.text, room))),
+            Span::raw(format!("  {}", format::cut(&line.text, space))),
         ]));
     }
     lines

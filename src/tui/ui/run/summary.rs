@@ -38,12 +38,12 @@ pub fn lines(
     news.extend(note("stays in the pool", &run.reverted));
     if let Some(it) = run.answers.last() {
         let (at, by) = (format::moment(it.at, model.now, &model.zone), &it.by);
-        let said = format!(
+        let message = format!(
             "{}: resolved by {by} at {at}: {}",
             it.server,
             it.reply.describe()
         );
-        news.extend(set(&said, width, look.dim()));
+        news.extend(set(&message, width, look.dim()));
     }
     let proposed = run.proposed.iter();
     news.extend(proposed.flat_map(|text| set(&text.to_string(), width, look.warn())));
@@ -102,8 +102,8 @@ fn first(model: &Model, run: &Run, width: usize) -> Vec<Line<'static>> {
         format!("{took}{left}   {done} of {all}")
     };
     let who = format!("run {}, {}", run.id(), run.record.by);
-    let room = width.saturating_sub(right.chars().count() + 4);
-    let title = format::cut(&run.plan().summary.title, room);
+    let space = width.saturating_sub(right.chars().count() + 4);
+    let title = format::cut(&run.plan().summary.title, space);
     let used = title.chars().count() + 2;
     let whole = used + 3 + who.chars().count() + 2 + right.chars().count() <= width;
     let middle = if whole {
