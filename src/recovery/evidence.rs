@@ -179,6 +179,17 @@ impl Evidence {
         })
     }
 
+    /// Describes a claim that pairs the node's name or machine ID differently.
+    pub(super) fn name_mismatch(&self, node: &NodeDescription) -> Option<String> {
+        self.claimed().find_map(|host| {
+            match (host.name == node.name, *host.machine == node.machine) {
+                (true, false) => Some("its name is claimed by another machine".to_owned()),
+                (false, true) => Some(format!("its machine is claimed as {}", host.name)),
+                _ => None,
+            }
+        })
+    }
+
     /// Returns the highest epoch of this fleet in any claim, fence file or the backup.
     pub fn highest_epoch(&self) -> Epoch {
         let fenced = self
@@ -295,6 +306,12 @@ impl FetchedBackup {
 impl ClaimedHost<'_> {
     pub fn is_control_plane(&self) -> bool {
         self.claim.role == Role::ControlPlane.as_str()
+    }
+
+    /// Returns whether the hosts share a name or machine ID without being one host listed twice.
+    pub fn collides_with(&self, other: &Self) -> bool {
+        let (name, machine) = (self.name == other.name, self.machine == other.machine);
+        name != machine || (name && self.pool != other.pool)
     }
 
     /// Returns whether this host has the member's name, machine ID, role and address.

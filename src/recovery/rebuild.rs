@@ -218,11 +218,13 @@ type Members = BTreeMap<ServerName, (Member, Vec<EvidenceSource>)>;
 impl<'a> PoolEvidence<'a> {
     /// Adds the pool, or what remains of it, to `recovery`. Returns the reason if it cannot.
     fn rebuild(&self, recovery: &mut Recovery) -> Result<(), String> {
+        self.require_unique_claims()?;
         let (source, version, cidrs, members, mut retired) = match self.control_plane()? {
             ControlPlaneState::Responding(cluster) => {
                 let mut joined = cluster.nodes.iter().filter(|node| node.pod_cidr.is_some());
                 // Without any pod CIDR, the create never finished and no workload can have run.
                 if joined.clone().next().is_none()
+                    && self.unresponsive_control_planes().next().is_none()
                     && self.backup.is_none_or(|backup| !backup.changing.is_empty())
                 {
                     self.dissolve(recovery);
@@ -309,7 +311,65 @@ impl<'a> PoolEvidence<'a> {
         Ok(())
     }
 
-    /// Fails if the hosts that are claimed as control planes describe different clusters.
+    /// Fails if a claimed host may be using the name or machine ID of another host.
+    fn require_unique_claims(&self) -> Result<(), String> {
+        let all: Vec<_> = self.evidence.claimed().collect();
+        for host in &self.claimed {
+            let (listed, name) = (&host.host.server.name, &host.name);
+            if let Some(other) = all.iter().find(|other| host.collides_with(other)) {
+                let other = &other.host.server.name;
+                return Err(format!(
+                    "{listed} and {other} report the same node name or machine ID"
+                ));
+            }
+            let entry = self.evidence.servers.get(name);
+            if entry.is_some_and(|entry| entry.facts.is_err()) {
+                return Err(format!(
+                    "{listed} reports the name of unreachable server {name}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the installed control planes that did not describe their cluster. While there is
+    /// one, the host that did describe it may be an impostor.
+    fn unresponsive_control_planes(&self) -> impl Iterator<Item = &ClaimedHost<'a>> {
+        self.claimed
+            .iter()
+            .filter(|host| host.is_control_plane() && self.may_hold_unknown_cluster(host))
+    }
+
+    fn may_hold_unknown_cluster(&self, host: &ClaimedHost<'_>) -> bool {
+        let description = self.evidence.clusters.get(&host.host.server.name);
+        has_control_plane_files(host.facts) && description.is_none_or(Result::is_err)
+    }
+
+    /// Fails if the description repeats a node name or omits an unresponsive control plane.
+    fn verify_cluster(
+        &self,
+        source: &ServerName,
+        cluster: &ClusterDescription,
+    ) -> Result<(), String> {
+        let mut names = BTreeSet::new();
+        if let Some(node) = cluster.nodes.iter().find(|node| !names.insert(&node.name)) {
+            return Err(format!("{source} lists node {} twice", node.name));
+        }
+        for host in self.unresponsive_control_planes() {
+            let name = &host.name;
+            if cluster
+                .node_of(host.machine)
+                .is_none_or(|node| node.name != *name)
+            {
+                return Err(format!(
+                    "control plane {name} is missing from the cluster that {source} describes"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the hosts that are claimed as control planes contradict each other.
     fn control_plane(&self) -> Result<ControlPlaneState<'a>, String> {
         let mut responding: Option<(&ServerName, &ClusterDescription)> = None;
         let (mut failure, mut installed) = (None, false);
@@ -331,7 +391,8 @@ impl<'a> PoolEvidence<'a> {
                 None => failure = Some(format!("the API server on {name} was not queried")),
             }
         }
-        if let Some((_, cluster)) = responding {
+        if let Some((source, cluster)) = responding {
+            self.verify_cluster(source, cluster)?;
             return Ok(ControlPlaneState::Responding(cluster));
         }
         let unreachable = |names: Vec<&str>| {
@@ -434,7 +495,7 @@ impl<'a> PoolEvidence<'a> {
                 let finding =
                     format!("claimed for pool {pool} and running a kubelet, but not a node of it");
                 recovery.add_conflict(&host.name, finding, LEFT_TO_OPERATOR);
-            } else {
+            } else if cluster.nodes.iter().all(|node| node.name != host.name) {
                 self.schedule_cleanup(host, "claimed but not a node", recovery);
             }
         }
@@ -462,11 +523,13 @@ impl<'a> PoolEvidence<'a> {
                 .other_pool_with(self.name, name, &node.machine)
                 .map(|other| format!("also of pool {other}")),
         };
-        let objection = objection.or_else(|| {
-            recovery
-                .pool_of(name)
-                .map(|other| format!("also of pool {}", other.name))
-        });
+        let objection = objection
+            .or_else(|| evidence.name_mismatch(node))
+            .or_else(|| {
+                recovery
+                    .pool_of(name)
+                    .map(|other| format!("also of pool {}", other.name))
+            });
         if let Some(objection) = objection {
             recovery.add_conflict(name, finding(&objection), LEFT_TO_OPERATOR);
             return None;
@@ -595,7 +658,28 @@ impl<'a> PoolEvidence<'a> {
         }
     }
 
+    /// Returns why a cleanup could rest on forged evidence or reach a different host.
+    fn cleanup_objection(&self, host: &ClaimedHost<'_>) -> Option<String> {
+        if self.may_hold_unknown_cluster(host) {
+            return Some("it has control-plane files".to_owned());
+        }
+        if let Some(other) = self.unresponsive_control_planes().next() {
+            return Some(format!("control plane {} did not confirm this", other.name));
+        }
+        let (other, _) = self.evidence.servers.iter().find(|(name, other)| {
+            **name != host.host.server.name
+                && (**name == host.name || other.machine() == Some(host.machine))
+        })?;
+        Some(format!("it has the name or machine ID of {other}"))
+    }
+
+    /// Reports a conflict instead if the cleanup is not safe to run unattended.
     fn schedule_cleanup(&self, host: &ClaimedHost<'_>, reason: &str, recovery: &mut Recovery) {
+        if let Some(objection) = self.cleanup_objection(host) {
+            let finding = format!("{reason}; however, {objection}");
+            recovery.add_conflict(&host.host.server.name, finding, LEFT_TO_OPERATOR);
+            return;
+        }
         let cleanup = PendingCleanup {
             pool: self.name.clone(),
             machine: host.machine.clone(),

@@ -415,3 +415,136 @@ fn disagreeing_control_planes_make_the_pool_unrecoverable() {
     assert!(recovery.pools.is_empty() && recovery.cleanups.is_empty());
     assert_eq!(recovery.unrecoverable.len(), 1);
 }
+
+const CONTROL_PLANE: HostSpec = HostSpec {
+    reachable: true,
+    claim: 1,
+    control_plane: true,
+    kubelet: true,
+    files: true,
+    node: 1,
+    has_cidr: true,
+    epoch: 7,
+};
+const WORKER: HostSpec = HostSpec {
+    control_plane: false,
+    files: false,
+    ..CONTROL_PLANE
+};
+/// Pool `lab` sorts before `web`, so it is rebuilt first.
+const LAB_CONTROL_PLANE: HostSpec = HostSpec {
+    claim: 2,
+    node: 2,
+    ..CONTROL_PLANE
+};
+
+fn nodes_mut(evidence: &mut Evidence, n: usize) -> &mut Vec<NodeDescription> {
+    let cluster = evidence.clusters.get_mut(&name(n)).unwrap();
+    &mut cluster.as_mut().unwrap().nodes
+}
+
+/// Makes s00 report the name and machine ID of other hosts.
+fn impersonate(evidence: &mut Evidence, server: usize, machine: usize) {
+    let host = evidence.servers.get_mut(&name(0)).unwrap();
+    let facts = host.facts.as_mut().unwrap();
+    facts.claim.as_mut().unwrap().server = name(server).to_string();
+    facts.machine = Some(MachineId(format!("m{machine}")));
+}
+
+#[test]
+fn impostor_control_plane_cannot_get_a_pool_cleaned() {
+    let stopped = HostSpec {
+        kubelet: false,
+        ..WORKER
+    };
+    let hosts = [CONTROL_PLANE, CONTROL_PLANE, WORKER, stopped];
+    for listed in 0..=hosts.len() {
+        for with_cidr in 0..=listed {
+            let mut evidence = evidence(&hosts, [true, true]);
+            evidence.backup = Some(forged_backup(&[]));
+            evidence.clusters.insert(name(1), Err("timeout".to_owned()));
+            let nodes = nodes_mut(&mut evidence, 0);
+            nodes.truncate(listed);
+            for node in &mut nodes[with_cidr..] {
+                node.pod_cidr = None;
+            }
+            let recovery = rebuild(&evidence);
+            assert!(recovery.cleanups.is_empty(), "{recovery:?}");
+            let blocked = !recovery.unrecoverable.is_empty();
+            assert_eq!(blocked, listed < 2 || with_cidr == 0, "{recovery:?}");
+        }
+    }
+}
+
+#[test]
+fn control_plane_that_reports_an_unfinished_create_is_cleaned() {
+    let mut evidence = evidence(&[CONTROL_PLANE], [true, true]);
+    nodes_mut(&mut evidence, 0)[0].pod_cidr = None;
+    assert!(rebuild(&evidence).cleanups.contains_key(&name(0)));
+}
+
+#[test]
+fn forged_claim_cannot_redirect_a_cleanup() {
+    let attacker = HostSpec {
+        kubelet: false,
+        ..WORKER
+    };
+    let victim = HostSpec {
+        claim: 0,
+        ..CONTROL_PLANE
+    };
+    for (server, machine) in [(1, 0), (0, 1), (1, 1)] {
+        let mut evidence = evidence(&[attacker.clone(), victim.clone()], [false, false]);
+        assert_eq!(rebuild(&evidence).cleanups.len(), 1);
+        impersonate(&mut evidence, server, machine);
+        assert!(rebuild(&evidence).cleanups.is_empty());
+    }
+}
+
+#[test]
+fn node_cannot_take_the_name_of_another_pools_member() {
+    for machine in ["m0", "unknown"] {
+        let mut evidence = evidence(&[LAB_CONTROL_PLANE, CONTROL_PLANE, WORKER], [true, true]);
+        let node = &mut nodes_mut(&mut evidence, 0)[0];
+        (node.name, node.machine) = (name(2), MachineId(machine.to_owned()));
+        let recovery = rebuild(&evidence);
+        let pool = recovery.pool_of(&name(2)).unwrap();
+        assert_eq!(pool.name.as_str(), "web");
+        assert_eq!(pool.members[&name(2)].machine.0, "m2");
+        assert_eq!(recovery.unrecoverable.len(), 1);
+    }
+}
+
+#[test]
+fn node_cannot_take_the_name_of_an_unreachable_member() {
+    for claimed_as in [0, 2] {
+        let offline = HostSpec {
+            reachable: false,
+            ..WORKER
+        };
+        let mut evidence = evidence(&[LAB_CONTROL_PLANE, CONTROL_PLANE, offline], [true, true]);
+        impersonate(&mut evidence, claimed_as, 0);
+        nodes_mut(&mut evidence, 0)[0].name = name(2);
+        let recovery = rebuild(&evidence);
+        assert_eq!(recovery.unrecoverable.len(), 1);
+        assert!(recovery.unreachable.contains_key(&name(2)));
+    }
+}
+
+#[test]
+fn conflicting_claims_block_both_pools() {
+    for (server, machine) in [(2, 0), (0, 2), (2, 2)] {
+        let mut evidence = evidence(&[LAB_CONTROL_PLANE, CONTROL_PLANE, WORKER], [true, true]);
+        impersonate(&mut evidence, server, machine);
+        let recovery = rebuild(&evidence);
+        assert_eq!(recovery.unrecoverable.len(), 2);
+        assert!(recovery.pools.is_empty() && recovery.cleanups.is_empty());
+    }
+}
+
+#[test]
+fn duplicate_node_name_blocks_the_pool() {
+    let mut evidence = evidence(&[CONTROL_PLANE, WORKER], [true, true]);
+    nodes_mut(&mut evidence, 0)[1].name = name(0);
+    assert_eq!(rebuild(&evidence).unrecoverable.len(), 1);
+}
