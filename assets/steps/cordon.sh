@@ -1,11 +1,20 @@
 # shellcheck shell=sh
 # Cordons a node and annotates it with the run and operator. Runs on a control plane.
 # Undo removes only this run's cordon, never one set by an operator. A missing node counts as cordoned.
+# POOLDECK_EXCLUSIVE=1 fails on a cordon that this run did not set, because the run could not remove it later.
 node_state() { k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.name}/{.spec.unschedulable}/{.metadata.annotations.pooldeck/cordoned}'; }
+
+has_conflict() {
+    case ${POOLDECK_EXCLUSIVE:-0}:$1 in
+        1:*/true/*) [ "${1##*/}" != "$POOLDECK_RUN" ] ;;
+        *) return 1 ;;
+    esac
+}
 
 check() {
     ! pool_is_destroyed || return 0
     state=$(node_state 2>&1) || inconclusive "$state"
+    ! has_conflict "$state" || { unsatisfied "node \`$POOLDECK_NODE\` is cordoned by an operator or another run"; return; }
     # After an undo, a remaining cordon counts only if it belongs to this run.
     case ${POOLDECK_UNDONE:-0}:$state in
         1:*/"$POOLDECK_RUN") return 0 ;;
@@ -17,6 +26,8 @@ check() {
 
 apply() {
     state=$(node_state) || retry_later 'the API server is unreachable' 'the step is retried automatically'
+    ! has_conflict "$state" ||
+        fail "node \`$POOLDECK_NODE\` is cordoned by an operator or another run" "if nobody is working on it, run \`kubectl uncordon $POOLDECK_NODE\` and resume the run"
     case $state in
         '') say "node \`$POOLDECK_NODE\` not found"; return 0 ;;
         */true/) say 'already cordoned outside pooldeck; unchanged'; return 0 ;;

@@ -29,7 +29,7 @@ use crate::{
     plan::{RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
-    steps::{AppliesTo, NodeEffect},
+    steps::AppliesTo,
 };
 
 /// Delay before retrying after a temporary failure (exit code 75).
@@ -242,8 +242,6 @@ impl<T: Transport> StepTask<T> {
         let retryable = match code {
             Some(exit::RETRY) | None => true,
             Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
-            // The script can exit before the host goes down, or be killed by the shutdown (128 + signal).
-            Some(exit::OK | 129..) => self.step.effect() == NodeEffect::Reboots,
             _ => false,
         };
         match code {

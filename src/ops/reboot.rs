@@ -125,7 +125,7 @@ impl Reboot {
         }
         let nodes = &context.cluster(pool)?.nodes;
         let (mut targets, mut skipped) = (Vec::new(), Vec::new());
-        for name in pool.members.keys() {
+        for (name, member) in &pool.members {
             let named = self.servers.contains(name);
             if !named && !self.servers.is_empty() {
                 continue;
@@ -143,6 +143,8 @@ impl Reboot {
                     return reject("it is cordoned or in maintenance", "return it to service");
                 }
                 skipped.push(name.clone());
+            } else if context.site.machine.as_ref() == Some(&member.machine) {
+                return reject("the captain runs on it", "run the captain on another host");
             } else if !context.server(name)?.enabled {
                 return reject(
                     "it is not enabled in the inventory",

@@ -397,7 +397,10 @@ pub fn rolling(
     for batch in batches.iter().filter(|batch| !batch.is_empty()) {
         let mut uncordons = Vec::new();
         for name in batch {
-            let drained = drain(&mut builder, pool, name, &previous_batch, accepted_losses);
+            let cordon_env = env::exclusive_cordon(pool, name);
+            let cordon = builder.add(Action::Cordon, name, &previous_batch, cordon_env);
+            let drain_env = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
+            let drained = builder.add(Action::Drain, name, &[cordon], drain_env);
             let mut needs = vec![drained];
             for (action, env) in work(name) {
                 let step = builder.add(action, name, &needs, env);

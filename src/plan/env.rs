@@ -139,6 +139,13 @@ pub(crate) fn uncordon(pool: &Pool, name: &ServerName, run: RunId) -> Env {
     env
 }
 
+/// Makes the cordon fail if an operator or another run has already cordoned the node.
+pub(crate) fn exclusive_cordon(pool: &Pool, name: &ServerName) -> Env {
+    let mut env = node(pool, name);
+    env.insert("POOLDECK_EXCLUSIVE".to_owned(), "1".to_owned());
+    env
+}
+
 /// `accepted_losses` lists the workloads whose data loss the operator confirmed.
 pub(crate) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losses: &str) -> Env {
     let mut env = node(pool, name);

@@ -56,7 +56,7 @@ impl Run {
         self.rollback.is_none() && self.direction(server) == Direction::Forward
     }
 
-    /// Returns the events that replace a drain's failure if the operator chose to keep waiting.
+    /// Returns the events that replace a drain's failure if it must wait for an operator.
     fn defer_failure(
         &self,
         step: &Step,
@@ -70,7 +70,10 @@ impl Run {
         if self.is_outdated(step) {
             return Some(vec![EventKind::retrying(step.id, reason.clone(), now)]);
         }
-        if step.policy.on_failure == OnFailure::Pause || self.on_timeout(step) != IfBlocked::Wait {
+        // Only a drain that a PDB blocks can be resolved. Other failures still pause the run.
+        let pauses =
+            step.policy.on_failure == OnFailure::Pause && self.blocked_drain(server).is_none();
+        if pauses || self.on_timeout(step) != IfBlocked::Wait {
             return None;
         }
         let id = self.id();

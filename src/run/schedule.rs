@@ -208,15 +208,10 @@ impl Run {
         failure.unwrap_or_else(|| Diagnostic::new(ErrorKind::Internal, "no failure was recorded"))
     }
 
-    /// Returns `false` for a control plane that this run has yet to start, or is restarting.
+    /// Returns `false` for a control plane that this run has yet to start.
     pub fn serves_api(&self, control_plane: &ServerName) -> bool {
         self.steps_on(control_plane)
-            .all(|(step, progress)| match step.effect() {
-                NodeEffect::Starts => progress.state == StepState::Verified,
-                NodeEffect::Reboots => {
-                    matches!(progress.state, StepState::Pending | StepState::Verified)
-                }
-                _ => true,
-            })
+            .filter(|(step, _)| step.effect() == NodeEffect::Starts)
+            .all(|(_, progress)| progress.state == StepState::Verified)
     }
 }

@@ -11,12 +11,15 @@ use crate::{
         ServerName, ServerState, ServerStatus, cluster_health::PressureKind, server_state,
     },
     plan::Action,
-    run::{Direction, StepState},
+    run::{Direction, StepProgress, StepState},
+    steps::NodeEffect,
     store::snapshot::Snapshot,
 };
 
 /// Time for a change to a Node to reach the store through the cluster watch.
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
+/// Time for probes and the cluster watch to reconnect and observe the result of a step.
+const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
 /// Older measurements are shown as unknown.
 const MAX_AGE: SignedDuration = SignedDuration::from_mins(15);
 /// An unreachable server may be powered off, so its usage expires sooner.
@@ -198,6 +201,11 @@ impl ServerRow {
             ServerState::Ineligible(_) => ServerCondition::Ineligible,
             ServerState::Spare => ServerCondition::Ok,
         };
+        let condition = if is_planned(snapshot, name, condition, now) {
+            activity.unwrap_or(ServerCondition::Changing)
+        } else {
+            condition
+        };
         let pressure_since = || {
             let mut pressures = node(snapshot, &pool?.name, name)?.pressures.iter();
             pressures
@@ -249,6 +257,70 @@ impl ServerRow {
             _ => None,
         }
     }
+}
+
+/// Returns whether an unhealthy condition is the intended effect of a run.
+fn is_planned(
+    snapshot: &Snapshot,
+    name: &ServerName,
+    condition: ServerCondition,
+    now: Timestamp,
+) -> bool {
+    match condition {
+        ServerCondition::Cordoned => is_cordoned_by_run(snapshot, name, now),
+        ServerCondition::Down | ServerCondition::NotReady => is_rebooting(snapshot, name, now),
+        ServerCondition::ConnectFailed(kind) => {
+            kind.is_offline() && is_rebooting(snapshot, name, now)
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether an open run holds the node's cordon or has only just removed it.
+fn is_cordoned_by_run(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    let Some(run) = snapshot
+        .fleet
+        .busy
+        .get(name)
+        .and_then(|id| snapshot.runs.get(id))
+    else {
+        return false;
+    };
+    let mut held = false;
+    for (step, progress) in run.steps_on(name) {
+        match (step.effect(), &progress.state) {
+            (NodeEffect::Cordons, StepState::Verified) => held = progress.changes,
+            (NodeEffect::Cordons, StepState::Undone)
+            | (NodeEffect::Uncordons, StepState::Verified) => held = just_ended(progress, now),
+            _ => (),
+        }
+    }
+    held
+}
+
+/// Returns whether a run is rebooting the server or has only just verified its reboot.
+pub(super) fn is_rebooting(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    snapshot
+        .runs
+        .values()
+        .filter(|run| run.is_open() || now.duration_since(run.last_event_at) < SETTLE_TIME)
+        .any(|run| {
+            run.steps_on(name)
+                .filter(|(step, progress)| step.effect() == NodeEffect::Reboots && progress.changes)
+                .any(|(_, progress)| match progress.state {
+                    StepState::Running => true,
+                    // A paused step has no deadline, so it could hide an outage indefinitely.
+                    StepState::Retrying { .. } => run.paused.is_none(),
+                    StepState::Verified => just_ended(progress, now),
+                    _ => false,
+                })
+        })
+}
+
+fn just_ended(progress: &StepProgress, now: Timestamp) -> bool {
+    progress
+        .ended_at
+        .is_some_and(|at| now.duration_since(at) < SETTLE_TIME)
 }
 
 fn has_recent_usage(observed: &ServerStatus, now: Timestamp) -> bool {

@@ -207,6 +207,9 @@ parallel_drains() {
     mkdir -p "$log/other"
     expect 0 s07 cordon apply
     run=2 expect 0 s07 cordon undo; assert_output 'not cordoned by this run'
+    exclusive=1 expect 0 s07 cordon check
+    exclusive=1 run=2 expect 1 s07 cordon check
+    exclusive=1 run=2 expect 1 s07 cordon apply; assert_output 'cordoned by an operator or another run'
     expect 0 s02 cordon apply
     expect 0 s02 drain apply &
     log=$log/other expect 0 s07 drain apply

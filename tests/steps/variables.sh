@@ -35,7 +35,8 @@ variables() {
         await-ready)
             printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_NODE_CIDR=$pods.${cidr_index[$s]}.0/24" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \
                 "POOLDECK_VERSION=$version" POOLDECK_ZONE=row-1 POOLDECK_LABELS=rack=r1,disk=ssd "POOLDECK_ENDS=${ends:-}" "POOLDECK_UNDONE=${undone:-0}" ;;
-        cordon | remove-node) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" ;;
+        cordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_EXCLUSIVE=${exclusive:-0}" ;;
+        remove-node) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" ;;
         uncordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_CORDONED=${cordoned:-$run}" ;;
         drain) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_DEADLINE=${deadline:-60}" "POOLDECK_OVERRIDE=${override:-}" "POOLDECK_MAY_LOSE=${may_lose:-}" ;;
         token) say POOLDECK_TTL=600 ;;

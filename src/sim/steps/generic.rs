@@ -52,10 +52,15 @@ async fn reboot(shell: &Shell) -> Result<(), ScriptExit> {
     if !shell.env("POOLDECK_ETCD").is_empty() {
         wait_until_healthy(shell, 30, "refusing to reboot a control plane").await?;
     }
-    shell.world(|world| world.completed_steps.insert(key));
-    // The reboot discards this unit, so it never reports a result.
-    shell.sim.reboot(&shell.call.server);
-    std::future::pending().await
+    // The shutdown terminates the script, which exits 75 shortly before the host goes down.
+    let (sim, server) = (shell.sim.clone(), shell.call.server.clone());
+    tokio::spawn(async move {
+        sim.clock.sleep(Duration::from_millis(500)).await;
+        if sim.with(|world| world.completed_steps.insert(key)) {
+            sim.reboot(&server);
+        }
+    });
+    Err(ScriptExit::retry("the server is shutting down"))
 }
 
 async fn wait_until_healthy(shell: &Shell, seconds: u32, failure: &str) -> Result<(), ScriptExit> {

@@ -127,12 +127,22 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
     )))
 }
 
+/// Describes a foreign cordon on a node that the step must cordon itself.
+fn cordon_conflict(node: &SimNode, call: &ScriptCall) -> Option<String> {
+    let (name, owner) = (call.env("POOLDECK_NODE"), node.cordoned.as_deref()?);
+    (call.env("POOLDECK_EXCLUSIVE") == "1" && owner != call.env("POOLDECK_RUN"))
+        .then(|| format!("node `{name}` is cordoned by an operator or another run"))
+}
+
 pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let (name, run) = (call.env("POOLDECK_NODE"), call.env("POOLDECK_RUN"));
     let node = node(cluster(world, call)?, call);
     if call.env("POOLDECK_UNDONE") == "1" {
         let ours = node.is_some_and(|node| node.cordoned.as_deref() == Some(run));
         return ScriptExit::require(ours, &format!("node `{name}` is not cordoned by this run"));
+    }
+    if let Some(conflict) = node.as_deref().and_then(|node| cordon_conflict(node, call)) {
+        return Err(ScriptExit::unsatisfied(&conflict));
     }
     let schedulable = node.is_some_and(|node| node.cordoned.is_none());
     ScriptExit::require(!schedulable, &format!("node `{name}` is schedulable"))
@@ -160,6 +170,12 @@ pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
         require_same_node(cluster, &shell.call)?;
         if let Some(node) = node(cluster, &shell.call) {
+            if let Some(conflict) = cordon_conflict(node, &shell.call) {
+                return Err(ScriptExit::fail(
+                    &conflict,
+                    "uncordon it and resume the run",
+                ));
+            }
             node.cordoned
                 .get_or_insert_with(|| shell.env("POOLDECK_RUN").to_owned());
         }

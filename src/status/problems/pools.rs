@@ -6,7 +6,9 @@ use super::{Problem, ProblemKind, ProblemTarget};
 use crate::{
     model::{BackupStatus, Bytes, ClusterStatus, Pool, Role},
     plan::Request,
-    status::{Health, PoolRow, certificate_expiries, format, runs::open_run_of},
+    status::{
+        Health, PoolRow, certificate_expiries, format, runs::open_run_of, servers::is_rebooting,
+    },
     store::snapshot::Snapshot,
 };
 
@@ -25,11 +27,17 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_)))
         && let Some(cluster) = snapshot.observed.pools.get(&row.name)
     {
+        let mut expected_up = pool
+            .with_role(Role::ControlPlane)
+            .filter(|(name, _)| !is_rebooting(snapshot, name, now))
+            .map(|(name, _)| cluster.nodes.get(name.as_str()));
         if !row.api_unreachable {
-            problems.extend(quorum(pool, row));
+            if expected_up.any(|node| node.is_none_or(|node| !node.ready)) {
+                problems.extend(quorum(pool, row));
+            }
             problems.extend(pending_pods(pool, cluster));
             problems.extend(memory_overuse(pool, row));
-        } else if !row.partitioned {
+        } else if !row.partitioned && expected_up.next().is_some() {
             problems.extend(api_unreachable(snapshot, pool, cluster));
         }
     }

@@ -94,10 +94,16 @@ fn rejects_servers_that_cannot_be_rebooted_safely() {
     let mut fixture = web(3);
     node(&mut fixture, "c3").ready = false;
     fixture.fleet.servers.get_mut("w4").unwrap().enabled = false;
+    fixture.site.machine = Some(
+        fixture.fleet.pools[&pool("web")].members[&name("w5")]
+            .machine
+            .clone(),
+    );
     for (server, reason) in [
         ("c1", "quorum"),
         ("c3", "NotReady"),
         ("w4", "not enabled"),
+        ("w5", "the captain runs on it"),
         ("w9", "not a member"),
     ] {
         let error = fixture.plan(&reboot(1, &[server])).unwrap_err().to_string();

@@ -3,16 +3,18 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use pooldeck::{
-    model::{BootId, Role, RunId, ScriptVerb, ServerName},
+    model::{BootId, Bytes, Role, RunId, ScriptVerb, ServerName},
     plan::Action,
-    run::{Outcome, StepState},
+    run::{AnswerRequest, Outcome, Reply, StepState},
     sim::ScriptFault,
+    status::{FleetStatus, ProblemKind, ProblemTarget},
+    steps::NodeEffect,
     store::command::CommandKind,
 };
 
 use crate::{
     crash::scenario::Scenario,
-    support::site::{TestSite, describe_run, reboot},
+    support::site::{TestSite, describe_run, reboot, step_state},
 };
 
 fn boot_ids(site: &TestSite) -> BTreeMap<ServerName, BootId> {
@@ -50,6 +52,30 @@ fn cordoned_nodes(site: &TestSite, pool: &str) -> Option<usize> {
             .filter(|node| node.cordoned.is_some())
             .count()
     })
+}
+
+async fn wait_for_reboot(site: &TestSite, run: RunId, server: &ServerName) {
+    site.wait_until("reboot started", |snapshot| {
+        snapshot.runs[&run]
+            .has_started(server, NodeEffect::Reboots)
+            .then_some(())
+    })
+    .await;
+}
+
+/// Returns the subjects of server, API and quorum problems.
+fn outages(site: &TestSite) -> Vec<ProblemTarget> {
+    FleetStatus::new(site.snapshot(), site.sim.clock.now())
+        .problems
+        .into_iter()
+        .filter(|it| {
+            matches!(
+                it.kind,
+                ProblemKind::Server(_) | ProblemKind::ApiUnreachable | ProblemKind::Quorum
+            )
+        })
+        .map(|it| it.target)
+        .collect()
 }
 
 async fn wait_for_pause(site: &TestSite, run: RunId) {
@@ -147,6 +173,7 @@ async fn first_failure_pauses_until_resumed_or_cancelled() {
                 members(&site, "web", Role::ControlPlane)
             );
             assert_eq!(cordoned_nodes(&site, "web"), Some(1));
+            assert!(!outages(&site).contains(&ProblemTarget::Server(workers[0].clone())));
 
             let (command, outcome, reboots) = if resume {
                 (CommandKind::Resume(run), Outcome::Succeeded, 3)
@@ -167,8 +194,7 @@ async fn cancel_finishes_the_current_reboot_and_starts_no_other() {
     let captain = site.captain();
     let (before, workers) = (boot_ids(&site), members(&site, "web", Role::Worker));
     let run = site.start(reboot("web", 1, false)).await;
-    site.wait_for_step(run, Action::Reboot, &workers[0], &StepState::Running)
-        .await;
+    wait_for_reboot(&site, run, &workers[0]).await;
     site.submit(CommandKind::Cancel(run)).await;
     assert_ends_uncordoned(&site, run, "web", Outcome::Cancelled).await;
     let rebooted = rebooted_since(&site, &before);
@@ -177,4 +203,110 @@ async fn cancel_finishes_the_current_reboot_and_starts_no_other() {
         "{rebooted:?}"
     );
     captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn foreign_cordon_pauses_before_the_drain_and_survives_cancel() {
+    let site = Scenario::Reboot.setup().await;
+    let captain = site.captain();
+    let worker = &members(&site, "web", Role::Worker)[1];
+    let run = site.start(reboot("web", 1, false)).await;
+    site.wait_until("cordoned", |_| {
+        site.sim.cluster("web", |cluster| {
+            cluster.nodes.get_mut(worker.as_str()).unwrap().cordoned = Some(String::new());
+        })
+    })
+    .await;
+    wait_for_pause(&site, run).await;
+    assert_eq!(
+        step_state(&site.run(run), Action::Drain, worker),
+        StepState::Pending
+    );
+    assert!(outages(&site).contains(&ProblemTarget::Server(worker.clone())));
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+    assert_eq!(cordoned_nodes(&site, "web"), Some(1));
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn timed_out_drain_can_be_resolved_or_cancelled() {
+    for force in [true, false] {
+        let site = Scenario::Reboot.setup().await;
+        let captain = site.captain();
+        site.sim
+            .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
+        let run = site.start(reboot("web", 1, false)).await;
+        let worker = &site
+            .wait_until("drain timed out", |snapshot| {
+                snapshot.runs[&run].awaiting_operator.first().cloned()
+            })
+            .await;
+        let budget = site.run(run).blocked_drain(worker).unwrap().pods[0]
+            .budget
+            .clone();
+        if force {
+            let reply = Reply::Force(budget);
+            let protected = site.pool("web").unwrap().protected;
+            let typed = reply.required_confirmation(&site.run(run), protected);
+            site.submit(CommandKind::Decide(AnswerRequest {
+                run,
+                server: worker.clone(),
+                reply,
+                typed,
+            }))
+            .await;
+            assert_ends_uncordoned(&site, run, "web", Outcome::Succeeded).await;
+        } else {
+            site.submit(CommandKind::Cancel(run)).await;
+            assert_ends_uncordoned(&site, run, "web", Outcome::Cancelled).await;
+        }
+        captain.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn planned_reboots_raise_no_outage() {
+    let site = Scenario::Reboot.setup().await;
+    let captain = site.captain();
+    let run = site.start(reboot("web", 1, false)).await;
+    site.wait_until("ended", |snapshot| {
+        assert_eq!(outages(&site), []);
+        snapshot.runs[&run].outcome.clone()
+    })
+    .await;
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn control_plane_outage_is_reported_only_after_its_reboot_fails() {
+    for (scenario, pool) in [(Scenario::Reboot, "web"), (Scenario::HaReboot, "fast")] {
+        let site = scenario.setup().await;
+        let captain = site.captain();
+        let host = &members(&site, pool, Role::ControlPlane)[0];
+        let run = site.start(reboot(pool, 1, false)).await;
+        wait_for_reboot(&site, run, host).await;
+        site.sim.power_off(host);
+        site.wait_until("paused", |snapshot| {
+            let paused = snapshot.runs[&run].paused.clone();
+            // One problem for the server, and one for the API or quorum.
+            let found = outages(&site);
+            assert_eq!(
+                found.len(),
+                if paused.is_some() { 2 } else { 0 },
+                "{found:?}"
+            );
+            paused
+        })
+        .await;
+
+        site.sim.power_on(host);
+        site.wait_until("recovery observed", |_| {
+            outages(&site).is_empty().then_some(())
+        })
+        .await;
+        site.submit(CommandKind::Cancel(run)).await;
+        assert_ends_uncordoned(&site, run, pool, Outcome::Cancelled).await;
+        captain.abort();
+    }
 }
