@@ -106,16 +106,18 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
 pub fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
     let runtime = Runtime::new()?;
     cli::recover(ctx, args, |servers, fleet| {
-        runtime.block_on(async {
-            collect::collect_evidence(
-                &transport()?,
+        let collect = async {
+            let transport = transport()?;
+            Box::pin(collect::collect_evidence(
+                &transport,
                 servers,
                 fleet,
                 !args.no_backup,
                 Timestamp::now,
-            )
+            ))
             .await
-        })
+        };
+        runtime.block_on(collect)
     })
 }
 

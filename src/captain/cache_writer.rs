@@ -10,8 +10,7 @@ use crate::{
     plan::StepId,
     store::{
         MAX_OUTPUT_LINES, Store, StoreError, heartbeat,
-        heartbeat::ControllerStatus,
-        heartbeat::StateBackupStatus,
+        heartbeat::{ControllerStatus, StateBackupStatus},
         record::{OutputLine, cache_key},
     },
 };

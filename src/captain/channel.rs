@@ -3,11 +3,8 @@
 use tokio::sync::{mpsc, oneshot};
 
 use super::fence::FenceOutcome;
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
-use crate::model::script_output;
 use crate::{
-    model::{ClusterStatus, PoolName, RunId, ServerName},
+    model::{ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName, script_output},
     plan::StepId,
     run::{EventKind, Job},
     ssh::{ProbeOutput, TransportError},

@@ -8,11 +8,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{controller::Controller, metadata, state::ControllerState};
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
 use crate::{
     k8s::ClusterApi,
-    model::{Pool, PoolName, RunId, ServerName},
+    model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName},
     plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
     ssh::Transport,

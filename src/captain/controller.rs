@@ -33,13 +33,11 @@ use super::{
     reconcile, retention,
     state::ControllerState,
 };
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
 use crate::{
     k8s::ClusterApi,
     model::{
-        BootId, Bytes, ClusterStatus, Epoch, MachineId, PoolName, RunId, ScriptVerb, ServerName,
-        ServerStatus,
+        BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
+        ScriptVerb, ServerName, ServerStatus,
     },
     plan::Site,
     recovery::backup::StateBackup,
@@ -47,8 +45,7 @@ use crate::{
     ssh::{ProbeOutput, Transport, TransportError},
     store::{
         FREE_TO_COMMIT, FREE_TO_START, Store, StoreError,
-        heartbeat::ControllerStatus,
-        heartbeat::{GatewayStatus, SuspectedPartition},
+        heartbeat::{ControllerStatus, GatewayStatus, SuspectedPartition},
     },
 };
 

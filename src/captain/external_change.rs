@@ -3,10 +3,8 @@
 //!
 //! Someone else may be working on such a server, so its steps wait for the operator.
 
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
 use crate::{
-    model::{ClusterStatus, ServerName},
+    model::{ClusterStatus, Diagnostic, ErrorKind, ServerName},
     run::{EventKind, Run, StepState},
     steps::NodeEffect,
 };

@@ -15,9 +15,8 @@ use tokio::{
 };
 
 use super::{channel::ControllerInput, options::ControllerOptions, state::ControllerState};
-use crate::model::script_output::diagnose;
 use crate::{
-    model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
+    model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output::diagnose},
     plan::{RunsOn, script::RunEnv},
     run::Run,
     ssh::{Transport, UnitName, UnitState},

@@ -17,10 +17,7 @@ use super::{options::ControllerOptions, state::ControllerState};
 use crate::{
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
-    run::{
-        Run,
-        manual::{self, ManualProcedure},
-    },
+    run::{Run, manual, manual::ManualProcedure},
     ssh::{Transport, UnitName, UnitState, upload::run_upload},
 };
 

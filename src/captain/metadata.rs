@@ -7,10 +7,8 @@ use super::{
     commands::{complete, put_result},
     state::ControllerState,
 };
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
 use crate::{
-    model::{Maintenance, Note, PoolName, RunId, ServerName},
+    model::{Diagnostic, ErrorKind, Maintenance, Note, PoolName, RunId, ServerName},
     store::{
         Commit, StoreError,
         command::{Command, CommandResult},

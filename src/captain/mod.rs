@@ -11,7 +11,6 @@ mod controller;
 mod engine;
 mod external_change;
 mod fence;
-mod finalize;
 pub mod gateway;
 mod inventory_watch;
 mod lifecycle;

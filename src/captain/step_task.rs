@@ -19,13 +19,13 @@ use super::{
     options::Clock,
     state::ControllerState,
 };
-use crate::model::Diagnostic;
-use crate::model::ErrorKind;
-use crate::model::script_output;
-use crate::model::script_output::RecordTag;
-use crate::model::script_output::diagnose;
 use crate::{
-    model::{ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit},
+    model::{
+        ConnectErrorKind, Diagnostic, ErrorKind, Script, ScriptVerb, Server, ServerName,
+        script::exit,
+        script_output,
+        script_output::{RecordTag, diagnose},
+    },
     plan::{RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},

@@ -3,8 +3,10 @@
 use std::fmt::Display;
 
 use super::format;
-use crate::model::error::{Diagnostic, ErrorKind};
-use crate::model::{Capacity, ServerName};
+use crate::model::{
+    Capacity, ServerName,
+    error::{Diagnostic, ErrorKind},
+};
 
 /// Why a request cannot be fulfilled. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -46,11 +46,13 @@ pub use self::{
     },
 };
 use crate::model::{Fleet, Observed, PlanId, Pool, ServerName};
-pub use crate::ops::{
-    Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return, clean::cleanup_steps,
-    create::CONTROL_PLANES,
+pub use crate::{
+    ops::{
+        Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return, clean::cleanup_steps,
+        create::CONTROL_PLANES,
+    },
+    steps::{Action, Phase, RunsOn, Undo},
 };
-pub use crate::steps::{Action, Phase, RunsOn, Undo};
 
 /// Computes the plan for `request`.
 ///

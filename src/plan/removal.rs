@@ -1,8 +1,10 @@
 //! Warnings and confirmation rules for taking workers out of service.
 
 use super::{IfBlocked, PlanContext, PlanSummary, WarningKind, draft::Draft, format, pods};
-use crate::model::{Capacity, Pool, Role, ServerName};
-use crate::steps::DRAIN_SECONDS;
+use crate::{
+    model::{Capacity, Pool, Role, ServerName},
+    steps::DRAIN_SECONDS,
+};
 
 /// Removing at least 1/N of a pool requires typed confirmation.
 const LARGE_SHARE_DIVISOR: u128 = 4;

@@ -4,10 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{EventKind, Reply, Run, StepState};
-use crate::model::script_output;
-use crate::model::script_output::RecordTag;
 use crate::{
-    model::{ClusterStatus, ServerName},
+    model::{ClusterStatus, ServerName, script_output, script_output::RecordTag},
     plan::{IfBlocked, OnFailure, Step, StepId},
 };
 

@@ -4,9 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{BlockedPod, Reply};
-use crate::model::Diagnostic;
 use crate::{
-    model::{Epoch, ServerName},
+    model::{Diagnostic, Epoch, ServerName},
     plan::StepId,
 };
 

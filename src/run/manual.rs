@@ -11,8 +11,10 @@ use serde::Serialize;
 use super::{Direction, Event, EventKind, Outcome, RollbackCause, Run, StepState};
 use crate::{
     model::{Epoch, Fleet, Role, RunId, Script, ScriptVerb, ServerName},
-    plan::{self, StateChange, Step, UndoRule, command::quoted, script},
-    steps::{self, Action, RunsOn, Undo},
+    plan,
+    plan::{StateChange, Step, UndoRule, command::quoted, script},
+    steps,
+    steps::{Action, RunsOn, Undo},
 };
 
 const RUNNER: &str = include_str!("../../assets/manual-runner.sh");

@@ -1,13 +1,18 @@
-//! Applies the plan's failure policy: derives the events that must be stored together with another.
+//! Interprets the plan's policy: the consequences of a failure, rollback, and membership changes.
+//!
+//! A server's first irreversible step is its point of no return, after which a rollback finishes
+//! the server instead of undoing it. A drain is a special case: evictions cannot be undone, but the
+//! server can still be reverted by uncordoning it.
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::{Direction, EventKind, RollbackCause, Run, StepState, step_failure};
+use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
-    model::{Diagnostic, ErrorKind, ServerName},
-    plan::{IfBlocked, OnFailure, Step, StepScope},
+    model::{Capacity, Diagnostic, ErrorKind, Pool, ServerName},
+    plan::{IfBlocked, OnFailure, StateChange, Step, StepId, StepScope, Undo, UndoRule},
+    steps::NodeEffect,
 };
 
 /// Recorded as the author of automatic pauses and rollbacks.
@@ -193,4 +198,445 @@ impl Run {
             .filter(|server| !self.reverted.contains_key(*server))
             .collect()
     }
+
+    /// Returns whether a server's steps are currently applied or undone.
+    pub fn direction(&self, server: &ServerName) -> Direction {
+        // Lazy, because this function runs for every step and rarely needs the scan.
+        let exempt = || self.rollback.is_none() || self.survives_rollback(server);
+        if self.reverted.contains_key(server) {
+            Direction::Back
+        } else if self.skipped.contains_key(server) {
+            if self.is_irreversible(server) || exempt() && self.has_joined(server) {
+                Direction::Halted
+            } else {
+                Direction::Back
+            }
+        } else if exempt() || self.is_irreversible(server) || self.must_finish() {
+            Direction::Forward
+        } else {
+            Direction::Back
+        }
+    }
+
+    pub(super) fn step_direction(&self, step: &Step) -> Direction {
+        if step.policy.scope == StepScope::Pool && self.rollback.is_none() {
+            return Direction::Forward;
+        }
+        self.direction(&step.target)
+    }
+
+    fn irreversible_steps(&self) -> impl Iterator<Item = &Step> {
+        self.progress()
+            .filter(|(step, progress)| progress.changes && step.action.undo() == Undo::Irreversible)
+            .map(|(step, _)| step)
+    }
+
+    /// Returns whether the server is past its point of no return.
+    pub fn is_irreversible(&self, server: &ServerName) -> bool {
+        self.irreversible_steps().any(|step| step.target == *server)
+    }
+
+    /// Returns whether any server is past its point of no return.
+    pub fn any_irreversible(&self) -> bool {
+        self.irreversible_steps().next().is_some()
+    }
+
+    /// Returns whether an irreversible step other than a drain has started on the server.
+    pub fn is_committed(&self, server: &ServerName) -> bool {
+        if self.is_force_removed(server) {
+            // Nothing runs on the server, so it is a member until its Node is deleted.
+            return self.has_recorded(server, &StateChange::ForceRemove);
+        }
+        self.irreversible_steps()
+            .any(|step| step.target == *server && !step.evicts())
+    }
+
+    /// Returns whether the run as a whole is past its point of no return.
+    pub(super) fn must_finish(&self) -> bool {
+        let decisive = &self.plan().policy.decisive;
+        !decisive.is_empty()
+            && self
+                .irreversible_steps()
+                .any(|step| decisive.contains(&step.target))
+    }
+
+    pub(super) fn is_revertible(&self, server: &ServerName) -> bool {
+        !self.is_committed(server) && !self.must_finish()
+    }
+
+    fn has_irreversible_removal(&self) -> bool {
+        self.irreversible_steps()
+            .any(|step| self.is_leaving(&step.target))
+    }
+
+    /// Returns whether the server is exempt from rollback because a removal in the same run is
+    /// irreversible. Ready replacements then stay, so the pool never loses both servers.
+    pub(super) fn survives_rollback(&self, server: &ServerName) -> bool {
+        !self.plan().policy.joining.is_empty()
+            && !self.is_leaving(server)
+            && self.has_irreversible_removal()
+            && (!self.is_joining(server) || self.has_joined(server))
+    }
+
+    /// Returns the new Ready nodes that a rollback would now reset without a drain, losing their
+    /// pods' local data.
+    pub fn nodes_lost_on_rollback(&self) -> Vec<&ServerName> {
+        if self.has_irreversible_removal() {
+            return Vec::new();
+        }
+        let joining = self.plan().policy.joining.iter();
+        joining.filter(|name| self.has_joined(name)).collect()
+    }
+
+    /// Returns the outcome's label, distinguishing a replacement that completed despite a cancel.
+    pub fn outcome_label(&self) -> Option<&'static str> {
+        let outcome = self.outcome.as_ref()?;
+        let policy = &self.plan().policy;
+        let completed = self.rollback.is_some()
+            && !policy.joining.is_empty()
+            && !policy.leaving.is_empty()
+            && policy.joining.iter().all(|it| self.has_joined(it))
+            && policy.leaving.iter().all(|it| self.has_left(it));
+        Some(if completed {
+            "cancelled too late"
+        } else {
+            outcome.label()
+        })
+    }
+
+    /// Returns the events that accompany [`EventKind::RollingBack`], which must not be applied yet.
+    ///
+    /// All waits end. Removals that wait for an operator or a PDB are reverted if possible, and so
+    /// are members that were only drained temporarily.
+    pub fn after_rollback_started(&self) -> Vec<EventKind> {
+        let end_wait = |server: &ServerName| EventKind::WaitEnded {
+            server: server.clone(),
+        };
+        let unattended = |server: &&ServerName| !self.awaiting_operator.contains(*server);
+        let mut events = Vec::new();
+        for server in &self.awaiting_operator {
+            let reverted =
+                self.try_revert_removal(server, "the run was cancelled while awaiting an operator");
+            events.push(reverted.unwrap_or_else(|| end_wait(server)));
+        }
+        for server in self.blocked_drains().map(|it| it.server).filter(unattended) {
+            events.extend(self.try_revert_removal(server, CANCELLED_WHILE_BLOCKED));
+        }
+        events.extend(self.waiting.keys().filter(unattended).map(end_wait));
+
+        let failures: Vec<_> = self.paused_failures().collect();
+        events.extend(
+            failures
+                .iter()
+                .map(|(step, reason)| EventKind::RemovalReverted {
+                    server: step.target.clone(),
+                    reason: (*reason).clone().context(step.action.name()),
+                }),
+        );
+        for step in &self.plan().steps {
+            let server = &step.target;
+            if step.effect() == NodeEffect::Cordons
+                && !self.is_leaving(server)
+                && self.has_needs_met(step)
+                && self.is_revertible(server)
+                && failures.iter().all(|(failed, _)| failed.target != *server)
+            {
+                events.push(revert(server, "the run was rolled back"));
+            }
+        }
+        events
+    }
+
+    /// Reverts a removal whose drain becomes blocked during a rollback, instead of waiting for its
+    /// timeout.
+    pub(super) fn after_drain_blocked(&self, drain: StepId) -> Option<EventKind> {
+        let server = &self.plan().step(drain)?.target;
+        if self.rollback.is_none() || self.is_excluded(server) {
+            return None;
+        }
+        self.try_revert_removal(server, CANCELLED_WHILE_BLOCKED)
+    }
+
+    fn try_revert_removal(&self, server: &ServerName, message: &str) -> Option<EventKind> {
+        (self.is_leaving(server) && self.is_revertible(server)).then(|| revert(server, message))
+    }
+
+    pub(super) fn may_undo(&self, step: &Step) -> bool {
+        self.needs_undo(step)
+            && !self.progress().any(|(other, progress)| {
+                self.undoes_before(other, step) && self.blocks_undo(other, progress)
+            })
+    }
+
+    /// Returns whether `first` must be undone before `second`.
+    pub(super) fn undoes_before(&self, first: &Step, second: &Step) -> bool {
+        let cleans_up = |step: &Step| step.policy.undo == UndoRule::CleansUpAfter(second.id);
+        match &second.policy.undo {
+            UndoRule::CleansUpAfter(creator) if *creator == first.id => true,
+            UndoRule::After(steps) if steps.contains(&first.id) => true,
+            _ if cleans_up(first) => false,
+            // Depending on a step's cleanup step counts as depending on the step itself.
+            _ => {
+                first.target == second.target && first.id > second.id
+                    || first.needs.iter().any(|need| {
+                        *need == second.id || self.plan().step(*need).is_some_and(cleans_up)
+                    })
+            }
+        }
+    }
+
+    /// Returns whether the step is reversible and made a change, or has to clean up after one.
+    pub(super) fn has_undo_work(&self, step: &Step) -> bool {
+        let changed = |id| self.progress_of(id).is_some_and(|it| it.changes);
+        step.action.undo() == Undo::Reversible
+            && match step.policy.undo {
+                UndoRule::Never => false,
+                UndoRule::CleansUpAfter(creator) => changed(creator) || changed(step.id),
+                UndoRule::InReverse | UndoRule::After(_) => changed(step.id),
+            }
+    }
+
+    fn needs_undo(&self, step: &Step) -> bool {
+        self.has_undo_work(step)
+            && self.progress_of(step.id).is_some_and(|it| {
+                !it.is_active()
+                    && !matches!(it.state, StepState::Undone | StepState::UndoFailed { .. })
+            })
+    }
+
+    fn blocks_undo(&self, step: &Step, progress: &StepProgress) -> bool {
+        // After a failed undo, earlier steps stay in place and the server keeps its claim.
+        progress.is_active()
+            || matches!(progress.state, StepState::UndoFailed { .. })
+            || self.needs_undo(step) && self.direction(&step.target) == Direction::Back
+    }
+
+    /// Returns whether all undo work is finished and the run is not rolling back. Until then the
+    /// cluster can have extra nodes.
+    pub(super) fn no_undo_pending(&self) -> bool {
+        // After a failed undo the rest is left for a later cleanup.
+        let abandoned = |server| {
+            self.steps_on(server)
+                .any(|(_, it)| matches!(it.state, StepState::UndoFailed { .. }))
+        };
+        self.rollback.is_none()
+            && !self.progress().any(|(step, progress)| {
+                self.direction(&step.target) == Direction::Back
+                    && (progress.is_active() || self.needs_undo(step) && !abandoned(&step.target))
+            })
+    }
+
+    pub(super) fn is_joining(&self, server: &ServerName) -> bool {
+        self.plan().policy.joining.contains(server)
+    }
+
+    pub(super) fn is_leaving(&self, server: &ServerName) -> bool {
+        self.plan().policy.leaving.contains(server)
+    }
+
+    /// Returns the state changes of all verified steps, each with its server.
+    pub fn state_changes(&self) -> impl Iterator<Item = (&ServerName, &StateChange)> {
+        self.progress()
+            .filter(|(_, progress)| progress.state == StepState::Verified)
+            .flat_map(|(step, _)| {
+                step.policy
+                    .on_success
+                    .iter()
+                    .map(|change| (&step.target, change))
+            })
+    }
+
+    pub(super) fn has_recorded(&self, server: &ServerName, change: &StateChange) -> bool {
+        self.state_changes().any(|it| it == (server, change))
+    }
+
+    /// Returns whether this run added the server and saw its node Ready.
+    pub fn has_joined(&self, server: &ServerName) -> bool {
+        self.has_recorded(server, &StateChange::AddMember)
+    }
+
+    /// Returns the new servers that were skipped before they became Ready nodes.
+    pub fn failed_to_join(&self) -> impl Iterator<Item = &ServerName> {
+        self.skipped
+            .keys()
+            .filter(|server| self.is_joining(server) && !self.has_joined(server))
+    }
+
+    /// Returns whether the server's removal is past the drain and can no longer be reverted.
+    pub fn has_left(&self, server: &ServerName) -> bool {
+        self.is_leaving(server) && self.is_committed(server)
+    }
+
+    /// Returns whether the server is unreachable and is removed only by deleting its Node.
+    pub fn is_force_removed(&self, server: &ServerName) -> bool {
+        self.steps_on(server)
+            .any(|(step, _)| step.policy.on_success.contains(&StateChange::ForceRemove))
+    }
+
+    /// Returns whether a leaving server is removed from the pool even if its steps fail.
+    pub(super) fn must_leave(&self, server: &ServerName) -> bool {
+        let mut steps = self.steps_on(server);
+        self.must_finish()
+            || self.rollback.is_none()
+                && steps.all(|(step, _)| step.policy.on_failure == OnFailure::SkipServer)
+    }
+
+    /// Returns the departure that `event` causes immediately.
+    pub fn departure_after(&self, event: &EventKind) -> Option<Departure> {
+        let (step, changes) = match event {
+            EventKind::Verified { step } => self
+                .plan()
+                .step(*step)
+                .map(|it| (it, &it.policy.on_success))?,
+            EventKind::Undone { step } => {
+                self.plan().step(*step).map(|it| (it, &it.policy.on_undo))?
+            }
+            _ => return None,
+        };
+        changes.iter().find_map(|change| match change {
+            StateChange::Release => Some(Departure::Free(step.target.clone())),
+            // Not deferred to the end: if the server comes back, its kubelet registers again.
+            StateChange::ForceRemove => Some(self.needs_cleanup(&step.target)),
+            _ => None,
+        })
+    }
+
+    /// Returns the departures that remain to be recorded when the run ends.
+    pub fn final_departures(&self) -> Vec<Departure> {
+        let policy = &self.plan().policy;
+        let leaving = policy
+            .leaving
+            .iter()
+            .filter_map(|it| self.unfinished_removal(it));
+        let joining = policy
+            .joining
+            .iter()
+            .filter_map(|it| self.unfinished_join(it));
+        leaving.chain(joining).collect()
+    }
+
+    fn unfinished_removal(&self, server: &ServerName) -> Option<Departure> {
+        if self.has_recorded(server, &StateChange::Release) || self.is_force_removed(server) {
+            return None;
+        }
+        let gone =
+            self.has_left(server) || self.skipped.contains_key(server) && self.must_leave(server);
+        gone.then(|| self.needs_cleanup(server))
+    }
+
+    fn unfinished_join(&self, server: &ServerName) -> Option<Departure> {
+        let claim = self.steps_on(server).find(|(step, progress)| {
+            step.policy.on_undo.contains(&StateChange::Release) && progress.attempt > 0
+        });
+        let Some((_, claim)) = claim else {
+            return Some(Departure::Free(server.clone()));
+        };
+        let failed = self.skipped.contains_key(server) && !self.has_joined(server);
+        let stays = !failed && (self.rollback.is_none() || self.survives_rollback(server));
+        (!stays && claim.state != StepState::Undone).then(|| self.needs_cleanup(server))
+    }
+
+    fn needs_cleanup(&self, server: &ServerName) -> Departure {
+        let id = self.id();
+        let reason = match self.skipped.get(server) {
+            Some(reason) => reason.summary(),
+            None if self.is_force_removed(server) => {
+                format!("unreachable when run {id} removed it")
+            }
+            None => format!("run {id} ended before the cleanup was verified"),
+        };
+        Departure::NeedsCleanup(server.clone(), reason)
+    }
+
+    /// Returns the desired capacity of `pool` after the run has ended.
+    ///
+    /// This is the requested size on success, the previous size if membership is unchanged, and
+    /// otherwise the size reached, clamped between the two.
+    pub fn desired_at_end(&self, pool: &Pool) -> Capacity {
+        if self.outcome == Some(Outcome::Succeeded) {
+            return pool.desired;
+        }
+        let before = self.plan().policy.desired_before;
+        if self.has_original_members(pool) {
+            return before;
+        }
+        let requested = self
+            .plan()
+            .pool_after()
+            .map_or_else(Capacity::default, |it| it.desired);
+        let reached = pool.capacity();
+        Capacity::new(
+            clamp_between(reached.cores, before.cores, requested.cores),
+            clamp_between(reached.memory, before.memory, requested.memory),
+        )
+    }
+
+    /// Marks the members of `pool` whose pod routes are stale at the end of the run.
+    pub fn mark_stale_routes(&self, pool: &mut Pool) {
+        let changed = !self.has_original_members(pool);
+        let syncs: Vec<_> = self
+            .progress()
+            .filter(|(step, _)| step.policy.on_success.contains(&StateChange::SyncRoutes))
+            .collect();
+        // Covers lost members and those in maintenance, which have no step.
+        if changed && !syncs.is_empty() {
+            for (_, member) in pool
+                .members
+                .iter_mut()
+                .filter(|(name, _)| !self.is_joining(name))
+            {
+                member.stale_routes = Some(self.id());
+            }
+        }
+        // A member's last step decides, since it has the final routing table.
+        for (step, progress) in syncs {
+            let Some(member) = pool.members.get_mut(&step.target) else {
+                continue;
+            };
+            if progress.state == StepState::Verified {
+                member.stale_routes = None;
+            } else if changed {
+                member.stale_routes = Some(self.id());
+            }
+        }
+    }
+
+    fn has_original_members(&self, pool: &Pool) -> bool {
+        let planned = self.plan().pool.iter().flat_map(|pool| pool.members.keys());
+        planned
+            .filter(|name| !self.is_joining(name))
+            .eq(pool.members.keys())
+    }
+}
+
+const CANCELLED_WHILE_BLOCKED: &str = "the run was cancelled while a PDB blocked the drain";
+
+/// Whether a server's steps are applied or undone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Back,
+    /// Neither. The server was skipped after its point of no return, or after it became a Ready
+    /// node that may run pods.
+    Halted,
+}
+
+pub(super) fn revert(server: &ServerName, message: &str) -> EventKind {
+    EventKind::RemovalReverted {
+        server: server.clone(),
+        reason: Diagnostic::new(ErrorKind::Cancelled, message),
+    }
+}
+
+/// How a server leaves its pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Departure {
+    /// Verified clean, or never changed.
+    Free(ServerName),
+    /// Not verified clean, with the reason.
+    NeedsCleanup(ServerName, String),
+}
+
+fn clamp_between<T: Ord + Copy>(value: T, a: T, b: T) -> T {
+    value.clamp(a.min(b), a.max(b))
 }

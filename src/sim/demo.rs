@@ -13,7 +13,6 @@ use super::{
     clock::Clock, cluster::PodController, fleet, fleet::SimFleet, populate, prng::Prng,
     simulator::Simulator,
 };
-
 use crate::{
     captain,
     captain::{ExitReason, InventoryProvider, captain},

@@ -14,9 +14,8 @@ use super::{
     remote_command::{RemoteCommand, SessionError, new_marker},
     scripts, shell, spawn,
 };
-use crate::model::script_output;
 use crate::model::{
-    BootId, ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit,
+    BootId, ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit, script_output,
 };
 
 /// Server-side timeout for a check, fetch or probe.

@@ -10,9 +10,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
-use crate::model::Diagnostic;
 use crate::{
-    model::{PoolName, RunId, ServerName},
+    model::{Diagnostic, PoolName, RunId, ServerName},
     plan::Plan,
     run::AnswerRequest,
 };

@@ -10,7 +10,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, StoreError, snapshot::Snapshot};
-
 use crate::model::{
     MachineId, PendingCleanup, RunId, Server, ServerName,
     error::{Diagnostic, ErrorKind},

@@ -5,9 +5,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use pooldeck::model::script_output::RecordTag;
-use pooldeck::model::script_output::records;
-use pooldeck::run::BlockedPod;
+use pooldeck::{
+    model::script_output::{RecordTag, records},
+    run::BlockedPod,
+};
 
 /// The PDBs db/pg and db/all block pg-1, db/pg blocks pg-2, and nothing blocks shop-1.
 const FAKE_KUBECTL: &str = r#"

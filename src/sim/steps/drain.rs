@@ -7,9 +7,8 @@ use super::{
     ScriptCall, ScriptExit, Shell,
     node::{cluster, require_same_node, retryable},
 };
-use crate::model::script_output::RecordTag;
 use crate::{
-    model::pods::NamedPod,
+    model::{pods::NamedPod, script_output::RecordTag},
     run::BlockedPod,
     sim::{
         cluster::{PodController, SimCluster, SimPod},

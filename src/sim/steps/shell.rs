@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use super::{ScriptCall, ScriptKind, api_delay, host, step};
-use crate::model::script_output::RecordTag;
 use crate::{
-    model::script::exit,
+    model::{script::exit, script_output::RecordTag},
     sim::{
         fault::ScriptFault,
         host::SimHost,

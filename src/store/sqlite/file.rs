@@ -21,8 +21,10 @@ use super::{
     schema::{FileFormat, Schema},
     wal_path,
 };
-use crate::model::error::{Diagnostic, ErrorKind};
-use crate::store::{StoreError, disk, location::file_mode_in};
+use crate::{
+    model::error::{Diagnostic, ErrorKind},
+    store::{StoreError, disk, location::file_mode_in},
+};
 
 /// How long to wait for another process's write lock.
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
-    model::{Epoch, RunId, ScriptVerb, ServerName},
+    model::{Diagnostic, Epoch, ErrorKind, RunId, ScriptVerb, ServerName},
     plan::{Action, MemberChange, Plan, Request, StepId},
     run::{Departure, Event, EventKind, Job, RollbackCause, Run, RunRecord, StepState},
 };

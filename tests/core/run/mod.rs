@@ -8,10 +8,8 @@ mod retries;
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
-    model::{Epoch, RunId},
+    model::{Diagnostic, Epoch, ErrorKind, RunId},
     plan::{Action, Plan, Request, StepId},
     run::{
         Estimate, Event, EventKind, Outcome, RollbackCause, Run, RunRecord, StepState, StepStatus,

@@ -1,10 +1,8 @@
 //! Tests of retry scheduling, deadline extensions and PDB overrides.
 
 use jiff::SignedDuration;
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
-    model::Epoch,
+    model::{Diagnostic, Epoch, ErrorKind},
     plan::Action,
     run::{BlockedPod, EventKind, Reply},
 };

@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pooldeck::model::ErrorKind;
 use pooldeck::{
     captain::{ControllerOptions, ExitReason, captain},
-    model::{ConnectErrorKind, RunId, ServerName},
+    model::{ConnectErrorKind, ErrorKind, RunId, ServerName},
     plan::{Plan, plan},
     run::{Outcome, Run},
     status::{FleetStatus, runbook},

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
-    model::RunId,
+    model::{Diagnostic, ErrorKind, RunId},
     plan::{Confirmation, IfBlocked, Request},
     status::FleetStatus,
     store::{

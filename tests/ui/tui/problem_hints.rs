@@ -1,10 +1,9 @@
 //! Every kind of problem has a hint.
 
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
     model::{
-        Bytes, ConnectError, ConnectErrorKind, ExpectedHardware, Maintenance, Note, RunId,
+        Bytes, ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware,
+        Maintenance, Note, RunId,
         cluster_health::{Pressure, PressureKind},
     },
     run::Outcome,

@@ -1,8 +1,7 @@
 //! Editing and confirming prompts.
 
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
+    model::{Diagnostic, ErrorKind},
     status::FleetStatus,
     store::{
         command::{Command, CommandKind, CommandResult},

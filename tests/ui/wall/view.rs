@@ -8,10 +8,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use pooldeck::model::Diagnostic;
-use pooldeck::model::ErrorKind;
 use pooldeck::{
-    model::{ConnectError, ConnectErrorKind, MachineId, Repos},
+    model::{ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Repos},
     status::{FleetStatus, Health},
     store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot},
     wall::{

@@ -6,8 +6,7 @@ use ratatui::text::{Line, Span};
 use super::summary::set;
 use crate::{
     plan::Step,
-    run::StepStatus,
-    run::{Run, StepState},
+    run::{Run, StepState, StepStatus},
     status::format,
     store::record,
     tui::model::Model,
