@@ -422,7 +422,7 @@ pub enum RunCommand {
         #[arg(value_parser = run_id)]
         id: RunId,
     },
-    /// Undo the changes of a run that is still in progress
+    /// Like cancel, but record the run as rolled back if every change could be undone
     #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::output()])]
     #[command(after_help = example("run rollback 3"))]
     Rollback {

@@ -89,7 +89,7 @@ fn destination(to: &Path, pool: &PoolName, now: Timestamp) -> Result<PathBuf, Cl
     if let Some(dir) = dir.filter(|it| !it.is_dir()) {
         return Err(CliError::usage(
             format!("directory {} does not exist", dir.display()),
-            "create it with `mkdir -m 700`",
+            format!("create it with `mkdir -m 700 {}`", dir.display()),
         ));
     }
     if file.exists() {

@@ -72,6 +72,6 @@ fn mismatch(given: &str) -> CliError {
     CliError::failed(
         ErrorKind::InvalidInput,
         format!("confirmation \"{given}\" does not match; nothing was changed"),
-        "run the command without `--confirm` to see what is required",
+        "enter the name exactly as the confirmation prompt shows it",
     )
 }

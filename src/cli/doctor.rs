@@ -112,14 +112,19 @@ fn store_lines(status: &FleetStatus, checks: &LocalChecks, now: Timestamp) -> [S
     } else {
         "failed"
     };
-    let backup = checks.backups.as_ref().map(|backup| {
-        let servers: Vec<_> = backup.servers.iter().map(ServerName::as_str).collect();
-        let age = exact_age(backup.at, now);
-        format!(
-            "revision {} on {}, {age} ago",
-            backup.revision,
-            servers.join(", ")
-        )
+    let backup = checks.backups.as_ref().and_then(|backup| {
+        // A server deletes its copy when it leaves its pool.
+        let holders = backup.servers.iter().filter(|name| {
+            snapshot
+                .fleet
+                .pools
+                .values()
+                .any(|pool| pool.members.contains_key(*name))
+        });
+        let servers: Vec<_> = holders.map(ServerName::as_str).collect();
+        let (revision, age) = (backup.revision, exact_age(backup.at, now));
+        (!servers.is_empty())
+            .then(|| format!("revision {revision} on {}, {age} ago", servers.join(", ")))
     });
     [
         field(

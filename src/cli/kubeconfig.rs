@@ -54,6 +54,9 @@ pub fn from_control_plane<'p, T>(
             }
         }
     }
+    let run = pool.members.keys().find_map(|name| fleet.busy.get(name));
+    let hint = hint
+        .or(run.map(|run| format!("run {run} is changing this pool; retry when it has finished")));
     let message = format!("failed to download {description} of pool \"{}\"", pool.name);
     Err(Diagnostic::new(ErrorKind::Unavailable, message)
         .with_cause(causes.join("; "))

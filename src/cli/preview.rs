@@ -163,7 +163,7 @@ fn quorum(summary: &PlanSummary) -> String {
     }
     let needs = quorum.lowest.1 / 2 + 1;
     format!(
-        "{line}{:18}at least {} healthy, {needs} required",
+        "{line}{:18}lowest {}, quorum needs {needs}",
         "", quorum.lowest.0
     )
 }

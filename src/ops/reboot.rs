@@ -28,7 +28,7 @@ pub struct Reboot {
     #[arg(value_name = "NAME")]
     pub pool: PoolName,
     /// Number of workers to reboot at a time
-    #[arg(long, value_name = "N", default_value = "1")]
+    #[arg(long, value_name = "N", default_value = "1", value_parser = parse_batch_size)]
     pub max_unavailable: NonZeroUsize,
     /// Upgrade OS packages before each reboot, except Kubernetes and containerd
     #[arg(long)]
@@ -194,6 +194,9 @@ impl Reboot {
                 ));
             }
         }
+        notes.push(
+            "pod figures under \"after\" apply only while the worst batch is down".to_owned(),
+        );
         if self.update_os {
             notes.push(
                 "OS packages are upgraded, except Kubernetes and containerd; this cannot be undone"
@@ -202,6 +205,11 @@ impl Reboot {
         }
         notes
     }
+}
+
+fn parse_batch_size(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse()
+        .map_err(|_| "expected a whole number of at least 1")
 }
 
 fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
@@ -218,10 +226,14 @@ fn pod_impact(context: &PlanContext<'_>, pool: &Pool, batches: &[Vec<ServerName>
     // If one batch is unknown, so is the worst.
     let estimates: Option<Vec<_>> = impacts.iter().map(|impact| impact.rescheduling).collect();
     PodImpact {
-        rescheduling: estimates
-            .into_iter()
-            .flatten()
-            .max_by_key(|estimate| (estimate.pending, estimate.after.percent(), estimate.pods)),
+        rescheduling: estimates.into_iter().flatten().max_by_key(|estimate| {
+            (
+                estimate.pending,
+                !estimate.after.survives_largest(),
+                estimate.after.percent(),
+                estimate.pods,
+            )
+        }),
         affected: impacts
             .into_iter()
             .flat_map(|impact| impact.affected)
