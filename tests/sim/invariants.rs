@@ -88,6 +88,8 @@ struct TrackedState {
     checks: BTreeMap<(String, String), (ServerName, Script, Option<Timestamp>)>,
     /// Highest epoch that started a step on each server, and when it first did.
     epochs: BTreeMap<ServerName, (Epoch, Timestamp)>,
+    /// Epoch in which each run first started a step on each server.
+    first_epochs: BTreeMap<(RunId, ServerName), Epoch>,
     claimed: BTreeSet<ServerName>,
 }
 
@@ -425,6 +427,19 @@ impl InvariantChecker {
                 let subject = run.plan().step(*step).map(|step| step.target.clone());
                 let host = executor.clone().or(subject).unwrap();
                 let mut tracked = self.tracked.lock().unwrap();
+                let first = tracked
+                    .first_epochs
+                    .entry((run.id(), host.clone()))
+                    .or_insert(event.epoch);
+                // A stale controller rarely wakes at the harmful moment, so check the fence itself.
+                // Undos are exempt: one that cannot be fenced is journaled as started, then failed.
+                if *first < event.epoch && matches!(event.kind, EventKind::Started { .. }) {
+                    let claim = view.sim.claim(&host).filter(|it| it.fleet == view.fleet);
+                    let fenced = claim.is_none_or(|it| event.epoch.0 <= it.epoch);
+                    require(Invariant::Fenced, fenced, &|| {
+                        format!("{host} still accepts the previous controller")
+                    });
+                }
                 let latest = tracked.epochs.entry(host).or_insert((event.epoch, now));
                 if latest.0 < event.epoch {
                     *latest = (event.epoch, now);
