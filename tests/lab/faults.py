@@ -84,7 +84,6 @@ class Faults(Scenario):
             ("server", "check"),
             ("server", "clean"),
             ("server", "trust"),
-            ("server", "forget"),
             ("pool", "create", "web", "--server"),
         ):
             self.assert_rejected(*command, "s77", expected=['"s77" not found', "pooldeck server list"])
@@ -95,6 +94,7 @@ class Faults(Scenario):
             ("pool", "resize", "--cores", "+1"),
         ):
             self.assert_rejected(*command, "nope", expected=['"nope" not found', "pooldeck pool list"])
+        self.assert_rejected("server", "forget", "s77", "--yes", expected=["s77", "pooldeck server list"])
         self.assert_rejected("run", "cancel", 99, expected=["run 99", "pooldeck run list"])
         self.assert_rejected("pool", "create", "web", "--memory", "4Gigs", expected=["`4Gigs`"], code=2)
 
