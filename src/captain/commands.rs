@@ -707,13 +707,13 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
         CommandKind::Protect { pool, on: true, .. } => format!("protect {pool}"),
         CommandKind::Protect { pool, .. } => format!("unprotect {pool}"),
         CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
-            problem,
+            alert,
             until: at,
             reason,
             ..
-        }) => format!("acknowledge {problem} until {}: {reason}", until(at)),
-        CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(problem)) => {
-            format!("unacknowledge {problem}")
+        }) => format!("acknowledge {alert} until {}: {reason}", until(at)),
+        CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(alert)) => {
+            format!("unacknowledge {alert}")
         }
         CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
             server,

@@ -44,15 +44,15 @@ pub fn reload(
             ..InventoryRecord::default()
         },
         InventoryProvider::Dynamic(list) => match &*list.borrow() {
-            Ok(servers) if *servers == old.servers && old.problems.is_empty() => return Ok(()),
+            Ok(servers) if *servers == old.servers && old.errors.is_empty() => return Ok(()),
             Ok(servers) => InventoryRecord {
                 servers: servers.clone(),
                 path: "simulated".to_owned(),
                 loaded_at: Some(now),
                 ..InventoryRecord::default()
             },
-            Err(problems) => InventoryRecord {
-                problems: problems.clone(),
+            Err(errors) => InventoryRecord {
+                errors: errors.clone(),
                 ..old.clone()
             },
         },
@@ -63,8 +63,8 @@ pub fn reload(
                 loaded_at: Some(now),
                 ..InventoryRecord::default()
             },
-            Err(problems) => InventoryRecord {
-                problems: problems.iter().map(ToString::to_string).collect(),
+            Err(errors) => InventoryRecord {
+                errors: errors.iter().map(ToString::to_string).collect(),
                 path: directory.display().to_string(),
                 ..old.clone()
             },

@@ -90,7 +90,7 @@ fn prepare_write(
 ) -> Result<MetadataWrite, Diagnostic> {
     match update {
         MetadataUpdate::Acknowledge {
-            problem,
+            alert,
             severity,
             until,
             reason,
@@ -99,25 +99,25 @@ fn prepare_write(
                 severity: *severity,
                 note: Note::new(&command.by, now, *until, reason)?,
             };
-            let done = format!("{problem} is acknowledged until {}", format_expiry(*until));
+            let done = format!("{alert} is acknowledged until {}", format_expiry(*until));
             Ok((
-                metadata::acknowledged_key(problem),
+                metadata::acknowledged_key(alert),
                 Some(json(&record)?),
                 done,
             ))
         }
-        MetadataUpdate::Unacknowledge(problem)
-            if !state.snapshot.acknowledged.contains_key(problem) =>
+        MetadataUpdate::Unacknowledge(alert)
+            if !state.snapshot.acknowledged.contains_key(alert) =>
         {
             Err(Diagnostic::new(
                 ErrorKind::NotFound,
-                format!("`{problem}` is not acknowledged"),
+                format!("`{alert}` is not acknowledged"),
             )
-            .with_hint("list problems with `pooldeck problem list`"))
+            .with_hint("list alerts with `pooldeck alert list`"))
         }
-        MetadataUpdate::Unacknowledge(problem) => {
-            let done = format!("{problem} is no longer acknowledged");
-            Ok((metadata::acknowledged_key(problem), None, done))
+        MetadataUpdate::Unacknowledge(alert) => {
+            let done = format!("{alert} is no longer acknowledged");
+            Ok((metadata::acknowledged_key(alert), None, done))
         }
         MetadataUpdate::Maintain {
             server,

@@ -13,7 +13,7 @@ use crate::{
     model::{Bytes, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry},
     plan::IfBlocked,
     status::time_zone,
-    store::metadata::ProblemId,
+    store::metadata::AlertId,
 };
 
 const ABOUT: &str = "Manage on-premises servers as pools, each a kubeadm Kubernetes cluster
@@ -125,9 +125,9 @@ pub enum FleetCommand {
     /// Validate and export the Ansible inventory
     #[command(subcommand)]
     Inventory(InventoryCommand),
-    /// List and acknowledge current problems
+    /// List and acknowledge current alerts
     #[command(subcommand)]
-    Problem(ProblemCommand),
+    Alert(AlertCommand),
     /// Check the store, captain and servers for inconsistencies
     ///
     /// Changes nothing. Exits with 1 if a check fails.
@@ -519,26 +519,26 @@ pub enum ExportFormat {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum ProblemCommand {
-    /// List problems, most severe first
+pub enum AlertCommand {
+    /// List alerts, most severe first
     ///
     /// Exits like a Nagios check: 0 OK, 1 warning, 2 critical, 3 unknown.
-    #[command(arg = flags::output(), after_help = example("problem list"))]
+    #[command(arg = flags::output(), after_help = example("alert list"))]
     List,
-    /// Silence a problem until a given time, unless it gets more severe
+    /// Silence an alert until a given time, unless it gets more severe
     #[command(arg = flags::output())]
-    #[command(after_help = example("problem ack s04/unreachable --until 2h --reason RMA"))]
+    #[command(after_help = example("alert ack s04/unreachable --until 2h --reason RMA"))]
     Ack {
-        /// Problem ID, as shown by `pooldeck problem list`
-        id: ProblemId,
+        /// Alert ID, as shown by `pooldeck alert list`
+        id: AlertId,
         #[command(flatten)]
         note: NoteArgs,
     },
     /// Remove an acknowledgement
-    #[command(arg = flags::output(), after_help = example("problem unack s04/unreachable"))]
+    #[command(arg = flags::output(), after_help = example("alert unack s04/unreachable"))]
     Unack {
-        /// Problem ID, as shown by `pooldeck problem list`
-        id: ProblemId,
+        /// Alert ID, as shown by `pooldeck alert list`
+        id: AlertId,
     },
 }
 

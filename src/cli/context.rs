@@ -79,7 +79,7 @@ impl CliError {
         Self::Usage(Diagnostic::new(ErrorKind::InvalidInput, message).with_hint(hint))
     }
 
-    /// `noun` is the command that lists such objects: `pool`, `server` or `problem`.
+    /// `noun` is the command that lists such objects: `pool`, `server` or `alert`.
     pub(super) fn not_found(noun: &str, name: impl Display) -> Self {
         Self::failed(
             ErrorKind::NotFound,

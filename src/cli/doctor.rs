@@ -167,14 +167,14 @@ fn fleet_lines(status: &FleetStatus, now: Timestamp) -> [String; 4] {
         ago(status.oldest),
     );
     let (open, runs) = (status.open_runs().count(), snapshot.runs.len());
-    let (problems, acknowledged) = (status.problems.len(), status.problem_counts().1);
+    let (alerts, acknowledged) = (status.alerts.len(), status.alert_counts().1);
     [
         field("Captain", or_dash(captain)),
         field("Observed", coverage),
         field("Runs", format!("{open} open, {runs} total")),
         field(
-            "Problems",
-            format!("{problems}, {acknowledged} acknowledged; see `pooldeck problem list`"),
+            "Alerts",
+            format!("{alerts}, {acknowledged} acknowledged; see `pooldeck alert list`"),
         ),
     ]
 }

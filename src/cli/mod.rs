@@ -1,5 +1,6 @@
 //! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
 
+mod alert;
 mod args;
 mod backup;
 mod confirm;
@@ -16,7 +17,6 @@ mod manual;
 mod operation;
 mod pool;
 mod preview;
-mod problem;
 mod recover;
 mod reference;
 mod run;
@@ -42,7 +42,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Server(command) => server::dispatch(ctx, command),
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
-        FleetCommand::Problem(command) => problem::dispatch(ctx, command),
+        FleetCommand::Alert(command) => alert::dispatch(ctx, command),
         FleetCommand::Doctor => doctor::doctor(ctx),
         FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),
     }

@@ -86,7 +86,7 @@ impl Freshness {
             status.is_some_and(|status| is_current(status, fresh, released, started, requested_at))
         };
         let inventory_loaded =
-            snapshot.inventory.loaded_at.is_some() || !snapshot.inventory.problems.is_empty();
+            snapshot.inventory.loaded_at.is_some() || !snapshot.inventory.errors.is_empty();
         // A recorded API error may come from the previous captain, so wait for a new attempt.
         let contacted = |pool| {
             let Some(status) = snapshot.observed.pools.get(pool) else {

@@ -69,7 +69,7 @@ impl SshAccess {
     }
 }
 
-/// Hardware declared in the inventory. A mismatch is reported as a problem; these values never
+/// Hardware declared in the inventory. A mismatch is reported as an alert; these values never
 /// override the probe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpectedHardware {

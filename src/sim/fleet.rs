@@ -1,4 +1,4 @@
-//! Generates a simulated fleet from a seed: hardware, inventory and servers with typical problems.
+//! Generates a simulated fleet from a seed: hardware, inventory and servers with typical errors.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 

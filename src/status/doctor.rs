@@ -1,16 +1,16 @@
 //! The checks of `pooldeck doctor`: is pooldeck itself healthy, and does the store match reality?
 //!
-//! Findings are ordinary [`Problem`]s. Servers and pools that a run is changing are skipped.
+//! Findings are ordinary [`Alert`]s. Servers and pools that a run is changing are skipped.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    Area, FleetStatus, HEARTBEAT_TIMEOUT, Problem, ProblemKind,
-    ProblemTarget::{self, Fleet},
-    ServerCondition,
-    problems::fleet::{invalid_inventory, low_disk},
+    Alert, AlertKind,
+    AlertTarget::{self, Fleet},
+    Area, FleetStatus, HEARTBEAT_TIMEOUT, ServerCondition,
+    alerts::fleet::{invalid_inventory, low_disk},
     runs::is_active,
 };
 use crate::{
@@ -52,14 +52,14 @@ pub struct LocalChecks {
 }
 
 /// Runs every check and returns the findings, most severe first.
-pub fn findings(status: &FleetStatus, local: &LocalChecks, now: Timestamp) -> Vec<Problem> {
+pub fn findings(status: &FleetStatus, local: &LocalChecks, now: Timestamp) -> Vec<Alert> {
     let snapshot = &status.snapshot;
     let mut found = store_files(local);
     found.extend(local.free_bytes.and_then(|free| low_disk(snapshot, free)));
     found.extend(invalid_inventory(&local.inventory_errors));
-    if let Some(problem) = captain(snapshot, now) {
+    if let Some(alert) = captain(snapshot, now) {
         // Overdue probes and backups would only be symptoms of this.
-        found.push(problem);
+        found.push(alert);
     } else {
         found.extend(overdue_probes(status, now));
         found.extend(overdue_state_backup(snapshot, local, now));
@@ -89,31 +89,31 @@ pub fn findings(status: &FleetStatus, local: &LocalChecks, now: Timestamp) -> Ve
             found.extend(units.filter_map(|unit| orphaned_unit(snapshot, name, unit, at)));
         }
     }
-    // Where both report a problem, use the status's copy, which may be acknowledged.
-    found.retain(|problem| status.problem(&problem.id).is_none());
-    found.extend(status.problems.iter().filter(|it| is_finding(it)).cloned());
+    // Where both report an alert, use the status's copy, which may be acknowledged.
+    found.retain(|alert| status.alert(&alert.id).is_none());
+    found.extend(status.alerts.iter().filter(|it| is_finding(it)).cloned());
     found.sort_by_cached_key(|it| (Reverse(it.severity()), it.kind.area(), it.target.clone()));
     found
 }
 
 /// Returns the finding for a store that cannot be opened or read.
-pub fn unreadable(error: &Diagnostic) -> Problem {
+pub fn unreadable(error: &Diagnostic) -> Alert {
     let hint = error
         .hint
         .as_deref()
         .unwrap_or("check the store file and its permissions");
-    Problem::new(Fleet, ProblemKind::StoreUnreadable, error.summary(), hint).critical()
+    Alert::new(Fleet, AlertKind::StoreUnreadable, error.summary(), hint).critical()
 }
 
-/// Excludes routine outages and capacity warnings, which `pooldeck problem list` covers.
-fn is_finding(problem: &Problem) -> bool {
+/// Excludes routine outages and capacity warnings, which `pooldeck alert list` covers.
+fn is_finding(alert: &Alert) -> bool {
     use ConnectErrorKind::{HostKeyChanged, HostKeyUnknown, MachineIdMismatch};
     use ServerCondition::{ConnectFailed, NeedsCleanup, NodeMissing, NotListed};
 
-    problem.acknowledged.is_none()
-        && match &problem.kind {
-            ProblemKind::Quorum
-            | ProblemKind::Server(
+    alert.acknowledged.is_none()
+        && match &alert.kind {
+            AlertKind::Quorum
+            | AlertKind::Server(
                 NodeMissing
                 | NotListed
                 | NeedsCleanup
@@ -123,30 +123,30 @@ fn is_finding(problem: &Problem) -> bool {
         }
 }
 
-fn on_server(name: &ServerName, kind: ProblemKind, message: String, hint: &str) -> Problem {
-    Problem::new(ProblemTarget::Server(name.clone()), kind, message, hint)
+fn on_server(name: &ServerName, kind: AlertKind, message: String, hint: &str) -> Alert {
+    Alert::new(AlertTarget::Server(name.clone()), kind, message, hint)
 }
 
 fn is_managed(snapshot: &Snapshot, name: &ServerName) -> bool {
     snapshot.is_enabled(name) || snapshot.fleet.pool_of(name).is_some()
 }
 
-fn store_files(local: &LocalChecks) -> Vec<Problem> {
+fn store_files(local: &LocalChecks) -> Vec<Alert> {
     let mut found = Vec::new();
     for error in &local.integrity_errors {
         let message = format!("store integrity check failed: {error}");
         let hint = "stop the captain, move the store and its `-wal` and `-shm` files away, \
                     then run `pooldeck recover --from-servers`";
-        found.push(Problem::new(Fleet, ProblemKind::StoreCorrupt, message, hint).critical());
+        found.push(Alert::new(Fleet, AlertKind::StoreCorrupt, message, hint).critical());
     }
     for file in &local.files {
         let path = file.path.display();
         if file.is_world_accessible() {
             let message = format!("`{path}` is accessible to all users (mode {:o})", file.mode);
             let hint = format!("run `chmod o-rwx {path}` and find out who changed the mode");
-            found.push(Problem::new(
+            found.push(Alert::new(
                 Fleet,
-                ProblemKind::StorePermissions,
+                AlertKind::StorePermissions,
                 message,
                 hint,
             ));
@@ -155,14 +155,14 @@ fn store_files(local: &LocalChecks) -> Vec<Problem> {
             let megabytes = file.bytes / 1_000_000;
             let message = format!("WAL `{path}` is {megabytes} MB: a reader blocks checkpoints");
             let hint = format!("find the process with `fuser {path}` and restart it");
-            found.push(Problem::new(Fleet, ProblemKind::LargeWal, message, hint));
+            found.push(Alert::new(Fleet, AlertKind::LargeWal, message, hint));
         }
     }
     found
 }
 
-fn captain(snapshot: &Snapshot, now: Timestamp) -> Option<Problem> {
-    let critical = |kind, message, hint| Some(Problem::new(Fleet, kind, message, hint).critical());
+fn captain(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
+    let critical = |kind, message, hint| Some(Alert::new(Fleet, kind, message, hint).critical());
     let lease = snapshot.lease.as_ref();
     let Some(lease) = lease.filter(|lease| lease.age <= LEASE_TTL) else {
         let last = lease
@@ -170,28 +170,28 @@ fn captain(snapshot: &Snapshot, now: Timestamp) -> Option<Problem> {
             .map_or_else(String::new, |lease| format!(" (last: {})", lease.holder));
         let message = format!("no captain holds the lease{last}");
         let hint = "run `pooldeck captain` or `systemctl start pooldeck`";
-        return critical(ProblemKind::NoCaptain, message, hint);
+        return critical(AlertKind::NoCaptain, message, hint);
     };
     let holder = &lease.holder;
     let Some(heartbeat) = &snapshot.captain else {
         let message = format!("{holder} holds the lease but has never sent a heartbeat");
-        return critical(ProblemKind::NoCaptain, message, CHECK_CAPTAIN_LOG);
+        return critical(AlertKind::NoCaptain, message, CHECK_CAPTAIN_LOG);
     };
     let age = now.duration_since(heartbeat.at);
     let seconds = age.abs().as_secs();
     if age > HEARTBEAT_TIMEOUT {
         let message = format!("{holder} holds the lease but has sent no heartbeat for {seconds} s");
-        critical(ProblemKind::NoCaptain, message, CHECK_CAPTAIN_LOG)
+        critical(AlertKind::NoCaptain, message, CHECK_CAPTAIN_LOG)
     } else if age < -HEARTBEAT_TIMEOUT {
         let message = format!("the captain's last heartbeat is {seconds} s ahead of this clock");
         let hint = "correct the clock with `timedatectl`; ages are unreliable until then";
-        critical(ProblemKind::CaptainClock, message, hint)
+        critical(AlertKind::CaptainClock, message, hint)
     } else {
         None
     }
 }
 
-fn overdue_probes(status: &FleetStatus, now: Timestamp) -> Vec<Problem> {
+fn overdue_probes(status: &FleetStatus, now: Timestamp) -> Vec<Alert> {
     let snapshot = &status.snapshot;
     let limit = PROBE_OVERDUE.max(snapshot.fleet.stale_after(true));
     let is_old = |at: Timestamp| limit < now.duration_since(at);
@@ -211,35 +211,31 @@ fn overdue_probes(status: &FleetStatus, now: Timestamp) -> Vec<Problem> {
             more => format!("not probed for {minutes} minutes, along with {more} more"),
         };
         let hint = format!("run `pooldeck server check {name}`; if it hangs, {CHECK_CAPTAIN_LOG}");
-        found.push(on_server(name, ProblemKind::ProbeOverdue, message, &hint));
+        found.push(on_server(name, AlertKind::ProbeOverdue, message, &hint));
     }
     for name in snapshot.fleet.pools.keys() {
         let cluster = snapshot.observed.pools.get(name);
         let polled_at = cluster.and_then(|it| it.last_seen.max(it.last_attempt));
         if status.open_run_of(name).is_none() && polled_at.is_none_or(is_old) {
             let message = format!("API server not polled for {minutes} minutes");
-            let (target, kind) = (ProblemTarget::Pool(name.clone()), ProblemKind::ProbeOverdue);
-            found.push(Problem::new(target, kind, message, CHECK_CAPTAIN_LOG));
+            let (target, kind) = (AlertTarget::Pool(name.clone()), AlertKind::ProbeOverdue);
+            found.push(Alert::new(target, kind, message, CHECK_CAPTAIN_LOG));
         }
     }
     found
 }
 
 /// Without any probe results, every server check would pass vacuously.
-fn never_probed(snapshot: &Snapshot) -> Option<Problem> {
+fn never_probed(snapshot: &Snapshot) -> Option<Alert> {
     let mut observed = snapshot.observed.servers.values();
     (observed.all(|it| it.last_seen.is_none()) && !snapshot.fleet.servers.is_empty()).then(|| {
         let message = "no server has been probed successfully";
         let hint = "run `pooldeck server check` to see the connection errors";
-        Problem::new(Fleet, ProblemKind::ProbeOverdue, message, hint)
+        Alert::new(Fleet, AlertKind::ProbeOverdue, message, hint)
     })
 }
 
-fn overdue_state_backup(
-    snapshot: &Snapshot,
-    local: &LocalChecks,
-    now: Timestamp,
-) -> Option<Problem> {
+fn overdue_state_backup(snapshot: &Snapshot, local: &LocalChecks, now: Timestamp) -> Option<Alert> {
     let finished = snapshot.runs.values().filter(|run| !run.is_open());
     let last_run = finished.map(|run| run.last_event_at).max()?;
     let mut pools = snapshot.fleet.pools.values();
@@ -249,12 +245,12 @@ fn overdue_state_backup(
     overdue.then(|| {
         let message = "no state backup since the last run ended";
         let hint = "check `pooldeck server list`: a backup needs a reachable, claimed pool member";
-        Problem::new(Fleet, ProblemKind::StateBackup, message, hint)
+        Alert::new(Fleet, AlertKind::StateBackup, message, hint)
     })
 }
 
 /// Reports an open run that makes no progress and has not recorded a reason.
-fn stalled_run(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Option<Problem> {
+fn stalled_run(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Option<Alert> {
     let no_captain = snapshot.lease.as_ref().is_none_or(|it| it.age > LEASE_TTL);
     let idle_for = now.duration_since(run.last_event_at);
     let idle = !run.progress().any(|(_, it)| is_active(&it.state))
@@ -268,11 +264,11 @@ fn stalled_run(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Option<Problem
             "see `pooldeck run show {id}`; with a captain running, \
              use `pooldeck run resume {id}` or `pooldeck run cancel {id}`"
         );
-        Problem::new(ProblemTarget::Run(id), ProblemKind::Stalled, message, hint).critical()
+        Alert::new(AlertTarget::Run(id), AlertKind::Stalled, message, hint).critical()
     })
 }
 
-fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Vec<Problem> {
+fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Vec<Alert> {
     let name = &pool.name;
     let mut runs = snapshot
         .runs
@@ -298,19 +294,19 @@ fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Vec<Problem> {
                 "find out who joined it; to remove it, run `kubectl drain {node}` and \
                  `kubectl delete node {node}`"
             );
-            let target = ProblemTarget::Pool(name.clone());
-            Problem::new(target, ProblemKind::UnmanagedNode, message, hint).critical()
+            let target = AlertTarget::Pool(name.clone());
+            Alert::new(target, AlertKind::UnmanagedNode, message, hint).critical()
         })
         .collect()
 }
 
-fn duplicate_host((name, original): (&ServerName, &ServerName)) -> Problem {
+fn duplicate_host((name, original): (&ServerName, &ServerName)) -> Alert {
     let message = format!("has the same machine ID as {original} and is ignored");
     let hint = format!(
         "remove one of them from the inventory; for a cloned machine, regenerate \
          /etc/machine-id and run `pooldeck server forget {name}`"
     );
-    on_server(name, ProblemKind::DuplicateHost, message, &hint)
+    on_server(name, AlertKind::DuplicateHost, message, &hint)
 }
 
 /// Returns the facts of idle, reachable servers that were probed after their last run.
@@ -340,7 +336,7 @@ fn settled_facts(snapshot: &Snapshot, now: Timestamp) -> Vec<(&ServerName, &Fact
 }
 
 /// Compares the claim file on a server with its pool membership in the store.
-fn claim_mismatch(status: &FleetStatus, name: &ServerName, facts: &Facts) -> Option<Problem> {
+fn claim_mismatch(status: &FleetStatus, name: &ServerName, facts: &Facts) -> Option<Alert> {
     let fleet = &status.snapshot.fleet;
     let needs_cleanup = fleet.pending_cleanups.contains_key(name)
         || status.server(name)?.condition == ServerCondition::NeedsCleanup;
@@ -366,10 +362,10 @@ fn claim_mismatch(status: &FleetStatus, name: &ServerName, facts: &Facts) -> Opt
         ),
         _ => return None,
     };
-    Some(on_server(name, ProblemKind::ClaimMismatch, message, hint).critical())
+    Some(on_server(name, AlertKind::ClaimMismatch, message, hint).critical())
 }
 
-fn newer_epoch(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Option<Problem> {
+fn newer_epoch(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Option<Alert> {
     let claim = facts.claim.as_ref()?;
     let epoch = snapshot.lease.as_ref().map_or(0, |lease| lease.epoch.0);
     (claim.belongs_to(&snapshot.fleet.id) && epoch < claim.epoch).then(|| {
@@ -378,11 +374,11 @@ fn newer_epoch(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Option<
             claim.epoch
         );
         let hint = "this store is an outdated copy; find the current one before starting any run";
-        on_server(name, ProblemKind::ClaimMismatch, message, hint).critical()
+        on_server(name, AlertKind::ClaimMismatch, message, hint).critical()
     })
 }
 
-fn leftover_config(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Option<Problem> {
+fn leftover_config(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Option<Alert> {
     let fleet = &snapshot.fleet;
     let released = fleet.pool_of(name).is_none()
         && !fleet.pending_cleanups.contains_key(name)
@@ -391,11 +387,11 @@ fn leftover_config(snapshot: &Snapshot, name: &ServerName, facts: &Facts) -> Opt
         let message = format!("leftover pool configuration: {}", facts.marks.join(", "));
         let hint = "remove the entries marked `pooldeck` from /etc/hosts, /etc/fstab, \
                     /etc/containerd and /etc/systemd/system";
-        on_server(name, ProblemKind::LeftoverConfig, message, hint)
+        on_server(name, AlertKind::LeftoverConfig, message, hint)
     })
 }
 
-fn clock_skew(snapshot: &Snapshot, servers: &[(&ServerName, &Facts)]) -> Vec<Problem> {
+fn clock_skew(snapshot: &Snapshot, servers: &[(&ServerName, &Facts)]) -> Vec<Alert> {
     let managed = servers
         .iter()
         .filter(|(name, _)| is_managed(snapshot, name));
@@ -408,7 +404,7 @@ fn clock_skew(snapshot: &Snapshot, servers: &[(&ServerName, &Facts)]) -> Vec<Pro
     if 2 < count && total < count * 2 {
         let message = format!("the captain's clock differs from {count} of {total} servers");
         let hint = "check `timedatectl` on the captain's host";
-        return vec![Problem::new(Fleet, ProblemKind::CaptainClock, message, hint).critical()];
+        return vec![Alert::new(Fleet, AlertKind::CaptainClock, message, hint).critical()];
     }
     skewed
         .filter(|(name, skew)| {
@@ -418,7 +414,7 @@ fn clock_skew(snapshot: &Snapshot, servers: &[(&ServerName, &Facts)]) -> Vec<Pro
             let direction = if skew > 0.0 { "ahead" } else { "behind" };
             let message = format!("clock is {:.0} s {direction}", skew.abs());
             let hint = "enable NTP with chrony or systemd-timesyncd";
-            on_server(name, ProblemKind::ClockSkew, message, hint)
+            on_server(name, AlertKind::ClockSkew, message, hint)
         })
         .collect()
 }
@@ -429,7 +425,7 @@ fn orphaned_unit(
     name: &ServerName,
     line: &str,
     probed_at: Timestamp,
-) -> Option<Problem> {
+) -> Option<Alert> {
     let (unit, state) = line.split_once(' ').unwrap_or((line, "unknown"));
     let (fleet, id) = parse_step_unit(unit)?;
     let owner = if fleet == snapshot.fleet.id.0 {
@@ -447,11 +443,11 @@ fn orphaned_unit(
     };
     let message = format!("orphaned unit {unit} ({state}) from {owner}");
     let hint = format!("check `systemctl status {unit}`, then run `systemctl stop {unit}`");
-    let problem = on_server(name, ProblemKind::OrphanedUnit, message, &hint);
+    let alert = on_server(name, AlertKind::OrphanedUnit, message, &hint);
     Some(if state.ends_with("/running") {
-        problem.critical()
+        alert.critical()
     } else {
-        problem
+        alert
     })
 }
 

@@ -1,4 +1,4 @@
-//! Health levels shared by pools, servers, runs and problems.
+//! Health levels shared by pools, servers, runs and alerts.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -2,6 +2,7 @@
 //!
 //! Nothing here depends on a terminal, and the current time is always a parameter.
 
+mod alerts;
 mod certificates;
 pub mod doctor;
 pub mod format;
@@ -9,7 +10,6 @@ mod health;
 mod history;
 pub mod onboarding;
 mod pools;
-mod problems;
 pub mod runbook;
 mod runs;
 mod servers;
@@ -20,12 +20,12 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 
 pub use self::{
+    alerts::{Alert, AlertKind, AlertTarget, Area},
     certificates::{CertificateExpiry, certificate_expiries},
     health::Health,
     history::{HistoryEntry, HistoryKey, outcome_health},
     onboarding::{OnboardingRow, Readiness, onboarding_rows},
     pools::{PoolRow, PoolState, ResourceTotals, Total},
-    problems::{Area, Problem, ProblemKind, ProblemTarget},
     runs::{current_step, run_activity, run_health, step_to_follow},
     servers::{ServerCondition, ServerRow, is_recent},
 };
@@ -33,7 +33,7 @@ use crate::{
     model::{Capacity, PoolName, RunId, ServerName, ServerState},
     plan::Action,
     run::{Estimate, Run, StepState, StepTimings},
-    store::{LEASE_TTL, metadata::ProblemId, snapshot::Snapshot},
+    store::{LEASE_TTL, metadata::AlertId, snapshot::Snapshot},
 };
 
 /// A captain whose last heartbeat is older than this has lost its lease.
@@ -48,8 +48,8 @@ pub struct FleetStatus {
     pub pools: Vec<PoolRow>,
     /// Sorted by name.
     pub servers: Vec<ServerRow>,
-    /// Unacknowledged problems first, then by descending severity.
-    pub problems: Vec<Problem>,
+    /// Unacknowledged alerts first, then by descending severity.
+    pub alerts: Vec<Alert>,
     /// Open runs first, then newest first.
     pub runs: Vec<RunId>,
     /// Newest first.
@@ -115,7 +115,7 @@ impl FleetStatus {
         let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
         let name_width = u16::try_from(name_width).unwrap_or(24);
         let history = history::entries(&snapshot);
-        let problems = problems::detect(&snapshot, &servers, &pools, now);
+        let alerts = alerts::detect(&snapshot, &servers, &pools, now);
         let mut runs: Vec<RunId> = snapshot.runs.keys().rev().copied().collect();
         runs.sort_by_key(|id| !snapshot.runs[id].is_open());
         let step_times = StepTimings::from_runs(&snapshot.runs, None);
@@ -123,7 +123,7 @@ impl FleetStatus {
             snapshot,
             pools,
             servers,
-            problems,
+            alerts,
             runs,
             history,
             name_width,
@@ -144,15 +144,15 @@ impl FleetStatus {
             .flatten()
     }
 
-    /// Returns the numbers of unacknowledged and acknowledged problems.
-    pub fn problem_counts(&self) -> (usize, usize) {
-        let acknowledged = self.problems.iter().filter(|it| it.acknowledged.is_some());
+    /// Returns the numbers of unacknowledged and acknowledged alerts.
+    pub fn alert_counts(&self) -> (usize, usize) {
+        let acknowledged = self.alerts.iter().filter(|it| it.acknowledged.is_some());
         let acknowledged = acknowledged.count();
-        (self.problems.len() - acknowledged, acknowledged)
+        (self.alerts.len() - acknowledged, acknowledged)
     }
 
-    pub fn problem(&self, id: &ProblemId) -> Option<&Problem> {
-        self.problems.iter().find(|it| it.id == *id)
+    pub fn alert(&self, id: &AlertId) -> Option<&Alert> {
+        self.alerts.iter().find(|it| it.id == *id)
     }
 
     pub fn server(&self, name: &ServerName) -> Option<&ServerRow> {

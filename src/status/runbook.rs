@@ -18,7 +18,7 @@ pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<String> {
         .map_or_else(Vec::new, |row| for_state(&row.state, name))
 }
 
-/// Returns steps in the order to try them. The first one also serves as the problem's hint.
+/// Returns steps in the order to try them. The first one also serves as the alert's hint.
 pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String> {
     let (name, host) = (&server.name, &server.access.host);
     let user = server.access.user.as_deref();

@@ -1,4 +1,4 @@
-//! Operator metadata that changes without a run: problem acknowledgements and maintenance windows.
+//! Operator metadata that changes without a run: alert acknowledgements and maintenance windows.
 
 use std::{fmt, str::FromStr};
 
@@ -15,8 +15,8 @@ use crate::model::{
 /// Key prefix of [`Acknowledged`] records.
 pub const ACKNOWLEDGED: &str = "acknowledged/";
 
-pub fn acknowledged_key(problem: &ProblemId) -> String {
-    format!("{ACKNOWLEDGED}{problem}")
+pub fn acknowledged_key(alert: &AlertId) -> String {
+    format!("{ACKNOWLEDGED}{alert}")
 }
 
 /// Key prefix of maintenance windows.
@@ -30,15 +30,15 @@ pub fn maintenance_key(server: &ServerName) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MetadataUpdate {
-    /// Silence a problem until the given time.
+    /// Silence an alert until the given time.
     Acknowledge {
-        problem: ProblemId,
+        alert: AlertId,
         /// Current severity. The acknowledgement does not cover a higher one.
         severity: Severity,
         until: Timestamp,
         reason: String,
     },
-    Unacknowledge(ProblemId),
+    Unacknowledge(AlertId),
     /// Start a maintenance window, or change the end of the current one.
     Maintain {
         server: ServerName,
@@ -48,7 +48,7 @@ pub enum MetadataUpdate {
     EndMaintenance(ServerName),
 }
 
-/// An operator's acknowledgement of a problem.
+/// An operator's acknowledgement of an alert.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledged {
     /// Severity when it was acknowledged.
@@ -57,7 +57,7 @@ pub struct Acknowledged {
     pub note: Note,
 }
 
-/// How serious a problem is.
+/// How serious an alert is.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -78,12 +78,12 @@ impl Severity {
     }
 }
 
-/// A stable problem identifier of the form `subject/kind`, such as `s17/unreachable`.
+/// A stable alert identifier of the form `subject/kind`, such as `s17/unreachable`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct ProblemId(String);
+pub struct AlertId(String);
 
-impl ProblemId {
+impl AlertId {
     /// Builds an ID by converting both parts to slugs.
     pub fn new(subject: &str, kind: &str) -> Self {
         Self(format!("{}/{}", slug(subject, "."), slug(kind, "")))
@@ -107,7 +107,7 @@ fn slug(text: &str, extra: &str) -> String {
     }
 }
 
-impl FromStr for ProblemId {
+impl FromStr for AlertId {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
@@ -118,13 +118,13 @@ impl FromStr for ProblemId {
         if text.split_once('/').is_some_and(is_id) {
             return Ok(Self(text.to_owned()));
         }
-        let message = format!("invalid problem ID `{}`", text.escape_debug());
+        let message = format!("invalid alert ID `{}`", text.escape_debug());
         Err(Diagnostic::new(ErrorKind::InvalidInput, message)
-            .with_hint("`pooldeck problem list` shows IDs, such as `s17/unreachable`"))
+            .with_hint("`pooldeck alert list` shows IDs, such as `s17/unreachable`"))
     }
 }
 
-impl TryFrom<String> for ProblemId {
+impl TryFrom<String> for AlertId {
     type Error = Diagnostic;
 
     fn try_from(text: String) -> Result<Self, Diagnostic> {
@@ -132,13 +132,13 @@ impl TryFrom<String> for ProblemId {
     }
 }
 
-impl From<ProblemId> for String {
-    fn from(id: ProblemId) -> Self {
+impl From<AlertId> for String {
+    fn from(id: AlertId) -> Self {
         id.0
     }
 }
 
-impl fmt::Display for ProblemId {
+impl fmt::Display for AlertId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.0)
     }
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn problem_ids_are_slugs() {
+    fn alert_ids_are_slugs() {
         for (subject, kind, id) in [
             ("s17", "no ssh", "s17/no-ssh"),
             (
@@ -162,18 +162,18 @@ mod tests {
             ("run 12", "s05 waits", "run-12/s05-waits"),
             ("web", "…", "web/unnamed"),
         ] {
-            assert_eq!(ProblemId::new(subject, kind).as_str(), id);
+            assert_eq!(AlertId::new(subject, kind).as_str(), id);
         }
         for bad in ["", "web", "web/", "/x", "Web/x", "web/x y", "a/b/c"] {
-            assert!(bad.parse::<ProblemId>().is_err(), "{bad}");
+            assert!(bad.parse::<AlertId>().is_err(), "{bad}");
         }
     }
 
     proptest! {
         #[test]
-        fn problem_id_round_trips(subject in "[a-z0-9][a-z0-9.-]{0,20}[a-z0-9]", kind in ".{0,40}") {
+        fn alert_id_round_trips(subject in "[a-z0-9][a-z0-9.-]{0,20}[a-z0-9]", kind in ".{0,40}") {
             prop_assume!(subject.split('.').all(is_label));
-            let id = ProblemId::new(&subject, &kind);
+            let id = AlertId::new(&subject, &kind);
             prop_assert_eq!(id.as_str().parse(), Ok(id.clone()));
         }
     }

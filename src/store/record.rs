@@ -97,7 +97,7 @@ pub struct InventoryRecord {
     pub path: String,
     pub loaded_at: Option<Timestamp>,
     /// Errors in the current files. If there are any, `servers` is from an earlier load.
-    pub problems: Vec<String>,
+    pub errors: Vec<String>,
     /// The controller's own host, if it is in the inventory. It is never enabled.
     pub captain_host: Option<ServerName>,
 }
@@ -112,12 +112,12 @@ impl InventoryRecord {
     /// Returns the error that blocks new runs while the inventory is invalid: the unreadable edit
     /// may have disabled a server.
     pub fn blocking_error(&self) -> Option<Diagnostic> {
-        (!self.problems.is_empty()).then(|| {
+        (!self.errors.is_empty()).then(|| {
             Diagnostic::new(
                 ErrorKind::InvalidInput,
                 "the inventory is invalid; nothing was changed",
             )
-            .with_cause(self.problems.join("\n"))
+            .with_cause(self.errors.join("\n"))
             .with_hint("fix it, then run `pooldeck inventory check`")
         })
     }

@@ -12,7 +12,7 @@ use super::{
     audit::{AUDIT_PREFIX, AuditEntry},
     command::Command,
     heartbeat::ControllerStatus,
-    metadata::{ACKNOWLEDGED, Acknowledged, MAINTENANCE, ProblemId},
+    metadata::{ACKNOWLEDGED, Acknowledged, AlertId, MAINTENANCE},
     record::{EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord, cache_key, key},
 };
 use crate::{
@@ -41,7 +41,7 @@ pub struct Snapshot {
     pub stop: Option<EmergencyStop>,
     /// Set if the store was rebuilt by `pooldeck recover`.
     pub recovered: Option<RecoveryRecord>,
-    pub acknowledged: BTreeMap<ProblemId, Acknowledged>,
+    pub acknowledged: BTreeMap<AlertId, Acknowledged>,
     pub audit_log: BTreeMap<String, AuditEntry>,
     /// The store's location, for display.
     pub location: String,
@@ -147,10 +147,10 @@ impl Snapshot {
                 parse_name(name, server)?,
                 decode_optional(name, value)?,
             );
-        } else if let Some(problem) = name.strip_prefix(ACKNOWLEDGED) {
+        } else if let Some(alert) = name.strip_prefix(ACKNOWLEDGED) {
             set(
                 &mut self.acknowledged,
-                parse_name(name, problem)?,
+                parse_name(name, alert)?,
                 decode_optional(name, value)?,
             );
         } else if let Some(id) = name.strip_prefix(AUDIT_PREFIX) {

@@ -1,4 +1,4 @@
-//! The action menu for the selected pool, server, run or problem.
+//! The action menu for the selected pool, server, run or alert.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::{
     model::{ConnectErrorKind, PoolName, Role, RunId, ServerName, ServerState},
     plan::{Clean, Destroy, Request, Return},
     run::{AnswerRequest, BlockedDrain, Reply, Run, StepState, drain::budgets},
-    status::{FleetStatus, Problem, ProblemTarget, ServerRow},
+    status::{Alert, AlertTarget, FleetStatus, ServerRow},
     store::{command::CommandKind, metadata::MetadataUpdate},
 };
 
@@ -41,13 +41,13 @@ pub struct MenuItem {
 }
 
 impl MenuItem {
-    /// Compares actions, ignoring changes to a problem's message or severity.
+    /// Compares actions, ignoring changes to an alert's message or severity.
     fn is(&self, other: &Self) -> bool {
-        let problem = |item: &Self| match &item.does {
-            MenuAction::Question(PromptTopic::Acknowledge { problem, .. }) => Some(problem.clone()),
+        let alert = |item: &Self| match &item.does {
+            MenuAction::Question(PromptTopic::Acknowledge { alert, .. }) => Some(alert.clone()),
             _ => None,
         };
-        self.does == other.does || problem(self).is_some_and(|it| problem(other) == Some(it))
+        self.does == other.does || alert(self).is_some_and(|it| alert(other) == Some(it))
     }
 }
 
@@ -76,19 +76,19 @@ impl Menu {
         let status = &model.status;
         let (title, mut items) = match model.target() {
             _ if matches!(model.screen(), Screen::Servers) => of_servers(model),
-            _ if model.is_on_problem() => self::problem(model),
-            Some(ProblemTarget::Pool(name)) => of_pool(model, &name),
-            Some(ProblemTarget::Server(name)) => {
+            _ if model.is_on_alert() => self::alert(model),
+            Some(AlertTarget::Pool(name)) => of_pool(model, &name),
+            Some(AlertTarget::Server(name)) => {
                 (name.to_string(), servers(status, &BTreeSet::from([name])))
             }
-            Some(ProblemTarget::Run(id)) => {
+            Some(AlertTarget::Run(id)) => {
                 let selected_server = selected_server(model, id);
                 (
                     self::title(status, id, selected_server),
                     run(status, id, selected_server),
                 )
             }
-            Some(ProblemTarget::Fleet) | None => ("fleet".to_owned(), Vec::new()),
+            Some(AlertTarget::Fleet) | None => ("fleet".to_owned(), Vec::new()),
         };
         if !items
             .iter()
@@ -178,9 +178,8 @@ impl Menu {
                 (protection(status, pool), Some(pool.clone()))
             }
             CommandKind::UpdateMetadata(
-                MetadataUpdate::Acknowledge { problem, .. }
-                | MetadataUpdate::Unacknowledge(problem),
-            ) => (acknowledgement(status.problem(problem)?), None),
+                MetadataUpdate::Acknowledge { alert, .. } | MetadataUpdate::Unacknowledge(alert),
+            ) => (acknowledgement(status.alert(alert)?), None),
             // Pool members need a plan and cannot be undone here. Nor can `Maintain`: undoing an
             // extension would end a maintenance window that is still in use.
             CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server)) => {
@@ -238,7 +237,7 @@ fn pool(status: &FleetStatus, name: &PoolName) -> Vec<MenuItem> {
     if let Some(open) = status.open_run_of(name) {
         items.extend(run(status, open.id(), None));
     }
-    items.extend(acknowledgements(status, &ProblemTarget::Pool(name.clone())));
+    items.extend(acknowledgements(status, &AlertTarget::Pool(name.clone())));
     items.push(protection(status, name));
     let destroy = |without_drain| {
         let pool = name.clone();
@@ -437,10 +436,7 @@ fn servers(status: &FleetStatus, chosen: &BTreeSet<ServerName>) -> Vec<MenuItem>
 fn one_server(status: &FleetStatus, row: &ServerRow) -> Vec<MenuItem> {
     let name = &row.name;
     let mut items = maintenance(row);
-    items.extend(acknowledgements(
-        status,
-        &ProblemTarget::Server(name.clone()),
-    ));
+    items.extend(acknowledgements(status, &AlertTarget::Server(name.clone())));
     if matches!(row.state, ServerState::NeedsCleanup(_)) {
         let clean = Request::Clean(Clean {
             server: name.clone(),
@@ -501,36 +497,36 @@ fn protection(status: &FleetStatus, name: &PoolName) -> MenuItem {
     )
 }
 
-/// Returns the title and actions for the selected problem and its target.
-fn problem(model: &Model) -> (String, Vec<MenuItem>) {
+/// Returns the title and actions for the selected alert and its target.
+fn alert(model: &Model) -> (String, Vec<MenuItem>) {
     let status = &model.status;
-    let selected = model.home.problems.selected();
-    let Some(problem) = selected.and_then(|(_, id)| status.problem(id)) else {
-        return ("problems".to_owned(), Vec::new());
+    let selected = model.home.alerts.selected();
+    let Some(alert) = selected.and_then(|(_, id)| status.alert(id)) else {
+        return ("alerts".to_owned(), Vec::new());
     };
-    let id = &problem.id;
-    let mut items = match &problem.target {
-        ProblemTarget::Fleet => Vec::new(),
-        ProblemTarget::Pool(name) => pool(status, name),
-        ProblemTarget::Server(name) => servers(status, &BTreeSet::from([name.clone()])),
-        ProblemTarget::Run(id) => run(status, *id, None),
+    let id = &alert.id;
+    let mut items = match &alert.target {
+        AlertTarget::Fleet => Vec::new(),
+        AlertTarget::Pool(name) => pool(status, name),
+        AlertTarget::Server(name) => servers(status, &BTreeSet::from([name.clone()])),
+        AlertTarget::Run(id) => run(status, *id, None),
     };
-    // List the selected problem first.
-    let own = acknowledgement(problem);
+    // List the selected alert first.
+    let own = acknowledgement(alert);
     items.retain(|item| *item != own);
     items.insert(0, own);
-    (format!("problem {id}"), items)
+    (format!("alert {id}"), items)
 }
 
-/// Returns an acknowledgement toggle for each problem of `target`.
-fn acknowledgements(status: &FleetStatus, target: &ProblemTarget) -> Vec<MenuItem> {
-    let problems = status.problems.iter().filter(|it| it.target == *target);
-    problems.map(acknowledgement).collect()
+/// Returns an acknowledgement toggle for each alert of `target`.
+fn acknowledgements(status: &FleetStatus, target: &AlertTarget) -> Vec<MenuItem> {
+    let alerts = status.alerts.iter().filter(|it| it.target == *target);
+    alerts.map(acknowledgement).collect()
 }
 
-fn acknowledgement(problem: &Problem) -> MenuItem {
-    let id = &problem.id;
-    if problem.acknowledged.is_some() {
+fn acknowledgement(alert: &Alert) -> MenuItem {
+    let id = &alert.id;
+    if alert.acknowledged.is_some() {
         return item(
             format!("unacknowledge {id}"),
             MenuAction::Ask(CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(
@@ -541,9 +537,9 @@ fn acknowledgement(problem: &Problem) -> MenuItem {
     item(
         format!("acknowledge {id} …"),
         MenuAction::Question(PromptTopic::Acknowledge {
-            problem: id.clone(),
-            severity: problem.severity(),
-            text: problem.message.clone(),
+            alert: id.clone(),
+            severity: alert.severity(),
+            text: alert.message.clone(),
         }),
     )
 }

@@ -23,8 +23,8 @@ use crate::{
     model::{PoolName, Role, RunId, ServerName},
     plan::{StepId, command::PROGRAM},
     run::Run,
-    status::{FleetStatus, HistoryEntry, HistoryKey, Problem, ProblemTarget},
-    store::{command::CommandKind, metadata::ProblemId, record::OutputLine},
+    status::{Alert, AlertTarget, FleetStatus, HistoryEntry, HistoryKey},
+    store::{command::CommandKind, metadata::AlertId, record::OutputLine},
 };
 
 #[derive(Debug, Clone)]
@@ -93,8 +93,8 @@ pub enum Screen {
     Server(ServerName, usize),
     Runs,
     Run(RunId, List<StepId>),
-    /// Shares its selection with the home screen's problem list.
-    Problems,
+    /// Shares its selection with the home screen's alert list.
+    Alerts,
     History,
     /// A step's output and the selected line, or `None` when following the end.
     Log(RunId, StepId, Option<usize>),
@@ -191,7 +191,7 @@ impl Model {
             Screen::Server(..) => KeyContext::Server,
             Screen::Runs => KeyContext::Runs,
             Screen::Run(..) => KeyContext::Run,
-            Screen::Problems => KeyContext::Problems,
+            Screen::Alerts => KeyContext::Alerts,
             Screen::History => KeyContext::History,
             Screen::Log(..) => KeyContext::Log,
             Screen::Help(..) => KeyContext::Help,
@@ -207,40 +207,40 @@ impl Model {
     }
 
     /// Returns the object that actions apply to.
-    pub fn target(&self) -> Option<ProblemTarget> {
+    pub fn target(&self) -> Option<AlertTarget> {
         match self.screen() {
             Screen::Pools => match self.home.section {
-                HomeSection::Pools => self.home.pools.selected().cloned().map(ProblemTarget::Pool),
-                HomeSection::Problems => self.problem().map(|it| it.target.clone()),
-                HomeSection::Runs => self.home.runs.selected().copied().map(ProblemTarget::Run),
+                HomeSection::Pools => self.home.pools.selected().cloned().map(AlertTarget::Pool),
+                HomeSection::Alerts => self.alert().map(|it| it.target.clone()),
+                HomeSection::Runs => self.home.runs.selected().copied().map(AlertTarget::Run),
             },
-            Screen::Pool(name, _) => Some(ProblemTarget::Pool(name.clone())),
+            Screen::Pool(name, _) => Some(AlertTarget::Pool(name.clone())),
             Screen::Servers => self
                 .servers
                 .list
                 .selected()
                 .cloned()
-                .map(ProblemTarget::Server),
-            Screen::Server(name, _) => Some(ProblemTarget::Server(name.clone())),
-            Screen::Runs => self.runs.selected().copied().map(ProblemTarget::Run),
-            Screen::Run(id, _) => Some(ProblemTarget::Run(*id)),
-            Screen::Problems => self.problem().map(|it| it.target.clone()),
-            Screen::History => self.history.selected()?.run().map(ProblemTarget::Run),
+                .map(AlertTarget::Server),
+            Screen::Server(name, _) => Some(AlertTarget::Server(name.clone())),
+            Screen::Runs => self.runs.selected().copied().map(AlertTarget::Run),
+            Screen::Run(id, _) => Some(AlertTarget::Run(*id)),
+            Screen::Alerts => self.alert().map(|it| it.target.clone()),
+            Screen::History => self.history.selected()?.run().map(AlertTarget::Run),
             _ => None,
         }
     }
 
-    pub fn is_on_problem(&self) -> bool {
+    pub fn is_on_alert(&self) -> bool {
         let at_home =
-            matches!(self.screen(), Screen::Pools) && self.home.section == HomeSection::Problems;
-        at_home || matches!(self.screen(), Screen::Problems)
+            matches!(self.screen(), Screen::Pools) && self.home.section == HomeSection::Alerts;
+        at_home || matches!(self.screen(), Screen::Alerts)
     }
 
-    /// Returns the selected problem.
-    pub fn problem(&self) -> Option<&Problem> {
-        let (target, id) = self.home.problems.selected()?;
-        let mut problems = self.status.problems.iter();
-        problems.find(|it| it.target == *target && it.id == *id)
+    /// Returns the selected alert.
+    pub fn alert(&self) -> Option<&Alert> {
+        let (target, id) = self.home.alerts.selected()?;
+        let mut alerts = self.status.alerts.iter();
+        alerts.find(|it| it.target == *target && it.id == *id)
     }
 
     /// Marked servers that the filter hides.
@@ -270,16 +270,16 @@ impl Model {
         all.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the problems that match the filter, most severe first.
-    pub fn problems(&self) -> Vec<&Problem> {
+    /// Returns the alerts that match the filter, most severe first.
+    pub fn alerts(&self) -> Vec<&Alert> {
         let matches_filter =
-            |it: &&Problem| self.matches_filter(KeyContext::Problems, &[&it.subject, &it.message]);
-        self.status.problems.iter().filter(matches_filter).collect()
+            |it: &&Alert| self.matches_filter(KeyContext::Alerts, &[&it.subject, &it.message]);
+        self.status.alerts.iter().filter(matches_filter).collect()
     }
 
-    pub fn problem_keys(&self) -> Vec<ProblemKey> {
-        let problems = self.problems().into_iter();
-        problems
+    pub fn alert_keys(&self) -> Vec<AlertKey> {
+        let alerts = self.alerts().into_iter();
+        alerts
             .map(|it| (it.target.clone(), it.id.clone()))
             .collect()
     }
@@ -347,7 +347,7 @@ impl Model {
             Screen::Servers => (shown.len(), status.servers.len()),
             Screen::Enable => (self.offer.names.len(), self.offer.rows.len()),
             Screen::Runs => (self.run_rows().len(), status.runs.len()),
-            Screen::Problems => (self.problems().len(), status.problems.len()),
+            Screen::Alerts => (self.alerts().len(), status.alerts.len()),
             Screen::History => (self.history_entries().len(), status.history.len()),
             Screen::Help(place, _) => {
                 let all = TABLE.iter().filter(|entry| entry.on.contains(place));
@@ -403,17 +403,17 @@ pub struct CompletedCommand {
 pub struct Home {
     pub section: HomeSection,
     pub pools: List<PoolName>,
-    pub problems: List<ProblemKey>,
+    pub alerts: List<AlertKey>,
     pub runs: List<RunId>,
 }
 
-pub type ProblemKey = (ProblemTarget, ProblemId);
+pub type AlertKey = (AlertTarget, AlertId);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum HomeSection {
     #[default]
     Pools,
-    Problems,
+    Alerts,
     Runs,
 }
 

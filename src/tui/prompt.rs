@@ -10,10 +10,10 @@ use crate::{
     },
     plan::{Maintain, Request},
     run::{AnswerRequest, Reply},
-    status::{FleetStatus, ProblemTarget},
+    status::{AlertTarget, FleetStatus},
     store::{
         command::CommandKind,
-        metadata::{MetadataUpdate, ProblemId, Severity},
+        metadata::{AlertId, MetadataUpdate, Severity},
     },
 };
 
@@ -25,7 +25,7 @@ const NAMED: usize = 3;
 pub enum PromptTopic {
     Unprotect(PoolName),
     Acknowledge {
-        problem: ProblemId,
+        alert: AlertId,
         severity: Severity,
         text: String,
     },
@@ -84,16 +84,16 @@ impl Prompt {
             ),
             PromptTopic::Maintain(server) => (
                 format!("maintenance of {server}"),
-                "During maintenance the server is not added to pools and raises no problems."
+                "During maintenance the server is not added to pools and raises no alerts."
                     .to_owned(),
                 vec![
                     PromptField::new("until", PromptFieldKind::Until),
                     PromptField::new("why", PromptFieldKind::Words),
                 ],
             ),
-            PromptTopic::Acknowledge { problem, text, .. } => (
-                format!("acknowledge {problem}: {text}"),
-                "The problem is silenced until then, unless its kind changes or its severity rises."
+            PromptTopic::Acknowledge { alert, text, .. } => (
+                format!("acknowledge {alert}: {text}"),
+                "The alert is silenced until then, unless its kind changes or its severity rises."
                     .to_owned(),
                 vec![
                     PromptField::new("until", PromptFieldKind::Until),
@@ -128,11 +128,11 @@ impl Prompt {
             PromptTopic::Unprotect(pool) | PromptTopic::Empty(pool, _) => Some(pool.clone()),
             PromptTopic::Maintain(server) => status.server(server)?.pool.clone(),
             PromptTopic::Force { run, .. } => status.run(*run)?.plan().request.pool().cloned(),
-            PromptTopic::Acknowledge { problem, .. } => match &status.problem(problem)?.target {
-                ProblemTarget::Pool(pool) => Some(pool.clone()),
-                ProblemTarget::Server(server) => status.server(server)?.pool.clone(),
-                ProblemTarget::Run(run) => status.run(*run)?.plan().request.pool().cloned(),
-                ProblemTarget::Fleet => None,
+            PromptTopic::Acknowledge { alert, .. } => match &status.alert(alert)?.target {
+                AlertTarget::Pool(pool) => Some(pool.clone()),
+                AlertTarget::Server(server) => status.server(server)?.pool.clone(),
+                AlertTarget::Run(run) => status.run(*run)?.plan().request.pool().cloned(),
+                AlertTarget::Fleet => None,
             },
         }
     }
@@ -179,9 +179,9 @@ impl Prompt {
                 })
             }
             PromptTopic::Acknowledge {
-                problem, severity, ..
+                alert, severity, ..
             } => CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
-                problem: problem.clone(),
+                alert: alert.clone(),
                 severity: *severity,
                 until: time(0)?,
                 reason: text(1).unwrap_or_default(),

@@ -26,7 +26,7 @@ pub const FORMAT: u32 = 1;
 /// Size limit for readers. A fleet of 10,000 servers produces about 50 kB.
 pub const MAX_VIEW_BYTES: usize = 1 << 20;
 
-/// Limit on problems and, separately, on runs.
+/// Limit on alerts and, separately, on runs.
 const MAX_ITEMS: usize = 40;
 
 /// Interval at which the cluster watcher polls an idle API server.
@@ -50,13 +50,13 @@ pub struct WallView {
     /// Least healthy first.
     #[serde(default)]
     pub pools: Vec<WallPool>,
-    /// Unacknowledged problems, most severe first, truncated.
+    /// Unacknowledged alerts, most severe first, truncated.
     #[serde(default)]
-    pub problems: Vec<WallProblem>,
+    pub alerts: Vec<WallAlert>,
     /// Open runs, oldest first, truncated.
     #[serde(default)]
     pub runs: Vec<WallRun>,
-    /// Number of problems and runs that were truncated.
+    /// Number of alerts and runs that were truncated.
     #[serde(default)]
     pub omitted: usize,
 }
@@ -150,9 +150,9 @@ impl Utilization {
     }
 }
 
-/// A problem with a redacted message and no hint.
+/// An alert with a redacted message and no hint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct WallProblem {
+pub struct WallAlert {
     #[serde(deserialize_with = "lenient_health")]
     pub health: Health,
     pub subject: String,
@@ -218,7 +218,7 @@ impl WallView {
         captain(self) == captain(other)
             && counts(self) == counts(other)
             && self.title == other.title
-            && self.problems == other.problems
+            && self.alerts == other.alerts
             && self.runs == other.runs
             && self.pools == other.pools
     }
@@ -233,17 +233,12 @@ impl WallView {
             .collect();
         let severity = |pool: &WallPool| Reverse((pool.health, pool.memory_bytes.pressure()));
         pools.sort_by(|a, b| (severity(a), &a.name).cmp(&(severity(b), &b.name)));
-        let unacknowledged = || {
-            status
-                .problems
-                .iter()
-                .filter(|it| it.acknowledged.is_none())
-        };
-        let problems = unacknowledged().map(|problem| WallProblem {
-            health: problem.health,
-            subject: problem.subject.clone(),
-            text: redactor.redact(&problem.message),
-            since: problem.since,
+        let unacknowledged = || status.alerts.iter().filter(|it| it.acknowledged.is_none());
+        let alerts = unacknowledged().map(|alert| WallAlert {
+            health: alert.health,
+            subject: alert.subject.clone(),
+            text: redactor.redact(&alert.message),
+            since: alert.since,
         });
         let open = status.open_runs().count();
         Self {
@@ -258,7 +253,7 @@ impl WallView {
                 unknown: status.unknown_count(),
             },
             pools,
-            problems: problems.take(MAX_ITEMS).collect(),
+            alerts: alerts.take(MAX_ITEMS).collect(),
             runs: status
                 .open_runs()
                 .take(MAX_ITEMS)
@@ -287,7 +282,7 @@ fn wall_pool(status: &FleetStatus, row: &PoolRow) -> WallPool {
     let observed = status.snapshot.observed.pools.get(&row.name);
     let members = status.servers.iter();
     let members = members.filter(|server| server.pool.as_ref() == Some(&row.name));
-    // One unreachable member is a separate problem. The pool is stale only when all members are.
+    // One unreachable member is a separate alert. The pool is stale only when all members are.
     let last_probe = members.filter_map(|server| server.last_seen).max();
     let probe_interval = status
         .snapshot

@@ -64,8 +64,8 @@ fn check_status(snapshot: Snapshot) {
     }
     drop(StepTimings::from_runs(&snapshot.runs, None));
     let status = FleetStatus::new(snapshot, now());
-    let (active, acknowledged) = status.problem_counts();
-    assert_eq!(active + acknowledged, status.problems.len());
+    let (active, acknowledged) = status.alert_counts();
+    assert_eq!(active + acknowledged, status.alerts.len());
 }
 
 /// Runs the queries that a captain makes on a replayed run.

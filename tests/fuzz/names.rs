@@ -3,7 +3,7 @@
 use jiff::tz::TimeZone;
 use pooldeck::{
     model::{Bytes, PoolName, ServerName, SizeChange, note::parse_expiry},
-    store::metadata::ProblemId,
+    store::metadata::AlertId,
 };
 
 use super::{now, text};
@@ -19,8 +19,8 @@ pub fn names(data: &[u8]) {
         let name = server.as_str();
         assert!(name.len() <= 253 && name.split('.').all(is_rfc_1123) && name == text);
     }
-    if let Ok(problem) = text.parse::<ProblemId>() {
-        assert_eq!(problem.as_str(), text);
+    if let Ok(alert) = text.parse::<AlertId>() {
+        assert_eq!(alert.as_str(), text);
     }
     if let Ok(bytes) = text.parse::<Bytes>() {
         assert_eq!(bytes.exact().parse(), Ok(bytes), "{text}");

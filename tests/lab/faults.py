@@ -108,7 +108,7 @@ class Faults(Scenario):
             output = self.lab.pooldeck("inventory", "check", code=2)
             self.assertRegex(output, rf"{file}:\d+:\d+: ")
             self.assertIn(expected, output)
-            reported = lambda: f"{file}:" in self.lab.pooldeck("problem", "list", code=None)
+            reported = lambda: f"{file}:" in self.lab.pooldeck("alert", "list", code=None)
             eventually("the inventory error is reported", reported, 30)
             known = self.lab.json("server", "list")["servers"]
             self.assertEqual(

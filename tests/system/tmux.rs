@@ -117,7 +117,7 @@ const HOME: &str = "Pools  ";
 const SCREENS: &[(&str, &[&str], &[&str])] = &[
     ("Servers  ", &["2"], &[":servers"]),
     ("Runs  ", &["3"], &[":runs"]),
-    ("Problems  ", &["4"], &[":problems"]),
+    ("Alerts  ", &["4"], &[":alerts"]),
     ("History  ", &["5"], &[":history"]),
     ("Pools › batch", &["Enter"], &[":pool batch"]),
     ("Servers › r1-07", &["2", "g", "Enter"], &[":server r1-07"]),

@@ -1,4 +1,4 @@
-//! JSON output of `pooldeck problem list` and `pooldeck doctor`.
+//! JSON output of `pooldeck alert list` and `pooldeck doctor`.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -6,21 +6,21 @@ use serde::Serialize;
 
 use crate::{
     model::{Diagnostic, Note},
-    status::{FleetStatus, Problem, doctor::LocalChecks},
+    status::{Alert, FleetStatus, doctor::LocalChecks},
     store::{heartbeat::StateBackupStatus, metadata::Severity},
 };
 
-/// Output of `problem list`.
+/// Output of `alert list`.
 #[derive(Serialize, JsonSchema)]
-pub struct ProblemListJson {
+pub struct AlertListJson {
     /// Most severe first; `null` if the store cannot be read.
-    pub problems: Option<Vec<ProblemJson>>,
+    pub alerts: Option<Vec<AlertJson>>,
     pub error: Option<Diagnostic>,
 }
 
-/// A problem, or a failed check of `doctor`.
+/// An alert, or a failed check of `doctor`.
 #[derive(Serialize, JsonSchema)]
-pub struct ProblemJson {
+pub struct AlertJson {
     id: String,
     severity: Severity,
     subject: String,
@@ -30,16 +30,16 @@ pub struct ProblemJson {
     acknowledged: Option<Note>,
 }
 
-impl From<&Problem> for ProblemJson {
-    fn from(problem: &Problem) -> Self {
+impl From<&Alert> for AlertJson {
+    fn from(alert: &Alert) -> Self {
         Self {
-            id: problem.id.to_string(),
-            severity: problem.severity(),
-            subject: problem.subject.clone(),
-            message: problem.message.clone(),
-            hint: problem.hint.clone(),
-            since: problem.since,
-            acknowledged: problem.acknowledged.clone(),
+            id: alert.id.to_string(),
+            severity: alert.severity(),
+            subject: alert.subject.clone(),
+            message: alert.message.clone(),
+            hint: alert.hint.clone(),
+            since: alert.since,
+            acknowledged: alert.acknowledged.clone(),
         }
     }
 }
@@ -49,7 +49,7 @@ impl From<&Problem> for ProblemJson {
 pub struct DoctorJson {
     pub healthy: bool,
     pub at: Timestamp,
-    pub findings: Vec<ProblemJson>,
+    pub findings: Vec<AlertJson>,
     /// `null` if the store cannot be read.
     pub overview: Option<DoctorOverviewJson>,
 }
@@ -71,7 +71,7 @@ pub struct DoctorOverviewJson {
     pools: usize,
     oldest_observation: Option<Timestamp>,
     open_runs: usize,
-    problems: usize,
+    alerts: usize,
 }
 
 impl DoctorOverviewJson {
@@ -94,7 +94,7 @@ impl DoctorOverviewJson {
             pools: snapshot.fleet.pools.len(),
             oldest_observation: status.oldest,
             open_runs: status.open_runs().count(),
-            problems: status.problems.len(),
+            alerts: status.alerts.len(),
         }
     }
 }

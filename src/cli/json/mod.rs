@@ -15,7 +15,7 @@ use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use serde::Serialize;
 
 pub use self::{
-    health::{DoctorJson, DoctorOverviewJson, ProblemListJson},
+    health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
     plan::PlanJson,
     pool::{BackupFileJson, PoolDetailJson, PoolListJson},
@@ -50,7 +50,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<HistoryJson>(),
         generator.subschema_for::<InventoryJson>(),
         generator.subschema_for::<CandidateListJson>(),
-        generator.subschema_for::<ProblemListJson>(),
+        generator.subschema_for::<AlertListJson>(),
         generator.subschema_for::<DoctorJson>(),
         generator.subschema_for::<ManualProcedure>(),
         generator.subschema_for::<RecoverOutput>(),
@@ -66,7 +66,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
     })
 }
 
-/// Output of commands that only report success, such as `stop`, `pool set` and `problem ack`.
+/// Output of commands that only report success, such as `stop`, `pool set` and `alert ack`.
 #[derive(Serialize, JsonSchema)]
 pub struct MessageJson {
     pub message: String,

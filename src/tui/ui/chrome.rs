@@ -39,7 +39,7 @@ fn place(model: &Model) -> String {
         Screen::Server(name, _) => format!("Servers › {name}"),
         Screen::Runs => "Runs".to_owned(),
         Screen::Run(id, _) => format!("Runs › {id}"),
-        Screen::Problems => "Problems".to_owned(),
+        Screen::Alerts => "Alerts".to_owned(),
         Screen::History => "History".to_owned(),
         Screen::Log(id, ..) => format!("Runs › {id} › log"),
         Screen::Help(..) => "Keys".to_owned(),

@@ -1,4 +1,4 @@
-//! Home screen: pools, spare capacity, problems and runs.
+//! Home screen: pools, spare capacity, alerts and runs.
 
 use ratatui::{
     Frame,

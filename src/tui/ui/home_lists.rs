@@ -1,4 +1,4 @@
-//! Problem and run lists on the home screen.
+//! Alert and run lists on the home screen.
 
 use ratatui::{
     Frame,
@@ -9,7 +9,7 @@ use ratatui::{
 use super::{backups, run_lines::RunLines, table::row};
 use crate::{
     run::Run,
-    status::{self, Health, Problem, format},
+    status::{self, Alert, Health, format},
     tui::{
         keymap::UiCommand,
         list::window,
@@ -24,10 +24,10 @@ pub struct RowBudget {
     pub legend: bool,
     /// Whether blank lines separate the sections.
     pub blanks: bool,
-    pub problems: usize,
+    pub alerts: usize,
     /// Open runs plus the most recently finished one.
     pub runs: usize,
-    /// Safe to omit, because overdue backups also appear as problems.
+    /// Safe to omit, because overdue backups also appear as alerts.
     pub backups: bool,
 }
 
@@ -39,14 +39,14 @@ impl RowBudget {
 }
 
 /// Allocates `height` rows. Drops, in order: blank lines, the finished run, backups, the legend,
-/// all but two problems, all but two runs, then pools.
+/// all but two alerts, all but two runs, then pools.
 pub fn share(model: &Model, height: u16) -> RowBudget {
     let open = model.open_runs().len();
     let mut space = RowBudget {
         pools: model.status.pools.len(),
         legend: true,
         blanks: true,
-        problems: model.status.problems.len().min(9),
+        alerts: model.status.alerts.len().min(9),
         runs: open + usize::from(ended(model).is_some()),
         backups: !model.status.pools.is_empty(),
     };
@@ -64,7 +64,7 @@ pub fn share(model: &Model, height: u16) -> RowBudget {
         4 + away
             + space.pools
             + usize::from(space.legend)
-            + part(space.problems)
+            + part(space.alerts)
             + part(space.runs)
             + backups
     };
@@ -81,8 +81,8 @@ pub fn share(model: &Model, height: u16) -> RowBudget {
     if need(&space) > height {
         space.legend = false;
     }
-    while need(&space) > height && space.problems > 2 {
-        space.problems -= 1;
+    while need(&space) > height && space.alerts > 2 {
+        space.alerts -= 1;
     }
     while need(&space) > height && space.runs > 2 {
         space.runs -= 1;
@@ -92,7 +92,7 @@ pub fn share(model: &Model, height: u16) -> RowBudget {
     }
     // Only needed for onboarding at the minimum terminal size.
     if need(&space) > height {
-        space.problems = space.problems.min(1);
+        space.alerts = space.alerts.min(1);
     }
     if need(&space) > height {
         space.runs = space.runs.min(1);
@@ -130,21 +130,21 @@ pub fn draw(model: &Model, space: &RowBudget, frame: &mut Frame, area: Rect) {
             Span::styled(note, look.dim()),
         ])
     };
-    if space.problems > 0 {
+    if space.alerts > 0 {
         if space.blanks {
             put(frame, &Line::default(), false);
         }
-        let focus = model.home.section == HomeSection::Problems;
-        let all = model.status.problems.len();
-        let keys = model.problem_keys();
-        let at = model.home.problems.row(&keys);
-        let first = window(at, space.problems, all);
-        let (wrong, known) = model.status.problem_counts();
+        let focus = model.home.section == HomeSection::Alerts;
+        let all = model.status.alerts.len();
+        let keys = model.alert_keys();
+        let at = model.home.alerts.row(&keys);
+        let first = window(at, space.alerts, all);
+        let (wrong, known) = model.status.alert_counts();
         let apart = match known {
             0 => String::new(),
             n => format!("   {n} acknowledged"),
         };
-        let hidden = all - space.problems.min(all);
+        let hidden = all - space.alerts.min(all);
         let more = if hidden > 0 {
             format!(
                 "   {hidden} more, {} and down",
@@ -155,17 +155,13 @@ pub fn draw(model: &Model, space: &RowBudget, frame: &mut Frame, area: Rect) {
         };
         put(
             frame,
-            &title(
-                &format!("PROBLEMS {wrong}"),
-                format!("{apart}{more}"),
-                focus,
-            ),
+            &title(&format!("ALERTS {wrong}"), format!("{apart}{more}"), focus),
             false,
         );
-        let shown = model.status.problems.iter().zip(&keys).skip(first);
-        for (it, key) in shown.take(space.problems) {
-            let here = focus && model.home.problems.selected() == Some(key);
-            put(frame, &problem(model, it), here);
+        let shown = model.status.alerts.iter().zip(&keys).skip(first);
+        for (it, key) in shown.take(space.alerts) {
+            let here = focus && model.home.alerts.selected() == Some(key);
+            put(frame, &alert(model, it), here);
         }
     }
     if space.runs > 0 {
@@ -202,11 +198,11 @@ pub fn draw(model: &Model, space: &RowBudget, frame: &mut Frame, area: Rect) {
     }
 }
 
-pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
+pub fn alert(model: &Model, alert: &Alert) -> Line<'static> {
     let look = model.appearance;
-    if let Some(known) = &problem.acknowledged {
+    if let Some(known) = &alert.acknowledged {
         let until = format::moment(known.until, model.now, &model.zone);
-        let (symbol, id) = (problem.health.symbol(), &problem.id);
+        let (symbol, id) = (alert.health.symbol(), &alert.id);
         let message = format!(
             "{symbol} {id}  acknowledged by {} until {until}: {}",
             known.user(),
@@ -214,22 +210,22 @@ pub fn problem(model: &Model, problem: &Problem) -> Line<'static> {
         );
         return Line::styled(message, look.dim());
     }
-    let (what, since, advice) = problem_parts(model, problem);
+    let (what, since, advice) = alert_parts(model, alert);
     Line::from(vec![
-        Span::styled(problem.health.symbol(), look.health(problem.health)),
-        Span::raw(format!(" {:<8} {what}", problem.subject)),
+        Span::styled(alert.health.symbol(), look.health(alert.health)),
+        Span::raw(format!(" {:<8} {what}", alert.subject)),
         Span::styled(since, look.dim()),
         Span::raw(advice),
     ])
 }
 
-/// Returns a problem's message, start time and hint, in display order.
-pub fn problem_parts<'a>(model: &Model, problem: &'a Problem) -> (&'a str, String, String) {
-    let since = problem
+/// Returns an alert's message, start time and hint, in display order.
+pub fn alert_parts<'a>(model: &Model, alert: &'a Alert) -> (&'a str, String, String) {
+    let since = alert
         .since
         .map(|at| format::moment(at, model.now, &model.zone));
     let since = since.map_or_else(String::new, |at| format!(" since {at}"));
-    (&problem.message, since, problem.hint_suffix())
+    (&alert.message, since, alert.hint_suffix())
 }
 
 pub fn run_badge(run: &Run) -> (Health, &'static str) {

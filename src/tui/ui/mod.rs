@@ -1,5 +1,6 @@
 //! Rendering of the dashboard, one module per screen.
 
+mod alerts;
 mod backups;
 mod chrome;
 mod confirm;
@@ -17,7 +18,6 @@ mod palette;
 mod pool;
 mod pool_events;
 mod preview;
-mod problems;
 mod prompt;
 mod run;
 mod run_lines;
@@ -87,7 +87,7 @@ fn draw(model: &Model, screen: &Screen, frame: &mut Frame, area: Rect) -> Option
         Screen::Servers => servers::draw(model, frame, area),
         Screen::Runs => runs::draw(model, frame, area),
         Screen::Run(id, steps) => run::draw(model, *id, steps, frame, area),
-        Screen::Problems => problems::draw(model, frame, area),
+        Screen::Alerts => alerts::draw(model, frame, area),
         Screen::History => history::draw(model, frame, area),
         Screen::Log(id, step, at) => log::draw(model, (*id, *step), *at, frame, area),
         Screen::Enable => enable::draw(model, frame, area),

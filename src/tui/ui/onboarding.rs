@@ -37,10 +37,10 @@ pub fn no_inventory(model: &Model, frame: &mut Frame, area: Rect) {
         Span::styled("pooldeck demo", look.bold()),
         Span::raw(" opens a simulated fleet."),
     ]));
-    for problem in &model.status.snapshot.inventory.problems {
+    for alert in &model.status.snapshot.inventory.errors {
         body.push(Line::default());
         body.extend(
-            problem
+            alert
                 .lines()
                 .map(|line| Line::styled(line.to_owned(), look.warn())),
         );

@@ -244,7 +244,7 @@ fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
         };
         let gap = if at == 0 { "" } else { ", " };
         spans.push(Span::raw(format!("{gap}{} ", ending.server)));
-        // A date keeps this line static. The problem list shows the days remaining.
+        // A date keeps this line static. The alert list shows the days remaining.
         let day = ending.earliest.as_ref().map_or("-".to_owned(), |first| {
             let day = model.zone.to_datetime(first.expires);
             format!("expire {}", day.strftime("%-d %b %Y"))

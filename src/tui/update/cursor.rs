@@ -13,7 +13,7 @@ pub fn page(model: &Model) -> isize {
 
 /// Moves the focused list's cursor, or scrolls a text screen.
 pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
-    let (pools, problems, open) = (model.pool_names(), model.problem_keys(), model.open_runs());
+    let (pools, alerts, open) = (model.pool_names(), model.alert_keys(), model.open_runs());
     let members = match model.screen() {
         Screen::Pool(pool, _) => model.members(pool),
         _ => Vec::new(),
@@ -31,7 +31,7 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
     match model.stack.last_mut() {
         Some(Screen::Pools) => match model.home.section {
             HomeSection::Pools => model.home.pools.step(&pools, by),
-            HomeSection::Problems => model.home.problems.step(&problems, by),
+            HomeSection::Alerts => model.home.alerts.step(&alerts, by),
             HomeSection::Runs => model.home.runs.step(&open, by),
         },
         Some(Screen::Pool(_, list)) => list.step(&members, by),
@@ -42,7 +42,7 @@ pub fn step(model: &mut Model, by: isize) -> Vec<Effect> {
         }
         Some(Screen::Lines(it)) => scroll(&mut it.scroll, by, end),
         Some(Screen::Runs) => model.runs.step(&runs, by),
-        Some(Screen::Problems) => model.home.problems.step(&problems, by),
+        Some(Screen::Alerts) => model.home.alerts.step(&alerts, by),
         Some(Screen::History) => model.history.step(&history_entries, by),
         Some(Screen::Palette(it)) => palette::step(it, by),
         Some(Screen::Run(id, steps)) => {
@@ -95,15 +95,15 @@ pub fn stay(model: &mut Model) {
 fn has(model: &Model, section: HomeSection) -> bool {
     match section {
         HomeSection::Pools => true,
-        HomeSection::Problems => !model.problem_keys().is_empty(),
+        HomeSection::Alerts => !model.alert_keys().is_empty(),
         HomeSection::Runs => !model.open_runs().is_empty(),
     }
 }
 
 /// Focuses the next or previous non-empty home section.
 fn section(model: &mut Model, forward: bool) {
-    let (problems, open) = (model.problem_keys(), model.open_runs());
-    let ring = [HomeSection::Pools, HomeSection::Problems, HomeSection::Runs];
+    let (alerts, open) = (model.alert_keys(), model.open_runs());
+    let ring = [HomeSection::Pools, HomeSection::Alerts, HomeSection::Runs];
     let at = ring
         .iter()
         .position(|it| *it == model.home.section)
@@ -113,6 +113,6 @@ fn section(model: &mut Model, forward: bool) {
         .map(|n| ring[(at + n * step) % 3])
         .find(|it| has(model, *it));
     model.home.section = next.unwrap_or_default();
-    model.home.problems.refocus(&problems);
+    model.home.alerts.refocus(&alerts);
     model.home.runs.refocus(&open);
 }

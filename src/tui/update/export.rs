@@ -6,7 +6,7 @@ use super::menu;
 use crate::{
     model::PoolName,
     plan::command::{replace_program, with_program},
-    status::{ProblemTarget, format::cut, onboarding::SetupTasks},
+    status::{AlertTarget, format::cut, onboarding::SetupTasks},
     tui::{
         effect::Effect,
         model::{Model, Screen},
@@ -45,10 +45,10 @@ fn selected(model: &Model) -> Option<String> {
             Some(with_program(&model.program, &plan.command_line()))
         }
         Screen::SetupTasks(_) => SetupTasks::new(&model.status, &model.offer.rows).clipboard_text(),
-        Screen::Problems => {
-            let problem = model.problem()?;
-            let advice = replace_program(&model.program, &problem.hint_suffix());
-            Some(format!("{}: {}{advice}", problem.subject, problem.message))
+        Screen::Alerts => {
+            let alert = model.alert()?;
+            let advice = replace_program(&model.program, &alert.hint_suffix());
+            Some(format!("{}: {}{advice}", alert.subject, alert.message))
         }
         Screen::History => {
             let key = model.history.selected()?;
@@ -62,10 +62,10 @@ fn selected(model: &Model) -> Option<String> {
             (!names.is_empty()).then(|| names.join("\n"))
         }
         _ => Some(match model.target()? {
-            ProblemTarget::Pool(name) => name.to_string(),
-            ProblemTarget::Server(name) => name.to_string(),
-            ProblemTarget::Run(id) => id.to_string(),
-            ProblemTarget::Fleet => return None,
+            AlertTarget::Pool(name) => name.to_string(),
+            AlertTarget::Server(name) => name.to_string(),
+            AlertTarget::Run(id) => id.to_string(),
+            AlertTarget::Fleet => return None,
         }),
     }
 }
@@ -96,10 +96,10 @@ pub fn pool(model: &Model) -> Option<PoolName> {
         return pools.all(|it| it.as_ref() == Some(&first)).then_some(first);
     }
     let name = match model.target()? {
-        ProblemTarget::Pool(name) => name,
-        ProblemTarget::Server(name) => model.status.server(&name)?.pool.clone()?,
-        ProblemTarget::Run(id) => model.status.run(id)?.plan().request.pool()?.clone(),
-        ProblemTarget::Fleet => return None,
+        AlertTarget::Pool(name) => name,
+        AlertTarget::Server(name) => model.status.server(&name)?.pool.clone()?,
+        AlertTarget::Run(id) => model.status.run(id)?.plan().request.pool()?.clone(),
+        AlertTarget::Fleet => return None,
     };
     model.status.pool(&name).map(|row| row.name.clone())
 }

@@ -66,8 +66,8 @@ pub fn type_text(model: &mut Model, text: &str) {
 /// Edits the filter, keeping the selection if it still matches.
 fn edit(model: &mut Model, change: impl FnOnce(&mut String)) {
     change(model.filter_mut());
-    let (runs, problems, history_entries) =
-        (model.run_rows(), model.problem_keys(), model.history_keys());
+    let (runs, alerts, history_entries) =
+        (model.run_rows(), model.alert_keys(), model.history_keys());
     match model.stack.last_mut() {
         Some(Screen::Servers) => servers::arrange(model, servers::ReorderCause::UserAction),
         Some(Screen::Enable) => {
@@ -77,7 +77,7 @@ fn edit(model: &mut Model, change: impl FnOnce(&mut String)) {
             model.offer.list.refocus(&names);
         }
         Some(Screen::Runs) => model.runs.refocus(&runs),
-        Some(Screen::Problems) => model.home.problems.refocus(&problems),
+        Some(Screen::Alerts) => model.home.alerts.refocus(&alerts),
         Some(Screen::History) => model.history.refocus(&history_entries),
         Some(Screen::Help(_, scroll)) => *scroll = 0,
         _ => (),

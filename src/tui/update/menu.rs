@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{export, form, preview, prompt, submit};
 use crate::{
     model::{PoolName, Role, ServerName},
-    status::{ProblemTarget, ServerRow},
+    status::{AlertTarget, ServerRow},
     tui::{
         effect::Effect,
         form::{Form, FormFocus},
@@ -137,14 +137,14 @@ fn is_marked(model: &Model) -> bool {
 
 fn no_pool(model: &Model) -> String {
     match model.target() {
-        Some(ProblemTarget::Server(name)) => format!("{name} is in no pool: nothing to resize"),
-        Some(ProblemTarget::Run(id)) => {
+        Some(AlertTarget::Server(name)) => format!("{name} is in no pool: nothing to resize"),
+        Some(AlertTarget::Run(id)) => {
             format!("the pool of run {id} does not exist: nothing to resize")
         }
-        Some(ProblemTarget::Pool(name)) => {
+        Some(AlertTarget::Pool(name)) => {
             format!("{name} no longer exists: nothing to resize")
         }
-        Some(ProblemTarget::Fleet) => "no pool is selected: nothing to resize".to_owned(),
+        Some(AlertTarget::Fleet) => "no pool is selected: nothing to resize".to_owned(),
         None if model.status.pools.is_empty() => "there is no pool yet: `A` creates one".to_owned(),
         None => "nothing is selected: move to select".to_owned(),
     }

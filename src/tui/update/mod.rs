@@ -225,7 +225,7 @@ pub fn perform(model: &mut Model, place: KeyContext, command: UiCommand) -> Vec<
         UiCommand::ShowPools => return navigation::root(model, Screen::Pools),
         UiCommand::ShowServers => return navigation::root(model, Screen::Servers),
         UiCommand::ShowRuns => return navigation::root(model, Screen::Runs),
-        UiCommand::ShowProblems => return navigation::root(model, Screen::Problems),
+        UiCommand::ShowAlerts => return navigation::root(model, Screen::Alerts),
         UiCommand::ShowHistory => return navigation::root(model, Screen::History),
         UiCommand::Palette => palette::open(model),
         UiCommand::Copy => return export::copy(model),

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use crate::{
     model::{PoolName, RunId},
     status,
-    status::ProblemTarget,
+    status::AlertTarget,
     tui::{
         effect::Effect,
         list::List,
@@ -31,7 +31,7 @@ pub fn root(model: &mut Model, screen: Screen) -> Vec<Effect> {
     if let Some(run) = first_run(model) {
         model.runs.select(run);
     }
-    model.home.problems.refocus(&model.problem_keys());
+    model.home.alerts.refocus(&model.alert_keys());
     // History always opens at the newest entry.
     model.history = List::default();
     model.history.refocus(&model.history_keys());
@@ -122,7 +122,7 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
         return Vec::new();
     }
     match model.screen() {
-        Screen::Pools | Screen::Problems | Screen::History => {
+        Screen::Pools | Screen::Alerts | Screen::History => {
             let target = model.target();
             show(model, target)
         }
@@ -170,18 +170,18 @@ pub fn open(model: &mut Model) -> Vec<Effect> {
     }
 }
 
-fn show(model: &mut Model, target: Option<ProblemTarget>) -> Vec<Effect> {
+fn show(model: &mut Model, target: Option<AlertTarget>) -> Vec<Effect> {
     match target {
-        Some(ProblemTarget::Pool(pool)) => {
+        Some(AlertTarget::Pool(pool)) => {
             show_pool(model, pool);
             Vec::new()
         }
-        Some(ProblemTarget::Server(server)) => {
+        Some(AlertTarget::Server(server)) => {
             model.stack.push(Screen::Server(server, 0));
             Vec::new()
         }
-        Some(ProblemTarget::Run(run)) => show_run(model, run),
-        Some(ProblemTarget::Fleet) | None => Vec::new(),
+        Some(AlertTarget::Run(run)) => show_run(model, run),
+        Some(AlertTarget::Fleet) | None => Vec::new(),
     }
 }
 

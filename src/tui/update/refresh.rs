@@ -13,7 +13,7 @@ pub fn apply_status(model: &mut Model, status: Arc<FleetStatus>) {
     let first_pool = model.status.pools.is_empty();
     let first_servers = model.status.servers.is_empty();
     let first_run = model.status.runs.is_empty();
-    let first_problem = model.problem_keys().is_empty();
+    let first_alert = model.alert_keys().is_empty();
     let first_act = model.history_keys().is_empty();
     model.status = status;
     trends(model);
@@ -35,12 +35,12 @@ pub fn apply_status(model: &mut Model, status: Arc<FleetStatus>) {
         model.notice.clone_from(&marked);
     }
     servers::arrange(model, servers::ReorderCause::StatusUpdate);
-    let (pools, problems, open) = (model.pool_names(), model.problem_keys(), model.open_runs());
+    let (pools, alerts, open) = (model.pool_names(), model.alert_keys(), model.open_runs());
     settle_members(model);
     if first_servers && !status.servers.is_empty() {
         super::enable::open_if_new_fleet(model);
     }
-    model.home.problems.settle(&problems);
+    model.home.alerts.settle(&alerts);
     model.home.runs.settle(&open);
     model.runs.settle(&model.run_rows());
     model.history.settle(&model.history_keys());
@@ -51,8 +51,8 @@ pub fn apply_status(model: &mut Model, status: Arc<FleetStatus>) {
     if first_run {
         model.runs.refocus(&model.run_rows());
     }
-    if first_problem {
-        model.home.problems.refocus(&problems);
+    if first_alert {
+        model.home.alerts.refocus(&alerts);
     }
     if first_act {
         model.history.refocus(&model.history_keys());

@@ -1,4 +1,4 @@
-//! Full-screen alert shown when the data is missing or stale, with the last known values dimmed
+//! Full-screen outage shown when the data is missing or stale, with the last known values dimmed
 //! below it.
 
 use jiff::Timestamp;

@@ -99,7 +99,7 @@ fn counts(model: &WallModel) -> Vec<String> {
 /// Returns the captain indicator and the age of the oldest data.
 fn captain(model: &WallModel, freshness: Freshness) -> Vec<Span<'static>> {
     let appearance = model.appearance;
-    let alert = match freshness {
+    let outage = match freshness {
         Freshness::NoView(_) => "NO VIEW",
         Freshness::StaleView(_) => "STALE VIEW",
         Freshness::NoCaptain(_) => "NO CAPTAIN",
@@ -108,13 +108,13 @@ fn captain(model: &WallModel, freshness: Freshness) -> Vec<Span<'static>> {
     };
     let captain = model.view.as_ref().and_then(|view| view.captain.as_ref());
     let mut spans = match captain {
-        Some(captain) if alert.is_empty() => vec![
+        Some(captain) if outage.is_empty() => vec![
             Span::styled("captain ", appearance.dim()),
             Span::raw(format::cut(&captain.host, MAX_HOST_WIDTH)),
             Span::raw(" "),
             Span::styled(Health::Ok.symbol(), appearance.health(Health::Ok)),
         ],
-        _ => vec![Span::styled(alert, appearance.alarm())],
+        _ => vec![Span::styled(outage, appearance.alarm())],
     };
     if let Some(oldest) = model.oldest() {
         let (age, style) = if oldest < FRESH {

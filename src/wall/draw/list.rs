@@ -1,4 +1,4 @@
-//! The list of problems and open runs below the pool tiles.
+//! The list of alerts and open runs below the pool tiles.
 
 use ratatui::{
     style::Style,
@@ -9,14 +9,14 @@ use crate::{
     status::{Health, format},
     wall::{
         model::WallModel,
-        view::{WallProblem, WallRun, WallView},
+        view::{WallAlert, WallRun, WallView},
     },
 };
 
 const MAX_ROWS: usize = 2;
 const NAME_WIDTH: usize = 8;
 
-/// A rendered problem or run.
+/// A rendered alert or run.
 pub struct ListItem {
     pub lines: Vec<Line<'static>>,
     /// Reports an outage, which pins its page.
@@ -25,14 +25,11 @@ pub struct ListItem {
 
 pub fn items(model: &WallModel, view: &WallView, width: u16) -> Vec<ListItem> {
     let width = usize::from(width);
-    let problems = view
-        .problems
-        .iter()
-        .map(|it| problem_item(model, it, width));
+    let alerts = view.alerts.iter().map(|it| alert_item(model, it, width));
     let runs = view.runs.iter().map(|it| run_item(model, it, width));
-    let mut all: Vec<ListItem> = problems.chain(runs).collect();
+    let mut all: Vec<ListItem> = alerts.chain(runs).collect();
     let message = match (all.is_empty(), view.omitted) {
-        (true, _) => Some("no problems, no active runs".to_owned()),
+        (true, _) => Some("no alerts, no active runs".to_owned()),
         (_, 0) => None,
         (_, n) => Some(format!("and {n} more in the dashboard")),
     };
@@ -43,17 +40,17 @@ pub fn items(model: &WallModel, view: &WallView, width: u16) -> Vec<ListItem> {
     all
 }
 
-fn problem_item(model: &WallModel, problem: &WallProblem, width: usize) -> ListItem {
-    let since = problem.since.map_or_else(String::new, |at| {
+fn alert_item(model: &WallModel, alert: &WallAlert, width: usize) -> ListItem {
+    let since = alert.since.map_or_else(String::new, |at| {
         let at = at.checked_add(model.clock_offset).unwrap_or(at);
         format!(" since {}", format::moment(at, model.now, &model.zone))
     });
-    let name = format!("{:<NAME_WIDTH$}", problem.subject);
+    let name = format!("{:<NAME_WIDTH$}", alert.subject);
     render_item(
         model,
-        problem.health,
+        alert.health,
         &name,
-        &format!("{}{since}", problem.text),
+        &format!("{}{since}", alert.text),
         width,
     )
 }

@@ -1,4 +1,4 @@
-//! The normal screen: a tile per pool, followed by problems and open runs.
+//! The normal screen: a tile per pool, followed by alerts and open runs.
 
 use ratatui::{buffer::Buffer, layout::Rect, text::Line};
 

@@ -76,7 +76,7 @@ class Lab:
     def diagnostics(self) -> str:
         """Returns pooldeck's status and logs for a failure report."""
         output = []
-        for args in (["pool", "list"], ["problem", "list"], ["run", "list"]):
+        for args in (["pool", "list"], ["alert", "list"], ["run", "list"]):
             output.append(f"$ pooldeck {' '.join(args)}\n" + self.pooldeck(*args, code=None, timeout=60))
         for run_ in self.json("run", "list", code=None).get("runs", []):
             if not run_["outcome"]:

@@ -68,11 +68,11 @@ fn install_k3s(site: &TestSite, server: &ServerName) {
     });
 }
 
-/// Returns the message and hint of each problem of `server`.
-fn problems(site: &TestSite, server: &ServerName) -> Vec<(String, String)> {
+/// Returns the message and hint of each alert of `server`.
+fn alerts(site: &TestSite, server: &ServerName) -> Vec<(String, String)> {
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
-    let problems = world.problems.into_iter();
-    let for_server = problems.filter(|it| it.subject == server.as_str());
+    let alerts = world.alerts.into_iter();
+    let for_server = alerts.filter(|it| it.subject == server.as_str());
     for_server.map(|it| (it.message, it.hint)).collect()
 }
 
@@ -168,7 +168,7 @@ async fn cleanup_of_repurposed_server_requires_confirmation() {
     tokio::time::sleep(Duration::from_mins(10)).await;
     let cleaned = !cleanup_runs(&site.snapshot()).is_empty();
     assert!(!cleaned, "the server was cleaned without confirmation");
-    let (text, hint) = problems(&site, &server).remove(0);
+    let (text, hint) = alerts(&site, &server).remove(0);
     assert!(text.contains("k3s-server"), "{text}");
     let command = format!("`pooldeck server clean {server}`");
     assert!(hint.contains(&command), "{hint}");
@@ -235,7 +235,7 @@ async fn stale_routes_are_reported_until_synced() {
     let without = Outcome::SucceededWithout(vec![worker.clone()]);
     assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     tokio::time::sleep(Duration::from_mins(10)).await;
-    let found = problems(&site, worker);
+    let found = alerts(&site, worker);
     let missed = found
         .iter()
         .find(|(text, _)| text.contains("missed the route update"));
@@ -260,7 +260,7 @@ async fn stale_routes_are_reported_until_synced() {
     wanted.sort();
     let network = site.sim.machine(worker, |it| it.disk.network.clone());
     assert_eq!(network.flatten().unwrap().routes, wanted);
-    assert_eq!(problems(&site, worker), []);
+    assert_eq!(alerts(&site, worker), []);
     site.assert_consistent();
     captain.abort();
 }
@@ -291,12 +291,12 @@ async fn changed_node_address_is_reported() {
     let pool = site.pool("web").unwrap();
     let (worker, member) = pool.with_role(Role::Worker).next().unwrap();
     site.plan(&resize("web", "+0")).await.unwrap();
-    assert_eq!(problems(&site, worker), []);
+    assert_eq!(alerts(&site, worker), []);
     site.sim.machine(worker, |machine| {
         machine.hardware.address = [198, 18, 99, 99].into();
     });
     tokio::time::sleep(Duration::from_mins(2)).await;
-    let found = problems(&site, worker);
+    let found = alerts(&site, worker);
     let [(text, hint)] = &found[..] else {
         panic!("{found:?}");
     };

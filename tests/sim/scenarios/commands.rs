@@ -10,7 +10,7 @@ use pooldeck::{
     status::FleetStatus,
     store::{
         command::{CommandKind, CommandResult},
-        metadata::{MetadataUpdate, ProblemId, Severity},
+        metadata::{AlertId, MetadataUpdate, Severity},
     },
 };
 use tokio::time::sleep;
@@ -65,10 +65,10 @@ async fn unprotect_requires_typed_pool_name() {
 async fn acknowledgement_records_author_and_expires() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let problem: ProblemId = "web/pods-pending".parse().unwrap();
+    let alert: AlertId = "web/pods-pending".parse().unwrap();
     let acknowledge = |minutes: i64, reason: &str| {
         site.submit(CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
-            problem: problem.clone(),
+            alert: alert.clone(),
             severity: Severity::Warning,
             until: site.sim.clock.now() + SignedDuration::from_mins(minutes),
             reason: reason.to_owned(),
@@ -81,13 +81,13 @@ async fn acknowledgement_records_author_and_expires() {
         "more than 90 days",
     );
     let unacknowledge =
-        || CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(problem.clone()));
+        || CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(alert.clone()));
     assert_rejected(&site.submit(unacknowledge()).await, "is not acknowledged");
     assert!(matches!(
         acknowledge(10, "known").await,
         CommandResult::Done(_)
     ));
-    let note = site.snapshot().acknowledged[&problem].note.clone();
+    let note = site.snapshot().acknowledged[&alert].note.clone();
     assert_eq!(
         (note.by.as_str(), note.reason.as_str()),
         ("ops1@jump1", "known")
@@ -101,7 +101,7 @@ async fn acknowledgement_records_author_and_expires() {
         acknowledge(10, "again").await,
         CommandResult::Done(_)
     ));
-    let expiry = site.snapshot().acknowledged[&problem].note.until;
+    let expiry = site.snapshot().acknowledged[&alert].note.until;
     site.wait_until("expired", |snapshot| {
         snapshot.acknowledged.is_empty().then_some(())
     })

@@ -8,7 +8,7 @@ use pooldeck::{
     run::Outcome,
     ssh::UnitName,
     status::{
-        FleetStatus, Problem, ProblemKind,
+        Alert, AlertKind, FleetStatus,
         doctor::{LocalChecks, findings},
     },
     store::{
@@ -16,7 +16,7 @@ use pooldeck::{
         command::CommandResult,
         disk::StoreFile,
         heartbeat::StateBackupStatus,
-        metadata::{ProblemId, Severity},
+        metadata::{AlertId, Severity},
         record::EmergencyStop,
         snapshot::Snapshot,
     },
@@ -25,7 +25,7 @@ use pooldeck::{
 use super::maintenance::{maintain, maintenance_request};
 use crate::support::site::{TestSite, create, describe_run, destroy, resize};
 
-fn run_doctor(site: &TestSite, snapshot: Snapshot, inspection: &LocalChecks) -> Vec<Problem> {
+fn run_doctor(site: &TestSite, snapshot: Snapshot, inspection: &LocalChecks) -> Vec<Alert> {
     let now = site.sim.clock.now();
     findings(&FleetStatus::new(snapshot, now), inspection, now)
 }
@@ -39,7 +39,7 @@ fn inspect_store(site: &TestSite) -> LocalChecks {
 }
 
 /// Waits for fresh probes and returns the findings.
-async fn fresh_findings(site: &TestSite) -> Vec<Problem> {
+async fn fresh_findings(site: &TestSite) -> Vec<Alert> {
     tokio::time::sleep(Duration::from_secs(90)).await;
     run_doctor(site, site.snapshot(), &inspect_store(site))
 }
@@ -342,7 +342,7 @@ async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
     }
     let found = run_doctor(&site, snapshot, &inspect_store(&site));
     let kinds: Vec<_> = found.iter().map(|it| &it.kind).collect();
-    assert_eq!(kinds, [&ProblemKind::CaptainClock]);
+    assert_eq!(kinds, [&AlertKind::CaptainClock]);
     captain.abort();
 }
 
@@ -382,7 +382,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
         "{found:?}"
     );
     let mut known = site.snapshot();
-    let id = ProblemId::new(&format!("run {run}"), "paused");
+    let id = AlertId::new(&format!("run {run}"), "paused");
     let note = pooldeck::model::Note::new(
         "ops1",
         site.sim.clock.now(),

@@ -82,12 +82,12 @@ async fn spare_in_maintenance_cannot_join_a_pool() {
     let it = excluded.iter().find(|it| it.server == server).unwrap();
     assert!(it.reason.contains("a new disk"), "{}", it.reason);
 
-    // Powering off a server in maintenance must not raise a problem.
+    // Powering off a server in maintenance must not raise an alert.
     site.sim.power_off(&server);
     tokio::time::sleep(std::time::Duration::from_mins(5)).await;
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
-    let for_server = |it: &&pooldeck::status::Problem| it.subject == server.as_str();
-    assert_eq!(world.problems.iter().find(for_server), None);
+    let for_server = |it: &&pooldeck::status::Alert| it.subject == server.as_str();
+    assert_eq!(world.alerts.iter().find(for_server), None);
     site.sim.power_on(&server);
 
     let end = || CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server.clone()));
@@ -252,10 +252,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
         max <= without,
         "allocatable {max} of {hw} includes the cordoned node"
     );
-    let reported = world
-        .problems
-        .iter()
-        .find(|it| it.subject == server.as_str());
+    let reported = world.alerts.iter().find(|it| it.subject == server.as_str());
     assert_eq!(reported, None);
     site.sim.cluster("web", |cluster| {
         cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
@@ -297,7 +294,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overdue_worker_maintenance_only_raises_a_problem() {
+async fn overdue_worker_maintenance_only_raises_a_alert() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (server, request) = maintenance_request(&site);
@@ -306,10 +303,7 @@ async fn overdue_worker_maintenance_only_raises_a_problem() {
     tokio::time::sleep(std::time::Duration::from_mins(20)).await;
     assert_in_maintenance(&site, &server, run, "over");
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
-    let for_server = world
-        .problems
-        .iter()
-        .find(|it| it.subject == server.as_str());
+    let for_server = world.alerts.iter().find(|it| it.subject == server.as_str());
     let todo = &for_server.unwrap().hint;
     assert!(
         todo.contains(&format!("`pooldeck server return {server}`")),

@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use pooldeck::{
     model::{ConnectErrorKind, ServerName},
     run::{Outcome, Run},
-    status::{FleetStatus, Health, ProblemTarget},
+    status::{AlertTarget, FleetStatus, Health},
     store::snapshot::Snapshot,
 };
 use tokio::time::sleep;
@@ -43,11 +43,11 @@ fn started_steps(site: &TestSite) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn partition_is_one_problem_and_blocks_new_steps() {
+async fn partition_is_one_alert_and_blocks_new_steps() {
     let site = TestSite::new(24, 7);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
-    let baseline = fleet_status(&site).problems.len();
+    let baseline = fleet_status(&site).alerts.len();
     let cut = half_of_fleet(&site);
     set_unreachable(&site, &cut, true);
     wait_for_partition(&site, true).await;
@@ -62,8 +62,8 @@ async fn partition_is_one_problem_and_blocks_new_steps() {
     );
 
     let observed = fleet_status(&site);
-    let is_fleet = |target: &ProblemTarget| *target == ProblemTarget::Fleet;
-    let of_fleet = observed.problems.iter().filter(|it| is_fleet(&it.target));
+    let is_fleet = |target: &AlertTarget| *target == AlertTarget::Fleet;
+    let of_fleet = observed.alerts.iter().filter(|it| is_fleet(&it.target));
     let message: Vec<String> = of_fleet
         .map(|it| format!("{}{}", it.message, it.hint_suffix()))
         .collect();
@@ -72,8 +72,8 @@ async fn partition_is_one_problem_and_blocks_new_steps() {
         message[0].starts_with(&format!("{} of 24 servers are unreachable; ", cut.len())),
         "{message:?}"
     );
-    let others = observed.problems.iter().filter(|it| !is_fleet(&it.target));
-    assert!(others.count() <= baseline, "{:#?}", observed.problems);
+    let others = observed.alerts.iter().filter(|it| !is_fleet(&it.target));
+    assert!(others.count() <= baseline, "{:#?}", observed.alerts);
     let partitioned: Vec<_> = observed
         .servers
         .iter()
@@ -118,7 +118,7 @@ async fn unreachable_gateway_is_reported_and_blocks_new_runs() {
         .unreachable_since()
         .unwrap();
     assert!(first <= last && last < site.sim.clock.now());
-    let message = fleet_status(&site).problems[0].message.clone();
+    let message = fleet_status(&site).alerts[0].message.clone();
     assert_eq!(message, "the captain's gateway 10.7.0.1 is unreachable");
     let reason = site
         .try_start(&resize("batch", "+4"))

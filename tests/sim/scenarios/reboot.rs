@@ -7,7 +7,7 @@ use pooldeck::{
     plan::Action,
     run::{AnswerRequest, Outcome, Reply, StepState},
     sim::ScriptFault,
-    status::{FleetStatus, ProblemKind, ProblemTarget},
+    status::{AlertKind, AlertTarget, FleetStatus},
     steps::NodeEffect,
     store::command::CommandKind,
 };
@@ -63,15 +63,15 @@ async fn wait_for_reboot(site: &TestSite, run: RunId, server: &ServerName) {
     .await;
 }
 
-/// Returns the subjects of server, API and quorum problems.
-fn outages(site: &TestSite) -> Vec<ProblemTarget> {
+/// Returns the subjects of server, API and quorum alerts.
+fn outages(site: &TestSite) -> Vec<AlertTarget> {
     FleetStatus::new(site.snapshot(), site.sim.clock.now())
-        .problems
+        .alerts
         .into_iter()
         .filter(|it| {
             matches!(
                 it.kind,
-                ProblemKind::Server(_) | ProblemKind::ApiUnreachable | ProblemKind::Quorum
+                AlertKind::Server(_) | AlertKind::ApiUnreachable | AlertKind::Quorum
             )
         })
         .map(|it| it.target)
@@ -173,7 +173,7 @@ async fn first_failure_pauses_until_resumed_or_cancelled() {
                 members(&site, "web", Role::ControlPlane)
             );
             assert_eq!(cordoned_nodes(&site, "web"), Some(1));
-            assert!(!outages(&site).contains(&ProblemTarget::Server(workers[0].clone())));
+            assert!(!outages(&site).contains(&AlertTarget::Server(workers[0].clone())));
 
             let (command, outcome, reboots) = if resume {
                 (CommandKind::Resume(run), Outcome::Succeeded, 3)
@@ -222,7 +222,7 @@ async fn foreign_cordon_pauses_before_the_drain_and_survives_cancel() {
         step_state(&site.run(run), Action::Drain, worker),
         StepState::Pending
     );
-    assert!(outages(&site).contains(&ProblemTarget::Server(worker.clone())));
+    assert!(outages(&site).contains(&AlertTarget::Server(worker.clone())));
     site.submit(CommandKind::Cancel(run)).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     assert_eq!(cordoned_nodes(&site, "web"), Some(1));
@@ -289,7 +289,7 @@ async fn control_plane_outage_is_reported_only_after_its_reboot_fails() {
         site.sim.power_off(host);
         site.wait_until("paused", |snapshot| {
             let paused = snapshot.runs[&run].paused.clone();
-            // One problem for the server, and one for the API or quorum.
+            // One alert for the server, and one for the API or quorum.
             let found = outages(&site);
             assert_eq!(
                 found.len(),

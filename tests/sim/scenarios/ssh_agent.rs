@@ -99,12 +99,12 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
     );
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     for server in &servers {
-        let mut problems = world.problems.iter();
+        let mut alerts = world.alerts.iter();
         let mentions_key = |text: &str| text.contains(&format!("SSH authentication to {server}"));
         assert!(
-            problems.any(|it| mentions_key(&it.message)),
+            alerts.any(|it| mentions_key(&it.message)),
             "{:?}",
-            world.problems
+            world.alerts
         );
         let advice = runbook::for_server(&world, server);
         assert!(advice[0].contains("reconnect your SSH agent"), "{advice:?}");

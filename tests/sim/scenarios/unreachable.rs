@@ -103,7 +103,7 @@ async fn failed_undo_keeps_claim_until_cleanup() {
     let is_reported = || {
         let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
         let id = format!("run-{run}/stuck").parse().unwrap();
-        world.problem(&id).is_some()
+        world.alert(&id).is_some()
     };
     assert!(is_reported(), "{details}");
     site.wait_until("cleanup finished", |snapshot| {
@@ -112,7 +112,7 @@ async fn failed_undo_keeps_claim_until_cleanup() {
         (cleaned && !fleet.busy.contains_key(&server)).then_some(())
     })
     .await;
-    assert!(!is_reported(), "the problem must clear after cleanup");
+    assert!(!is_reported(), "the alert must clear after cleanup");
     site.assert_consistent();
     captain.abort();
 }

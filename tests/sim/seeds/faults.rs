@@ -253,8 +253,8 @@ fn inject_inventory_fault<'a>(
 ) -> ActiveFault<'a> {
     let label = match prng.below(4) {
         0 => {
-            let problem = "hosts.yaml:3:1: unknown key".to_owned();
-            drop(simulation.inventory.send_replace(Err(vec![problem])));
+            let alert = "hosts.yaml:3:1: unknown key".to_owned();
+            drop(simulation.inventory.send_replace(Err(vec![alert])));
             "inventory broken"
         }
         1 => {

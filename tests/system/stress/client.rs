@@ -20,7 +20,7 @@ pub enum Task {
     Read,
     /// Toggles maintenance on its own server and on one shared with another client.
     Maintain(ServerName, ServerName),
-    /// Acknowledges and unacknowledges a problem.
+    /// Acknowledges and unacknowledges an alert.
     Acknowledge,
     /// Grows a pool and cancels the run.
     Resize,
@@ -131,7 +131,7 @@ pub fn work(sandbox: &Sandbox, task: &Task, until: Instant) -> Vec<Invocation> {
                     "pool list -o json",
                     "run list -o json",
                     "server list",
-                    "problem list",
+                    "alert list",
                     "doctor -o json",
                 ] {
                     results.push(invoke(sandbox, line));
@@ -147,9 +147,9 @@ pub fn work(sandbox: &Sandbox, task: &Task, until: Instant) -> Vec<Invocation> {
             Task::Acknowledge => {
                 results.push(submit(
                     sandbox,
-                    "problem ack r2-11/unreachable --until 2h --reason known",
+                    "alert ack r2-11/unreachable --until 2h --reason known",
                 ));
-                results.push(submit(sandbox, "problem unack r2-11/unreachable"));
+                results.push(submit(sandbox, "alert unack r2-11/unreachable"));
             }
             Task::Resize => {
                 let mut grown = submit(

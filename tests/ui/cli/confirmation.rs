@@ -51,9 +51,9 @@ const COMMANDS: [(&str, Requires); 36] = [
     ("run cancel RUN", Requires::Yes),
     ("run rollback RUN", Requires::Yes),
     ("stop", Requires::Nothing),
-    ("problem list", Requires::Nothing),
-    ("problem ack", Requires::TestedElsewhere),
-    ("problem unack s04/unreachable", Requires::Nothing),
+    ("alert list", Requires::Nothing),
+    ("alert ack", Requires::TestedElsewhere),
+    ("alert unack s04/unreachable", Requires::Nothing),
     ("stop --clear", Requires::Nothing),
 ];
 

@@ -125,9 +125,9 @@ fn output_matches_schema() {
     check("run show 1", "RunDetailJson");
     check("run logs 1", "RunLogsJson");
     fleet.rack.power_off(&"s04".parse().unwrap());
-    let has_problems = || fleet.json("problem list")["problems"] != serde_json::json!([]);
-    eventually("s04 is reported", || has_problems().then_some(()));
-    check("problem list", "ProblemListJson");
+    let has_alerts = || fleet.json("alert list")["alerts"] != serde_json::json!([]);
+    eventually("s04 is reported", || has_alerts().then_some(()));
+    check("alert list", "AlertListJson");
     check(
         "server maintain s04 --until 2h --reason disk",
         "MessageJson",
@@ -136,10 +136,10 @@ fn output_matches_schema() {
     assert_eq!(fleet.json("server show s04")["state"], "maintenance");
     assert_eq!(fleet.run("server return s04").code, 0);
     assert_eq!(fleet.run("server return s04").code, 1, "returned twice");
-    eventually("s04 is reported", || has_problems().then_some(()));
-    let ack = fleet.run("problem ack s04/unreachable --until 2h --reason known");
-    assert_eq!(ack.code, 0, "{ack:?} {:?}", fleet.run("problem list"));
-    check("problem list", "ProblemListJson");
+    eventually("s04 is reported", || has_alerts().then_some(()));
+    let ack = fleet.run("alert ack s04/unreachable --until 2h --reason known");
+    assert_eq!(ack.code, 0, "{ack:?} {:?}", fleet.run("alert list"));
+    check("alert list", "AlertListJson");
     check("server show s04", "ServerDetailJson");
 }
 

@@ -164,38 +164,38 @@ fn server_list_never_shows_disabled_server_as_spare() {
 }
 
 #[test]
-fn problems_are_a_monitoring_check() {
+fn alerts_are_a_monitoring_check() {
     let fleet = CliFleet::new(&SIZES).probed();
-    let healthy = fleet.run("problem list");
+    let healthy = fleet.run("alert list");
     assert_eq!(
         (healthy.code, healthy.stdout.trim()),
-        (0, "no problems"),
+        (0, "no alerts"),
         "{healthy:?}"
     );
     fleet.rack.power_off(&"s04".parse().unwrap());
-    let output = eventually("a problem is listed", || {
-        Some(fleet.run("problem list")).filter(|output| output.code != 0)
+    let output = eventually("an alert is listed", || {
+        Some(fleet.run("alert list")).filter(|output| output.code != 0)
     });
     assert_eq!(output.code, 1, "{output:?}");
     assert!(output.stdout.contains("s04"), "{output:?}");
 }
 
 #[test]
-fn acknowledged_problem_does_not_fail_the_check() {
+fn acknowledged_alert_does_not_fail_the_check() {
     let fleet = CliFleet::new(&SIZES).probed();
     fleet.rack.power_off(&"s04".parse().unwrap());
     let await_code = |code| {
         eventually("the check result changes", || {
-            Some(fleet.run("problem list")).filter(|output| output.code == code)
+            Some(fleet.run("alert list")).filter(|output| output.code == code)
         })
     };
     await_code(1);
-    let ack = "problem ack s04/unreachable --until";
+    let ack = "alert ack s04/unreachable --until";
     let refused = fleet.run(&format!("{ack} yesterday --reason known"));
     assert_eq!(refused.code, 2, "{refused:?}");
     let refused = fleet.run(&format!("{ack} 2h --reason known --read-only"));
     assert_eq!(refused.code, 1, "{refused:?}");
-    let refused = fleet.run("problem ack s03/unreachable --until 2h --reason known");
+    let refused = fleet.run("alert ack s03/unreachable --until 2h --reason known");
     assert!(refused.stderr.contains("not found"), "{refused:?}");
     let acknowledged = fleet.run(&format!("{ack} 2h --reason known"));
     assert_eq!(acknowledged.code, 0, "{acknowledged:?}");
@@ -204,7 +204,7 @@ fn acknowledged_problem_does_not_fail_the_check() {
         listed.stdout.contains("acknowledged  s04/unreachable"),
         "{listed:?}"
     );
-    assert_eq!(fleet.run("problem unack s04/unreachable").code, 0);
+    assert_eq!(fleet.run("alert unack s04/unreachable").code, 0);
     await_code(1);
 }
 
@@ -278,7 +278,7 @@ fn missing_inventory_is_explained() {
     assert_eq!(output.stderr.lines().count(), 3, "{output:?}");
     assert!(output.stderr.contains("pooldeck demo"), "{output:?}");
     // These commands must not create a store, which would look like an empty fleet.
-    let check = run("problem list", &[("--store", &store)], dir.path());
+    let check = run("alert list", &[("--store", &store)], dir.path());
     assert_eq!(check.code, 3, "{check:?}");
     assert!(check.stdout.contains("no inventory found"), "{check:?}");
     for line in ["pool list", "run list"] {

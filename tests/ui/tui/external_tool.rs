@@ -38,7 +38,7 @@ fn files(folder: &tempfile::TempDir) -> Vec<PathBuf> {
 fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
     let folder = with_k9s();
     let mut pty = Pty::start(dashboard(&folder));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.press("o");
     pty.until("READY");
     let screen = pty.screen().contents();
@@ -48,7 +48,7 @@ fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
     pty.press("\x03");
     pty.until("INTERRUPTED");
     pty.press("all of it\n");
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     let input = fs::read_to_string(folder.path().join("input")).unwrap();
     assert_eq!(input.trim(), "input all of it");
     assert_eq!(files(&folder), Vec::<PathBuf>::new());
@@ -63,7 +63,7 @@ fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
 fn hangup_during_k9s_removes_the_kubeconfig() {
     let folder = with_k9s();
     let mut pty = Pty::start(dashboard(&folder));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.press("o");
     pty.until("READY");
     assert_eq!(files(&folder).len(), 1);
@@ -82,7 +82,7 @@ fn kubeconfig_failure_is_reported() {
         "echo error: connection refused >&2; exit 1",
     );
     let mut pty = Pty::start(command);
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.press("o");
     pty.until("error: connection refused");
     pty.press("q");
@@ -95,7 +95,7 @@ fn copy_uses_osc52_and_mouse_is_opt_in() {
     let (mut command, folder) = (pty::dashboard("default"), tempfile::tempdir().unwrap());
     command.env("XDG_RUNTIME_DIR", folder.path());
     let mut pty = Pty::start(command);
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     let written = |pty: &Pty| String::from_utf8_lossy(&pty.bytes()).into_owned();
     assert!(!written(&pty).contains("\x1b[?1000h"));
     pty.press("c");
@@ -139,7 +139,7 @@ fn exit_message_lists_open_runs() {
         command.env("TERM", "xterm-256color");
         command.env("XDG_CONFIG_HOME", "/nonexistent");
         let mut pty = Pty::start(command);
-        pty.until("PROBLEMS");
+        pty.until("ALERTS");
         pty.press(keys);
         assert!(pty.ended().success());
         pty.assert_restored();

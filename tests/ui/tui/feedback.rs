@@ -90,15 +90,15 @@ fn palette_opens_dialog_or_selects_menu_item() {
 }
 
 #[test]
-fn resize_from_problem_targets_its_pool() {
-    let problems = fixture::world().problems.len();
-    for (open, name) in [("Tab", "home"), ("4 g", "problems")] {
+fn resize_from_alert_targets_its_pool() {
+    let alerts = fixture::world().alerts.len();
+    for (open, name) in [("Tab", "home"), ("4 g", "alerts")] {
         let mut dialogs = 0;
-        for at in 0..problems {
+        for at in 0..alerts {
             let mut driver = Driver::new();
             driver.press(open);
             driver.press(&"j ".repeat(at));
-            let of_one = pooldeck::status::ProblemTarget::Fleet;
+            let of_one = pooldeck::status::AlertTarget::Fleet;
             let target = driver.model.target().unwrap_or(of_one);
             driver.press("R");
             if matches!(driver.model.screen(), Screen::Form(_)) {
@@ -110,8 +110,8 @@ fn resize_from_problem_targets_its_pool() {
             }
         }
         assert!(
-            dialogs > 1 && dialogs < problems,
-            "{name}: {dialogs} of {problems}"
+            dialogs > 1 && dialogs < alerts,
+            "{name}: {dialogs} of {alerts}"
         );
     }
 }

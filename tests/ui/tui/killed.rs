@@ -30,7 +30,7 @@ fn shell(words: &[&str]) -> (Pty, u32, u32) {
         pid.display(),
         argv.join(" ")
     ));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     let pid = fs::read_to_string(pid).unwrap().trim().parse().unwrap();
     let guard = wait_for_guard(&pty, pid);
     (pty, pid, guard)
@@ -108,13 +108,13 @@ fn guard_leaves_another_programs_terminal_alone() {
     wait_for_exit(&pty, guard);
     assert!(pty.screen().alternate_screen() && !pty.is_cooked());
     pty.press("1");
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
 }
 
 #[test]
 fn guard_does_nothing_after_normal_exit() {
     let mut pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     let guard = wait_for_guard(&pty, pty.pid());
     pty.press("qq");
     assert!(pty.ended().success());

@@ -59,8 +59,8 @@ fn filtered_list_opens_selected_row() {
     assert_eq!(driver.model.filter(), "s17");
     driver.press("1");
     assert_eq!(
-        driver.model.problem_keys().len(),
-        driver.model.status.problems.len()
+        driver.model.alert_keys().len(),
+        driver.model.status.alerts.len()
     );
 }
 

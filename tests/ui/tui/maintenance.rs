@@ -72,7 +72,7 @@ fn server_in_maintenance_is_unavailable() {
     let before = fixture::world();
     let world = FleetStatus::new(fleet_in_maintenance(60), fixture::now());
     assert_eq!(world.spare.0, before.spare.0 - 1);
-    assert_eq!(world.problems, before.problems);
+    assert_eq!(world.alerts, before.alerts);
     let mut driver = Driver::on(maintained());
     driver.press(TO_SPARE);
     driver.press("R");
@@ -173,7 +173,7 @@ fn drained_worker_keeps_pool_healthy_and_can_return() {
         "ok"
     );
     let before = fixture::world();
-    assert_eq!(world.problems, before.problems);
+    assert_eq!(world.alerts, before.alerts);
     let max = |world: &FleetStatus| {
         let row = world.pool(&"web".parse().unwrap()).unwrap();
         row.cpus.allocatable.unwrap().value
@@ -205,13 +205,13 @@ fn drained_worker_keeps_pool_healthy_and_can_return() {
 }
 
 #[test]
-fn expired_maintenance_is_a_problem() {
+fn expired_maintenance_is_a_alert() {
     let world = aside(-1);
     let id = format!("{}/maintenance-expired", worker()).parse().unwrap();
-    let problem = world.problem(&id).unwrap();
+    let alert = world.alert(&id).unwrap();
     let command = format!("`pooldeck server return {}`", worker());
-    assert!(problem.hint.contains(&command), "{}", problem.hint);
-    assert_eq!(problem.since, Some(until(-1).note.until));
+    assert!(alert.hint.contains(&command), "{}", alert.hint);
+    assert_eq!(alert.since, Some(until(-1).note.until));
 }
 
 #[test]

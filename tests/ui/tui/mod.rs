@@ -1,5 +1,7 @@
 //! Tests of the dashboard.
 
+mod alert_hints;
+mod alerts;
 mod bandwidth;
 mod concurrent_operators;
 mod confirm;
@@ -17,8 +19,6 @@ mod maintenance;
 mod navigation;
 pub mod numbers;
 mod onboarding;
-mod problem_hints;
-mod problems;
 mod prompt;
 #[path = "../../support/pty.rs"]
 pub mod pty;

@@ -2,7 +2,7 @@
 
 use pooldeck::{
     model::RunId,
-    status::ProblemTarget,
+    status::AlertTarget,
     tui::{
         Effect, Msg,
         keymap::{KeyContext, TABLE, UiCommand},
@@ -36,9 +36,9 @@ fn palette_lists_every_command() {
 #[test]
 fn palette_opens_objects_by_name() {
     for (name, target) in [
-        ("pool lab", ProblemTarget::Pool("lab".parse().unwrap())),
-        ("server s17", ProblemTarget::Server(fixture::name("s17"))),
-        ("run 12", ProblemTarget::Run(RunId(12))),
+        ("pool lab", AlertTarget::Pool("lab".parse().unwrap())),
+        ("server s17", AlertTarget::Server(fixture::name("s17"))),
+        ("run 12", AlertTarget::Run(RunId(12))),
     ] {
         let mut driver = typed(name);
         driver.press("Enter");
@@ -51,8 +51,8 @@ fn palette_opens_objects_by_name() {
 #[test]
 fn palette_ranks_objects_before_actions() {
     for (typed_so, target) in [
-        ("lab", ProblemTarget::Pool("lab".parse().unwrap())),
-        ("s17", ProblemTarget::Server(fixture::name("s17"))),
+        ("lab", AlertTarget::Pool("lab".parse().unwrap())),
+        ("s17", AlertTarget::Server(fixture::name("s17"))),
     ] {
         let mut driver = typed(typed_so);
         driver.press("Enter");
@@ -141,7 +141,7 @@ fn palette_supports_completion_and_editing() {
     driver.press("Enter");
     assert_eq!(
         driver.model.target(),
-        Some(ProblemTarget::Server(fixture::name("s17")))
+        Some(AlertTarget::Server(fixture::name("s17")))
     );
 }
 
@@ -161,7 +161,7 @@ fn outdated_palette_item_opens_nothing() {
 }
 
 #[test]
-fn problems_and_history_open_their_target() {
+fn alerts_and_history_open_their_target() {
     let mut driver = Driver::new();
     driver.press("4");
     let about = driver.model.target().unwrap();
@@ -172,11 +172,11 @@ fn problems_and_history_open_their_target() {
 }
 
 #[test]
-fn problem_menu_includes_target_actions() {
+fn alert_menu_includes_target_actions() {
     let mut driver = Driver::new();
     driver.press("Tab j j");
     let about = driver.model.target();
-    assert_eq!(about, Some(ProblemTarget::Server(fixture::name("s17"))));
+    assert_eq!(about, Some(AlertTarget::Server(fixture::name("s17"))));
     driver.press("A");
     assert!(driver.text().contains("probe s17 now"), "{}", driver.text());
 }

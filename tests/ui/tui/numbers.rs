@@ -276,17 +276,17 @@ fn spare_counts_match_across_screens() {
 #[test]
 fn header_counts_match_rows() {
     let home = screen("");
-    let problems = after(line(&home, "PROBLEMS"), "PROBLEMS");
+    let alerts = after(line(&home, "ALERTS"), "ALERTS");
     let running = after(line(&home, "RUNNING"), "RUNNING");
     let from = home
         .iter()
-        .position(|line| line.starts_with("PROBLEMS"))
+        .position(|line| line.starts_with("ALERTS"))
         .unwrap();
     let listed = home[from + 1..]
         .iter()
         .take_while(|line| !line.is_empty())
         .count();
-    assert_eq!(listed.to_string(), problems);
+    assert_eq!(listed.to_string(), alerts);
     let runs = screen("3");
     let open = runs.iter().filter(|line| line.starts_with('◐')).count();
     assert_eq!(open.to_string(), running, "{}", runs.join("\n"));

@@ -29,7 +29,7 @@ pub const PLACES: [(KeyContext, &str); 21] = [
     (KeyContext::Runs, "3"),
     (KeyContext::Run, "3 Enter"),
     (KeyContext::Log, "3 Enter l"),
-    (KeyContext::Problems, "4"),
+    (KeyContext::Alerts, "4"),
     (KeyContext::History, "5"),
     (KeyContext::Help, "?"),
     (KeyContext::Resize, "j j R 1 1 2"),

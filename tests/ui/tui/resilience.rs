@@ -56,7 +56,7 @@ fn slow_link_hides_clock_and_handles_keys() {
 #[test]
 fn huge_paste_is_ignored() {
     let mut pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     let bomb = "RAyY\r\x03q\x1b[A".repeat(20_000);
     pty.press(&format!("\x1b[200~{bomb}\x1b[201~"));
     pty.until("paste is ignored");
@@ -67,7 +67,7 @@ fn huge_paste_is_ignored() {
 #[test]
 fn worker_survives_a_panicking_job() {
     let mut pty = Pty::start(pty::dashboard("unwritable"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     for _ in 0..2 {
         pty.press("1jjR112");
         pty.until("closest fit");
@@ -75,7 +75,7 @@ fn worker_survives_a_panicking_job() {
         pty.until("Y confirms");
         // Close the preview without confirming.
         pty.press("qq");
-        pty.until("PROBLEMS");
+        pty.until("ALERTS");
     }
     pty.press("3\rA\r");
     pty.until("y applies it");

@@ -11,7 +11,7 @@ use pooldeck::{
 };
 use ratatui::style::{Color, Modifier};
 
-use super::{driver::Driver, fixture, maintenance, onboarding, problems, random_keys};
+use super::{alerts, driver::Driver, fixture, maintenance, onboarding, random_keys};
 
 pub const SIZES: [(u16, u16); 4] = [(60, 16), (80, 24), (132, 43), (200, 60)];
 
@@ -28,7 +28,7 @@ pub fn has_snapshot(name: &str, width: u16) -> bool {
                     | "resize"
                     | "preview"
                     | "run"
-                    | "wall_problems",
+                    | "wall_alerts",
                 132
             )
             | ("pools" | "wall_crowded", 200)
@@ -161,7 +161,7 @@ fn home_fits_twelve_pools_at_80x24() {
         "\nweb",
         "\nspare",
         "\nnot usable",
-        "PROBLEMS",
+        "ALERTS",
         "◐ grow batch",
     ] {
         assert!(text.contains(shown), "{shown}: {text}");
@@ -218,8 +218,8 @@ fn action_menu() {
 }
 
 #[test]
-fn problem_list() {
-    snapshots("problems", fixture::model, "4 j");
+fn alert_list() {
+    snapshots("alerts", fixture::model, "4 j");
 }
 
 #[test]
@@ -243,8 +243,8 @@ fn prompt_dialog() {
 }
 
 #[test]
-fn acknowledged_problem() {
-    snapshots("acknowledged", problems::acknowledged, "Tab");
+fn acknowledged_alert() {
+    snapshots("acknowledged", alerts::acknowledged, "Tab");
     snapshots("acknowledge", fixture::model, "Tab j A Enter 2 h Tab");
 }
 

@@ -11,7 +11,7 @@ const LATENCY: Duration = Duration::from_millis(300);
 fn slow_link_is_detected_and_builds_no_backlog() {
     let mut pty = Pty::stalled(pty::dashboard("default"));
     pty.read_slowly(BYTES_PER_SECOND, LATENCY);
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
 
     // Switch screens faster than the link can carry them.
     let detected = (0..25).any(|_| {

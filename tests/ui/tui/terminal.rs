@@ -135,7 +135,7 @@ fn child() {
 #[test]
 fn first_frame_needs_no_terminal_queries() {
     let pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     let bytes = String::from_utf8_lossy(&pty.bytes()).into_owned();
     for question in [
         "\x1b[6n",
@@ -156,7 +156,7 @@ fn first_frame_needs_no_terminal_queries() {
 #[test]
 fn quit_restores_the_terminal() {
     let mut pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     assert!(!pty.is_cooked());
     pty.press("2");
     pty.until("ZONE");
@@ -173,7 +173,7 @@ fn quit_restores_the_terminal() {
 #[test]
 fn idle_dashboard_writes_nothing() {
     let pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.until_idle();
 }
 
@@ -189,7 +189,7 @@ fn clock_costs_at_most_40_bytes_per_second() {
 #[test]
 fn rapid_resizes_end_with_a_correct_frame() {
     let mut pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     for n in 1..60_u16 {
         pty.resize(1 + n * 5, 1 + n);
         if n % 7 == 0 {
@@ -202,14 +202,14 @@ fn rapid_resizes_end_with_a_correct_frame() {
     pty.press("\x0c");
     pty.wait_for("the home screen at 100x30", || {
         let text = pty.screen_at(100, 30).contents();
-        text.contains("PROBLEMS") && text.contains("memory GiB")
+        text.contains("ALERTS") && text.contains("memory GiB")
     });
 }
 
 #[test]
 fn absurd_terminal_size_is_capped() {
     let mut pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     for (cols, rows) in [
         (u16::MAX, u16::MAX),
         (0, 0),
@@ -232,7 +232,7 @@ fn absurd_terminal_size_is_capped() {
 #[test]
 fn hangup_exits() {
     let mut pty = Pty::start(pty::dashboard("default"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.signal(Signal::HUP);
     let status = pty.ended();
     assert!(!status.success());
@@ -261,7 +261,7 @@ fn fatal_signals_restore_the_terminal() {
         (Signal::ABORT, 134),
     ] {
         let mut pty = Pty::start(pty::dashboard("default"));
-        pty.until("PROBLEMS");
+        pty.until("ALERTS");
         pty.signal(signal);
         let status = pty.ended();
         assert_eq!(status.exit_code(), code, "{signal:?}");
@@ -284,7 +284,7 @@ fn stalled_terminal_does_not_block_exit() {
 #[test]
 fn ui_panic_restores_the_terminal() {
     let mut pty = Pty::start(pty::dashboard("panic"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     for _ in 0..12 {
         pty.press("j");
         thread::sleep(Duration::from_millis(10));
@@ -298,7 +298,7 @@ fn ui_panic_restores_the_terminal() {
 #[test]
 fn background_panic_keeps_the_screen() {
     let mut pty = Pty::start(pty::dashboard("faulty"));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     thread::sleep(Duration::from_millis(400));
     assert!(pty.screen().alternate_screen() && !pty.is_cooked());
     pty.press("2");
@@ -323,12 +323,12 @@ fn suspend_and_resume() {
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
     pty.press(&format!("{}\r", words.join(" ")));
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.press("\x1a");
     pty.until("Stopped");
     assert!(!pty.screen().alternate_screen());
     pty.press("fg\r");
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.wait_for("the alternate screen", || pty.screen().alternate_screen());
     pty.press("2");
     pty.until("ZONE");
@@ -339,7 +339,7 @@ fn no_color_keeps_the_cursor_reversed() {
     let mut command = pty::dashboard("default");
     command.env("NO_COLOR", "1");
     let mut pty = Pty::start(command);
-    pty.until("PROBLEMS");
+    pty.until("ALERTS");
     pty.press("2j");
     pty.until("ZONE");
     pty.wait_for("only the cursor row to be reversed", || {

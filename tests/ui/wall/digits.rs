@@ -100,12 +100,12 @@ fn counts_and_runs_match_the_dashboard() {
         "{}",
         wall[0]
     );
-    let problems = wall
+    let alerts = wall
         .iter()
         .filter(|line| line.starts_with(['▲', '#']) && !line.contains(['●', '◐']));
     assert_eq!(
-        problems.count().to_string(),
-        after(line(&home, "PROBLEMS"), "PROBLEMS")
+        alerts.count().to_string(),
+        after(line(&home, "ALERTS"), "ALERTS")
     );
     let run = |lines: &[String]| {
         line(lines, "◐ grow batch").split_once(" of ").unwrap().1[..2].to_owned()

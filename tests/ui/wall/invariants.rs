@@ -11,7 +11,7 @@ use pooldeck::{
         draw::{grid, grid::TileGrid},
         remote::backoff,
         schedule, update,
-        view::{Utilization, WallPool, WallProblem, WallRun},
+        view::{Utilization, WallAlert, WallPool, WallRun},
     },
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
@@ -79,14 +79,14 @@ fn pool() -> impl Strategy<Value = WallPool> {
         )
 }
 
-fn problem() -> impl Strategy<Value = WallProblem> {
+fn alert() -> impl Strategy<Value = WallAlert> {
     (
         "\\PC{0,12}",
         "\\PC{0,300}",
         select(HEALTH_LEVELS.as_slice()),
         last_seen(),
     )
-        .prop_map(|(subject, text, health, since)| WallProblem {
+        .prop_map(|(subject, text, health, since)| WallAlert {
             health,
             subject,
             text,
@@ -111,12 +111,12 @@ fn run() -> impl Strategy<Value = WallRun> {
 prop_compose! {
     fn any_view()(
         pools in vec(pool(), 0..30),
-        problems in vec(problem(), 0..12),
+        alerts in vec(alert(), 0..12),
         runs in vec(run(), 0..5),
         at in -1000_i64..100_000,
         omitted in 0_usize..3,
     ) -> WallView {
-        WallView { at: ago(at), pools, problems, runs, omitted, ..view() }
+        WallView { at: ago(at), pools, alerts, runs, omitted, ..view() }
     }
 }
 

@@ -25,7 +25,7 @@ pub fn view() -> WallView {
 
 pub fn healthy_view() -> WallView {
     let mut view = view();
-    view.problems.clear();
+    view.alerts.clear();
     view.runs.clear();
     for pool in &mut view.pools {
         (pool.health, pool.state) = (Health::Ok, "ok".to_owned());

@@ -79,8 +79,8 @@ fn healthy_fleet() {
 }
 
 #[test]
-fn problems_and_runs() {
-    snapshots("wall_problems", &model_with(view()));
+fn alerts_and_runs() {
+    snapshots("wall_alerts", &model_with(view()));
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn fleet_with_canaries() -> FleetStatus {
     for cluster in snapshot.observed.pools.values_mut() {
         cluster.error = Some(leaky_message());
     }
-    snapshot.inventory.problems = vec![leaky_message()];
+    snapshot.inventory.errors = vec![leaky_message()];
     if let Some(captain) = &mut snapshot.captain {
         captain.holder = format!("{} on jump1", canary("holder"));
         captain.networks = vec!["203.0.113.0/24".to_owned()];
@@ -121,7 +121,7 @@ fn leaky_message() -> String {
 fn view_contains_no_sensitive_values() {
     let view = WallView::new(&fleet_with_canaries(), fixture::now(), None);
     let text = serde_json::to_string(&view).unwrap();
-    assert!(view.problems.len() > 10 && !view.runs.is_empty());
+    assert!(view.alerts.len() > 10 && !view.runs.is_empty());
     for secret in ["canary", "203.0.113", "fe80", "ssh -i", "key`"] {
         let at = text.find(secret);
         let around = at.map(|at| &text[at.saturating_sub(80)..(at + 60).min(text.len())]);
@@ -139,13 +139,13 @@ fn redaction_keeps_harmless_text() {
     let view = view();
     let pools = |health| view.pools.iter().filter(move |pool| pool.health == health);
     assert_eq!(pools(Health::Degraded).next().unwrap().name, "lab");
-    let has_no_path = |problem: &&pooldeck::status::Problem| !problem.message.contains("`/");
-    for problem in world.problems.iter().filter(has_no_path) {
+    let has_no_path = |alert: &&pooldeck::status::Alert| !alert.message.contains("`/");
+    for alert in world.alerts.iter().filter(has_no_path) {
         let hangs = view
-            .problems
+            .alerts
             .iter()
-            .any(|it| problem.message.starts_with(&it.text));
-        assert!(hangs, "{}", problem.message);
+            .any(|it| alert.message.starts_with(&it.text));
+        assert!(hangs, "{}", alert.message);
     }
     assert_eq!(view.runs[0].title, "grow batch by 2 servers");
     assert_eq!(

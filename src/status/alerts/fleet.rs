@@ -1,6 +1,6 @@
-//! Fleet-wide problems: emergency stop, inventory errors, the store and network partitions.
+//! Fleet-wide alerts: emergency stop, inventory errors, the store and network partitions.
 
-use super::{Problem, ProblemKind, ProblemTarget::Fleet};
+use super::{Alert, AlertKind, AlertTarget::Fleet};
 use crate::{
     status::{Health, ServerRow, format::first_line},
     store::{FREE_TO_START, heartbeat::ControllerStatus, snapshot::Snapshot},
@@ -10,38 +10,38 @@ const MB: u64 = 1_000_000;
 /// Warns well before [`FREE_TO_START`] blocks new runs.
 const LOW_DISK_BYTES: u64 = 1_000 * MB;
 
-pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Problem> {
-    let mut problems = Vec::new();
+pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
+    let mut alerts = Vec::new();
     if let Some(stop) = &snapshot.stop {
         let message = format!("stopped by {}, no new work starts", stop.by);
         let hint = "resume with `pooldeck stop --clear`";
-        let problem = Problem::new(Fleet, ProblemKind::Stopped, message, hint);
-        problems.push(problem.with_health(Health::Maintenance));
+        let alert = Alert::new(Fleet, AlertKind::Stopped, message, hint);
+        alerts.push(alert.with_health(Health::Maintenance));
     }
-    problems.extend(invalid_inventory(&snapshot.inventory.problems));
+    alerts.extend(invalid_inventory(&snapshot.inventory.errors));
     if let Some(captain) = &snapshot.captain {
         if let Some(error) = &captain.backup_error {
             let message = format!("state backup failed: {error}");
             let hint = "fix the cause; the backup is retried automatically";
-            problems.push(Problem::new(Fleet, ProblemKind::StateBackup, message, hint));
+            alerts.push(Alert::new(Fleet, AlertKind::StateBackup, message, hint));
         }
-        problems.extend(
+        alerts.extend(
             captain
                 .store_free
                 .and_then(|free| low_disk(snapshot, free.0)),
         );
-        problems.extend(partition(captain, servers));
+        alerts.extend(partition(captain, servers));
     }
-    problems
+    alerts
 }
 
-pub fn invalid_inventory(errors: &[String]) -> Option<Problem> {
+pub fn invalid_inventory(errors: &[String]) -> Option<Alert> {
     let message = format!("invalid inventory: {}", first_line(errors.first()?));
     let hint = "run `pooldeck inventory check`; the last valid inventory stays in effect";
-    Some(Problem::new(Fleet, ProblemKind::Inventory, message, hint))
+    Some(Alert::new(Fleet, AlertKind::Inventory, message, hint))
 }
 
-pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Problem> {
+pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Alert> {
     let health = match free_bytes {
         ..FREE_TO_START => Health::Down,
         FREE_TO_START..LOW_DISK_BYTES => Health::Degraded,
@@ -49,11 +49,11 @@ pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Problem> {
     };
     let message = format!("only {} MB free at {}", free_bytes / MB, snapshot.location);
     let hint = format!("free disk space; runs need {} MB", FREE_TO_START / MB);
-    Some(Problem::new(Fleet, ProblemKind::StoreFull, message, hint).with_health(health))
+    Some(Alert::new(Fleet, AlertKind::StoreFull, message, hint).with_health(health))
 }
 
 /// Reports a suspected partition once, instead of once per unreachable server.
-fn partition(captain: &ControllerStatus, servers: &[ServerRow]) -> Option<Problem> {
+fn partition(captain: &ControllerStatus, servers: &[ServerRow]) -> Option<Alert> {
     captain.partition.as_ref()?;
     let gateway = captain.gateway.as_ref();
     let gateway_down = gateway.and_then(|it| Some((it.address, it.unreachable_since()?)));
@@ -71,7 +71,7 @@ fn partition(captain: &ControllerStatus, servers: &[ServerRow]) -> Option<Proble
         .chain(gateway_down.map(|(_, since)| since))
         .min();
     Some(
-        Problem::new(Fleet, ProblemKind::Partition, message, hint)
+        Alert::new(Fleet, AlertKind::Partition, message, hint)
             .critical()
             .since(since),
     )
@@ -90,7 +90,7 @@ mod tests {
                 store_free: Some(Bytes(megabytes * MB)),
                 ..ControllerStatus::default()
             });
-            detect(&snapshot, &[]).first().map(|problem| problem.health)
+            detect(&snapshot, &[]).first().map(|alert| alert.health)
         };
         assert_eq!(health(1_500), None);
         assert_eq!(health(900), Some(Health::Degraded));

@@ -1,4 +1,4 @@
-//! Problems: conditions that need an operator's attention, each with a suggested action.
+//! Alerts: conditions that need an operator's attention, each with a suggested action.
 //!
 //! These rules run on every status update. [`super::doctor`] adds consistency checks on demand.
 
@@ -15,14 +15,14 @@ use super::{Health, PoolRow, ServerCondition, ServerRow};
 use crate::{
     model::{Note, PoolName, RunId, ServerName},
     store::{
-        metadata::{ProblemId, Severity},
+        metadata::{AlertId, Severity},
         snapshot::Snapshot,
     },
 };
 
-/// The object that a problem concerns. `Display` gives its name.
+/// The object that an alert concerns. `Display` gives its name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
-pub enum ProblemTarget {
+pub enum AlertTarget {
     #[strum(to_string = "fleet")]
     Fleet,
     #[strum(to_string = "{0}")]
@@ -33,10 +33,10 @@ pub enum ProblemTarget {
     Run(RunId),
 }
 
-/// The rule that raised a problem. `Display` gives the second half of the [`ProblemId`].
+/// The rule that raised an alert. `Display` gives the second half of the [`AlertId`].
 #[derive(Debug, Clone, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
-pub enum ProblemKind {
+pub enum AlertKind {
     StoreCorrupt,
     StoreUnreadable,
     StorePermissions,
@@ -81,7 +81,7 @@ pub enum ProblemKind {
     ClockSkew,
 }
 
-impl ProblemKind {
+impl AlertKind {
     pub const fn area(&self) -> Area {
         match self {
             Self::StoreCorrupt
@@ -121,7 +121,7 @@ impl ProblemKind {
     }
 }
 
-/// The subsystem that a problem belongs to, in the order that `pooldeck doctor` reports them.
+/// The subsystem that an alert belongs to, in the order that `pooldeck doctor` reports them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Area {
@@ -144,33 +144,33 @@ impl Area {
 
 /// A condition that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct Alert {
     /// Stable for as long as the target and kind stay the same. Acknowledgements refer to it.
-    pub id: ProblemId,
-    pub kind: ProblemKind,
+    pub id: AlertId,
+    pub kind: AlertKind,
     pub health: Health,
-    pub target: ProblemTarget,
+    pub target: AlertTarget,
     /// Display name of the target.
     pub subject: String,
     pub message: String,
     /// The operator's next action.
     pub hint: String,
     pub since: Option<Timestamp>,
-    /// Set while an operator has silenced the problem.
+    /// Set while an operator has silenced the alert.
     pub acknowledged: Option<Note>,
 }
 
-impl Problem {
-    /// Creates a problem with [`Health::Degraded`], which is a warning.
+impl Alert {
+    /// Creates an alert with [`Health::Degraded`], which is a warning.
     pub fn new(
-        target: ProblemTarget,
-        kind: ProblemKind,
+        target: AlertTarget,
+        kind: AlertKind,
         message: impl Into<String>,
         hint: impl Into<String>,
     ) -> Self {
         let subject = target.to_string();
         Self {
-            id: ProblemId::new(&subject, &kind.to_string()),
+            id: AlertId::new(&subject, &kind.to_string()),
             kind,
             health: Health::Degraded,
             target,
@@ -212,47 +212,47 @@ impl Problem {
     }
 }
 
-/// Evaluates every rule. Returns unacknowledged problems first, each group by descending severity.
+/// Evaluates every rule. Returns unacknowledged alerts first, each group by descending severity.
 pub(super) fn detect(
     snapshot: &Snapshot,
     servers: &[ServerRow],
     pools: &[PoolRow],
     now: Timestamp,
-) -> Vec<Problem> {
-    let mut problems = fleet::detect(snapshot, servers);
-    problems.extend(
+) -> Vec<Alert> {
+    let mut alerts = fleet::detect(snapshot, servers);
+    alerts.extend(
         pools
             .iter()
             .flat_map(|row| pools::detect(snapshot, row, now)),
     );
-    problems.extend(
+    alerts.extend(
         servers
             .iter()
             .flat_map(|row| servers::detect(snapshot, row)),
     );
-    problems.extend(
+    alerts.extend(
         snapshot
             .runs
             .values()
             .flat_map(|run| runs::detect(snapshot, run, now)),
     );
-    for problem in &mut problems {
-        // An acknowledgement does not cover a problem that has become more severe.
-        problem.acknowledged = snapshot
+    for alert in &mut alerts {
+        // An acknowledgement does not cover an alert that has become more severe.
+        alert.acknowledged = snapshot
             .acknowledged
-            .get(&problem.id)
-            .filter(|ack| ack.note.is_active(now) && problem.severity() <= ack.severity)
+            .get(&alert.id)
+            .filter(|ack| ack.note.is_active(now) && alert.severity() <= ack.severity)
             .map(|ack| ack.note.clone());
     }
-    problems.sort_by_cached_key(|problem| {
+    alerts.sort_by_cached_key(|alert| {
         // An overdue backup is less urgent than anything that is already broken.
-        let can_wait = problem.kind == ProblemKind::Backup;
+        let can_wait = alert.kind == AlertKind::Backup;
         (
-            problem.acknowledged.is_some(),
-            Reverse(problem.health),
+            alert.acknowledged.is_some(),
+            Reverse(alert.health),
             can_wait,
-            problem.target.clone(),
+            alert.target.clone(),
         )
     });
-    problems
+    alerts
 }

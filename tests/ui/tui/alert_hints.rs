@@ -1,4 +1,4 @@
-//! Every kind of problem has a hint.
+//! Every kind of alert has a hint.
 
 use pooldeck::{
     model::{
@@ -43,7 +43,7 @@ fn maintained(it: &mut Snapshot, until: i64) {
         .insert(name("s22"), Maintenance { note, run });
 }
 
-/// Each expected problem ID, with the fault that causes it.
+/// Each expected alert ID, with the fault that causes it.
 const FAULTS: [(&str, Fault); 25] = [
     ("fleet/stopped", |it| {
         let by = "ops1".to_owned();
@@ -72,7 +72,7 @@ const FAULTS: [(&str, Fault); 25] = [
         it.captain.as_mut().unwrap().store_free = Some(Bytes(1));
     }),
     ("fleet/inventory", |it| {
-        it.inventory.problems = vec!["a.yaml:3:1: a tab".to_owned()];
+        it.inventory.errors = vec!["a.yaml:3:1: a tab".to_owned()];
     }),
     ("lab/below-desired", |it| {
         it.fleet.pools.get_mut("lab").unwrap().desired.cores = 500;
@@ -162,8 +162,8 @@ fn fail_ssh(it: &mut Snapshot, kind: ConnectErrorKind) {
 
 fn hint(snapshot: Snapshot, id: &str) -> String {
     let world = FleetStatus::new(snapshot, fixture::now());
-    let found = world.problems.iter().find(|it| it.id.as_str() == id);
-    let all: Vec<&str> = world.problems.iter().map(|it| it.id.as_str()).collect();
+    let found = world.alerts.iter().find(|it| it.id.as_str() == id);
+    let all: Vec<&str> = world.alerts.iter().map(|it| it.id.as_str()).collect();
     let found = found.unwrap_or_else(|| panic!("no {id} in {all:?}"));
     found.hint.clone()
 }
@@ -178,7 +178,7 @@ fn assert_actionable(id: &str, hint: &str) {
 }
 
 #[test]
-fn every_kind_of_problem_has_a_next_action() {
+fn every_kind_of_alert_has_a_next_action() {
     let baseline = fixture::world().snapshot;
     for (id, inject) in FAULTS {
         let mut snapshot = baseline.clone();
@@ -188,7 +188,7 @@ fn every_kind_of_problem_has_a_next_action() {
     for kind in ConnectErrorKind::iter() {
         let mut snapshot = baseline.clone();
         fail_ssh(&mut snapshot, kind);
-        // All offline errors share one problem ID.
+        // All offline errors share one alert ID.
         let one = if kind.is_offline() {
             ConnectErrorKind::Unreachable
         } else {
@@ -203,7 +203,7 @@ fn every_kind_of_problem_has_a_next_action() {
         let id = format!("s22/{}", kind.label().replace(' ', "-").to_lowercase());
         assert_actionable(&id, &hint(snapshot, &id));
     }
-    let blocked = Story::blocked().model().status.problems.clone();
+    let blocked = Story::blocked().model().status.alerts.clone();
     let blocked = blocked
         .iter()
         .find(|it| it.id.as_str().ends_with("-blocked"));

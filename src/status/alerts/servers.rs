@@ -1,33 +1,33 @@
-//! Server problems. Disabled servers and servers in maintenance raise none.
+//! Server alerts. Disabled servers and servers in maintenance raise none.
 
 use std::net::IpAddr;
 
-use super::{Problem, ProblemKind, ProblemTarget};
+use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{ConnectErrorKind, Facts, PoolName, Role, ServerName, ServerState},
     status::{Health, ServerCondition, ServerRow, runbook},
     store::snapshot::Snapshot,
 };
 
-pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow) -> Vec<Problem> {
+pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow) -> Vec<Alert> {
     if row.in_maintenance() {
         return Vec::new();
     }
-    let problems = [
+    let alerts = [
         unhealthy(snapshot, row),
         stale_routes(snapshot, row),
         changed_address(snapshot, row),
     ];
-    problems.into_iter().flatten().collect()
+    alerts.into_iter().flatten().collect()
 }
 
-fn problem(row: &ServerRow, kind: ProblemKind, message: &str, hint: &str) -> Problem {
-    Problem::new(ProblemTarget::Server(row.name.clone()), kind, message, hint)
+fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: &str) -> Alert {
+    Alert::new(AlertTarget::Server(row.name.clone()), kind, message, hint)
 }
 
-fn unhealthy(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
-    let kind = ProblemKind::Server(match row.condition {
-        // A host in a reboot loop alternates between timeouts and refusals. Use one problem ID, so
+fn unhealthy(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let kind = AlertKind::Server(match row.condition {
+        // A host in a reboot loop alternates between timeouts and refusals. Use one alert ID, so
         // that an acknowledgement covers both.
         ServerCondition::ConnectFailed(kind) if kind.is_offline() => {
             ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable)
@@ -40,27 +40,26 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
         (ServerState::Member(_), Some(window)) if row.condition == ServerCondition::Cordoned => {
             let message = "maintenance expired, still cordoned";
             let hint = format!("run `pooldeck server return {}`", row.name);
-            problem(row, ProblemKind::MaintenanceExpired, message, &hint)
-                .since(Some(window.note.until))
+            alert(row, AlertKind::MaintenanceExpired, message, &hint).since(Some(window.note.until))
         }
         (ServerState::NeedsCleanup(reason), _) => {
-            let kind = ProblemKind::Server(ServerCondition::NeedsCleanup);
+            let kind = AlertKind::Server(ServerCondition::NeedsCleanup);
             let hint = cleanup_hint(snapshot, &row.name);
-            problem(row, kind, reason, &hint).with_health(Health::Unavailable)
+            alert(row, kind, reason, &hint).with_health(Health::Unavailable)
         }
         _ if row.health >= Health::Degraded => {
             let message = match &row.pool {
                 Some(pool) => format!("in {pool}: {}", row.condition),
                 None => row.condition.to_string(),
             };
-            problem(row, kind, &message, &repair_hint(snapshot, row))
+            alert(row, kind, &message, &repair_hint(snapshot, row))
                 .with_health(row.health)
                 .since(row.since)
         }
         _ => {
             let message = hardware_mismatch(snapshot, row)?;
             let hint = "check for failed hardware, or correct the inventory";
-            problem(row, ProblemKind::HardwareMismatch, &message, hint)
+            alert(row, AlertKind::HardwareMismatch, &message, hint)
         }
     })
 }
@@ -107,7 +106,7 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
     }
 }
 
-fn stale_routes(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
+fn stale_routes(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
     let (name, pool) = (&row.name, row.pool.as_ref()?);
     let run = snapshot.fleet.pools[pool].members.get(name)?.stale_routes?;
     let observed = snapshot.observed.servers.get(name);
@@ -117,11 +116,11 @@ fn stale_routes(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
         "routes are synced once the server is enabled and reachable".to_owned()
     };
     let message = format!("missed the route update for {pool} in run {run}");
-    Some(problem(row, ProblemKind::StaleRoutes, &message, &hint))
+    Some(alert(row, AlertKind::StaleRoutes, &message, &hint))
 }
 
 /// A node that lost its address looks healthy, but pods on other nodes cannot reach it.
-fn changed_address(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
+fn changed_address(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
     let (name, pool) = (&row.name, row.pool.as_ref()?);
     let address = snapshot.fleet.pools[pool].members.get(name)?.address;
     let observed = snapshot.observed.servers.get(name)?;
@@ -133,7 +132,7 @@ fn changed_address(snapshot: &Snapshot, row: &ServerRow) -> Option<Problem> {
     });
     let message = format!("no longer has its node address {address}");
     let hint = format!("assign that address statically{alternative}");
-    Some(problem(row, ProblemKind::NodeAddress, &message, &hint))
+    Some(alert(row, AlertKind::NodeAddress, &message, &hint))
 }
 
 fn lacks_address(facts: &Facts, address: IpAddr) -> bool {

@@ -1,4 +1,4 @@
-//! Problem IDs and acknowledgements.
+//! Alert IDs and acknowledgements.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use pooldeck::{
     status::FleetStatus,
     store::{
         command::CommandKind,
-        metadata::{Acknowledged, MetadataUpdate, ProblemId, Severity},
+        metadata::{Acknowledged, AlertId, MetadataUpdate, Severity},
         snapshot::Snapshot,
     },
     tui::{Model, model::Screen},
@@ -16,7 +16,7 @@ use pooldeck::{
 
 use super::{driver::Driver, fixture, prompt::choose};
 
-fn silent() -> ProblemId {
+fn silent() -> AlertId {
     "s17/unreachable".parse().unwrap()
 }
 
@@ -54,23 +54,23 @@ pub fn acknowledged() -> Model {
 
 fn is_known(world: &FleetStatus) -> bool {
     world
-        .problem(&silent())
+        .alert(&silent())
         .is_some_and(|it| it.acknowledged.is_some())
 }
 
 #[test]
-fn problem_ids_are_unique() {
+fn alert_ids_are_unique() {
     let world = fixture::world();
-    let names: BTreeSet<&ProblemId> = world.problems.iter().map(|it| &it.id).collect();
-    assert_eq!(names.len(), world.problems.len(), "{:?}", world.problems);
+    let names: BTreeSet<&AlertId> = world.alerts.iter().map(|it| &it.id).collect();
+    assert_eq!(names.len(), world.alerts.len(), "{:?}", world.alerts);
 }
 
 #[test]
-fn acknowledged_problem_sorts_last_until_expiry() {
-    let before = fixture::world().problem_counts();
+fn acknowledged_alert_sorts_last_until_expiry() {
+    let before = fixture::world().alert_counts();
     let world = status_after(&acknowledged_fleet(), 0);
-    assert_eq!(world.problem_counts(), (before.0 - 1, 1));
-    assert!(world.problems.last().unwrap().acknowledged.is_some());
+    assert_eq!(world.alert_counts(), (before.0 - 1, 1));
+    assert!(world.alerts.last().unwrap().acknowledged.is_some());
     assert!(is_known(&status_after(&acknowledged_fleet(), 348)));
     assert!(
         !is_known(&status_after(&acknowledged_fleet(), 349)),
@@ -79,18 +79,18 @@ fn acknowledged_problem_sorts_last_until_expiry() {
 }
 
 #[test]
-fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
+fn acknowledgement_does_not_cover_a_different_or_worse_alert() {
     let mut other = acknowledged_fleet();
     let seen = other.observed.servers.get_mut("s17").unwrap();
     seen.error.as_mut().unwrap().kind = ConnectErrorKind::HostKeyChanged;
     let world = status_after(&other, 0);
-    let of_it = world.problems.iter().find(|it| it.subject == "s17");
+    let of_it = world.alerts.iter().find(|it| it.subject == "s17");
     let of_it = of_it.unwrap();
     assert_ne!(of_it.id, silent());
     assert_eq!(of_it.acknowledged, None);
 
-    // The same problem ID at a different severity.
-    let store_full: ProblemId = "fleet/store-full".parse().unwrap();
+    // The same alert ID at a different severity.
+    let store_full: AlertId = "fleet/store-full".parse().unwrap();
     let full = |megabytes: u64, severity| {
         let mut snapshot = fixture::world().snapshot;
         let captain = snapshot.captain.as_mut().unwrap();
@@ -99,7 +99,7 @@ fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
             .acknowledged
             .insert(store_full.clone(), known(severity));
         let world = status_after(&snapshot, 0);
-        world.problem(&store_full).unwrap().acknowledged.is_some()
+        world.alert(&store_full).unwrap().acknowledged.is_some()
     };
     assert!(full(900, Severity::Warning));
     assert!(!full(100, Severity::Warning), "severity increased");
@@ -111,7 +111,7 @@ fn acknowledgement_does_not_cover_a_different_or_worse_problem() {
 fn menu_acknowledges_with_time_and_reason() {
     let mut driver = Driver::new();
     let way = |driver: &Driver| {
-        let at = driver.model.problem_keys();
+        let at = driver.model.alert_keys();
         let at = at.iter().position(|(_, id)| *id == silent()).unwrap();
         format!("Tab {}", "j ".repeat(at))
     };
@@ -124,7 +124,7 @@ fn menu_acknowledges_with_time_and_reason() {
         panic!("{}", driver.text());
     };
     let CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
-        problem,
+        alert,
         severity,
         until,
         reason,
@@ -132,7 +132,7 @@ fn menu_acknowledges_with_time_and_reason() {
     else {
         panic!("{asked:?}");
     };
-    assert_eq!((problem, *severity), (&silent(), Severity::Warning));
+    assert_eq!((alert, *severity), (&silent(), Severity::Warning));
     let hour = SignedDuration::from_hours(1);
     assert_eq!(until.duration_since(driver.model.now), hour);
     assert_eq!(reason, "New Y");
@@ -150,11 +150,11 @@ fn menu_unacknowledges() {
 }
 
 #[test]
-fn problem_menu_acts_on_its_target() {
+fn alert_menu_acts_on_its_target() {
     let mut driver = Driver::new();
     driver.press("Tab");
-    for at in 0..driver.model.problem_keys().len() {
-        let subject = driver.model.status.problems[at].subject.clone();
+    for at in 0..driver.model.alert_keys().len() {
+        let subject = driver.model.status.alerts[at].subject.clone();
         driver.press("A");
         let Screen::Menu(menu) = driver.model.screen() else {
             panic!("{}", driver.text());
@@ -179,7 +179,7 @@ fn home_menu_follows_the_cursor() {
         menu.title.clone()
     };
     assert_eq!(title("A"), "pool batch");
-    assert!(title("Tab A").starts_with("problem "));
+    assert!(title("Tab A").starts_with("alert "));
     assert_eq!(title("Tab Tab A"), "run 12");
 }
 

@@ -1,4 +1,4 @@
-//! `pooldeck problem`: lists and acknowledges problems.
+//! `pooldeck alert`: lists and acknowledges alerts.
 //!
 //! The list is a monitoring check with Nagios exit codes. It reports a missing captain instead of
 //! starting one.
@@ -7,8 +7,8 @@ use jiff::Timestamp;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
-    args::{NoteArgs, ProblemCommand},
-    json::ProblemListJson,
+    args::{AlertCommand, NoteArgs},
+    json::AlertListJson,
     run, session,
     table::{
         Align::{Left, Right},
@@ -20,23 +20,23 @@ use crate::{
     model::Diagnostic,
     run::Run,
     status::{
-        Problem, ProblemKind, ProblemTarget,
+        Alert, AlertKind, AlertTarget,
         format::{exact_age, first_line, local_time},
     },
     store::{
         command::CommandKind,
-        metadata::{MetadataUpdate, ProblemId, Severity},
+        metadata::{AlertId, MetadataUpdate, Severity},
     },
 };
 
-pub fn dispatch(ctx: &mut CliContext<'_>, command: &ProblemCommand) -> CliResult {
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &AlertCommand) -> CliResult {
     match command {
-        ProblemCommand::List => match list(ctx) {
+        AlertCommand::List => match list(ctx) {
             Err(CliError::Failed(error) | CliError::Usage(error)) => report_unknown(ctx, error),
             result => result,
         },
-        ProblemCommand::Ack { id, note } => acknowledge(ctx, id, note),
-        ProblemCommand::Unack { id } => {
+        AlertCommand::Ack { id, note } => acknowledge(ctx, id, note),
+        AlertCommand::Unack { id } => {
             let opened = session::open_writable(ctx)?;
             let update = MetadataUpdate::Unacknowledge(id.clone());
             session::submit_and_print(ctx, &opened, CommandKind::UpdateMetadata(update))
@@ -46,8 +46,8 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ProblemCommand) -> CliResult
 
 fn report_unknown(ctx: &mut CliContext<'_>, error: Diagnostic) -> CliResult {
     if ctx.flags.json {
-        ctx.print_json(&ProblemListJson {
-            problems: None,
+        ctx.print_json(&AlertListJson {
+            alerts: None,
             error: Some(error),
         })?;
     } else {
@@ -59,35 +59,32 @@ fn report_unknown(ctx: &mut CliContext<'_>, error: Diagnostic) -> CliResult {
 fn list(ctx: &mut CliContext<'_>) -> CliResult {
     let opened = session::open(ctx)?;
     let status = opened.status()?;
-    let mut problems = status.problems;
+    let mut alerts = status.alerts;
     if !client::has_captain(&*opened.store)? {
-        let problem = Problem::new(
-            ProblemTarget::Fleet,
-            ProblemKind::NoCaptain,
+        let alert = Alert::new(
+            AlertTarget::Fleet,
+            AlertKind::NoCaptain,
             "no captain is running: servers are not monitored and runs cannot progress",
             "start one with `pooldeck captain`",
         );
         let last_heartbeat = status.snapshot.captain.as_ref().map(|captain| captain.at);
-        problems.insert(0, problem.critical().since(last_heartbeat));
+        alerts.insert(0, alert.critical().since(last_heartbeat));
     }
     if ctx.flags.json {
-        ctx.print_json(&ProblemListJson {
-            problems: Some(problems.iter().map(Into::into).collect()),
+        ctx.print_json(&AlertListJson {
+            alerts: Some(alerts.iter().map(Into::into).collect()),
             error: None,
         })?;
-    } else if problems.is_empty() {
-        ctx.print("no problems")?;
+    } else if alerts.is_empty() {
+        ctx.print("no alerts")?;
     } else {
         let heading = [
             ("SEVERITY", Left),
-            ("PROBLEM", Left),
+            ("ALERT", Left),
             ("AGE", Right),
             ("MESSAGE", Left),
         ];
-        let rows: Vec<_> = problems
-            .iter()
-            .map(|problem| cells(problem, ctx.now()))
-            .collect();
+        let rows: Vec<_> = alerts.iter().map(|alert| cells(alert, ctx.now())).collect();
         ctx.print_all(table(heading, &rows))?;
         for id in status
             .snapshot
@@ -96,24 +93,21 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
             .filter(|run| run.is_stuck())
             .map(Run::id)
         {
-            if problems
-                .iter()
-                .any(|it| it.target == ProblemTarget::Run(id))
-            {
+            if alerts.iter().any(|it| it.target == AlertTarget::Run(id)) {
                 ctx.hint(run::manual_hint(id))?;
             }
         }
     }
-    let active = problems.iter().filter(|it| it.acknowledged.is_none());
-    Ok(CliExit::Check(match active.map(Problem::severity).max() {
+    let active = alerts.iter().filter(|it| it.acknowledged.is_none());
+    Ok(CliExit::Check(match active.map(Alert::severity).max() {
         None => 0,
         Some(Severity::Warning) => 1,
         Some(Severity::Critical) => 2,
     }))
 }
 
-fn cells(problem: &Problem, now: Timestamp) -> [String; 4] {
-    let (severity, suffix) = match &problem.acknowledged {
+fn cells(alert: &Alert, now: Timestamp) -> [String; 4] {
+    let (severity, suffix) = match &alert.acknowledged {
         Some(ack) => {
             let (user, until) = (ack.user(), local_time(ack.until));
             (
@@ -121,31 +115,31 @@ fn cells(problem: &Problem, now: Timestamp) -> [String; 4] {
                 format!("  (by {user} until {until}: {})", ack.reason),
             )
         }
-        None => (problem.severity().as_str(), String::new()),
+        None => (alert.severity().as_str(), String::new()),
     };
     [
         severity.to_owned(),
-        problem.id.to_string(),
-        or_dash(problem.since.map(|since| exact_age(since, now))),
+        alert.id.to_string(),
+        or_dash(alert.since.map(|since| exact_age(since, now))),
         format!(
             "{}{}{suffix}",
-            first_line(&problem.message),
-            problem.hint_suffix()
+            first_line(&alert.message),
+            alert.hint_suffix()
         ),
     ]
 }
 
-fn acknowledge(ctx: &mut CliContext<'_>, id: &ProblemId, note: &NoteArgs) -> CliResult {
+fn acknowledge(ctx: &mut CliContext<'_>, id: &AlertId, note: &NoteArgs) -> CliResult {
     let (until, reason) = note.resolve(ctx.now()).map_err(CliError::Usage)?;
     let opened = session::open_writable(ctx)?;
     session::ensure_captain(ctx, &opened)?;
     let status = opened.status()?;
-    let problem = status
-        .problem(id)
-        .ok_or_else(|| CliError::not_found("problem", id))?;
+    let alert = status
+        .alert(id)
+        .ok_or_else(|| CliError::not_found("alert", id))?;
     let update = MetadataUpdate::Acknowledge {
-        problem: id.clone(),
-        severity: problem.severity(),
+        alert: id.clone(),
+        severity: alert.severity(),
         until,
         reason,
     };

@@ -1,8 +1,8 @@
-//! Run problems: open runs that are blocked or paused, and recent failures.
+//! Run alerts: open runs that are blocked or paused, and recent failures.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Problem, ProblemKind, ProblemTarget};
+use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     run::{Outcome, Run, StepState},
     status::{Health, outcome_health},
@@ -12,13 +12,13 @@ use crate::{
 /// How long a failed or stuck run is reported.
 const FAILURE_RETENTION: SignedDuration = SignedDuration::from_hours(24 * 7);
 
-pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Problem> {
+pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Alert> {
     let Some(outcome) = &run.outcome else {
         return blockers(run);
     };
     let (kind, error) = match outcome {
-        Outcome::Stuck(error) => (ProblemKind::Stuck, error),
-        Outcome::Failed(error) => (ProblemKind::Failed, error),
+        Outcome::Stuck(error) => (AlertKind::Stuck, error),
+        Outcome::Failed(error) => (AlertKind::Failed, error),
         _ => return Vec::new(),
     };
     if now.duration_since(run.last_event_at) >= FAILURE_RETENTION || was_cleaned_up(snapshot, run) {
@@ -28,12 +28,12 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Prob
     let message = format!("{kind}: {}", error.summary());
     let hint = format!(
         "see `pooldeck run show {id}`; once fixed, run \
-         `pooldeck problem ack run-{id}/{kind} --until 7d --reason TEXT`"
+         `pooldeck alert ack run-{id}/{kind} --until 7d --reason TEXT`"
     );
-    let problem = Problem::new(ProblemTarget::Run(id), kind, message, hint)
+    let alert = Alert::new(AlertTarget::Run(id), kind, message, hint)
         .with_health(outcome_health(outcome))
         .since(Some(run.last_event_at));
-    vec![problem]
+    vec![alert]
 }
 
 /// Returns whether later runs have cleaned every server that this run failed to roll back.
@@ -51,14 +51,14 @@ fn was_cleaned_up(snapshot: &Snapshot, run: &Run) -> bool {
         })
 }
 
-fn blockers(run: &Run) -> Vec<Problem> {
+fn blockers(run: &Run) -> Vec<Alert> {
     let id = run.id();
-    let problem = |kind, message, hint| Problem::new(ProblemTarget::Run(id), kind, message, hint);
-    let mut problems = Vec::new();
+    let alert = |kind, message, hint| Alert::new(AlertTarget::Run(id), kind, message, hint);
+    let mut alerts = Vec::new();
     for drain in run.blocked_drains() {
-        let kind = ProblemKind::DrainBlocked(drain.server.clone());
+        let kind = AlertKind::DrainBlocked(drain.server.clone());
         let hint = run.answer_hint(&drain);
-        problems.push(problem(kind, drain.describe(), hint).since(Some(drain.since)));
+        alerts.push(alert(kind, drain.describe(), hint).since(Some(drain.since)));
     }
     for (server, reason) in &run.waiting {
         if run.blocked_drain(server).is_some() {
@@ -71,13 +71,13 @@ fn blockers(run: &Run) -> Vec<Problem> {
             "the run continues once this clears".to_owned()
         };
         let hint = format!("{next}; `pooldeck run cancel {id}` cancels it");
-        problems.push(problem(ProblemKind::Waiting(server.clone()), message, hint));
+        alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
     }
     if let Some((by, reason)) = &run.paused {
         let message = format!("paused by {by}: {reason}");
         let hint = format!("run `pooldeck run resume {id}` or `pooldeck run cancel {id}`");
-        let paused = problem(ProblemKind::Paused, message, hint);
-        problems.push(paused.with_health(Health::Maintenance).since(run.paused_at));
+        let paused = alert(AlertKind::Paused, message, hint);
+        alerts.push(paused.with_health(Health::Maintenance).since(run.paused_at));
     }
-    problems
+    alerts
 }

@@ -1,8 +1,8 @@
-//! Pool problems: API availability, quorum, capacity, certificates and backups.
+//! Pool alerts: API availability, quorum, capacity, certificates and backups.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Problem, ProblemKind, ProblemTarget};
+use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{BackupStatus, Bytes, ClusterStatus, Pool, Role},
     plan::Request,
@@ -16,12 +16,12 @@ use crate::{
 const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
 const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
-pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Problem> {
+pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
     let pool = &snapshot.fleet.pools[&row.name];
     let request = open_run_of(snapshot, &row.name).map(|run| &run.plan().request);
-    let mut problems = Vec::new();
+    let mut alerts = Vec::new();
     if request.is_none() {
-        problems.extend(below_desired(pool));
+        alerts.extend(below_desired(pool));
     }
     // A cluster is expected to be incomplete while it is created or destroyed.
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_)))
@@ -33,27 +33,27 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
             .map(|(name, _)| cluster.nodes.get(name.as_str()));
         if !row.api_unreachable {
             if expected_up.any(|node| node.is_none_or(|node| !node.ready)) {
-                problems.extend(quorum(pool, row));
+                alerts.extend(quorum(pool, row));
             }
-            problems.extend(pending_pods(pool, cluster));
-            problems.extend(memory_overuse(pool, row));
+            alerts.extend(pending_pods(pool, cluster));
+            alerts.extend(memory_overuse(pool, row));
         } else if !row.partitioned && expected_up.next().is_some() {
-            problems.extend(api_unreachable(snapshot, pool, cluster));
+            alerts.extend(api_unreachable(snapshot, pool, cluster));
         }
     }
-    problems.extend(certificate(snapshot, pool, now));
+    alerts.extend(certificate(snapshot, pool, now));
     if let Some(message) = backup_overdue(&row.backup, now) {
         let hint = format!("run `pooldeck pool backup {} --to DIR`", pool.name);
-        problems.push(problem(pool, ProblemKind::Backup, message, &hint));
+        alerts.push(alert(pool, AlertKind::Backup, message, &hint));
     }
-    problems
+    alerts
 }
 
-fn problem(pool: &Pool, kind: ProblemKind, message: String, hint: &str) -> Problem {
-    Problem::new(ProblemTarget::Pool(pool.name.clone()), kind, message, hint)
+fn alert(pool: &Pool, kind: AlertKind, message: String, hint: &str) -> Alert {
+    Alert::new(AlertTarget::Pool(pool.name.clone()), kind, message, hint)
 }
 
-fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) -> Option<Problem> {
+fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) -> Option<Alert> {
     let error = cluster.error.as_ref()?;
     let message = format!("API server unreachable: {}", format::first_line(error));
     let observed = &snapshot.observed.servers;
@@ -65,45 +65,45 @@ fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) ->
         None => "check the control plane".to_owned(),
     };
     Some(
-        problem(pool, ProblemKind::ApiUnreachable, message, &hint)
+        alert(pool, AlertKind::ApiUnreachable, message, &hint)
             .critical()
             .since(cluster.last_seen),
     )
 }
 
-fn quorum(pool: &Pool, row: &PoolRow) -> Option<Problem> {
+fn quorum(pool: &Pool, row: &PoolRow) -> Option<Alert> {
     let message = row.quorum_warning()?;
     let hint = format!(
         "restore the NotReady node; see `pooldeck pool show {}`",
         pool.name
     );
-    Some(problem(pool, ProblemKind::Quorum, message, &hint))
+    Some(alert(pool, AlertKind::Quorum, message, &hint))
 }
 
-fn pending_pods(pool: &Pool, cluster: &ClusterStatus) -> Option<Problem> {
+fn pending_pods(pool: &Pool, cluster: &ClusterStatus) -> Option<Alert> {
     let message = match cluster.pending {
         0 => return None,
         1 => "1 pod is Pending".to_owned(),
         count => format!("{count} pods are Pending"),
     };
     let hint = "add a server, or see `kubectl get events`";
-    Some(problem(pool, ProblemKind::PodsPending, message, hint))
+    Some(alert(pool, AlertKind::PodsPending, message, hint))
 }
 
 /// Usage above both the requests and 85% of allocatable memory tends to end in evictions.
-fn memory_overuse(pool: &Pool, row: &PoolRow) -> Option<Problem> {
+fn memory_overuse(pool: &Pool, row: &PoolRow) -> Option<Alert> {
     let (used, requested) = (row.memory.used?.value, row.memory.requested?.value);
     let nearly_full = row.memory.allocatable?.value * 85 < used * 100;
     (0 < requested && requested < used && nearly_full).then(|| {
         let (used, requested) = (Bytes(used).as_gib(), Bytes(requested).as_gib());
         let message = format!("{used:.0} GiB of memory in use, only {requested:.0} GiB requested");
         let hint = "add a server, or raise the pods' memory requests";
-        problem(pool, ProblemKind::MemoryOveruse, message, hint)
+        alert(pool, AlertKind::MemoryOveruse, message, hint)
     })
 }
 
 /// Tolerates a shortfall of 5%, which the operator may have accepted when sizing the pool.
-fn below_desired(pool: &Pool) -> Option<Problem> {
+fn below_desired(pool: &Pool) -> Option<Alert> {
     let (actual, desired) = (pool.capacity(), pool.desired);
     let short = |actual: u64, desired: u64| actual.saturating_mul(100) < desired.saturating_mul(95);
     let is_short = short(actual.cores.into(), desired.cores.into())
@@ -112,17 +112,17 @@ fn below_desired(pool: &Pool) -> Option<Problem> {
         let (cpus, memory, desired) = (actual.cpus(), actual.memory, desired.format_desired());
         let message = format!("has {cpus}, {memory}, below the desired {desired}");
         let hint = "add a server, or lower the desired size";
-        problem(pool, ProblemKind::BelowDesired, message, hint)
+        alert(pool, AlertKind::BelowDesired, message, hint)
     })
 }
 
-fn certificate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Problem> {
+fn certificate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
     let expiry = certificate_expiries(snapshot, pool).into_iter().next()?;
     let health = expiry.health(now);
     (health >= Health::Degraded).then(|| {
         let message = format!("certificate on {} {}", expiry.server, expiry.describe(now));
         let hint = "run `kubeadm certs renew all`, then restart the static pods";
-        problem(pool, ProblemKind::Certificate, message, hint).with_health(health)
+        alert(pool, AlertKind::Certificate, message, hint).with_health(health)
     })
 }
 

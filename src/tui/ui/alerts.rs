@@ -1,4 +1,4 @@
-//! Problem list and details.
+//! Alert list and details.
 
 use ratatui::{
     Frame,
@@ -9,7 +9,7 @@ use ratatui::{
 use super::{home_lists, table::row};
 use crate::{
     plan::command::replace_program,
-    status::{ProblemTarget, format},
+    status::{AlertTarget, format},
     tui::{list::window, model::Model},
 };
 
@@ -18,9 +18,9 @@ const DETAIL: u16 = 5;
 
 pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let look = model.appearance;
-    let problems = model.problems();
-    if problems.is_empty() {
-        let none = Line::styled("No problems.", look.dim());
+    let alerts = model.alerts();
+    if alerts.is_empty() {
+        let none = Line::styled("No alerts.", look.dim());
         row(frame.buffer_mut(), area, 0, &none, None);
         return;
     }
@@ -28,12 +28,12 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
     let under = u16::try_from(detail.len())
         .unwrap_or(DETAIL)
         .min(area.height / 2);
-    let keys = model.problem_keys();
+    let keys = model.alert_keys();
     let height = usize::from(area.height - under);
-    let first = window(model.home.problems.row(&keys), height, problems.len());
-    for (y, (problem, key)) in (0..).zip(problems.iter().zip(&keys).skip(first).take(height)) {
-        let here = model.home.problems.selected() == Some(key);
-        let line = home_lists::problem(model, problem);
+    let first = window(model.home.alerts.row(&keys), height, alerts.len());
+    for (y, (alert, key)) in (0..).zip(alerts.iter().zip(&keys).skip(first).take(height)) {
+        let here = model.home.alerts.selected() == Some(key);
+        let line = home_lists::alert(model, alert);
         let cursor = here.then(|| look.cursor());
         row(frame.buffer_mut(), area, y, &line, cursor);
     }
@@ -44,20 +44,20 @@ pub fn draw(model: &Model, frame: &mut Frame, area: Rect) {
 
 fn detail(model: &Model, width: usize) -> Vec<Line<'static>> {
     let look = model.appearance;
-    let Some(problem) = model.problem() else {
+    let Some(alert) = model.alert() else {
         return Vec::new();
     };
     let mut lines = vec![Line::styled("─".repeat(width), look.dim())];
-    let (what, since, advice) = home_lists::problem_parts(model, problem);
+    let (what, since, advice) = home_lists::alert_parts(model, alert);
     // Include the fleet flags so the command works when pasted. List rows use the short form.
     let advice = replace_program(&model.program, &advice);
-    let message = format!("{}: {what}{since}{advice}", problem.subject);
+    let message = format!("{}: {what}{since}{advice}", alert.subject);
     lines.extend(format::wrap(&message, width).into_iter().map(Line::raw));
-    let opens = match &problem.target {
-        ProblemTarget::Fleet => return lines,
-        ProblemTarget::Pool(name) => format!("pool {name}"),
-        ProblemTarget::Server(name) => format!("server {name}"),
-        ProblemTarget::Run(id) => format!("run {id}"),
+    let opens = match &alert.target {
+        AlertTarget::Fleet => return lines,
+        AlertTarget::Pool(name) => format!("pool {name}"),
+        AlertTarget::Server(name) => format!("server {name}"),
+        AlertTarget::Run(id) => format!("run {id}"),
     };
     lines.push(Line::from(vec![
         Span::styled("Enter", look.bold()),
