@@ -52,6 +52,8 @@ fn server_status(name: &ServerName, now: Timestamp) -> ServerStatus {
             ..Facts::default()
         }),
         usage: Some(Usage {
+            cpu: Some(400),
+            cpu_times: None,
             load: 0.4,
             memory: Some(Bytes::gib(3)),
             uptime: 9000,

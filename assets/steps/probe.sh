@@ -43,6 +43,7 @@ host_facts() {
     [ $# != 2 ] || { emit disk_total "$1"; emit disk_free "$2"; }
     os=$(. /etc/os-release 2>/dev/null && printf '%s%s' "${ID:-}" "${VERSION_ID:-}")
     emit os "$os"
+    read -r _ ticks </proc/stat && emit cpu_times "$ticks"
     read -r load _ </proc/loadavg && emit load1 "$load"
     read -r up _ </proc/uptime && emit uptime "$up"
     emit clock "$(date +%s.%3N)"

@@ -160,6 +160,8 @@ fn server_status(
             ..Facts::default()
         }),
         usage: reachable.then(|| Usage {
+            cpu: Some(u64::from(variation * 7 % 160) * 100),
+            cpu_times: None,
             load: f64::from(variation * 7 % 160) / 10.0,
             memory: Some(Bytes::gib(u64::from(variation * 5 % 40 + 1))),
             uptime: u64::try_from(now.as_second()).unwrap() - 1_700_000_000,
@@ -237,6 +239,7 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
         error: None,
         nodes: nodes.collect(),
         pending: 0,
+        pending_since: None,
         pending_by_size: Vec::new(),
         pending_requests: pooldeck::model::pods::Resources::default(),
         warnings: Some(Vec::new()),

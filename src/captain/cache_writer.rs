@@ -6,12 +6,16 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::{
-    model::{ClusterStatus, PoolName, RunId, ServerName, ServerStatus},
+    model::{
+        ClusterStatus, PoolName, RunId, ServerName, ServerStatus,
+        usage::{UsageHistory, UsageScope},
+    },
     plan::StepId,
     store::{
         MAX_OUTPUT_LINES, Store, StoreError, heartbeat,
         heartbeat::{ControllerStatus, StateBackupStatus},
         record::{OutputLine, cache_key},
+        usage,
     },
 };
 
@@ -29,6 +33,15 @@ impl CacheWriter {
 
     pub fn cluster(&mut self, name: &PoolName, status: &ClusterStatus) {
         self.put(cache_key::pool(name), status);
+    }
+
+    pub fn usage(&mut self, scope: &UsageScope, history: &UsageHistory) {
+        self.values.extend(usage::entries(scope, history));
+    }
+
+    pub fn delete_usage(&mut self, scope: &UsageScope) {
+        self.values
+            .extend(usage::keys(scope).map(|key| (key, None)));
     }
 
     pub fn heartbeat(&mut self, status: &ControllerStatus) {

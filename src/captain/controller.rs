@@ -32,6 +32,7 @@ use super::{
     prober::{Prober, merge_probe},
     reconcile, retention,
     state::ControllerState,
+    usage_recorder::UsageRecorder,
 };
 use crate::{
     k8s::ClusterApi,
@@ -83,6 +84,7 @@ pub struct Controller<T, C> {
     inventory_poll: InventoryPoll,
     backup: StateBackup,
     manuals: ManualUploader,
+    usage: UsageRecorder,
     pub(super) partition: Option<SuspectedPartition>,
     gateway: Option<GatewayStatus>,
     pub(super) cache: CacheWriter,
@@ -104,6 +106,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         // When the channel is full, run events wait and output lines are dropped.
         let (sender, receiver) = mpsc::channel(1024);
         Ok(Self {
+            usage: UsageRecorder::load(store.as_ref(), (options.clock)())?,
             state: ControllerState::new(store, epoch, (options.clock)())?,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
             prober: Prober::new(Arc::clone(&transport), sender.clone()),
@@ -231,6 +234,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     fn tick(&mut self) -> Result<Option<ExitReason>, StoreError> {
         let now = self.now();
         self.state.refresh()?;
+        // Prune first: a command may create a pool with the name of a deleted one.
+        self.usage.prune(&self.state.snapshot, &mut self.cache);
         // Drop commands that were withdrawn while waiting for probes.
         let commands = &self.state.snapshot.commands;
         self.probe_waits.retain(|key, _| commands.contains_key(key));
@@ -280,6 +285,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         );
         self.manuals
             .tick(&self.state, &self.transport, &self.options, now);
+        self.usage
+            .sample_totals(&self.state.snapshot, &mut self.cache, now);
         let heartbeat = self.heartbeat(now);
         self.cache.heartbeat(&heartbeat);
         self.cache.backups(self.backup.latest());
@@ -473,7 +480,12 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             facts.map(|facts| facts.capacity),
             facts.and_then(|facts| facts.machine.clone()),
         );
+        if status.awaits_cpu_sample() {
+            self.prober.reschedule();
+        }
         snapshot.observed.servers.insert(server.clone(), status);
+        self.usage
+            .sample_server(snapshot, server, &mut self.cache, now);
         if let (true, None, Some(machine)) = (healthy, snapshot.fleet.machines.get(server), machine)
         {
             let own = &self.state.snapshot.inventory.captain_host;
@@ -519,7 +531,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         status: &ClusterStatus,
         now: Timestamp,
     ) -> Result<(), StoreError> {
+        let previous = self.state.snapshot.observed.pools.get(pool);
+        let pending_since = previous.and_then(|it| it.pending_since).unwrap_or(now);
         let status = &ClusterStatus {
+            pending_since: (status.pending > 0).then_some(pending_since),
             last_attempt: Some(now),
             ..status.clone()
         };

@@ -23,6 +23,7 @@ mod reconcile;
 mod retention;
 pub mod state;
 mod step_task;
+mod usage_recorder;
 
 use std::{sync::Arc, time::Duration};
 

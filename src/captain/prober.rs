@@ -76,6 +76,7 @@ impl<T: Transport> Prober<T> {
             let interval = match &server.name {
                 name if is_running_steps(state, name) => interval * model::BUSY_PROBE_FACTOR,
                 name if is_denied_and_unused(state, name) => interval.max(ACCESS_DENIED_INTERVAL),
+                name if min_interval < interval && awaits_cpu_sample(state, name) => min_interval,
                 _ => interval,
             };
             let released_at = state.snapshot.fleet.released_at.get(&server.name);
@@ -104,6 +105,11 @@ impl<T: Transport> Prober<T> {
         for (_, server) in due.into_iter().take(free) {
             self.probe_now(server, now);
         }
+    }
+
+    /// Makes the next [`Self::start_due`] recompute which servers are due.
+    pub fn reschedule(&mut self) {
+        self.idle_window = None;
     }
 
     /// Marks every server as due. The concurrency limit still applies.
@@ -143,6 +149,11 @@ impl<T: Transport> Prober<T> {
         self.in_flight.remove(server);
         self.last.get(server).map(|(at, _)| *at)
     }
+}
+
+fn awaits_cpu_sample(state: &ControllerState, server: &ServerName) -> bool {
+    let status = state.snapshot.observed.servers.get(server);
+    status.is_some_and(ServerStatus::awaits_cpu_sample)
 }
 
 /// Whether a run is executing steps on the server, which makes frequent probes unnecessary.
@@ -194,7 +205,18 @@ pub fn merge_probe(
         Ok(text) => {
             status.host_key = text.host_key.or(status.host_key);
             match probe::parse(&text.text, now) {
-                Ok((facts, usage)) => {
+                Ok((facts, mut usage)) => {
+                    let same_boot = status
+                        .facts
+                        .as_ref()
+                        .is_some_and(|it| it.boot == facts.boot);
+                    // An average over an outage is not the current usage.
+                    if same_boot
+                        && status.error.is_none()
+                        && let Some(previous) = &status.usage
+                    {
+                        usage.measure_cpu(previous, facts.capacity.cores);
+                    }
                     let mismatch = pinned.is_some() && facts.machine.as_ref() != pinned;
                     (status.facts, status.usage) = (Some(facts), Some(usage));
                     status.last_seen = Some(sent);

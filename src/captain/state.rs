@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::fence::Unfenced;
 use crate::{
@@ -33,6 +33,9 @@ use crate::{
 /// Clients write rarely, so repeated conflicts are unlikely.
 const MAX_CONFLICT_RETRIES: u32 = 5;
 
+/// How old the previous captain's `/proc/stat` readings may be to serve as a baseline.
+const MAX_CPU_READING_AGE: SignedDuration = SignedDuration::from_mins(1);
+
 /// The store, its cached contents and the current epoch.
 pub struct ControllerState {
     pub store: Arc<dyn Store>,
@@ -58,7 +61,16 @@ impl ControllerState {
         started_at: Timestamp,
     ) -> Result<Self, StoreError> {
         let version = store.version()?;
-        let snapshot = Snapshot::read(store.as_ref())?;
+        let mut snapshot = Snapshot::read(store.as_ref())?;
+        // An average over the time without a captain is not the current CPU usage.
+        for status in snapshot.observed.servers.values_mut() {
+            let is_old = |at| started_at.duration_since(at).abs() > MAX_CPU_READING_AGE;
+            if status.last_seen.is_some_and(is_old)
+                && let Some(usage) = &mut status.usage
+            {
+                usage.cpu_times = None;
+            }
+        }
         Ok(Self {
             store,
             snapshot,

@@ -10,7 +10,10 @@ use jiff::Timestamp;
 
 use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
 use crate::{
-    model::{Bytes, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry},
+    model::{
+        Bytes, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry,
+        usage::HistoryRange,
+    },
     plan::IfBlocked,
     status::time_zone,
     store::metadata::AlertId,
@@ -128,6 +131,9 @@ pub enum FleetCommand {
     /// List and acknowledge current alerts
     #[command(subcommand)]
     Alert(AlertCommand),
+    /// Show current and past CPU, memory and disk usage
+    #[command(arg = flags::output(), after_help = example("usage --pool web --range 24h"))]
+    Usage(UsageArgs),
     /// Check the store, captain and servers for inconsistencies
     ///
     /// Changes nothing. Exits with 1 if a check fails.
@@ -601,6 +607,24 @@ pub struct DemoArgs {
     pub headless: bool,
     #[command(flatten)]
     pub display: DisplayFlags,
+}
+
+/// Arguments of `pooldeck usage`.
+#[derive(Debug, Args)]
+pub struct UsageArgs {
+    /// Show a pool's workers instead of the whole fleet
+    #[arg(long, value_name = "NAME", conflicts_with = "server")]
+    pub pool: Option<PoolName>,
+    /// Show one server instead of the whole fleet
+    #[arg(long, value_name = "NAME")]
+    pub server: Option<ServerName>,
+    /// Length of the history: 1h, 24h or 30d
+    #[arg(long, default_value = "1h", value_parser = parse_range)]
+    pub range: HistoryRange,
+}
+
+fn parse_range(text: &str) -> Result<HistoryRange, &'static str> {
+    HistoryRange::from_label(text).ok_or("expected 1h, 24h or 30d")
 }
 
 /// Arguments of `pooldeck captain`.

@@ -25,6 +25,7 @@ pub mod session;
 mod staged_file;
 mod stop;
 mod table;
+mod usage;
 
 pub use self::{
     args::{CaptainArgs, Cli, CliCommand, DemoArgs, FleetCommand, RecoverArgs, WallArgs},
@@ -43,6 +44,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
         FleetCommand::Alert(command) => alert::dispatch(ctx, command),
+        FleetCommand::Usage(args) => usage::usage(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
         FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),
     }

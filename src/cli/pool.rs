@@ -12,12 +12,12 @@ use super::{
     kubeconfig, operation, run, server, session,
     table::{
         Align::{Left, Right},
-        field, or_dash, table,
+        field, or_dash, percent, table,
     },
 };
 use crate::{
     client,
-    model::{BackupStatus, Capacity, Fleet, Pool, PoolName, plural::count},
+    model::{BackupStatus, Capacity, Fleet, Pool, PoolName, plural::count, usage::Ratio},
     plan::{Create, Destroy, Request, Resize},
     status::{
         FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
@@ -155,7 +155,8 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
         ("STATE", Left),
         ("CONTROL", Right),
         ("WORKERS", Right),
-        ("CPU USED", Right),
+        ("CPU%", Right),
+        ("USED", Right),
         ("REQ", Right),
         ("ALLOC", Right),
         ("TOTAL", Right),
@@ -169,10 +170,11 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
     ctx.print_all(table(heading, &rows))
 }
 
-fn pool_cells(row: &PoolRow) -> [String; 13] {
+fn pool_cells(row: &PoolRow) -> [String; 14] {
     let [cpu_used, cpu_requested, cpu_allocatable, cpu_capacity] =
-        totals(&row.cpus, MILLICORES_PER_CORE);
-    let [used, requested, allocatable, capacity] = totals(&row.memory, BYTES_PER_GIB);
+        totals(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE);
+    let [used, requested, allocatable, capacity] =
+        totals(row.usage.memory, &row.memory, BYTES_PER_GIB);
     [
         row.name.to_string(),
         or_dash(row.env.as_ref()),
@@ -183,6 +185,7 @@ fn pool_cells(row: &PoolRow) -> [String; 13] {
             row.control_planes
         ),
         format!("{}/{}", or_dash(row.workers_ready), row.workers),
+        percent(row.usage.cpu),
         cpu_used,
         cpu_requested,
         cpu_allocatable,
@@ -194,7 +197,7 @@ fn pool_cells(row: &PoolRow) -> [String; 13] {
     ]
 }
 
-fn spare_cells(status: &FleetStatus) -> [String; 13] {
+fn spare_cells(status: &FleetStatus) -> [String; 14] {
     let spares: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
     let capacity = status.capacity(&spares);
     let servers = count(spares.len(), "server");
@@ -209,20 +212,20 @@ fn spare_cells(status: &FleetStatus) -> [String; 13] {
         0 => "spare".to_owned(),
         2 if unknown > 0 => format!("{servers}, {unknown} unknown"),
         2 => servers.clone(),
-        8 => sum(capacity.cores.to_string()),
-        12 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
+        9 => sum(capacity.cores.to_string()),
+        13 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
         _ => String::new(),
     })
 }
 
 /// Formats used, requested, allocatable and capacity. `≥` marks a sum with unknown parts.
-fn totals(totals: &ResourceTotals, unit: u64) -> [String; 4] {
+fn totals(usage: Option<Ratio>, totals: &ResourceTotals, unit: u64) -> [String; 4] {
     let format = |total: Total| {
         let prefix = if total.partial { "≥" } else { "" };
         format!("{prefix}{}", amount(total.value, unit))
     };
     [
-        totals.used,
+        usage.map(Total::used),
         totals.requested,
         totals.allocatable,
         totals.capacity,
@@ -240,8 +243,9 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         return ctx.print_json(&PoolDetailJson::new(&status, pool, row));
     }
     let now = ctx.now();
-    let usage = |resource, unit| {
-        let [used, requested, allocatable, capacity] = totals(resource, unit);
+    let usage = |ratio, resource, unit| {
+        let [used, requested, allocatable, capacity] = totals(ratio, resource, unit);
+        let used = format!("{used} ({})", percent(ratio));
         format!(
             "used {used}, requested {requested}, allocatable {allocatable}, capacity {capacity}"
         )
@@ -255,8 +259,11 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             "Capacity",
             format!("{}, {}", capacity.cpus(), capacity.memory),
         ),
-        field("CPU", usage(&row.cpus, MILLICORES_PER_CORE)),
-        field("Memory (GiB)", usage(&row.memory, BYTES_PER_GIB)),
+        field("CPU", usage(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE)),
+        field(
+            "Memory (GiB)",
+            usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
+        ),
         field("Version", &pool.version),
         field("API endpoint", format!("{}:6443", pool.endpoint())),
         field("Pod CIDR", pool.pod_cidr),

@@ -10,12 +10,12 @@ use super::{
     operation, run, session,
     table::{
         Align::{Left, Right},
-        field, gib, or_dash, table,
+        field, gib, or_dash, percent, table,
     },
 };
 use crate::{
     client::{self, OpenStore},
-    model::{Facts, Server, ServerName, ServerState, eligibility::checks, plural::count},
+    model::{Bytes, Facts, Server, ServerName, ServerState, eligibility::checks, plural::count},
     plan::{Clean, Maintain, Request, Return},
     status::{FleetStatus, ServerRow, format::exact_age, runbook},
     store::{command::CommandKind, metadata::MetadataUpdate},
@@ -64,7 +64,7 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
         ("ROLE", Left),
         ("STATE", Left),
         ("CPUs", Right),
-        ("LOAD", Right),
+        ("CPU%", Right),
         ("GiB", Right),
         ("USED", Right),
         ("ZONE", Left),
@@ -81,9 +81,9 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
             or_dash(row.role),
             row.condition.to_string(),
             or_dash(row.capacity.map(|capacity| capacity.cores)),
-            or_dash(row.load.map(|load| format!("{load:.1}"))),
+            percent(row.usage.cpu),
             or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
-            or_dash(row.memory_used.map(gib)),
+            or_dash(row.usage.memory.map(|it| gib(Bytes(it.used)))),
             or_dash(row.zone.as_ref()),
             row.os.clone(),
             or_dash(row.last_seen.map(|at| exact_age(at, now))),
@@ -128,6 +128,11 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
         lines.extend(error.hint().map(|hint| field("Hint", hint)));
     }
     lines.extend(node_line(&status, row, now));
+    let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
+    lines.push(field(
+        "Usage",
+        format!("CPU {cpu}, memory {memory}, disk {disk}"),
+    ));
     if let (None, Some(facts)) = (&row.pool, facts) {
         let failures: Vec<_> = checks(facts)
             .into_iter()

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use unicode_width::UnicodeWidthStr;
 
-use crate::model::Bytes;
+use crate::model::{Bytes, usage::Ratio};
 
 /// Horizontal alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +48,11 @@ pub fn field(label: &str, value: impl Display) -> String {
 /// Formats a value that may be unknown.
 pub fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Formats utilization as `42%`, or `-` if it is unknown.
+pub fn percent(ratio: Option<Ratio>) -> String {
+    or_dash(ratio.map(|it| format!("{}%", it.percent())))
 }
 
 /// Formats a size in GiB without the unit, for columns whose heading has it.

@@ -18,6 +18,7 @@ pub use self::{
     freshness::{await_observations, await_probes},
     open::{OpenStore, StatusReader},
 };
+pub use crate::store::usage::read as usage_history;
 
 /// How often a waiting client reads the store's version, which takes microseconds.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -156,6 +156,7 @@ pub(super) fn build_status(
         error: None,
         nodes: nodes.iter().map(&mut with_pods).collect(),
         pending,
+        pending_since: None,
         pending_requests: waiting.need(),
         pending_by_size: queue.into_iter().collect(),
         warnings,

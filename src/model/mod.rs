@@ -21,6 +21,7 @@ pub mod script;
 pub mod script_output;
 pub mod server;
 pub mod server_state;
+pub mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -18,7 +18,11 @@ use super::{
     name::{PoolName, ServerName},
     pods::{BudgetStatus, EvictablePods, Resources},
     pool::{Pool, Role},
+    usage::CpuTimes,
 };
+
+/// Pods are routinely Pending for a short time during a rollout or drain.
+const PENDING_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
 /// Process names are truncated to 15 characters by the kernel.
 const KUBERNETES_PROCESSES: [&str; 6] = [
@@ -96,6 +100,16 @@ pub struct ServerStatus {
     pub host_key: Option<String>,
     pub facts: Option<Facts>,
     pub usage: Option<Usage>,
+}
+
+impl ServerStatus {
+    /// Returns whether the server needs a second probe before its CPU usage is known.
+    pub fn awaits_cpu_sample(&self) -> bool {
+        self.error.is_none()
+            && self
+                .usage
+                .is_some_and(|it| it.cpu.is_none() && it.cpu_times.is_some())
+    }
 }
 
 /// Host properties reported by `assets/steps/probe.sh`.
@@ -191,12 +205,31 @@ impl Facts {
 /// Resource usage reported by the probe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Usage {
+    /// Millicores in use since the previous probe. `None` until there are two comparable readings.
+    pub cpu: Option<u64>,
+    /// The reading that the next probe is compared with.
+    pub cpu_times: Option<CpuTimes>,
     /// One-minute load average.
     pub load: f64,
     /// `MemTotal` minus `MemAvailable`.
     pub memory: Option<Bytes>,
     /// Seconds since boot.
     pub uptime: u64,
+}
+
+impl Usage {
+    /// Derives [`Self::cpu`] from the `previous` probe of the same boot.
+    pub fn measure_cpu(&mut self, previous: &Self, cores: u32) {
+        let Some((times, earlier)) = self.cpu_times.zip(previous.cpu_times) else {
+            return;
+        };
+        if self.uptime == previous.uptime {
+            // Less than a second has passed, so a new value would mostly measure the probe itself.
+            (self.cpu, self.cpu_times) = (previous.cpu, previous.cpu_times);
+        } else {
+            self.cpu = times.millicores_since(earlier, cores);
+        }
+    }
 }
 
 /// The latest watch results for a pool's cluster.
@@ -213,6 +246,8 @@ pub struct ClusterStatus {
     pub nodes: BTreeMap<String, NodeStatus>,
     /// Number of unscheduled pods.
     pub pending: u32,
+    /// Since when there have continuously been unscheduled pods. Set by the captain.
+    pub pending_since: Option<Timestamp>,
     /// Total requests of the unscheduled pods.
     pub pending_requests: Resources,
     /// Warning events of the last hour, newest first. `None` if events could not be listed.
@@ -224,6 +259,16 @@ pub struct ClusterStatus {
     pub pending_by_size: Vec<(Resources, u32)>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
     pub volumes_known: bool,
+}
+
+impl ClusterStatus {
+    /// Returns whether there have been unscheduled pods for a minute, or for an unknown time.
+    pub fn has_overdue_pods(&self, now: Timestamp) -> bool {
+        self.pending > 0
+            && self
+                .pending_since
+                .is_none_or(|since| now.duration_since(since).abs() >= PENDING_GRACE)
+    }
 }
 
 /// A node as reported by the Kubernetes API.

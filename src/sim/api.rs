@@ -77,6 +77,7 @@ fn snapshot(
         nodes: nodes(cluster, now),
         pending: waiting().map(|_| 1).sum(),
         pending_by_size: waiting().map(|pod| (requests(pod), 1)).collect(),
+        pending_since: None,
         pending_requests: waiting()
             .map(requests)
             .fold(Resources::default(), Resources::saturating_add),

@@ -25,6 +25,10 @@ impl Clock {
         }
     }
 
+    pub const fn start(&self) -> Timestamp {
+        self.start
+    }
+
     pub fn now(&self) -> Timestamp {
         self.start
             .checked_add(self.origin.elapsed())

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     captain,
     captain::{ExitReason, InventoryProvider, captain},
-    model::{Bytes, Capacity, PoolName, Role, ServerName, SizeChange},
+    model::{Bytes, Capacity, Diagnostic, ErrorKind, PoolName, Role, ServerName, SizeChange},
     plan::{Confirmation, IfBlocked, Plan, Request, Resize, Site, plan},
     store::{
         Commit, Store, StoreError,
@@ -51,6 +51,7 @@ pub struct Demo {
     pub store: Arc<dyn Store>,
     /// The `--store` value for other processes.
     pub location: String,
+    sim: Simulator,
     runtime: Option<Runtime>,
     captain: JoinHandle<Result<ExitReason, StoreError>>,
     _temporary: Option<TempDir>,
@@ -76,18 +77,22 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
         .enable_all()
         .build()
         .map_err(store_error)?;
-    let captain = {
+    let (sim, captain) = {
         let _guard = runtime.enter();
         let clock = Clock::starting(Timestamp::now(), 1);
         let mut fleet = fleet::generate_demo(options.servers, options.seed, clock)
             .map_err(StoreError::InvalidLocation)?;
         populate::populate(&mut fleet, store.as_ref())?;
         runtime.spawn(operate(fleet.sim.clone(), Arc::clone(&store), options.seed));
-        runtime.spawn(run_captain(fleet, Arc::clone(&store)))
+        (
+            fleet.sim.clone(),
+            runtime.spawn(run_captain(fleet, Arc::clone(&store))),
+        )
     };
     Ok(Demo {
         store,
         location,
+        sim,
         runtime: Some(runtime),
         captain,
         _temporary: temporary,
@@ -95,6 +100,30 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
 }
 
 impl Demo {
+    /// Returns a function that records a backup on a pool's simulated control planes. It writes no
+    /// file, and fails if the pool's API server is unavailable.
+    pub fn backup_handle(
+        &self,
+    ) -> impl Fn(&PoolName) -> Result<(), Diagnostic> + Send + Sync + 'static + use<> {
+        let sim = self.sim.clone();
+        move |pool| {
+            let members = sim
+                .cluster(pool.as_str(), |cluster| cluster.etcd.clone())
+                .ok_or_else(|| {
+                    Diagnostic::new(
+                        ErrorKind::Unavailable,
+                        format!("failed to back up pool \"{pool}\""),
+                    )
+                    .with_cause("no control plane is available")
+                    .with_hint(format!("see `pooldeck pool show {pool}`"))
+                })?;
+            for name in members.keys() {
+                sim.machine(name, |host| host.disk.record_backup(sim.clock.now()));
+            }
+            Ok(())
+        }
+    }
+
     /// Blocks until the captain exits.
     pub fn wait(&mut self) -> Result<ExitReason, StoreError> {
         let Some(runtime) = self.runtime.take() else {

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::fault::HostFaults;
 use crate::{
-    model::{BootId, Bytes, Capacity, Claim, MachineId, Role, ServerName},
+    model::{BootId, Bytes, Capacity, Claim, MachineId, Role, ServerName, usage::CpuTimes},
     ssh::UnitName,
 };
 
@@ -81,6 +81,13 @@ pub struct SimDisk {
     pub markers: BTreeSet<&'static str>,
 }
 
+impl SimDisk {
+    /// Records a pool backup, as `backup.sh` does.
+    pub fn record_backup(&mut self, at: Timestamp) {
+        self.backed_up = Some(format!("{at} 1482211 {}", "5f2a".repeat(16)));
+    }
+}
+
 /// The manual procedure stored on a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ManualFile {
@@ -137,6 +144,8 @@ pub struct KubeadmState {
 pub struct BootState {
     pub id: BootId,
     pub since: Timestamp,
+    /// `/proc/stat` at the last probe, in milliseconds.
+    pub cpu_times: CpuTimes,
     /// Whether kubelet is running.
     pub kubelet: bool,
     pub units: BTreeMap<UnitName, SimUnit>,
@@ -251,6 +260,7 @@ impl BootState {
         Self {
             id,
             since,
+            cpu_times: CpuTimes::default(),
             kubelet: false,
             units: BTreeMap::new(),
             lock: Arc::new(Mutex::new(())),

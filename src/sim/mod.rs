@@ -7,6 +7,7 @@ pub mod demo;
 pub mod fault;
 pub mod fleet;
 pub mod host;
+mod load;
 pub mod populate;
 pub mod prng;
 mod probe;

@@ -255,10 +255,9 @@ fn install_member(
         since: now - SignedDuration::from_hours(24 * (30 + i64::from(member.cidr_index) + age)),
     });
     disk.etcd = member.role == Role::ControlPlane;
-    disk.backed_up = (pool.env.is_some() && disk.etcd).then(|| {
-        let made = now - SignedDuration::from_hours(3);
-        format!("{made} 1482211 {}", "5f2a".repeat(16))
-    });
+    if pool.env.is_some() && disk.etcd {
+        disk.record_backup(now - SignedDuration::from_hours(3));
+    }
     disk.markers.extend([
         "kubernetes",
         if disk.etcd { "initialised" } else { "joined" },

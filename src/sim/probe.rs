@@ -5,11 +5,12 @@ use std::fmt::{Display, Write};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{host::SimHost, prng::mix, simulator::SimState};
-use crate::{
-    model::{Bytes, ServerName},
-    ssh::ProbeOutput,
+use super::{
+    host::SimHost,
+    load::{LoadCurve, share},
+    simulator::SimState,
 };
+use crate::{model::ServerName, ssh::ProbeOutput};
 
 /// kubeadm's default.
 const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 365);
@@ -18,8 +19,8 @@ const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 365
 const OUTPUT_CAPACITY: usize = 2048;
 
 /// Returns a server's probe output.
-pub fn text(world: &SimState, server: &ServerName) -> ProbeOutput {
-    let Some(machine) = world.machines.get(server) else {
+pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeOutput {
+    let Some(machine) = world.machines.get_mut(server) else {
         return ProbeOutput {
             text: String::new(),
             host_key: None,
@@ -27,7 +28,8 @@ pub fn text(world: &SimState, server: &ServerName) -> ProbeOutput {
     };
     let mut lines = ProbeWriter(String::with_capacity(OUTPUT_CAPACITY));
     lines.0.push_str("pooldeck-probe-1\n");
-    machine_lines(&mut lines, machine, world.now());
+    machine_lines(&mut lines, machine, now);
+    usage_lines(&mut lines, machine, now, world.clock.start());
     network_lines(&mut lines, machine);
     workload_lines(&mut lines, machine);
     lines.0.push_str("pooldeck-probe-end\n");
@@ -49,7 +51,6 @@ impl ProbeWriter {
 fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     let hardware = &machine.hardware;
     let up = now.duration_since(machine.boot.since).as_secs();
-    let (load, memory) = usage(machine, now);
     lines.out("hostname", &hardware.name);
     lines.out("machine_id", &hardware.machine);
     lines.out("boot_id", &machine.boot.id);
@@ -58,12 +59,10 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     lines.out("cores", hardware.capacity.cores);
     lines.out("sockets", hardware.sockets);
     lines.out("memory", hardware.capacity.memory.0);
-    lines.out("memory_available", hardware.capacity.memory.0 - memory.0);
     lines.out("swap", 0);
     lines.out("disk_total", hardware.disk.0);
     lines.out("disk_free", machine.disk.free.0);
     lines.out("os", "debian12");
-    lines.out("load1", format!("{load:.2}"));
     lines.out("uptime", up);
     let clock = now.as_millisecond() + millis(machine.clock_ahead);
     lines.out(
@@ -181,47 +180,25 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     }
 }
 
-/// Returns load and used memory. Both oscillate with a per-host period and are higher on pool
-/// members.
-fn usage(machine: &SimHost, now: Timestamp) -> (f64, Bytes) {
+/// Advances the host's CPU counters to `now` and reports its usage.
+fn usage_lines(lines: &mut ProbeWriter, machine: &mut SimHost, now: Timestamp, start: Timestamp) {
+    let (cpu, memory) = LoadCurve::of(machine).at(now, start);
     let capacity = machine.hardware.capacity;
-    let seed = machine.hardware.seed;
-    let busy = if machine.disk.kubernetes.is_some() {
-        0.25 + fraction(seed) * 0.4
-    } else {
-        0.01
-    };
-    let busy = if machine.foreign.containers > 0 || machine.foreign.cluster.is_some() {
-        0.4
-    } else {
-        busy
-    };
-    let seconds = now.as_second();
-    let period = 40.0 + fraction(mix(seed)) * 80.0;
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "seconds of this century fit 53 bits"
-    )]
-    let wave = (seconds as f64 / period * std::f64::consts::TAU + fraction(seed) * 6.0).sin();
-    let noise = fraction(mix(seed ^ mix(seconds.unsigned_abs() / 3))) - 0.5;
-    let level = (busy * (1.0 + 0.25 * wave + 0.2 * noise)).clamp(0.0, 1.0);
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "a display value; 2⁵³ bytes is 8 PiB"
-    )]
-    let memory = capacity.memory.0 as f64 * (0.03 + 0.7 * busy * (1.0 + 0.05 * wave));
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "between 0 and the memory's size"
-    )]
-    let memory = Bytes(memory as u64);
-    (level * f64::from(capacity.cores), memory)
-}
-
-/// Maps a seed to `0.0..1.0`.
-fn fraction(seed: u64) -> f64 {
-    f64::from(u16::try_from(mix(seed) & 0xffff).unwrap_or_default()) / 65536.0
+    let uptime = u64::try_from(now.duration_since(machine.boot.since).as_millis()).unwrap_or(0);
+    let times = &mut machine.boot.cpu_times;
+    let elapsed = uptime.saturating_sub(times.busy + times.idle);
+    let busy = share(elapsed, cpu);
+    times.busy += busy;
+    times.idle += elapsed - busy;
+    lines.out(
+        "cpu_times",
+        format_args!("{} 0 0 {} 0 0 0 0 0 0", times.busy, times.idle),
+    );
+    lines.out(
+        "load1",
+        format_args!("{:.2}", cpu * f64::from(capacity.cores)),
+    );
+    lines.out("memory_available", share(capacity.memory.0, 1.0 - memory));
 }
 
 #[expect(

@@ -196,7 +196,7 @@ impl Transport for Simulator {
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         let session = self.connect(server, false).await?;
-        let text = self.with(|world| probe::text(world, &server.name));
+        let text = self.with(|world| probe::text(world, &server.name, self.clock.now()));
         Self::respond(server, &session, text)
     }
 }

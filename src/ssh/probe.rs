@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use crate::model::{
     BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId, Usage,
-    cluster_health::Certificate,
+    cluster_health::Certificate, usage::CpuTimes,
 };
 
 const BEGIN: &str = "pooldeck-probe-1";
@@ -93,6 +93,8 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         backup: BackupStatus::parse(values.first("backup")),
     };
     let usage = Usage {
+        cpu: None,
+        cpu_times: CpuTimes::parse(values.first("cpu_times")),
         load: values.float("load1").max(0.0),
         memory: (available > 0 && memory.0 > 0).then(|| Bytes(memory.0.saturating_sub(available))),
         uptime: whole_seconds(values.first("uptime")),
@@ -210,7 +212,7 @@ mod tests {
 
     use super::*;
 
-    /// Output from a Debian 12 lab server, with a claim added.
+    /// Output from a Debian 12 lab server, with a claim and CPU times added.
     const SAMPLE: &str = include_str!("probe_sample.txt");
 
     fn at(text: &str) -> Timestamp {
@@ -248,6 +250,11 @@ mod tests {
         assert_eq!(
             usage,
             Usage {
+                cpu: None,
+                cpu_times: Some(CpuTimes {
+                    busy: 910,
+                    idle: 5040
+                }),
                 load: 7.87,
                 memory: Some(Bytes(226_105_344)),
                 uptime: 3382

@@ -30,7 +30,7 @@ pub use self::{
     servers::{ServerCondition, ServerRow, is_recent},
 };
 use crate::{
-    model::{Capacity, PoolName, RunId, ServerName, ServerState},
+    model::{Capacity, PoolName, RunId, ServerName, ServerState, usage::Utilization},
     plan::Action,
     run::{Estimate, Run, StepState, StepTimings},
     store::{LEASE_TTL, metadata::AlertId, snapshot::Snapshot},
@@ -58,6 +58,8 @@ pub struct FleetStatus {
     pub name_width: u16,
     /// Number of enabled servers.
     pub enabled: usize,
+    /// Total usage of the enabled servers.
+    pub usage: Utilization,
     /// Oldest observation of any enabled server or pool, ignoring those never observed.
     pub oldest: Option<Timestamp>,
     /// Number and total capacity of spare servers.
@@ -120,6 +122,7 @@ impl FleetStatus {
         runs.sort_by_key(|id| !snapshot.runs[id].is_open());
         let step_times = StepTimings::from_runs(&snapshot.runs, None);
         Self {
+            usage: Utilization::of_fleet(&snapshot.fleet, &snapshot.observed, now),
             snapshot,
             pools,
             servers,

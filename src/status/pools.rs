@@ -6,7 +6,10 @@ use jiff::Timestamp;
 
 use super::{Health, ServerRow, runs::open_run_of, servers::is_recent};
 use crate::{
-    model::{BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role},
+    model::{
+        BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role,
+        usage::{Ratio, Utilization},
+    },
     plan::Request,
     run::{Run, RunActivity},
     store::snapshot::Snapshot,
@@ -21,12 +24,19 @@ pub struct Total {
     pub partial: bool,
 }
 
+impl Total {
+    /// Returns the amount in use.
+    pub const fn used(ratio: Ratio) -> Self {
+        Self {
+            value: ratio.used,
+            partial: ratio.partial,
+        }
+    }
+}
+
 /// CPU (millicores) or memory (bytes) totals of a pool's workers. `None` means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ResourceTotals {
-    /// Usage on schedulable nodes only, so that it is comparable with `allocatable`. CPU usage is
-    /// the load average, capped at each server's core count.
-    pub used: Option<Total>,
     /// Sum of pod requests.
     pub requested: Option<Total>,
     /// Allocatable resources of nodes that are Ready, uncordoned and not under pressure.
@@ -41,7 +51,7 @@ pub enum PoolState {
     Ok,
     /// Not observed yet, or behind a suspected network partition.
     Unknown,
-    /// A member is unhealthy or pods are Pending.
+    /// A member is unhealthy or pods have been Pending for a minute.
     Degraded,
     ApiUnreachable,
     /// A finished change has not been observed yet.
@@ -106,6 +116,8 @@ pub struct PoolRow {
     /// `None` while the API server is unreachable.
     pub workers_ready: Option<usize>,
     pub workers: usize,
+    /// Total usage of the workers.
+    pub usage: Utilization,
     pub cpus: ResourceTotals,
     pub memory: ResourceTotals,
     /// If set, the requested and allocatable totals are the last known values.
@@ -161,7 +173,7 @@ impl PoolRow {
         let partitioned = api_unreachable
             && control_planes.clone().count() > 0
             && control_planes.into_iter().all(|row| row.partitioned);
-        let state = pool_state(run, cluster, &members, partitioned);
+        let state = pool_state(run, cluster, &members, partitioned, now);
         let (cpus, memory) = resource_totals(pool, recent, &members);
         Self {
             name: pool.name.clone(),
@@ -172,6 +184,7 @@ impl PoolRow {
             control_planes: pool.with_role(Role::ControlPlane).count(),
             workers_ready: ready(Role::Worker),
             workers: pool.with_role(Role::Worker).count(),
+            usage: Utilization::of_pool(pool, &snapshot.observed, now),
             cpus,
             memory,
             api_unreachable,
@@ -186,6 +199,7 @@ fn pool_state(
     cluster: Option<&ClusterStatus>,
     members: &[&ServerRow],
     partitioned: bool,
+    now: Timestamp,
 ) -> PoolState {
     if let Some(run) = run {
         return state_during_run(run);
@@ -198,7 +212,7 @@ fn pool_state(
     }
     let visible = members.iter().filter(|row| !row.partitioned);
     let worst = visible.map(|row| row.health).max();
-    if worst.is_some_and(|worst| worst >= Health::Unknown) || cluster.pending > 0 {
+    if worst.is_some_and(|worst| worst >= Health::Unknown) || cluster.has_overdue_pods(now) {
         return PoolState::Degraded;
     }
     if members.iter().any(|row| row.partitioned) {
@@ -259,19 +273,6 @@ fn resource_totals(
             partial: false,
         })
     };
-    let load = |row: &ServerRow| {
-        let cores = row.capacity.map_or(0, |capacity| capacity.cores);
-        row.load.map(|load| millicores(load.min(f64::from(cores))))
-    };
-    let is_schedulable = |row: &ServerRow| {
-        let node = |it: &ClusterStatus| {
-            it.nodes
-                .get(row.name.as_str())
-                .is_some_and(NodeStatus::is_schedulable)
-        };
-        cluster.is_none_or(node)
-    };
-    let schedulable = || workers.iter().filter(|row| is_schedulable(row));
     let nodes = |part: fn(&NodeStatus) -> Option<u64>| {
         cluster.and_then(|cluster| {
             total(
@@ -282,7 +283,6 @@ fn resource_totals(
         })
     };
     let cpus = ResourceTotals {
-        used: total(schedulable().map(|row| load(row))),
         requested: nodes(|node| Some(node.requested_millicores)),
         allocatable: nodes(|node| {
             Some(if node.is_schedulable() {
@@ -294,7 +294,6 @@ fn resource_totals(
         capacity: exact(u64::from(hardware.cores) * 1000),
     };
     let memory = ResourceTotals {
-        used: total(schedulable().map(|row| row.memory_used.map(|used| used.0))),
         requested: nodes(|node| Some(node.requested_memory.0)),
         allocatable: nodes(|node| {
             Some(if node.is_schedulable() {
@@ -306,13 +305,4 @@ fn resource_totals(
         capacity: exact(hardware.memory.0),
     };
     (cpus, memory)
-}
-
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a load average is small and non-negative"
-)]
-fn millicores(load: f64) -> u64 {
-    (load.max(0.0) * 1000.0) as u64
 }

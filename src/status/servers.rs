@@ -7,8 +7,11 @@ use jiff::{SignedDuration, Timestamp};
 use super::Health;
 use crate::{
     model::{
-        Bytes, Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId,
-        ServerName, ServerState, ServerStatus, cluster_health::PressureKind, server_state,
+        Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId, ServerName,
+        ServerState,
+        cluster_health::PressureKind,
+        server_state,
+        usage::{MAX_AGE, Utilization},
     },
     plan::Action,
     run::{Direction, StepProgress, StepState},
@@ -20,10 +23,6 @@ use crate::{
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// Time for probes and the cluster watch to reconnect and observe the result of a step.
 const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
-/// Older measurements are shown as unknown.
-const MAX_AGE: SignedDuration = SignedDuration::from_mins(15);
-/// An unreachable server may be powered off, so its usage expires sooner.
-const MAX_AGE_UNREACHABLE: SignedDuration = SignedDuration::from_mins(1);
 
 /// Returns whether a measurement taken at `observed` may still be shown as a number.
 pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
@@ -129,16 +128,14 @@ pub struct ServerRow {
     pub role: Option<Role>,
     pub health: Health,
     pub condition: ServerCondition,
-    /// When the connection error or node pressure began.
+    /// When the connection error, NotReady condition or node pressure began.
     pub since: Option<Timestamp>,
     /// Availability for planning.
     pub state: ServerState,
     /// Probed hardware, or else the hardware recorded when the server joined.
     pub capacity: Option<Capacity>,
-    /// One-minute load average; `None` if unknown or stale.
-    pub load: Option<f64>,
-    /// `None` if unknown or stale.
-    pub memory_used: Option<Bytes>,
+    /// Unknown while the server is unreachable.
+    pub usage: Utilization,
     pub zone: Option<String>,
     /// For example `debian12`; empty before the first probe.
     pub os: String,
@@ -206,28 +203,31 @@ impl ServerRow {
         } else {
             condition
         };
-        let pressure_since = || {
-            let mut pressures = node(snapshot, &pool?.name, name)?.pressures.iter();
+        let node_since = || {
+            let node = node(snapshot, &pool?.name, name)?;
+            if condition == ServerCondition::NotReady {
+                return node.not_ready_since;
+            }
+            let mut pressures = node.pressures.iter();
             pressures
                 .find(|it| condition == ServerCondition::Pressure(it.kind))?
                 .since
         };
-        let usage = observed
-            .filter(|it| has_recent_usage(it, now))
-            .and_then(|it| it.usage);
+
         Self {
             name: name.clone(),
             pool: pool.map(|pool| pool.name.clone()),
             role: member.map(|member| member.role),
             health: condition.health(),
             condition,
-            since: error.map(|error| error.since).or_else(pressure_since),
+            since: error.map(|error| error.since).or_else(node_since),
             state,
             capacity: facts
                 .map(|facts| facts.capacity)
                 .or(member.map(|member| member.capacity)),
-            load: usage.map(|usage| usage.load),
-            memory_used: usage.and_then(|usage| usage.memory),
+            usage: observed
+                .map(|it| Utilization::of_server(it, now))
+                .unwrap_or_default(),
             zone: fleet.servers.get(name).and_then(|it| it.zone.clone()),
             os: facts.map(|facts| facts.os.clone()).unwrap_or_default(),
             last_seen,
@@ -321,17 +321,6 @@ fn just_ended(progress: &StepProgress, now: Timestamp) -> bool {
     progress
         .ended_at
         .is_some_and(|at| now.duration_since(at) < SETTLE_TIME)
-}
-
-fn has_recent_usage(observed: &ServerStatus, now: Timestamp) -> bool {
-    let limit = if observed.error.is_some() {
-        MAX_AGE_UNREACHABLE
-    } else {
-        MAX_AGE
-    };
-    observed
-        .last_seen
-        .is_some_and(|at| now.duration_since(at) < limit)
 }
 
 fn node<'a>(snapshot: &'a Snapshot, pool: &PoolName, name: &ServerName) -> Option<&'a NodeStatus> {

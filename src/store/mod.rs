@@ -19,6 +19,7 @@ pub mod metadata;
 pub mod record;
 pub mod snapshot;
 pub mod sqlite;
+pub mod usage;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::status::ResourceTotals;
+use crate::model::usage::Ratio;
 
 /// Sampling interval, long enough to keep an idle screen from redrawing often.
 const SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
@@ -21,7 +21,7 @@ pub struct Trend {
 
 impl Trend {
     /// Records a sample if the sampling interval has elapsed.
-    pub fn see(&mut self, cpus: &ResourceTotals, now: Timestamp) {
+    pub fn see(&mut self, cpus: Option<Ratio>, now: Timestamp) {
         if self
             .last
             .is_some_and(|last| now.duration_since(last) < SAMPLE_INTERVAL)
@@ -46,8 +46,8 @@ impl Trend {
 }
 
 /// Returns usage in eighths of allocatable CPU.
-fn step(cpus: &ResourceTotals) -> Option<usize> {
-    let (used, max) = (cpus.used?.value, cpus.allocatable?.value);
+fn step(cpus: Option<Ratio>) -> Option<usize> {
+    let (used, max) = (cpus?.used, cpus?.total);
     let eighth = used.saturating_mul(8).checked_div(max)?;
     Some(usize::try_from(eighth).unwrap_or(7).min(7))
 }
@@ -55,32 +55,23 @@ fn step(cpus: &ResourceTotals) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::Total;
 
-    fn totals(used: Option<u64>) -> ResourceTotals {
-        let figure = |value| Total {
-            value,
-            partial: false,
-        };
-        ResourceTotals {
-            used: used.map(figure),
-            allocatable: Some(figure(80)),
-            ..ResourceTotals::default()
-        }
+    fn totals(used: Option<u64>) -> Option<Ratio> {
+        Ratio::new(used?, 80)
     }
 
     #[test]
     fn samples_every_30s_with_gaps_for_unknown() {
         let mut trend = Trend::default();
         let at = |seconds| Timestamp::UNIX_EPOCH + SignedDuration::from_secs(seconds);
-        trend.see(&totals(Some(0)), at(0));
-        trend.see(&totals(Some(80)), at(29));
-        trend.see(&totals(None), at(30));
-        trend.see(&totals(Some(45)), at(60));
-        trend.see(&totals(Some(100)), at(90));
+        trend.see(totals(Some(0)), at(0));
+        trend.see(totals(Some(80)), at(29));
+        trend.see(totals(None), at(30));
+        trend.see(totals(Some(45)), at(60));
+        trend.see(totals(Some(100)), at(90));
         assert_eq!(trend.cells(), "      ▁ ▅█");
         for n in 4..40 {
-            trend.see(&totals(Some(10)), at(n * 30));
+            trend.see(totals(Some(10)), at(n * 30));
         }
         assert_eq!(trend.cells(), "▂▂▂▂▂▂▂▂▂▂");
     }

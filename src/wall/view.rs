@@ -298,15 +298,17 @@ fn wall_pool(status: &FleetStatus, row: &PoolRow) -> WallPool {
             .and_then(|cluster| cluster.last_seen)
             .min(last_probe),
         interval_seconds: u32::try_from(interval).unwrap_or(u32::MAX),
-        cpu_milli: utilization(row.cpus),
-        memory_bytes: utilization(row.memory),
+        cpu_milli: utilization(row.usage.cpu, row.cpus),
+        memory_bytes: utilization(row.usage.memory, row.memory),
     }
 }
 
-fn utilization(totals: ResourceTotals) -> Utilization {
-    let values = [totals.used, totals.allocatable];
+fn utilization(usage: Option<crate::model::usage::Ratio>, totals: ResourceTotals) -> Utilization {
+    let values = [usage.map(crate::status::Total::used), totals.allocatable];
     Utilization {
-        used: totals.used.map(|total| total.value),
+        used: usage
+            .map(crate::status::Total::used)
+            .map(|total| total.value),
         allocatable: totals.allocatable.map(|total| total.value),
         partial: values.into_iter().flatten().any(|total| total.partial),
     }

@@ -10,6 +10,7 @@ mod plan;
 mod pool;
 mod run;
 mod server;
+mod usage;
 
 use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use serde::Serialize;
@@ -21,6 +22,7 @@ pub use self::{
     pool::{BackupFileJson, PoolDetailJson, PoolListJson},
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerDetailJson, ServerListJson},
+    usage::UsageReportJson,
 };
 use super::recover::RecoverOutput;
 use crate::{
@@ -42,6 +44,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<BackupFileJson>(),
         generator.subschema_for::<ServerListJson>(),
         generator.subschema_for::<ServerDetailJson>(),
+        generator.subschema_for::<UsageReportJson>(),
         generator.subschema_for::<PlanJson>(),
         generator.subschema_for::<OperationJson>(),
         generator.subschema_for::<RunListJson>(),

@@ -6,8 +6,10 @@ use serde::Serialize;
 
 use super::{DesiredJson, server::ServerJson};
 use crate::{
-    model::{BackupStatus, Pool, cluster_health::WarningEvent},
-    status::{CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, certificate_expiries},
+    model::{BackupStatus, Pool, cluster_health::WarningEvent, usage::Ratio},
+    status::{
+        CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
+    },
 };
 
 /// Output of `pool list`.
@@ -54,8 +56,8 @@ impl From<&PoolRow> for PoolJson {
                 ready: row.workers_ready,
                 total: row.workers,
             },
-            cpu_millicores: (&row.cpus).into(),
-            memory_bytes: (&row.memory).into(),
+            cpu_millicores: UsageJson::new(row.usage.cpu, &row.cpus),
+            memory_bytes: UsageJson::new(row.usage.memory, &row.memory),
             backup: LastBackupJson::new(&row.backup),
         }
     }
@@ -71,6 +73,8 @@ struct NodeCountJson {
 #[derive(Serialize, JsonSchema)]
 struct UsageJson {
     used: Option<u64>,
+    /// Relative to the capacity of the workers that reported.
+    used_percent: Option<u8>,
     requested: Option<u64>,
     allocatable: Option<u64>,
     capacity: Option<u64>,
@@ -78,10 +82,10 @@ struct UsageJson {
     partial: bool,
 }
 
-impl From<&ResourceTotals> for UsageJson {
-    fn from(totals: &ResourceTotals) -> Self {
+impl UsageJson {
+    fn new(usage: Option<Ratio>, totals: &ResourceTotals) -> Self {
         let all = [
-            totals.used,
+            usage.map(Total::used),
             totals.requested,
             totals.allocatable,
             totals.capacity,
@@ -89,6 +93,7 @@ impl From<&ResourceTotals> for UsageJson {
         let [used, requested, allocatable, capacity] = all.map(|total| Some(total?.value));
         Self {
             used,
+            used_percent: usage.map(Ratio::percent),
             requested,
             allocatable,
             capacity,

@@ -11,6 +11,7 @@ use crate::{
         Role,
         cluster_health::Pressure,
         eligibility::{EligibilityCheck, checks},
+        usage::Ratio,
     },
     status::{FleetStatus, ServerRow, runbook},
 };
@@ -34,8 +35,8 @@ pub struct ServerJson {
     /// Why the server is not available.
     reason: Option<String>,
     capacity: Option<CapacityJson>,
-    /// Load average.
-    load: Option<f64>,
+    /// CPU utilization between the last two probes.
+    cpu_percent: Option<u8>,
     memory_used_bytes: Option<u64>,
     zone: Option<String>,
     os: Option<String>,
@@ -56,8 +57,8 @@ impl From<&ServerRow> for ServerJson {
             availability: row.state.label(),
             reason: row.state.reason().map(str::to_owned),
             capacity: row.capacity.map(Into::into),
-            load: row.load,
-            memory_used_bytes: row.memory_used.map(|bytes| bytes.0),
+            cpu_percent: row.usage.cpu.map(Ratio::percent),
+            memory_used_bytes: row.usage.memory.map(|it| it.used),
             zone: row.zone.clone(),
             os: (!row.os.is_empty()).then(|| row.os.clone()),
             last_seen: row.last_seen,

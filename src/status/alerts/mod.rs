@@ -228,7 +228,7 @@ pub(super) fn detect(
     alerts.extend(
         servers
             .iter()
-            .flat_map(|row| servers::detect(snapshot, row)),
+            .flat_map(|row| servers::detect(snapshot, row, now)),
     );
     alerts.extend(
         snapshot

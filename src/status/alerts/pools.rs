@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    model::{BackupStatus, Bytes, ClusterStatus, Pool, Role},
+    model::{BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, usage::Utilization},
     plan::Request,
     status::{
         Health, PoolRow, certificate_expiries, format, runs::open_run_of, servers::is_rebooting,
@@ -35,8 +35,8 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
             if expected_up.any(|node| node.is_none_or(|node| !node.ready)) {
                 alerts.extend(quorum(pool, row));
             }
-            alerts.extend(pending_pods(pool, cluster));
-            alerts.extend(memory_overuse(pool, row));
+            alerts.extend(pending_pods(pool, cluster, now));
+            alerts.extend(memory_overuse(snapshot, pool, row, now));
         } else if !row.partitioned && expected_up.next().is_some() {
             alerts.extend(api_unreachable(snapshot, pool, cluster));
         }
@@ -80,19 +80,35 @@ fn quorum(pool: &Pool, row: &PoolRow) -> Option<Alert> {
     Some(alert(pool, AlertKind::Quorum, message, &hint))
 }
 
-fn pending_pods(pool: &Pool, cluster: &ClusterStatus) -> Option<Alert> {
+fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {
     let message = match cluster.pending {
-        0 => return None,
+        _ if !cluster.has_overdue_pods(now) => return None,
         1 => "1 pod is Pending".to_owned(),
         count => format!("{count} pods are Pending"),
     };
     let hint = "add a server, or see `kubectl get events`";
-    Some(alert(pool, AlertKind::PodsPending, message, hint))
+    Some(alert(pool, AlertKind::PodsPending, message, hint).since(cluster.pending_since))
 }
 
 /// Usage above both the requests and 85% of allocatable memory tends to end in evictions.
-fn memory_overuse(pool: &Pool, row: &PoolRow) -> Option<Alert> {
-    let (used, requested) = (row.memory.used?.value, row.memory.requested?.value);
+fn memory_overuse(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    row: &PoolRow,
+    now: Timestamp,
+) -> Option<Alert> {
+    // Only schedulable nodes count as allocatable.
+    let nodes = &snapshot.observed.pools.get(&pool.name)?.nodes;
+    let schedulable = pool
+        .with_role(Role::Worker)
+        .map(|(name, _)| name)
+        .filter(|name| {
+            nodes
+                .get(name.as_str())
+                .is_some_and(NodeStatus::is_schedulable)
+        });
+    let usage = Utilization::of_servers(schedulable, &snapshot.observed, now);
+    let (used, requested) = (usage.memory?.used, row.memory.requested?.value);
     let nearly_full = row.memory.allocatable?.value * 85 < used * 100;
     (0 < requested && requested < used && nearly_full).then(|| {
         let (used, requested) = (Bytes(used).as_gib(), Bytes(requested).as_gib());

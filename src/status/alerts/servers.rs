@@ -2,19 +2,21 @@
 
 use std::net::IpAddr;
 
+use jiff::Timestamp;
+
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{ConnectErrorKind, Facts, PoolName, Role, ServerName, ServerState},
-    status::{Health, ServerCondition, ServerRow, runbook},
+    status::{Health, ServerCondition, ServerRow, format, runbook},
     store::snapshot::Snapshot,
 };
 
-pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow) -> Vec<Alert> {
+pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Vec<Alert> {
     if row.in_maintenance() {
         return Vec::new();
     }
     let alerts = [
-        unhealthy(snapshot, row),
+        unhealthy(snapshot, row, now),
         stale_routes(snapshot, row),
         changed_address(snapshot, row),
     ];
@@ -25,7 +27,7 @@ fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: &str) -> Alert {
     Alert::new(AlertTarget::Server(row.name.clone()), kind, message, hint)
 }
 
-fn unhealthy(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
     let kind = AlertKind::Server(match row.condition {
         // A host in a reboot loop alternates between timeouts and refusals. Use one alert ID, so
         // that an acknowledgement covers both.
@@ -48,10 +50,7 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
             alert(row, kind, reason, &hint).with_health(Health::Unavailable)
         }
         _ if row.health >= Health::Degraded => {
-            let message = match &row.pool {
-                Some(pool) => format!("in {pool}: {}", row.condition),
-                None => row.condition.to_string(),
-            };
+            let message = describe_failure(row, now);
             alert(row, kind, &message, &repair_hint(snapshot, row))
                 .with_health(row.health)
                 .since(row.since)
@@ -62,6 +61,36 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
             alert(row, AlertKind::HardwareMismatch, &message, hint)
         }
     })
+}
+
+/// For example `SSH unreachable for 4m (pool web)`.
+fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
+    let failure = match row.condition {
+        ServerCondition::Down => "NotReady and SSH unreachable",
+        ServerCondition::ConnectFailed(kind) => match kind {
+            ConnectErrorKind::Unreachable => "SSH unreachable",
+            ConnectErrorKind::Disconnected => "SSH disconnected",
+            ConnectErrorKind::Authentication => "SSH authentication failing",
+            ConnectErrorKind::HostKeyUnknown => "SSH host key unknown",
+            ConnectErrorKind::HostKeyChanged => "SSH host key mismatch",
+            ConnectErrorKind::InvalidResponse => "invalid probe response",
+            ConnectErrorKind::MachineIdMismatch => "machine ID mismatch",
+            other => other.label(),
+        },
+        ServerCondition::NodeMissing => "Node object is missing",
+        ServerCondition::NotCordoned => "not cordoned during maintenance",
+        ServerCondition::NotListed => "not listed in the inventory",
+        other => other.label(),
+    };
+    let age = row
+        .since
+        .map(|since| format!(" for {}", format::age(now.duration_since(since))));
+    let pool = row.pool.as_ref().map(|pool| format!(" (pool {pool})"));
+    format!(
+        "{failure}{}{}",
+        age.unwrap_or_default(),
+        pool.unwrap_or_default()
+    )
 }
 
 /// Returns the server's pool if the server is a worker and not the only one.

@@ -1,5 +1,5 @@
 //! The cache database. It is not synced and can be corrupted by a power failure, so it holds only
-//! data that can be observed again.
+//! data that can be observed again or is expendable, such as usage history.
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 

@@ -112,11 +112,11 @@ const fn below(area: Rect, rows: u16) -> Rect {
 fn cells(model: &Model, pool: &PoolRow) -> Cells {
     let look = model.appearance;
     // Bars change with every update and duplicate the numbers, so slow links omit them.
-    let bar = |totals: &ResourceTotals| {
+    let bar = |used, totals: &ResourceTotals| {
         if model.slow {
             String::new()
         } else {
-            bar(totals)
+            bar(used, totals)
         }
     };
     let plain = Style::new();
@@ -134,8 +134,8 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
         (of(pool.control_planes_ready, pool.control_planes), plain),
         (of(pool.workers_ready, pool.workers), plain),
     ];
+    let used = pool.usage.cpu.map(Total::used);
     let ResourceTotals {
-        used,
         requested: req,
         allocatable: max,
         capacity: hw,
@@ -147,13 +147,13 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
     };
     let figures = [(used, plain), (req, last), (max, last), (hw, plain)];
     cells.extend(figures.map(|(figure, style)| (format::cpus(figure), style)));
-    cells.push((bar(&pool.cpus), look.dim()));
+    cells.push((bar(used, &pool.cpus), look.dim()));
     let trend = model.trends.get(&pool.name);
     let trend = trend.filter(|_| !model.slow);
     let trend = trend.map(Trend::cells).unwrap_or_default();
     cells.push((trend, look.dim()));
+    let used = pool.usage.memory.map(Total::used);
     let ResourceTotals {
-        used,
         requested: req,
         allocatable: max,
         capacity: hw,
@@ -167,7 +167,7 @@ fn cells(model: &Model, pool: &PoolRow) -> Cells {
         filled(look, req, max, 90, 100)
     });
     cells.extend([(max, last), (hw, plain)].map(|(figure, style)| (format::gib(figure), style)));
-    cells.push((bar(&pool.memory), look.dim()));
+    cells.push((bar(used, &pool.memory), look.dim()));
     cells
 }
 
@@ -189,7 +189,7 @@ fn filled(
 }
 
 /// Renders used, requested and allocatable as fractions of capacity.
-fn bar(totals: &ResourceTotals) -> String {
+fn bar(used: Option<Total>, totals: &ResourceTotals) -> String {
     const CELLS: u64 = 14;
     let Some(hw) = totals.capacity.filter(|hw| hw.value > 0) else {
         return String::new();
@@ -197,7 +197,7 @@ fn bar(totals: &ResourceTotals) -> String {
     let cells = |figure: Option<Total>| {
         figure.map_or(0, |it| (it.value * CELLS).div_ceil(hw.value).min(CELLS))
     };
-    let used = cells(totals.used);
+    let used = cells(used);
     let req = cells(totals.requested).saturating_sub(used);
     let max = cells(totals.allocatable).saturating_sub(used + req);
     let part = |symbol: &str, n: u64| symbol.repeat(usize::try_from(n).unwrap_or(0));

@@ -183,7 +183,7 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
             "CPUs",
             format!(
                 "{}   desired {}",
-                totals(&row.cpus, format::cpus),
+                totals(row.usage.cpu, &row.cpus, format::cpus),
                 asked.0.map_or_else(any, |cores| cores.to_string())
             ),
         ),
@@ -191,7 +191,7 @@ fn head(model: &Model, pool: &Pool, row: &PoolRow, small: bool) -> Vec<Line<'sta
             "GiB",
             format!(
                 "{}   desired {}",
-                totals(&row.memory, format::gib),
+                totals(row.usage.memory, &row.memory, format::gib),
                 asked.1.map_or_else(any, |it| format::amount(it.0, 1 << 30))
             ),
         ),
@@ -254,9 +254,13 @@ fn certificates(model: &Model, pool: &Pool) -> Line<'static> {
     Line::from(spans)
 }
 
-fn totals(totals: &ResourceTotals, shown: fn(Option<crate::status::Total>) -> String) -> String {
+fn totals(
+    usage: Option<crate::model::usage::Ratio>,
+    totals: &ResourceTotals,
+    shown: fn(Option<crate::status::Total>) -> String,
+) -> String {
+    let used = usage.map(crate::status::Total::used);
     let ResourceTotals {
-        used,
         requested: req,
         allocatable: max,
         capacity: hw,

@@ -143,10 +143,11 @@ pub fn usage_cells(model: &Model, server: &ServerRow, fresh: Style) -> [(String,
     let dim = model.appearance.dim();
     let style = if old.is_empty() { fresh } else { dim };
     let unknown = || "-".to_owned();
-    let load = server.load.map(|load| format!("{load:.1}"));
+    let load = server.usage.cpu.map(|it| format::amount(it.used, 1000));
     let used = server
-        .memory_used
-        .map(|used| format::amount(used.0, 1 << 30));
+        .usage
+        .memory
+        .map(|used| format::amount(used.used, 1 << 30));
     [
         (load.unwrap_or_else(unknown), style),
         (used.unwrap_or_else(unknown), style),

@@ -77,7 +77,7 @@ fn trends(model: &mut Model) {
     model.trends.retain(|name, _| there(name));
     for row in pools {
         let trend = model.trends.entry(row.name.clone()).or_default();
-        trend.see(&row.cpus, model.now);
+        trend.see(row.usage.cpu, model.now);
     }
 }
 

@@ -221,7 +221,7 @@ fn sort_key(row: &ServerRow, sort: SortBy) -> (Reverse<u64>, Option<crate::model
         SortBy::State => row.health as u64,
         SortBy::Cpus => capacity.cores.into(),
         SortBy::Memory => capacity.memory.0,
-        SortBy::Load => load_key(row.load),
+        SortBy::Load => load_key(row.usage.cpu.map(|it| it.percent().into())),
     };
     (Reverse(first), row.role, row.name.to_string())
 }

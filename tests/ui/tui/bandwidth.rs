@@ -93,6 +93,8 @@ fn vary_usage(world: &mut FleetStatus, name: &ServerName, by: i64) {
     let by = u32::try_from(by).unwrap();
     if let Some(seen) = world.snapshot.observed.servers.get_mut(name) {
         seen.usage = Some(Usage {
+            cpu: Some(u64::from(by * 7 % 160) * 100),
+            cpu_times: None,
             load: f64::from(by * 7 % 160) / 10.0,
             memory: Some(Bytes::gib(u64::from(by * 5 % 40 + 1))),
             uptime: 400_000 + u64::from(by),

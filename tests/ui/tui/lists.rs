@@ -144,7 +144,9 @@ fn metrics_sort_descending() {
             let memory = row.capacity.unwrap_or_default().memory;
             f64::from(u32::try_from(memory.0 >> 20).unwrap())
         }),
-        ("load", |row| row.load.unwrap_or(-1.0)),
+        ("load", |row| {
+            row.usage.cpu.map_or(-1.0, |it| it.percent().into())
+        }),
     ] {
         let values = values(of);
         assert!(values.is_sorted_by(|a, b| a >= b), "{what}: {values:?}");

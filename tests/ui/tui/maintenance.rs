@@ -181,7 +181,7 @@ fn drained_worker_keeps_pool_healthy_and_can_return() {
     assert!(max(&world) < max(&before), "max includes a cordoned node");
     let used = |world: &FleetStatus| {
         let row = world.pool(&"web".parse().unwrap()).unwrap();
-        row.cpus.used.unwrap().value
+        row.usage.cpu.unwrap().used
     };
     assert!(
         used(&world) < used(&before),

@@ -284,7 +284,9 @@ fn colour(used: u64, requested: u64, column: &str) -> Color {
             it
         })
     };
-    (web.memory.used, web.memory.requested) = (part(used), part(requested));
+    let (used, requested) = (part(used), part(requested));
+    web.usage.memory.as_mut().unwrap().used = used.unwrap().value;
+    web.memory.requested = requested;
     let driver = Driver::on(fixture::model_of(world, fixture::PALETTE));
     let text = driver.text_at(132, 43);
     let lines: Vec<&str> = text.lines().collect();

@@ -162,11 +162,14 @@ fn view_matches_fleet_status() {
         let value = |figure: Option<pooldeck::status::Total>| figure.map(|it| it.value);
         assert_eq!(
             (pool.cpu_milli.used, pool.cpu_milli.allocatable),
-            (value(row.cpus.used), value(row.cpus.allocatable))
+            (row.usage.cpu.map(|it| it.used), value(row.cpus.allocatable))
         );
         assert_eq!(
             (pool.memory_bytes.used, pool.memory_bytes.allocatable),
-            (value(row.memory.used), value(row.memory.allocatable))
+            (
+                row.usage.memory.map(|it| it.used),
+                value(row.memory.allocatable)
+            )
         );
         assert_eq!(
             (pool.health, pool.state.as_str()),
