@@ -79,6 +79,7 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         pool,
         desired: Capacity::new(cores, Bytes::gib(gib)),
         control_planes: 1,
+        control_plane_servers: BTreeSet::new(),
         version: None,
         servers: BTreeSet::new(),
         pod_cidr: None,

@@ -99,7 +99,14 @@ apply() {
         idle=$(($(uptime_seconds) - idle_since))
         if [ "$idle" -ge 20 ]; then
             say "$blocked"
-            retry_later "node \`$POOLDECK_NODE\` is not drained yet"
+            # Waiting for pods to terminate or for a PDB is not an error. Any other refused eviction is.
+            case $blocked in
+                *::blocked::*) ;;
+                *) ! printf '%s\n' "$first" | grep -qvE '^[^ ]+ [^ ]+ [^ ]+ terminating ' ||
+                    retry_later "cannot evict all pods from node \`$POOLDECK_NODE\`" ;;
+            esac
+            report progress "node \`$POOLDECK_NODE\` is not drained yet"
+            exit 75
         fi
         # Show what blocks the drain without waiting for the attempt to end.
         [ "$idle" -lt 3 ] || [ "$blocked" = "$reported" ] || { reported=$blocked && say "$blocked"; }

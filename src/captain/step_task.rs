@@ -29,7 +29,7 @@ use crate::{
     plan::{RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
-    steps::AppliesTo,
+    steps::{AppliesTo, NodeEffect},
 };
 
 /// Delay before retrying after a temporary failure (exit code 75).
@@ -244,7 +244,16 @@ impl<T: Transport> StepTask<T> {
             Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
             _ => false,
         };
+        // The shutdown ends the script of a reboot without an error record.
+        let rebooted = self.step.effect() == NodeEffect::Reboots
+            && script_output::records(output, RecordTag::Error)
+                .next()
+                .is_none();
         match code {
+            _ if retryable && rebooted && !self.is_overdue() => self.retry_or_fail(Diagnostic {
+                kind: ErrorKind::InProgress,
+                ..diagnose(check)
+            }),
             _ if retryable => self.retry_or_fail(reason),
             Some(exit::OK) => EventKind::Failed {
                 step: self.step.id,
@@ -508,8 +517,11 @@ impl<T: Transport> StepTask<T> {
     }
 
     /// Schedules a retry, or fails the step if its deadline has passed.
-    fn retry_or_fail(&self, reason: Diagnostic) -> EventKind {
+    fn retry_or_fail(&self, mut reason: Diagnostic) -> EventKind {
         if self.is_overdue() {
+            if reason.kind == ErrorKind::InProgress {
+                reason.kind = ErrorKind::Timeout;
+            }
             return EventKind::Failed {
                 step: self.step.id,
                 reason,

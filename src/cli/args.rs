@@ -213,9 +213,12 @@ pub struct CreateArgs {
     /// Minimum total memory of the workers, such as 192GiB
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<Bytes>,
-    /// Number of control planes: 1, 3 or 5
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub control_planes: u8,
+    /// Number of control planes: 1, 3 or 5 [default: the fewest that include the named servers]
+    #[arg(long, value_name = "N")]
+    pub control_planes: Option<u8>,
+    /// Use this server as a control plane (repeatable); any others are selected automatically
+    #[arg(long, value_name = "SERVER", num_args = 1..)]
+    pub control_plane_server: Vec<ServerName>,
     /// Kubernetes version, such as v1.33.13
     #[arg(long)]
     pub version: Option<String>,

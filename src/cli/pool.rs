@@ -1,6 +1,6 @@
 //! `pooldeck pool`: lists, shows and changes pools.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use jiff::Timestamp;
 
@@ -60,10 +60,14 @@ pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> CliResult<&'f Pool> {
 }
 
 fn create(ctx: &mut CliContext<'_>, args: &CreateArgs) -> CliResult {
+    let named: BTreeSet<_> = args.control_plane_server.iter().cloned().collect();
     let create = Create {
         pool: args.name.clone(),
         desired: Capacity::new(args.cores, args.memory.unwrap_or_default()),
-        control_planes: args.control_planes,
+        control_planes: args
+            .control_planes
+            .unwrap_or_else(|| Create::control_planes_for(named.len())),
+        control_plane_servers: named,
         version: args.version.clone(),
         servers: args.server.iter().cloned().collect(),
         pod_cidr: args.pod_cidr,

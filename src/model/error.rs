@@ -27,6 +27,8 @@ pub enum ErrorKind {
     Cancelled,
     /// A step script failed, or its result could not be verified.
     StepFailed,
+    /// Not a failure: a step needs more time, for example for a reboot.
+    InProgress,
     /// The store cannot be read or written.
     Store,
     /// A local file, process or terminal operation failed.

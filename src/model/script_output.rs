@@ -16,6 +16,8 @@ pub enum RecordTag {
     Error,
     /// What the operator can do about the preceding error.
     Hint,
+    /// As the last line: the attempt ends without an error, but the step needs more time.
+    Progress,
     /// What a drain did with one pod.
     Pod,
     /// A pod and the `PodDisruptionBudget` that blocks it, as `key=value` pairs. Not displayed.
@@ -46,7 +48,7 @@ pub fn records(output: &str, tag: RecordTag) -> impl Iterator<Item = &str> {
 pub fn display(line: &str) -> Option<String> {
     match parse(line) {
         None => Some(line.to_owned()),
-        Some((RecordTag::Pod, text)) => Some(text.to_owned()),
+        Some((RecordTag::Pod | RecordTag::Progress, text)) => Some(text.to_owned()),
         Some((RecordTag::Blocked, _)) => None,
         Some((tag, text)) => Some(format!("{tag}: {text}")),
     }
@@ -66,7 +68,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
             Some((RecordTag::Error, text)) => (error, hint) = (vec![text], None),
             Some((RecordTag::Hint, text)) => hint = Some(text.to_owned()),
             Some((RecordTag::Blocked, _)) => (),
-            Some((RecordTag::Pod, text)) => log.push(text),
+            Some((RecordTag::Pod | RecordTag::Progress, text)) => log.push(text),
             None => log.push(line),
         }
         in_error = matches!(record, Some((RecordTag::Error, _)));
@@ -78,7 +80,10 @@ pub fn diagnose(output: &str) -> Diagnostic {
         _ => &log[log.len().saturating_sub(CAUSE_LINES)..],
     };
     Diagnostic {
-        kind: ErrorKind::StepFailed,
+        kind: match output.lines().last().and_then(parse) {
+            Some((RecordTag::Progress, _)) if error.is_empty() => ErrorKind::InProgress,
+            _ => ErrorKind::StepFailed,
+        },
         message: message
             .unwrap_or("the script produced no output")
             .to_owned(),
@@ -93,6 +98,16 @@ mod tests {
 
     fn failure(message: &str) -> Diagnostic {
         Diagnostic::new(ErrorKind::StepFailed, message)
+    }
+
+    #[test]
+    fn final_progress_record_is_not_a_failure() {
+        let expected = Diagnostic::new(ErrorKind::InProgress, "not yet").with_cause("a");
+        assert_eq!(diagnose("::pod:: a\n::progress:: not yet"), expected);
+        assert_eq!(
+            diagnose("::progress:: not yet\nKilled").kind,
+            ErrorKind::StepFailed
+        );
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::Operation;
 use crate::{
     model::{Bytes, Capacity, Pool, PoolName, Repos, Role, ServerName, error::ErrorKind},
     plan::{
-        PlanError, Request, ServerGroup, builder,
+        PlanError, Request, ServerGroup, WarningKind, builder,
         candidates::{Exclusion, Survey},
         cidr,
         cidr::allocate_node_cidr,
@@ -31,6 +31,9 @@ pub struct Create {
     pub desired: Capacity,
     /// 1, 3 or 5.
     pub control_planes: u8,
+    /// Control planes by name. The rest, up to `control_planes`, are selected automatically.
+    #[serde(default)]
+    pub control_plane_servers: BTreeSet<ServerName>,
     /// For example `v1.33.13`. Defaults to the inventory's version, then to the tested one.
     pub version: Option<String>,
     /// Workers by name. Selected automatically if empty.
@@ -43,6 +46,23 @@ pub struct Create {
     pub sources: Option<Repos>,
     /// Accept up to 5% less capacity than requested.
     pub accept_less: bool,
+}
+
+impl Create {
+    /// Returns the smallest supported control-plane count that holds `named` servers, or else the
+    /// largest.
+    pub fn control_planes_for(named: usize) -> u8 {
+        let [.., largest] = CONTROL_PLANES;
+        CONTROL_PLANES
+            .into_iter()
+            .find(|count| usize::from(*count) >= named)
+            .unwrap_or(largest)
+    }
+
+    /// Returns whether the request names `server`, in either role.
+    pub(crate) fn names(&self, server: &ServerName) -> bool {
+        self.servers.contains(server) || self.control_plane_servers.contains(server)
+    }
 }
 
 impl Operation for Create {
@@ -59,6 +79,7 @@ impl Operation for Create {
                 "control-planes",
                 (control_planes != 1).then_some(control_planes),
             )
+            .option("control-plane-server", &self.control_plane_servers)
             .option("version", &self.version)
             .option("server", &self.servers)
             .option("pod-cidr", self.pod_cidr)
@@ -92,6 +113,23 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
             "use 1, 3 or 5 (etcd quorum)",
         ));
     }
+    let named = &request.control_plane_servers;
+    if named.len() > request.control_planes.into() {
+        return Err(PlanError::invalid(
+            format!(
+                "{} servers are named for {}",
+                named.len(),
+                format::count(request.control_planes.into(), "control plane")
+            ),
+            "name fewer servers; `--control-planes` can be 1, 3 or 5",
+        ));
+    }
+    if let Some(name) = named.intersection(&request.servers).next() {
+        return Err(PlanError::invalid(
+            format!("{name} cannot be both a control plane and a worker"),
+            "pass it to either `--control-plane-server` or `--server`",
+        ));
+    }
     if request.desired == Capacity::default() && request.servers.is_empty() {
         return Err(PlanError::invalid(
             "a pool needs at least one worker",
@@ -99,7 +137,7 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
         ));
     }
     let mut survey = context.survey();
-    for name in &request.servers {
+    for name in named.union(&request.servers) {
         context.require_spare(&survey, name)?;
     }
     let placement = best_placement(context, request, &mut survey)?;
@@ -173,6 +211,7 @@ fn finish(
     let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
     let all = request.control_planes;
     let reason = |name: &ServerName, role: Role| match role {
+        _ if request.names(name) => "requested by name".to_owned(),
         Role::ControlPlane => {
             let which = if all == 1 {
                 "smallest eligible server"
@@ -182,7 +221,6 @@ fn finish(
             let enough = " not needed for workers";
             format!("{which}{}", if placement.smallest { "" } else { enough })
         }
-        Role::Worker if request.servers.contains(name) => "requested by name".to_owned(),
         Role::Worker => workers::reason_to_add(&workers, name, desired),
     };
     let with_role = |role| pool.with_role(role).map(|(name, _)| name);
@@ -200,6 +238,12 @@ fn finish(
     summary.desired = desired;
     summary.after = hardware;
     (summary.quorum.lowest, summary.quorum.after) = ((0, all), (all, all));
+    if let Some((zone, count)) = placement.quorum_zone() {
+        let message = format!(
+            "zone {zone} has {count} of {all} control planes, so its failure loses etcd quorum"
+        );
+        summary.warn(WarningKind::Disruption, &zone, message);
+    }
     summary.near_match = placement.near_match;
     summary.unknown.extend(repos::untested(&placement.version));
     draft.note_pool(&placement.repos);

@@ -50,8 +50,7 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     if request.without_drain {
         draft.note_rollback("can be cancelled until the first kubelet is stopped");
     } else {
-        draft.note_rollback(removal::DRAIN_ROLLBACK);
-        draft.note_rollback("once a control plane is stopped, the pool cannot be kept");
+        draft.note_rollback("can be cancelled without loss until the first drain starts");
     }
     let summary = &mut draft.summary;
     let servers = format::count(names.len(), "server");
@@ -61,17 +60,16 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     summary.pods = PodImpact::of(context, pool, &names, &names, &[]);
     // No node remains, so there is nothing to reschedule.
     summary.pods.rescheduling = None;
-    let message = format!("all cluster state (etcd) and local pod data on {servers}");
+    let message = "all workloads, etcd data, local PersistentVolumes and other pod data";
     summary.warn(WarningKind::DataLoss, &pool.name, message);
-    summary.notes.push(describe_contents(context, pool));
+    summary.cautions.push(describe_contents(context, pool));
     summary
-        .notes
+        .cautions
         .extend(removal::maintenance_notes(context, &names));
     if request.without_drain {
         let message = "running pods, which are stopped without graceful termination";
         summary.warn(WarningKind::ServiceLoss, &pool.name, message);
-        let note = "unreachable servers are cleaned up when they are reachable again";
-        summary.notes.push(note.to_owned());
+        summary.notes.push(removal::CLEANED_LATER.to_owned());
     } else {
         warn_undrainable_workers(summary, context, pool);
         warn_budgets(summary, context, pool);
@@ -80,7 +78,10 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
             .notes
             .push(format!("the control plane ({names}) is removed last"));
     }
-    draft.require_name(&pool.name, format!("all data in {} is deleted", pool.name));
+    draft.require_name(
+        &pool.name,
+        format!("destroying {} cannot be undone", pool.name),
+    );
     Ok(draft)
 }
 

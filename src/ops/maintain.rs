@@ -96,10 +96,10 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     summary.pods = pods;
     summary.unknown = pods::unknown(context, pool, &drained);
     let until = request.until.strftime("%-d %b %H:%M UTC");
-    summary.notes = vec![
-        format!("until {until}: {}", request.reason),
-        format!("{name} stays cordoned until you run `pooldeck server return {name}`"),
-    ];
+    summary.notes = vec![format!("until {until}: {}", request.reason)];
+    summary.cautions = vec![format!(
+        "{name} stays cordoned until you run `pooldeck server return {name}`"
+    )];
     removal::warn_stalled_drains(summary, context, pool, &drained);
     removal::note_if_blocked(summary, IfBlocked::Revert);
     let reason = removal::confirmation_reason(pool, 1, capacity);

@@ -60,7 +60,8 @@ impl Operation for Reboot {
         draft.policy.must_be_enabled = targets.iter().cloned().collect();
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.baseline(context, pool);
-        draft.note_rollback("the run pauses at the first failure; cancelling finishes reboots in progress and uncordons the nodes");
+        draft.note_rollback("the run pauses at the first failure");
+        draft.note_rollback("cancelling finishes reboots in progress and uncordons the nodes");
         let summary = &mut draft.summary;
         summary.title = format!(
             "reboot {}: {}",
@@ -72,9 +73,14 @@ impl Operation for Reboot {
         summary.notes = self.notes(&control_planes, &workers);
         if !skipped.is_empty() {
             let names = format::list(&skipped, LISTED_SERVERS);
-            summary.notes.push(format!(
+            summary.cautions.push(format!(
                 "not rebooted (cordoned or in maintenance): {names}"
             ));
+        }
+        if self.update_os {
+            let caution =
+                "OS packages are upgraded, except Kubernetes and containerd; this cannot be undone";
+            summary.cautions.push(caution.to_owned());
         }
         removal::note_if_blocked(summary, IfBlocked::Wait);
         if let Some(first) = control_planes.first() {
@@ -193,15 +199,6 @@ impl Reboot {
                     format::list(names, LISTED_SERVERS)
                 ));
             }
-        }
-        notes.push(
-            "pod figures under \"after\" apply only while the worst batch is down".to_owned(),
-        );
-        if self.update_os {
-            notes.push(
-                "OS packages are upgraded, except Kubernetes and containerd; this cannot be undone"
-                    .to_owned(),
-            );
         }
         notes
     }

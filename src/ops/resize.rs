@@ -242,6 +242,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     summary.after = select::total(&resolution.workers);
     summary.desired = desired;
     summary.near_match = near_match;
+    summary.pods = pods;
     draft.note_survey(&survey);
     // Adding or removing servers by name also changes the desired capacity.
     if resolution.totals.is_none() && !resolution.keeps_membership() && desired != pool.desired {
@@ -259,7 +260,6 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     if resolution.outgoing.is_empty() {
         draft.summary.cannot_shrink = resolution.explain_no_shrink();
     } else {
-        draft.summary.pods = pods;
         removal::summarize(&mut draft, context, pool, request.if_blocked, &lost);
     }
     Ok(draft)
@@ -275,7 +275,7 @@ fn resolve<'a>(
     if workers.is_empty() || removes_everything(pool, request) {
         return Err(PlanError::invalid(
             "a pool needs at least one worker",
-            format!("to delete it, run `pooldeck pool destroy {}`", pool.name),
+            last_worker_hint(pool),
         ));
     }
     let leaving = |name: &&ServerName| !workers.iter().any(|it| it.name == *name);
@@ -403,6 +403,11 @@ impl Resolution<'_> {
     /// closest.
     fn explain_no_shrink(&self) -> Option<Diagnostic> {
         let totals = self.totals.as_ref().filter(|totals| totals.shrinks)?;
+        if let [only] = &self.workers[..] {
+            let message = format!("no server can be removed: {} is the only worker", only.name);
+            let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
+            return Some(error.with_hint(last_worker_hint(self.pool)));
+        }
         let (desired, all) = (totals.desired, select::total(&self.workers));
         let weights = CapacityWeights::of(desired);
         let missing =
@@ -420,12 +425,10 @@ impl Resolution<'_> {
             .collect::<Vec<_>>()
             .join(" and ");
         let name = &self.pool.name;
-        let hint = if self.pool.with_role(Role::Worker).count() == 1 {
-            format!("to delete the pool, run `pooldeck pool destroy {name}`")
-        } else {
-            let first = first.name;
-            format!("to remove it anyway, run `pooldeck pool resize {name} --remove {first}`")
-        };
+        let hint = format!(
+            "to remove it anyway, run `pooldeck pool resize {name} --remove {}`",
+            first.name
+        );
         let omitted = self.omitted_dimension(left, desired);
         let message = format!(
             "no server can be removed: without {} the pool has {}, below the desired {kept}{omitted}",
@@ -443,6 +446,18 @@ impl Resolution<'_> {
             _ => "",
         }
     }
+}
+
+fn last_worker_hint(pool: &Pool) -> String {
+    let name = &pool.name;
+    let workers: Vec<_> = pool.with_role(Role::Worker).collect();
+    let alternative = match workers[..] {
+        [(only, _)] => {
+            format!("replace it with `pooldeck pool resize {name} --add SERVER --remove {only}`")
+        }
+        _ => "remove fewer workers".to_owned(),
+    };
+    format!("{alternative}, or delete the pool with `pooldeck pool destroy {name}`")
 }
 
 fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName]) -> String {

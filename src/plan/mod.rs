@@ -76,7 +76,7 @@ pub fn plan(
     availability::warn_unavailable(&mut draft, &context);
     if site.forwarded_agent {
         let note = "the captain uses a forwarded SSH agent; if you log out, the run waits until an agent is available";
-        draft.summary.notes.insert(0, note.to_owned());
+        draft.summary.cautions.push(note.to_owned());
     }
     Ok(draft.finish(fleet))
 }
@@ -126,6 +126,12 @@ impl Plan {
     /// Returns the servers that the steps change.
     pub fn targets(&self) -> BTreeSet<&ServerName> {
         self.steps.iter().map(|step| &step.target).collect()
+    }
+
+    /// Returns the phases of the steps, in the order in which a server passes through them.
+    pub fn phases(&self) -> Vec<Phase> {
+        let phases: BTreeSet<_> = self.steps.iter().map(|step| step.action.phase()).collect();
+        phases.into_iter().collect()
     }
 
     /// Returns whether every member leaves the pool.

@@ -44,7 +44,7 @@ pub(crate) fn group_candidates<'a>(
     let mut picked = survey
         .candidates
         .iter()
-        .filter(|candidate| request.servers.contains(candidate.name()));
+        .filter(|candidate| request.names(candidate.name()));
     if let Some(first) = picked.next() {
         let group = group_of(first, request);
         if let Some(outlier) = picked.find(|candidate| group_of(candidate, request) != group) {
@@ -128,6 +128,8 @@ pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: 
 /// kubeadm's minimum: 2 CPUs and 1700 MB, which is what the kernel leaves of 2 GiB.
 const MIN_CONTROL_PLANE: Capacity = Capacity::new(2, Bytes(1_700 << 20));
 
+const CONTROL_PLANE_NEEDS: &str = "2 CPUs, 2 GiB of memory and 6 GiB of free disk";
+
 /// A control plane may be this many times larger than necessary if that adds a zone.
 const MAX_OVERSIZE_FOR_ZONE: u128 = 2;
 
@@ -145,7 +147,22 @@ pub(crate) struct Placement<'a> {
     pub sources: Repos,
 }
 
-/// Picks the smallest control planes of a group that leave enough capacity for the workers.
+impl Placement<'_> {
+    /// Returns the zone that holds a majority of several control planes, and how many it holds.
+    pub fn quorum_zone(&self) -> Option<(&str, usize)> {
+        let zones = || {
+            self.control_planes
+                .iter()
+                .filter_map(|it| it.server.zone.as_deref())
+        };
+        zones()
+            .map(|zone| (zone, zones().filter(|other| *other == zone).count()))
+            .find(|(_, count)| *count > 1 && *count > self.control_planes.len() / 2)
+    }
+}
+
+/// Completes the named control planes with the smallest servers of a group that leave enough
+/// capacity for the workers.
 pub(crate) fn place<'a>(
     context: &PlanContext<'_>,
     request: &Create,
@@ -157,7 +174,8 @@ pub(crate) fn place<'a>(
     let version = repos::parse_version(named.unwrap_or(&context.site.version))?;
     let repos = ResolvedRepos::of(sources, &version)?;
     let compatible = filter_by_version(request, &version, candidates, excluded)?;
-    let picked = |candidate: &Candidate<'_>| request.servers.contains(candidate.name());
+    let picked = |candidate: &Candidate<'_>| request.names(candidate.name());
+    let named = named_control_planes(request, &compatible)?;
     let mut eligible: Vec<&Candidate<'a>> = compatible
         .iter()
         .filter(|candidate| !picked(candidate) && can_be_control_plane(candidate))
@@ -166,16 +184,21 @@ pub(crate) fn place<'a>(
     eligible.sort_by_key(|candidate| (weights.score(candidate.capacity), candidate.name()));
     let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
     let count = usize::from(request.control_planes);
-    let Some(smallest) = spread_over_zones(&eligible, count, size) else {
+    let Some(smallest) = spread_over_zones(&named, &eligible, count, size) else {
         return Err(too_few_control_planes(
             request,
-            eligible.len(),
+            named.len() + eligible.len(),
             compatible.len(),
         ));
     };
     let mut short = None;
-    for from in 0..eligible.len() {
-        let Some(chosen) = spread_over_zones(&eligible[from..], count, size) else {
+    let choices = if named.len() == count {
+        1
+    } else {
+        eligible.len()
+    };
+    for from in 0..choices {
+        let Some(chosen) = spread_over_zones(&named, &eligible[from..], count, size) else {
             break;
         };
         let rest: Vec<WorkerOption<'a>> = compatible
@@ -211,6 +234,30 @@ pub(crate) fn place<'a>(
     Err(shortage(request.desired, rest, excluded, short))
 }
 
+/// Returns the control planes that the request names. Fails if one is too small.
+fn named_control_planes<'b, 'a>(
+    request: &Create,
+    candidates: &'b [Candidate<'a>],
+) -> Result<Vec<&'b Candidate<'a>>, PlanError> {
+    let is_named = |it: &&Candidate<'_>| request.control_plane_servers.contains(it.name());
+    let named: Vec<_> = candidates.iter().filter(is_named).collect();
+    let Some(small) = named.iter().find(|it| !can_be_control_plane(it)) else {
+        return Ok(named);
+    };
+    let actual = if small.capacity.covers(MIN_CONTROL_PLANE) {
+        format!("{} of free disk", small.facts.disk_free)
+    } else {
+        format::size(small.capacity)
+    };
+    Err(PlanError::precondition(
+        format!(
+            "{} is too small for a control plane: it has {actual}",
+            small.name()
+        ),
+        format!("choose a server with {CONTROL_PLANE_NEEDS}"),
+    ))
+}
+
 /// Mirrors the preflight check. An unknown disk size is left for preflight to judge.
 fn can_be_control_plane(candidate: &Candidate<'_>) -> bool {
     let disk =
@@ -222,16 +269,17 @@ fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> bool {
     chosen.iter().any(|other| other.name() == candidate.name())
 }
 
-/// Picks `count` servers from `eligible`, which is sorted by size. Prefers distinct zones so that a
-/// zone failure keeps quorum.
+/// Extends `named` to `count` servers from `eligible`, which is sorted by size. Prefers distinct
+/// zones so that a zone failure keeps quorum.
 fn spread_over_zones<'b, 'a>(
+    named: &[&'b Candidate<'a>],
     eligible: &[&'b Candidate<'a>],
     count: usize,
     size: impl Fn(&Candidate<'_>) -> u128,
 ) -> Option<Vec<&'b Candidate<'a>>> {
-    let largest = MAX_OVERSIZE_FOR_ZONE * size(eligible.get(count.checked_sub(1)?)?);
-    let mut chosen: Vec<&'b Candidate<'a>> = Vec::new();
+    let mut chosen = named.to_vec();
     while chosen.len() < count {
+        let largest = MAX_OVERSIZE_FOR_ZONE * size(eligible.get(count - named.len() - 1)?);
         let zone_count = |candidate: &&&Candidate<'_>| {
             let zone = &candidate.server.zone;
             let same = chosen.iter().filter(|other| other.server.zone == *zone);
@@ -282,7 +330,7 @@ fn filter_by_version<'a>(
     for candidate in candidates {
         match repos::incompatibility(version, candidate.facts) {
             None => filter_by_version.push(candidate),
-            Some(reason) if request.servers.contains(candidate.name()) => {
+            Some(reason) if request.names(candidate.name()) => {
                 return Err(PlanError::cannot(
                     "add",
                     candidate.name(),
@@ -327,9 +375,7 @@ fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) 
         format!(
             "not enough servers for the control plane: {needed} needed, {eligible} eligible of {rest}{besides}"
         ),
-        format!(
-            "enable more servers with 2 CPUs, 2 GiB of memory and 6 GiB of free disk{alternative}"
-        ),
+        format!("enable more servers with {CONTROL_PLANE_NEEDS}{alternative}"),
     )
 }
 

@@ -1,6 +1,8 @@
 //! Warnings and confirmation rules for taking workers out of service.
 
-use super::{IfBlocked, PlanContext, PlanSummary, WarningKind, draft::Draft, format, pods};
+use super::{
+    Confirmation, IfBlocked, PlanContext, PlanSummary, WarningKind, draft::Draft, format, pods,
+};
 use crate::{
     model::{Capacity, Pool, Role, ServerName},
     steps::DRAIN_SECONDS,
@@ -9,8 +11,8 @@ use crate::{
 /// Removing at least 1/N of a pool requires typed confirmation.
 const LARGE_SHARE_DIVISOR: u128 = 4;
 
-/// Evictions cannot be undone.
-pub(crate) const DRAIN_ROLLBACK: &str = "removing a worker can be cancelled until its drain starts";
+pub(crate) const CLEANED_LATER: &str =
+    "unreachable servers are cleaned up when they are reachable again";
 
 /// Adds the consequences of removing the outgoing servers to the summary. `lost` lists those that
 /// are force-removed.
@@ -23,14 +25,15 @@ pub(crate) fn summarize(
 ) {
     let outgoing = draft.summary.outgoing.iter();
     let removed: Vec<ServerName> = outgoing.map(|it| it.server.clone()).collect();
-    if lost.len() < removed.len() {
-        draft.note_rollback(DRAIN_ROLLBACK);
-        if !draft.summary.incoming.is_empty() {
-            draft.note_rollback("once a drain has started, the new servers stay");
-        }
-    }
+    draft.note_rollback(match (lost.len(), draft.summary.incoming.len()) {
+        (0, 0) => "a removal can be cancelled until its drain starts",
+        (0, _) => "once a drain starts, the removal continues and new servers stay",
+        _ => "force removal and evictions cannot be undone",
+    });
     let summary = &mut draft.summary;
-    summary.notes.extend(maintenance_notes(context, &removed));
+    summary
+        .cautions
+        .extend(maintenance_notes(context, &removed));
     summary
         .unknown
         .extend(pods::unknown(context, pool, &removed));
@@ -133,13 +136,13 @@ fn warn_force_removal(draft: &mut Draft, pool: &Pool, lost: &[ServerName]) {
             "pods and local data on {name}: it is unreachable and NotReady, so it is force-removed without a drain"
         );
         draft.summary.warn(WarningKind::DataLoss, name, message);
-        let note = format!(
-            "make sure {name} is powered off, or its pods keep running alongside their replacements; it is cleaned up when it is reachable again"
-        );
-        draft.summary.notes.push(note);
     }
+    let names = format::list(lost, lost.len());
+    draft.summary.cautions.push(format!(
+        "power off {names} first, or pods may keep running alongside their replacements"
+    ));
+    draft.summary.notes.push(CLEANED_LATER.to_owned());
     let names = format::list(lost, 3);
-    draft.note_rollback(format!("force-removing {names} cannot be undone"));
     draft.require_name(&pool.name, format!("{names} cannot be drained"));
 }
 
@@ -154,16 +157,11 @@ pub(crate) fn blocked_drain_outcome(policy: IfBlocked) -> String {
     format!("if a drain is blocked for {minutes} min, {outcome}")
 }
 
-/// Requires typed confirmation if there is any reason for it, including the impact on pods.
-pub(crate) fn require_name_if_risky(
-    draft: &mut Draft,
-    pool: &Pool,
-    reason: impl IntoIterator<Item = String>,
-) {
-    for reason in reason
-        .into_iter()
-        .chain(draft.summary.pods.confirmation_reasons())
-    {
+/// Requires typed confirmation if pods are at risk. `fallback` applies if there is no other reason.
+pub(crate) fn require_name_if_risky(draft: &mut Draft, pool: &Pool, fallback: Option<String>) {
+    let fallback = fallback.filter(|_| draft.summary.confirm == Confirmation::Yes);
+    let reason = draft.summary.pods.confirmation_reason().map(str::to_owned);
+    if let Some(reason) = reason.or(fallback) {
         draft.require_name(&pool.name, reason);
     }
 }
@@ -177,24 +175,13 @@ pub(crate) fn confirmation_reason(pool: &Pool, count: usize, capacity: Capacity)
     large_share(pool, count, capacity).or_else(protected)
 }
 
-/// Describes the removed share of the pool if it is large.
+/// Returns a reason if a large share of the workers, cores or memory is removed.
 fn large_share(pool: &Pool, outgoing: usize, removed: Capacity) -> Option<String> {
     let all = pool.capacity();
     let workers = pool.with_role(Role::Worker).count();
     let is_large = |part: u128, total: u128| part * LARGE_SHARE_DIVISOR >= total && total > 0;
-    let [of_workers, of_cores, of_memory] = [
-        is_large(outgoing as u128, workers as u128),
-        is_large(removed.cores.into(), all.cores.into()),
-        is_large(removed.memory.0.into(), all.memory.0.into()),
-    ];
-    let parts = [
-        of_workers.then(|| format!("{outgoing} of {}", format::count(workers, "worker"))),
-        of_cores.then(|| format!("{} of {}", removed.cores, format::cpus(all.cores))),
-        of_memory.then(|| format!("{} of {}", removed.memory, all.memory)),
-    ];
-    let parts: Vec<String> = parts.into_iter().flatten().collect();
-    (!parts.is_empty()).then(|| {
-        let name = &pool.name;
-        format!("affects 25% or more of {name}: {}", parts.join(", "))
-    })
+    let large = is_large(outgoing as u128, workers as u128)
+        || is_large(removed.cores.into(), all.cores.into())
+        || is_large(removed.memory.0.into(), all.memory.0.into());
+    large.then(|| format!("this affects 25% or more of {}", pool.name))
 }

@@ -34,6 +34,8 @@ pub struct PlanSummary {
     pub unknown: Vec<String>,
     /// Why a request to shrink removes no server.
     pub cannot_shrink: Option<Diagnostic>,
+    /// Advice to read before confirming. Unlike a warning, a new one does not invalidate the plan.
+    pub cautions: Vec<String>,
     /// Background information, such as repositories and reservations.
     pub notes: Vec<String>,
     /// An alternative that changes fewer servers and falls up to 5% short.
@@ -108,7 +110,7 @@ pub enum WarningKind {
     DataLoss,
     /// A process that pooldeck did not start may break.
     ForeignWorkload,
-    /// A temporary outage, such as API downtime.
+    /// A temporary outage, such as API downtime, or exposure to one.
     Disruption,
     /// The run cannot finish until the operator acts.
     Blocked,

@@ -60,10 +60,14 @@ impl Estimate {
 impl StepTimings {
     /// Samples the most recent runs, or the most recent before `until`.
     pub fn from_runs(runs: &BTreeMap<RunId, Run>, until: Option<RunId>) -> Self {
-        let mut samples: BTreeMap<Action, Vec<SignedDuration>> = BTreeMap::new();
         let before = |run: &&Run| until.is_none_or(|id| run.id() < id);
         let newest = runs.values().rev().filter(before).take(SAMPLED_RUNS);
-        for (step, progress) in newest.flat_map(Run::progress) {
+        newest.fold(Self::default(), Self::with_run)
+    }
+
+    /// Adds the finished steps of `run`, which may still be open.
+    pub fn with_run(mut self, run: &Run) -> Self {
+        for (step, progress) in run.progress() {
             if progress.state == StepState::Verified
                 && progress.grace < MAX_SAMPLE_GRACE
                 // A retried drain was waiting for a PDB.
@@ -71,11 +75,11 @@ impl StepTimings {
                 && (progress.changes || step.action.spec().waits_only)
                 && let (Some(started_at), Some(ended)) = (progress.started_at, progress.ended_at)
             {
-                let all = samples.entry(step.action).or_default();
+                let all = self.samples.entry(step.action).or_default();
                 all.push(ended.duration_since(started_at));
             }
         }
-        Self { samples }
+        self
     }
 
     /// Estimates a whole plan. `None` if one of its actions has no sample.

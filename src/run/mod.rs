@@ -112,6 +112,10 @@ pub struct StepProgress {
     pub grace: SignedDuration,
     /// Start time of each apply attempt.
     pub attempt_times: Vec<Timestamp>,
+    /// The error of the last finished apply attempt. Kept during a retry and after an undo.
+    pub last_error: Option<Diagnostic>,
+    /// Whether the step failed permanently. Kept after an undo.
+    pub has_failed: bool,
 }
 
 /// Lifecycle of a step.
@@ -246,6 +250,8 @@ impl Run {
             ended_at: None,
             grace: SignedDuration::ZERO,
             attempt_times: Vec::new(),
+            last_error: None,
+            has_failed: false,
         };
         Self {
             steps: vec![pending; record.plan.steps.len()],
@@ -311,6 +317,7 @@ impl Run {
                 let progress =
                     self.transition(*step, "verified", |state| *state == StepState::Running)?;
                 progress.state = StepState::Verified;
+                progress.last_error = None;
                 progress.ended_at = Some(event.at);
             }
             EventKind::Retrying {
@@ -329,14 +336,9 @@ impl Run {
                             | StepState::Undoing
                     )
                 })?;
-                let (reason, after) = (reason.clone(), *after);
                 progress.started_at.get_or_insert(event.at);
                 progress.extend_deadline(*unreachable_for);
-                progress.state = if progress.state == StepState::Undoing {
-                    StepState::UndoRetrying { reason, after }
-                } else {
-                    StepState::Retrying { reason, after }
-                };
+                progress.schedule_retry(reason.clone(), *after);
             }
             EventKind::Failed { step, reason } => {
                 let progress = self.transition(*step, "failed", |state| {
@@ -345,10 +347,7 @@ impl Run {
                         StepState::Running | StepState::Retrying { .. } | StepState::Pending
                     )
                 })?;
-                progress.state = StepState::Failed {
-                    reason: reason.clone(),
-                };
-                progress.ended_at = Some(event.at);
+                progress.fail(reason.clone(), event.at);
                 self.record_failure(*step, reason);
             }
             EventKind::UndoStarted {
@@ -673,10 +672,27 @@ impl StepProgress {
         matches!(self.state, StepState::Running | StepState::Undoing)
     }
 
+    fn schedule_retry(&mut self, reason: Diagnostic, after: Timestamp) {
+        self.state = if self.state == StepState::Undoing {
+            StepState::UndoRetrying { reason, after }
+        } else {
+            self.last_error = (reason.kind != ErrorKind::InProgress).then(|| reason.clone());
+            StepState::Retrying { reason, after }
+        };
+    }
+
+    fn fail(&mut self, reason: Diagnostic, at: Timestamp) {
+        self.last_error = Some(reason.clone());
+        self.has_failed = true;
+        self.state = StepState::Failed { reason };
+        self.ended_at = Some(at);
+    }
+
     /// Schedules a finished step again, with a fresh timeout.
     fn reopen(&mut self, reason: Diagnostic, at: Timestamp) {
         self.state = StepState::Retrying { reason, after: at };
         self.ended_at = None;
+        self.has_failed = false;
         self.restart_timeout(at);
     }
 

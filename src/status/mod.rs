@@ -10,6 +10,8 @@ mod health;
 mod history;
 pub mod onboarding;
 mod pools;
+pub mod progress;
+pub mod review;
 pub mod runbook;
 mod runs;
 mod servers;

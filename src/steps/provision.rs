@@ -74,7 +74,7 @@ pub(super) const ROUTES: StepSpec = StepSpec {
         script!("network"),
         RunsOn::Target,
         Undo::NotNeeded,
-        Phase::Prepare,
+        Phase::Routes,
     )
 };
 

@@ -147,6 +147,7 @@ pub enum Phase {
     Leave,
     Reset,
     Clean,
+    Routes,
     Verify,
 }
 

@@ -59,7 +59,7 @@ pub(super) const VERIFY_CLEAN: StepSpec = StepSpec {
         script!("verify-clean"),
         RunsOn::Target,
         Undo::NotNeeded,
-        Phase::Verify,
+        Phase::Clean,
     )
 };
 
@@ -74,6 +74,6 @@ pub(super) const RELEASE: StepSpec = StepSpec {
         script!("release"),
         RunsOn::Target,
         Undo::Irreversible,
-        Phase::Verify,
+        Phase::Clean,
     )
 };

@@ -308,6 +308,7 @@ impl Form {
             pool,
             desired: asked,
             control_planes: self.control_planes,
+            control_plane_servers: BTreeSet::new(),
             version: None,
             servers: if self.manual {
                 self.ticked.clone()

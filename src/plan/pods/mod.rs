@@ -137,7 +137,7 @@ impl PodImpact {
                 .map_or(0, |rescheduling| rescheduling.pending)
         };
         if pending(self) > pending(old) {
-            let moves = self.moves().unwrap_or_default();
+            let moves = self.unschedulable().unwrap_or_default();
             found.push(format!("would not fit: {moves}"));
         }
     }
@@ -294,21 +294,45 @@ impl PodImpact {
         Some([before, after, missing])
     }
 
-    /// Returns the reasons for typed confirmation.
-    pub(crate) fn confirmation_reasons(&self) -> Vec<String> {
-        let [volumes_lost, data, unmanaged] = self.by_loss().map(|pods| !pods.is_empty());
-        let pending = self
-            .rescheduling
-            .as_ref()
-            .is_some_and(|rescheduling| rescheduling.pending > 0);
-        let all = [
-            (volumes_lost && self.temporary).then_some("pods are down until the server returns"),
-            (volumes_lost && !self.temporary).then_some("PersistentVolumes are lost"),
-            unmanaged.then_some("pods without a controller are deleted"),
-            data.then_some("pods lose their local data"),
-            pending.then_some("some pods cannot be rescheduled"),
-        ];
-        all.into_iter().flatten().map(str::to_owned).collect()
+    /// Describes the evicted pods that fit on no node, if there are any.
+    pub fn unschedulable(&self) -> Option<String> {
+        let found = self.rescheduling.filter(|it| it.pending > 0)?;
+        Some(format!(
+            "{} of {} will be Pending (largest request: {}; most free on a node: {})",
+            found.pending,
+            count(found.pods as usize, "pod"),
+            size(found.largest_pending),
+            size(found.free)
+        ))
+    }
+
+    /// Describes the loss of N-1 headroom, unless unschedulable pods already imply it.
+    pub fn lost_headroom(&self) -> Option<String> {
+        let Rescheduling {
+            before,
+            after,
+            pending,
+            ..
+        } = self.rescheduling?;
+        if pending > 0 || !before.survives_largest() || after.survives_largest() {
+            return None;
+        }
+        let shortfall = if after.largest == after.allocatable {
+            "no other worker is schedulable".to_owned()
+        } else {
+            format!("{} short", size(after.short_without_largest()))
+        };
+        Some(format!("no headroom for a worker failure: {shortfall}"))
+    }
+
+    /// Returns the most serious reason for typed confirmation. The preview lists every loss.
+    pub(crate) fn confirmation_reason(&self) -> Option<&'static str> {
+        let [volumes, data, unmanaged] = self.by_loss().map(|pods| !pods.is_empty());
+        if volumes && !self.temporary || data || unmanaged {
+            Some("the loss of pods or data is permanent")
+        } else {
+            (volumes || self.unschedulable().is_some()).then_some("some pods will be unavailable")
+        }
     }
 }
 

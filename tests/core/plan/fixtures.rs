@@ -273,6 +273,7 @@ pub fn create(text: &str, cores: u32, gib: u64) -> Create {
         pool: pool(text),
         desired: Capacity::new(cores, Bytes::gib(gib)),
         control_planes: 1,
+        control_plane_servers: BTreeSet::new(),
         version: None,
         servers: BTreeSet::new(),
         pod_cidr: None,

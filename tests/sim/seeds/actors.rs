@@ -250,6 +250,7 @@ fn random_create(prng: &mut Prng) -> Request {
         pool: ["fast", "tmp"][random_index(prng, 2)].parse().unwrap(),
         desired: Capacity::new(u32::try_from(prng.between(1, 40)).unwrap(), Bytes::gib(4)),
         control_planes: if prng.chance(25) { 3 } else { 1 },
+        control_plane_servers: BTreeSet::new(),
         version: None,
         servers: BTreeSet::new(),
         pod_cidr: None,

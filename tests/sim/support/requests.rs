@@ -13,6 +13,7 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
         pool: pool.parse().unwrap(),
         desired: Capacity::new(cores, Bytes::gib(gib)),
         control_planes: 1,
+        control_plane_servers: BTreeSet::new(),
         version: None,
         servers: BTreeSet::new(),
         pod_cidr: None,

@@ -113,6 +113,7 @@ fn requests() -> impl Strategy<Value = Request> {
             pool: "new".parse().unwrap(),
             desired: Capacity::new(cores, Bytes::gib(gib)),
             control_planes: 1,
+            control_plane_servers: [].into(),
             version: None,
             servers,
             pod_cidr: None,

@@ -1,0 +1,273 @@
+//! What an operator reviews before confirming a plan: risks first, and each fact once.
+
+use std::{cmp::Ordering, collections::BTreeMap};
+
+use super::{Health, format};
+use crate::{
+    model::{Bytes, Role, pods::Resources},
+    plan::{MemberChange, Phase, Plan, Step, WarningKind},
+    run::{Estimate, StepTimings},
+};
+
+/// How many pods a risk names. Longer lists are complete in [`PlanReview::details`].
+const NAMED_PODS: usize = 5;
+
+/// A risk, or a check that passed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    pub health: Health,
+    pub text: String,
+}
+
+/// A figure before and after the run, such as `Memory`, `564`, `501 GiB`, `-63`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// At most 14 characters.
+    pub label: &'static str,
+    pub before: String,
+    /// Includes the unit, if there is one.
+    pub after: String,
+    /// Signed, or empty if the figure does not change.
+    pub delta: String,
+}
+
+impl Change {
+    fn count(label: &'static str, before: usize, after: usize) -> Self {
+        Self {
+            label,
+            before: before.to_string(),
+            after: after.to_string(),
+            delta: delta(&before, &after, &before.abs_diff(after).to_string()),
+        }
+    }
+
+    fn memory(Bytes(before): Bytes, Bytes(after): Bytes) -> Self {
+        let gib = |bytes| format::amount(bytes, 1 << 30);
+        Self {
+            label: "Memory",
+            before: gib(before),
+            after: format!("{} GiB", gib(after)),
+            delta: delta(&before, &after, &gib(before.abs_diff(after))),
+        }
+    }
+}
+
+fn delta<T: Ord>(before: &T, after: &T, amount: &str) -> String {
+    match after.cmp(before) {
+        Ordering::Less => format!("-{amount}"),
+        Ordering::Equal => String::new(),
+        Ordering::Greater => format!("+{amount}"),
+    }
+}
+
+/// The preview of a plan. Its title, servers and confirmation are in the plan's summary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlanReview {
+    /// Worst first: `Down` for losses and unschedulable pods, `Degraded` for disruptions, blockers
+    /// and cautions, `Unknown` for what could not be assessed.
+    pub risks: Vec<Finding>,
+    /// Checks that are known to pass, each of about 34 characters or less.
+    pub checks: Vec<Finding>,
+    pub changes: Vec<Change>,
+    /// CPU, then memory: requests in percent of allocatable, as `(before, after)`. A figure is
+    /// `None` if no worker is schedulable.
+    pub requested: Option<[(Option<u64>, Option<u64>); 2]>,
+    /// The "after" figures hold only at the worst point of the run.
+    pub temporary: bool,
+    pub phases: Vec<Phase>,
+    pub estimate: Option<Estimate>,
+    /// At most two sentences on what a failure or cancellation reverts.
+    pub rollback: Vec<String>,
+    /// Background that is not needed to decide.
+    pub details: Vec<String>,
+}
+
+impl PlanReview {
+    pub fn new(plan: &Plan, timings: &StepTimings) -> Self {
+        let summary = &plan.summary;
+        let temporary = summary.pods.temporary && summary.before == summary.after;
+        let sentences = |texts: &[String]| texts.iter().map(|it| sentence(plan, it)).collect();
+        Self {
+            risks: risks(plan),
+            checks: checks(plan),
+            changes: changes(plan, temporary),
+            requested: requested(plan),
+            temporary,
+            phases: plan.phases(),
+            estimate: timings.for_plan(plan),
+            rollback: sentences(&summary.rollback),
+            details: sentences(&details(plan)),
+        }
+    }
+}
+
+/// Capitalizes `text`, unless it starts with the name of a server or pod.
+fn sentence(plan: &Plan, text: &str) -> String {
+    let word = text.split([' ', ':', ',']).next().unwrap_or_default();
+    let is_member = plan
+        .pool
+        .as_ref()
+        .is_some_and(|pool| pool.members.contains_key(word));
+    if is_member || word.contains('/') {
+        text.to_owned()
+    } else {
+        format::sentence(text)
+    }
+}
+
+fn risks(plan: &Plan) -> Vec<Finding> {
+    let (summary, pods) = (&plan.summary, &plan.summary.pods);
+    let (mut down, mut degraded) = (Vec::new(), Vec::new());
+    for warning in &summary.warnings {
+        let message = warning.message.clone();
+        match warning.kind {
+            WarningKind::ServiceLoss | WarningKind::DataLoss => down.push(loses(&message)),
+            WarningKind::ForeignWorkload => down.push(message),
+            WarningKind::Disruption | WarningKind::Blocked => degraded.push(message),
+        }
+    }
+    down.extend(named_losses(plan).iter().map(|it| loses(it)));
+    down.extend(pods.unschedulable());
+    degraded.extend(pods.blocked(NAMED_PODS));
+    degraded.extend(pods.lost_headroom());
+    if let Some(near_match) = &summary.near_match
+        && !summary.after.covers(summary.desired)
+    {
+        degraded.push(format!("less than requested: {}", near_match.text));
+    }
+    degraded.extend_from_slice(&summary.cautions);
+    [
+        (Health::Down, &down),
+        (Health::Degraded, &degraded),
+        (Health::Unknown, &summary.unknown),
+    ]
+    .into_iter()
+    .flat_map(|(health, texts)| {
+        texts.iter().map(move |text| Finding {
+            health,
+            text: sentence(plan, text),
+        })
+    })
+    .collect()
+}
+
+fn loses(what: &str) -> String {
+    format!("loses {what}")
+}
+
+/// Returns the pod losses that are listed as risks. The warning of a destroy covers all of them.
+fn named_losses(plan: &Plan) -> Vec<String> {
+    if plan.destroys_pool() {
+        Vec::new()
+    } else {
+        plan.summary.pods.lost(NAMED_PODS)
+    }
+}
+
+fn checks(plan: &Plan) -> Vec<Finding> {
+    let (summary, pods) = (&plan.summary, &plan.summary.pods);
+    let mut texts = Vec::new();
+    if let Some(rescheduling) = pods.rescheduling {
+        // A pod with a local volume cannot move, whatever its requests are.
+        let fits = rescheduling.pending == 0 && !pods.losing().any(|it| it.pod.local_volume);
+        if fits && rescheduling.pods > 0 {
+            let count = format::count(rescheduling.pods as usize, "pod");
+            texts.push(format!("Requests of {count} fit elsewhere"));
+        }
+        if plan.steps.iter().any(Step::evicts) && summary.unknown.is_empty() {
+            if summary.all_lost(0).is_empty() {
+                texts.push("No pod loses local data".to_owned());
+            }
+            if pods.protected().next().is_none() {
+                texts.push("No PodDisruptionBudget blocks".to_owned());
+            }
+        }
+        if fits && !pods.temporary && rescheduling.after.survives_largest() {
+            texts.push("Headroom for one worker failure".to_owned());
+        }
+    }
+    let (healthy, total) = summary.quorum.lowest;
+    if healthy < summary.quorum.before.0 && healthy > total / 2 {
+        texts.push("etcd keeps quorum".to_owned());
+    }
+    let health = Health::Ok;
+    texts
+        .into_iter()
+        .map(|text| Finding { health, text })
+        .collect()
+}
+
+fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
+    let Some(pool) = &plan.pool else {
+        return Vec::new();
+    };
+    let summary = &plan.summary;
+    let (before, after, quorum) = (summary.before, summary.after, summary.quorum);
+    let mut changes = Vec::new();
+    if !temporary {
+        // A worker in maintenance is a member, but out of service on one side of the change.
+        let workers = |absent: &[MemberChange], is_smaller: bool| {
+            let absent = absent.iter().filter(|it| it.role == Role::Worker).count()
+                + usize::from(is_smaller && plan.request.maintenance_target().is_some());
+            pool.with_role(Role::Worker).count().saturating_sub(absent)
+        };
+        changes.extend([
+            Change::count("Cores", before.cores as usize, after.cores as usize),
+            Change::memory(before.memory, after.memory),
+            Change::count(
+                "Workers",
+                workers(&summary.incoming, before.cores < after.cores),
+                workers(&summary.outgoing, after.cores < before.cores),
+            ),
+        ]);
+    }
+    let (before, after) = if temporary {
+        (quorum.before.0, quorum.lowest.0)
+    } else {
+        (quorum.before.1, quorum.after.1)
+    };
+    if before != after {
+        changes.push(Change::count("Control planes", before.into(), after.into()));
+    }
+    changes
+}
+
+fn requested(plan: &Plan) -> Option<[(Option<u64>, Option<u64>); 2]> {
+    let rescheduling = plan.summary.pods.rescheduling?;
+    let [before, after] = [rescheduling.before, rescheduling.after].map(|load| {
+        (load.allocatable != Resources::default())
+            .then(|| load.percent())
+            .unzip()
+    });
+    Some([(before.0, after.0), (before.1, after.1)])
+}
+
+fn details(plan: &Plan) -> Vec<String> {
+    let (summary, pods) = (&plan.summary, &plan.summary.pods);
+    let shown = [named_losses(plan), pods.blocked(NAMED_PODS)].concat();
+    let is_new = |text: &String| !shown.contains(text);
+    let lost = pods.lost(usize::MAX).into_iter().filter(is_new);
+    let mut details: Vec<_> = lost.map(|it| loses(&it)).collect();
+    details.extend(pods.blocked(usize::MAX).into_iter().filter(is_new));
+
+    let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for it in summary.incoming.iter().chain(&summary.outgoing) {
+        reasons
+            .entry(&it.reason)
+            .or_default()
+            .push(it.server.as_str());
+    }
+    if !plan.destroys_pool() {
+        details.extend(
+            reasons
+                .iter()
+                .map(|(reason, names)| format!("{}: {reason}", names.join(", "))),
+        );
+    }
+    details.extend_from_slice(&summary.notes);
+    if !summary.incoming.is_empty() {
+        let excluded = summary.excluded.iter();
+        details.extend(excluded.map(|it| format!("excluded {}: {}", it.server, it.reason)));
+    }
+    details
+}
