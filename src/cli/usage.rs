@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     client,
-    model::usage::{Ratio, Resource, UsageScope, Utilization},
+    model::usage::{Resource, UsageScope, Utilization},
     status::{FleetStatus, format::amount},
 };
 
@@ -83,7 +83,7 @@ pub fn usage(ctx: &mut CliContext<'_>, args: &UsageArgs) -> CliResult {
     if Resource::ALL
         .into_iter()
         .filter_map(|it| usage.get(it))
-        .any(|it: Ratio| it.partial)
+        .any(|it| it.partial)
     {
         ctx.warn("servers that did not report are excluded")?;
     }

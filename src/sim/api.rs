@@ -65,12 +65,14 @@ fn snapshot(
     {
         return None;
     }
-    let now = world.now();
-    let cluster = world.clusters.get(&id)?;
+    Some(status(world.clusters.get(&id)?, world.now()))
+}
+
+pub(super) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatus {
     // Round to the ten-second heartbeat, so that time alone does not change the snapshot.
     let heartbeat = jiff::Timestamp::from_second(now.as_second() / 10 * 10).ok();
     let waiting = || cluster.pods.iter().filter(|pod| pod.node.is_none());
-    Some(ClusterStatus {
+    ClusterStatus {
         last_seen: heartbeat,
         last_attempt: None,
         error: None,
@@ -84,14 +86,14 @@ fn snapshot(
         warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
         budgets: Some(cluster.all_budgets(now)),
         volumes_known: true,
-    })
+    }
 }
 
 fn requests(pod: &SimPod) -> Resources {
     Resources::from((pod.millicores, pod.memory))
 }
 
-/// Returns the scheduler's warning events for pending pods.
+/// Returns the scheduler's warning events for pending pods, then the recurring ones.
 fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
     let waiting = cluster.pods.iter().filter(|pod| pod.node.is_none());
     let warning = |pod: &super::cluster::SimPod| WarningEvent {
@@ -104,7 +106,20 @@ fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
         count: 1,
         last: now,
     };
-    waiting.take(20).map(warning).collect()
+    let recurring = cluster
+        .recurring_warnings
+        .iter()
+        .filter_map(|&[workload, reason, message]| {
+            let pod = cluster.pods.iter().find(|pod| pod.workload == workload)?;
+            Some(WarningEvent {
+                reason: reason.to_owned(),
+                object: format!("pod {}", pod.name),
+                message: message.to_owned(),
+                count: 12,
+                last: jiff::Timestamp::from_second(now.as_second() / 300 * 300).ok()?,
+            })
+        });
+    waiting.take(20).map(warning).chain(recurring).collect()
 }
 
 fn nodes(

@@ -92,6 +92,8 @@ pub struct SimCluster {
     pub deleted: BTreeMap<String, Timestamp>,
     /// Counter for generating pod names.
     pub pods_created: u64,
+    /// Workload, reason and message of Warning events that repeat every five minutes.
+    pub recurring_warnings: Vec<[&'static str; 3]>,
 }
 
 impl SimCluster {
@@ -108,6 +110,7 @@ impl SimCluster {
             stale_tokens: 0,
             deleted: BTreeMap::new(),
             pods_created: 0,
+            recurring_warnings: Vec::new(),
         }
     }
 

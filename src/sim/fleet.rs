@@ -15,8 +15,6 @@ use crate::model::{
     ServerName, SshAccess,
 };
 
-/// The minimum for the demo's three pools and some spares.
-pub const MIN_SERVERS: usize = 12;
 /// Limited by the simulated address range.
 pub const MAX_SERVERS: usize = 10_000;
 
@@ -39,22 +37,22 @@ pub struct SimFleet {
     pub large: Vec<ServerName>,
 }
 
-/// Generates the demo's fleet.
-///
-/// # Errors
-/// If `servers` is outside `MIN_SERVERS..=MAX_SERVERS`.
-pub fn generate_demo(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Diagnostic> {
-    if !(MIN_SERVERS..=MAX_SERVERS).contains(&servers) {
-        return Err(Diagnostic::invalid_input(
-            format!("invalid number of demo servers: {servers}"),
-            format!("set `--servers` to a value from {MIN_SERVERS} to {MAX_SERVERS}"),
-        ));
-    }
-    generate(servers, seed, clock)
+/// Generates a fleet of up to [`MAX_SERVERS`].
+pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Diagnostic> {
+    generate_racks(servers, rack_size(servers), seed, clock)
 }
 
-/// Generates a fleet of any size.
-pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Diagnostic> {
+pub(super) const fn rack_size(servers: usize) -> usize {
+    if servers > 48 { 24 } else { 12 }
+}
+
+/// Like [`generate`], with `per_rack` servers in each zone.
+pub(super) fn generate_racks(
+    servers: usize,
+    per_rack: usize,
+    seed: u64,
+    clock: Clock,
+) -> Result<SimFleet, Diagnostic> {
     let mut prng = Prng::new(seed);
     let mut fleet = SimFleet {
         sim: Simulator::new(clock, prng.draw()),
@@ -62,7 +60,6 @@ pub fn generate(servers: usize, seed: u64, clock: Clock) -> Result<SimFleet, Dia
         small: Vec::new(),
         large: Vec::new(),
     };
-    let per_rack = if servers > 48 { 24 } else { 12 };
     let mut kind = 1;
     for number in 0..servers {
         let (rack, unit) = (number / per_rack + 1, number % per_rack + 1);

@@ -44,6 +44,17 @@ impl LoadCurve {
         }
     }
 
+    /// Returns a plausible fraction of the disk in use.
+    pub fn disk(self) -> f64 {
+        let typical = match self.workload {
+            Workload::Idle => 0.04,
+            Workload::Light => 0.2,
+            Workload::Service => 0.35,
+            Workload::Batch => 0.55,
+        };
+        typical * (1.0 + 0.2 * noise(self.variant, 0, 1))
+    }
+
     /// Returns the fractions of CPU and memory in use, in a simulation that began at `start`.
     pub fn at(self, at: Timestamp, start: Timestamp) -> (f64, f64) {
         let elapsed = at.as_second() - start.as_second();

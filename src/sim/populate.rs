@@ -6,7 +6,7 @@ use ipnet::Ipv4Net;
 use jiff::SignedDuration;
 
 use super::{
-    cluster::PodController,
+    cluster::{PodController, SimCluster},
     fleet::{Anomalies, SimFleet, add_anomalies},
     host::{KubeadmState, PodNetwork, Prepared},
     simulator::SimState,
@@ -39,7 +39,7 @@ pub struct PoolTemplate {
     pub workers: usize,
 }
 
-/// Adds the demo's pools and anomalies. Pools already in the store take precedence.
+/// Adds the default pools and anomalies. Pools already in the store take precedence.
 pub fn populate(sim_fleet: &mut SimFleet, store: &dyn Store) -> Result<Vec<Pool>, StoreError> {
     let total = sim_fleet.inventory.len();
     let templates = POOLS.into_iter().enumerate();
@@ -65,6 +65,23 @@ pub fn populate_with(
     templates: &[PoolTemplate],
     anomalies: &Anomalies,
 ) -> Result<Vec<Pool>, StoreError> {
+    populate_with_workloads(
+        sim_fleet,
+        store,
+        templates,
+        anomalies,
+        deploy_test_workloads,
+    )
+}
+
+/// Like [`populate_with`], with the pods that `deploy` adds to each cluster.
+pub(super) fn populate_with_workloads(
+    sim_fleet: &mut SimFleet,
+    store: &dyn Store,
+    templates: &[PoolTemplate],
+    anomalies: &Anomalies,
+    deploy: fn(&mut SimCluster, &Pool),
+) -> Result<Vec<Pool>, StoreError> {
     let before = Snapshot::read(store)?;
     let (small, mut large) = (sim_fleet.small.clone(), sim_fleet.large.clone().into_iter());
     let mut pools = Vec::new();
@@ -84,7 +101,7 @@ pub fn populate_with(
         pools = before.fleet.pools.into_values().collect();
     }
     for pool in &pools {
-        install(sim_fleet, pool, &store.fleet());
+        install(sim_fleet, pool, &store.fleet(), deploy);
     }
     Ok(pools)
 }
@@ -135,8 +152,8 @@ fn pool(
     pool
 }
 
-/// Creates the pool's cluster, host state and sample workloads.
-fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId) {
+/// Creates the pool's cluster, host state and workloads.
+fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut SimCluster, &Pool)) {
     sim_fleet.sim.with(|world| {
         let Some((control_plane, _)) = pool.with_role(Role::ControlPlane).next() else {
             return;
@@ -162,28 +179,7 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId) {
                 let range = member.and_then(|member| pool.node_cidr(member.cidr_index));
                 node.pod_cidr = range.map(|range| range.to_string());
             }
-            let workers = pool.with_role(Role::Worker).count();
-            let each = u64::from(pool.capacity().cores) * 1000 / (workers.max(1) as u64 * 10);
-            for _ in 0..2 {
-                let cache =
-                    cluster.add_pod("cache/redis", PodController::Deployment, 0, Bytes(64 << 20));
-                cache.local = true;
-            }
-            cluster.add_pod("debug/shell", PodController::None, 0, Bytes(0));
-            for (workload, pods, budget) in [
-                ("shop/frontend", 3, false),
-                ("shop/api", 2, true),
-                ("db/pg", 1, true),
-            ] {
-                for _ in 0..pods * workers {
-                    cluster.add_pod(workload, PodController::Deployment, each, Bytes(1 << 30));
-                }
-                if budget {
-                    cluster
-                        .budgets
-                        .insert(workload.to_owned(), (pods * workers).saturating_sub(2));
-                }
-            }
+            deploy(cluster, pool);
         }
         world.advance();
         for pod in world
@@ -195,6 +191,31 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId) {
             pod.ready_at = now;
         }
     });
+}
+
+/// Adds every kind of pod that a drain treats differently.
+fn deploy_test_workloads(cluster: &mut SimCluster, pool: &Pool) {
+    let workers = pool.with_role(Role::Worker).count();
+    let each = u64::from(pool.capacity().cores) * 1000 / (workers.max(1) as u64 * 10);
+    for _ in 0..2 {
+        let cache = cluster.add_pod("cache/redis", PodController::Deployment, 0, Bytes(64 << 20));
+        cache.local = true;
+    }
+    cluster.add_pod("debug/shell", PodController::None, 0, Bytes(0));
+    for (workload, pods, budget) in [
+        ("shop/frontend", 3, false),
+        ("shop/api", 2, true),
+        ("db/pg", 1, true),
+    ] {
+        for _ in 0..pods * workers {
+            cluster.add_pod(workload, PodController::Deployment, each, Bytes(1 << 30));
+        }
+        if budget {
+            cluster
+                .budgets
+                .insert(workload.to_owned(), (pods * workers).saturating_sub(2));
+        }
+    }
 }
 
 fn install_member(

@@ -83,7 +83,7 @@ pub const INTERACTIVE: [Scenario; 5] = [
 /// plane and two workers.
 fn build_site(servers: usize, small: usize, large: usize, web: bool) -> TestSite {
     let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-    let mut generated = fleet::generate_demo(servers, 3, clock).unwrap();
+    let mut generated = fleet::generate(servers, 3, clock).unwrap();
     let (control_planes, workers) = (generated.small.clone(), generated.large.clone());
     let (small_members, large_members) = if web { (1, 2) } else { (0, 0) };
     let is_used = |name: &ServerName| {

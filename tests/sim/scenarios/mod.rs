@@ -21,3 +21,4 @@ mod state_backup;
 mod store_full;
 mod two_stores;
 mod unreachable;
+mod usage;

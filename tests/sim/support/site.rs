@@ -50,7 +50,7 @@ impl TestSite {
     /// Creates a fleet with three pools, some unusable servers and some spares.
     pub fn new(servers: usize, seed: u64) -> Self {
         let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-        Self::from_fleet(fleet::generate_demo(servers, seed, clock).unwrap())
+        Self::from_fleet(fleet::generate(servers, seed, clock).unwrap())
     }
 
     /// Uses `fleet` and creates as many of the default pools as fit.

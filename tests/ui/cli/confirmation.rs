@@ -58,7 +58,7 @@ const COMMANDS: [(&str, Requires); 36] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 8] = [
+const OTHERS: [&str; 9] = [
     "captain",
     "schema",
     "inventory check",
@@ -67,6 +67,7 @@ const OTHERS: [&str; 8] = [
     "inventory export",
     "wall",
     "demo",
+    "usage",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

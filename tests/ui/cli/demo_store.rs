@@ -7,7 +7,13 @@ use std::{
 };
 
 use pooldeck::{
+    client,
+    model::{
+        BackupStatus,
+        usage::{HistoryRange, Resource, UsageScope},
+    },
     sim::demo::{Demo, DemoOptions, demo},
+    status::{FleetStatus, PoolState},
     store::{Store, StoreError, location::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore},
 };
 
@@ -54,12 +60,11 @@ fn demo_populates_and_removes_its_temporary_store() {
     for pool in snapshot.fleet.pools.values() {
         let nodes = &snapshot.observed.pools[&pool.name].nodes;
         assert_eq!(nodes.len(), pool.members.len(), "{}", pool.name);
-        assert!(
-            nodes
-                .values()
-                .all(|node| node.ready && node.requested_millicores > 0),
-            "{nodes:?}"
-        );
+        let running = nodes
+            .values()
+            .filter(|node| node.ready && node.requested_millicores > 0);
+        let down = usize::from(pool.name.as_str() == "lab");
+        assert_eq!(running.count(), nodes.len() - down, "{nodes:?}");
     }
     let states = snapshot.fleet.servers.keys().map(|name| {
         let now = jiff::Timestamp::now();
@@ -72,7 +77,7 @@ fn demo_populates_and_removes_its_temporary_store() {
         .label()
     });
     let states: std::collections::BTreeSet<&str> = states.collect();
-    for state in ["ok", "spare", "in use", "foreign", "unknown", "disabled"] {
+    for state in ["ok", "spare", "in use", "foreign", "ineligible", "disabled"] {
         assert!(states.contains(state), "{state} is missing: {states:?}");
     }
     let file = Path::new(demo.location.strip_prefix("sqlite:").unwrap()).to_owned();
@@ -109,4 +114,64 @@ fn demo_reuses_its_store_and_rejects_a_real_one() {
         panic!("the demo accepted a real store");
     };
     assert!(reason.message.contains("is not a demo store"), "{reason}");
+}
+
+#[test]
+fn demo_opens_with_usage_history_and_past_runs() {
+    for (servers, runs) in [(6, 2), (12, 2), (24, 4)] {
+        let demo = demo(DemoOptions { servers, seed: 7 }, None).unwrap();
+        let now = jiff::Timestamp::now();
+        let status = FleetStatus::new(Snapshot::read(&*demo.store).unwrap(), now);
+        let busiest = status
+            .pools
+            .iter()
+            .max_by_key(|it| it.usage.cpu.unwrap().percent());
+        assert_eq!(busiest.unwrap().name.as_str(), "batch");
+        assert_eq!(
+            status.pool(&"web".parse().unwrap()).unwrap().state,
+            PoolState::Ok
+        );
+        assert!(status.spare.0 > 0);
+        assert!(
+            status
+                .snapshot
+                .observed
+                .pools
+                .values()
+                .all(|it| it.pending == 0)
+        );
+        assert_eq!(status.zones(status.snapshot.fleet.servers.keys()).len(), 2);
+        assert_eq!(status.runs.len(), runs);
+        for run in status.snapshot.runs.values() {
+            assert!(status.step_times.for_plan(run.plan()).is_some());
+        }
+        for pool in &status.pools {
+            let scope = UsageScope::Pool(pool.name.clone());
+            let history = client::usage_history(&*demo.store, &scope).unwrap();
+            let series = HistoryRange::ALL.map(|it| history.series(Resource::Cpu, it, now));
+            assert_eq!(
+                series.each_ref().map(|it| it.contains(&None)),
+                [false, true, false]
+            );
+            let newest = series[0].last().unwrap().unwrap();
+            assert!(newest.abs_diff(pool.usage.cpu.unwrap().percent()) < 15);
+        }
+    }
+}
+
+#[test]
+fn demo_backup_is_reported_by_the_next_probe() {
+    let demo = demo(small(), None).unwrap();
+    let has_backup = || {
+        let snapshot = Snapshot::read(&*demo.store).unwrap();
+        matches!(
+            snapshot.observed.last_backup(&snapshot.fleet.pools["lab"]),
+            BackupStatus::Taken { .. }
+        )
+    };
+    let backup = demo.backup_handle();
+    assert!(backup(&"missing".parse().unwrap()).is_err());
+    assert!(!has_backup());
+    backup(&"lab".parse().unwrap()).unwrap();
+    super::support::eventually("the backup is observed", || has_backup().then_some(()));
 }

@@ -1,0 +1,100 @@
+//! Fills a new demo store as if a captain had been running for a month.
+
+use std::collections::BTreeMap;
+
+use super::{past_runs, past_usage, site::OUTAGE_AGE};
+use crate::{
+    model::{Bytes, ConnectErrorKind, Observed, Server, ServerStatus},
+    sim::{
+        api,
+        fleet::SimFleet,
+        load::{LoadCurve, share},
+        probe,
+        simulator::SimState,
+    },
+    ssh,
+    store::{
+        Commit, Store, StoreError, json,
+        record::{InventoryRecord, ServerRecord, cache_key, key},
+        snapshot::Snapshot,
+    },
+};
+
+/// Writes the inventory, observations, usage history and past runs, unless the store has been used.
+pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
+    if store.get(key::INVENTORY)?.is_some() {
+        return Ok(());
+    }
+    let now = site.sim.clock.start();
+    let mut fleet = Snapshot::read(store)?.fleet;
+    fleet.servers.clone_from(&site.inventory);
+    let (mut commit, mut observed) = (Commit::default(), Observed::default());
+    // Without a memory target, lowering the cores is enough to shrink the pool.
+    if let Some(web) = fleet.pools.get_mut("web") {
+        web.desired.memory = Bytes(0);
+        commit.writes.insert(key::pool(&web.name), Some(json(web)?));
+    }
+    let mut cache = BTreeMap::new();
+    site.sim.with(|world| -> Result<(), StoreError> {
+        cache = past_usage::entries(world, &fleet);
+        for (name, server) in &fleet.servers {
+            let status = observe(world, server).unwrap_or_default();
+            // The captain would pin each machine ID in a commit of its own.
+            if !fleet.machines.contains_key(name) {
+                let machine = status.facts.as_ref().and_then(|it| it.machine.clone());
+                let record = ServerRecord {
+                    machine,
+                    ..ServerRecord::default()
+                };
+                commit
+                    .writes
+                    .insert(key::server(name), Some(json(&record)?));
+            }
+            cache.insert(cache_key::server(name), Some(json(&status)?));
+            observed.servers.insert(name.clone(), status);
+        }
+        for name in fleet.pools.keys() {
+            if let Some(id) = world.cluster_of(name.as_str()) {
+                let status = api::status(&world.clusters[&id], world.now());
+                cache.insert(cache_key::pool(name), Some(json(&status)?));
+                observed.pools.insert(name.clone(), status);
+            }
+        }
+        Ok(())
+    })?;
+    let inventory = InventoryRecord {
+        servers: site.inventory.clone(),
+        path: "simulated".to_owned(),
+        loaded_at: Some(now),
+        ..InventoryRecord::default()
+    };
+    commit
+        .writes
+        .insert(key::INVENTORY.to_owned(), Some(json(&inventory)?));
+    past_runs::record(fleet, observed, now, &mut commit)?;
+    store.write_cache(&cache)?;
+    store.commit(&commit)
+}
+
+/// Returns the server's status at the start of the demo.
+fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
+    let now = world.clock.start();
+    let host = world.machines.get(&server.name)?;
+    let (curve, is_down) = (LoadCurve::of(host), !host.power);
+    let last_seen = if is_down { now - OUTAGE_AGE } else { now };
+    let output = probe::text(world, &server.name, last_seen);
+    let (facts, mut usage) = ssh::probe::parse(&output.text, last_seen).ok()?;
+    usage.cpu = Some(share(
+        u64::from(facts.capacity.cores) * 1000,
+        curve.at(last_seen, now).0,
+    ));
+    let error = || ssh::transport_error(server, ConnectErrorKind::Unreachable, "simulated");
+    Some(ServerStatus {
+        last_attempt: Some(now),
+        last_seen: Some(last_seen),
+        error: is_down.then(|| error().since(last_seen)),
+        host_key: output.host_key,
+        facts: Some(facts),
+        usage: Some(usage),
+    })
+}

@@ -1,0 +1,166 @@
+//! The demo's servers, pools, workloads and faults.
+
+use jiff::SignedDuration;
+
+use super::DemoOptions;
+use crate::{
+    model::{Bytes, Diagnostic, Pool, Role},
+    sim::{
+        Clock,
+        cluster::{PodController, SimCluster},
+        fleet::{self, Anomalies, MAX_SERVERS, SimFleet},
+        load::{LoadCurve, share},
+        populate::{self, PoolTemplate},
+        simulator::SimState,
+    },
+    store::{Store, StoreError},
+};
+
+/// Enough for two pools and a spare.
+const MIN_SERVERS: usize = 6;
+/// Leaves room to grow within the 256 node CIDRs of a pool.
+const MAX_WORKERS: usize = 200;
+/// How long before the demo a worker of `lab` lost power.
+pub const OUTAGE_AGE: SignedDuration = SignedDuration::from_mins(12);
+
+/// Pool, Deployment, pods per worker, and total requests in percent of the pool's CPU and memory.
+const WORKLOADS: [(&str, &str, u64, u64, u64); 10] = [
+    ("web", "shop/frontend", 3, 20, 10),
+    ("web", "shop/api", 2, 18, 14),
+    ("web", "shop/checkout", 1, 7, 6),
+    ("web", "search/query", 1, 8, 14),
+    ("web", "ingress/traefik", 1, 5, 2),
+    ("batch", "media/transcode", 4, 40, 28),
+    ("batch", "analytics/etl", 4, 28, 32),
+    ("batch", "reports/render", 2, 12, 12),
+    ("lab", "ci/runner", 3, 14, 9),
+    ("lab", "staging/shop", 2, 6, 5),
+];
+
+/// Deployment, reason and message of recurring Warning events.
+const WARNINGS: [[&str; 3]; 3] = [
+    [
+        "search/query",
+        "Unhealthy",
+        "Readiness probe failed: HTTP probe failed with statuscode: 503",
+    ],
+    [
+        "reports/render",
+        "BackOff",
+        "Back-off restarting failed container render",
+    ],
+    [
+        "staging/shop",
+        "Unhealthy",
+        "Liveness probe failed: context deadline exceeded",
+    ],
+];
+
+pub fn validate(options: DemoOptions) -> Result<(), Diagnostic> {
+    if (MIN_SERVERS..=MAX_SERVERS).contains(&options.servers) {
+        return Ok(());
+    }
+    Err(Diagnostic::invalid_input(
+        format!("invalid number of demo servers: {}", options.servers),
+        format!("set `--servers` to a value from {MIN_SERVERS} to {MAX_SERVERS}"),
+    ))
+}
+
+/// Generates the fleet. Pools that are already in the store take precedence over the defaults.
+pub fn build(
+    options: DemoOptions,
+    clock: Clock,
+    store: &dyn Store,
+) -> Result<SimFleet, StoreError> {
+    let servers = options.servers;
+    let per_rack = servers.div_ceil(2).min(fleet::rack_size(servers));
+    let mut fleet = fleet::generate_racks(servers, per_rack, options.seed, clock)
+        .map_err(StoreError::InvalidLocation)?;
+    let pool = |name, percent: usize, min| PoolTemplate {
+        name,
+        env: (name == "web").then_some("PROD"),
+        protected: name != "lab",
+        workers: (servers * percent / 100).clamp(min, MAX_WORKERS),
+    };
+    let mut templates = vec![pool("web", 21, 2), pool("batch", 13, 1)];
+    templates.extend((servers >= 10).then(|| pool("lab", 8, 2)));
+    let anomalies = Anomalies {
+        kinds: [0, 1, 3].into_iter().take(servers / 8).collect(),
+        disabled: servers / 20,
+    };
+    let pools =
+        populate::populate_with_workloads(&mut fleet, store, &templates, &anomalies, deploy)?;
+    fleet.sim.with(|world| {
+        for host in world.machines.values_mut() {
+            host.disk.free = Bytes(share(
+                host.hardware.disk.0,
+                1.0 - LoadCurve::of(host).disk(),
+            ));
+            if host.disk.etcd
+                && host
+                    .disk
+                    .kubernetes
+                    .as_ref()
+                    .is_some_and(|it| it.pool == "batch")
+            {
+                host.disk
+                    .record_backup(clock.start() - SignedDuration::from_hours(50));
+            }
+        }
+        let lab = pools.iter().find(|pool| pool.name.as_str() == "lab");
+        lab.and_then(|pool| fail_worker(world, pool));
+    });
+    Ok(fleet)
+}
+
+fn deploy(cluster: &mut SimCluster, pool: &Pool) {
+    let (capacity, workers) = (pool.capacity(), pool.with_role(Role::Worker).count());
+    let name = pool.name.as_str();
+    // Even a small `web` must have room for the pods of one worker.
+    let divisor = if name == "web" && workers < 4 {
+        250
+    } else {
+        100
+    };
+    // `batch` is nearly full, so its pods must suit the servers with the least memory per core.
+    let pool_memory = match name {
+        "batch" => Bytes::gib(4 * u64::from(capacity.cores)),
+        _ => capacity.memory,
+    };
+    for (_, workload, per_worker, cpu, memory) in WORKLOADS.into_iter().filter(|it| it.0 == name) {
+        let pods = per_worker * workers as u64;
+        let request = |total: u64, percent: u64, unit| {
+            (total * percent / divisor / pods).next_multiple_of(unit)
+        };
+        for _ in 0..pods {
+            let millicores = request(u64::from(capacity.cores) * 1000, cpu, 50);
+            let memory = Bytes(request(pool_memory.0, memory, 256 << 20));
+            cluster.add_pod(workload, PodController::Deployment, millicores, memory);
+        }
+    }
+    if name == "web" {
+        cluster.budgets.insert("shop/api".to_owned(), workers);
+        cluster
+            .add_pod("shop/cache", PodController::Deployment, 500, Bytes::gib(4))
+            .local = true;
+    }
+    cluster.recurring_warnings = WARNINGS.to_vec();
+}
+
+/// Powers off the pool's second worker, as if that had happened [`OUTAGE_AGE`] ago.
+fn fail_worker(world: &mut SimState, pool: &Pool) -> Option<()> {
+    let (name, _) = pool.with_role(Role::Worker).nth(1)?;
+    let since = world.clock.start() - OUTAGE_AGE;
+    world.machines.get_mut(name)?.power = false;
+    let id = world.cluster_of(pool.name.as_str())?;
+    let cluster = world.clusters.get_mut(&id)?;
+    cluster.nodes.get_mut(name.as_str())?.last_heartbeat = since;
+    // Kubernetes replaces the pods of an unreachable node after five minutes.
+    for pod in &mut cluster.pods {
+        if pod.owner == PodController::Deployment && pod.node.as_deref() == Some(name.as_str()) {
+            pod.terminates_at = Some(since);
+        }
+    }
+    world.advance();
+    Some(())
+}
