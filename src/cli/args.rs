@@ -389,7 +389,8 @@ pub enum RunCommand {
     #[command(arg = flags::output(), after_help = example("run history"))]
     History,
     /// Show the state of a run and its steps
-    #[command(args = [flags::wait(), flags::output()], after_help = example("run show 3 --wait"))]
+    #[command(args = [flags::wait(), flags::verbose(), flags::output()])]
+    #[command(after_help = example("run show 3 --wait"))]
     Show {
         /// Run ID
         #[arg(value_parser = run_id)]
@@ -410,7 +411,7 @@ pub enum RunCommand {
         id: RunId,
     },
     /// Resume a paused run
-    #[command(args = [flags::yes(), flags::wait(), flags::output()])]
+    #[command(args = [flags::yes(), flags::wait(), flags::verbose(), flags::output()])]
     #[command(after_help = example("run resume 3"))]
     Resume {
         /// Run ID
@@ -424,7 +425,7 @@ pub enum RunCommand {
     /// Cancel a run
     ///
     /// Each server is rolled back, or completed if it has started an irreversible step.
-    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::output()])]
+    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::verbose(), flags::output()])]
     #[command(after_help = example("run cancel 3"))]
     Cancel {
         /// Run ID
@@ -432,7 +433,7 @@ pub enum RunCommand {
         id: RunId,
     },
     /// Like cancel, but record the run as rolled back if every change could be undone
-    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::output()])]
+    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::verbose(), flags::output()])]
     #[command(after_help = example("run rollback 3"))]
     Rollback {
         /// Run ID

@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::{
     CommandFlags, GlobalFlags,
     json::{ErrorsJson, MessageJson},
+    style::{OutputStyle, StyledLine},
 };
 use crate::{
     model::{Diagnostic, ErrorKind},
@@ -170,7 +171,47 @@ impl CliContext<'_> {
     /// Prints a line to stderr. A closed pipe (`2>&1 | head -1`) does not abort the command.
     pub fn note(&mut self, line: impl Display) -> CliResult<()> {
         let line = self.render(line);
-        match writeln!(self.stderr, "{line}") {
+        self.write_stderr(format!("{line}\n").as_bytes())
+    }
+
+    /// Prints styled lines to stdout.
+    pub(super) fn print_styled(&mut self, lines: &[StyledLine]) -> CliResult<()> {
+        let text = self.paint(OutputStyle::detect(&io::stdout()), lines);
+        Ok(writeln!(self.stdout, "{text}")?)
+    }
+
+    /// Prints styled lines to stderr.
+    pub(super) fn note_styled(&mut self, lines: &[StyledLine]) -> CliResult<()> {
+        let text = self.paint(OutputStyle::detect(&io::stderr()), lines);
+        self.write_stderr(format!("{text}\n").as_bytes())
+    }
+
+    /// Sanitizes, styles and joins `lines`.
+    pub(super) fn paint(&self, style: OutputStyle, lines: &[StyledLine]) -> String {
+        let paint = |line: &StyledLine| {
+            let spans = line
+                .iter()
+                .map(|(tone, text)| style.paint(*tone, &self.render(text)));
+            spans.collect::<String>().trim_end().to_owned()
+        };
+        lines.iter().map(paint).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Returns this context with stderr redirected to `buffer`.
+    pub(super) fn buffered<'b>(&'b mut self, buffer: &'b mut Vec<u8>) -> CliContext<'b> {
+        CliContext {
+            global: self.global.clone(),
+            flags: self.flags.clone(),
+            stdout: self.stdout,
+            stderr: buffer,
+            stdin: self.stdin,
+            interactive: false,
+        }
+    }
+
+    /// Writes output that is already sanitized.
+    pub(super) fn write_stderr(&mut self, bytes: &[u8]) -> CliResult<()> {
+        match self.stderr.write_all(bytes) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
             _ => Ok(()),
         }

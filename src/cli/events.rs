@@ -1,9 +1,11 @@
 //! Formats run events and run results as text.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 
 use crate::{
-    model::Diagnostic,
+    model::{Diagnostic, ErrorKind, ServerName},
     plan::StepId,
     run::{Event, EventKind, Outcome, RollbackCause, Run, RunActivity, StepProgress, StepState},
     status::{format::elapsed, time_zone},
@@ -16,18 +18,26 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
         None => format!("step {}: {text}", id.0),
     };
     let text = match &event.kind {
-        EventKind::Started { step, attempt, .. } if *attempt > 1 => {
-            step_line(step, &format!("started, attempt {attempt}"))
-        }
+        // The preceding `Retrying` event says why there is another attempt.
+        EventKind::Started { attempt: 2.., .. } => return None,
         EventKind::Started { step, .. } => step_line(step, "started"),
         EventKind::Verified { step } => match run.progress_of(*step).and_then(step_duration) {
             Some(duration) => step_line(step, &format!("done in {duration}")),
             None => step_line(step, "done"),
         },
+        EventKind::Retrying { step, reason, .. } if reason.kind == ErrorKind::InProgress => {
+            step_line(step, &format!("in progress: {}", reason.message))
+        }
         EventKind::Retrying { step, reason, .. } => {
             step_line(step, &format!("retrying: {}", reason.summary()))
         }
-        EventKind::Failed { step, reason } => step_line(step, &format!("failed: {reason}")),
+        EventKind::Failed { step, reason } => {
+            let hint = run.plan().step(*step)?.action.spec().hint;
+            let reason = reason
+                .clone()
+                .with_hint(reason.hint.as_deref().unwrap_or(hint));
+            step_line(step, &format!("failed: {reason}"))
+        }
         EventKind::Skipped { server, reason } => format!("{server}  skipped: {}", reason.summary()),
         EventKind::RemovalReverted { server, reason } => {
             format!("{server}  removal reverted: {}", reason.summary())
@@ -71,6 +81,59 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
     Some(format!("{}  {text}", clock(event.at)))
 }
 
+/// Reduces a journal to phase changes, problems and operator actions.
+pub struct BriefLog {
+    show_phases: bool,
+    /// The last status printed for each server.
+    statuses: BTreeMap<ServerName, String>,
+    /// The last reason printed for retrying each step.
+    retries: BTreeMap<StepId, String>,
+}
+
+impl BriefLog {
+    pub fn new(show_phases: bool) -> Self {
+        Self {
+            show_phases,
+            statuses: BTreeMap::new(),
+            retries: BTreeMap::new(),
+        }
+    }
+
+    /// Formats the next event, or returns `None` if it adds nothing.
+    pub fn line(&mut self, run: &Run, event: &Event) -> Option<String> {
+        let (server, status) = match &event.kind {
+            EventKind::Started { step, .. } => {
+                let step = run.plan().step(*step)?;
+                (
+                    &step.target,
+                    format!("{}: started", step.action.phase().label()),
+                )
+            }
+            EventKind::Verified { step } => {
+                let server = &run.plan().step(*step)?.target;
+                let (last, _) = run.steps_on(server).last()?;
+                (last.id == *step).then(|| (server, "done".to_owned()))?
+            }
+            EventKind::UndoStarted { step, .. } => {
+                (&run.plan().step(*step)?.target, "rolling back".to_owned())
+            }
+            // The result of the run gives the reasons.
+            EventKind::Skipped { server, .. } => (server, "skipped".to_owned()),
+            EventKind::RemovalReverted { server, .. } => (server, "stays in its pool".to_owned()),
+            EventKind::Retrying { step, reason, .. } => {
+                let previous = self.retries.insert(*step, reason.message.clone());
+                let is_new = previous.as_ref() != Some(&reason.message);
+                return line(run, event).filter(|_| is_new && reason.kind != ErrorKind::InProgress);
+            }
+            EventKind::Undone { .. } | EventKind::Blocked { .. } => return None,
+            _ => return line(run, event),
+        };
+        let previous = self.statuses.insert(server.clone(), status.clone());
+        (self.show_phases && previous.as_ref() != Some(&status))
+            .then(|| format!("{}  {server}  {status}", clock(event.at)))
+    }
+}
+
 /// Formats the local time of day.
 pub fn clock(at: Timestamp) -> String {
     at.to_zoned(time_zone::local())
@@ -91,7 +154,9 @@ pub fn step_error(state: &StepState) -> Option<&Diagnostic> {
         StepState::Retrying { reason, .. }
         | StepState::UndoRetrying { reason, .. }
         | StepState::Failed { reason }
-        | StepState::UndoFailed { reason } => Some(reason),
+        | StepState::UndoFailed { reason } => {
+            (reason.kind != ErrorKind::InProgress).then_some(reason)
+        }
         _ => None,
     }
 }

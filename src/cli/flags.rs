@@ -84,11 +84,13 @@ pub struct DisplayFlags {
 /// A subcommand opts in with `#[command(args = ...)]` and the functions below, so that its help
 /// lists only flags that it honours. The others keep their default values.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct CommandFlags {
     pub json: bool,
     pub plan_only: bool,
     /// Prefix of the plan ID that the operator reviewed.
     pub plan: Option<String>,
+    pub verbose: bool,
     pub yes: bool,
     pub confirm: Option<String>,
     /// `None` if neither `--wait` nor `--no-wait` was given.
@@ -106,6 +108,7 @@ impl CommandFlags {
             json: value("output").as_deref() == Some("json"),
             plan_only: is_set("plan-only"),
             plan: value("plan"),
+            verbose: is_set("verbose"),
             yes: is_set("yes"),
             confirm: value("confirm"),
             wait: (is_set("wait") || is_set("no-wait")).then(|| is_set("wait")),
@@ -114,7 +117,7 @@ impl CommandFlags {
 }
 
 /// The flags of every command that previews a plan and starts a run.
-pub(super) fn operation() -> [Arg; 7] {
+pub(super) fn operation() -> [Arg; 8] {
     [
         plan_only(),
         plan(),
@@ -122,6 +125,7 @@ pub(super) fn operation() -> [Arg; 7] {
         confirm(),
         wait(),
         no_wait(),
+        verbose(),
         output(),
     ]
 }
@@ -142,6 +146,10 @@ fn plan() -> Arg {
             ..4 => Err("give at least 4 characters of the plan ID"),
             _ => Ok(id.to_owned()),
         })
+}
+
+pub(super) fn verbose() -> Arg {
+    arg!(-v --verbose "Show all details, and script output while following a run")
 }
 
 pub(super) fn yes() -> Arg {

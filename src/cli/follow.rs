@@ -12,13 +12,17 @@ use std::{
 
 use super::{
     CliContext, CliExit, CliResult, events,
+    events::BriefLog,
     json::{OperationJson, PlanJson},
+    progress::LiveProgress,
     session,
+    style::Tone,
 };
 use crate::{
     client::{self, OpenStore, POLL_INTERVAL, RunFollower, RunUpdate},
     model::RunId,
-    run::{EventKind, Outcome},
+    run::{EventKind, Outcome, StepTimings},
+    status::Health,
 };
 
 /// Delay after a captain failed to start. The host may be overloaded.
@@ -56,26 +60,14 @@ pub fn follow(
     plan: Option<PlanJson>,
 ) -> CliResult {
     let interrupted = interrupt_flag()?;
-    let mut follower = RunFollower::new(id);
-    let mut had_captain = true;
-    while !interrupted.load(Ordering::Relaxed) {
-        let Some(update) = follower.poll(&*opened.store)? else {
-            idle(ctx, opened, &mut had_captain)?;
-            continue;
-        };
-        print_progress(ctx, &update)?;
-        let run = &update.run;
-        if run.outcome.is_none() {
-            // A script would wait forever in these two states.
-            let hint = if update.stopped {
-                "clear the emergency stop with `pooldeck stop --clear`".to_owned()
-            } else if run.needs_operator() {
-                format!("see `pooldeck run show {id}`")
-            } else {
-                continue;
-            };
+    if let Some(RunUpdate { run, stopped, .. }) = &watch(ctx, opened, id, &interrupted)? {
+        if run.is_open() {
             ctx.note(format!("run {id} needs operator action"))?;
-            ctx.hint(hint)?;
+            ctx.hint(if *stopped {
+                "clear the emergency stop with `pooldeck stop --clear`".to_owned()
+            } else {
+                format!("see `pooldeck run show {id}`")
+            })?;
         }
         if ctx.flags.json {
             ctx.print_json(&OperationJson {
@@ -99,8 +91,65 @@ pub fn follow(
     Ok(CliExit::Cancelled)
 }
 
-/// Sleeps until the next poll, and replaces the captain if it has died.
-fn idle(ctx: &mut CliContext<'_>, opened: &OpenStore, had_captain: &mut bool) -> CliResult<()> {
+/// Shows progress until the run ends or cannot continue. Returns `None` if interrupted.
+fn watch(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    id: RunId,
+    interrupted: &AtomicBool,
+) -> CliResult<Option<RunUpdate>> {
+    let live = if !ctx.flags.json && LiveProgress::is_supported() {
+        Some(LiveProgress::new(StepTimings::from_runs(
+            &opened.snapshot()?.runs,
+            Some(id),
+        ))?)
+    } else {
+        None
+    };
+    let mut log = BriefLog::new(live.is_none());
+    let mut follower = RunFollower::new(id);
+    let (mut latest, mut had_captain) = (None, true);
+    while !interrupted.load(Ordering::Relaxed) {
+        // Buffered, so that the live lines are hidden only if there is something to print.
+        let mut messages = Vec::new();
+        let buffered = &mut ctx.buffered(&mut messages);
+        let delay = match follower.poll(&*opened.store)? {
+            Some(update) => {
+                print_update(buffered, &mut log, latest.insert(update))?;
+                POLL_INTERVAL
+            }
+            None => check_captain(buffered, opened, &mut had_captain)?,
+        };
+        match &live {
+            Some(live) if !messages.is_empty() => live.suspend(|| ctx.write_stderr(&messages))?,
+            _ => ctx.write_stderr(&messages)?,
+        }
+        if let Some(RunUpdate { run, stopped, .. }) = &latest {
+            // A script would wait forever for a run that is stopped or needs an operator.
+            if !run.is_open() || *stopped || run.needs_operator() {
+                if let Some(live) = live {
+                    live.finish(ctx, run)?;
+                }
+                return Ok(latest);
+            }
+            if let Some(live) = &live {
+                live.draw(ctx, run);
+            }
+        }
+        thread::sleep(delay);
+    }
+    if let Some(live) = live {
+        live.abandon();
+    }
+    Ok(None)
+}
+
+/// Replaces the captain if it has died. Returns the time until the next poll.
+fn check_captain(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    had_captain: &mut bool,
+) -> CliResult<Duration> {
     match session::try_ensure_captain(ctx, opened) {
         Ok(has_captain) => {
             if *had_captain && !has_captain {
@@ -108,25 +157,33 @@ fn idle(ctx: &mut CliContext<'_>, opened: &OpenStore, had_captain: &mut bool) ->
                 ctx.hint("start one with `pooldeck captain --inventory PATH`")?;
             }
             *had_captain = has_captain;
-            thread::sleep(POLL_INTERVAL);
+            Ok(POLL_INTERVAL)
         }
         Err(error) => {
             ctx.warn(error)?;
-            thread::sleep(AUTOSTART_RETRY);
+            Ok(AUTOSTART_RETRY)
         }
     }
-    Ok(())
 }
 
-fn print_progress(ctx: &mut CliContext<'_>, update: &RunUpdate) -> CliResult<()> {
+fn print_update(ctx: &mut CliContext<'_>, log: &mut BriefLog, update: &RunUpdate) -> CliResult<()> {
     let RunUpdate {
         run, new_events, ..
     } = update;
-    for line in new_events
-        .iter()
-        .filter_map(|event| events::line(run, event))
-    {
-        ctx.note(line)?;
+    let verbose = ctx.flags.verbose;
+    for event in new_events {
+        let line = if verbose {
+            events::line(run, event)
+        } else {
+            log.line(run, event)
+        };
+        let tone = match event.kind {
+            EventKind::Failed { .. } | EventKind::UndoFailed { .. } => Tone::Health(Health::Down),
+            _ => Tone::Plain,
+        };
+        if let Some(line) = line {
+            ctx.note_styled(&[vec![(tone, line)]])?;
+        }
     }
     if new_events
         .iter()
@@ -136,7 +193,7 @@ fn print_progress(ctx: &mut CliContext<'_>, update: &RunUpdate) -> CliResult<()>
             ctx.note(line)?;
         }
     }
-    for (server, line) in &update.new_output {
+    for (server, line) in update.new_output.iter().filter(|_| verbose) {
         ctx.note(format!("{:10}{server}  {}", "", line.text))?;
     }
     Ok(())

@@ -17,6 +17,7 @@ mod manual;
 mod operation;
 mod pool;
 mod preview;
+mod progress;
 mod recover;
 mod reference;
 mod run;
@@ -24,6 +25,7 @@ mod server;
 pub mod session;
 mod staged_file;
 mod stop;
+mod style;
 mod table;
 mod usage;
 

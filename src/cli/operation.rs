@@ -1,16 +1,20 @@
 //! The steps common to every operation: preview, confirm, submit and follow.
 
+use std::io;
+
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm, follow,
     json::PlanJson,
     preview,
     session::{self, Accepted},
+    style::OutputStyle,
 };
 use crate::{
     client,
     model::{Diagnostic, ErrorKind},
     plan::{Plan, Request},
     run::StepTimings,
+    status::review::PlanReview,
     store::command::CommandKind,
 };
 
@@ -27,14 +31,15 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     let plan = client::preview(&snapshot, request, ctx.now())?;
     check_plan_id(ctx, &plan)?;
     let timings = StepTimings::from_runs(&snapshot.runs, None);
-    let lines = preview::lines(&plan, &timings, &ctx.global);
+    let review = PlanReview::new(&plan, &timings);
     let document = PlanJson::from(&plan);
 
     if ctx.flags.plan_only || plan.is_empty() {
         if ctx.flags.json {
             ctx.print_json(&document)?;
         } else {
-            ctx.print_all(lines)?;
+            let style = OutputStyle::detect(&io::stdout());
+            ctx.print_styled(&preview::lines(ctx, &plan, &review, style))?;
         }
         if plan.is_empty() {
             ctx.note("nothing to do")?;
@@ -43,7 +48,8 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     }
 
     if !ctx.flags.json || ctx.interactive {
-        ctx.note(lines.join("\n"))?;
+        let style = OutputStyle::detect(&io::stderr());
+        ctx.note_styled(&preview::lines(ctx, &plan, &review, style))?;
     }
     let typed = confirm::plan(ctx, &plan)?;
     let plan = Box::new(plan);

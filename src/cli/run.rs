@@ -7,7 +7,7 @@ use super::{
     args::{ResolveAction, ResolveArgs, RunCommand},
     confirm, events, follow,
     json::{HistoryJson, LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
-    manual, session,
+    manual, progress, session,
     table::{
         Align::{Left, Right},
         field, or_dash, table,
@@ -16,10 +16,11 @@ use super::{
 use crate::{
     client::{self, OpenStore},
     model::{Diagnostic, ErrorKind, RunId, ServerName},
-    run::{AnswerRequest, Outcome, PRUNED, Reply, Run},
+    run::{AnswerRequest, Outcome, PRUNED, Reply, Run, StepState},
     status::{
         HistoryEntry,
         format::{elapsed, exact_age},
+        progress::RunProgress,
     },
     store::{command::CommandKind, snapshot::Snapshot},
 };
@@ -146,7 +147,16 @@ fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&RunDetailJson::from(&run));
     }
-    ctx.print_all(detail_lines(&opened.snapshot()?, &run))?;
+    let progress = RunProgress::new(&run, ctx.now());
+    ctx.print_all(detail_lines(&opened.snapshot()?, &run, &progress))?;
+    if !run.is_pruned() {
+        ctx.print("")?;
+        ctx.print_styled(&progress::table(&progress))?;
+        if ctx.flags.verbose {
+            ctx.print("")?;
+            ctx.print_all(step_table(&run))?;
+        }
+    }
     Ok(run
         .outcome
         .as_ref()
@@ -154,7 +164,7 @@ fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
         .map_or(CliExit::Success, follow::exit))
 }
 
-fn detail_lines(snapshot: &Snapshot, run: &Run) -> Vec<String> {
+fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<String> {
     let (id, plan) = (run.id(), run.plan());
     let mut lines = events::result_lines(run);
     lines.push(format!(
@@ -178,6 +188,7 @@ fn detail_lines(snapshot: &Snapshot, run: &Run) -> Vec<String> {
     for (server, reason) in &run.waiting {
         lines.push(format!("{server} is waiting: {reason}"));
     }
+    lines.extend(other_errors(run, progress));
     lines.extend(events::blocked_drain_lines(run));
     if let Some(cluster) = plan
         .request
@@ -196,8 +207,26 @@ fn detail_lines(snapshot: &Snapshot, run: &Run) -> Vec<String> {
     if run.is_stuck() {
         lines.push(format!("hint: {}", manual_hint(id)));
     }
-    lines.push(String::new());
-    lines.extend(step_table(run));
+    lines
+}
+
+/// Describes the errors that are not shown as a wait, a blocked drain or the result of the run.
+fn other_errors(run: &Run, progress: &RunProgress) -> Vec<String> {
+    let mut lines = Vec::new();
+    for server in &progress.servers {
+        let name = &server.name;
+        let undo_failed = run
+            .steps_on(name)
+            .any(|(_, it)| matches!(it.state, StepState::UndoFailed { .. }));
+        let is_shown = if run.is_open() {
+            run.waiting.contains_key(name) || run.blocked_drain(name).is_some()
+        } else {
+            !undo_failed && (run.skipped.contains_key(name) || run.reverted.contains_key(name))
+        };
+        if let Some(error) = server.error.as_ref().filter(|_| !is_shown) {
+            lines.push(format!("{name}: {error}"));
+        }
+    }
     lines
 }
 
@@ -215,15 +244,14 @@ fn step_table(run: &Run) -> Vec<String> {
         ("DETAILS", Left),
     ];
     let rows = run.progress().map(|(step, progress)| {
-        let attempt = (progress.attempt > 1).then(|| format!("attempt {}", progress.attempt));
-        let error = events::step_error(&progress.state).map(Diagnostic::summary);
+        let error = events::step_error(&progress.state).or(progress.last_error.as_ref());
         [
             step.id.0.to_string(),
             step.target.to_string(),
             step.action.name().to_owned(),
             run.step_status(step, progress).to_string(),
             or_dash(events::step_duration(progress)),
-            or_dash(error.or(attempt)),
+            or_dash(error.map(Diagnostic::summary)),
         ]
     });
     table(heading, &rows.collect::<Vec<_>>())

@@ -42,7 +42,12 @@ impl Change {
     }
 
     fn memory(Bytes(before): Bytes, Bytes(after): Bytes) -> Self {
-        let gib = |bytes| format::amount(bytes, 1 << 30);
+        const GIB: u64 = 1 << 30;
+        // Rounded before subtracting, so that the three figures add up.
+        let step = if before.max(after) < 10 * GIB { 1 } else { 10 };
+        let [before, after] = [before, after]
+            .map(|bytes| bytes.saturating_mul(10 / step).saturating_add(GIB / 2) / GIB * step);
+        let gib = |tenths| format::amount(tenths, 10);
         Self {
             label: "Memory",
             before: gib(before),

@@ -6,7 +6,10 @@ use std::{
 };
 
 use pooldeck::{
-    model::script_output::{RecordTag, records},
+    model::{
+        ErrorKind,
+        script_output::{RecordTag, diagnose, records},
+    },
     run::BlockedPod,
 };
 
@@ -164,4 +167,23 @@ fn nothing_is_evicted_if_volumes_cannot_be_listed() {
         calls.starts_with("get pv ") && !calls.contains("create"),
         "{calls}"
     );
+}
+
+#[test]
+fn waiting_for_termination_or_a_pdb_is_not_an_error() {
+    // Each reading of the clock advances it by 20 seconds.
+    let script = r#"require_same_node() { :; }; local_claims() { :; }; cordon_time() { say never; }
+        deadline() { say 9999999999; }; uptime_seconds() { seq 20 >>"$LOG"; wc -l <"$LOG"; }
+        pods() { say "$POD"; }; POOLDECK_NODE=s09; apply"#;
+    for (pod, kind) in [
+        (
+            "web shop-1 u terminating Deployment shop",
+            ErrorKind::InProgress,
+        ),
+        ("db pg-1 u evict StatefulSet pg", ErrorKind::InProgress),
+        ("web busy-1 u evict Deployment busy", ErrorKind::StepFailed),
+    ] {
+        let (text, _) = run(script, ("POD", pod));
+        assert_eq!(diagnose(&text).kind, kind, "{text}");
+    }
 }

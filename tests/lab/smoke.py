@@ -8,7 +8,8 @@ from harness.injection import DESTROY, GROW, SHRINK, FaultScenario
 
 class Smoke(FaultScenario):
     def test_1_create(self):
-        self.lab.pooldeck("pool", "create", "web", "--server", "s02", "--yes", "--wait")
+        self.lab.pooldeck("pool", "create", "web", "--control-plane-server", "s01", "--server", "s02", "--yes", "--wait")
+        self.assertEqual(self.lab.control_planes(), {"web": "s01"})
         self.assert_pool_members("s01", "s02")
 
     def test_2_grow_survives_a_killed_captain(self):

@@ -91,7 +91,7 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
         if idle >= idle_timeout {
             print_blocked();
             let message = format!("node `{name}` is not drained yet");
-            return Err(ScriptExit::retry(&message));
+            return Err(ScriptExit::in_progress(&message));
         }
         if idle >= shell.sim.clock.scaled(REPORT_DELAY) && round.blocked != reported {
             print_blocked();

@@ -60,7 +60,10 @@ async fn reboot(shell: &Shell) -> Result<(), ScriptExit> {
             sim.reboot(&server);
         }
     });
-    Err(ScriptExit::retry("the server is shutting down"))
+    Err(ScriptExit {
+        code: crate::model::script::exit::RETRY,
+        text: "the server is shutting down".to_owned(),
+    })
 }
 
 async fn wait_until_healthy(shell: &Shell, seconds: u32, failure: &str) -> Result<(), ScriptExit> {

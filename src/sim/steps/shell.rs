@@ -50,6 +50,14 @@ impl ScriptExit {
         }
     }
 
+    /// The step needs another attempt, although nothing has failed.
+    pub fn in_progress(message: &str) -> Self {
+        Self {
+            code: exit::RETRY,
+            text: RecordTag::Progress.record(message),
+        }
+    }
+
     pub fn unsatisfied(message: &str) -> Self {
         Self {
             code: exit::UNSATISFIED,

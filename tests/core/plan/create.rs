@@ -2,7 +2,7 @@
 
 use pooldeck::{
     model::Bytes,
-    plan::{Action, Request},
+    plan::{Action, Create, Request, lint::lint},
 };
 
 use super::{fixtures::*, preview::text};
@@ -258,4 +258,70 @@ fn unconstrained_dimension_has_no_surplus() {
         "{:?}",
         plan.summary.incoming
     );
+}
+
+/// Requests `count` control planes that include `named`, and the worker s03.
+fn with_control_planes(count: u8, named: &[&str]) -> Request {
+    Request::Create(Create {
+        control_planes: count,
+        control_plane_servers: named.iter().copied().map(name).collect(),
+        servers: [name("s03")].into(),
+        ..create("web", 0, 0)
+    })
+}
+
+#[test]
+fn named_control_planes_are_completed_from_other_zones() {
+    let zones = [("s01", "a"), ("s02", "b"), ("s03", "c"), ("s04", "c")];
+    let mut fixture = fleet_of(zones.map(|(name, zone)| server(name).zone(zone)));
+    fixture.add(server("s05").zone("a").size(64, 256));
+    for (count, named, expected, warnings) in [
+        (1, &["s05"][..], &["s05"][..], 0),
+        (3, &["s05"], &["s02", "s04", "s05"], 0),
+        (3, &["s01", "s05"], &["s01", "s02", "s05"], 1),
+    ] {
+        let plan = fixture.plan(&with_control_planes(count, named)).unwrap();
+        let actual: Vec<_> = plan
+            .control_planes
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        assert_eq!(actual, expected);
+        assert_eq!(plan.summary.warnings.len(), warnings);
+        assert_eq!(lint(&plan), Vec::<String>::new());
+        assert!(plan.command_line().contains("--control-plane-server s05"));
+    }
+    assert_eq!(
+        [0, 1, 2, 3, 4, 6].map(Create::control_planes_for),
+        [1, 1, 3, 3, 5, 5]
+    );
+}
+
+#[test]
+fn rejects_unsuitable_named_control_planes() {
+    let mut fixture = lab();
+    fixture.add(server("s07").disabled());
+    fixture.add(server("s08").at("10.78.0.8/16"));
+    for (named, expected) in [
+        (
+            &["s01", "s02"][..],
+            "2 servers are named for 1 control plane",
+        ),
+        (&["s03"], "both a control plane and a worker"),
+        (
+            &["s04"],
+            "s04 is too small for a control plane: it has 1 CPU",
+        ),
+        (&["s07"], "cannot add s07"),
+        (&["s08"], "subnet 10.78.0.0/16 differs"),
+    ] {
+        let error = fixture
+            .plan(&with_control_planes(1, named))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains(expected) && error.contains("hint: "),
+            "{error}"
+        );
+    }
 }

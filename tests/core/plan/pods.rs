@@ -113,7 +113,18 @@ fn unschedulable_pods_require_name() {
     let Confirmation::TypeName { reason, .. } = &plan.summary.confirm else {
         panic!("expected typed confirmation")
     };
-    assert_eq!(reason, "some pods cannot be rescheduled");
+    assert_eq!(reason, "some pods will be unavailable");
+    let review = preview::review(&plan);
+    assert!(
+        review.risks[0]
+            .text
+            .starts_with("2 of 3 pods will be Pending"),
+        "{review:?}"
+    );
+    assert!(
+        !review.checks.iter().any(|it| it.text.contains("fit")),
+        "{review:?}"
+    );
     // A joining server adds capacity.
     fixture.add(server("s10").size(16, 64));
     let Request::Resize(mut request) = remove(&["s09"]) else {
@@ -184,6 +195,7 @@ fn uninspected_pods_are_unknown_and_protected() {
         ),
         (None, None)
     );
+    assert_eq!(preview::review(&plan).checks, []);
     let unknown = plan.summary.unknown.join("\n");
     assert!(unknown.contains("impact on 5 pods on s09"), "{unknown}");
     assert!(
@@ -263,7 +275,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
         Confirmation::TypeName { reason, .. } => reason.clone(),
         Confirmation::Yes => String::new(),
     };
-    assert_eq!(reason(&plan), "PersistentVolumes are lost");
+    assert_eq!(reason(&plan), "the loss of pods or data is permanent");
     // Accepting the loss of an emptyDir does not cover a PersistentVolume.
     let less = pod("db/pg-0", Some("StatefulSet pg"), true, &[]);
     let confirmed = with(vec![less], &remove(&["s09"]));
@@ -277,7 +289,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
         plan.summary.all_lost(3),
         ["1 unused PersistentVolume: db/old (s09)"]
     );
-    assert_eq!(reason(&plan), "PersistentVolumes are lost");
+    assert_eq!(reason(&plan), "the loss of pods or data is permanent");
     let plan = with(idle(), &maintain("s09"));
     assert_eq!(plan.summary.all_lost(3), Vec::<String>::new());
     assert_eq!(reason(&plan), "");
@@ -291,7 +303,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
     );
     assert_eq!(
         reason(&maintenance),
-        "pods are down until the server returns; pods lose their local data"
+        "the loss of pods or data is permanent"
     );
 }
 

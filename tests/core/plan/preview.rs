@@ -2,7 +2,15 @@
 
 use std::fmt::Write;
 
-use pooldeck::plan::{Confirmation, MemberChange, Plan, PlanError};
+use pooldeck::{
+    plan::{Confirmation, MemberChange, Plan, PlanError},
+    run::StepTimings,
+    status::review::PlanReview,
+};
+
+pub fn review(plan: &Plan) -> PlanReview {
+    PlanReview::new(plan, &StepTimings::default())
+}
 
 /// Renders the summary and steps, or the error.
 pub fn text(plan: &Result<Plan, PlanError>) -> String {
@@ -16,22 +24,20 @@ pub fn preview(plan: &Plan) -> String {
     let summary = &plan.summary;
     let mut out = format!("{}\n", summary.title);
     let mut line = |label: &str, text: String| writeln!(out, "{label:<9} {text}").unwrap();
-    for lost in summary.all_lost(3) {
-        line("LOST", lost);
+    let review = review(plan);
+    for it in review.risks.into_iter().chain(review.checks) {
+        line(&format!("{:?}", it.health), it.text);
     }
-    for blocked in summary.all_blocked(3) {
-        line("BLOCKED", blocked);
+    for it in review.changes {
+        line(
+            it.label,
+            format!("{} -> {} ({})", it.before, it.after, it.delta),
+        );
     }
-    if let Some(moves) = summary.pods.moves() {
-        line("MOVES", moves);
-    }
-    let cells = [summary.pods.requested(), summary.pods.failover_headroom()];
-    for cells in cells.into_iter().flatten() {
-        line("requests", cells.join(" "));
+    if let Some(requested) = review.requested {
+        line("requested", format!("{requested:?}"));
     }
     let size = |it: pooldeck::model::Capacity| format!("{} CPUs, {}", it.cores, it.memory);
-    line("before", size(summary.before));
-    line("after", size(summary.after));
     line("desired", size(summary.desired));
     let quorum = summary.quorum;
     line(
@@ -58,9 +64,6 @@ pub fn preview(plan: &Plan) -> String {
     }
     for it in &summary.excluded {
         line("excluded", format!("{}: {}", it.server, it.reason));
-    }
-    for it in &summary.unknown {
-        line("UNKNOWN", it.clone());
     }
     for it in &summary.notes {
         line("note", it.clone());

@@ -3,6 +3,7 @@
 mod driver;
 mod manual;
 mod policy;
+mod progress;
 mod retries;
 
 use std::collections::BTreeMap;

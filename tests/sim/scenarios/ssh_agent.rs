@@ -57,7 +57,7 @@ fn has_progress(snapshot: &Snapshot, run: RunId) -> Option<()> {
 #[tokio::test(start_paused = true)]
 async fn preview_warns_about_forwarded_agent() {
     let has_warning = |plan: &Plan| {
-        let mut notes = plan.summary.notes.iter();
+        let mut notes = plan.summary.cautions.iter();
         notes.any(|it| it.starts_with("the captain uses a forwarded SSH agent"))
     };
     let mut ids = Vec::new();
@@ -65,7 +65,7 @@ async fn preview_warns_about_forwarded_agent() {
         let site = TestSite::new(18, 3);
         drop(spawn_controller(&site, forwarded));
         let plan = preview(&site).await;
-        assert_eq!(has_warning(&plan), forwarded, "{:?}", plan.summary.notes);
+        assert_eq!(has_warning(&plan), forwarded, "{:?}", plan.summary.cautions);
         ids.push(plan.id);
     }
     assert_eq!(ids[0], ids[1], "the warning must not affect the plan ID");

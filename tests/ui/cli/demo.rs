@@ -52,7 +52,10 @@ fn headless_demo_serves_other_processes() {
     let pools = pooldeck("pool list");
     assert!(pools.stdout.contains("web"), "{}", pools.stdout);
     let preview = pooldeck("pool destroy web --plan-only");
-    assert!(preview.stdout.contains("REMOVE    "), "{preview:?}");
+    assert!(
+        preview.stdout.contains("Loses all workloads"),
+        "{preview:?}"
+    );
     let refused = pooldeck("pool destroy web --yes");
     assert_eq!(refused.code, 1, "{refused:?}");
     let usage = pooldeck("usage --pool batch --range 24h");

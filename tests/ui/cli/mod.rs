@@ -9,6 +9,7 @@ mod doctor;
 mod help;
 mod json;
 mod maintenance;
+mod progress;
 mod recover;
 mod runs;
 mod support;
@@ -28,12 +29,11 @@ fn pool_lifecycle() {
         fleet.run("pool create web --cores 16 --memory 64GiB --server s02 s03 --plan-only");
     assert_eq!(preview.code, 0, "{preview:?}");
     for part in [
-        "CPUs total",
-        "QUORUM",
-        "ADD       ",
-        "s02",
+        "Cores",
+        "Control planes",
+        "+ s02 s03  worker, 8 cores, 32 GiB",
         // The printed command must refer to the same store.
-        "pooldeck --store sqlite:",
+        "To apply: pooldeck --store sqlite:",
         " pool create web",
     ] {
         assert!(preview.stdout.contains(part), "{part}: {}", preview.stdout);
@@ -50,7 +50,7 @@ fn pool_lifecycle() {
     ));
     assert_eq!(created.code, 0, "{created:?}");
     assert!(created.stdout.contains("succeeded"), "{created:?}");
-    assert!(created.stderr.contains("join: done"), "{created:?}");
+    assert!(created.stderr.contains("s02  done"), "{created:?}");
 
     let pool = fleet.await_healthy("web");
     assert_eq!(pool["control_planes"]["total"], 1);
@@ -83,7 +83,11 @@ fn pool_lifecycle() {
     let runs = fleet.json("run list");
     assert_eq!(runs["runs"].as_array().unwrap().len(), 2);
     assert_eq!(runs["runs"][0]["outcome"], "succeeded");
-    let show = fleet.run("run show 1");
+    let show = fleet.run("run show 1 -v");
+    assert!(
+        show.stdout.contains("SERVER  PREFLIGHT  PREPARE"),
+        "{show:?}"
+    );
     assert!(show.stdout.contains("verified"), "{show:?}");
     let logs = fleet.run("run logs 1");
     assert!(logs.stdout.contains("claimed for pool web"), "{logs:?}");
