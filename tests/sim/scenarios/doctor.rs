@@ -233,7 +233,7 @@ const FAULTS: [(&str, InjectFault); 21] = [
         };
         pool.nodes.insert("unmanaged".to_owned(), node);
     }),
-    ("no node", |it, _| {
+    ("Node object is missing", |it, _| {
         let name = first_member(it);
         let pool = it.fleet.pool_of(&name).unwrap().name.clone();
         it.observed
