@@ -1,7 +1,16 @@
 //! Wires up the commands that need a terminal or a transport: dashboard, wall, demo, captain and
 //! recovery.
 
-use std::{env, ffi::OsString, fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    env,
+    ffi::OsString,
+    fmt::Display,
+    io,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Arc,
+    time::Duration,
+};
 
 use jiff::Timestamp;
 use pooldeck::{
@@ -11,10 +20,11 @@ use pooldeck::{
         RecoverArgs, WallArgs, session,
     },
     k8s::watch::KubeApi,
-    model::{Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, PoolName},
     recovery::collect,
     sim::demo::{self, DemoOptions},
     ssh::openssh::{OpenSsh, SshOptions},
+    status::format,
     store::{
         actor::actor,
         location::{DefaultLocations, StoreLocation},
@@ -36,10 +46,14 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult 
     let Some((opened, launcher)) = session::open_for_dashboard(ctx)? else {
         return ctx.print_all([session::no_inventory()]);
     };
-    options.autostart = launcher.map(|launcher| -> tui::AutostartFn {
-        Arc::new(move || launcher.ensure_running().map_err(|error| error.to_string()))
-    });
-    options.kubeconfig = kubeconfig_command(ctx);
+    options.autostart = launcher
+        .map(|launcher| -> tui::AutostartFn { Arc::new(move || launcher.ensure_running()) });
+    options.settings.demo = opened.is_demo()?;
+    if !options.settings.demo {
+        options.kubeconfig = pool_command(ctx, "kubeconfig")?;
+        let command = pool_command(ctx, "backup")?;
+        options.backup = Some(Arc::new(move |pool, to| run_backup(&command, pool, to)));
+    }
     tui::dashboard(Arc::clone(&opened.store), options).map_err(terminal_error)?;
 
     let snapshot = opened.snapshot()?;
@@ -56,26 +70,45 @@ fn dashboard_options(
     display: &DisplayFlags,
 ) -> CliResult<tui::DashboardOptions> {
     if let Some(theme) = &display.theme {
-        tui::Theme::of_name(theme).map_err(|error| invalid_flag("--theme", error))?;
+        tui::Theme::from_flag(theme).map_err(|error| invalid_flag("--theme", error))?;
     }
     let mut options = tui::DashboardOptions::new(actor());
     options.theme.clone_from(&display.theme);
-    options.appearance.ascii |= display.ascii;
+    options.settings.appearance.ascii |= display.ascii;
     options.slow_link = display.slow_link;
-    options.read_only = ctx.global.read_only;
-    options.program = ctx.global.program();
+    options.settings.read_only = ctx.global.read_only;
+    options.settings.program = ctx.global.program();
     Ok(options)
 }
 
-/// Returns the command that the dashboard runs to get a kubeconfig; it opens no connections itself.
-fn kubeconfig_command(ctx: &CliContext<'_>) -> Vec<OsString> {
-    let Ok(program) = env::current_exe() else {
-        return Vec::new();
-    };
-    let mut command = vec![program.into_os_string()];
+/// Returns a `pool` subcommand for the dashboard to run, since it opens no connections itself.
+fn pool_command(ctx: &CliContext<'_>, subcommand: &str) -> io::Result<Vec<OsString>> {
+    let mut command = vec![env::current_exe()?.into_os_string()];
     command.extend(ctx.global.fleet_args());
-    command.extend(["pool", "kubeconfig"].map(OsString::from));
-    command
+    command.extend(["pool", subcommand].map(OsString::from));
+    Ok(command)
+}
+
+/// Runs `pool backup` and returns its report. There is no shell, so `~` is expanded here.
+fn run_backup(command: &[OsString], pool: &PoolName, to: &Path) -> Result<String, Diagnostic> {
+    let failed = Diagnostic::new(ErrorKind::Io, format!("failed to back up {pool}"));
+    let expanded = to
+        .strip_prefix("~")
+        .ok()
+        .zip(env::home_dir())
+        .map(|(rest, home)| home.join(rest));
+    let output = Command::new(&command[0])
+        .args(&command[1..])
+        .args([pool.as_str(), "--to"])
+        .arg(expanded.as_deref().unwrap_or(to))
+        .output()
+        .map_err(|error| failed.clone().with_cause(error))?;
+    if !output.status.success() {
+        return Err(failed.with_cause(String::from_utf8_lossy(&output.stderr).trim()));
+    }
+    Ok(format::sentence(
+        String::from_utf8_lossy(&output.stdout).trim(),
+    ))
 }
 
 /// Runs a simulated fleet with its captain and, unless it is headless, a dashboard.
@@ -97,7 +130,14 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         demo.wait()?;
     } else {
         let mut options = dashboard_options(ctx, &args.display)?;
-        options.greeting = Some(DEMO_NOTICE.to_owned());
+        options.settings.demo = true;
+        let record_backup = demo.backup_handle();
+        options.backup = Some(Arc::new(move |pool, _| {
+            record_backup(pool)?;
+            Ok(format!(
+                "Simulated a backup of {pool}. The demo writes no file."
+            ))
+        }));
         tui::dashboard(Arc::clone(&demo.store), options).map_err(terminal_error)?;
     }
     Ok(CliExit::Success)
@@ -136,7 +176,7 @@ pub fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
         page_seconds: args.page_seconds,
         dim: args.dim,
         ignore_keys: args.ignore_keys,
-        appearance: tui::Appearance::of(|name| env::var(name).ok()),
+        appearance: tui::Appearance::detect(|name| env::var(name).ok()),
         now: Timestamp::now,
     };
     wall::wall(options).map_err(terminal_error)?;

@@ -30,12 +30,12 @@ impl Health {
         match self {
             Self::Ok => "●",
             Self::Disabled => " ",
-            Self::Maintenance => "■",
-            Self::Unavailable => "#",
+            Self::Maintenance => "◆",
+            Self::Unavailable => "-",
             Self::Changing => "◐",
             Self::Unknown => "?",
             Self::Degraded => "▲",
-            Self::Down => "✖",
+            Self::Down => "✕",
         }
     }
 }

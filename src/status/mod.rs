@@ -5,6 +5,7 @@
 mod alerts;
 mod certificates;
 pub mod doctor;
+pub mod fleet_map;
 pub mod format;
 mod health;
 mod history;
@@ -32,7 +33,10 @@ pub use self::{
     servers::{ServerCondition, ServerRow, is_recent},
 };
 use crate::{
-    model::{Capacity, PoolName, RunId, ServerName, ServerState, usage::Utilization},
+    model::{
+        Capacity, ClusterStatus, NodeStatus, PoolName, RunId, ServerName, ServerState,
+        usage::Utilization,
+    },
     plan::Action,
     run::{Estimate, Run, StepState, StepTimings},
     store::{LEASE_TTL, metadata::AlertId, snapshot::Snapshot},
@@ -167,6 +171,19 @@ impl FleetStatus {
 
     pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {
         self.pools.iter().find(|row| row.name == *name)
+    }
+
+    /// Returns a pool's cluster status, unless its API server is unreachable or the data is stale.
+    pub fn cluster(&self, pool: &PoolName, now: Timestamp) -> Option<&ClusterStatus> {
+        let cluster = self.snapshot.observed.pools.get(pool)?;
+        (cluster.error.is_none() && is_recent(cluster.last_seen?, now)).then_some(cluster)
+    }
+
+    /// Returns a member's Node, under the same conditions as [`Self::cluster`].
+    pub fn node(&self, server: &ServerRow, now: Timestamp) -> Option<&NodeStatus> {
+        self.cluster(server.pool.as_ref()?, now)?
+            .nodes
+            .get(server.name.as_str())
     }
 
     pub fn run(&self, id: RunId) -> Option<&Run> {

@@ -74,7 +74,8 @@ pub fn onboarding_rows(status: &FleetStatus, now: Timestamp) -> Vec<OnboardingRo
     status.servers.iter().map(row).collect()
 }
 
-fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> OnboardingRow {
+/// Evaluates one server as if it were enabled.
+pub fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> OnboardingRow {
     let snapshot = &status.snapshot;
     let observed = snapshot.observed.servers.get(&row.name);
     let is_captain_host = snapshot.inventory.captain_host.as_ref() == Some(&row.name);

@@ -1,33 +1,31 @@
-//! Side effects requested by `update`. Those that write cannot be constructed in read-only mode.
+//! I/O that the dashboard asks its runtime to perform.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use crate::{
     inventory::enable::EnableFile,
-    model::{PoolName, RunId, ServerName},
+    model::{PoolName, RunId, ServerName, usage::UsageScope},
     plan::{Request, StepId},
     store::command::CommandKind,
 };
 
-/// An I/O operation for the runtime to perform.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// An I/O operation. A `u64` is a ticket that the resulting message repeats.
+#[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Computes a plan without applying it.
-    Plan {
-        /// Correlates the result with this request.
-        ticket: u64,
-        request: Box<Request>,
-    },
+    Plan(u64, Box<Request>),
     /// Queues a command for the captain.
-    Submit(ConfirmedCommand),
+    Submit(CommandKind),
     /// Withdraws the queued command with this key.
     Withdraw(String),
-    /// Generates an inventory fragment that enables these servers, without writing it.
-    Compose(BTreeSet<ServerName>),
-    /// Writes the fragment. The captain picks it up on its next inventory reload.
-    Write(ConfirmedFragment),
-    /// Follows a step's output, or stops following if `None`.
-    Follow(Option<(RunId, StepId)>),
+    /// Generates the inventory file that enables these servers, without writing it.
+    PreviewEnable(u64, BTreeSet<ServerName>),
+    /// Writes the previewed file.
+    Enable(BTreeSet<ServerName>, Box<EnableFile>),
+    /// Downloads a backup of the pool to this file or directory.
+    Backup(PoolName, PathBuf),
+    /// Replaces the subscription.
+    Subscribe(Subscription),
     /// Copies text to the terminal's clipboard.
     Copy(String),
     /// Enables or disables mouse capture.
@@ -39,41 +37,33 @@ pub enum Effect {
     Quit,
 }
 
-/// An inventory fragment that the user has reviewed and confirmed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConfirmedFragment {
-    names: BTreeSet<ServerName>,
-    lines: EnableFile,
-}
-
-impl ConfirmedFragment {
-    /// Returns `None` in read-only mode.
-    pub fn new(read_only: bool, names: BTreeSet<ServerName>, lines: EnableFile) -> Option<Self> {
-        (!read_only).then_some(Self { names, lines })
-    }
-
-    pub const fn names(&self) -> &BTreeSet<ServerName> {
-        &self.names
-    }
-
-    pub const fn lines(&self) -> &EnableFile {
-        &self.lines
+impl Effect {
+    /// Returns whether the effect changes something or exposes credentials, which read-only mode
+    /// forbids.
+    pub const fn is_privileged(&self) -> bool {
+        matches!(
+            self,
+            Self::Submit(_)
+                | Self::Withdraw(_)
+                | Self::Enable(..)
+                | Self::Backup(..)
+                | Self::LaunchTool(_)
+        )
     }
 }
 
-/// A command that the user has confirmed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConfirmedCommand {
-    what: CommandKind,
+/// Data that is too large for the fleet status, and is read only while a screen shows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Subscription {
+    pub history: BTreeSet<UsageScope>,
+    pub output: Vec<(RunId, StepId)>,
 }
 
-impl ConfirmedCommand {
-    /// Returns `None` in read-only mode.
-    pub fn new(read_only: bool, what: CommandKind) -> Option<Self> {
-        (!read_only).then_some(Self { what })
-    }
-
-    pub const fn what(&self) -> &CommandKind {
-        &self.what
+impl Subscription {
+    pub fn history(scopes: impl IntoIterator<Item = UsageScope>) -> Self {
+        Self {
+            history: scopes.into_iter().collect(),
+            output: Vec::new(),
+        }
     }
 }

@@ -1,31 +1,29 @@
-//! The dashboard: a terminal UI in the Elm architecture.
+//! The terminal dashboard.
 //!
-//! [`update()`] applies a message to the model and returns effects, [`view`] draws the model, and
-//! [`runtime`] performs all I/O. The dashboard reads the store and submits commands to the captain;
-//! it never connects to a server.
+//! [`App`] turns each [`Msg`] into state changes and [`Effect`]s, and [`runtime`] performs all I/O.
+//! Each module in `screens` holds one screen's state, update and view. The dashboard reads the
+//! store and submits commands to the captain; it never connects to a server itself.
 
+mod actions;
+mod app;
+mod chrome;
 pub mod config;
-pub mod effect;
-pub mod enable;
-pub mod form;
+mod context;
+mod effect;
 pub mod keymap;
-pub mod list;
-pub mod menu;
-pub mod model;
-pub mod msg;
-pub mod palette;
-pub mod preview;
-pub mod prompt;
+mod msg;
+mod planning;
 pub mod runtime;
-pub mod trend;
-pub mod ui;
-pub mod update;
+mod screens;
+pub mod theme;
+pub mod widgets;
 
 pub use self::{
-    effect::Effect,
-    model::Model,
+    app::App,
+    chrome::{MIN_SIZE, too_small},
+    context::{INPUT_GUARD, Settings},
+    effect::{Effect, Subscription},
     msg::Msg,
-    runtime::{AutostartFn, BufferedBackend, DashboardOptions, FrameBuffer, dashboard},
-    ui::{Appearance, Theme, view},
-    update::update,
+    runtime::{AutostartFn, BackupFn, BufferedBackend, DashboardOptions, FrameBuffer, dashboard},
+    theme::{Appearance, Theme},
 };

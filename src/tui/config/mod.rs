@@ -13,7 +13,7 @@ use std::{
 use serde_yaml::{Mapping, Value};
 
 pub use self::{keys::parse_keys, theme::parse_theme};
-use super::{keymap::KeyMap, ui::Theme};
+use super::{Theme, keymap::KeyMap};
 use crate::{
     inventory::nearest,
     model::{Diagnostic, ErrorKind},
@@ -54,7 +54,7 @@ impl UserConfig {
             .map(str::to_owned)
             .or_else(|| var("POOLDECK_THEME"))
         {
-            Some(name) => Theme::of_name(&name)
+            Some(name) => Theme::from_flag(&name)
                 .and_then(|built_in| built_in.map_or_else(|| load_theme(name.into()), Ok)),
             None if default == Theme::MONO => Ok(default),
             None => existing("theme.yaml").map_or(Ok(default), load_theme),
@@ -143,7 +143,7 @@ mod tests {
         }
         let vars = [vars, &[("XDG_CONFIG_HOME", home.path().to_str().unwrap())]].concat();
         let env = |name: &str| Some(vars.iter().find(|it| it.0 == name)?.1.to_owned());
-        UserConfig::load(Appearance::of(env).theme, selected, env)
+        UserConfig::load(Appearance::detect(env).theme, selected, env)
     }
 
     #[test]

@@ -3,10 +3,7 @@
 use ratatui::style::{Color, Modifier, Style};
 
 use super::{parse_settings, unknown};
-use crate::{
-    model::Diagnostic,
-    tui::ui::{StyleRole, Theme},
-};
+use crate::{model::Diagnostic, tui::Theme};
 
 const COLOURS: [(&str, Color); 17] = [
     ("default", Color::Reset),
@@ -47,18 +44,19 @@ pub fn parse_theme(text: &str, default: Theme) -> Result<Theme, Diagnostic> {
     let mut theme = default;
     for (name, values) in settings {
         let value = values.join(" ");
-        theme = if name == "base" {
-            Theme::named(&value)
-                .ok_or_else(|| unknown("theme", &value, Theme::NAMED.map(|(name, _)| name)))?
-        } else {
-            let role = StyleRole::ALL
-                .into_iter()
-                .find(|role| role.word() == name)
-                .ok_or_else(|| unknown("role", &name, StyleRole::ALL.map(StyleRole::word)))?;
-            theme.with(role, parse_style(&value).map_err(|it| it.context(&name))?)
-        };
+        if name == "base" {
+            theme = Theme::named(&value)?;
+            continue;
+        }
+        let known = theme.roles().map(|(role, _)| role);
+        let (_, style) = theme
+            .roles()
+            .into_iter()
+            .find(|(role, _)| *role == name)
+            .ok_or_else(|| unknown("role", &name, known))?;
+        *style = parse_style(&value).map_err(|it| it.context(&name))?;
     }
-    if !has_distinct_cursor(&theme) {
+    if !has_distinct_cursor(theme) {
         return Err(Diagnostic::invalid_input(
             "the cursor row would not stand out",
             "give `cursor` a unique style: `reverse`, `underline` or `black on yellow`",
@@ -104,8 +102,8 @@ fn parse_colour(word: &str) -> Option<Color> {
 }
 
 /// Keys act on the cursor row, so it must be legible and differ from every other style.
-fn has_distinct_cursor(theme: &Theme) -> bool {
-    let cursor = theme.style(StyleRole::Cursor);
+fn has_distinct_cursor(mut theme: Theme) -> bool {
+    let cursor = theme.cursor;
     let is_set = |colour: Option<Color>| colour.is_some_and(|it| it != Color::Reset);
     let visible = if is_set(cursor.bg) {
         is_set(cursor.fg)
@@ -114,8 +112,13 @@ fn has_distinct_cursor(theme: &Theme) -> bool {
             .add_modifier
             .intersects(Modifier::REVERSED | Modifier::UNDERLINED)
     };
-    let differs = |role| role == StyleRole::Cursor || theme.style(role) != cursor;
-    visible && StyleRole::ALL.into_iter().all(differs)
+    visible
+        && theme
+            .roles()
+            .iter()
+            .filter(|(_, style)| **style == cursor)
+            .count()
+            == 1
 }
 
 /// YAML reads an unquoted `#rrggbb` as a comment, which would silently drop the colour.
@@ -147,17 +150,11 @@ mod tests {
     fn overrides_keep_other_roles() {
         let theme =
             read("base: dark\nok: bold 28\ndown: [\"#ff5f5f\", on, bright-white]\n").unwrap();
-        let expected = Theme::DARK
-            .with(
-                StyleRole::Ok,
-                Style::new()
-                    .fg(Color::Indexed(28))
-                    .add_modifier(Modifier::BOLD),
-            )
-            .with(
-                StyleRole::Down,
-                Style::new().fg(Color::Rgb(255, 95, 95)).bg(Color::White),
-            );
+        let expected = Theme {
+            ok: Style::new().fg(Color::Indexed(28)).bold(),
+            down: Style::new().fg(Color::Rgb(255, 95, 95)).bg(Color::White),
+            ..Theme::DARK
+        };
         assert_eq!(theme, expected);
         for (_, theme) in Theme::NAMED {
             assert_eq!(parse_theme("", theme), Ok(theme));
@@ -170,10 +167,10 @@ mod tests {
             error("ok: gren"),
             "ok: unknown style `gren`\nhint: did you mean `green`?"
         );
-        assert!(error("warm: red").contains("did you mean `warn`?"));
+        assert!(error("dawn: red").contains("did you mean `down`?"));
         assert!(error("base: darc").contains("did you mean `dark`?"));
         assert!(error("ok: 256").contains("unknown style `256`"));
-        assert!(error("warn: red on red").contains("same colour"));
+        assert!(error("down: red on red").contains("same colour"));
     }
 
     #[test]

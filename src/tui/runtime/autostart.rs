@@ -46,10 +46,10 @@ impl CaptainStarter {
         let (autostart, events) = (AutostartFn::clone(&self.autostart), self.events.clone());
         let task = move || {
             if let Err(reason) = autostart() {
-                drop(events.send(UiEvent::Msg(Msg::AutostartFailed(reason))));
+                drop(events.send(UiEvent::Msg(Msg::CaptainStartFailed(reason))));
             }
         };
-        let builder = thread::Builder::new().name("tui-summon".to_owned());
+        let builder = thread::Builder::new().name("tui-autostart".to_owned());
         drop(builder.spawn(task));
     }
 }

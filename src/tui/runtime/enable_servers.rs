@@ -1,22 +1,25 @@
 //! Writes the inventory fragment that enables servers. Files edited by the operator are never
 //! modified.
 
-use std::{io, path::Path};
+use std::{collections::BTreeSet, io, path::Path};
 
 use crate::{
     inventory::enable::{EnableFile, generate},
-    model::{Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, ServerName},
     store::{atomic_write, atomic_write::WriteOptions},
-    tui::effect::ConfirmedFragment,
 };
 
 /// Atomically writes the fragment that the operator confirmed.
 ///
 /// # Errors
 /// If the inventory changed since the preview, or the file cannot be written.
-pub fn write(path: &Path, confirmed: &ConfirmedFragment) -> Result<EnableFile, Diagnostic> {
-    let fragment = generate(path, confirmed.names())?;
-    if fragment != *confirmed.lines() {
+pub fn write(
+    path: &Path,
+    names: &BTreeSet<ServerName>,
+    previewed: &EnableFile,
+) -> Result<EnableFile, Diagnostic> {
+    let fragment = generate(path, names)?;
+    if fragment != *previewed {
         let message = "the inventory changed since the preview: nothing was written";
         return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint("preview it again"));
     }
@@ -39,10 +42,10 @@ pub fn write(path: &Path, confirmed: &ConfirmedFragment) -> Result<EnableFile, D
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, fs, path::PathBuf};
+    use std::{fs, path::PathBuf};
 
     use super::*;
-    use crate::{inventory, model::ServerName};
+    use crate::inventory;
 
     const HOSTS: &str =
         "all:\n  hosts:\n    s01: { ansible_host: 10.0.0.1 }\n    s02:\n    \"7\":\n";
@@ -60,10 +63,7 @@ mod tests {
 
     fn enable(path: &Path, all: &[&str]) -> Result<EnableFile, Diagnostic> {
         let fragment = generate(path, &names(all))?;
-        write(
-            path,
-            &ConfirmedFragment::new(false, names(all), fragment).unwrap(),
-        )
+        write(path, &names(all), &fragment)
     }
 
     fn enabled(path: &Path) -> Vec<String> {
@@ -103,9 +103,8 @@ mod tests {
     fn stale_preview_is_rejected() {
         let (_dir, path) = inventory_dir();
         let fragment = generate(&path, &names(&["s01"])).unwrap();
-        let read = ConfirmedFragment::new(false, names(&["s01"]), fragment).unwrap();
         enable(&path, &["s02"]).unwrap();
-        let reason = write(&path, &read).unwrap_err();
+        let reason = write(&path, &names(&["s01"]), &fragment).unwrap_err();
         assert!(reason.kind == ErrorKind::Conflict, "{reason}");
         assert_eq!(enabled(&path), ["s02"]);
     }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use super::{UiEvent, terminal};
-use crate::model::PoolName;
+use crate::model::{Diagnostic, ErrorKind, PoolName};
 
 static RUNNING: AtomicBool = AtomicBool::new(false);
 static KUBECONFIG_PATH: Mutex<Option<PathBuf>> = Mutex::new(None);
@@ -44,9 +44,10 @@ pub fn remove_kubeconfig() {
 pub fn start(pool: PoolName, fetch: Vec<OsString>, events: Sender<UiEvent>) -> io::Result<()> {
     RUNNING.store(true, Ordering::SeqCst);
     thread::Builder::new()
-        .name("tui-visit".to_owned())
+        .name("tui-tool".to_owned())
         .spawn(move || {
-            let result = run_tool(&pool, &fetch);
+            let result =
+                run_tool(&pool, &fetch).map_err(|message| Diagnostic::new(ErrorKind::Io, message));
             remove_kubeconfig();
             RUNNING.store(false, Ordering::SeqCst);
             drop(events.send(UiEvent::ToolExited(result)));

@@ -2,11 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::tui::Msg;
-
-const INPUT_INTERVAL: Duration = Duration::from_millis(50);
-const BACKGROUND_INTERVAL: Duration = Duration::from_millis(500);
-const SLOW_LINK_INTERVAL: Duration = Duration::from_secs(1);
+/// Background frames are never delayed for longer, so that stale data cannot look current.
+const MAX_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A frame write that takes longer than this counts as a stall.
 pub const STALL_THRESHOLD: Duration = Duration::from_millis(100);
@@ -24,27 +21,12 @@ pub enum RedrawCause {
     Input,
 }
 
-impl RedrawCause {
-    pub const fn of(msg: &Msg) -> Self {
-        match msg {
-            Msg::Key(_)
-            | Msg::Paste(_)
-            | Msg::Wheel(_)
-            | Msg::ToolExited(_)
-            | Msg::Planned { .. }
-            | Msg::Submitted(_)
-            | Msg::Composed(..)
-            | Msg::Written(_)
-            | Msg::Config(_) => Self::Input,
-            _ => Self::Background,
-        }
-    }
-}
-
 /// Decides when the next frame may be drawn.
 #[derive(Debug, Default)]
 pub struct FramePacer {
     last_frame: Option<Instant>,
+    /// Size of the last frame if it was a background frame, otherwise 0.
+    background_bytes: usize,
     requested: Option<RedrawCause>,
     forced_slow: bool,
     slow: bool,
@@ -72,16 +54,29 @@ impl FramePacer {
 
     /// Returns the delay until the requested frame is due; `None` if none was requested.
     pub fn wait(&self, now: Instant) -> Option<Duration> {
-        let pause = match self.requested? {
-            RedrawCause::Input => INPUT_INTERVAL,
-            RedrawCause::Background if self.slow => SLOW_LINK_INTERVAL,
-            RedrawCause::Background => BACKGROUND_INTERVAL,
+        // A background frame waits until the previous one fits the budget in bytes per second.
+        let (input_ms, background_ms, budget) = if self.slow {
+            (50, 3000, 120)
+        } else {
+            (5, 500, 900)
         };
+        let pause = Duration::from_millis(match self.requested? {
+            RedrawCause::Input => input_ms,
+            RedrawCause::Background => {
+                (self.background_bytes as u64 * 1000 / budget).max(background_ms)
+            }
+        })
+        .min(MAX_INTERVAL);
         let since = self.last_frame.map(|at| now.duration_since(at));
         Some(since.map_or(Duration::ZERO, |since| pause.saturating_sub(since)))
     }
 
-    pub fn record_frame(&mut self, now: Instant) {
+    pub fn record_frame(&mut self, now: Instant, bytes: usize) {
+        self.background_bytes = if self.requested == Some(RedrawCause::Background) {
+            bytes
+        } else {
+            0
+        };
         (self.last_frame, self.requested) = (Some(now), None);
     }
 
@@ -157,44 +152,39 @@ mod tests {
         assert_eq!(pacer.wait(start), None);
         pacer.request(RedrawCause::Background);
         assert_eq!(pacer.wait(start), Some(Duration::ZERO));
-        pacer.record_frame(start);
+        pacer.record_frame(start, 0);
         assert_eq!(pacer.wait(start + ms(9)), None);
         pacer.request(RedrawCause::Background);
         assert_eq!(pacer.wait(start + ms(100)), Some(ms(400)));
         pacer.request(RedrawCause::Input);
         pacer.request(RedrawCause::Background);
         assert_eq!(pacer.wait(start + ms(100)), Some(Duration::ZERO));
-        assert_eq!(
-            pacer.wait(start + ms(20)),
-            Some(ms(30)),
-            "20 frames per second"
-        );
+        assert_eq!(pacer.wait(start + ms(2)), Some(ms(3)));
     }
 
     #[test]
-    fn results_of_user_actions_count_as_input() {
-        let answer = Msg::Planned {
-            ticket: 1,
-            plan: Err("no space".to_owned()),
-        };
-        assert_eq!(RedrawCause::of(&answer), RedrawCause::Input);
-        assert_eq!(
-            RedrawCause::of(&Msg::Submitted(Ok(String::new()))),
-            RedrawCause::Input
-        );
-        assert_eq!(
-            RedrawCause::of(&Msg::StoreError(String::new())),
-            RedrawCause::Background
-        );
+    fn large_background_frame_delays_the_next_one() {
+        let start = Instant::now();
+        for (slow, cause, expected) in [
+            (false, RedrawCause::Background, 1000),
+            (true, RedrawCause::Background, 7500),
+            (true, RedrawCause::Input, 3000),
+        ] {
+            let mut pacer = FramePacer::new(slow);
+            pacer.request(cause);
+            pacer.record_frame(start, 900);
+            pacer.request(RedrawCause::Background);
+            assert_eq!(pacer.wait(start), Some(ms(expected)));
+        }
     }
 
     #[test]
     fn slow_link_throttles_only_background_frames() {
         let start = Instant::now();
         let mut pacer = FramePacer::new(true);
-        pacer.record_frame(start);
+        pacer.record_frame(start, 0);
         pacer.request(RedrawCause::Background);
-        assert_eq!(pacer.wait(start + ms(600)), Some(ms(400)));
+        assert_eq!(pacer.wait(start + ms(600)), Some(ms(2400)));
         pacer.request(RedrawCause::Input);
         assert_eq!(pacer.wait(start + ms(600)), Some(Duration::ZERO));
         assert!(

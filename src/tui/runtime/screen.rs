@@ -19,7 +19,6 @@ use super::{
     backend::{BufferedBackend, FrameBuffer},
     terminal,
 };
-use crate::tui::ui::SMALLEST;
 
 /// Caps the buffers at about 30 MB, since a terminal may report 65535x65535. An 8K screen has
 /// 960x270 cells of 8x16 pixels.
@@ -49,14 +48,6 @@ impl TerminalScreen {
             size,
             dirty: true,
         })
-    }
-
-    /// Returns the height, or 0 if the terminal is too small for the dashboard.
-    pub const fn rows(&self) -> u16 {
-        if self.size.width < SMALLEST.0 || self.size.height < SMALLEST.1 {
-            return 0;
-        }
-        self.size.height
     }
 
     pub const fn mark_dirty(&mut self) {
@@ -109,7 +100,7 @@ impl TerminalScreen {
         if self.writer.is_busy() {
             return Ok(());
         }
-        self.draw_now(view)
+        self.draw_now(view).map(drop)
     }
 
     /// Returns whether a frame is being written.
@@ -117,14 +108,16 @@ impl TerminalScreen {
         self.writer.is_busy()
     }
 
-    /// Draws unconditionally. The screen must not be busy.
-    pub fn draw_now(&mut self, view: impl FnOnce(&mut Frame)) -> Result<()> {
+    /// Draws unconditionally and returns the bytes sent. The screen must not be busy.
+    pub fn draw_now(&mut self, view: impl FnOnce(&mut Frame)) -> Result<usize> {
         self.terminal.draw(view)?;
         self.dirty = false;
-        if let Some(frame) = self.frames.take() {
-            self.writer.send(frame);
-        }
-        Ok(())
+        let Some(frame) = self.frames.take() else {
+            return Ok(0);
+        };
+        let bytes = frame.len();
+        self.writer.send(frame);
+        Ok(bytes)
     }
 }
 

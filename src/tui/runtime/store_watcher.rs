@@ -4,7 +4,7 @@ use std::{
     process,
     sync::{
         Arc,
-        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender},
     },
     thread,
     time::{Duration, Instant},
@@ -15,11 +15,10 @@ use jiff::Timestamp;
 use super::UiEvent;
 use crate::{
     client::{self, StatusReader},
-    model::RunId,
-    plan::StepId,
     run::Run,
-    store::{Store, record::OutputLine},
-    tui::Msg,
+    status::FleetStatus,
+    store::{Store, StoreError},
+    tui::{Msg, Subscription},
 };
 
 /// A read takes about 5 ms on a slow machine, and many dashboards may stay open for days.
@@ -30,6 +29,9 @@ const RUN_INTERVAL: Duration = Duration::from_secs(1);
 const FAST_INTERVAL: Duration = Duration::from_millis(200);
 /// Status depends on the time, so it is rebuilt even if the store is unchanged.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// A chart gains a point every 30 seconds.
+const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
+
 /// An autostarted captain stays up while a reader has sent a heartbeat in the last minute.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// Pause for this multiple of the read time, which limits the thread to 5% of a core.
@@ -40,20 +42,22 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// A request from the UI thread.
 #[derive(Debug)]
 pub enum WatcherRequest {
-    /// Also read this step's output.
-    Follow(Option<(RunId, StepId)>),
+    /// Also read this history and step output.
+    Subscribe(Subscription),
+    /// Drop a replaced status here: freeing a large fleet would delay a frame.
+    Free(Arc<FleetStatus>),
     /// Poll quickly for ten seconds, because a command result is expected.
     PollFast,
 }
 
-/// Starts the thread, which exits when the returned sender is dropped.
+/// Starts the thread, which exits when the sender of `requests` is dropped.
 pub fn start(
     store: Arc<dyn Store>,
     now: fn() -> Timestamp,
     read_only: bool,
+    requests: Receiver<WatcherRequest>,
     events: Sender<UiEvent>,
-) -> std::io::Result<Sender<WatcherRequest>> {
-    let (sender, requests) = channel();
+) -> std::io::Result<()> {
     let watcher = StoreWatcher {
         store,
         now,
@@ -64,13 +68,13 @@ pub fn start(
         last_read: None,
         read_time: Duration::ZERO,
         fast_until: None,
-        follow: None,
-        lines: None,
+        subscription: Subscription::default(),
+        history_read: None,
     };
     thread::Builder::new()
         .name("tui-store".to_owned())
         .spawn(move || watcher.run(&requests, read_only))?;
-    Ok(sender)
+    Ok(())
 }
 
 struct StoreWatcher {
@@ -83,8 +87,8 @@ struct StoreWatcher {
     last_read: Option<Instant>,
     read_time: Duration,
     fast_until: Option<Instant>,
-    follow: Option<(RunId, StepId)>,
-    lines: Option<(RunId, StepId, Vec<OutputLine>)>,
+    subscription: Subscription,
+    history_read: Option<Instant>,
 }
 
 impl StoreWatcher {
@@ -92,10 +96,11 @@ impl StoreWatcher {
         let mut last_heartbeat: Option<Instant> = None;
         loop {
             match requests.recv_timeout(self.until_next_poll()) {
-                Ok(WatcherRequest::Follow(step)) => {
-                    self.follow = step;
-                    self.follow_lines();
+                Ok(WatcherRequest::Subscribe(subscription)) => {
+                    (self.subscription, self.history_read) = (subscription, None);
+                    self.read_subscription();
                 }
+                Ok(WatcherRequest::Free(status)) => drop(status),
                 Ok(WatcherRequest::PollFast) => {
                     self.fast_until = Some(Instant::now() + 10 * RUN_INTERVAL);
                 }
@@ -116,9 +121,7 @@ impl StoreWatcher {
     /// too.
     fn write_heartbeat(&self, at: Option<Timestamp>) {
         let result = client::write_reader_heartbeat(&*self.store, process::id(), at);
-        self.send(Msg::HeartbeatError(
-            result.err().map(|error| error.to_string()),
-        ));
+        self.send(Msg::WriteError(result.err().map(StoreError::into)));
     }
 
     fn until_next_poll(&self) -> Duration {
@@ -151,11 +154,11 @@ impl StoreWatcher {
             Ok(version) => {
                 self.version = Some(version);
                 self.refresh();
-                self.follow_lines();
+                self.read_subscription();
             }
             Err(error) => {
                 self.version = None;
-                self.send(Msg::StoreError(error.to_string()));
+                self.send(Msg::ReadError(error.into()));
             }
         }
     }
@@ -168,7 +171,7 @@ impl StoreWatcher {
                 // Retry at the next poll, so that the error clears even if the store does not
                 // change.
                 self.version = None;
-                Msg::StoreError(error.to_string())
+                Msg::ReadError(error.into())
             }
         };
         self.send(result);
@@ -176,20 +179,31 @@ impl StoreWatcher {
         self.last_read = Some(Instant::now());
     }
 
-    fn follow_lines(&mut self) {
-        let Some((run, step)) = self.follow else {
-            return;
-        };
-        let Ok(lines) = client::step_output(&*self.store, run, step) else {
-            return;
-        };
-        let found = Some((run, step, lines));
-        if found != self.lines {
-            self.lines.clone_from(&found);
-            if let Some((run, step, lines)) = found {
-                self.send(Msg::StepOutput(run, step, lines));
-            }
+    /// A history or log that cannot be read is shown as missing.
+    fn read_subscription(&mut self) {
+        let store = &*self.store;
+        if self
+            .history_read
+            .is_none_or(|at| at.elapsed() > HISTORY_INTERVAL)
+        {
+            self.history_read = Some(Instant::now());
+            let scopes = self.subscription.history.iter();
+            let history = scopes.map(|scope| {
+                (
+                    scope.clone(),
+                    client::usage_history(store, scope).unwrap_or_default(),
+                )
+            });
+            self.send(Msg::History(history.collect()));
         }
+        let steps = self.subscription.output.iter();
+        let output = steps.map(|&(run, step)| {
+            (
+                (run, step),
+                client::step_output(store, run, step).unwrap_or_default(),
+            )
+        });
+        self.send(Msg::Output(output.collect()));
     }
 
     fn send(&self, msg: Msg) {

@@ -1,9 +1,7 @@
-//! Background thread for planning, submitting commands and writing inventory fragments.
+//! The background thread that plans, submits commands and writes files.
 
 use std::{
-    collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
-    path::PathBuf,
     sync::{
         Arc, Condvar, Mutex, PoisonError,
         mpsc::{Sender, channel},
@@ -12,20 +10,10 @@ use std::{
     time::Duration,
 };
 
-use jiff::Timestamp;
-
-use super::{UiEvent, enable_servers};
+use super::UiEvent;
 use crate::{
-    client,
-    inventory::enable::generate,
-    model::ServerName,
-    plan::Request,
-    status::FleetStatus,
-    store::{Store, command::Command},
-    tui::{
-        Msg,
-        effect::{ConfirmedCommand, ConfirmedFragment},
-    },
+    model::{Diagnostic, ErrorKind},
+    tui::Msg,
 };
 
 /// Counts writes that must finish before the process exits.
@@ -48,111 +36,54 @@ impl PendingWrites {
     }
 }
 
-/// A task for the worker.
-pub enum WorkerJob {
-    /// Plan a request. The ticket number matches the result to its dialog.
-    Plan(u64, Box<Request>, Arc<FleetStatus>),
-    /// Submit a command, stamped with the time of its confirmation.
-    Submit(ConfirmedCommand, Timestamp),
-    /// Withdraw the queued command with this key.
-    Withdraw(String),
-    /// Preview the fragment that enables these servers in the inventory at this path.
-    Compose(PathBuf, BTreeSet<ServerName>),
-    /// Write a previewed fragment.
-    Write(PathBuf, ConfirmedFragment),
-}
-
-impl WorkerJob {
-    const fn is_write(&self) -> bool {
-        matches!(self, Self::Submit(..) | Self::Withdraw(_) | Self::Write(..))
-    }
-}
-
-/// Handle to the worker thread, which exits when this is dropped.
+/// Runs jobs in order. The thread exits when this is dropped.
 pub struct Worker {
-    jobs: Sender<WorkerJob>,
-    pending: PendingWrites,
+    jobs: Sender<Box<dyn FnOnce() -> Msg + Send>>,
+    pub pending: PendingWrites,
 }
 
 impl Worker {
-    pub fn start(
-        store: Arc<dyn Store>,
-        operator: String,
-        now: fn() -> Timestamp,
-        pending: PendingWrites,
-        events: Sender<UiEvent>,
-    ) -> std::io::Result<Self> {
-        let (work, queue) = channel();
-        let done = pending.clone();
+    pub fn start(events: Sender<UiEvent>) -> std::io::Result<Self> {
+        let (jobs, queue) = channel::<Box<dyn FnOnce() -> Msg + Send>>();
         thread::Builder::new()
-            .name("tui-work".to_owned())
+            .name("tui-worker".to_owned())
             .spawn(move || {
-                for work in queue {
-                    let msg = match work {
-                        WorkerJob::Plan(ticket, request, status) => Msg::Planned {
-                            ticket,
-                            plan: catch_panic(|| {
-                                client::preview(&status.snapshot, &request, now())
-                                    .map(Box::new)
-                                    .map_err(|error| error.to_string())
-                            }),
-                        },
-                        WorkerJob::Submit(confirmed, at) => {
-                            let result = catch_panic(|| {
-                                client::enqueue(&*store, confirmed.what().clone(), &operator, at)
-                                    .map_err(|error| error.to_string())
-                            });
-                            done.add(-1);
-                            Msg::Submitted(result)
-                        }
-                        WorkerJob::Withdraw(key) => {
-                            let withdrawn = catch_panic(|| {
-                                Command::withdraw(&*store, &key).map_err(|error| error.to_string())
-                            });
-                            done.add(-1);
-                            Msg::Withdrawn(withdrawn)
-                        }
-                        WorkerJob::Compose(path, names) => {
-                            let lines = catch_panic(|| {
-                                generate(&path, &names)
-                                    .map(Box::new)
-                                    .map_err(|error| error.to_string())
-                            });
-                            Msg::Composed(names, lines)
-                        }
-                        WorkerJob::Write(path, fragment) => {
-                            let written = catch_panic(|| {
-                                enable_servers::write(&path, &fragment)
-                                    .map_err(|error| error.to_string())
-                            });
-                            done.add(-1);
-                            Msg::Written(written.map(Box::new))
-                        }
-                    };
-                    if events.send(UiEvent::Msg(msg)).is_err() {
-                        return;
-                    }
+                for job in queue {
+                    drop(events.send(UiEvent::Msg(job())));
                 }
             })?;
         Ok(Self {
-            jobs: work,
-            pending,
+            jobs,
+            pending: PendingWrites::default(),
         })
     }
 
-    pub fn enqueue(&self, work: WorkerJob) {
-        let is_write = work.is_write();
-        if is_write {
-            self.pending.add(1);
-        }
-        if self.jobs.send(work).is_err() && is_write {
-            self.pending.add(-1);
-        }
+    /// Runs `job` and sends its result as a message. A panic becomes an error.
+    pub fn run<T>(
+        &self,
+        message: impl FnOnce(Result<T, Diagnostic>) -> Msg + Send + 'static,
+        job: impl FnOnce() -> Result<T, Diagnostic> + Send + 'static,
+    ) {
+        drop(self.jobs.send(Box::new(|| {
+            message(catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| {
+                Err(Diagnostic::new(ErrorKind::Internal, "internal error")
+                    .with_hint("check the run list before retrying"))
+            }))
+        })));
     }
-}
 
-/// Turns a panic into an error, so that later jobs still run.
-fn catch_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|_| Err("internal error; check the run list before retrying".to_owned()))
+    /// Like [`Self::run`], for a job that the process must wait for before it exits.
+    pub fn write<T: 'static>(
+        &self,
+        message: fn(Result<T, Diagnostic>) -> Msg,
+        job: impl FnOnce() -> Result<T, Diagnostic> + Send + 'static,
+    ) {
+        let pending = self.pending.clone();
+        pending.add(1);
+        let finish = move |result| {
+            pending.add(-1);
+            message(result)
+        };
+        self.run(finish, job);
+    }
 }

@@ -71,7 +71,7 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
             at.intersection(area),
             line,
             scale,
-            model.appearance.alarm(),
+            model.appearance.theme.down,
         );
         y += (font::ROWS + 1) * scale;
     }
@@ -80,7 +80,7 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
             buffer,
             area,
             y,
-            &Line::styled(line, model.appearance.alarm()),
+            &Line::styled(line, model.appearance.theme.down),
         );
         y += 1;
     }
@@ -96,7 +96,12 @@ pub fn draw(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area: 
         let remaining = pools.len() - n;
         if y + 1 == area.height && remaining > 1 {
             let more = format!("and {}", format::count(remaining, "more pool"));
-            draw_line(buffer, area, y, &Line::styled(more, model.appearance.dim()));
+            draw_line(
+                buffer,
+                area,
+                y,
+                &Line::styled(more, model.appearance.theme.dim),
+            );
             break;
         }
         draw_line(buffer, area, y, &last_known(model, pool));
@@ -152,5 +157,5 @@ fn last_known(model: &WallModel, pool: &WallPool) -> Line<'static> {
         "{name:<16} CPU {cpu:>4} %   memory {memory:>4} %   "
     ))];
     spans.extend(tile::state_line(model, pool));
-    Line::from(spans).style(model.appearance.dim())
+    Line::from(spans).style(model.appearance.theme.dim)
 }

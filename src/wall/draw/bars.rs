@@ -46,19 +46,19 @@ pub fn header(model: &WallModel, freshness: Freshness, buffer: &mut Buffer, area
     let title = model.view.as_ref().and_then(|view| view.title.clone());
     let mut left = vec![Span::styled(
         title.unwrap_or_else(|| "pooldeck".to_owned()),
-        appearance.bold(),
+        appearance.theme.strong,
     )];
     let clock = format::clock(model.now, &model.zone);
     let mut right = captain(model, freshness);
     right.push(Span::raw("  "));
-    right.push(Span::styled(clock, appearance.bold()));
+    right.push(Span::styled(clock, appearance.theme.strong));
     let right = Line::from(right);
     let right_width = u16::try_from(right.width()).unwrap_or(area.width);
     let space = area.width.saturating_sub(right_width);
     let used: usize = left.iter().map(Span::width).sum();
     let title = usize::from(space).saturating_sub(used + 6);
     let counts = counts(model).into_iter().find(|it| it.len() <= title);
-    left.extend(counts.map(|it| Span::styled(format!("   {it}"), appearance.dim())));
+    left.extend(counts.map(|it| Span::styled(format!("   {it}"), appearance.theme.dim)));
     draw_line(
         buffer,
         Rect {
@@ -109,20 +109,20 @@ fn captain(model: &WallModel, freshness: Freshness) -> Vec<Span<'static>> {
     let captain = model.view.as_ref().and_then(|view| view.captain.as_ref());
     let mut spans = match captain {
         Some(captain) if outage.is_empty() => vec![
-            Span::styled("captain ", appearance.dim()),
+            Span::styled("captain ", appearance.theme.dim),
             Span::raw(format::cut(&captain.host, MAX_HOST_WIDTH)),
             Span::raw(" "),
-            Span::styled(Health::Ok.symbol(), appearance.health(Health::Ok)),
+            Span::styled(Health::Ok.symbol(), appearance.theme.health(Health::Ok)),
         ],
-        _ => vec![Span::styled(outage, appearance.alarm())],
+        _ => vec![Span::styled(outage, appearance.theme.down)],
     };
     if let Some(oldest) = model.oldest() {
         let (age, style) = if oldest < FRESH {
-            (format!("< {}s", FRESH.as_secs()), appearance.dim())
+            (format!("< {}s", FRESH.as_secs()), appearance.theme.dim)
         } else {
-            (format::age(oldest), appearance.warn())
+            (format::age(oldest), appearance.theme.degraded)
         };
-        spans.push(Span::styled("  oldest ", appearance.dim()));
+        spans.push(Span::styled("  oldest ", appearance.theme.dim));
         spans.push(Span::styled(age, style));
     }
     spans
@@ -138,14 +138,14 @@ pub fn footer(model: &WallModel, page: &Page, buffer: &mut Buffer, area: Rect) {
         let next = schedule::next_page(model.now, model.page_seconds);
         label = format!("{label} until {}", format::clock(next, &model.zone));
     }
-    let mut spans = vec![Span::styled(label, appearance.dim())];
+    let mut spans = vec![Span::styled(label, appearance.theme.dim)];
     if let Some(error) = model.error.as_ref().filter(|_| !page.shows_error) {
         let used: usize = spans.iter().map(Span::width).sum();
         let error = &error.summary();
         let available = usize::from(area.width).saturating_sub(used + 3);
         spans.push(Span::styled(
             format!("   {}", format::cut(error, available)),
-            appearance.warn(),
+            appearance.theme.degraded,
         ));
     }
     draw_line(buffer, area, 0, &Line::from(spans));

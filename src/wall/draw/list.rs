@@ -34,7 +34,7 @@ pub fn items(model: &WallModel, view: &WallView, width: u16) -> Vec<ListItem> {
         (_, n) => Some(format!("and {n} more in the dashboard")),
     };
     all.extend(message.map(|message| ListItem {
-        lines: vec![Line::styled(message, model.appearance.dim())],
+        lines: vec![Line::styled(message, model.appearance.theme.dim)],
         alarm: false,
     }));
     all
@@ -92,8 +92,8 @@ fn render_item(
             return Line::raw(format!("{:indent$}{row}", ""));
         }
         Line::from(vec![
-            Span::styled(health.symbol(), appearance.health(health)),
-            Span::styled(format!(" {name}{gap}"), appearance.bold()),
+            Span::styled(health.symbol(), appearance.theme.health(health)),
+            Span::styled(format!(" {name}{gap}"), appearance.theme.strong),
             Span::styled(row.to_owned(), Style::new()),
         ])
     });

@@ -14,16 +14,13 @@ use super::{
     model::{Freshness, WallModel},
     schedule,
 };
-use crate::tui::{
-    ui,
-    ui::{Appearance, SMALLEST},
-};
+use crate::tui::{self, Appearance, MIN_SIZE, theme};
 
 /// Draws one frame.
 pub fn view(model: &WallModel, frame: &mut Frame) {
     let area = frame.area();
-    if area.width < SMALLEST.0 || area.height < SMALLEST.1 {
-        ui::too_small(area, frame);
+    if area.width < MIN_SIZE.width || area.height < MIN_SIZE.height {
+        tui::too_small(area, frame);
         return;
     }
     let buffer = frame.buffer_mut();
@@ -50,7 +47,7 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
         darken(buffer, model.appearance);
     }
     if model.appearance.ascii {
-        ui::to_ascii(buffer);
+        theme::to_ascii(buffer);
     }
 }
 
@@ -82,7 +79,7 @@ fn draw_line(buffer: &mut Buffer, area: Rect, y: u16, line: &Line<'_>) {
 
 /// Dims everything except alarms.
 fn darken(buffer: &mut Buffer, appearance: Appearance) {
-    let alarm = appearance.alarm();
+    let alarm = appearance.theme.down;
     for cell in &mut buffer.content {
         let is_alarm = alarm.fg.is_none_or(|colour| cell.fg == colour)
             && cell.modifier.contains(alarm.add_modifier);

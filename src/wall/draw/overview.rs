@@ -75,7 +75,7 @@ pub fn draw(model: &WallModel, buffer: &mut Buffer, area: Rect) -> Page {
             buffer,
             area,
             0,
-            &Line::styled("no pool yet", model.appearance.dim()),
+            &Line::styled("no pool yet", model.appearance.theme.dim),
         );
     }
     let shown = &items[list_pages[index % list_pages.len()].clone()];

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     status::{Health, format},
-    tui::ui::Appearance,
+    tui::Appearance,
     wall::{
         model::WallModel,
         view::{MemoryLevel, Utilization, WallPool},
@@ -46,16 +46,22 @@ fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer
     let appearance = model.appearance;
     let is_stale = model.stale_age(pool).is_some();
     let available = usize::from(area.width.saturating_sub(1));
-    let style = |fresh: Style| if is_stale { appearance.dim() } else { fresh };
+    let style = |fresh: Style| {
+        if is_stale {
+            appearance.theme.dim
+        } else {
+            fresh
+        }
+    };
     let tag = pool.env.as_ref().map_or(0, |env| env.chars().count() + 1);
     let mut name = vec![Span::styled(
         format::cut(&pool.name, available.saturating_sub(tag)),
-        style(appearance.bold()),
+        style(appearance.theme.strong),
     )];
     name.extend(
         pool.env
             .iter()
-            .map(|env| Span::styled(format!(" {env}"), style(appearance.warn()))),
+            .map(|env| Span::styled(format!(" {env}"), style(appearance.theme.degraded))),
     );
     draw_line(buffer, area, 0, &Line::from(name));
     draw_line(buffer, area, 1, &state_line(model, pool));
@@ -81,7 +87,7 @@ fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer
         };
         let left = left.intersection(area);
         let label_style = if fresh == Style::new() {
-            appearance.dim()
+            appearance.theme.dim
         } else {
             fresh
         };
@@ -99,7 +105,12 @@ fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer
         if usage.partial {
             // Some servers did not report, so the number is a lower bound.
             let x = digits.x + font::width(3, scale);
-            buffer.set_span(x, digits.y, &Span::styled("?", style(appearance.warn())), 1);
+            buffer.set_span(
+                x,
+                digits.y,
+                &Span::styled("?", style(appearance.theme.degraded)),
+                1,
+            );
         }
     }
 }
@@ -109,8 +120,8 @@ pub fn state_line(model: &WallModel, pool: &WallPool) -> Line<'static> {
     let appearance = model.appearance;
     let stale = model.stale_age(pool);
     let style = match stale {
-        Some(_) if pool.health < Health::Down => appearance.dim(),
-        _ => appearance.health(pool.health),
+        Some(_) if pool.health < Health::Down => appearance.theme.dim,
+        _ => appearance.theme.health(pool.health),
     };
     let mut spans = vec![Span::styled(
         format!("{} {}", pool.health.symbol(), pool.state),
@@ -118,7 +129,7 @@ pub fn state_line(model: &WallModel, pool: &WallPool) -> Line<'static> {
     )];
     spans.extend(stale.map(|age| {
         let label = format!("  STALE {}", format::age(age));
-        Span::styled(label, appearance.bold())
+        Span::styled(label, appearance.theme.strong)
     }));
     Line::from(spans)
 }
@@ -126,8 +137,8 @@ pub fn state_line(model: &WallModel, pool: &WallPool) -> Line<'static> {
 /// Returns the label and style for memory utilization.
 fn pressure(appearance: Appearance, memory: Utilization) -> (&'static str, Style) {
     match memory.pressure() {
-        MemoryLevel::Full => ("mem % ✖ full", appearance.alarm()),
-        MemoryLevel::High => ("mem % ▲ high", appearance.warn()),
+        MemoryLevel::Full => ("mem % ✖ full", appearance.theme.down),
+        MemoryLevel::High => ("mem % ▲ high", appearance.theme.degraded),
         MemoryLevel::None => ("memory %", Style::new()),
     }
 }

@@ -1,0 +1,683 @@
+//! What can be done with a pool, servers, a run or an alert.
+//!
+//! Every action opens a screen, and only that screen's confirmation changes anything.
+
+use std::{collections::BTreeSet, num::NonZeroUsize};
+
+use jiff::Timestamp;
+
+use super::{
+    Effect,
+    context::Context,
+    keymap::Command,
+    screens::{
+        Screen,
+        dialog::{Dialog, Outcome},
+        enable::{self, EnableReview},
+        picker::Picker,
+        review::Review,
+        run::RunPage,
+    },
+};
+use crate::{
+    model::{
+        ConnectErrorKind, Diagnostic, Note, PoolName, Role, RunId, ServerName, ServerState,
+        note::{EXPIRY_EXAMPLES, parse_expiry},
+    },
+    ops::{Clean, Destroy, Maintain, Reboot, Return},
+    run::{AnswerRequest, BlockedDrain, Reply, Run, drain::budgets},
+    status::{Alert, AlertTarget, FleetStatus, Readiness, ServerRow, onboarding::onboarding_row},
+    store::{
+        command::CommandKind,
+        metadata::{AlertId, MetadataUpdate},
+    },
+};
+
+/// An entry of the action menu.
+pub struct Action {
+    pub label: String,
+    /// Opens the screen without the menu.
+    pub shortcut: Option<Command>,
+    pub screen: Box<dyn Screen>,
+}
+
+impl Action {
+    pub fn new(label: impl Into<String>, screen: impl Screen + 'static) -> Self {
+        Self {
+            label: label.into(),
+            shortcut: None,
+            screen: Box::new(screen),
+        }
+    }
+
+    fn dialog(dialog: Dialog) -> Self {
+        Self::new(dialog.title.clone(), dialog)
+    }
+
+    fn command(label: String, explanation: &str, command: CommandKind) -> Self {
+        Self::dialog(Dialog::command(label, explanation, command))
+    }
+
+    fn key(self, shortcut: Command) -> Self {
+        Self {
+            shortcut: Some(shortcut),
+            ..self
+        }
+    }
+}
+
+/// The selection that actions apply to. A pool or run may have one of its servers selected too.
+pub enum Target {
+    Fleet,
+    Pool(PoolName, Option<ServerName>),
+    Servers(BTreeSet<ServerName>),
+    Run(RunId, Option<ServerName>),
+    Alert(AlertId),
+}
+
+impl From<&Alert> for Target {
+    fn from(alert: &Alert) -> Self {
+        match &alert.target {
+            AlertTarget::Fleet => Self::Fleet,
+            AlertTarget::Pool(name) => Self::Pool(name.clone(), None),
+            AlertTarget::Server(name) => Self::server(name),
+            AlertTarget::Run(id) => Self::Run(*id, None),
+        }
+    }
+}
+
+impl Target {
+    pub fn server(name: &ServerName) -> Self {
+        Self::Servers([name.clone()].into())
+    }
+
+    pub fn name(&self) -> String {
+        match self {
+            Self::Fleet => "fleet".to_owned(),
+            Self::Pool(name, _) => name.to_string(),
+            Self::Servers(servers) => names(servers),
+            Self::Run(id, _) => format!("run {id}"),
+            Self::Alert(id) => id.to_string(),
+        }
+    }
+
+    pub fn clipboard_text(&self, ctx: &Context) -> String {
+        match self {
+            Self::Servers(servers) => servers
+                .iter()
+                .map(ServerName::as_str)
+                .collect::<Vec<_>>()
+                .join(" "),
+            Self::Pool(_, Some(server)) => server.to_string(),
+            Self::Alert(id) => {
+                let alert = ctx.status.alert(id);
+                alert.map_or_else(
+                    || self.name(),
+                    |it| format!("{}: {}; {}", it.subject, it.message, ctx.hint(&it.hint)),
+                )
+            }
+            _ => self.name(),
+        }
+    }
+
+    /// Returns the existing pool that the whole selection belongs to.
+    pub fn pool(&self, status: &FleetStatus) -> Option<PoolName> {
+        let name = match self {
+            Self::Fleet => return None,
+            Self::Pool(name, _) => name,
+            Self::Servers(servers) => {
+                let mut pools = servers
+                    .iter()
+                    .map(|name| status.server(name)?.pool.as_ref());
+                pools
+                    .next()?
+                    .filter(|first| pools.all(|it| it == Some(first)))?
+            }
+            Self::Run(id, _) => status.run(*id)?.plan().request.pool()?,
+            Self::Alert(id) => return Self::from(status.alert(id)?).pool(status),
+        };
+        status.pool(name).map(|row| row.name.clone())
+    }
+
+    /// Returns the actions that are possible now, most common first.
+    pub fn actions(&self, ctx: &Context) -> Vec<Action> {
+        let status = &ctx.status;
+        let mut actions = Vec::new();
+        match self {
+            Self::Fleet => (),
+            Self::Pool(name, server) => {
+                actions.extend(for_pool(ctx, name));
+                actions.extend(
+                    server
+                        .iter()
+                        .flat_map(|it| for_servers(ctx, &[it.clone()].into(), Some(name))),
+                );
+            }
+            Self::Servers(servers) => {
+                actions.extend(for_servers(ctx, servers, self.pool(status).as_ref()))
+            }
+            Self::Run(id, server) => actions.extend(
+                status
+                    .run(*id)
+                    .into_iter()
+                    .flat_map(|run| for_run(ctx, run, server.as_ref())),
+            ),
+            Self::Alert(id) => {
+                if let Some(alert) = status.alert(id) {
+                    actions.push(acknowledgement(alert));
+                    actions.extend(Self::from(alert).actions(ctx));
+                }
+            }
+        }
+        let general = self
+            .pool(status)
+            .map(|name| resize(status, &name))
+            .into_iter();
+        for action in general
+            .chain([Action::new("New pool", Picker::create(Vec::new())).key(Command::NewPool)])
+        {
+            if actions.iter().all(|it| it.shortcut != action.shortcut) {
+                actions.push(action);
+            }
+        }
+        actions
+    }
+}
+
+/// Lists a few servers and counts the rest.
+pub fn names<'a>(servers: impl IntoIterator<Item = &'a ServerName>) -> String {
+    let mut servers = servers.into_iter();
+    let listed: Vec<&str> = servers.by_ref().take(5).map(ServerName::as_str).collect();
+    match servers.count() {
+        0 => listed.join(", "),
+        more => format!("{} and {more} more", listed.join(", ")),
+    }
+}
+
+fn resize(status: &FleetStatus, name: &PoolName) -> Action {
+    Action::new(
+        format!("Resize {name}"),
+        Picker::resize(status, name, Vec::new()),
+    )
+    .key(Command::Resize)
+}
+
+fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
+    let status = &ctx.status;
+    let Some(row) = status.pool(name) else {
+        return Vec::new();
+    };
+    let mut actions = Vec::new();
+    actions.extend(
+        status
+            .open_run_of(name)
+            .map(|run| Action::new(format!("Follow run {}", run.id()), RunPage::new(run.id()))),
+    );
+    actions.extend([resize(status, name), backup(name)]);
+    actions.extend(reboots(name, &[]));
+
+    let protect = |on: bool| CommandKind::Protect {
+        pool: name.clone(),
+        on,
+        typed: (!on).then(|| name.to_string()),
+    };
+    actions.push(if status.snapshot.fleet.pools[name].protected {
+        let text =
+            "Small removals that lose no data will no longer require typing the pool's name.";
+        Action::dialog(
+            Dialog::command(format!("Unprotect {name}"), text, protect(false))
+                .typed_confirmation(name.to_string()),
+        )
+    } else {
+        Action::command(
+            format!("Protect {name}"),
+            "Removing any server will require typing the pool's name.",
+            protect(true),
+        )
+    });
+    let destroy = |without_drain| {
+        Review::new(Destroy {
+            pool: name.clone(),
+            without_drain,
+        })
+    };
+    actions.push(Action::new(format!("Destroy {name}"), destroy(false)));
+    if row.api_unreachable {
+        actions.push(Action::new(
+            format!("Destroy {name} without draining"),
+            destroy(true),
+        ));
+    }
+    actions
+}
+
+fn backup(name: &PoolName) -> Action {
+    let pool = name.clone();
+    let text = "Downloads an etcd snapshot and the certificates to this machine. \
+                The file grants full access to the cluster, so store it securely.";
+    let dialog = Dialog::new(
+        format!("Back up {name}"),
+        text,
+        move |_, values| match values[0] {
+            "" => Err(Diagnostic::invalid_input(
+                "no destination",
+                "type a directory, or `.` for the current one",
+            )),
+            path => Ok(Outcome::Apply(Effect::Backup(pool.clone(), path.into()))),
+        },
+    );
+    Action::dialog(dialog.field("Save to", "directory or new file"))
+}
+
+/// Reboots `servers`, or the whole pool if there are none, without and with OS updates.
+fn reboots(pool: &PoolName, servers: &[ServerName]) -> [Action; 2] {
+    let subject = if servers.is_empty() {
+        pool.to_string()
+    } else {
+        names(servers)
+    };
+    [("Reboot", false), ("Update OS and reboot", true)].map(|(verb, update_os)| {
+        let label = format!("{verb} {subject}");
+        let reboot = Reboot {
+            pool: pool.clone(),
+            max_unavailable: NonZeroUsize::MIN,
+            update_os,
+            servers: servers.to_vec(),
+        };
+        if servers.len() == 1 {
+            return Action::new(label, Review::new(reboot));
+        }
+        let text = "Drains, reboots and uncordons the servers in turn. You review the plan first.";
+        let dialog = Dialog::new(label, text, move |_, values| {
+            let max_unavailable = match values[0] {
+                "" => NonZeroUsize::MIN,
+                text => text.parse().map_err(|_| {
+                    Diagnostic::invalid_input("invalid number of workers", "type 1 or more")
+                })?,
+            };
+            Ok(Outcome::Review(Box::new(
+                Reboot {
+                    max_unavailable,
+                    ..reboot.clone()
+                }
+                .into(),
+            )))
+        });
+        Action::dialog(dialog.field("Workers at a time", "1"))
+    })
+}
+
+/// `pool` is the pool that all of `servers` belong to.
+fn for_servers(
+    ctx: &Context,
+    servers: &BTreeSet<ServerName>,
+    pool: Option<&PoolName>,
+) -> Vec<Action> {
+    let status = &ctx.status;
+    let rows: Vec<&ServerRow> = servers
+        .iter()
+        .filter_map(|name| status.server(name))
+        .collect();
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let (subject, list) = (names(servers), Vec::from_iter(servers.iter().cloned()));
+    let mut actions = onboarding(ctx, &rows);
+    if let Some(pool) = pool {
+        if rows.iter().all(|row| row.role == Some(Role::Worker)) {
+            actions.push(Action::new(
+                format!("Remove {subject} from {pool}"),
+                Picker::resize(status, pool, list.clone()),
+            ));
+        }
+        actions.extend(reboots(pool, &list));
+    }
+    if rows.iter().all(|row| row.is_spare()) {
+        actions.push(
+            Action::new(
+                format!("New pool with {subject}"),
+                Picker::create(list.clone()),
+            )
+            .key(Command::NewPool),
+        );
+        let add = |pool: &PoolName| {
+            Action::new(
+                format!("Add {subject} to {pool}"),
+                Picker::resize(status, pool, list.clone()),
+            )
+        };
+        actions.extend(status.pools.iter().map(|row| add(&row.name)));
+    }
+    if let [row] = rows[..] {
+        actions.extend(maintenance(row));
+        actions.extend(repairs(status, row));
+    }
+    actions.push(Action::command(
+        format!("Probe {subject} now"),
+        "Connects over SSH and reads the current state.",
+        CommandKind::Check(list),
+    ));
+    actions
+}
+
+fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
+    let disabled = rows.iter().filter(|row| row.state == ServerState::Disabled);
+    let checks = disabled.map(|row| onboarding_row(&ctx.status, row, ctx.now));
+    let (ready, others): (Vec<_>, Vec<_>) = checks.partition(|it| it.readiness == Readiness::Ready);
+    let mut actions = Vec::new();
+    if !ready.is_empty() {
+        let ready: BTreeSet<ServerName> = ready.into_iter().map(|it| it.name).collect();
+        let left_out = others
+            .iter()
+            .map(|it| format!("{} is left out: {}", it.name, it.readiness.label()))
+            .collect();
+        actions.push(
+            Action::new(
+                format!("Enable {}", names(&ready)),
+                EnableReview::new(ready, left_out),
+            )
+            .key(Command::Enable),
+        );
+    }
+    if others.iter().any(|it| it.readiness.needs_setup()) {
+        let shortcut = actions.is_empty().then_some(Command::Enable);
+        actions.push(Action {
+            shortcut,
+            ..Action::new("Show access problems", enable::setup_tasks())
+        });
+    }
+    actions
+}
+
+/// Returns a dialog that asks for an end time and a reason.
+fn until_and_reason(
+    label: String,
+    text: &str,
+    complete: impl Fn(Timestamp, String) -> Outcome + 'static,
+) -> Action {
+    let dialog = Dialog::new(label, text, move |ctx, values| {
+        let until = parse_expiry(values[0], ctx.now, &ctx.settings.zone)?;
+        Ok(complete(
+            until,
+            Note::new("", ctx.now, until, values[1])?.reason,
+        ))
+    });
+    Action::dialog(
+        dialog
+            .field("Until", EXPIRY_EXAMPLES)
+            .field("Reason", "shown to other operators"),
+    )
+}
+
+/// Workers need a plan to enter and leave maintenance; servers outside pools do not.
+fn maintenance(row: &ServerRow) -> Vec<Action> {
+    let name = &row.name;
+    let window = |label: String, drain_from: Option<PoolName>| {
+        let server = name.clone();
+        let text = match drain_from {
+            Some(_) => "The node is drained and stays in its pool. You review the plan first.",
+            None => "Until then, the server raises no alerts and is not added to pools.",
+        };
+        until_and_reason(label, text, move |until, reason| {
+            match (drain_from.clone(), server.clone()) {
+                (Some(pool), server) => Outcome::Review(Box::new(
+                    Maintain {
+                        pool,
+                        server,
+                        until,
+                        reason,
+                    }
+                    .into(),
+                )),
+                (None, server) => CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
+                    server,
+                    until,
+                    reason,
+                })
+                .into(),
+            }
+        })
+    };
+    if row.active_run().is_some() || !(row.is_free() || row.role == Some(Role::Worker)) {
+        return Vec::new();
+    }
+    if row.maintenance.is_none() {
+        return vec![window(
+            format!("Start maintenance of {name}"),
+            row.pool.clone(),
+        )];
+    }
+    let label = format!("End maintenance of {name}");
+    let end = match row.pool.clone() {
+        Some(pool) => Action::new(
+            label,
+            Review::new(Return {
+                pool,
+                server: name.clone(),
+            }),
+        ),
+        None => Action::command(
+            label,
+            "The server can be added to pools again.",
+            CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(name.clone())),
+        ),
+    };
+    vec![end, window(format!("Extend maintenance of {name}"), None)]
+}
+
+fn repairs(status: &FleetStatus, row: &ServerRow) -> Vec<Action> {
+    let name = &row.name;
+    let mut actions = Vec::new();
+    if matches!(row.state, ServerState::NeedsCleanup(_)) {
+        actions.push(Action::new(
+            format!("Clean {name}"),
+            Review::new(Clean {
+                server: name.clone(),
+            }),
+        ));
+    }
+    match status
+        .snapshot
+        .observed
+        .servers
+        .get(name)
+        .and_then(|it| Some(it.error.as_ref()?.kind))
+    {
+        Some(ConnectErrorKind::HostKeyUnknown) => actions.push(Action::command(
+            format!("Reconnect to {name}"),
+            &format!("Accept its host key first, with `pooldeck server trust {name}`."),
+            CommandKind::Trust(name.clone()),
+        )),
+        Some(ConnectErrorKind::MachineIdMismatch) => actions.push(Action::command(
+            format!("Forget the old machine ID of {name}"),
+            "Do this only if the server was reinstalled or replaced.",
+            CommandKind::Forget(name.clone()),
+        )),
+        _ => (),
+    }
+    actions
+}
+
+fn acknowledgement(alert: &Alert) -> Action {
+    let (id, severity) = (alert.id.clone(), alert.severity());
+    if alert.acknowledged.is_some() {
+        return Action::command(
+            format!("Unacknowledge {id}"),
+            "The alert is shown again.",
+            CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(id)),
+        );
+    }
+    until_and_reason(
+        format!("Acknowledge {id}"),
+        "Silences the alert, unless it becomes more severe.",
+        move |until, reason| {
+            CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
+                alert: id.clone(),
+                severity,
+                until,
+                reason,
+            })
+            .into()
+        },
+    )
+}
+
+/// Returns the actions on an open run, starting with those for `server` or the first blocked one.
+pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Action> {
+    let (id, mut actions) = (run.id(), Vec::new());
+    if !run.is_open() {
+        return actions;
+    }
+    let server = server.or_else(|| {
+        run.blocked_drains()
+            .map(|it| it.server)
+            .chain(run.waiting.keys())
+            .next()
+    });
+    if let Some(drain) = server.and_then(|it| run.blocked_drain(it)) {
+        actions.extend(for_blocked_drain(ctx, run, &drain));
+    }
+    let live = |label: String, command, describe: fn(&Context, &Run) -> String| {
+        let dialog = Dialog::command(label, "", command);
+        Action::dialog(dialog.describe(move |ctx| {
+            ctx.status
+                .run(id)
+                .map(|run| describe(ctx, run))
+                .unwrap_or_default()
+        }))
+    };
+    if run.paused.is_some() || run.waiting.keys().any(|it| run.blocked_drain(it).is_none()) {
+        let verb = if run.paused.is_some() && run.failure.is_none() {
+            "Resume"
+        } else {
+            "Retry"
+        };
+        actions.push(
+            live(
+                format!("{verb} run {id}"),
+                CommandKind::Resume(id),
+                describe_resume,
+            )
+            .key(Command::Retry),
+        );
+    }
+    if let Some(server) = server.filter(|it| run.can_skip(it)) {
+        let text = "Its changes are rolled back, and the run continues without it.";
+        actions.push(
+            Action::command(
+                format!("Skip {server}"),
+                text,
+                answer(id, server, Reply::Skip, None),
+            )
+            .key(Command::Skip),
+        );
+    }
+    if run.paused.is_none() {
+        let text = "Steps in progress finish, and no new ones start.";
+        actions.push(
+            Action::command(format!("Pause run {id}"), text, CommandKind::Pause(id))
+                .key(Command::Pause),
+        );
+    }
+    if run.rollback.is_none() {
+        actions.push(
+            live(
+                format!("Cancel run {id}"),
+                CommandKind::Cancel(id),
+                describe_cancel,
+            )
+            .key(Command::Cancel),
+        );
+    }
+    actions
+}
+
+fn describe_resume(ctx: &Context, run: &Run) -> String {
+    let snapshot = &ctx.status.snapshot;
+    let preview = run.resume_preview(
+        &snapshot.fleet,
+        &snapshot.observed,
+        &|name| snapshot.is_enabled(name),
+        ctx.now,
+    );
+    let warnings = preview
+        .blockers
+        .iter()
+        .chain(&preview.unknown)
+        .map(|it| format!("Warning: {it}"));
+    let remaining = preview
+        .remaining
+        .iter()
+        .map(|(server, steps)| format!("{server}: {steps}"));
+    warnings
+        .chain(["These steps remain:".to_owned()])
+        .chain(remaining)
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+fn describe_cancel(_: &Context, run: &Run) -> String {
+    let text = "Each server is rolled back, or completed if it has started an irreversible step.";
+    match run.nodes_lost_on_rollback()[..] {
+        [] => text.to_owned(),
+        ref nodes => format!(
+            "Pods on {} are deleted with their local data.\n{text}",
+            names(nodes.iter().copied())
+        ),
+    }
+}
+
+fn answer(run: RunId, server: &ServerName, reply: Reply, typed: Option<String>) -> CommandKind {
+    CommandKind::Decide(AnswerRequest {
+        run,
+        server: server.clone(),
+        reply,
+        typed,
+    })
+}
+
+fn for_blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>) -> Vec<Action> {
+    let server = drain.server;
+    let reply =
+        |label, text, reply| Action::command(label, text, answer(run.id(), server, reply, None));
+    let mut actions = vec![
+        reply(
+            format!("Wait for {server}"),
+            "Restarts the drain's timeout.",
+            Reply::Wait,
+        )
+        .key(Command::Wait),
+    ];
+    if run.can_revert(server) {
+        let text = "The node is uncordoned and stays in its pool.";
+        actions.push(reply(format!("Keep {server}"), text, Reply::Revert).key(Command::Revert));
+        if run.can_suggest_another() {
+            actions.push(reply(
+                format!("Keep {server} and suggest another server"),
+                text,
+                Reply::Suggest,
+            ));
+        }
+    }
+    for (index, budget) in budgets(drain.pods).into_iter().enumerate() {
+        let force = Reply::Force(budget.to_owned());
+        let required = force.required_confirmation(run, ctx.status.snapshot.is_protected(run));
+        let text = format!(
+            "This applies only to {server} in this run.\n{}",
+            drain.override_effects(budget).join("\n")
+        );
+        let dialog = Dialog::command(
+            format!("Override PDB {budget}"),
+            &text,
+            answer(run.id(), server, force, required.clone()),
+        );
+        let action = Action::dialog(
+            dialog.typed_confirmation(required.unwrap_or_else(|| budget.to_owned())),
+        );
+        actions.push(Action {
+            shortcut: (index == 0).then_some(Command::Force),
+            ..action
+        });
+    }
+    actions
+}

@@ -1,0 +1,439 @@
+//! The screen stack, and the routing of messages to screens. Performs no I/O.
+
+use std::{mem, sync::Arc};
+
+use crossterm::event::{Event, KeyEvent};
+use jiff::Timestamp;
+use ratatui::{
+    Frame,
+    layout::{Constraint, Layout},
+};
+
+use super::{
+    Effect, MIN_SIZE, Msg, Settings, Subscription,
+    actions::Target,
+    chrome::{self, TABS},
+    context::{Context, Navigation, Pending},
+    keymap::Command,
+    screens::{
+        Screen, ScreenKind, alerts::AlertList, help, history::HistoryList, menu::Menu,
+        overview::Overview, run::RunPage, runs::RunList, servers::ServerList,
+    },
+    theme::to_ascii,
+};
+use crate::{
+    model::{Diagnostic, ErrorKind, usage::HistoryRange},
+    status::{FleetStatus, Health},
+    store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
+};
+
+/// The whole state of the dashboard.
+pub struct App {
+    ctx: Context,
+    /// One screen for each of [`TABS`]. They keep their selection while hidden.
+    tabs: [Box<dyn Screen>; TABS.len()],
+    tab: usize,
+    /// Screens opened from the current tab, with the visible one last.
+    stack: Vec<Box<dyn Screen>>,
+    subscription: Subscription,
+    mouse: bool,
+    too_small: bool,
+}
+
+impl App {
+    pub fn new(settings: Settings, status: Arc<FleetStatus>, now: Timestamp) -> Self {
+        let mut app = Self {
+            ctx: Context::new(settings, status, now),
+            tabs: [
+                Box::<Overview>::default(),
+                Box::<ServerList>::default(),
+                Box::<RunList>::default(),
+                Box::<AlertList>::default(),
+                Box::<HistoryList>::default(),
+            ],
+            tab: 0,
+            stack: Vec::new(),
+            subscription: Subscription::default(),
+            mouse: false,
+            too_small: false,
+        };
+        app.refresh();
+        app
+    }
+
+    pub const fn status(&self) -> &Arc<FleetStatus> {
+        &self.ctx.status
+    }
+
+    /// Returns whether something that the user is waiting for has changed since the last frame.
+    pub const fn needs_prompt_redraw(&self) -> bool {
+        self.ctx.urgent
+    }
+
+    /// Applies a message and returns the effects to perform.
+    pub fn update(&mut self, msg: Msg) -> Vec<Effect> {
+        let ctx = &mut self.ctx;
+        match msg {
+            Msg::Time(now) => ctx.now = now,
+            Msg::Key(key) => self.on_key(key),
+            Msg::Paste(_) | Msg::Wheel(_) if self.too_small || ctx.pending.is_some() => (),
+            Msg::Paste(text) => {
+                if !self.on_text(&Event::Paste(text)) {
+                    self.ctx.warn("Pasting is not possible here.");
+                }
+            }
+            Msg::Wheel(rows) => {
+                for _ in 0..rows.unsigned_abs() {
+                    self.on_command(if rows < 0 { Command::Up } else { Command::Down });
+                }
+            }
+            Msg::Status(status) => {
+                (ctx.status, ctx.read_error) = (status, None);
+                if !ctx.is_stale() {
+                    ctx.captain_started = None;
+                }
+                self.refresh();
+            }
+            Msg::History(history) => {
+                ctx.urgent |= !history.keys().eq(ctx.history.keys());
+                ctx.history = history;
+            }
+            Msg::Output(output) => {
+                ctx.urgent |= !output.keys().eq(ctx.output.keys());
+                ctx.output = output;
+            }
+            Msg::ReadError(error) => ctx.read_error = Some(error),
+            Msg::WriteError(error) => ctx.write_error = error,
+            Msg::CaptainStarting => ctx.captain_started = Some(ctx.now),
+            Msg::CaptainStartFailed(error) => {
+                ctx.captain_started = None;
+                ctx.report(&error);
+            }
+            Msg::Planned(..) | Msg::EnablePreviewed(..) => {
+                for screen in &mut self.stack {
+                    screen.on_result(ctx, &msg);
+                }
+            }
+            Msg::Submitted(Ok(queued)) => {
+                if let Some(Pending::Command { key, .. }) = &mut ctx.pending {
+                    *key = Some(queued);
+                }
+            }
+            Msg::Submitted(Err(error)) | Msg::Finished(Err(error)) => self.fail(error),
+            Msg::Finished(Ok(message)) => self.finish(&message),
+            Msg::Withdrawn(result) => self.on_withdrawn(result),
+            Msg::Notice(Ok(message)) => ctx.notify(Health::Ok, &message),
+            Msg::Notice(Err(error)) => ctx.report(&error),
+            Msg::DisplayCurrent(current) => {
+                ctx.display_current = current;
+                ctx.restart_guard();
+            }
+            Msg::SlowLink(slow) => ctx.slow_link = slow,
+        }
+        self.poll_command();
+        self.navigate();
+        self.subscribe();
+        mem::take(&mut self.ctx.effects)
+    }
+
+    /// Draws a frame. Screens record their page size and scroll position while drawing.
+    pub fn view(&mut self, frame: &mut Frame) {
+        let area = frame.area();
+        let too_small = area.width < MIN_SIZE.width || area.height < MIN_SIZE.height;
+        if mem::replace(&mut self.too_small, too_small) {
+            self.ctx.restart_guard();
+        }
+        self.ctx.urgent = false;
+        if too_small {
+            return chrome::too_small(area, frame);
+        }
+        let buf = frame.buffer_mut();
+        let pages = self
+            .stack
+            .iter()
+            .filter(|it| it.kind() != ScreenKind::Popup);
+        let path: Vec<String> = pages.map(|it| it.title()).collect();
+        let header = chrome::header(&self.ctx, self.tab, &path, area.width);
+        let is_tab = self.stack.is_empty();
+        let (screen, ctx) = self.top();
+        let footer = chrome::footer(ctx, screen, is_tab, area.width);
+        let [top, body, bottom] = area.layout(&Layout::vertical([
+            Constraint::Length(super::widgets::cells(header.len())),
+            Constraint::Fill(1),
+            Constraint::Length(super::widgets::cells(footer.len())),
+        ]));
+        super::widgets::render_lines(header, top, buf);
+        super::widgets::render_lines(footer, bottom, buf);
+        let (page, ctx) = self.page();
+        page.view(ctx, body, buf);
+        if page.kind() == ScreenKind::Page && ctx.is_stale() {
+            chrome::fade(ctx, body, buf);
+        }
+        let (screen, ctx) = self.top();
+        if screen.kind() == ScreenKind::Popup {
+            chrome::fade(ctx, body, buf);
+            screen.view(ctx, body, buf);
+        }
+        if ctx.settings.appearance.ascii {
+            to_ascii(buf);
+        }
+    }
+
+    /// Returns the screen that receives input.
+    fn top(&mut self) -> (&mut dyn Screen, &mut Context) {
+        let screen = self.stack.last_mut().unwrap_or(&mut self.tabs[self.tab]);
+        (screen.as_mut(), &mut self.ctx)
+    }
+
+    /// Returns the screen that fills the terminal, which may be behind a popup.
+    fn page(&mut self) -> (&mut dyn Screen, &mut Context) {
+        let screen = self
+            .stack
+            .iter_mut()
+            .rfind(|it| it.kind() != ScreenKind::Popup);
+        (
+            screen.unwrap_or(&mut self.tabs[self.tab]).as_mut(),
+            &mut self.ctx,
+        )
+    }
+
+    fn refresh(&mut self) {
+        let (page, ctx) = self.page();
+        page.refresh(ctx);
+        let (screen, ctx) = self.top();
+        if screen.kind() == ScreenKind::Popup {
+            screen.refresh(ctx);
+        }
+    }
+
+    fn navigate(&mut self) {
+        let changes = mem::take(&mut self.ctx.navigation);
+        if changes.is_empty() {
+            return;
+        }
+        for change in changes {
+            match change {
+                Navigation::Push(screen) => self.stack.push(screen),
+                Navigation::Pop => drop(self.stack.pop()),
+            }
+        }
+        self.ctx.restart_guard();
+        self.refresh();
+    }
+
+    fn subscribe(&mut self) {
+        let (page, ctx) = self.page();
+        let wanted = page.subscription(ctx);
+        if wanted != self.subscription {
+            self.subscription = wanted.clone();
+            self.ctx.emit(Effect::Subscribe(wanted));
+        }
+    }
+
+    fn on_key(&mut self, key: KeyEvent) {
+        self.ctx.notice = None;
+        let command = self.ctx.settings.keys.command(key.into());
+        let blocked = self.too_small || self.ctx.pending.is_some();
+        if !blocked && self.on_text(&Event::Key(key)) {
+            return;
+        }
+        let effect = match (command, &self.ctx.pending) {
+            (Some(Command::Quit), _) => Effect::Quit,
+            (Some(Command::Close), _) if self.too_small => Effect::Quit,
+            (Some(Command::Repaint), _) => Effect::Repaint,
+            (Some(Command::Suspend), _) => Effect::Suspend,
+            (Some(Command::Back), Some(Pending::Command { key: Some(key), .. })) => {
+                Effect::Withdraw(key.clone())
+            }
+            _ if blocked => return,
+            (Some(command), _) => return self.on_command(command),
+            (None, _) => {
+                let confirm = self.ctx.key(Command::Confirm);
+                if key.code.to_string().eq_ignore_ascii_case(&confirm) {
+                    self.ctx
+                        .warn(&format!("Confirmations need a capital {confirm}."));
+                }
+                return;
+            }
+        };
+        self.ctx.emit(effect);
+    }
+
+    /// Offers a key or pasted text to the focused text field. Returns whether it was consumed.
+    fn on_text(&mut self, event: &Event) -> bool {
+        let (screen, ctx) = self.top();
+        let Some(filter) = screen.filter().filter(|it| it.editing) else {
+            return screen.on_text(ctx, event);
+        };
+        let consumed = filter.input.edit(event);
+        if consumed {
+            screen.refresh(ctx);
+            screen.on_command(ctx, Command::Top);
+        }
+        consumed
+    }
+
+    fn on_command(&mut self, command: Command) {
+        if self.on_filter_command(command) {
+            return;
+        }
+        let is_tab = self.stack.is_empty();
+        let (screen, ctx) = self.top();
+        if screen.on_command(ctx, command) {
+            return;
+        }
+        match command {
+            Command::Close if is_tab => _ = ctx.emit(Effect::Quit),
+            Command::Back if is_tab => self.show_tab(0),
+            Command::Back | Command::Close => ctx.pop(),
+            Command::Help => ctx.push(help::page()),
+            // A stray key must not discard a form.
+            _ if screen.kind() != ScreenKind::Page => (),
+            Command::Next if is_tab => self.show_tab(self.tab + 1),
+            Command::Previous if is_tab => self.show_tab(self.tab + TABS.len() - 1),
+            Command::Range => {
+                ctx.range = match ctx.range {
+                    HistoryRange::Hour => HistoryRange::Day,
+                    HistoryRange::Day => HistoryRange::Month,
+                    HistoryRange::Month => HistoryRange::Hour,
+                };
+            }
+            Command::Mouse => {
+                self.mouse = !self.mouse;
+                self.ctx.emit(Effect::Mouse(self.mouse));
+                let state = if self.mouse {
+                    "on, and text selection is off"
+                } else {
+                    "off"
+                };
+                self.ctx
+                    .notify(Health::Ok, &format!("Mouse wheel scrolling is {state}."));
+            }
+            _ => match TABS.iter().position(|(tab, _)| *tab == command) {
+                Some(tab) => self.show_tab(tab),
+                None => act_on(&screen.target(ctx), ctx, command),
+            },
+        }
+    }
+
+    /// Starts, ends or clears the screen's filter. Returns whether that consumed the command.
+    fn on_filter_command(&mut self, command: Command) -> bool {
+        let (screen, ctx) = self.top();
+        let is_popup = screen.kind() == ScreenKind::Popup;
+        let Some(filter) = screen.filter() else {
+            return false;
+        };
+        match command {
+            Command::Filter => filter.editing = true,
+            _ if is_popup => return false,
+            Command::Open | Command::Next | Command::Previous if filter.editing => {
+                filter.editing = false
+            }
+            Command::Back if filter.is_active() => {
+                drop(mem::take(filter));
+                screen.refresh(ctx);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn show_tab(&mut self, index: usize) {
+        self.tab = index % TABS.len();
+        self.stack.clear();
+        self.refresh();
+    }
+
+    /// Checks the pending command for a result or a timeout.
+    fn poll_command(&mut self) {
+        let Some(Pending::Command {
+            key: Some(key),
+            since,
+        }) = &self.ctx.pending
+        else {
+            return;
+        };
+        let command = self.ctx.status.snapshot.commands.get(key);
+        match command.and_then(|it| it.result.clone()) {
+            Some(CommandResult::Run(id)) => {
+                self.close_dialogs();
+                let page = RunPage::new(id);
+                if self
+                    .stack
+                    .last()
+                    .is_none_or(|it| it.title() != page.title())
+                {
+                    self.ctx.push(page);
+                }
+            }
+            Some(CommandResult::Done(message)) => self.finish(&message),
+            Some(CommandResult::Rejected(error)) => self.fail(error),
+            None if self.ctx.now.duration_since(*since) > COMMAND_RESULT_TIMEOUT => self.fail(
+                Diagnostic::new(ErrorKind::Timeout, "no response from the captain")
+                    .with_hint("check the history before you retry, and run `pooldeck doctor`"),
+            ),
+            None => (),
+        }
+    }
+
+    fn on_withdrawn(&mut self, result: Result<bool, Diagnostic>) {
+        match result {
+            _ if self.ctx.pending.is_none() => (),
+            Ok(true) => {
+                self.ctx.pending = None;
+                self.ctx
+                    .notify(Health::Ok, "Withdrawn. Nothing was changed.");
+            }
+            Ok(false) => self
+                .ctx
+                .warn("Too late to withdraw: the captain has processed the command."),
+            Err(error) => self.ctx.report(&error.context("not withdrawn")),
+        }
+    }
+
+    fn close_dialogs(&mut self) {
+        self.ctx.pending = None;
+        self.stack
+            .retain(|screen| screen.kind() == ScreenKind::Page);
+        self.top().0.on_applied();
+        self.ctx.restart_guard();
+        self.refresh();
+    }
+
+    fn finish(&mut self, message: &str) {
+        self.close_dialogs();
+        self.ctx.notify(Health::Ok, message);
+    }
+
+    fn fail(&mut self, error: Diagnostic) {
+        let (screen, ctx) = self.top();
+        ctx.pending = None;
+        ctx.restart_guard();
+        screen.on_rejected(ctx, error);
+    }
+}
+
+/// Applies a command to the selected object.
+fn act_on(target: &Target, ctx: &mut Context, command: Command) {
+    match (command, target.pool(&ctx.status)) {
+        (Command::Actions, _) => ctx.push(Menu::actions(ctx, target)),
+        // Without this, a query typed after `/` would be taken for commands.
+        (Command::Find | Command::Filter, _) => ctx.push(Menu::find(ctx, target)),
+        (Command::Copy, _) => _ = ctx.emit(Effect::Copy(target.clipboard_text(ctx))),
+        (Command::Kubectl, Some(pool)) => _ = ctx.emit(Effect::LaunchTool(pool)),
+        _ => match target
+            .actions(ctx)
+            .into_iter()
+            .find(|it| it.shortcut == Some(command))
+        {
+            Some(action) => ctx.open(action.screen),
+            None if matches!(command, Command::Resize | Command::Kubectl) => {
+                ctx.warn("Select a pool or one of its servers first.");
+            }
+            None if command == Command::Enable => {
+                ctx.warn("Select servers that are ready to enable on the Servers tab first.");
+            }
+            None => (),
+        },
+    }
+}

@@ -1,0 +1,243 @@
+//! A popup that explains an action, collects its arguments and asks for confirmation.
+
+use crossterm::event::Event;
+use ratatui::{
+    buffer::Buffer,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::{Hint, Screen, ScreenKind, review::Review};
+use crate::{
+    model::Diagnostic,
+    plan::Request,
+    status::Health,
+    store::command::CommandKind,
+    tui::{
+        Effect,
+        context::Context,
+        keymap::Command,
+        widgets::{
+            PANEL_MARGIN, cells, input::TextInput, panel, popup, render_lines, render_panel,
+            text::Paragraphs,
+        },
+    },
+};
+
+/// What a completed dialog leads to.
+pub enum Outcome {
+    Apply(Effect),
+    Review(Box<Request>),
+}
+
+impl From<CommandKind> for Outcome {
+    fn from(command: CommandKind) -> Self {
+        Self::Apply(Effect::Submit(command))
+    }
+}
+
+/// Validates the values of the fields.
+type Complete = dyn Fn(&Context, &[&str]) -> Result<Outcome, Diagnostic>;
+type Describe = dyn Fn(&Context) -> String;
+
+struct Field {
+    label: &'static str,
+    placeholder: &'static str,
+    input: TextInput,
+    /// Text that must be typed, not pasted, to confirm.
+    required: Option<String>,
+}
+
+/// Confirmed with Enter in its last field, or with the confirmation key if it has no fields.
+pub struct Dialog {
+    pub title: String,
+    text: String,
+    describe: Option<Box<Describe>>,
+    fields: Vec<Field>,
+    focus: usize,
+    complete: Box<Complete>,
+    error: Option<Diagnostic>,
+}
+
+impl Dialog {
+    pub fn new(
+        title: String,
+        text: &str,
+        complete: impl Fn(&Context, &[&str]) -> Result<Outcome, Diagnostic> + 'static,
+    ) -> Self {
+        Self {
+            title,
+            text: text.to_owned(),
+            describe: None,
+            fields: Vec::new(),
+            focus: 0,
+            complete: Box::new(complete),
+            error: None,
+        }
+    }
+
+    /// Returns a dialog that submits `command`.
+    pub fn command(title: String, text: &str, command: CommandKind) -> Self {
+        Self::new(title, text, move |_, _| Ok(command.clone().into()))
+    }
+
+    /// Replaces the text with one that follows the fleet status.
+    pub fn describe(self, describe: impl Fn(&Context) -> String + 'static) -> Self {
+        Self {
+            describe: Some(Box::new(describe)),
+            ..self
+        }
+    }
+
+    pub fn field(mut self, label: &'static str, placeholder: &'static str) -> Self {
+        self.fields.push(Field {
+            label,
+            placeholder,
+            input: TextInput::default(),
+            required: None,
+        });
+        self
+    }
+
+    /// Adds a field in which `required` must be typed.
+    pub fn typed_confirmation(mut self, required: String) -> Self {
+        self.fields.push(Field {
+            label: "",
+            placeholder: "",
+            input: TextInput::default(),
+            required: Some(required),
+        });
+        self
+    }
+
+    fn submit(&mut self, ctx: &mut Context) -> Result<(), Diagnostic> {
+        for field in &self.fields {
+            if let Some(required) = field
+                .required
+                .as_ref()
+                .filter(|it| *it != field.input.value())
+            {
+                return Err(Diagnostic::invalid_input(
+                    "not confirmed",
+                    format!("type `{required}` exactly"),
+                ));
+            }
+        }
+        let values: Vec<&str> = self
+            .fields
+            .iter()
+            .map(|field| field.input.value().trim())
+            .collect();
+        match (self.complete)(ctx, &values)? {
+            Outcome::Apply(effect) => ctx.confirm(effect),
+            Outcome::Review(request) => ctx.push(Review::new(*request)),
+        }
+        Ok(())
+    }
+}
+
+impl Screen for Dialog {
+    fn kind(&self) -> ScreenKind {
+        ScreenKind::Popup
+    }
+
+    fn hints(&self, _: &Context) -> Vec<Hint> {
+        match self.fields.len() {
+            0 => vec![(Command::Confirm, "confirm")],
+            1 => vec![(Command::Open, "submit")],
+            count if self.focus + 1 == count => {
+                vec![(Command::Open, "submit"), (Command::Next, "next field")]
+            }
+            _ => vec![(Command::Open, ""), (Command::Next, "next field")],
+        }
+    }
+
+    fn refresh(&mut self, ctx: &mut Context) {
+        if let Some(text) = self
+            .describe
+            .as_ref()
+            .map(|describe| describe(ctx))
+            .filter(|it| *it != self.text)
+        {
+            self.text = text;
+            ctx.restart_guard();
+        }
+    }
+
+    fn on_text(&mut self, _: &mut Context, event: &Event) -> bool {
+        let field = self.fields.get_mut(self.focus);
+        field.is_some_and(|it| {
+            (it.required.is_none() || !matches!(event, Event::Paste(_))) && it.input.edit(event)
+        })
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        match (command, self.fields.len()) {
+            (Command::Open, 0) => {
+                ctx.warn(&format!("Press {} to confirm.", ctx.key(Command::Confirm)))
+            }
+            (Command::Open, count) if self.focus + 1 < count => self.focus += 1,
+            (Command::Open | Command::Confirm, _) => self.error = self.submit(ctx).err(),
+            (Command::Next | Command::Down, count @ 1..) => self.focus = (self.focus + 1) % count,
+            (Command::Previous | Command::Up, count @ 1..) => {
+                self.focus = (self.focus + count - 1) % count
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn on_rejected(&mut self, _: &mut Context, error: Diagnostic) {
+        self.error = Some(error);
+    }
+
+    fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let width = area.width.min(72);
+        let mut form = Paragraphs::new(theme, width - PANEL_MARGIN);
+        form.line("");
+        let label_width = self
+            .fields
+            .iter()
+            .map(|it| it.label.len() + 1)
+            .max()
+            .unwrap_or(0);
+        for (index, field) in self.fields.iter().enumerate() {
+            if let Some(required) = &field.required {
+                form.styled(&format!("Type `{required}` to confirm:"), theme.strong);
+            }
+            let mut line = Line::from(format!("{:label_width$}", field.label));
+            let space = usize::from(form.width).saturating_sub(label_width + 2);
+            line.extend(
+                field
+                    .input
+                    .line(theme, space, index == self.focus, field.placeholder),
+            );
+            form.line(line);
+        }
+        if self.fields.is_empty() {
+            form.line(vec![
+                "Press ".into(),
+                Span::styled(ctx.key(Command::Confirm), theme.accent),
+                " to confirm.".into(),
+            ]);
+        }
+        if let Some(error) = &self.error {
+            form.error(Health::Down, error);
+        }
+        let mut text = Paragraphs::new(theme, form.width);
+        text.plain(&ctx.hint(&self.text));
+        let mut lines = text.limit(usize::from(area.height).saturating_sub(form.lines.len() + 2));
+        lines.extend(form.lines);
+        let area = popup(area, width, cells(lines.len()) + 2, buf);
+        render_lines(
+            lines,
+            render_panel(
+                panel(theme, self.title.clone()).border_style(theme.accent),
+                area,
+                buf,
+            ),
+            buf,
+        );
+    }
+}

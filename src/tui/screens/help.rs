@@ -1,0 +1,74 @@
+//! The help page: the meaning of the figures, and every key.
+
+use ratatui::text::{Line, Span};
+
+use super::text_page::TextPage;
+use crate::tui::keymap::Command;
+
+pub const TITLE: &str = "Help";
+
+const COLUMN_WIDTH: u16 = 76;
+
+const TERMS: [(&str, &str); 7] = [
+    (
+        "pool",
+        "A Kubernetes cluster. Its figures count workers only.",
+    ),
+    ("spare", "An enabled, clean server that can join a pool."),
+    ("run", "A confirmed change. It continues after you quit."),
+    (
+        "captain",
+        "The background process that probes servers and executes runs.",
+    ),
+    (
+        "used",
+        "Measured on the servers, as a share of hardware capacity.",
+    ),
+    (
+        "requested",
+        "Pod requests, as a share of what Kubernetes can allocate.",
+    ),
+    (
+        "- and *",
+        "Unknown, and a total of only those servers that report.",
+    ),
+];
+
+pub fn page() -> TextPage {
+    TextPage::new(TITLE, |ctx, text, filter| {
+        let theme = ctx.theme();
+        for (term, meaning) in TERMS
+            .into_iter()
+            .filter(|(term, meaning)| filter.matches(&[term, meaning]))
+        {
+            text.field(term, meaning);
+        }
+        let terms = text.section("Terms");
+
+        let commands: Vec<_> = Command::ALL
+            .iter()
+            .filter(|it| filter.matches(&[it.name(), it.help()]))
+            .collect();
+        let rows = commands
+            .len()
+            .div_ceil((text.width / COLUMN_WIDTH).clamp(1, 3).into());
+        text.lines = vec![Line::default(); rows];
+        for (index, command) in commands.into_iter().enumerate() {
+            let keys: Vec<String> = ctx
+                .settings
+                .keys
+                .keys(*command)
+                .map(|key| key.to_string())
+                .collect();
+            let line = &mut text.lines[index % rows];
+            line.extend([
+                Span::styled(format!("{:11} ", keys.join(" ")), theme.accent),
+                format!("{:42}", command.help()).into(),
+            ]);
+            line.extend(
+                (text.width >= COLUMN_WIDTH).then(|| theme.muted(format!("{:20}", command.name()))),
+            );
+        }
+        vec![terms, text.section("Keys")]
+    })
+}

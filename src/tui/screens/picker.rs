@@ -1,0 +1,837 @@
+//! Create and resize: a target size and a server picker, beside the effect of the selection.
+//!
+//! Typing a size lets the planner select the workers. Picking a server clears the size.
+
+use std::collections::BTreeSet;
+
+use crossterm::event::Event;
+use ratatui::{
+    buffer::Buffer,
+    layout::{Constraint, Layout, Rect},
+    style::Style,
+    text::{Line, Span},
+};
+
+use super::{
+    Hint, Screen, ScreenKind, or_dash, pool,
+    review::{Review, change_line},
+    servers,
+    usage::requested_percent,
+};
+use crate::{
+    model::{
+        Bytes, Capacity, Diagnostic, Pool, PoolName, Role, ServerName, SizeChange,
+        usage::{Resource, UsageScope},
+    },
+    plan::{CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize},
+    status::{
+        FleetStatus, Health, ServerRow, format,
+        review::{Change, PlanReview},
+    },
+    tui::{
+        Msg, Subscription,
+        actions::names,
+        context::Context,
+        keymap::Command,
+        planning::{PlanResult, Planning},
+        widgets::{
+            caption, gauge,
+            input::{Filter, TextInput, typed_char},
+            panel, render_lines, render_panel,
+            table::{Column, KeyedTable},
+            take_bottom, take_top,
+            text::Paragraphs,
+        },
+    },
+};
+
+const GIB: u64 = 1 << 30;
+
+/// Stands in for the name of a new pool until one is typed, so that the effect can be shown.
+const PLACEHOLDER_NAME: &str = "new-pool";
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Focus {
+    #[default]
+    Name,
+    Cores,
+    Memory,
+    ControlPlanes,
+    Servers,
+}
+
+#[derive(Default)]
+pub struct Picker {
+    /// `None` for a new pool.
+    pool: Option<PoolName>,
+    name: TextInput,
+    cores: TextInput,
+    /// In GiB.
+    memory: TextInput,
+    control_plane_count: u8,
+    /// Control planes that the operator picked. The planner selects the rest.
+    control_planes: BTreeSet<ServerName>,
+    /// The pool's current workers.
+    workers: BTreeSet<ServerName>,
+    /// Workers to remove and spares to add, in the order of selection.
+    changes: Vec<ServerName>,
+    accept_less: bool,
+    focus: Focus,
+    table: KeyedTable<ServerName>,
+    filter: Filter,
+    planning: Planning,
+    /// The plan for the current input, once it has arrived.
+    result: Option<PlanResult>,
+}
+
+impl Screen for Picker {
+    fn title(&self) -> String {
+        self.pool
+            .as_ref()
+            .map_or("New pool".to_owned(), |name| format!("Resize {name}"))
+    }
+
+    fn kind(&self) -> ScreenKind {
+        ScreenKind::Form
+    }
+
+    fn hints(&self, _: &Context) -> Vec<Hint> {
+        let mut hints = vec![(Command::Open, "review")];
+        match self.focus {
+            Focus::Name => {
+                return vec![
+                    (Command::Open, ""),
+                    (Command::Next, "next field"),
+                    (Command::Down, "pick servers"),
+                ];
+            }
+            Focus::Servers => {
+                hints.push((Command::Mark, "toggle"));
+                hints.extend(
+                    self.pool
+                        .is_none()
+                        .then_some((Command::ControlPlane, "control plane")),
+                );
+            }
+            _ => hints.push((Command::Down, "pick servers")),
+        }
+        let step = if self.focus == Focus::ControlPlanes {
+            "1, 3 or 5"
+        } else {
+            "one server"
+        };
+        hints.extend([(Command::Add, ""), (Command::Remove, step)]);
+        hints.extend((self.focus == Focus::Servers).then_some((Command::BestFit, "best fit")));
+        hints.extend([(Command::Next, "next field"), (Command::Filter, "filter")]);
+        hints
+    }
+
+    fn subscription(&self, _: &Context) -> Subscription {
+        Subscription::history(self.pool.clone().map(UsageScope::Pool))
+    }
+
+    fn filter(&mut self) -> Option<&mut Filter> {
+        Some(&mut self.filter)
+    }
+
+    fn refresh(&mut self, ctx: &mut Context) {
+        if let Some(name) = self.pool.clone()
+            && self.workers != workers_of(&ctx.status, &name)
+        {
+            *self = Self::resize(&ctx.status, &name, Vec::new());
+            ctx.warn(&format!(
+                "The workers of {name} have changed, so the selection was reset."
+            ));
+        }
+        let is_gone = |name: &ServerName| {
+            !self.workers.contains(name)
+                && !ctx.status.server(name).is_some_and(ServerRow::is_spare)
+        };
+        let mut gone: Vec<_> = self.changes.extract_if(.., |name| is_gone(name)).collect();
+        gone.extend(self.control_planes.extract_if(.., is_gone));
+        if !gone.is_empty() {
+            ctx.warn(&format!("No longer available: {}", names(&gone)));
+        }
+        let listed = ctx
+            .status
+            .servers
+            .iter()
+            .filter(|row| row.is_free() || self.workers.contains(&row.name));
+        let mut rows: Vec<_> = listed
+            .filter(|row| servers::matches(&self.filter, row))
+            .collect();
+        rows.sort_by_key(|row| (row.pool.is_none(), !row.is_spare()));
+        self.table
+            .set_rows(rows.into_iter().map(|row| row.name.clone()));
+        self.plan(ctx);
+    }
+
+    fn on_text(&mut self, ctx: &mut Context, event: &Event) -> bool {
+        let digit = typed_char(event).and_then(|it| u8::try_from(it.to_digit(10)?).ok());
+        if self.focus == Focus::Servers && digit.is_some() {
+            (self.focus, self.cores) = (Focus::Cores, TextInput::default());
+        }
+        let had_target = self.has_target();
+        let consumed = match (self.focus, digit) {
+            (Focus::Name, _) => self.name.edit(event),
+            (Focus::Cores, _) => self.cores.edit_with(event, |it| it.is_ascii_digit()),
+            (Focus::Memory, _) => self
+                .memory
+                .edit_with(event, |it| it.is_ascii_digit() || it == '.'),
+            (Focus::ControlPlanes, Some(count)) if CONTROL_PLANES.contains(&count) => {
+                self.control_plane_count = count;
+                true
+            }
+            _ => false,
+        };
+        if had_target && !self.has_target() {
+            self.changes.clear();
+        }
+        if consumed {
+            self.accept_less = false;
+            self.plan(ctx);
+        }
+        consumed
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        match (command, self.focus) {
+            (Command::Next, _) | (Command::Open, Focus::Name) => self.cycle_focus(true),
+            (Command::Previous, _) => self.cycle_focus(false),
+            (Command::Open, _) => self.review(ctx),
+            (Command::Add, Focus::ControlPlanes) => {
+                self.control_plane_count = (self.control_plane_count + 2).min(5)
+            }
+            (Command::Remove, Focus::ControlPlanes) => {
+                self.control_plane_count = self.control_plane_count.max(3) - 2
+            }
+            (Command::Add | Command::Remove, _) => self.step(ctx, command == Command::Add),
+            (Command::BestFit, _) => self.best_fit(&ctx.status),
+            (Command::Mark, Focus::Servers) => self.pick(ctx, Role::Worker),
+            (Command::ControlPlane, Focus::Servers) if self.pool.is_none() => {
+                self.pick(ctx, Role::ControlPlane)
+            }
+            (Command::Up, Focus::Servers) if self.table.selected() == self.table.keys().first() => {
+                self.focus = Focus::Cores
+            }
+            (_, Focus::Servers) => return self.table.on_command(command),
+            (Command::Down | Command::Mark | Command::Top | Command::PageDown, _) => {
+                self.focus = Focus::Servers;
+                self.table.on_command(Command::Top);
+            }
+            _ => return false,
+        }
+        self.plan(ctx);
+        true
+    }
+
+    fn on_result(&mut self, ctx: &mut Context, msg: &Msg) {
+        let Some(result) = self.planning.receive(ctx, msg) else {
+            return;
+        };
+        if self.has_target() {
+            let members = result
+                .iter()
+                .flat_map(|plan| plan.summary.incoming.iter().chain(&plan.summary.outgoing));
+            self.changes = members
+                .filter(|it| it.role == Role::Worker)
+                .map(|it| it.server.clone())
+                .collect();
+            if let Some(first) = self
+                .changes
+                .first()
+                .filter(|_| self.focus != Focus::Servers)
+            {
+                self.table.select(first);
+            }
+        }
+        ctx.urgent |= self.result.replace(result).is_none();
+    }
+
+    fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let is_tall = area.height >= 36;
+        self.render_target(ctx, take_top(&mut area, 3), buf);
+        if let Some(row) = self
+            .pool
+            .as_ref()
+            .and_then(|name| ctx.status.pool(name))
+            .filter(|_| is_tall)
+        {
+            pool::charts(row, false).render(ctx, take_bottom(&mut area, 12), buf);
+        }
+        let effect_width = (area.width * 2 / 5).max(if area.width < 76 { 30 } else { 36 });
+        let [left, right] = area.layout(&Layout::horizontal([
+            Constraint::Fill(1),
+            Constraint::Length(effect_width),
+        ]));
+        self.render_servers(ctx, left, buf);
+        let inner = render_panel(panel(theme, "Effect"), right, buf);
+        render_lines(self.effect(ctx, inner), inner, buf);
+    }
+}
+
+impl Picker {
+    /// Opens with `workers` selected.
+    pub fn create(workers: Vec<ServerName>) -> Self {
+        Self {
+            control_plane_count: 1,
+            changes: workers,
+            ..Self::default()
+        }
+    }
+
+    /// Opens with the workers in `changes` removed and the spares in it added.
+    pub fn resize(status: &FleetStatus, name: &PoolName, changes: Vec<ServerName>) -> Self {
+        Self {
+            pool: Some(name.clone()),
+            workers: workers_of(status, name),
+            changes,
+            focus: Focus::Cores,
+            ..Self::default()
+        }
+    }
+
+    fn record<'a>(&self, status: &'a FleetStatus) -> Option<&'a Pool> {
+        status.snapshot.fleet.pools.get(self.pool.as_ref()?)
+    }
+
+    fn has_target(&self) -> bool {
+        !self.cores.value().is_empty() || !self.memory.value().is_empty()
+    }
+
+    fn added(&self) -> impl DoubleEndedIterator<Item = &ServerName> {
+        self.changes
+            .iter()
+            .filter(|name| !self.workers.contains(*name))
+    }
+
+    fn removed(&self) -> impl DoubleEndedIterator<Item = &ServerName> {
+        self.changes
+            .iter()
+            .filter(|name| self.workers.contains(*name))
+    }
+
+    fn planned(&self) -> Option<&Plan> {
+        self.result.as_ref()?.as_deref().ok()
+    }
+
+    fn planned_control_planes(&self) -> impl Iterator<Item = &MemberChange> {
+        self.planned()
+            .into_iter()
+            .flat_map(|plan| &plan.summary.incoming)
+            .filter(|it| it.role == Role::ControlPlane)
+    }
+
+    /// Returns the worker capacity before and after the change.
+    fn capacity(&self, status: &FleetStatus) -> [Capacity; 2] {
+        let pool = self.record(status);
+        let before = pool.map(Pool::capacity).unwrap_or_default();
+        let removed = self
+            .removed()
+            .filter_map(|name| Some(pool?.members.get(name)?.capacity));
+        [
+            before,
+            (before + status.capacity(self.added())).saturating_sub(removed.sum()),
+        ]
+    }
+
+    /// Returns `None` while the input asks for no change.
+    fn request(&self, status: &FleetStatus) -> Result<Option<Request>, Diagnostic> {
+        let too_large = |_| Diagnostic::invalid_input("too many cores", "type a smaller number");
+        let cores = Some(self.cores.value())
+            .filter(|it| !it.is_empty())
+            .map(str::parse::<u32>)
+            .transpose()
+            .map_err(too_large)?;
+        let memory = Some(self.memory.value()).filter(|it| !it.is_empty());
+        let memory = memory
+            .map(|it| format!("{}GiB", it.trim_end_matches('.')).parse::<Bytes>())
+            .transpose()?;
+        let picked = |names: &mut dyn Iterator<Item = &ServerName>| {
+            names.filter(|_| !self.has_target()).cloned().collect()
+        };
+        let request = if let Some(name) = &self.pool {
+            let mut resize = Resize {
+                add: picked(&mut self.added()),
+                remove: picked(&mut self.removed()),
+                accept_less: self.accept_less,
+                ..Resize::unchanged(name.clone())
+            };
+            if let Some(pool) = self.record(status) {
+                set_size(&mut resize, pool, cores, memory);
+            }
+            resize.into()
+        } else {
+            Create {
+                pool: Some(self.name.value())
+                    .filter(|it| !it.is_empty())
+                    .unwrap_or(PLACEHOLDER_NAME)
+                    .parse()?,
+                desired: Capacity::new(cores.unwrap_or(0), memory.unwrap_or_default()),
+                control_planes: self.control_plane_count,
+                control_plane_servers: self.control_planes.clone(),
+                servers: picked(&mut self.added()),
+                accept_less: self.accept_less,
+                version: None,
+                pod_cidr: None,
+                service_cidr: None,
+                sources: None,
+            }
+            .into()
+        };
+        Ok((self.has_target() || !self.changes.is_empty()).then_some(request))
+    }
+
+    fn plan(&mut self, ctx: &mut Context) {
+        let request = self.request(&ctx.status);
+        let valid = request.clone().ok().flatten();
+        let is_idle = valid.is_none();
+        if self.planning.request(ctx, valid) || is_idle {
+            self.result = request.err().map(Err);
+        }
+    }
+
+    fn review(&mut self, ctx: &mut Context) {
+        match self.request(&ctx.status) {
+            _ if self.pool.is_none() && self.name.value().is_empty() => {
+                self.focus = Focus::Name;
+                ctx.warn("Type a name for the pool.");
+            }
+            Ok(Some(request)) => ctx.push(Review::new(request)),
+            Ok(None) => ctx.warn("Type a size or pick workers first."),
+            Err(error) => ctx.report(&error),
+        }
+    }
+
+    fn cycle_focus(&mut self, forward: bool) {
+        let order: &[Focus] = match self.pool {
+            Some(_) => &[Focus::Cores, Focus::Memory, Focus::Servers],
+            None => &[
+                Focus::Name,
+                Focus::Cores,
+                Focus::Memory,
+                Focus::ControlPlanes,
+                Focus::Servers,
+            ],
+        };
+        let index = order.iter().position(|it| *it == self.focus).unwrap_or(0);
+        self.focus = order[(index + if forward { 1 } else { order.len() - 1 }) % order.len()];
+    }
+
+    /// Toggles the server under the cursor.
+    fn pick(&mut self, ctx: &mut Context, role: Role) {
+        let Some(row) = self
+            .table
+            .selected()
+            .and_then(|name| ctx.status.server(name))
+        else {
+            return;
+        };
+        let name = row.name.clone();
+        if !row.is_spare() && !self.workers.contains(&name) {
+            return ctx.warn(&format!("{name} is unavailable: {}", row.state));
+        }
+        let was_control_plane = self.control_planes.remove(&name);
+        if role == Role::Worker {
+            self.toggle_worker(name);
+        } else if !was_control_plane {
+            let Some(count) = CONTROL_PLANES
+                .into_iter()
+                .find(|it| usize::from(*it) > self.control_planes.len())
+            else {
+                return ctx.warn("A pool has at most 5 control planes.");
+            };
+            self.control_plane_count = self.control_plane_count.max(count);
+            self.changes.retain(|it| *it != name);
+            self.control_planes.insert(name);
+        }
+    }
+
+    fn toggle_worker(&mut self, name: ServerName) {
+        (self.cores, self.memory, self.accept_less) = Default::default();
+        self.focus = Focus::Servers;
+        self.table.select(&name);
+        match self.changes.iter().position(|it| *it == name) {
+            Some(index) => drop(self.changes.remove(index)),
+            None => self.changes.push(name),
+        }
+    }
+
+    /// Adds or removes exactly one worker, first undoing a change in the other direction.
+    fn step(&mut self, ctx: &mut Context, grow: bool) {
+        let name = if grow {
+            self.removed()
+                .next_back()
+                .or_else(|| self.best_addition(&ctx.status))
+        } else {
+            self.added().next_back().or_else(|| self.best_removal(ctx))
+        };
+        match name.cloned() {
+            Some(name) => self.toggle_worker(name),
+            None if grow => ctx.warn("There are no more spare servers."),
+            None => ctx.warn("A pool needs at least one worker."),
+        }
+    }
+
+    /// Prefers the zone with the fewest workers, then a size like theirs.
+    fn best_addition<'a>(&self, status: &'a FleetStatus) -> Option<&'a ServerName> {
+        let zones = status.zones(self.workers.iter().chain(self.added()));
+        let typical =
+            self.capacity(status)[1].cores as usize / zones.values().sum::<usize>().max(1);
+        let mut taken: BTreeSet<_> = self.changes.iter().chain(&self.control_planes).collect();
+        taken.extend(self.planned_control_planes().map(|it| &it.server));
+        taken.extend(
+            self.planned()
+                .into_iter()
+                .flat_map(|plan| &plan.summary.excluded)
+                .map(|it| &it.server),
+        );
+        let best = status
+            .spares()
+            .filter(|row| !taken.contains(&row.name))
+            .min_by_key(|row| {
+                let cores = row.capacity.unwrap_or_default().cores as usize;
+                (
+                    zones.get(row.zone.as_deref().unwrap_or_default()),
+                    cores.abs_diff(typical),
+                )
+            });
+        best.map(|row| &row.name)
+    }
+
+    /// Prefers a worker that is down, then one without pods at risk, then the smallest.
+    fn best_removal<'a>(&self, ctx: &'a Context) -> Option<&'a ServerName> {
+        let removed: BTreeSet<_> = self.removed().collect();
+        let staying = self.workers.iter().filter(|name| !removed.contains(name));
+        let best = staying
+            .filter_map(|name| ctx.status.server(name))
+            .min_by_key(|row| {
+                let node = ctx.status.node(row, ctx.now);
+                let at_risk = node
+                    .and_then(|it| it.evictable.as_ref())
+                    .map_or(usize::MAX, |it| it.named.len());
+                (
+                    row.health != Health::Down,
+                    at_risk,
+                    row.capacity.map(|it| it.cores),
+                    node.map(|it| it.pods),
+                )
+            });
+        best.filter(|_| self.workers.len() > removed.len() + 1)
+            .map(|row| &row.name)
+    }
+
+    /// Lets the planner choose servers for the picked size, or toggles a slightly smaller match.
+    fn best_fit(&mut self, status: &FleetStatus) {
+        if self.has_target() {
+            self.accept_less = !self.accept_less;
+        } else if !self.changes.is_empty() {
+            let [_, after] = self.capacity(status);
+            self.cores = TextInput::new(after.cores.to_string());
+            self.memory = TextInput::new((after.memory.0 / GIB).to_string());
+        }
+    }
+
+    fn render_target(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let [before, after] = self.capacity(&ctx.status);
+        let is_narrow = area.width < 80;
+        let mut line = Line::default();
+        let mut field = |focus, label: &str, input: &TextInput, width, placeholder: String| {
+            let focused = self.focus == focus && !self.filter.editing;
+            line.push_span(Span::styled(
+                format!("{label} "),
+                if focused { theme.accent } else { Style::new() },
+            ));
+            line.extend(input.line(
+                theme,
+                width,
+                focused,
+                if after.cores > 0 { &placeholder } else { "" },
+            ));
+            line.push_span("  ");
+        };
+        if self.pool.is_none() {
+            field(
+                Focus::Name,
+                "Name",
+                &self.name,
+                usize::from(area.width / 8).max(8),
+                String::new(),
+            );
+        }
+        field(
+            Focus::Cores,
+            "Cores",
+            &self.cores,
+            5,
+            after.cores.to_string(),
+        );
+        field(
+            Focus::Memory,
+            if is_narrow { "GiB" } else { "Memory GiB" },
+            &self.memory,
+            5,
+            format::amount(after.memory.0, GIB),
+        );
+        if self.pool.is_none() {
+            let count = TextInput::new(self.control_plane_count.to_string());
+            field(
+                Focus::ControlPlanes,
+                if is_narrow { "CPs" } else { "Control planes" },
+                &count,
+                2,
+                String::new(),
+            );
+            line.spans.pop();
+        } else {
+            line.push_span(theme.muted(format!("now {}", servers::size(before))));
+        }
+        let mut title = Line::from("Target");
+        title.extend(pool::env_tag(ctx, self.pool.as_ref()));
+        render_lines([line], render_panel(panel(theme, title), area, buf), buf);
+    }
+
+    fn render_servers(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let (theme, status) = (ctx.theme(), &ctx.status);
+        let columns = [
+            Column::text("    NAME", status.name_width + 4),
+            Column::number("CPU", 3),
+            Column::number("GiB", 4).from(1),
+            Column::text("ZONE", 4).grow(6).from(40),
+            Column::text("", 8).grow(15),
+            Column::text("CPU", 12).grow(20).from(64),
+            Column::text("MEMORY", 12).grow(20).from(80),
+        ];
+        self.table.focused = self.focus == Focus::Servers;
+        let selected = self
+            .table
+            .selected()
+            .and_then(|name| status.server(name))
+            .filter(|_| self.table.focused);
+        let note =
+            selected.map(|row| format::cut(&servers::note(ctx, row), usize::from(area.width) - 4));
+        let block =
+            panel(theme, "Servers").title_bottom(caption(theme.muted(note.unwrap_or_default())));
+        let automatic: Vec<ServerName> = self
+            .planned_control_planes()
+            .map(|it| it.server.clone())
+            .collect();
+        self.table
+            .render(theme, block, &columns, area, buf, |name, widths| {
+                let row = status.server(name)?;
+                let (mark, label) = match (self.workers.contains(name), self.changes.contains(name))
+                {
+                    _ if self.control_planes.contains(name) => {
+                        ("[C]", Span::styled("+ control", theme.changing))
+                    }
+                    _ if automatic.contains(name) => {
+                        ("(C)", Span::styled("+ control", theme.changing))
+                    }
+                    (true, true) => ("[ ]", Span::styled("- remove", theme.down)),
+                    (false, true) => ("[x]", Span::styled("+ add", theme.ok)),
+                    (true, false) if row.health == Health::Ok => (
+                        "[x]",
+                        or_dash(
+                            status
+                                .node(row, ctx.now)
+                                .map(|it| format::count(it.pods as usize, "pod")),
+                        )
+                        .into(),
+                    ),
+                    (true, false) => ("[x]", servers::badge(ctx, row)),
+                    (false, false) if row.is_spare() => ("[ ]", theme.muted("spare")),
+                    (false, false) => ("   ", theme.muted(row.condition.label())),
+                };
+                let [cores, memory] = servers::size_cells(row);
+                let line = [
+                    format!("{mark} {name}").into(),
+                    cores,
+                    memory,
+                    or_dash(row.zone.as_ref()).into(),
+                    label.into(),
+                    servers::usage(ctx, row, Resource::Cpu, widths[5]),
+                    servers::usage(ctx, row, Resource::Memory, widths[6]),
+                ];
+                let style = if row.pool.is_some() || row.is_spare() {
+                    Style::new()
+                } else {
+                    theme.dim
+                };
+                Some(line.map(|cell| cell.style(style)).into())
+            });
+    }
+
+    /// The totals follow the selection at once. The rest follows when the plan arrives.
+    fn effect(&self, ctx: &Context, area: Rect) -> Vec<Line<'static>> {
+        let theme = ctx.theme();
+        let mut text = Paragraphs::new(theme, area.width);
+        let [before, after] = self.capacity(&ctx.status);
+        let workers = self.workers.len() + self.added().count() - self.removed().count();
+        for (label, before, after, unit, suffix) in [
+            ("Cores", before.cores.into(), after.cores.into(), 1, ""),
+            ("Memory", before.memory.0, after.memory.0, GIB, " GiB"),
+            ("Workers", self.workers.len() as u64, workers as u64, 1, ""),
+        ] {
+            let sign = if after < before { "-" } else { "+" };
+            let delta = (after != before && area.width >= 30)
+                .then(|| sign.to_owned() + &format::amount(after.abs_diff(before), unit));
+            let (before, after) = (
+                format::amount(before, unit),
+                format::amount(after, unit) + suffix,
+            );
+            text.line(change_line(
+                theme,
+                &Change {
+                    label,
+                    before,
+                    after,
+                    delta: delta.unwrap_or_default(),
+                },
+                8,
+            ));
+        }
+        let review = self
+            .planned()
+            .map(|plan| PlanReview::new(plan, &ctx.status.step_times));
+        let row = self.pool.as_ref().and_then(|name| ctx.status.pool(name));
+        if let Some(row) = row.filter(|_| area.height >= 15 && !matches!(self.result, Some(Err(_))))
+        {
+            text.gap();
+            for (index, label) in ["CPU requested", "Memory requested"]
+                .into_iter()
+                .enumerate()
+            {
+                let current = requested_percent(&pool::totals(row)[index]);
+                let planned = review
+                    .as_ref()
+                    .and_then(|it| it.requested)
+                    .map(|it| it[index]);
+                let (now, after) =
+                    planned.unwrap_or((current, current.filter(|_| self.changes.is_empty())));
+                text.line(label);
+                for (label, percent) in [(" now   ", now), (" after ", after)] {
+                    text.line(
+                        [theme.muted(label)]
+                            .into_iter()
+                            .chain(gauge::percent(theme, percent, area.width - 7))
+                            .collect::<Line>(),
+                    );
+                }
+            }
+        }
+        text.gap();
+        match &self.result {
+            Some(Err(error)) => text.error(Health::Down, error),
+            Some(Ok(plan)) => self.describe_plan(ctx, plan, &mut text),
+            None if self.has_target() || !self.changes.is_empty() => {
+                text.styled("Checking…", theme.dim)
+            }
+            None => {
+                let [add, remove, mark] =
+                    [Command::Add, Command::Remove, Command::Mark].map(|it| ctx.key(it));
+                text.styled(
+                    &format!("Type a size, press {add} or {remove}, or pick servers with {mark}."),
+                    theme.dim,
+                );
+                if let Some(run) = self
+                    .pool
+                    .as_ref()
+                    .and_then(|name| ctx.status.open_run_of(name))
+                {
+                    text.finding(
+                        Health::Degraded,
+                        &format!("Run {} must finish first.", run.id()),
+                    );
+                }
+            }
+        }
+        for finding in review
+            .iter()
+            .flat_map(|it| it.risks.iter().chain(&it.checks))
+        {
+            text.finding(finding.health, &finding.text);
+        }
+        text.limit(area.height.into())
+    }
+
+    fn describe_plan(&self, ctx: &Context, plan: &Plan, text: &mut Paragraphs) {
+        let key = || Span::styled(ctx.key(Command::BestFit) + " ", ctx.theme().accent);
+        if let Some(reason) = &plan.summary.cannot_shrink {
+            text.error(Health::Degraded, reason);
+        }
+        if self.pool.is_none() {
+            let servers: Vec<_> = self
+                .planned_control_planes()
+                .map(|it| it.server.clone())
+                .collect();
+            text.hanging(
+                ctx.theme().muted("Control plane "),
+                &names(&servers),
+                Style::new(),
+            );
+            text.hanging(
+                ctx.theme().muted("Workers       "),
+                &servers::zone_counts(&ctx.status, self.added()),
+                Style::new(),
+            );
+            text.gap();
+        }
+        if self.accept_less {
+            text.hanging(key(), "Accepting up to 5% less", Style::new());
+        } else if let Some(near) = &plan.summary.near_match {
+            text.hanging(key(), &near.text, Style::new());
+        }
+    }
+}
+
+fn workers_of(status: &FleetStatus, name: &PoolName) -> BTreeSet<ServerName> {
+    let pool = status.snapshot.fleet.pools.get(name);
+    pool.into_iter()
+        .flat_map(|it| it.with_role(Role::Worker))
+        .map(|(name, _)| name.clone())
+        .collect()
+}
+
+/// Sets the typed totals, relative to the current capacity that the screen shows.
+///
+/// If one total shrinks and the other is blank, both shrink in proportion. Otherwise the pool's
+/// desired size would keep every server in place.
+fn set_size(resize: &mut Resize, pool: &Pool, cores: Option<u32>, memory: Option<Bytes>) {
+    let current = pool.capacity();
+    let scale = |whole: u64, part: u64, total: u64| {
+        u128::from(whole) * u128::from(part) / u128::from(total.max(1))
+    };
+    // Typing the rounded figure on the screen means "unchanged".
+    let memory = memory.map(|it| {
+        if format::amount(it.0, GIB) == format::amount(current.memory.0, GIB) {
+            current.memory
+        } else {
+            it
+        }
+    });
+    let implied_cores = memory
+        .and_then(|it| u32::try_from(scale(current.cores.into(), it.0, current.memory.0)).ok());
+    let implied_memory = cores.and_then(|it| {
+        u64::try_from(scale(current.memory.0, it.into(), current.cores.into())).ok()
+    });
+    let cores = cores.or(implied_cores.filter(|it| *it < current.cores.min(pool.desired.cores)));
+    let memory = memory.or(implied_memory
+        .filter(|it| *it < current.memory.min(pool.desired.memory).0)
+        .map(|it| Bytes(it / GIB * GIB)));
+    resize.cores = cores.map(|it| {
+        if it < current.cores {
+            SizeChange::Less(current.cores - it)
+        } else {
+            SizeChange::To(it)
+        }
+    });
+    resize.memory = memory.map(|it| {
+        if it < current.memory {
+            SizeChange::Less(Bytes(current.memory.0 - it.0).floor_mib())
+        } else {
+            SizeChange::To(it.floor_mib())
+        }
+    });
+}

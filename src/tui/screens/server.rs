@@ -1,0 +1,323 @@
+//! The page of one server: usage, what is wrong and what to do, probe results and events.
+
+use jiff::SignedDuration;
+use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
+
+use super::{Hint, Screen, WIDE, or_dash, pool, runs, servers, usage::UsagePanels};
+use crate::{
+    model::{
+        Claim, Facts, NodeStatus, ServerName, eligibility,
+        usage::{Resource, UsageScope},
+    },
+    status::{
+        AlertTarget, Health, ResourceTotals, ServerRow, Total, format, last_failure_on, runbook,
+    },
+    tui::{
+        Subscription,
+        actions::Target,
+        context::Context,
+        keymap::Command,
+        widgets::{
+            PANEL_MARGIN, columns, render_lines, take_top,
+            text::{Paragraphs, ScrollView},
+        },
+    },
+};
+
+pub struct ServerPage {
+    name: ServerName,
+    /// The left and right column. A narrow terminal has only the first.
+    scroll: [ScrollView; 2],
+}
+
+impl ServerPage {
+    pub fn new(name: ServerName) -> Self {
+        Self {
+            name,
+            scroll: Default::default(),
+        }
+    }
+}
+
+impl Screen for ServerPage {
+    fn title(&self) -> String {
+        self.name.to_string()
+    }
+
+    fn hints(&self, _: &Context) -> Vec<Hint> {
+        vec![
+            (Command::Actions, "actions"),
+            (Command::Up, ""),
+            (Command::Down, "scroll"),
+            (Command::Range, "time range"),
+        ]
+    }
+
+    fn target(&self, _: &Context) -> Target {
+        Target::server(&self.name)
+    }
+
+    fn subscription(&self, _: &Context) -> Subscription {
+        Subscription::history([UsageScope::Server(self.name.clone())])
+    }
+
+    fn on_command(&mut self, _: &mut Context, command: Command) -> bool {
+        self.scroll.iter_mut().all(|it| it.on_command(command))
+    }
+
+    fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let Some(row) = ctx.status.server(&self.name) else {
+            return render_lines(
+                [format!(" {} is no longer in the inventory.", self.name).into()],
+                area,
+                buf,
+            );
+        };
+        let height = if area.height < 20 {
+            4
+        } else {
+            area.height * 2 / 5
+        };
+        render_lines([summary(ctx, row)], take_top(&mut area, 1), buf);
+        charts(ctx, row, true).render(ctx, take_top(&mut area, height), buf);
+
+        let is_wide = area.width >= WIDE;
+        let mut text = Paragraphs::new(
+            theme,
+            area.width / if is_wide { 2 } else { 1 } - PANEL_MARGIN,
+        );
+        diagnosis(ctx, row, &mut text);
+        let diagnosis = text.section("Needs attention");
+        details(ctx, row, &mut text);
+        let details = text.section("Details");
+        if let Some(name) = &row.pool {
+            let object = format!("node {}", row.name);
+            pool::events(ctx, name, &mut text, |event| event.object == object);
+        }
+        text.lines.extend(
+            ctx.status
+                .runs_on(&row.name)
+                .take(10)
+                .map(|run| runs::summary_line(ctx, run)),
+        );
+        if text.lines.is_empty() {
+            text.styled("No run has involved this server.", theme.dim);
+        }
+        let events = text.section("Events");
+        if is_wide {
+            let [left, right] = columns(area);
+            self.scroll[0].render(theme, vec![diagnosis, events], left, buf);
+            self.scroll[1].render(theme, vec![details], right, buf);
+        } else {
+            self.scroll[0].render(theme, vec![diagnosis, details, events], area, buf);
+        }
+    }
+}
+
+/// Returns the CPU and memory totals of the server's node.
+pub fn totals(ctx: &Context, row: &ServerRow) -> [ResourceTotals; 2] {
+    let node = ctx.status.node(row, ctx.now);
+    let total = |value| Total {
+        value,
+        partial: false,
+    };
+    let totals = |capacity: Option<u64>, values: fn(&NodeStatus) -> [u64; 2]| ResourceTotals {
+        requested: node.map(|it| total(values(it)[0])),
+        allocatable: node.map(|it| total(values(it)[1])),
+        capacity: capacity.filter(|it| *it > 0).map(total),
+    };
+    [
+        totals(row.capacity.map(|it| u64::from(it.cores) * 1000), |it| {
+            [it.requested_millicores, it.allocatable_millicores]
+        }),
+        totals(row.capacity.map(|it| it.memory.0), |it| {
+            [it.requested_memory.0, it.allocatable_memory.0]
+        }),
+    ]
+}
+
+pub(super) fn charts(ctx: &Context, row: &ServerRow, detailed: bool) -> UsagePanels {
+    let totals = row.pool.is_some().then(|| totals(ctx, row));
+    UsagePanels {
+        scope: UsageScope::Server(row.name.clone()),
+        usage: row.usage,
+        totals,
+        detailed,
+    }
+}
+
+fn summary(ctx: &Context, row: &ServerRow) -> Line<'static> {
+    let theme = ctx.theme();
+    let mut line = Line::from(vec![" ".into(), servers::badge(ctx, row)]);
+    if let Some((name, role)) = row.pool.as_ref().zip(row.role) {
+        line.push_span(theme.muted(format!("  {role} in ")));
+        line.extend(pool::name_with_env(ctx, name));
+        line.extend([
+            theme.muted("  pods "),
+            or_dash(ctx.status.node(row, ctx.now).map(|it| it.pods)).into(),
+        ]);
+    }
+    line.extend([
+        theme.muted("  zone "),
+        or_dash(row.zone.as_ref()).into(),
+        theme.muted("  disk "),
+    ]);
+    line.extend(servers::usage(
+        ctx,
+        row,
+        Resource::Disk,
+        if row.usage.disk.is_some() { 14 } else { 1 },
+    ));
+    line
+}
+
+/// Describes what is wrong with the server and what to try.
+fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
+    let snapshot = &ctx.status.snapshot;
+    let observed = snapshot.observed.servers.get(&row.name);
+    let mut steps = runbook::for_server(&ctx.status, &row.name);
+    let target = AlertTarget::Server(row.name.clone());
+    for alert in ctx.status.alerts.iter().filter(|it| it.target == target) {
+        text.finding(alert.health, &format::sentence(&alert.message));
+        if !steps.contains(&alert.hint) {
+            steps.push(alert.hint.clone());
+        }
+    }
+    if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+        text.finding(Health::Degraded, &error.message());
+    } else if let Some(reason) = row.state.reason().filter(|_| text.lines.is_empty()) {
+        text.finding(Health::Degraded, &format::sentence(reason));
+    }
+    if let Some(facts) = observed
+        .and_then(|it| it.facts.as_ref())
+        .filter(|_| row.pool.is_none())
+    {
+        let failures = eligibility::checks(facts)
+            .into_iter()
+            .filter_map(|it| it.failure);
+        for failure in failures.filter(|it| row.state.reason() != Some(it)) {
+            text.finding(Health::Degraded, &format::sentence(&failure));
+        }
+    }
+    if let Some((run, action, reason)) = last_failure_on(&ctx.status, &row.name) {
+        text.finding(
+            Health::Degraded,
+            &format!("The {} step failed in run {run}: {reason}", action.name()),
+        );
+        steps.extend(runbook::for_step(action));
+    }
+    for step in steps {
+        text.hanging(ctx.theme().muted("→ "), &ctx.hint(&step), Style::new());
+    }
+}
+
+fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
+    let snapshot = &ctx.status.snapshot;
+    let observed = snapshot.observed.servers.get(&row.name);
+    if let Some(window) = &row.maintenance {
+        text.field(
+            "Maintenance",
+            &format!("{} ({})", servers::note(ctx, row), window.note.by),
+        );
+    }
+    let server = &snapshot.fleet.servers[&row.name];
+    let user = server
+        .access
+        .user
+        .as_ref()
+        .map(|user| format!("{user}@"))
+        .unwrap_or_default();
+    let port = server
+        .access
+        .port
+        .map(|port| format!(" port {port}"))
+        .unwrap_or_default();
+    let probed = row.last_seen.map_or("never reached".to_owned(), |at| {
+        format!("last reached {} ago", ctx.age(at))
+    });
+    text.field(
+        "SSH",
+        &format!("{user}{}{port}, {probed}", server.access.host),
+    );
+    if row.pool.is_some() {
+        let state = ctx.status.node(row, ctx.now).map(|node| {
+            let mut parts = vec![if node.ready { "Ready" } else { "NotReady" }];
+            parts.extend(node.cordoned.then_some("cordoned"));
+            parts.extend(node.pressures.iter().map(|it| it.kind.label()));
+            parts.join(", ")
+        });
+        text.field("Node", state.as_deref().unwrap_or("unknown"));
+    }
+    if let Some(usage) = observed
+        .and_then(|it| it.usage)
+        .filter(|_| row.usage.memory.is_some())
+    {
+        let uptime = SignedDuration::from_secs(usage.uptime.try_into().unwrap_or(i64::MAX));
+        text.field(
+            "Uptime",
+            &format!("{}, load average {:.1}", format::age(uptime), usage.load),
+        );
+    }
+    if let Some(facts) = observed.and_then(|it| it.facts.as_ref()) {
+        probe_results(ctx, facts, text);
+    }
+    text.field("Defined in", &server.location.to_string());
+}
+
+fn probe_results(ctx: &Context, facts: &Facts, text: &mut Paragraphs) {
+    let when = |condition: bool, value: String| if condition { value } else { String::new() };
+    let certificate = facts.certificates.iter().min_by_key(|it| it.expires);
+    let expiry = certificate.map(|it| {
+        format!(
+            "{} expires {}",
+            it.file,
+            ctx.settings.zone.to_datetime(it.expires).date()
+        )
+    });
+    for (label, value) in [
+        (
+            "Hardware",
+            when(facts.capacity.cores > 0, servers::size(facts.capacity)),
+        ),
+        (
+            "Disk",
+            when(
+                facts.disk_total.0 > 0,
+                format!(
+                    "{} free of {} in /var/lib",
+                    facts.disk_free, facts.disk_total
+                ),
+            ),
+        ),
+        (
+            "System",
+            format!("{}, {}, {}", facts.os, facts.kernel, facts.arch),
+        ),
+        ("Reboot", when(facts.reboot_required, "required".to_owned())),
+        ("kubelet", facts.kubelet.clone().unwrap_or_default()),
+        ("containerd", facts.containerd.clone().unwrap_or_default()),
+        ("Certificate", expiry.unwrap_or_default()),
+        ("Addresses", facts.addresses.join(", ")),
+        ("Listening", facts.listeners.join(", ")),
+        ("Swap", when(facts.swap.0 > 0, facts.swap.to_string())),
+        (
+            "Clock skew",
+            when(
+                facts.clock_ahead.abs() > 2.0,
+                format!("{:+.0}s", facts.clock_ahead),
+            ),
+        ),
+        ("Machine ID", or_dash(facts.machine.as_ref())),
+        (
+            "Claim",
+            facts
+                .claim
+                .as_ref()
+                .map(Claim::describe)
+                .unwrap_or_default(),
+        ),
+    ] {
+        text.field(label, &value);
+    }
+}

@@ -1,0 +1,355 @@
+//! The servers tab: every inventory host, with sorting, filtering and multiple selection.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use ratatui::{
+    buffer::Buffer,
+    layout::Rect,
+    text::{Line, Span},
+};
+
+use super::{
+    Hint, Screen, WIDE, or_dash,
+    server::{self, ServerPage},
+};
+use crate::{
+    model::{
+        Capacity, PoolName, Role, ServerName, ServerState,
+        usage::{Ratio, Resource, UsageScope},
+    },
+    status::{
+        FleetStatus, Health, Readiness, ServerCondition, ServerRow, format,
+        onboarding::onboarding_row,
+    },
+    tui::{
+        Subscription,
+        actions::Target,
+        context::Context,
+        keymap::Command,
+        widgets::{
+            caption, cells, gauge,
+            input::Filter,
+            panel,
+            table::{Column, KeyedTable},
+            take_bottom,
+        },
+    },
+};
+
+#[derive(Clone, Copy, Default, strum::Display, strum::FromRepr)]
+#[strum(serialize_all = "lowercase")]
+enum SortKey {
+    /// Failures first, then by pool.
+    #[default]
+    Status,
+    Name,
+    #[strum(to_string = "CPU")]
+    Cpu,
+    Memory,
+    Disk,
+    Zone,
+}
+
+#[derive(Default)]
+pub struct ServerList {
+    table: KeyedTable<ServerName>,
+    filter: Filter,
+    sort: SortKey,
+    /// Marked servers stay listed under any filter, so that an action never includes hidden ones.
+    marks: BTreeSet<ServerName>,
+}
+
+impl Screen for ServerList {
+    fn title(&self) -> String {
+        "Servers".to_owned()
+    }
+
+    fn hints(&self, ctx: &Context) -> Vec<Hint> {
+        let mut hints = vec![(Command::Open, "details"), (Command::Mark, "select")];
+        let first = self
+            .marks
+            .first()
+            .or(self.table.selected())
+            .and_then(|name| ctx.status.server(name));
+        hints.extend(
+            first
+                .filter(|row| row.health == Health::Disabled)
+                .map(|_| (Command::Enable, "enable")),
+        );
+        hints.extend([
+            (Command::Actions, "actions"),
+            (Command::Filter, "filter"),
+            (Command::Sort, "sort"),
+            (Command::MarkAll, "select all"),
+        ]);
+        hints
+    }
+
+    fn target(&self, _: &Context) -> Target {
+        match self.table.selected() {
+            _ if !self.marks.is_empty() => Target::Servers(self.marks.clone()),
+            Some(name) => Target::server(name),
+            None => Target::Fleet,
+        }
+    }
+
+    fn subscription(&self, _: &Context) -> Subscription {
+        Subscription::history(self.table.selected().cloned().map(UsageScope::Server))
+    }
+
+    fn filter(&mut self) -> Option<&mut Filter> {
+        Some(&mut self.filter)
+    }
+
+    fn refresh(&mut self, ctx: &mut Context) {
+        self.marks.retain(|name| ctx.status.server(name).is_some());
+        let rows = ctx.status.servers.iter();
+        let mut rows: Vec<_> = rows
+            .filter(|row| matches(&self.filter, row) || self.marks.contains(&row.name))
+            .collect();
+        let load =
+            |resource| move |row: &&ServerRow| Reverse(row.usage.get(resource).map(Ratio::percent));
+        match self.sort {
+            SortKey::Status => rows.sort_by_cached_key(|&row| {
+                let group = (
+                    row.health == Health::Disabled,
+                    row.pool.is_none(),
+                    !row.is_spare(),
+                );
+                (
+                    Reverse(row.health.max(Health::Unknown)),
+                    group,
+                    row.pool.as_ref(),
+                    row.role,
+                )
+            }),
+            SortKey::Name => (),
+            SortKey::Cpu => rows.sort_by_cached_key(load(Resource::Cpu)),
+            SortKey::Memory => rows.sort_by_cached_key(load(Resource::Memory)),
+            SortKey::Disk => rows.sort_by_cached_key(load(Resource::Disk)),
+            SortKey::Zone => rows.sort_by_key(|&row| row.zone.as_ref()),
+        }
+        self.table
+            .set_rows(rows.into_iter().map(|row| row.name.clone()));
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        match (command, self.table.selected()) {
+            (Command::Open, Some(name)) => ctx.push(ServerPage::new(name.clone())),
+            (Command::Mark, Some(name)) => {
+                if !self.marks.remove(name) {
+                    self.marks.insert(name.clone());
+                }
+                self.table.on_command(Command::Down);
+            }
+            (Command::MarkAll, _) => self.marks = self.table.keys().iter().cloned().collect(),
+            (Command::Back, _) if !self.marks.is_empty() => self.marks.clear(),
+            (Command::Sort, _) => {
+                self.sort = SortKey::from_repr(self.sort as usize + 1).unwrap_or_default();
+                self.refresh(ctx);
+                self.table.on_command(Command::Top);
+            }
+            _ => return self.table.on_command(command),
+        }
+        true
+    }
+
+    fn on_applied(&mut self) {
+        self.marks.clear();
+    }
+
+    fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
+        let (theme, status) = (ctx.theme(), &ctx.status);
+        let selected = self.table.selected().and_then(|name| status.server(name));
+        let charts = area
+            .height
+            .saturating_sub(self.table.height())
+            .min(16)
+            .max(if area.height >= 36 { 10 } else { 0 });
+        if let Some(row) = selected.filter(|_| charts >= 6) {
+            server::charts(ctx, row, false).render(ctx, take_bottom(&mut area, charts), buf);
+        }
+        let count = match (self.table.keys().len(), status.servers.len()) {
+            (shown, all) if shown < all => format!("{shown} of {all} servers"),
+            (_, all) => format::count(all, "server"),
+        };
+        let footer = if self.marks.is_empty() {
+            theme.muted(format::cut(
+                &selected.map(|row| note(ctx, row)).unwrap_or_default(),
+                usize::from(area.width) - 4,
+            ))
+        } else {
+            Span::styled(
+                format!(
+                    "{} selected: {}",
+                    self.marks.len(),
+                    size(status.capacity(&self.marks))
+                ),
+                theme.accent,
+            )
+        };
+        let block = panel(theme, format!("{count} by {}", self.sort)).title_bottom(caption(footer));
+        let pools = status.pools.iter().map(|row| row.name.as_str().len());
+        let columns = [
+            Column::text(
+                "NAME",
+                status.name_width + if self.marks.is_empty() { 0 } else { 2 },
+            ),
+            Column::text("STATUS", 15),
+            Column::text("POOL", cells(pools.max().unwrap_or(0)).clamp(4, 16)),
+            Column::text("ROLE", 7).from(100),
+            Column::text("ZONE", 6).from(76),
+            Column::number("CORES", 5).from(70),
+            Column::number("GiB", 4).from(70),
+            Column::text("CPU", 9).grow(18),
+            Column::text("MEMORY", 9).grow(18),
+            Column::text("DISK", 12).from(110),
+            Column::number("PODS", 4).from(100),
+            Column::text("NOTE", 12).grow(120).from(WIDE + 10),
+        ];
+        self.table
+            .render(theme, block, &columns, area, buf, |name, widths| {
+                let row = status.server(name)?;
+                let name = match self.marks.contains(name) {
+                    true => Span::styled(format!("✓ {name}"), theme.accent),
+                    false if self.marks.is_empty() => name.to_string().into(),
+                    false => format!("  {name}").into(),
+                };
+                let [cores, memory] = size_cells(row);
+                Some(vec![
+                    name.into(),
+                    badge(ctx, row).into(),
+                    row.pool
+                        .as_ref()
+                        .map(PoolName::to_string)
+                        .unwrap_or_default()
+                        .into(),
+                    theme.muted(role(row)).into(),
+                    or_dash(row.zone.as_ref()).into(),
+                    cores,
+                    memory,
+                    usage(ctx, row, Resource::Cpu, widths[7]),
+                    usage(ctx, row, Resource::Memory, widths[8]),
+                    usage(ctx, row, Resource::Disk, widths[9]),
+                    or_dash(status.node(row, ctx.now).map(|node| node.pods)).into(),
+                    theme.muted(note(ctx, row)).into(),
+                ])
+            });
+    }
+}
+
+fn state_label(row: &ServerRow) -> &'static str {
+    match row.condition {
+        ServerCondition::Ok if row.pool.is_some() => "Ready",
+        ServerCondition::Ok => "Spare",
+        condition => condition.label(),
+    }
+}
+
+pub fn badge(ctx: &Context, row: &ServerRow) -> Span<'static> {
+    if row.is_spare() && row.health == Health::Ok {
+        return "○ Spare".into();
+    }
+    ctx.theme()
+        .badge(row.health, &format::sentence(state_label(row)))
+}
+
+pub fn role(row: &ServerRow) -> &'static str {
+    row.role.map_or("", |role| {
+        if role == Role::Worker {
+            "worker"
+        } else {
+            "control"
+        }
+    })
+}
+
+pub fn matches(filter: &Filter, row: &ServerRow) -> bool {
+    let pool = row.pool.as_ref().map_or("", PoolName::as_str);
+    filter.matches(&[
+        row.name.as_str(),
+        state_label(row),
+        pool,
+        role(row),
+        row.zone.as_deref().unwrap_or_default(),
+        &row.os,
+    ])
+}
+
+/// Returns a gauge, which is greyed out if the latest probe failed or is overdue.
+pub fn usage(ctx: &Context, row: &ServerRow, resource: Resource, width: u16) -> Line<'static> {
+    let gauge = gauge::usage(ctx.theme(), resource, row.usage.get(resource), width);
+    let failed = ctx
+        .status
+        .snapshot
+        .observed
+        .servers
+        .get(&row.name)
+        .is_some_and(|it| it.error.is_some());
+    if failed || row.condition == ServerCondition::PendingProbe {
+        ctx.theme().muted(gauge.to_string()).into()
+    } else {
+        gauge
+    }
+}
+
+/// Explains in one line why a server is not an ordinary member or spare.
+pub fn note(ctx: &Context, row: &ServerRow) -> String {
+    let observed = ctx.status.snapshot.observed.servers.get(&row.name);
+    if let Some(window) = &row.maintenance {
+        format!(
+            "until {}: {}",
+            ctx.time(window.note.until),
+            window.note.reason
+        )
+    } else if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+        format!("for {}: {}", ctx.age(error.since), error.message())
+    } else if row.state == ServerState::Disabled {
+        let check = onboarding_row(&ctx.status, row, ctx.now);
+        if check.readiness == Readiness::Ready {
+            "ready to enable".to_owned()
+        } else {
+            check.findings
+        }
+    } else {
+        row.state.reason().unwrap_or_default().to_owned()
+    }
+}
+
+/// Formats a capacity: `16 cores, 63 GiB`.
+pub fn size(capacity: Capacity) -> String {
+    format!(
+        "{}, {} GiB",
+        format::count(capacity.cores as usize, "core"),
+        format::amount(capacity.memory.0, 1 << 30)
+    )
+}
+
+/// Returns the cells for the CORES and GiB columns.
+pub fn size_cells(row: &ServerRow) -> [Line<'static>; 2] {
+    let memory = row
+        .capacity
+        .filter(|it| it.memory.0 > 0)
+        .map(|it| format::amount(it.memory.0, 1 << 30));
+    [
+        or_dash(row.capacity.map(|it| it.cores).filter(|it| *it > 0)).into(),
+        or_dash(memory).into(),
+    ]
+}
+
+/// Formats how servers are spread: `3 in r1, 2 in r2`.
+pub fn zone_counts<'a>(
+    status: &FleetStatus,
+    names: impl IntoIterator<Item = &'a ServerName>,
+) -> String {
+    let zones = status.zones(names).into_iter();
+    let zones: Vec<_> = zones
+        .map(|(zone, count)| {
+            format!(
+                "{count} in {}",
+                if zone.is_empty() { "no zone" } else { &zone }
+            )
+        })
+        .collect();
+    format::listed(&zones[..zones.len().min(12)], zones.len(), 100)
+}

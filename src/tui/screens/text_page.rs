@@ -1,0 +1,106 @@
+//! A scrollable page of live text, such as the help, a log or a list of events.
+
+use ratatui::{buffer::Buffer, layout::Rect};
+
+use super::{Hint, Screen, ScreenKind};
+use crate::tui::{
+    Effect, Subscription,
+    context::Context,
+    keymap::Command,
+    widgets::{
+        PANEL_MARGIN,
+        input::Filter,
+        text::{Paragraphs, ScrollView, Section},
+    },
+};
+
+type Content = dyn Fn(&Context, &mut Paragraphs, &Filter) -> Vec<Section>;
+
+pub struct TextPage {
+    title: &'static str,
+    content: Box<Content>,
+    scroll: ScrollView,
+    filter: Filter,
+    subscription: Subscription,
+}
+
+impl TextPage {
+    /// `content` is called for every frame.
+    pub fn new(
+        title: &'static str,
+        content: impl Fn(&Context, &mut Paragraphs, &Filter) -> Vec<Section> + 'static,
+    ) -> Self {
+        Self {
+            title,
+            content: Box::new(content),
+            scroll: ScrollView::default(),
+            filter: Filter::default(),
+            subscription: Subscription::default(),
+        }
+    }
+
+    /// Subscribes to step output and keeps its end in view.
+    pub fn following(self, subscription: Subscription) -> Self {
+        Self {
+            subscription,
+            scroll: ScrollView::tailing(),
+            ..self
+        }
+    }
+
+    fn sections(&self, ctx: &Context, width: u16) -> Vec<Section> {
+        (self.content)(ctx, &mut Paragraphs::new(ctx.theme(), width), &self.filter)
+    }
+}
+
+impl Screen for TextPage {
+    fn title(&self) -> String {
+        self.title.to_owned()
+    }
+
+    fn kind(&self) -> ScreenKind {
+        ScreenKind::Form
+    }
+
+    fn hints(&self, _: &Context) -> Vec<Hint> {
+        vec![
+            (Command::Up, ""),
+            (Command::Down, "scroll"),
+            (Command::Filter, "filter"),
+            (Command::Copy, "copy"),
+        ]
+    }
+
+    fn subscription(&self, _: &Context) -> Subscription {
+        self.subscription.clone()
+    }
+
+    fn filter(&mut self) -> Option<&mut Filter> {
+        Some(&mut self.filter)
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        match command {
+            Command::Copy => {
+                let lines = self
+                    .sections(ctx, u16::MAX)
+                    .into_iter()
+                    .flat_map(|it| it.lines);
+                ctx.emit(Effect::Copy(
+                    lines
+                        .map(|it| it.to_string())
+                        .collect::<Vec<_>>()
+                        .join("\n"),
+                ));
+            }
+            Command::Help if self.title == super::help::TITLE => ctx.pop(),
+            _ => return self.scroll.on_command(command),
+        }
+        true
+    }
+
+    fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let sections = self.sections(ctx, area.width - PANEL_MARGIN);
+        self.scroll.render(ctx.theme(), sections, area, buf);
+    }
+}
