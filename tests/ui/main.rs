@@ -4,4 +4,3 @@
 
 mod cli;
 mod tui;
-mod wall;
