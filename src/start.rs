@@ -131,6 +131,7 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     } else {
         let mut options = dashboard_options(ctx, &args.display)?;
         options.settings.demo = true;
+        "you".clone_into(&mut options.operator);
         let record_backup = demo.backup_handle();
         options.backup = Some(Arc::new(move |pool, _| {
             record_backup(pool)?;

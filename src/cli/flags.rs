@@ -74,7 +74,7 @@ pub struct DisplayFlags {
     /// Use only ASCII characters (automatic if the locale is not UTF-8)
     #[arg(long)]
     pub ascii: bool,
-    /// Redraw once per second, without the clock and bars (automatic on a slow connection)
+    /// Limit background updates to about 150 bytes per second
     #[arg(long)]
     pub slow_link: bool,
 }

@@ -12,7 +12,7 @@ use crate::model::{Role, usage::Ratio};
 pub struct FleetMap {
     /// Pool names, sorted.
     pub pools: Vec<String>,
-    /// Servers by zone, sorted by name. Those without a zone are under `""`.
+    /// Servers by zone, sorted by pool. Those without a zone are under `""`.
     pub zones: BTreeMap<String, Vec<MapServer>>,
 }
 
@@ -54,7 +54,22 @@ impl FleetMap {
                     cpu: row.usage.cpu.map(Ratio::percent),
                 });
         }
+        for servers in zones.values_mut() {
+            servers.sort_by_key(|it| (it.pool.is_none(), it.pool, !it.control_plane));
+        }
         Self { pools, zones }
+    }
+
+    /// Returns the zones in natural order, with `r2` before `r10`.
+    pub fn sorted_zones(&self) -> Vec<(&String, &Vec<MapServer>)> {
+        let mut zones: Vec<_> = self.zones.iter().collect();
+        zones.sort_by_cached_key(|&(name, _)| {
+            (
+                name.trim_end_matches(|it: char| it.is_ascii_digit()),
+                name.len(),
+            )
+        });
+        zones
     }
 
     pub fn servers(&self) -> impl Iterator<Item = &MapServer> {

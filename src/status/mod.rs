@@ -85,7 +85,7 @@ pub const MAX_NAMED: usize = 12;
 impl FleetStatus {
     /// Derives all rows from `snapshot` as of `now`.
     pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
-        let activities = servers::activities(&snapshot);
+        let activities = servers::activities(&snapshot, now);
         let servers: Vec<ServerRow> = snapshot
             .fleet
             .servers

@@ -116,7 +116,8 @@ pub struct ServerProgress {
 pub struct RunProgress {
     /// In the order in which a server passes through them.
     pub phases: Vec<Phase>,
-    /// The share of verified steps. 100 only if the run has succeeded.
+    /// The share of verified steps, weighted by timeout as a proxy for duration.
+    /// 100 only if the run has succeeded.
     pub percent: u8,
     pub elapsed: SignedDuration,
     /// In plan order, with the servers that join or leave first.
@@ -149,7 +150,13 @@ impl RunProgress {
             let wait = wait.or_else(|| Some(blocked_error(run, blocked.get(name)?)));
             ServerProgress::new(run, name, steps, wait, &phases, now)
         });
-        let (verified, total) = run.step_counts();
+        let weight = |(step, _): (&Step, &StepProgress)| u64::from(step.timeout_s.min(600));
+        let total: u64 = run.progress().map(weight).sum();
+        let verified: u64 = run
+            .progress()
+            .filter(|(_, it)| it.state == StepState::Verified)
+            .map(weight)
+            .sum();
         Self {
             percent: match run.outcome {
                 Some(Outcome::Succeeded) => 100,

@@ -32,7 +32,7 @@ pub struct Change {
 }
 
 impl Change {
-    fn count(label: &'static str, before: usize, after: usize) -> Self {
+    pub fn count(label: &'static str, before: usize, after: usize) -> Self {
         Self {
             label,
             before: before.to_string(),
@@ -41,7 +41,7 @@ impl Change {
         }
     }
 
-    fn memory(Bytes(before): Bytes, Bytes(after): Bytes) -> Self {
+    pub fn memory(Bytes(before): Bytes, Bytes(after): Bytes) -> Self {
         const GIB: u64 = 1 << 30;
         // Rounded before subtracting, so that the three figures add up.
         let step = if before.max(after) < 10 * GIB { 1 } else { 10 };

@@ -401,7 +401,10 @@ fn maintenance_condition(
 }
 
 /// Returns what the open runs are doing to each server that they are working on.
-pub(super) fn activities(snapshot: &Snapshot) -> HashMap<&ServerName, ServerCondition> {
+pub(super) fn activities(
+    snapshot: &Snapshot,
+    now: Timestamp,
+) -> HashMap<&ServerName, ServerCondition> {
     let mut activities = HashMap::new();
     for run in snapshot.runs.values().filter(|run| run.is_open()) {
         let plan = run.plan();
@@ -411,7 +414,9 @@ pub(super) fn activities(snapshot: &Snapshot) -> HashMap<&ServerName, ServerCond
         };
         // These apply between steps. Later insertions take precedence.
         for server in plan.summary.incoming.iter().map(|it| &it.server) {
-            if started(server) && !run.has_joined(server) {
+            // The cluster watch reports a new Node a little after the run has verified it.
+            let settling = || run.steps_on(server).any(|(_, it)| just_ended(it, now));
+            if started(server) && (!run.has_joined(server) || settling()) {
                 activities.insert(server, ServerCondition::Joining);
             }
         }

@@ -23,7 +23,7 @@ use crate::{
     store::{
         Commit, Store, StoreError,
         location::{DefaultLocations, StoreLocation},
-        record::key,
+        record::{cache_key, key},
         sqlite::FILE_NAME,
     },
 };
@@ -91,6 +91,10 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
             runtime.spawn(run_captain(fleet, Arc::clone(&store))),
         )
     };
+    // Without a heartbeat, the first frame would mark everything as stale.
+    while !captain.is_finished() && store.read_cache(cache_key::CAPTAIN)?.is_empty() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
     Ok(Demo {
         store,
         location,
@@ -151,6 +155,7 @@ async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReaso
     let sim = Arc::new(fleet.sim);
     let options = captain::ControllerOptions {
         holder: "demo".to_owned(),
+        host: "demo".to_owned(),
         networks: Vec::new(),
         machine: None,
         forwarded_agent: false,

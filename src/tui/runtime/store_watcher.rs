@@ -67,7 +67,8 @@ pub fn start(
         last_poll: None,
         last_read: None,
         read_time: Duration::ZERO,
-        fast_until: None,
+        // A captain that has just been started reports within this time.
+        fast_until: Some(Instant::now() + IDLE_INTERVAL),
         subscription: Subscription::default(),
         history_read: None,
     };

@@ -133,7 +133,7 @@ impl Screen for AlertList {
         let columns = [
             Column::text("SUBJECT", ctx.status.name_width.max(8)),
             Column::text("SEVERITY", 10),
-            Column::number("AGE", 4),
+            Column::text("SINCE", 12).from(100),
             Column::text("ALERT", 20).grow(500),
         ];
         self.table.render(
@@ -154,7 +154,7 @@ impl Screen for AlertList {
                 Some(vec![
                     alert.subject.clone().into(),
                     severity.into(),
-                    or_dash(alert.since.map(|at| ctx.age(at))).into(),
+                    or_dash(alert.since.map(|at| ctx.time(at))).into(),
                     Span::styled(format::sentence(format::first_line(&alert.message)), style)
                         .into(),
                 ])

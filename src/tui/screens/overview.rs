@@ -180,7 +180,12 @@ impl Screen for Overview {
         };
         if is_large {
             let height = area.height * 2 / 5;
-            list("Alerts", take_bottom(&mut left, height), buf, alert_lines);
+            list(
+                "Alerts and events",
+                take_bottom(&mut left, height),
+                buf,
+                |ctx, area| [alert_lines(ctx, area), event_lines(ctx)].concat(),
+            );
             list("Runs", take_bottom(&mut right, height), buf, |ctx, area| {
                 [open_run_lines(ctx, area), finished_run_lines(ctx, area)].concat()
             });
@@ -225,8 +230,8 @@ impl Overview {
             Column::text("NAME", cells(names.max().unwrap_or(0)).clamp(5, 24)),
             Column::text("STATUS", 12),
             Column::number("NODES", if status.enabled < 100 { 5 } else { 7 }),
-            Column::text("CPU cores", 10).grow(44),
-            Column::text("MEMORY GiB", 10).grow(44),
+            Column::text(" CPU cores", 10).grow(44),
+            Column::text(" MEMORY GiB", 10).grow(44),
             Column::text("CPU TREND", 16).from(WIDE),
             Column::number("CPU REQ", 7).from(140),
             Column::number("MEM REQ", 7).from(140),
@@ -284,8 +289,8 @@ impl Overview {
         let columns = [
             Column::text("SERVER", ctx.status.name_width),
             Column::text("POOL", 7).from(1),
-            Column::text("CPU", 10).grow(30),
-            Column::text("MEMORY", 10).grow(30),
+            Column::text(" CPU", 10).grow(30),
+            Column::text(" MEMORY", 10).grow(30),
         ];
         self.busiest.render(
             theme,
@@ -400,7 +405,7 @@ fn finished_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
         .collect()
 }
 
-/// Lists unacknowledged alerts. They are wrapped, with their hints, as far as space allows.
+/// Lists unacknowledged alerts. They are wrapped if space allows.
 fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
     let theme = ctx.theme();
     let (count, acknowledged) = ctx.status.alert_counts();
@@ -426,16 +431,13 @@ fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
     } else {
         count
     };
-    let format_alerts = |width: u16, hints: bool| {
+    let format_alerts = |width: u16| {
         let mut text = Paragraphs::new(theme, width);
         for alert in &ctx.status.alerts[..shown] {
             text.finding(
                 alert.health,
                 &format!("{}: {}", alert.subject, format::first_line(&alert.message)),
             );
-            if hints {
-                text.hanging("  ".into(), &ctx.hint(&alert.hint), theme.dim);
-            }
         }
         if shown < count {
             text.line(theme.muted(format!(
@@ -446,10 +448,35 @@ fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
         }
         text.lines
     };
-    let mut wrapped = [area.width >= 60, false]
-        .into_iter()
-        .map(|hints| format_alerts(area.width, hints));
-    wrapped
-        .find(|lines| lines.len() <= rows)
-        .unwrap_or_else(|| format_alerts(u16::MAX, false))
+    Some(format_alerts(area.width))
+        .filter(|lines| lines.len() <= rows)
+        .unwrap_or_else(|| format_alerts(u16::MAX))
+}
+
+/// Lists the newest Kubernetes warning events of all pools.
+fn event_lines(ctx: &Context) -> Vec<Line<'static>> {
+    let mut events = Vec::new();
+    for row in &ctx.status.pools {
+        let warnings = ctx
+            .status
+            .cluster(&row.name, ctx.now)
+            .and_then(|it| it.warnings.as_ref());
+        events.extend(
+            warnings
+                .into_iter()
+                .flatten()
+                .map(|event| (&row.name, event)),
+        );
+    }
+    events.sort_by_key(|(_, event)| Reverse(event.last));
+    let texts = events.into_iter().take(MAX_LISTED).map(|(pool, it)| {
+        format!(
+            "· {pool}: {} ago, {} {}: {}",
+            ctx.age(it.last),
+            it.reason,
+            it.object,
+            it.message
+        )
+    });
+    texts.map(|text| ctx.theme().muted(text).into()).collect()
 }

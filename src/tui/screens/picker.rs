@@ -601,8 +601,8 @@ impl Picker {
             Column::number("GiB", 4).from(1),
             Column::text("ZONE", 4).grow(6).from(40),
             Column::text("", 8).grow(15),
-            Column::text("CPU", 12).grow(20).from(64),
-            Column::text("MEMORY", 12).grow(20).from(80),
+            Column::text(" CPU USED", 12).grow(20).from(64),
+            Column::text(" MEMORY", 12).grow(20).from(80),
         ];
         self.table.focused = self.focus == Focus::Servers;
         let selected = self
@@ -669,28 +669,15 @@ impl Picker {
         let mut text = Paragraphs::new(theme, area.width);
         let [before, after] = self.capacity(&ctx.status);
         let workers = self.workers.len() + self.added().count() - self.removed().count();
-        for (label, before, after, unit, suffix) in [
-            ("Cores", before.cores.into(), after.cores.into(), 1, ""),
-            ("Memory", before.memory.0, after.memory.0, GIB, " GiB"),
-            ("Workers", self.workers.len() as u64, workers as u64, 1, ""),
+        for mut change in [
+            Change::count("Cores", before.cores as usize, after.cores as usize),
+            Change::memory(before.memory, after.memory),
+            Change::count("Workers", self.workers.len(), workers),
         ] {
-            let sign = if after < before { "-" } else { "+" };
-            let delta = (after != before && area.width >= 30)
-                .then(|| sign.to_owned() + &format::amount(after.abs_diff(before), unit));
-            let (before, after) = (
-                format::amount(before, unit),
-                format::amount(after, unit) + suffix,
-            );
-            text.line(change_line(
-                theme,
-                &Change {
-                    label,
-                    before,
-                    after,
-                    delta: delta.unwrap_or_default(),
-                },
-                8,
-            ));
+            if area.width < 30 {
+                change.delta.clear();
+            }
+            text.line(change_line(theme, &change, 8));
         }
         let review = self
             .planned()
@@ -747,11 +734,26 @@ impl Picker {
                 }
             }
         }
-        for finding in review
+        for risk in review.iter().flat_map(|it| &it.risks) {
+            text.finding(risk.health, &risk.text);
+        }
+        // Passed checks and background are shown only where they fit.
+        let checks = review
             .iter()
-            .flat_map(|it| it.risks.iter().chain(&it.checks))
-        {
-            text.finding(finding.health, &finding.text);
+            .flat_map(|it| &it.checks)
+            .map(|it| (Span::styled("✓ ", theme.ok), &it.text, Style::new()));
+        let notes = self
+            .planned()
+            .into_iter()
+            .flat_map(|it| &it.summary.notes)
+            .map(|it| (theme.muted("· "), it, theme.dim));
+        for (symbol, line, style) in checks.chain(notes) {
+            let length = text.lines.len();
+            text.hanging(symbol, line, style);
+            if text.lines.len() > area.height.into() {
+                text.lines.truncate(length);
+                break;
+            }
         }
         text.limit(area.height.into())
     }
@@ -772,7 +774,7 @@ impl Picker {
                 Style::new(),
             );
             text.hanging(
-                ctx.theme().muted("Workers       "),
+                ctx.theme().muted("Worker zones  "),
                 &servers::zone_counts(&ctx.status, self.added()),
                 Style::new(),
             );

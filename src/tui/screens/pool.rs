@@ -120,7 +120,14 @@ impl Screen for PoolPage {
         render_lines([summary(ctx, row)], take_top(&mut area, 1), buf);
         charts(row, true).render(
             ctx,
-            take_top(&mut area, if total < 20 { 4 } else { total / 3 }),
+            take_top(
+                &mut area,
+                if total < 20 {
+                    4
+                } else {
+                    (total / 3).max((total * 2 / 3).saturating_sub(self.nodes.height()))
+                },
+            ),
             buf,
         );
         let height = self
@@ -180,9 +187,9 @@ impl PoolPage {
             Column::text("ROLE", 7).from(1),
             Column::text("STATUS", 15),
             Column::text("ZONE", 6).from(100),
-            Column::text("CPU", 8).grow(40),
-            Column::text("MEMORY", 8).grow(40),
-            Column::text("DISK", 12).from(WIDE),
+            Column::text(" CPU", 8).grow(40),
+            Column::text(" MEMORY", 8).grow(40),
+            Column::text(" DISK", 12).from(WIDE),
             Column::number("CPU REQ", 7).from(140),
             Column::number("MEM REQ", 7).from(140),
             Column::number("PODS", 4),

@@ -12,7 +12,7 @@ use ratatui::{
 
 use super::{Hint, Screen, ScreenKind, WIDE, or_dash, pool, servers};
 use crate::{
-    model::{Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, usage::UsageScope},
     plan::{Confirmation, IfBlocked, Plan, Request, command::with_program, compare},
     status::{
         Health, format,
@@ -20,7 +20,7 @@ use crate::{
     },
     store::command::CommandKind,
     tui::{
-        Effect, Msg, Theme,
+        Effect, Msg, Subscription, Theme,
         context::Context,
         keymap::Command,
         planning::Planning,
@@ -78,6 +78,10 @@ impl Screen for Review {
             hints.push((Command::Down, "scroll"));
         }
         hints
+    }
+
+    fn subscription(&self, _: &Context) -> Subscription {
+        Subscription::history(self.request.pool().cloned().map(UsageScope::Pool))
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
@@ -183,6 +187,14 @@ impl Screen for Review {
             buf,
         );
 
+        if let Some(row) = self
+            .request
+            .pool()
+            .and_then(|name| ctx.status.pool(name))
+            .filter(|_| area.height >= 34)
+        {
+            pool::charts(row, false).render(ctx, take_bottom(&mut area, 14), buf);
+        }
         let is_wide = area.width >= WIDE && self.plan.is_some();
         let mut text = Paragraphs::new(
             theme,
@@ -272,7 +284,7 @@ impl Review {
             ),
             Some(Confirmation::TypeName { name, reason }) => {
                 let mut text = Paragraphs::new(theme, width);
-                text.styled(&format::sentence(reason), theme.degraded);
+                text.styled(reason, theme.degraded);
                 let mut lines = text.limit(3);
                 let label = Line::from(vec![
                     "Type ".into(),

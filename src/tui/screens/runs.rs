@@ -94,9 +94,9 @@ impl Screen for RunList {
         }
         let columns = [
             Column::number("ID", 4),
-            Column::text("OPERATION", 24).grow(60),
+            Column::text("OPERATION", 32).grow(60),
             Column::text("STATUS", 14),
-            Column::text("PROGRESS", 8).grow(24),
+            Column::text("PROGRESS", 8).grow(24).from(90),
             Column::text("STARTED", 12).from(76),
             Column::number("TIME", 6).from(70),
             Column::text("BY", 18).grow(30).from(110),

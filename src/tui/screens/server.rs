@@ -161,14 +161,9 @@ fn summary(ctx: &Context, row: &ServerRow) -> Line<'static> {
     line.extend([
         theme.muted("  zone "),
         or_dash(row.zone.as_ref()).into(),
-        theme.muted("  disk "),
+        theme.muted("  disk"),
     ]);
-    line.extend(servers::usage(
-        ctx,
-        row,
-        Resource::Disk,
-        if row.usage.disk.is_some() { 14 } else { 1 },
-    ));
+    line.extend(servers::usage(ctx, row, Resource::Disk, 14));
     line
 }
 

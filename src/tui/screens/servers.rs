@@ -201,9 +201,9 @@ impl Screen for ServerList {
             Column::text("ZONE", 6).from(76),
             Column::number("CORES", 5).from(70),
             Column::number("GiB", 4).from(70),
-            Column::text("CPU", 9).grow(18),
-            Column::text("MEMORY", 9).grow(18),
-            Column::text("DISK", 12).from(110),
+            Column::text(" CPU", 9).grow(18),
+            Column::text(" MEMORY", 9).grow(18),
+            Column::text(" DISK", 12).from(110),
             Column::number("PODS", 4).from(100),
             Column::text("NOTE", 12).grow(120).from(WIDE + 10),
         ];
@@ -303,7 +303,7 @@ pub fn note(ctx: &Context, row: &ServerRow) -> String {
             window.note.reason
         )
     } else if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
-        format!("for {}: {}", ctx.age(error.since), error.message())
+        format!("{} (since {})", error.message(), ctx.time(error.since))
     } else if row.state == ServerState::Disabled {
         let check = onboarding_row(&ctx.status, row, ctx.now);
         if check.readiness == Readiness::Ready {

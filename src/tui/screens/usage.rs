@@ -55,7 +55,7 @@ impl UsagePanels {
             };
             let mut title = Line::from(format!(
                 "{subject}{name} {}",
-                or_dash(ratio.map(|it| format!("{}%", it.percent())))
+                ratio.map_or("unknown".to_owned(), |it| format!("{}%", it.percent()))
             ));
             let requested = totals
                 .and_then(requested_percent)
@@ -75,19 +75,11 @@ impl UsagePanels {
                 let amount =
                     |value: Option<u64>| or_dash(value.map(|it| gauge::amount(resource, it)));
                 let total = |total: Option<Total>| amount(total.map(|it| it.value));
-                let row = |labels: [&str; 2], left: String, right: String| {
-                    let labels = if inner.width < 34 {
-                        labels.map(|it| &it[..it.len().min(5)])
-                    } else {
-                        labels
-                    };
-                    let width = if inner.width < 34 { [5, 5] } else { [9, 11] };
+                let row = |label: &str, part: String, whole: String, basis: &str| {
                     Line::from(vec![
-                        theme.muted(format!("{:1$}", labels[0], width[0])),
-                        format!("{left:>5} ").into(),
-                        theme.muted(format!("{:1$}", labels[1], width[1])),
-                        format!("{right:>4}").into(),
-                        theme.muted(format!(" {unit}")),
+                        theme.muted(format!("{label:9}")),
+                        format!("{part:>5} / {whole} ").into(),
+                        theme.muted(basis),
                     ])
                 };
                 let mark = if ratio.is_some_and(|it| it.partial) {
@@ -100,15 +92,17 @@ impl UsagePanels {
                     .map(|it| it.value)
                     .or(ratio.map(|it| it.total));
                 let mut lines = vec![row(
-                    ["used", "capacity"],
+                    "used",
                     amount(ratio.map(|it| it.used)) + mark,
                     amount(capacity),
+                    &format!("{unit} capacity"),
                 )];
                 lines.extend(totals.map(|it| {
                     row(
-                        ["requested", "allocatable"],
+                        "requested",
                         total(it.requested),
                         total(it.allocatable),
+                        "allocatable",
                     )
                 }));
                 render_lines(

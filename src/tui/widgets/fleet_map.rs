@@ -24,12 +24,12 @@ use crate::{
 };
 
 const MAX_LABEL_WIDTH: usize = 11;
-const TILE_GAUGE_WIDTH: u16 = 11;
 
 /// How much of each server is shown.
 #[derive(Clone, Copy, PartialEq)]
 enum Detail {
-    Gauge,
+    /// The name and a CPU gauge of this width.
+    Gauge(u16),
     Name,
     SpacedSymbol,
     Symbol,
@@ -80,13 +80,14 @@ impl<'a> FleetMapView<'a> {
                 Span::styled(letter.to_string(), self.theme.pool(index))
             }
             (Health::Ok, None) => "○".into(),
+            (Health::Down, _) => Span::styled(Health::Down.symbol(), self.theme.down.reversed()),
             (health, _) => Span::styled(health.symbol(), self.theme.health(health)),
         }
     }
 
     fn tile(&self, server: &MapServer, detail: Detail, name_width: usize) -> Line<'static> {
         let mut line = Line::from(self.symbol(server));
-        if matches!(detail, Detail::Gauge | Detail::Name) {
+        if matches!(detail, Detail::Gauge(_) | Detail::Name) {
             let style = if server.health == Health::Ok {
                 Style::new()
             } else {
@@ -97,12 +98,8 @@ impl<'a> FleetMapView<'a> {
                 style,
             ));
         }
-        if detail == Detail::Gauge {
-            line.extend(gauge::percent(
-                self.theme,
-                server.cpu.map(u64::from),
-                TILE_GAUGE_WIDTH,
-            ));
+        if let Detail::Gauge(width) = detail {
+            line.extend(gauge::percent(self.theme, server.cpu.map(u64::from), width));
             line.push_span("  ");
         }
         if detail != Detail::Symbol {
@@ -138,7 +135,7 @@ impl<'a> FleetMapView<'a> {
             .then(|| (height * columns).checked_sub(zones.values().map(rows).sum()))??;
 
         let mut lines = Vec::new();
-        for (zone, servers) in zones {
+        for (zone, servers) in self.map.sorted_zones() {
             for (index, servers) in servers.chunks(per_row).enumerate() {
                 let mut line = self.label(if index == 0 { zone } else { "" }, label_width);
                 line.extend(
@@ -166,7 +163,7 @@ impl<'a> FleetMapView<'a> {
     /// Merges neighbouring zones and servers until they fit. Returns the servers per symbol.
     fn render_merged(&self, area: Rect, buf: &mut Buffer) -> usize {
         let height = usize::from(area.height);
-        let zones: Vec<_> = self.map.zones.iter().collect();
+        let zones = self.map.sorted_zones();
         let groups: Vec<(String, Vec<&MapServer>)> = zones
             .chunks(zones.len().div_ceil(height))
             .map(|zones| {
@@ -285,7 +282,8 @@ impl Widget for FleetMapView<'_> {
             let mut map = area;
             let below = take_bottom(&mut map, rows);
             let details = [
-                Detail::Gauge,
+                Detail::Gauge(21),
+                Detail::Gauge(11),
                 Detail::Name,
                 Detail::SpacedSymbol,
                 Detail::Symbol,

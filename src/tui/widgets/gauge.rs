@@ -27,15 +27,15 @@ pub fn bar(theme: &Theme, percent: u64, width: u16, style: Style) -> Line<'stati
     ])
 }
 
-/// Returns `■■■■···· 52%` in `width` cells, coloured by load. An unknown value has no bar.
+/// Returns ` 52% ■■■■····` in `width` cells, coloured by load. An unknown value has no bar.
 pub fn percent(theme: &Theme, percent: Option<u64>, width: u16) -> Line<'static> {
     let Some(percent) = percent else {
         return theme
-            .muted(format!("{:>1$}", "-", usize::from(width)))
+            .muted(format!("{:1$}", "   -", usize::from(width)))
             .into();
     };
     let mut line = bar(theme, percent, width.saturating_sub(5), theme.load(percent));
-    line.push_span(format!("{percent:>4}%"));
+    line.spans.insert(0, format!("{percent:>3}% ").into());
     line
 }
 
@@ -43,7 +43,7 @@ pub fn percent(theme: &Theme, percent: Option<u64>, width: u16) -> Line<'static>
 pub fn usage(theme: &Theme, resource: Resource, ratio: Option<Ratio>, width: u16) -> Line<'static> {
     let figures: u16 = match width {
         ..21 => 0,
-        21..30 => 9,
+        21..30 => 10,
         _ => 11,
     };
     let mut line = percent(theme, ratio.map(|it| it.percent().into()), width - figures);
@@ -86,10 +86,10 @@ mod tests {
     #[test]
     fn extremes_and_unknown_are_distinguishable() {
         let text = |value| percent(&Theme::MONO, value, 9).to_string();
-        assert_eq!(text(None), "        -");
-        assert_eq!(text(Some(0)), "····   0%");
-        assert_eq!(text(Some(1)), "■···   1%");
-        assert_eq!(text(Some(99)), "■■■·  99%");
-        assert_eq!(text(Some(140)), "■■■■ 140%");
+        assert_eq!(text(None), "   -     ");
+        assert_eq!(text(Some(0)), "  0% ····");
+        assert_eq!(text(Some(1)), "  1% ■···");
+        assert_eq!(text(Some(99)), " 99% ■■■·");
+        assert_eq!(text(Some(140)), "140% ■■■■");
     }
 }
