@@ -25,6 +25,7 @@ use pooldeck::{
     sim::demo::{self, DemoOptions},
     ssh::openssh::{OpenSsh, SshOptions},
     status::format,
+    status::time_zone,
     store::{
         actor::actor,
         location::{DefaultLocations, StoreLocation},
@@ -120,14 +121,23 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     };
     let mut demo = demo::demo(options, ctx.global.store.as_deref())?;
     let location = StoreLocation::resolve(Some(&demo.location), &DefaultLocations::detect()?)?;
+    let view = PublishOptions {
+        title: Some("pooldeck demo".to_owned()),
+        ..PublishOptions::default()
+    };
     // Must be dropped before `demo`, which may delete the directory.
-    let _publisher = publish::start(&demo.store, &location, PublishOptions::default())?;
+    let _publisher = publish::start(&demo.store, &location, view)?;
     // Makes printed commands refer to the demo's store.
     ctx.global.store = Some(demo.location.clone());
     if args.headless {
         ctx.note("the simulated fleet is running; try `pooldeck pool list`")?;
         ctx.note(DEMO_NOTICE)?;
         demo.wait()?;
+    } else if args.wall {
+        let paths = publish::view_paths(None, Some(&demo.location))?;
+        let mut model = wall_model();
+        model.appearance.ascii |= args.display.ascii;
+        wall::wall(wall::ViewSource::File(paths), model).map_err(terminal_error)?;
     } else {
         let mut options = dashboard_options(ctx, &args.display)?;
         options.settings.demo = true;
@@ -172,16 +182,22 @@ pub fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
         }
         wall::ViewSource::File(paths)
     };
-    let options = wall::WallOptions {
-        source,
+    let model = wall::WallModel {
         page_seconds: args.page_seconds,
         dim: args.dim,
         ignore_keys: args.ignore_keys,
-        appearance: tui::Appearance::detect(|name| env::var(name).ok()),
-        now: Timestamp::now,
+        ..wall_model()
     };
-    wall::wall(options).map_err(terminal_error)?;
+    wall::wall(source, model).map_err(terminal_error)?;
     Ok(CliExit::Success)
+}
+
+fn wall_model() -> wall::WallModel {
+    let appearance = tui::Appearance::detect(|name| env::var(name).ok());
+    wall::WallModel {
+        console: env::var("TERM").is_ok_and(|it| it.starts_with("linux")),
+        ..wall::WallModel::new(Timestamp::now(), time_zone::local(), appearance)
+    }
 }
 
 /// Prints the wall's view as JSON lines until stdout closes.

@@ -609,6 +609,9 @@ pub struct DemoArgs {
     /// Run without a dashboard, for other commands that use the same --store
     #[arg(long)]
     pub headless: bool,
+    /// Open the wall display instead of the dashboard
+    #[arg(long, conflicts_with_all = ["headless", "theme", "slow_link"])]
+    pub wall: bool,
     #[command(flatten)]
     pub display: DisplayFlags,
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{FleetStatus, Health};
 use crate::model::{Role, usage::Ratio};
 
 /// The content of the fleet map.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FleetMap {
     /// Pool names, sorted.
     pub pools: Vec<String>,
@@ -17,7 +18,7 @@ pub struct FleetMap {
 }
 
 /// One server on the map.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MapServer {
     pub name: String,
     pub health: Health,

@@ -12,11 +12,11 @@ pub mod publish;
 pub mod redact;
 pub mod remote;
 pub mod runtime;
-pub mod schedule;
+mod schedule;
 pub mod view;
 
 pub use self::{
     model::{Freshness, WallEffect, WallModel, WallMsg, update},
-    runtime::{ViewSource, WallOptions, wall},
+    runtime::{ViewSource, wall},
     view::WallView,
 };

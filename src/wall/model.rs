@@ -11,7 +11,7 @@ use super::{
 use crate::{
     model::Diagnostic,
     status::HEARTBEAT_TIMEOUT,
-    tui::{self, Appearance},
+    tui::{self, Appearance, Theme},
 };
 
 /// Three missed view heartbeats.
@@ -23,8 +23,6 @@ const HIDE_AFTER: SignedDuration = SignedDuration::from_mins(15);
 /// Everything needed to draw the wall.
 #[derive(Debug, Clone)]
 pub struct WallModel {
-    /// Display name of the view's file or host.
-    pub source: String,
     pub view: Option<WallView>,
     /// The current feed error, if any.
     pub error: Option<Diagnostic>,
@@ -36,6 +34,8 @@ pub struct WallModel {
     pub now: Timestamp,
     pub zone: TimeZone,
     pub appearance: Appearance,
+    /// Use only the symbols of Linux console fonts.
+    pub console: bool,
     /// How long each page is shown.
     pub page_seconds: u32,
     /// Dim the display at night.
@@ -44,7 +44,7 @@ pub struct WallModel {
     pub ignore_keys: bool,
 }
 
-/// Whether the view is current. Anything but `Current` replaces the tiles with a banner.
+/// Whether the view is current. Anything but `Current` is announced by a banner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
     Current,
@@ -59,14 +59,8 @@ pub enum Freshness {
 }
 
 impl WallModel {
-    pub const fn new(
-        source: String,
-        now: Timestamp,
-        zone: TimeZone,
-        appearance: Appearance,
-    ) -> Self {
+    pub const fn new(now: Timestamp, zone: TimeZone, appearance: Appearance) -> Self {
         Self {
-            source,
             view: None,
             error: None,
             clock_offset: SignedDuration::ZERO,
@@ -74,20 +68,24 @@ impl WallModel {
             now,
             zone,
             appearance,
+            console: false,
             page_seconds: 15,
             dim: false,
             ignore_keys: false,
         }
     }
 
-    /// Returns the current time on the publisher's clock.
-    pub fn publisher_now(&self) -> Timestamp {
-        self.now.checked_sub(self.clock_offset).unwrap_or(self.now)
+    pub const fn theme(&self) -> &Theme {
+        &self.appearance.theme
+    }
+
+    pub const fn has_half_blocks(&self) -> bool {
+        !self.console && !self.appearance.ascii
     }
 
     /// Returns the age of a timestamp from the view, corrected for clock offset.
     pub fn age(&self, at: Timestamp) -> SignedDuration {
-        self.publisher_now().duration_since(at)
+        self.now.duration_since(at) - self.clock_offset
     }
 
     pub fn freshness(&self) -> Freshness {
@@ -132,18 +130,14 @@ impl WallModel {
 
     /// Returns whether the pool's values are too old to show at all.
     pub fn is_expired(&self, pool: &WallPool) -> bool {
-        let view = self.view.as_ref().map(|view| view.at);
-        let oldest = pool.last_seen.into_iter().chain(view).min();
-        oldest.is_none_or(|at| self.age(at) > HIDE_AFTER)
+        pool.last_seen.is_some_and(|at| self.age(at) > HIDE_AFTER)
     }
 
-    /// Returns the age of the oldest data: the view, the heartbeat or a pool.
-    pub fn oldest(&self) -> Option<SignedDuration> {
-        let view = self.view.as_ref()?;
-        let observed = view.pools.iter().filter_map(|pool| pool.last_seen);
-        let captain = view.captain.iter().map(|captain| captain.at);
-        let all = observed.chain(captain).chain([view.at]);
-        all.min().map(|at| self.age(at))
+    /// Returns the view, unless it is too old to show at all.
+    pub fn recent_view(&self) -> Option<&WallView> {
+        self.view
+            .as_ref()
+            .filter(|it| self.age(it.at) <= HIDE_AFTER)
     }
 }
 

@@ -21,7 +21,8 @@ use jiff::Timestamp;
 
 use super::view::{WallCaptain, WallView};
 use crate::{
-    client::StatusReader,
+    client::{StatusReader, usage_history},
+    model::usage::UsageScope,
     store::{
         Store, StoreError,
         atomic_write::{self, WriteOptions},
@@ -172,10 +173,11 @@ impl Publisher {
             let start = Instant::now();
             let view = self.read_view().map_err(io::Error::other)?;
             (self.read_time, self.last_read) = (start.elapsed(), Some(now));
-            changed = self
-                .view
-                .as_ref()
-                .is_none_or(|last| !last.has_same_content(&view));
+            changed = self.view.take().is_none_or(|mut last| {
+                // A newer heartbeat alone is not a change.
+                (last.at, last.captain) = (view.at, view.captain.clone());
+                last != view
+            });
             self.view = Some(view);
         } else if heartbeat_due {
             self.refresh_heartbeat().map_err(io::Error::other)?;
@@ -190,7 +192,14 @@ impl Publisher {
     fn read_view(&mut self) -> Result<WallView, StoreError> {
         let status = self.reader.read(&*self.store, self.now)?;
         let now = (self.now)();
-        Ok(WallView::new(&status, now, self.target.title.clone()))
+        // An unreadable history shows as a gap, and must not hold back alerts.
+        let history = |scope: &UsageScope| usage_history(&*self.store, scope).unwrap_or_default();
+        Ok(WallView::new(
+            &status,
+            history,
+            now,
+            self.target.title.clone(),
+        ))
     }
 
     /// Updates only the captain's heartbeat. Full reads of a large fleet are too infrequent for

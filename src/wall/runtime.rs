@@ -18,12 +18,8 @@ use super::{
 };
 use crate::{
     model::{Diagnostic, ErrorKind},
-    status::time_zone,
-    tui::{
-        Appearance,
-        runtime::{
-            PendingWrites, UiEvent, input::InputThread, screen::TerminalScreen, signals, terminal,
-        },
+    tui::runtime::{
+        PendingWrites, UiEvent, input::InputThread, screen::TerminalScreen, signals, terminal,
     },
 };
 
@@ -36,25 +32,11 @@ pub enum ViewSource {
     Via(Via),
 }
 
-/// Settings for [`wall`].
-#[derive(Debug, Clone)]
-pub struct WallOptions {
-    pub source: ViewSource,
-    /// How long each page is shown.
-    pub page_seconds: u32,
-    /// Dim the display at night.
-    pub dim: bool,
-    /// Ignore the quit keys.
-    pub ignore_keys: bool,
-    pub appearance: Appearance,
-    pub now: fn() -> Timestamp,
-}
-
 /// Runs the wall until the user quits.
 ///
 /// # Errors
 /// If stdin or stdout is not a terminal.
-pub fn wall(options: WallOptions) -> Result<()> {
+pub fn wall(source: ViewSource, model: WallModel) -> Result<()> {
     if !terminal::is_interactive() {
         return Err(eyre!(
             Diagnostic::new(ErrorKind::Io, "the wall needs a terminal")
@@ -66,7 +48,7 @@ pub fn wall(options: WallOptions) -> Result<()> {
     terminal::install_panic_hook();
     let app = thread::Builder::new()
         .name("wall-ui".to_owned())
-        .spawn(move || WallApp::open(options)?.run())?;
+        .spawn(move || WallApp::open(source, model)?.run())?;
     let result = app.join();
     terminal::restore();
     result.unwrap_or_else(|_| Err(eyre!("internal error: the wall panicked")))
@@ -77,34 +59,17 @@ struct WallApp {
     screen: TerminalScreen,
     events: Receiver<UiEvent<WallMsg>>,
     watchdog: Watchdog,
-    now: fn() -> Timestamp,
 }
 
 impl WallApp {
     /// Draws the first frame before starting the input and feed threads.
-    fn open(options: WallOptions) -> Result<Self> {
+    fn open(source: ViewSource, model: WallModel) -> Result<Self> {
         let (sender, events) = channel();
-        let source_name = match &options.source {
-            ViewSource::File(paths) => {
-                let likeliest = paths.last().map(|file| file.display().to_string());
-                likeliest.unwrap_or_default()
-            }
-            ViewSource::Via(via) => via.0.clone(),
-        };
-        let mut model = WallModel::new(
-            source_name,
-            (options.now)(),
-            time_zone::local(),
-            options.appearance,
-        );
-        (model.page_seconds, model.dim) = (options.page_seconds, options.dim);
-        model.ignore_keys = options.ignore_keys;
         let mut app = Self {
             model,
             screen: TerminalScreen::open(sender.clone())?,
             events,
             watchdog: Watchdog::from_env(),
-            now: options.now,
         };
         signals::start(sender.clone(), PendingWrites::default())?;
         terminal::acquire()?;
@@ -112,13 +77,13 @@ impl WallApp {
         app.draw()?;
         terminal::restore_on_kill();
         InputThread::start(sender.clone())?;
-        start_feed(options.source, options.now, sender)?;
+        start_feed(source, sender)?;
         Ok(app)
     }
 
     fn run(mut self) -> Result<()> {
         loop {
-            match self.events.recv_timeout(self.until_next_second()) {
+            match self.events.recv_timeout(Self::until_next_second()) {
                 Ok(event) => {
                     self.tick()?;
                     if self.handle(event)? {
@@ -137,13 +102,13 @@ impl WallApp {
         }
     }
 
-    fn until_next_second(&self) -> Duration {
-        let elapsed = (self.now)().subsec_nanosecond().unsigned_abs();
+    fn until_next_second() -> Duration {
+        let elapsed = Timestamp::now().subsec_nanosecond().unsigned_abs();
         Duration::from_nanos(1_000_000_000_u64.saturating_sub(elapsed.into()))
     }
 
     fn tick(&mut self) -> Result<()> {
-        let (second, now) = (self.model.now.as_second(), (self.now)());
+        let (second, now) = (self.model.now.as_second(), Timestamp::now());
         if update(&mut self.model, WallMsg::Time(now)) == Some(WallEffect::Repaint) {
             self.screen.clear()?;
         }
@@ -186,11 +151,7 @@ impl Drop for ExitOnDrop {
     }
 }
 
-fn start_feed(
-    source: ViewSource,
-    now: fn() -> Timestamp,
-    events: Sender<UiEvent<WallMsg>>,
-) -> Result<()> {
+fn start_feed(source: ViewSource, events: Sender<UiEvent<WallMsg>>) -> Result<()> {
     match source {
         ViewSource::Via(via) => remote::start(via, events)?,
         ViewSource::File(paths) => {
@@ -198,7 +159,7 @@ fn start_feed(
                 .name("wall-view".to_owned())
                 .spawn(move || {
                     let _guard = ExitOnDrop(events.clone());
-                    feed::follow(paths, now, |feed| {
+                    feed::follow(paths, Timestamp::now, |feed| {
                         events
                             .send(UiEvent::Msg(WallMsg::Feed(Box::new(feed))))
                             .is_ok()

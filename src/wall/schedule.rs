@@ -3,7 +3,7 @@
 use jiff::{Timestamp, tz::TimeZone};
 
 /// Interval between one-cell shifts. Each shift repaints the screen, which also repairs line noise.
-pub const SHIFT_SECONDS: i64 = 600;
+const SHIFT_SECONDS: i64 = 600;
 
 const OFFSETS: [(u16, u16); 4] = [(0, 0), (1, 0), (1, 1), (0, 1)];
 
@@ -17,7 +17,7 @@ pub fn needs_repaint(before: Timestamp, now: Timestamp) -> bool {
     before.as_second().div_euclid(SHIFT_SECONDS) != now.as_second().div_euclid(SHIFT_SECONDS)
 }
 
-/// The header and footer swap places every hour to prevent burn-in.
+/// The status bar moves between the top and the bottom every hour to prevent burn-in.
 pub fn clock_is_below(now: Timestamp) -> bool {
     now.as_second().div_euclid(3600).rem_euclid(2) == 1
 }
@@ -29,13 +29,6 @@ pub fn page(now: Timestamp, page_seconds: u32, pages: usize, pinned: usize) -> u
         now.as_second().div_euclid(i64::from(page_seconds.max(1))),
         shown.max(1),
     )
-}
-
-/// Returns the time of the next page change.
-pub fn next_page(now: Timestamp, page_seconds: u32) -> Timestamp {
-    let page_seconds = i64::from(page_seconds.max(1));
-    let next = now.as_second().div_euclid(page_seconds).saturating_add(1);
-    Timestamp::from_second(next.saturating_mul(page_seconds)).unwrap_or(now)
 }
 
 /// Night is 21:00 to 07:00 in `zone`.

@@ -39,6 +39,16 @@ impl Widget for Chart<'_> {
             width: area.width - AXIS_WIDTH,
             ..area
         };
+        self.render_plot(plot, buf);
+    }
+}
+
+impl Chart<'_> {
+    /// Draws the chart without its axis.
+    pub fn render_plot(self, plot: Rect, buf: &mut Buffer) {
+        if plot.is_empty() {
+            return;
+        }
         let bars = bar_heights(self.series, plot.width, plot.height);
         Sparkline::default()
             .data(&bars)

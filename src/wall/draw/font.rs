@@ -1,89 +1,76 @@
-//! A 3x5 block font that is readable from across a room.
+//! Block letters that are readable across a room. They are five pixels high and mostly three wide,
+//! because the usual 8x8 fonts do not fit three pools in 80 columns.
 
 use ratatui::{buffer::Buffer, layout::Rect, style::Style};
 
-/// Glyph height in cells at scale 1.
-pub const ROWS: u16 = 5;
-/// Glyph width in cells at scale 1, including one column of spacing.
-pub const COLUMNS: u16 = 4;
+use crate::tui::widgets::cells;
 
-const BLOCK: &str = "█";
+/// Each section has a line of characters, followed by their glyphs separated by spaces.
+const GLYPHS: &str = include_str!("font.txt");
+const GLYPH_HEIGHT: u16 = 5;
 
-/// Returns the width in cells of `letters` glyphs.
-pub const fn width(letters: u16, scale: u16) -> u16 {
-    (letters * COLUMNS).saturating_sub(1) * scale
+/// The size of one pixel.
+#[derive(Clone, Copy)]
+pub struct Font {
+    columns: u16,
+    half_rows: u16,
 }
 
-/// Draws `text` from the top left corner of `area`, clipped to it.
-pub fn write(buffer: &mut Buffer, area: Rect, text: &str, scale: u16, style: Style) {
-    let area = area.intersection(buffer.area);
-    for (letter, x) in text
-        .chars()
-        .zip((0..).step_by(usize::from(COLUMNS * scale)))
-    {
-        for (row, y) in glyph(letter)
-            .into_iter()
-            .zip((0..).step_by(usize::from(scale)))
+impl Font {
+    /// Returns the largest font in which `text` fits, if any does.
+    pub fn fit(text: &str, width: u16, height: u16, half_blocks: bool) -> Option<Self> {
+        let columns = width.checked_div(cells(pixel_row(text, 0).len()))?;
+        // Half a cell is roughly square, and letters should not be stretched much.
+        let mut half_rows = (height.saturating_mul(2) / GLYPH_HEIGHT).min(columns + 1);
+        if !half_blocks {
+            half_rows -= half_rows % 2;
+        }
+        let columns = columns.min(half_rows);
+        (columns > 0).then_some(Self { columns, half_rows })
+    }
+
+    pub const fn height(self) -> u16 {
+        (GLYPH_HEIGHT * self.half_rows).div_ceil(2)
+    }
+
+    /// Draws `text` in capitals in the centre of `area`.
+    pub fn render(self, text: &str, style: Style, area: Rect, buf: &mut Buffer) {
+        let rows: Vec<_> = (0..GLYPH_HEIGHT)
+            .map(|y| pixel_row(text, y.into()))
+            .collect();
+        let width = cells(rows[0].len()) * self.columns;
+        let left = area.x + area.width.saturating_sub(width) / 2;
+        let top = area.y + area.height.saturating_sub(self.height()) / 2;
+        for cell in Rect::new(left, top, width, self.height())
+            .intersection(area)
+            .positions()
         {
-            for column in 0..3_u16 {
-                if row & (0b100 >> column) != 0 {
-                    let at = (x + column * scale, y);
-                    block(buffer, area, at, scale, style);
-                }
-            }
+            let is_set = |half: u16| {
+                let row = rows.get(usize::from(((cell.y - top) * 2 + half) / self.half_rows));
+                row.is_some_and(|row| row[usize::from((cell.x - left) / self.columns)] == b'#')
+            };
+            let symbol = match (is_set(0), is_set(1)) {
+                (true, true) => "█",
+                (true, false) => "▀",
+                (false, true) => "▄",
+                (false, false) => continue,
+            };
+            buf[cell].set_symbol(symbol).set_style(style);
         }
     }
 }
 
-fn block(buffer: &mut Buffer, area: Rect, (x, y): (u16, u16), scale: u16, style: Style) {
-    let right = (x + scale).min(area.width);
-    let bottom = (y + scale).min(area.height);
-    for (x, y) in (y..bottom).flat_map(|y| (x..right).map(move |x| (x, y))) {
-        buffer[(area.x + x, area.y + y)]
-            .set_symbol(BLOCK)
-            .set_style(style);
-    }
-}
-
-/// Returns five rows of three pixels. Unsupported characters are blank.
-const fn glyph(letter: char) -> [u8; 5] {
-    match letter {
-        '0' | 'O' => [0b111, 0b101, 0b101, 0b101, 0b111],
-        '1' => [0b010, 0b110, 0b010, 0b010, 0b111],
-        '2' => [0b111, 0b001, 0b111, 0b100, 0b111],
-        '3' => [0b111, 0b001, 0b111, 0b001, 0b111],
-        '4' => [0b101, 0b101, 0b111, 0b001, 0b001],
-        '5' | 'S' => [0b111, 0b100, 0b111, 0b001, 0b111],
-        '6' => [0b111, 0b100, 0b111, 0b101, 0b111],
-        '7' => [0b111, 0b001, 0b001, 0b001, 0b001],
-        '8' => [0b111, 0b101, 0b111, 0b101, 0b111],
-        '9' => [0b111, 0b101, 0b111, 0b001, 0b111],
-        'A' => [0b111, 0b101, 0b111, 0b101, 0b101],
-        'B' => [0b110, 0b101, 0b110, 0b101, 0b110],
-        'C' => [0b111, 0b100, 0b100, 0b100, 0b111],
-        'D' => [0b110, 0b101, 0b101, 0b101, 0b110],
-        'E' => [0b111, 0b100, 0b110, 0b100, 0b111],
-        'F' => [0b111, 0b100, 0b110, 0b100, 0b100],
-        'G' => [0b111, 0b100, 0b101, 0b101, 0b111],
-        'H' => [0b101, 0b101, 0b111, 0b101, 0b101],
-        'I' => [0b111, 0b010, 0b010, 0b010, 0b111],
-        'J' => [0b001, 0b001, 0b001, 0b101, 0b111],
-        'K' => [0b101, 0b101, 0b110, 0b101, 0b101],
-        'L' => [0b100, 0b100, 0b100, 0b100, 0b111],
-        'M' => [0b101, 0b111, 0b111, 0b101, 0b101],
-        'N' => [0b110, 0b101, 0b101, 0b101, 0b101],
-        'P' => [0b111, 0b101, 0b111, 0b100, 0b100],
-        'Q' => [0b111, 0b101, 0b101, 0b111, 0b001],
-        'R' => [0b110, 0b101, 0b110, 0b101, 0b101],
-        'T' => [0b111, 0b010, 0b010, 0b010, 0b010],
-        'U' => [0b101, 0b101, 0b101, 0b101, 0b111],
-        'V' => [0b101, 0b101, 0b101, 0b101, 0b010],
-        'W' => [0b101, 0b101, 0b111, 0b111, 0b101],
-        'X' => [0b101, 0b101, 0b010, 0b101, 0b101],
-        'Y' => [0b101, 0b101, 0b010, 0b010, 0b010],
-        'Z' => [0b111, 0b001, 0b010, 0b100, 0b111],
-        '-' => [0, 0, 0b111, 0, 0],
-        ':' => [0, 0b010, 0, 0b010, 0],
-        _ => [0; 5],
-    }
+/// Returns row `y` of `text`, with `#` for each set pixel. Unsupported characters are blank.
+fn pixel_row(text: &str, y: usize) -> Vec<u8> {
+    let glyph = |character: char| {
+        GLYPHS.split("\n\n").find_map(|section| {
+            let mut lines = section.lines().map(str::split_ascii_whitespace);
+            let index = lines
+                .next()?
+                .position(|it| it.starts_with(character.to_ascii_uppercase()))?;
+            lines.nth(y)?.nth(index)
+        })
+    };
+    let glyphs: Vec<_> = text.chars().map(|it| glyph(it).unwrap_or("..")).collect();
+    glyphs.join(".").into_bytes()
 }

@@ -1,144 +1,218 @@
-//! A pool tile: name, state, and CPU and memory utilization in large digits.
+//! A pool's name and status above the digits, gauge and trend of its CPU and memory.
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
-    style::Style,
-    text::{Line, Span},
+    layout::{Rect, Size},
+    text::Line,
+    widgets::Widget,
 };
 
-use super::{
-    draw_line, font,
-    grid::{HEADER_ROWS, TileGrid, height, number_width, width},
-};
+use super::{fade, font::Font, health_panel, render_large};
 use crate::{
+    model::usage::Resource,
     status::{Health, format},
-    tui::Appearance,
+    tui::widgets::{
+        caption, cells, chart::Chart, columns, gauge, render_lines, render_panel, take_top,
+    },
     wall::{
-        model::WallModel,
-        view::{MemoryLevel, Utilization, WallPool},
+        WallModel, WallView,
+        view::{WallPool, WallUsage},
     },
 };
 
-const MAX_PERCENT: u64 = 999;
+/// The smallest tile with room for large digits.
+pub const MIN_SIZE: Size = Size::new(26, 7);
 
-/// Draws the tiles of one page.
-pub fn draw(
-    model: &WallModel,
-    pools: &[WallPool],
-    grid: TileGrid,
-    buffer: &mut Buffer,
-    area: Rect,
-) {
-    for (n, pool) in pools.iter().enumerate() {
-        let cell = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
-        let tile = Rect {
-            x: area.x + cell(n % grid.columns) * width(grid.scale),
-            y: area.y + cell(n / grid.columns) * (height(grid.scale) + 1),
-            width: width(grid.scale),
-            height: height(grid.scale),
-        };
-        draw_tile(model, pool, grid.scale, buffer, tile.intersection(area));
-    }
+pub struct Tile<'a> {
+    model: &'a WallModel,
+    name: &'a str,
+    env: Option<&'a str>,
+    health: Health,
+    status: &'a str,
+    note: String,
+    stale: bool,
+    /// CPU and memory, unless they are too old to show.
+    usage: Option<[&'a WallUsage; 2]>,
 }
 
-fn draw_tile(model: &WallModel, pool: &WallPool, scale: u16, buffer: &mut Buffer, area: Rect) {
-    let appearance = model.appearance;
-    let is_stale = model.stale_age(pool).is_some();
-    let available = usize::from(area.width.saturating_sub(1));
-    let style = |fresh: Style| {
-        if is_stale {
-            appearance.theme.dim
-        } else {
-            fresh
+impl<'a> Tile<'a> {
+    pub fn pool(model: &'a WallModel, pool: &'a WallPool) -> Self {
+        let age = model.stale_age(pool);
+        let (health, status) = match age {
+            Some(_) if pool.health < Health::Down => (Health::Degraded, "stale"),
+            _ => (pool.health, pool.state.as_str()),
+        };
+        Self {
+            model,
+            name: &pool.name,
+            env: pool.env.as_deref(),
+            health,
+            status,
+            note: match (age, pool.nodes_ready) {
+                (Some(age), _) => format!("STALE {}", format::age(age)),
+                (None, Some(ready)) => format!("{ready}/{} nodes Ready", pool.nodes),
+                (None, None) => format::count(pool.nodes, "node"),
+            },
+            stale: age.is_some(),
+            usage: (!model.is_expired(pool)).then_some([&pool.cpu, &pool.memory]),
         }
-    };
-    let tag = pool.env.as_ref().map_or(0, |env| env.chars().count() + 1);
-    let mut name = vec![Span::styled(
-        format::cut(&pool.name, available.saturating_sub(tag)),
-        style(appearance.theme.strong),
-    )];
-    name.extend(
-        pool.env
-            .iter()
-            .map(|env| Span::styled(format!(" {env}"), style(appearance.theme.degraded))),
-    );
-    draw_line(buffer, area, 0, &Line::from(name));
-    draw_line(buffer, area, 1, &state_line(model, pool));
-    let hidden = model.is_expired(pool);
-    let shown = |usage: Utilization| {
-        if hidden {
-            Utilization::default()
-        } else {
-            usage
+    }
+
+    /// Shows the usage of all servers while there are no pools.
+    pub fn fleet(model: &'a WallModel, view: &'a WallView) -> Self {
+        Self {
+            model,
+            name: "Fleet",
+            env: None,
+            health: Health::Unavailable,
+            status: "no pools",
+            note: String::new(),
+            stale: false,
+            usage: Some([&view.cpu, &view.memory]),
         }
-    };
-    let (cpu, memory) = (shown(pool.cpu_milli), shown(pool.memory_bytes));
-    let (memory_label, memory_style) = pressure(appearance, memory);
-    let labels = [
-        ("CPU %", cpu, Style::new()),
-        (memory_label, memory, memory_style),
-    ];
-    for ((label, usage, fresh), n) in labels.into_iter().zip(0..) {
+    }
+
+    pub fn render(&self, area: Rect, buf: &mut Buffer) {
+        let theme = self.model.theme();
+        let title = self
+            .env
+            .map_or(self.name.to_owned(), |env| format!("{} {env}", self.name));
+        let block = health_panel(
+            self.model,
+            self.health,
+            format::short(&title, usize::from(area.width - 4)),
+        )
+        .title_bottom(caption(self.note.clone()).right_aligned());
+        let mut inner = render_panel(block, area, buf);
+        self.render_heading(&mut inner, buf);
+        let unknown = WallUsage::default();
+        let [cpu, memory] = self.usage.unwrap_or([&unknown; 2]);
         let left = Rect {
-            x: area.x + n * number_width(scale),
-            width: number_width(scale),
-            ..area
+            width: inner.width / 2 - 1,
+            ..inner
         };
-        let left = left.intersection(area);
-        let label_style = if fresh == Style::new() {
-            appearance.theme.dim
-        } else {
-            fresh
-        };
-        draw_line(buffer, left, 2, &Line::styled(label, style(label_style)));
-        let digits = Rect {
-            y: left.y + HEADER_ROWS,
-            height: left.height.saturating_sub(HEADER_ROWS),
+        let right = Rect {
+            x: inner.right() - left.width,
             ..left
         };
-        let number = usage.percent().map_or_else(
-            || "  -".to_owned(),
-            |percent| format!("{:>3}", percent.min(MAX_PERCENT)),
-        );
-        font::write(buffer, digits, &number, scale, style(fresh));
-        if usage.partial {
-            // Some servers did not report, so the number is a lower bound.
-            let x = digits.x + font::width(3, scale);
-            buffer.set_span(
-                x,
-                digits.y,
-                &Span::styled("?", style(appearance.theme.degraded)),
-                1,
-            );
+        self.render_usage(Resource::Cpu, cpu, left, buf);
+        self.render_usage(Resource::Memory, memory, right, buf);
+        if self.stale {
+            fade(theme, inner, buf);
         }
     }
-}
 
-/// Renders the pool state, with its age if stale. An outage is never dimmed.
-pub fn state_line(model: &WallModel, pool: &WallPool) -> Line<'static> {
-    let appearance = model.appearance;
-    let stale = model.stale_age(pool);
-    let style = match stale {
-        Some(_) if pool.health < Health::Down => appearance.theme.dim,
-        _ => appearance.theme.health(pool.health),
-    };
-    let mut spans = vec![Span::styled(
-        format!("{} {}", pool.health.symbol(), pool.state),
-        style,
-    )];
-    spans.extend(stale.map(|age| {
-        let label = format!("  STALE {}", format::age(age));
-        Span::styled(label, appearance.theme.strong)
-    }));
-    Line::from(spans)
-}
+    /// Takes the top of `area`. The height depends only on the tile's size, so that tiles line up.
+    fn render_heading(&self, area: &mut Rect, buf: &mut Buffer) {
+        let (model, theme) = (self.model, self.model.theme());
+        let smallest = if model.has_half_blocks() { 3 } else { 5 };
+        let Rect { width, height, .. } = *area;
+        let rows = (height / 8).max(smallest);
+        let gap = u16::from(height >= 22 || !model.has_half_blocks());
+        let mut take = |rows| {
+            take_top(area, gap);
+            take_top(area, rows)
+        };
+        let [name, status] = if height < (smallest + gap) * 2 + 4 {
+            [Rect::ZERO, take_top(area, 1)]
+        } else if width >= rows * 22 {
+            columns(take(rows))
+        } else if width >= 36 && height >= (rows + gap) * 3 + 6 {
+            [take(rows), take(rows)]
+        } else {
+            [take(rows), take_top(area, 1)]
+        };
+        render_large(model, self.name, theme.strong, name, buf);
+        if status.height > 1 {
+            render_large(model, self.status, theme.health(self.health), status, buf);
+            take_top(area, gap);
+        } else {
+            Line::from(theme.badge(self.health, &self.status.to_uppercase()))
+                .centered()
+                .render(status, buf);
+        }
+    }
 
-/// Returns the label and style for memory utilization.
-fn pressure(appearance: Appearance, memory: Utilization) -> (&'static str, Style) {
-    match memory.pressure() {
-        MemoryLevel::Full => ("mem % ✖ full", appearance.theme.down),
-        MemoryLevel::High => ("mem % ▲ high", appearance.theme.degraded),
-        MemoryLevel::None => ("memory %", Style::new()),
+    fn render_usage(
+        &self,
+        resource: Resource,
+        usage: &WallUsage,
+        mut area: Rect,
+        buf: &mut Buffer,
+    ) {
+        let theme = self.model.theme();
+        let Rect { width, height, .. } = area;
+        let (name, unit) = if resource == Resource::Cpu {
+            ("CPU", "cores")
+        } else {
+            ("MEM", "GiB")
+        };
+        let percent = usage.current.map(|it| u64::from(it.percent()));
+        let style = percent.map_or(theme.dim, |it| theme.load(it));
+        let half_blocks = self.model.has_half_blocks();
+        let rows = (height * 2 / 5)
+            .max(if half_blocks { 3 } else { 5 })
+            .min(height.saturating_sub(1));
+        let (widest, digits) = match (width >= (rows * 6).max(34), percent) {
+            (true, Some(percent)) => ("MEM 100%", format!("{name} {percent}%")),
+            (true, None) => ("MEM 100%", format!("{name} -")),
+            (false, Some(percent)) => ("100", percent.to_string()),
+            (false, None) => ("100", "-".to_owned()),
+        };
+        match Font::fit(widest, width, rows, half_blocks) {
+            Some(font) => font.render(&digits, style, take_top(&mut area, font.height()), buf),
+            None => render_large(self.model, &digits, style, take_top(&mut area, 1), buf),
+        }
+
+        let mark = if usage.current.is_some_and(|it| it.partial) {
+            "*"
+        } else {
+            ""
+        };
+        let mut label = Line::from(theme.bold(format!("{name}%{mark} ")));
+        let free = width.saturating_sub(cells(label.width()));
+        let bar = |width| {
+            percent
+                .map(|it| gauge::bar(theme, it, width, style))
+                .unwrap_or_default()
+        };
+        if area.height <= 3 {
+            label.extend(bar(free));
+            label.render(take_top(&mut area, 1), buf);
+        } else {
+            let amount = |value| gauge::amount(resource, value);
+            let figures = usage
+                .current
+                .map(|it| format!("{}/{} {unit}", amount(it.used), amount(it.total)));
+            label.extend(
+                figures
+                    .filter(|it| it.len() <= free.into())
+                    .map(|it| theme.muted(it)),
+            );
+            label.centered().render(take_top(&mut area, 1), buf);
+            let mut bar = bar(width);
+            for span in &mut bar.spans {
+                span.content = span.content.replace('■', "█").replace('·', "░").into();
+            }
+            render_lines(
+                std::iter::repeat(bar),
+                take_top(&mut area, 1 + height / 15),
+                buf,
+            );
+        }
+
+        let chart = Chart {
+            theme,
+            series: &usage.trend,
+            style: theme.resource(resource),
+        };
+        if width >= 18 && area.height >= 4 {
+            Line::from(theme.muted("last hour"))
+                .right_aligned()
+                .render(take_top(&mut area, 1), buf);
+            chart.render(area, buf);
+        } else {
+            chart.render_plot(area, buf);
+        }
     }
 }

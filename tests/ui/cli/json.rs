@@ -146,9 +146,10 @@ fn output_matches_schema() {
 #[test]
 fn wall_feed_matches_schema() {
     use std::io::{BufRead, BufReader};
-    let view = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ui/wall/view-1.json");
+    let view = tempfile::NamedTempFile::new().unwrap();
+    serde_json::to_writer(&view, &crate::wall::view()).unwrap();
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_pooldeck"));
-    let command = command.args(["wall", "--feed", "--view", view]);
+    let command = command.args(["wall", "--feed", "--view"]).arg(view.path());
     let mut child = command
         .stdout(std::process::Stdio::piped())
         .spawn()

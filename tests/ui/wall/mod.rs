@@ -1,85 +1,89 @@
 //! Tests of the wall display.
 
-mod bandwidth;
-mod digits;
-mod invariants;
 mod process;
 mod screens;
+mod staleness;
 mod view;
 
-use jiff::{SignedDuration, Timestamp, tz::TimeZone};
+use jiff::{SignedDuration, tz::TimeZone};
 use pooldeck::{
-    model::Diagnostic,
-    status::Health,
-    tui::Appearance,
+    model::{Diagnostic, usage::UsageHistory},
+    status::FleetStatus,
+    tui::{Appearance, Theme},
     wall::{WallModel, WallMsg, WallView, draw, feed::FeedMessage, update},
 };
-use ratatui::{Terminal, backend::TestBackend};
+use ratatui::{
+    Terminal,
+    backend::TestBackend,
+    buffer::{Buffer, Cell},
+};
 
 use crate::tui::fixture;
 
-/// The view of the fixture fleet.
-pub fn view() -> WallView {
-    WallView::new(&fixture::world(), fixture::now(), Some("room7".to_owned()))
+fn view_of(status: &FleetStatus) -> WallView {
+    WallView::new(
+        status,
+        |_| UsageHistory::default(),
+        fixture::now(),
+        Some("room7".to_owned()),
+    )
 }
 
-pub fn healthy_view() -> WallView {
-    let mut view = view();
-    view.alerts.clear();
-    view.runs.clear();
+/// The view of the fixture fleet, with rising CPU trends that have a gap.
+pub fn view() -> WallView {
+    let mut view = view_of(&fixture::world());
     for pool in &mut view.pools {
-        (pool.health, pool.state) = (Health::Ok, "ok".to_owned());
+        pool.cpu.trend = (0..120)
+            .map(|it| (it / 24 != 2).then_some(it / 2))
+            .collect();
+        pool.memory.trend = vec![Some(30); 120];
     }
     view
 }
 
-pub fn appearance(colour: bool, ascii: bool) -> Appearance {
-    Appearance::of(|name| match name {
-        "NO_COLOR" if !colour => Some("1".to_owned()),
-        "LANG" => Some(if ascii { "C" } else { "C.UTF-8" }.to_owned()),
-        _ => None,
-    })
-}
-
-/// A wall that has received nothing.
-pub fn empty_model(now: Timestamp, appearance: Appearance) -> WallModel {
-    WallModel::new("jump1".to_owned(), now, TimeZone::UTC, appearance)
-}
-
-pub fn model_with(view: WallView) -> WallModel {
-    let mut model = empty_model(fixture::now(), fixture::PALETTE);
+fn model_with(view: WallView) -> WallModel {
+    let appearance = Appearance {
+        theme: Theme::PALETTE,
+        ascii: false,
+    };
+    let mut model = WallModel::new(fixture::now(), TimeZone::UTC, appearance);
     receive(&mut model, Some(view), None);
     model
 }
 
-/// Delivers a feed message.
-pub fn receive(model: &mut WallModel, view: Option<WallView>, error: Option<Diagnostic>) {
-    let feed = FeedMessage {
-        sent: model.now,
-        view,
-        error,
-    };
-    assert!(update(model, WallMsg::Feed(Box::new(feed))).is_none());
+/// Delivers a feed message from a publisher whose clock stands still.
+fn receive(model: &mut WallModel, view: Option<WallView>, error: Option<Diagnostic>) {
+    let sent = fixture::now();
+    update(
+        model,
+        WallMsg::Feed(Box::new(FeedMessage { sent, view, error })),
+    );
 }
 
-/// Advances the model's clock.
-pub fn wait(model: &mut WallModel, seconds: i64) {
-    let now = model.now + SignedDuration::from_secs(seconds);
-    update(model, WallMsg::Time(now));
+/// Advances the wall's clock and keeps the view current.
+fn advance(model: &mut WallModel, seconds: i64) {
+    model.now += SignedDuration::from_secs(seconds);
+    receive(model, None, None);
 }
 
-pub fn draw(model: &WallModel, width: u16, height: u16) -> Terminal<TestBackend> {
+fn render(model: &WallModel, width: u16, height: u16) -> Buffer {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| draw::view(model, frame)).unwrap();
-    terminal
+    terminal.backend().buffer().clone()
 }
 
-pub fn text(model: &WallModel, width: u16, height: u16) -> String {
-    let terminal = draw(model, width, height);
-    let buffer = terminal.backend().buffer();
-    let line = |y| {
-        let cells = (0..width).map(|x| buffer[(x, y)].symbol());
-        cells.collect::<String>().trim_end().to_owned()
+fn text(model: &WallModel, width: u16, height: u16) -> String {
+    let line = |row: &[Cell]| {
+        row.iter()
+            .map(Cell::symbol)
+            .collect::<String>()
+            .trim_end()
+            .to_owned()
+            + "\n"
     };
-    (0..height).map(line).collect::<Vec<_>>().join("\n")
+    render(model, width, height)
+        .content
+        .chunks(width.max(1).into())
+        .map(line)
+        .collect()
 }

@@ -63,7 +63,7 @@ fn starts_without_a_view_and_picks_it_up() {
     pty.until("NO VIEW yet");
     put(&file);
     pty.until("captain jump1");
-    pty.until("grow batch by 2 servers");
+    pty.until("┌ Runs: 1");
     assert!(!pty.is_cooked());
     // Keys other than the quit keys are ignored.
     pty.press("jRAy\r:2 ?\x1b[A\x1b[200~q\x1b[201~");

@@ -1,142 +1,150 @@
-//! Snapshots of each wall state.
+//! Layout, paging, limited terminals and burn-in protection.
 
+use std::collections::BTreeSet;
+
+use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use pooldeck::{
-    model::{Diagnostic, ErrorKind},
+    model::usage::Ratio,
     status::Health,
-    wall::{WallModel, WallView, view::Utilization},
+    wall::{WallEffect, WallMsg, WallView, update, view::WallPool},
 };
+use proptest::prelude::*;
 use ratatui::style::{Color, Modifier};
 
-use super::{appearance, draw, empty_model, healthy_view, model_with, receive, text, view, wait};
-use crate::tui::fixture::{self, ago};
+use super::{advance, model_with, render, text, view};
+use crate::tui::fixture::ago;
 
-const SIZES: [(u16, u16); 4] = [(60, 16), (80, 24), (132, 43), (200, 60)];
-
-fn styles(model: &WallModel, width: u16, height: u16) -> String {
-    let terminal = draw(model, width, height);
-    let buffer = terminal.backend().buffer();
-    let style = |x, y| {
-        let cell = &buffer[(x, y)];
-        match (cell.fg, cell.modifier) {
-            (Color::Red, _) => 'R',
-            (Color::Yellow, _) => 'Y',
-            (Color::Green, _) => 'G',
-            (Color::Reset, it) if it.contains(Modifier::BOLD) => 'b',
-            (Color::Reset, it) if it.contains(Modifier::DIM) => 'd',
-            (Color::Reset, _) => ' ',
-            _ => '!',
-        }
+fn with_pools(count: usize) -> WallView {
+    let view = view();
+    let pool = |index| WallPool {
+        name: format!("p{index:02}"),
+        ..view.pools[2].clone()
     };
-    let lines = (0..height).map(|y| (0..width).map(|x| style(x, y)).collect::<String>());
-    let lines: Vec<String> = lines.map(|line| line.trim_end().to_owned()).collect();
-    lines.join("\n")
+    WallView {
+        pools: (0..count).map(pool).collect(),
+        ..view
+    }
 }
 
-fn snapshots(name: &str, model: &WallModel) {
-    for (width, height) in SIZES {
-        let with = |colour, ascii| WallModel {
-            appearance: appearance(colour, ascii),
-            ..model.clone()
-        };
-        let (palette, mono, ascii) = (with(true, false), with(false, false), with(false, true));
-        assert_eq!(text(&palette, width, height), text(&mono, width, height));
-        let in_ascii = text(&ascii, width, height);
-        assert!(in_ascii.is_ascii() && !in_ascii.contains('\u{1b}'));
-        let picture = format!(
-            "{}\npalette: R red, Y yellow, G green, b bold, d dim\n{}\nmono\n{}\nASCII\n{in_ascii}\n",
-            text(&palette, width, height),
-            styles(&palette, width, height),
-            styles(&mono, width, height),
-        );
-        if crate::tui::screens::has_snapshot(name, width) {
-            insta::assert_snapshot!(format!("{name}_{width}x{height}"), picture);
+#[test]
+fn small_screen() {
+    insta::assert_snapshot!(text(&model_with(view()), 80, 24));
+}
+
+#[test]
+fn large_screen() {
+    insta::assert_snapshot!(text(&model_with(view()), 160, 45));
+}
+
+#[test]
+fn pools_are_paged_only_if_they_do_not_fit() {
+    let shown = |view, width, height, pages| {
+        let (mut model, mut screens) = (model_with(view), String::new());
+        for _ in 0..pages {
+            screens += &text(&model, width, height);
+            advance(&mut model, 15);
+        }
+        (0..20)
+            .filter(|it| screens.contains(&format!(" p{it:02} ")))
+            .count()
+    };
+    let mut view = with_pools(20);
+    assert_eq!(shown(view.clone(), 160, 45, 1), 20);
+    assert_eq!(shown(view.clone(), 80, 24, 1), 6);
+    assert_eq!(shown(view.clone(), 80, 24, 4), 20);
+    view.pools[0].health = Health::Down;
+    assert_eq!(shown(view, 80, 24, 4), 6, "an outage pins its page");
+}
+
+#[test]
+fn failures_have_a_solid_frame() {
+    let mut view = with_pools(2);
+    (view.pools[0].health, view.critical) = (Health::Down, 1);
+    let text = text(&model_with(view), 80, 24);
+    for expected in ["█ p00", "╭ p01", "█ Alerts ▀", "✕ 1 critical"] {
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn idle_wall_redraws_only_the_clock() {
+    let mut model = model_with(view());
+    let before = render(&model, 160, 45);
+    update(&mut model, WallMsg::Time(ago(-1)));
+    assert_eq!(before.diff(&render(&model, 160, 45)).len(), 1);
+}
+
+#[test]
+fn display_moves_to_prevent_burn_in() {
+    let mut model = model_with(view());
+    assert_eq!(update(&mut model, WallMsg::Time(ago(-1))), None);
+    assert_eq!(
+        update(&mut model, WallMsg::Time(ago(-600))),
+        Some(WallEffect::Repaint)
+    );
+    let title_position = |_| {
+        advance(&mut model, 600);
+        text(&model, 80, 24)
+            .lines()
+            .enumerate()
+            .find_map(|(y, line)| Some((y, line.find("room7")?)))
+            .unwrap()
+    };
+    let expected = [0, 1, 22, 23].into_iter().flat_map(|y| [(y, 1), (y, 2)]);
+    assert_eq!(
+        (0..12).map(title_position).collect::<BTreeSet<_>>(),
+        expected.collect()
+    );
+}
+
+#[test]
+fn night_mode_dims_all_but_alarms() {
+    let mut model = model_with(WallView {
+        critical: 1,
+        ..view()
+    });
+    model.dim = true;
+    for night in [false, true] {
+        let cells = render(&model, 80, 24).content;
+        let only_alarms = cells
+            .iter()
+            .all(|it| it.modifier.contains(Modifier::DIM) != (it.fg == Color::Red));
+        assert_eq!(only_alarms, night);
+        advance(&mut model, 10 * 3600);
+    }
+}
+
+#[test]
+fn ignore_keys_disables_quit_keys() {
+    let mut model = model_with(view());
+    for (ignore, effect) in [(false, Some(WallEffect::Quit)), (true, None)] {
+        model.ignore_keys = ignore;
+        for (key, modifiers) in [('q', KeyModifiers::NONE), ('c', KeyModifiers::CONTROL)] {
+            let key = KeyEvent::new(KeyCode::Char(key), modifiers);
+            assert_eq!(update(&mut model, WallMsg::Key(key)), effect);
         }
     }
 }
 
-/// More pools than a small screen holds, one of them down, one full.
-fn crowded() -> WallView {
-    let mut view = view();
-    let more = ["db", "ml", "build", "edge", "spare-parts-and-experiments"];
-    for (name, n) in more.into_iter().zip(1..) {
-        let mut pool = view.pools[1].clone();
-        name.clone_into(&mut pool.name);
-        pool.memory_bytes = Utilization {
-            used: Some(17 * n + 12),
-            allocatable: Some(100),
-            partial: n == 2,
-        };
-        view.pools.push(pool);
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(160))]
+
+    #[test]
+    fn any_view_renders_with_supported_symbols(
+        pools in prop_oneof![0_usize..4, 0_usize..60], name in "[a-z0-9-]{1,63}", message in "\\PC{0,300}",
+        width in 50_u16..300, height in 12_u16..90, age in 0_i64..20,
+        used: u64, total: u64, ascii: bool, console: bool,
+    ) {
+        let mut view = WallView { at: ago(age), ..with_pools(pools) };
+        if let Some(pool) = view.pools.first_mut() {
+            (pool.name, pool.cpu.current) = (name, Ratio::new(used, total));
+        }
+        (view.runs[0].title, view.alerts[0].text) = (message.clone(), message);
+        let mut model = model_with(view);
+        (model.appearance.ascii, model.console) = (ascii, console);
+        let text = text(&model, width, height);
+        prop_assert_eq!(text.contains("too small"), width < 60 || height < 16);
+        prop_assert!(!ascii || text.is_ascii());
+        prop_assert!(!console || text.chars().all(|it| it.is_ascii() || "┌┐└┘─│┤█▒░■·".contains(it)));
     }
-    let down = &mut view.pools[0];
-    (down.health, down.state) = (Health::Down, "no API".to_owned());
-    view
-}
-
-#[test]
-fn healthy_fleet() {
-    snapshots("wall_fine", &model_with(healthy_view()));
-}
-
-#[test]
-fn alerts_and_runs() {
-    snapshots("wall_alerts", &model_with(view()));
-}
-
-#[test]
-fn outage_pins_its_page() {
-    snapshots("wall_crowded", &model_with(crowded()));
-}
-
-#[test]
-fn stale_tile() {
-    let mut view = healthy_view();
-    view.pools[1].last_seen = Some(ago(250));
-    snapshots("wall_stale", &model_with(view));
-}
-
-#[test]
-fn no_captain_banner() {
-    let mut view = view();
-    view.captain.iter_mut().for_each(|it| it.at = ago(302));
-    for pool in &mut view.pools {
-        pool.last_seen = Some(ago(301));
-    }
-    snapshots("wall_no_captain", &model_with(view));
-}
-
-#[test]
-fn stale_view_banner() {
-    let mut view = view();
-    view.at = ago(300);
-    snapshots("wall_no_new_view", &model_with(view));
-}
-
-#[test]
-fn long_outage_hides_all_values() {
-    let mut model = model_with(view());
-    wait(&mut model, 34_000);
-    model.error = Some(
-        Diagnostic::new(ErrorKind::Unavailable, "connection to `jump1` closed")
-            .with_cause("ssh: connect to host port 22: No route to host"),
-    );
-    snapshots("wall_lost", &model);
-}
-
-#[test]
-fn stale_pools_banner() {
-    let mut view = view();
-    for pool in &mut view.pools {
-        pool.last_seen = Some(ago(400));
-    }
-    snapshots("wall_nothing_seen", &model_with(view));
-}
-
-#[test]
-fn no_view_banner() {
-    let mut model = empty_model(fixture::now(), fixture::PALETTE);
-    let mut reader =
-        pooldeck::wall::feed::ViewReader::new(vec!["/nowhere/pooldeck.wall.json".into()]);
-    receive(&mut model, reader.poll(), reader.error);
-    snapshots("wall_no_view", &model);
 }

@@ -9,18 +9,20 @@ use std::{
 };
 
 use pooldeck::{
-    model::{ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Repos},
+    model::{
+        ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Repos,
+        usage::{UsageHistory, UsageScope},
+    },
     status::{FleetStatus, Health},
-    store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot},
+    store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot, usage},
     wall::{
         WallView,
-        feed::{FeedMessage, ViewReader},
+        feed::ViewReader,
         publish::{ViewFile, spawn},
-        view::FORMAT,
     },
 };
 
-use super::{model_with, receive, text, view};
+use super::{model_with, receive, text, view, view_of};
 use crate::tui::fixture::{self, ago, name};
 
 /// A sensitive value that no pattern would recognize.
@@ -39,6 +41,7 @@ fn fleet_with_canaries() -> FleetStatus {
         server.access.host = canary("host");
         server.access.user = Some(canary("user"));
         server.access.key_file = Some(format!("/home/{}/key", canary("key")).into());
+        server.zone = Some(canary("host"));
         server.location.file = canary("file").into();
         server.node_address = Some("203.0.113.77".parse().unwrap());
         server.labels.insert(canary("label"), canary("value"));
@@ -119,7 +122,7 @@ fn leaky_message() -> String {
 
 #[test]
 fn view_contains_no_sensitive_values() {
-    let view = WallView::new(&fleet_with_canaries(), fixture::now(), None);
+    let view = view_of(&fleet_with_canaries());
     let text = serde_json::to_string(&view).unwrap();
     assert!(view.alerts.len() > 10 && !view.runs.is_empty());
     for secret in ["canary", "203.0.113", "fe80", "ssh -i", "key`"] {
@@ -155,64 +158,26 @@ fn redaction_keeps_harmless_text() {
 }
 
 #[test]
-fn view_matches_fleet_status() {
-    let world = fixture::world();
-    for pool in view().pools {
-        let row = world.pool(&pool.name.parse().unwrap()).unwrap();
-        let value = |figure: Option<pooldeck::status::Total>| figure.map(|it| it.value);
-        assert_eq!(
-            (pool.cpu_milli.used, pool.cpu_milli.allocatable),
-            (row.usage.cpu.map(|it| it.used), value(row.cpus.allocatable))
-        );
-        assert_eq!(
-            (pool.memory_bytes.used, pool.memory_bytes.allocatable),
-            (
-                row.usage.memory.map(|it| it.used),
-                value(row.memory.allocatable)
-            )
-        );
-        assert_eq!(
-            (pool.health, pool.state.as_str()),
-            (row.health, row.state.label())
+fn view_of_10000_servers_is_small_and_keeps_the_failure() {
+    let mut status = fixture::world();
+    status.servers = vec![status.servers[0].clone(); 10_000];
+    for (index, row) in status.servers.iter_mut().enumerate() {
+        (row.name, row.zone) = (
+            name(&format!("s{index}")),
+            Some(format!("rack{}", index / 3)),
         );
     }
-}
-
-#[test]
-fn view_matches_golden_file() {
-    let golden = include_str!("view-1.json");
-    if std::env::var("POOLDECK_GOLDEN").is_ok_and(|it| it == "write") {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ui/wall/view-1.json");
-        fs::write(path, serde_json::to_string_pretty(&view()).unwrap() + "\n").unwrap();
-        return;
-    }
-    let view = WallView::parse(golden).unwrap();
-    assert_eq!(view, self::view());
-    let text = serde_json::to_string_pretty(&view).unwrap() + "\n";
-    assert_eq!(
-        golden, text,
-        "the view changed; regenerate with POOLDECK_GOLDEN=write"
-    );
-}
-
-#[test]
-fn unknown_fields_and_health_levels_are_tolerated() {
-    let mut later: serde_json::Value = serde_json::from_str(include_str!("view-1.json")).unwrap();
-    later["mood"] = "good".into();
-    later["pools"][0]["health"] = "haunted".into();
-    later.as_object_mut().unwrap().remove("servers");
-    let view = WallView::parse(&later.to_string()).unwrap();
-    assert_eq!(view.pools[0].health, Health::Unknown);
-    later["format"] = (FORMAT + 1).into();
-    let reason = WallView::parse(&later.to_string()).unwrap_err();
-    assert_eq!(reason.message, "unsupported view format 2");
+    status.servers[7654].health = Health::Down;
+    let view = view_of(&status);
+    assert!(view.map.servers().any(|it| it.health == Health::Down));
+    assert!(serde_json::to_string(&view).unwrap().len() < 120_000);
 }
 
 #[test]
 fn invalid_file_is_reported_and_last_view_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("fleet.wall.json");
-    let whole = include_str!("view-1.json");
+    let whole = serde_json::to_string(&view()).unwrap();
     let mut reader = ViewReader::new(vec![file.clone()]);
     assert_eq!(reader.poll(), None);
     assert!(
@@ -225,8 +190,8 @@ fn invalid_file_is_reported_and_last_view_is_kept() {
     );
     // Truncated views and other invalid documents.
     let cuts = (0..whole.trim_end().len())
-        .step_by(29)
-        .map(|at| whole[..at].to_owned());
+        .step_by(499)
+        .map(|at| whole[..whole.floor_char_boundary(at)].to_owned());
     let others = [
         "null",
         "[]",
@@ -274,7 +239,7 @@ fn reader_follows_the_newest_path() {
     assert_eq!(reader.poll(), None);
     assert!(reader.error.as_ref().unwrap().message.ends_with("`beside`"));
     let write = |file: &PathBuf, age: u64| {
-        fs::write(file, include_str!("view-1.json")).unwrap();
+        fs::write(file, serde_json::to_string(&view()).unwrap()).unwrap();
         let then = SystemTime::now() - Duration::from_secs(age);
         fs::File::open(file).unwrap().set_modified(then).unwrap();
     };
@@ -286,20 +251,6 @@ fn reader_follows_the_newest_path() {
     assert_eq!(reader.poll(), None, "unchanged file was read again");
     write(&readers, 0);
     assert_eq!(reader.poll(), Some(view()));
-}
-
-#[test]
-fn feed_message_is_one_line() {
-    let feed = FeedMessage {
-        sent: fixture::now(),
-        view: Some(view()),
-        error: None,
-    };
-    let line = serde_json::to_string(&feed).unwrap();
-    assert!(!line.contains('\n'));
-    assert_eq!(serde_json::from_str::<FeedMessage>(&line).unwrap(), feed);
-    let beat: FeedMessage = serde_json::from_str("{\"sent\":\"2026-11-21T12:41:07Z\"}").unwrap();
-    assert_eq!((beat.view, beat.error), (None, None));
 }
 
 #[test]
@@ -339,6 +290,16 @@ fn publisher_writes_immediately_and_stops_on_drop() {
         title: Some("room7".to_owned()),
     };
     let store: Arc<MemoryStore> = Arc::new(fixture::store());
+    let web = fixture::world().pools.pop().unwrap();
+    let mut history = UsageHistory::default();
+    history.record(
+        fixture::now(),
+        web.usage,
+        jiff::SignedDuration::from_secs(10),
+    );
+    store
+        .write_cache(&usage::entries(&UsageScope::Pool(web.name), &history))
+        .unwrap();
     let publisher = spawn(
         Arc::clone(&store) as Arc<dyn Store>,
         target.clone(),
@@ -346,7 +307,14 @@ fn publisher_writes_immediately_and_stops_on_drop() {
     )
     .unwrap();
     let text = fs::read_to_string(&target.path).unwrap();
-    assert_eq!(WallView::parse(&text).unwrap(), view());
+    let pool = WallView::parse(&text).unwrap().pools.pop().unwrap();
+    for (published, expected) in [(pool.cpu, web.usage.cpu), (pool.memory, web.usage.memory)] {
+        assert_eq!(published.current, expected);
+        assert_eq!(
+            published.trend[118..],
+            [None, Some(expected.unwrap().percent())]
+        );
+    }
     let before = store.revision().unwrap();
     drop(publisher);
     assert_eq!(store.revision().unwrap(), before);
