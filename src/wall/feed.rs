@@ -14,7 +14,7 @@ use std::{
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
 use super::view::{MAX_VIEW_BYTES, WallView};
 use crate::model::{Diagnostic, ErrorKind};
@@ -29,11 +29,18 @@ pub struct FeedMessage {
     /// The sender's clock, used to correct for clock offset.
     pub sent: Timestamp,
     /// Present only when the file changed.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "checked_view")]
     pub view: Option<WallView>,
     /// Why the file cannot be read.
     #[serde(default)]
     pub error: Option<Diagnostic>,
+}
+
+/// Checks the format first, because the sender may run another version.
+fn checked_view<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<WallView>, D::Error> {
+    Option::<serde_json::Value>::deserialize(deserializer)?
+        .map(|json| WallView::parse(&json.to_string()).map_err(D::Error::custom))
+        .transpose()
 }
 
 /// Polls `paths` until `on_message` returns false.

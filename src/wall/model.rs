@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     model::Diagnostic,
-    status::HEARTBEAT_TIMEOUT,
+    status::{HEARTBEAT_TIMEOUT, Health, format},
     tui::{self, Appearance, Theme},
 };
 
@@ -131,6 +131,20 @@ impl WallModel {
     /// Returns whether the pool's values are too old to show at all.
     pub fn is_expired(&self, pool: &WallPool) -> bool {
         pool.last_seen.is_some_and(|at| self.age(at) > HIDE_AFTER)
+    }
+
+    /// Returns the highest alert level and a label such as `2 critical`. Stale data cannot show
+    /// that there are no alerts.
+    pub fn alert_summary(&self, view: &WallView) -> (Health, String) {
+        let stale = self.freshness() != Freshness::Current
+            || view.pools.iter().any(|it| self.stale_age(it).is_some());
+        match (view.critical, view.warnings, view.acknowledged) {
+            (0, 0, _) if stale => (Health::Degraded, "stale data".to_owned()),
+            (0, 0, 0) => (Health::Ok, "no alerts".to_owned()),
+            (0, 0, count) => (Health::Maintenance, format!("{count} acknowledged")),
+            (0, count, _) => (Health::Degraded, format::count(count, "warning")),
+            (count, ..) => (Health::Down, format!("{count} critical")),
+        }
     }
 
     /// Returns the view, unless it is too old to show at all.

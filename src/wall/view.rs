@@ -19,13 +19,15 @@ use crate::{
     status::{
         FleetStatus, Health, PoolRow,
         fleet_map::{FleetMap, MapServer},
-        format, run_activity, run_health,
+        format,
+        progress::RunProgress,
+        run_activity, run_health,
     },
     store::heartbeat::ControllerStatus,
 };
 
-/// Incremented when an older wall would misread the view.
-pub const FORMAT: u32 = 1;
+/// Incremented on every incompatible change.
+pub const FORMAT: u32 = 2;
 /// Size limit for readers.
 pub const MAX_VIEW_BYTES: usize = 1 << 20;
 /// Limit on alerts and, separately, on runs.
@@ -61,6 +63,7 @@ pub struct WallView {
     pub critical: usize,
     /// Number of other alerts before truncation.
     pub warnings: usize,
+    pub acknowledged: usize,
     /// Open runs, oldest first, truncated.
     pub runs: Vec<WallRun>,
     pub open_runs: usize,
@@ -103,7 +106,7 @@ impl WallView {
         });
         let runs = status
             .open_runs()
-            .map(|run| WallRun::new(status, run, &redactor));
+            .map(|run| WallRun::new(status, run, &redactor, now));
         let [cpu, memory] = usage(status.usage, Some(UsageScope::Fleet));
         Self {
             format: FORMAT,
@@ -119,6 +122,7 @@ impl WallView {
             alerts: alerts.take(MAX_ITEMS).collect(),
             critical,
             warnings: unacknowledged().count() - critical,
+            acknowledged: status.alert_counts().1,
             runs: runs.take(MAX_ITEMS).collect(),
             open_runs: status.open_runs().count(),
         }
@@ -127,7 +131,7 @@ impl WallView {
     /// Parses a view.
     ///
     /// # Errors
-    /// If the JSON is invalid or has a newer [`FORMAT`].
+    /// If the JSON is invalid or has another [`FORMAT`].
     pub fn parse(text: &str) -> Result<Self, Diagnostic> {
         #[derive(Deserialize)]
         struct Header {
@@ -137,22 +141,13 @@ impl WallView {
             Diagnostic::new(ErrorKind::InvalidInput, "invalid view").with_cause(error)
         };
         let header: Header = serde_json::from_str(text).map_err(invalid)?;
-        if header.format > FORMAT {
+        if header.format != FORMAT {
             return Err(Diagnostic::invalid_input(
                 format!("unsupported view format {}", header.format),
                 "use the same pooldeck version as the captain",
             ));
         }
         serde_json::from_str(text).map_err(invalid)
-    }
-
-    /// Returns the highest alert level and a label such as `2 critical`.
-    pub fn alert_summary(&self) -> (Health, String) {
-        match (self.critical, self.warnings) {
-            (0, 0) => (Health::Ok, "no alerts".to_owned()),
-            (0, warnings) => (Health::Degraded, format::count(warnings, "warning")),
-            (critical, _) => (Health::Down, format!("{critical} critical")),
-        }
     }
 }
 
@@ -263,17 +258,13 @@ pub struct WallRun {
     pub by: String,
     /// Current activity, such as `join s15`.
     pub phase: String,
-    /// Number of verified steps.
-    pub done: usize,
-    /// Total number of steps.
-    pub all: usize,
+    pub percent: u8,
     /// When the run was accepted.
     pub since: Timestamp,
 }
 
 impl WallRun {
-    fn new(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>) -> Self {
-        let (done, all) = run.step_counts();
+    fn new(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>, now: Timestamp) -> Self {
         // Drops the client address that follows the name.
         let operator = run.record.by.split_whitespace().next();
         Self {
@@ -281,8 +272,7 @@ impl WallRun {
             title: redactor.redact(&run.plan().summary.title),
             by: operator.unwrap_or_default().to_owned(),
             phase: redactor.redact(&run_activity(&status.snapshot, run)),
-            done,
-            all,
+            percent: RunProgress::new(run, now).percent,
             since: run.record.accepted,
         }
     }

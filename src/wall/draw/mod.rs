@@ -137,7 +137,7 @@ fn render_status_bar(
 ) {
     let (theme, view) = (model.theme(), model.view.as_ref());
     let (health, summary) = match (outage, view) {
-        (None, Some(view)) => view.alert_summary(),
+        (None, Some(view)) => model.alert_summary(view),
         _ => (Health::Down, outage.unwrap_or_default().to_owned()),
     };
     let title = view

@@ -151,7 +151,7 @@ fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) 
 
 fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
     let theme = model.theme();
-    let (health, summary) = view.alert_summary();
+    let (health, summary) = model.alert_summary(view);
     let rows = usize::from(area.height - 2);
     let wrapped = |width| {
         let mut text = Paragraphs::new(theme, width);
@@ -175,6 +175,9 @@ fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffe
         Health::Ok
     };
     let mut block = health_panel(model, frame, "Alerts");
+    if view.acknowledged > 0 {
+        block = block.title_bottom(caption(format!("{} acknowledged", view.acknowledged)));
+    }
     let total = view.critical.saturating_add(view.warnings);
     if let hidden @ 1.. = total.saturating_sub(view.alerts.len().min(rows)) {
         block = block.title_bottom(caption(format!("{hidden} more")).right_aligned());
@@ -208,10 +211,13 @@ fn render_run(model: &WallModel, run: &WallRun, area: Rect, buf: &mut Buffer) {
         label,
         buf,
     );
-    let steps = format!(" {}/{}", run.done, run.all);
-    let percent = run.done.saturating_mul(100) / run.all.max(1);
-    let width = progress.width.saturating_sub(cells(steps.len()));
-    let mut bar = gauge::bar(theme, percent as u64, width, theme.health(run.health));
-    bar.push_span(steps);
+    let mut bar = Line::from(format!("{:>3}% ", run.percent));
+    let width = progress.width.saturating_sub(cells(bar.width()));
+    bar.extend(gauge::bar(
+        theme,
+        run.percent.into(),
+        width,
+        theme.health(run.health),
+    ));
     bar.render(progress, buf);
 }

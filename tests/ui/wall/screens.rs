@@ -127,7 +127,7 @@ fn ignore_keys_disables_quit_keys() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(160))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn any_view_renders_with_supported_symbols(

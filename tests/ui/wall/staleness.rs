@@ -74,6 +74,21 @@ fn values_older_than_15_minutes_are_hidden() {
     }
 }
 
+#[test]
+fn no_alerts_needs_current_data_and_no_acknowledgements() {
+    for (view_age, pool_age, acknowledged, expected) in [
+        (0, 0, 0, "no alerts"),
+        (16, 0, 0, "stale data"),
+        (0, 31, 0, "stale data"),
+        (0, 0, 2, "2 acknowledged"),
+    ] {
+        let mut view = view();
+        (view.at, view.pools[0].last_seen) = (ago(view_age), Some(ago(pool_age)));
+        (view.warnings, view.acknowledged) = (0, acknowledged);
+        assert_eq!(model_with(view.clone()).alert_summary(&view).1, expected);
+    }
+}
+
 proptest! {
     #[test]
     fn reconnect_backoff_is_between_1_and_60_seconds(failures in 0_u32..100, random: u64) {

@@ -17,7 +17,7 @@ use pooldeck::{
     store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot, usage},
     wall::{
         WallView,
-        feed::ViewReader,
+        feed::{FeedMessage, ViewReader},
         publish::{ViewFile, spawn},
     },
 };
@@ -197,7 +197,7 @@ fn invalid_file_is_reported_and_last_view_is_kept() {
         "[]",
         "{\"format\":\"x\"}",
         "\u{0}\u{1}",
-        "{\"format\":1}",
+        "{\"format\":2}",
     ];
     for text in cuts.chain(others.map(str::to_owned)) {
         drop(fs::remove_file(&file));
@@ -320,4 +320,11 @@ fn publisher_writes_immediately_and_stops_on_drop() {
     assert_eq!(store.revision().unwrap(), before);
     assert!(store.get(key::STOP).unwrap().is_none());
     assert_eq!(fs::read_to_string(&target.path).unwrap(), text);
+}
+
+#[test]
+fn feed_rejects_another_format() {
+    let line = r#"{"sent":"2026-11-21T12:41:07Z","view":{"format":1}}"#;
+    let error = serde_json::from_str::<FeedMessage>(line).unwrap_err();
+    assert!(error.to_string().contains("unsupported view format 1"));
 }
