@@ -110,11 +110,6 @@ impl Request {
         self.server()
             .filter(|_| matches!(self, Self::Maintain(_) | Self::Return(_)))
     }
-
-    /// Qualifies the capacity figures of the preview. A worker in maintenance is still a member.
-    pub fn capacity_label(&self) -> &'static str {
-        self.maintenance_target().map_or("total", |_| "in service")
-    }
 }
 
 impl fmt::Display for Request {

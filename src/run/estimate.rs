@@ -87,28 +87,6 @@ impl StepTimings {
         critical_path(&plan.steps, |step| self.for_action(step.action))
     }
 
-    /// Formats a plan's estimate with its basis: `6-11 min, from 9 earlier drains`.
-    pub fn describe(&self, plan: &Plan) -> Option<String> {
-        let Some(span) = self.for_plan(plan).map(Estimate::describe) else {
-            let unknown = "unknown: no similar run yet";
-            return (!plan.is_empty()).then(|| unknown.to_owned());
-        };
-        // Drains and joins dominate the duration.
-        let drain = plan.steps.iter().find(|step| step.evicts());
-        let join = || {
-            plan.steps
-                .iter()
-                .find(|step| step.action.spec().needs_token)
-        };
-        let from = drain.or_else(join).map_or_else(String::new, |step| {
-            let (action, label) = (step.action, step.action.name());
-            let count = self.samples.get(&action).map_or(0, Vec::len);
-            let plural = if count == 1 { "" } else { "s" };
-            format!(", from {count} earlier {label}{plural}")
-        });
-        Some(format!("{span}{from}"))
-    }
-
     /// Estimates the remaining time of an open run. `None` if unknown or if the run is waiting.
     pub fn remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
         let progressing = run.is_open()

@@ -3,10 +3,7 @@
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
 pub use crate::model::plural::{count, count_formatted};
-use crate::status::{FleetStatus, Total};
-
-/// Ages below this are hidden, to avoid constant redraws.
-const FRESH: SignedDuration = SignedDuration::from_secs(20);
+use crate::status::Total;
 
 /// Formats an age coarsely, so that a live screen rarely changes: `<10s`, `40s`, `4m`, `3h`, `12d`.
 pub fn age(duration: SignedDuration) -> String {
@@ -34,30 +31,6 @@ pub fn exact_age(at: Timestamp, now: Timestamp) -> String {
 pub fn local_time(at: Timestamp) -> String {
     let local = at.to_zoned(super::time_zone::local());
     local.strftime("%-d %b %H:%M").to_string()
-}
-
-/// Formats the age of an observation: empty if fresh, `-` if there is none.
-pub fn staleness(observed: Option<Timestamp>, now: Timestamp) -> String {
-    age_if_stale(observed, now, FRESH)
-}
-
-/// Formats the age of an observation: empty while it is fresh, `-` if there is none.
-///
-/// `fresh` can extend the threshold that [`staleness`] uses, but not shorten it.
-pub fn age_if_stale(observed: Option<Timestamp>, now: Timestamp, fresh: SignedDuration) -> String {
-    match observed {
-        None => "-".to_owned(),
-        Some(at) if now.duration_since(at) < fresh.max(FRESH) => String::new(),
-        Some(at) => age(now.duration_since(at)),
-    }
-}
-
-/// Returns a suffix such as ` 40s ago`, or nothing if `at` is recent.
-pub fn ago(at: Timestamp, now: Timestamp) -> String {
-    match staleness(Some(at), now) {
-        fresh if fresh.is_empty() => fresh,
-        age => format!(" {age} ago"),
-    }
 }
 
 /// Formats a duration: `12s`, `3m12s`, `1h04m`.
@@ -116,31 +89,6 @@ fn total_in(total: Option<Total>, unit: u64) -> String {
     )
 }
 
-/// Wraps names into at most `rows` lines, ending with `+5 more` if some do not fit.
-pub fn names(names: &[&str], width: usize, rows: usize) -> Vec<String> {
-    let mut lines = wrap(&names.join(" "), width);
-    if names.is_empty() {
-        lines.clear();
-    }
-    if lines.len() <= rows {
-        return lines;
-    }
-    lines.truncate(rows);
-    let shown = lines
-        .iter()
-        .map(|line| line.split(' ').count())
-        .sum::<usize>();
-    let mut more = names.len().saturating_sub(shown);
-    if let Some(last) = lines.last_mut() {
-        while let Some(at) = last.rfind(' ').filter(|_| last.len() + 12 > width) {
-            last.truncate(at);
-            more += 1;
-        }
-        *last = format!("{last} +{more} more");
-    }
-    lines
-}
-
 /// Joins as many `items` as fit in `width`, at least one, and counts the rest of `all`:
 /// `s01 in use, s02 foreign and 3 more`.
 pub fn listed(items: &[String], all: usize, width: usize) -> String {
@@ -153,15 +101,6 @@ pub fn listed(items: &[String], all: usize, width: usize) -> String {
     lines
         .find(fits)
         .unwrap_or_else(|| naming(items.len().min(1)))
-}
-
-/// Summarizes the servers outside pools: `spare 5 servers, not usable 3`.
-pub fn spares(status: &FleetStatus) -> String {
-    let spare = count(status.spare.0, "server");
-    match status.unusable.1 {
-        0 => format!("spare {spare}"),
-        out => format!("spare {spare}, not usable {out}"),
-    }
 }
 
 /// Truncates `text` to `width` characters, ending with `…`.
@@ -256,16 +195,5 @@ mod tests {
         assert_eq!(wrap("one two three", 8), ["one two", "three"]);
         assert_eq!(wrap("abcdefgh", 3), ["abc", "def", "gh"]);
         assert_eq!(wrap("", 8), [""]);
-    }
-
-    #[test]
-    fn fresh_data_shows_no_age() {
-        let now = Timestamp::UNIX_EPOCH + SignedDuration::from_hours(9);
-        assert_eq!(staleness(Some(now - SignedDuration::from_secs(3)), now), "");
-        assert_eq!(
-            staleness(Some(now - SignedDuration::from_secs(47)), now),
-            "40s"
-        );
-        assert_eq!(staleness(None, now), "-");
     }
 }

@@ -29,7 +29,7 @@ pub use self::{
     history::{HistoryEntry, HistoryKey, outcome_health},
     onboarding::{OnboardingRow, Readiness, onboarding_rows},
     pools::{PoolRow, PoolState, ResourceTotals, Total},
-    runs::{current_step, run_activity, run_health, step_to_follow},
+    runs::{run_activity, run_health},
     servers::{ServerCondition, ServerRow, is_recent},
 };
 use crate::{
@@ -70,17 +70,9 @@ pub struct FleetStatus {
     pub oldest: Option<Timestamp>,
     /// Number and total capacity of spare servers.
     pub spare: (usize, Capacity),
-    /// Enabled servers outside pools that cannot be used: up to [`MAX_NAMED`] `name state` labels,
-    /// and the total count.
-    pub unusable: (Vec<String>, usize),
-    /// Servers in maintenance, including pool members.
-    pub in_maintenance: Vec<ServerName>,
     /// Step durations of past runs, used for estimates.
     pub step_times: StepTimings,
 }
-
-/// Maximum number of servers named in a one-line summary.
-pub const MAX_NAMED: usize = 12;
 
 impl FleetStatus {
     /// Derives all rows from `snapshot` as of `now`.
@@ -107,18 +99,6 @@ impl FleetStatus {
             .map(|row| row.capacity.unwrap_or_default())
             .collect();
         let spare = (spares.len(), spares.into_iter().sum());
-        let unusable_rows = || {
-            let free = servers.iter().filter(|row| row.is_free());
-            free.filter(|row| {
-                !row.is_spare() && row.active_run().is_none() && !row.in_maintenance()
-            })
-        };
-        let in_maintenance = servers.iter().filter(|row| row.in_maintenance());
-        let in_maintenance = in_maintenance.map(|row| row.name.clone()).collect();
-        let named = unusable_rows()
-            .take(MAX_NAMED)
-            .map(|row| format!("{} {}", row.name, row.condition));
-        let unusable = (named.collect(), unusable_rows().count());
         let lengths = servers.iter().map(|row| row.name.as_str().len());
         let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
         let name_width = u16::try_from(name_width).unwrap_or(24);
@@ -139,8 +119,7 @@ impl FleetStatus {
             enabled,
             oldest,
             spare,
-            unusable,
-            in_maintenance,
+
             step_times,
         }
     }

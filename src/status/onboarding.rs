@@ -207,11 +207,4 @@ impl SetupTasks {
             .collect();
         (!names.is_empty()).then(|| format!("pooldeck server trust {}", names.join(" ")))
     }
-
-    /// Returns the trust command, or else the sudoers lines.
-    pub fn clipboard_text(&self) -> Option<String> {
-        let lines: Vec<&str> = self.sudoers.keys().map(String::as_str).collect();
-        let lines = (!lines.is_empty()).then(|| lines.join("\n"));
-        self.trust_command().or(lines)
-    }
 }

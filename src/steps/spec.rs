@@ -152,11 +152,6 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Returns all phases in column order.
-    pub fn all() -> impl Iterator<Item = Self> {
-        <Self as strum::IntoEnumIterator>::iter()
-    }
-
     /// Returns the column heading.
     pub fn label(self) -> &'static str {
         self.into()

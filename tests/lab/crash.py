@@ -310,12 +310,12 @@ class Crash(FaultScenario):
         sessions.log_in("second")
         eventually("the second dashboard opens", lambda: sessions.shows("second", "web"), 60)
         sessions.press("second", "3")
-        eventually("the dashboard shows the run", lambda: sessions.shows("second", "destroy web"), 60)
+        eventually("the dashboard shows the run", lambda: sessions.shows("second", "Destroy web"), 60)
         # Skip the phases that have already started.
         started = set(run.steps_with("started"))
         ahead = {phase for step, phase in enumerate(run.phases) if step not in started}
         self.kill_at(run, [point for point in kill_points(run) if point[0] in ahead], self.start_captain)
-        eventually("the dashboard shows success", lambda: sessions.shows("second", "succeeded"), 60)
+        eventually("the dashboard shows success", lambda: sessions.shows("second", "Succeeded"), 60)
         self.assert_pool_members()
 
     @exhaustive_only

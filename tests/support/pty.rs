@@ -11,7 +11,7 @@ use portable_pty::{Child, CommandBuilder, ExitStatus, MasterPty, PtySize, native
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Only keeps a failing test from hanging.
-const TIMEOUT: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_secs(25);
 
 pub fn signal(pid: u32, signal: Signal) {
     let pid = Pid::from_raw(pid.try_into().unwrap()).unwrap();
@@ -38,7 +38,7 @@ const fn size(cols: u16, rows: u16) -> PtySize {
 /// Re-executes the test binary as a dashboard on the fixture fleet.
 pub fn dashboard(mode: &str) -> CommandBuilder {
     let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
-    command.args(["tui::terminal::child", "--exact", "--nocapture"]);
+    command.args(["tui::process::terminal::child", "--exact", "--nocapture"]);
     command.env("POOLDECK_TEST_CHILD", mode);
     command.env("LANG", "C.UTF-8");
     command.env("TERM", "xterm-256color");
@@ -172,12 +172,12 @@ impl Pty {
         self.wait_for(text, || self.screen().contents().contains(text));
     }
 
-    /// Presses `y` until `text` appears. Dialogs ignore it briefly after they change.
+    /// Presses `Y` until `text` appears. Dialogs ignore it briefly after they change.
     pub fn confirm_until(&mut self, text: &str) {
         let deadline = Instant::now() + TIMEOUT;
         while !self.has_shown(text) {
             assert!(Instant::now() < deadline, "timed out waiting for `{text}`");
-            self.press("y");
+            self.press("Y");
             thread::sleep(Duration::from_secs(1));
         }
     }

@@ -65,41 +65,25 @@ impl Tmux {
         self.until(text, |rows| rows.iter().any(|row| row.contains(text)));
     }
 
-    /// Waits for the header and footer of a screen.
-    fn until_screen(&self, name: &str) {
-        let head = format!("pooldeck › {name}");
-        self.until(&head, |rows| {
-            rows[0].starts_with(&head) && !rows[23].is_empty()
-        });
-    }
-
-    /// Sends keys by their tmux names. `:text` is typed into the palette.
+    /// Sends keys by their tmux names.
     fn press(&self, keys: &[&str]) {
         for key in keys {
-            match key.strip_prefix(':') {
-                Some(typed) if !typed.is_empty() => {
-                    self.run(&["send-keys", ":"]);
-                    self.run(&["send-keys", "-l", typed]);
-                    self.run(&["send-keys", "Enter"]);
-                }
-                _ => drop(self.run(&["send-keys", key])),
-            }
+            self.run(&["send-keys", key]);
         }
     }
 
-    /// Repeats `key` until the screen appears. Dialogs ignore input briefly after they change.
-    fn press_until(&self, key: &str, head: &str) {
-        let head = format!("pooldeck › {head}");
+    /// Repeats `key` until `text` appears. Dialogs ignore input briefly after they change.
+    fn press_until(&self, key: &str, text: &str) {
         for _ in 0..600 {
             self.press(&[key]);
             let end = Instant::now() + Duration::from_millis(200);
             while Instant::now() < end {
-                if self.rows()[0].starts_with(&head) {
+                if self.rows().iter().any(|row| row.contains(text)) {
                     return;
                 }
             }
         }
-        panic!("{key} does not lead to {head}:\n{}", self.rows().join("\n"));
+        panic!("{key} does not lead to {text}:\n{}", self.rows().join("\n"));
     }
 }
 
@@ -111,30 +95,23 @@ impl Drop for Tmux {
     }
 }
 
-const HOME: &str = "Pools  ";
+const HOME: &str = "NODES";
 
-/// Each screen, with its key sequence and its palette commands from the home screen.
-const SCREENS: &[(&str, &[&str], &[&str])] = &[
-    ("Servers  ", &["2"], &[":servers"]),
-    ("Runs  ", &["3"], &[":runs"]),
-    ("Alerts  ", &["4"], &[":alerts"]),
-    ("History  ", &["5"], &[":history"]),
-    ("Pools › batch", &["Enter"], &[":pool batch"]),
-    ("Servers › r1-07", &["2", "g", "Enter"], &[":server r1-07"]),
-    ("Runs › 1 ", &["3", "Enter"], &[":run 1"]),
-    ("Runs › 1 › log", &["3", "Enter", "l"], &[":run 1", ":log"]),
-    ("Keys  ", &["?"], &[":help"]),
-    ("Enable  ", &["O"], &[":enable"]),
-    ("Enable › lines", &["O", "*", "w"], &[":enable", ":lines"]),
-    ("Resize  ", &["R"], &[":resize"]),
-    (
-        "Preview  ",
-        &["R", "8", "0", "Enter"],
-        &[":resize", "8", "0", "Enter"],
-    ),
-    ("Actions  ", &["A"], &[":actions"]),
-    ("New pool  ", &["A", "j", "Enter"], &[":new pool", "Enter"]),
-    ("Find  ", &[":"], &[":find"]),
+/// Text that identifies a screen, and the keys that open it from the overview.
+const SCREENS: &[(&str, &[&str])] = &[
+    ("servers by", &["2"]),
+    ("OPERATION", &["3"]),
+    ("SEVERITY", &["4"]),
+    ("EVENT", &["5"]),
+    ("› batch", &["Enter"]),
+    ("› r1-07", &[":r1-07", "Enter"]),
+    ("› Run ", &["3", "Enter"]),
+    ("› Log", &["3", "Enter", "l"]),
+    ("› Help", &["?"]),
+    ("› Resize", &["R"]),
+    ("› Review", &["R", "+", "Enter"]),
+    ("› New pool", &["N"]),
+    ("Actions:", &["A"]),
 ];
 
 #[test]
@@ -144,30 +121,24 @@ fn every_screen_is_reachable_and_the_shell_is_restored() {
     tmux.press(&["echo before", "Enter"]);
     let demo = format!("{} demo", env!("CARGO_BIN_EXE_pooldeck"));
     tmux.press(&[&demo, "Enter"]);
-    tmux.until_text("spare         7 servers");
+    tmux.until_text(HOME);
 
-    // Start a run to populate the run screens.
-    tmux.press(&["j", "R", "4", "8"]);
-    tmux.until_text("closest fit");
-    tmux.press(&["Enter"]);
-    tmux.until_text("Y confirms: grow lab");
-    tmux.press_until("Y", "Runs › 1");
+    tmux.press(&["jj", "R", "+", "Enter"]);
+    tmux.press_until("Y", "› Run ");
 
-    for (name, keys, typed) in SCREENS {
-        for way in [keys, typed] {
-            tmux.press_until("Escape", HOME);
-            tmux.press(&["g"]);
-            tmux.press(way);
-            tmux.until_screen(name);
-        }
+    for (text, keys) in SCREENS {
+        tmux.press_until("Escape", HOME);
+        tmux.press(&["g"]);
+        tmux.press(keys);
+        tmux.until_text(text);
     }
 
-    tmux.press_until("Escape", HOME);
+    tmux.press_until("Escape", "q quit");
     for (columns, rows) in [(132, 43), (60, 16), (80, 24)] {
         let [x, y] = [columns, rows].map(|n: usize| n.to_string());
         tmux.run(&["resize-window", "-x", &x, "-y", &y]);
         tmux.until("the resized frame", |all| {
-            // The header ends with the clock; the last row has the key hints.
+            let ends = all[1].chars().count() == columns && all[1].ends_with('╮');
             let ends = all[0].chars().count() == columns && all[0].ends_with(char::is_numeric);
             ends && all.len() == rows && !all[rows - 1].is_empty()
         });

@@ -3,5 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod cli;
+mod status;
 mod tui;
 mod wall;

@@ -231,69 +231,6 @@ impl PodImpact {
         lines
     }
 
-    /// Describes whether the evicted pods fit elsewhere. `None` if unknown or if no pod moves.
-    pub fn moves(&self) -> Option<String> {
-        let rescheduling = self
-            .rescheduling
-            .as_ref()
-            .filter(|rescheduling| rescheduling.pods > 0)?;
-        let pods = count(rescheduling.pods as usize, "pod");
-        let free = size(rescheduling.free);
-        Some(match rescheduling.pending {
-            0 if rescheduling.pods == 1 => {
-                format!("1 pod fits on other nodes; most free on one node afterwards: {free}")
-            }
-            0 => {
-                format!("all {pods} fit on other nodes; most free on one node afterwards: {free}")
-            }
-            pending => format!(
-                "{pending} of {pods} will be Pending (largest request: {}); most free on one node afterwards: {free}",
-                size(rescheduling.largest_pending)
-            ),
-        })
-    }
-
-    /// Returns `[before, after, resource]`: requests as a share of allocatable, for the scarcer of
-    /// CPU and memory.
-    pub fn requested(&self) -> Option<[String; 3]> {
-        let rescheduling = self.rescheduling.as_ref()?;
-        let (before, after) = (rescheduling.before.percent(), rescheduling.after.percent());
-        let (before, after, what) = if after.0 >= after.1 {
-            (before.0, after.0, "of CPUs")
-        } else {
-            (before.1, after.1, "of memory")
-        };
-        let format_load = |load: &PoolLoad, percent: u64| {
-            if load.allocatable == Resources::default() {
-                return "no capacity".to_owned();
-            }
-            format!("{percent}%")
-        };
-        let (before, after) = (
-            format_load(&rescheduling.before, before),
-            format_load(&rescheduling.after, after),
-        );
-        Some([before, after, what.to_owned()])
-    }
-
-    /// Returns `[before, after, shortfall]`: whether all pods would still fit if the largest worker
-    /// failed.
-    pub fn failover_headroom(&self) -> Option<[String; 3]> {
-        let rescheduling = self.rescheduling.as_ref()?;
-        let [before, after] = [rescheduling.before, rescheduling.after].map(|load| {
-            let survives = load.survives_largest();
-            if survives { "fits" } else { "short" }.to_owned()
-        });
-        let missing = match rescheduling.after.short_without_largest() {
-            _ if rescheduling.after.survives_largest() => String::new(),
-            _ if rescheduling.after.largest == rescheduling.after.allocatable => {
-                "no worker left".to_owned()
-            }
-            short => format!("{} short", size(short)),
-        };
-        Some([before, after, missing])
-    }
-
     /// Describes the evicted pods that fit on no node, if there are any.
     pub fn unschedulable(&self) -> Option<String> {
         let found = self.rescheduling.filter(|it| it.pending > 0)?;

@@ -1,5 +1,19 @@
-//! Tests of the dashboard.
+//! Tests of the dashboard. Only `process` uses a terminal.
 
+mod actions;
+mod copied_command;
+mod driver;
 pub mod fixture;
+mod memory_leak;
+mod navigation;
+mod onboarding;
+mod picker;
+mod process;
 #[path = "../../support/pty.rs"]
 pub mod pty;
+mod random_keys;
+mod review;
+mod runs;
+mod screens;
+mod stale_data;
+mod user_config;

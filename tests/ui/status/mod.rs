@@ -1,0 +1,5 @@
+//! Tests of the fleet status that the CLI, dashboard and wall share.
+
+mod acknowledgements;
+mod alert_hints;
+mod servers;

@@ -1,0 +1,128 @@
+//! Server and pool status under maintenance and connection failures.
+
+use pooldeck::{
+    model::{ConnectError, ConnectErrorKind, ServerName, ServerState},
+    status::{FleetStatus, Health},
+    store::{heartbeat::SuspectedPartition, snapshot::Snapshot},
+};
+
+use crate::tui::fixture::{self, ago, name};
+
+fn worker() -> ServerName {
+    name("s04")
+}
+
+#[test]
+fn probed_servers_stay_disabled() {
+    let status = fixture::new_fleet();
+    assert!(
+        status
+            .servers
+            .iter()
+            .all(|it| it.state == ServerState::Disabled)
+    );
+    assert_eq!(status.spare.0, 0);
+}
+
+#[test]
+fn spare_in_maintenance_is_unavailable() {
+    let (before, after) = (fixture::world(), fixture::in_maintenance("s23", 60));
+    assert_eq!(after.spare.0, before.spare.0 - 1);
+    assert_eq!(after.alerts, before.alerts);
+}
+
+#[test]
+fn partition_hides_only_failures_that_began_with_it() {
+    let status = fixture::changed(|it| {
+        let error = ConnectError::new(ConnectErrorKind::Unreachable, "timed out", ago(120));
+        it.observed.servers.get_mut("s23").unwrap().error = Some(error);
+        it.captain.as_mut().unwrap().partition = Some(SuspectedPartition {
+            since: ago(180),
+            reason: "the gateway is unreachable".to_owned(),
+        });
+    });
+    let has_alert = |server| status.alerts.iter().any(|it| it.subject == server);
+    assert!(has_alert("s17") && !has_alert("s23"));
+    assert_eq!(status.server(&name("s23")).unwrap().health, Health::Unknown);
+}
+
+#[test]
+fn drained_worker_keeps_pool_healthy() {
+    let world = fixture::in_maintenance("s04", 60);
+    let row = world.server(&worker()).unwrap();
+    assert_eq!(
+        (row.health, row.condition.label()),
+        (Health::Maintenance, "maintenance")
+    );
+    assert_eq!(
+        world.pool(&"web".parse().unwrap()).unwrap().state.label(),
+        "ok"
+    );
+    let before = fixture::world();
+    assert_eq!(world.alerts, before.alerts);
+    let max = |world: &FleetStatus| {
+        let row = world.pool(&"web".parse().unwrap()).unwrap();
+        row.cpus.allocatable.unwrap().value
+    };
+    assert!(max(&world) < max(&before), "max includes a cordoned node");
+    let used = |world: &FleetStatus| {
+        let row = world.pool(&"web".parse().unwrap()).unwrap();
+        row.usage.cpu.unwrap().used
+    };
+    assert!(
+        used(&world) < used(&before),
+        "used includes a cordoned node"
+    );
+}
+
+#[test]
+fn expired_maintenance_raises_an_alert() {
+    let world = fixture::in_maintenance("s04", -1);
+    let id = format!("{}/maintenance-expired", worker()).parse().unwrap();
+    let alert = world.alert(&id).unwrap();
+    let command = format!("`pooldeck server return {}`", worker());
+    assert!(alert.hint.contains(&command), "{}", alert.hint);
+    assert_eq!(alert.since, Some(ago(60)));
+}
+
+#[test]
+fn returned_server_ignores_stale_cordon() {
+    let state = |left: Option<i64>| {
+        let mut snapshot = fixture::in_maintenance("s04", 60).snapshot;
+        snapshot.fleet.maintenance_windows.clear();
+        let left = left.map(|seconds| (worker(), fixture::ago(seconds)));
+        snapshot.fleet.released_at.extend(left);
+        let world = FleetStatus::new(snapshot, fixture::now());
+        world.server(&worker()).unwrap().condition.to_string()
+    };
+    assert_eq!(state(None), "cordoned");
+    assert_eq!(state(Some(300)), "cordoned");
+    assert_eq!(state(Some(0)), "changing");
+}
+
+#[test]
+fn unreachable_api_makes_node_state_unknown() {
+    let state = |change: fn(&mut Snapshot)| {
+        let mut snapshot = fixture::world().snapshot;
+        change(&mut snapshot);
+        let world = FleetStatus::new(snapshot, fixture::now());
+        let row = world.servers.iter().find(|it| it.name.as_str() == "s04");
+        row.unwrap().condition.to_string()
+    };
+    assert_eq!(state(|_| ()), "ok");
+    let silent = |it: &mut Snapshot| {
+        it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
+    };
+    assert_eq!(state(silent), "no API");
+    // The last reported cordon is equally unreliable.
+    let cordoned = |it: &mut Snapshot| {
+        of_s04(it).cordoned = true;
+        it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
+    };
+    assert_eq!(state(cordoned), "no API");
+}
+
+fn of_s04(snapshot: &mut Snapshot) -> &mut pooldeck::model::NodeStatus {
+    let pool = snapshot.observed.pools.get_mut("web").unwrap();
+    pool.nodes.get_mut("s04").unwrap()
+}

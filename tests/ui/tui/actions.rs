@@ -1,0 +1,183 @@
+//! The action menu and its dialogs.
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{Diagnostic, ErrorKind},
+    plan::Request,
+    store::{
+        command::{CommandKind, CommandResult},
+        metadata::{Acknowledged, AlertId, MetadataUpdate, Severity},
+    },
+    tui::{Effect, Msg},
+};
+
+use super::{
+    driver::Driver,
+    fixture::{self, name},
+};
+
+#[test]
+fn backup_needs_a_destination_and_reports_its_result() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Back up web").press("Enter").wrote_nothing();
+    ui.send(Msg::Paste("/backups".to_owned()))
+        .press("Enter Enter");
+    assert_eq!(
+        ui.writes(),
+        [Effect::Backup("web".parse().unwrap(), "/backups".into())]
+    );
+    let error = Diagnostic::new(ErrorKind::Io, "the disk is full");
+    ui.send(Msg::Finished(Err(error)))
+        .shows("disk is full")
+        .shows("/backups");
+    ui.press("Enter")
+        .send(Msg::Finished(Ok("Saved".to_owned())))
+        .shows("Saved")
+        .lacks("/backups");
+}
+
+#[test]
+fn reboot_is_reviewed_first() {
+    for (keys, label, input, expected) in [
+        ("jj", "Reboot web", "2 Enter", (2, false, vec![])),
+        (
+            ":s05 Enter",
+            "Update OS and reboot s05",
+            "",
+            (1, true, vec![name("s05")]),
+        ),
+    ] {
+        let mut ui = Driver::at(keys);
+        ui.choose(label)
+            .press(input)
+            .shows("Review")
+            .wrote_nothing();
+        let Request::Reboot(reboot) = ui.press("web Y").submitted_plan().request else {
+            panic!("not a reboot");
+        };
+        assert_eq!(
+            (
+                reboot.max_unavailable.get(),
+                reboot.update_os,
+                reboot.servers
+            ),
+            expected
+        );
+    }
+}
+
+#[test]
+fn destroy_needs_the_pool_name() {
+    let mut ui = Driver::at("j");
+    ui.choose("Destroy lab").press("Y Enter").wrote_nothing();
+    assert!(matches!(
+        ui.press("lab Enter").submitted_plan().request,
+        Request::Destroy(_)
+    ));
+}
+
+#[test]
+fn unprotect_needs_the_name_typed_not_pasted() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Unprotect web")
+        .send(Msg::Paste("web".to_owned()));
+    ui.press("Enter we Enter").wrote_nothing();
+    assert_eq!(
+        ui.press("b Enter").submitted(),
+        CommandKind::Protect {
+            pool: "web".parse().unwrap(),
+            on: false,
+            typed: Some("web".to_owned())
+        }
+    );
+    ui.answer(CommandResult::Done("All done".to_owned()))
+        .shows("All done")
+        .lacks("Unprotect");
+}
+
+#[test]
+fn type_ahead_cannot_confirm_a_dialog() {
+    let mut ui = Driver::at("j");
+    ui.choose("Protect lab")
+        .key("Y")
+        .press("Enter y")
+        .wrote_nothing();
+    assert!(matches!(
+        ui.press("Y").submitted(),
+        CommandKind::Protect { on: true, .. }
+    ));
+}
+
+#[test]
+fn spare_enters_and_leaves_maintenance_without_a_plan() {
+    let mut ui = Driver::at(":s23 Enter");
+    ui.choose("Start maintenance")
+        .press("2x Tab qY? Enter")
+        .wrote_nothing();
+    ui.press("Tab Backspace h Tab Enter");
+    let update = MetadataUpdate::Maintain {
+        server: name("s23"),
+        until: in_two_hours(&ui),
+        reason: "qY?".to_owned(),
+    };
+    assert_eq!(ui.submitted(), CommandKind::UpdateMetadata(update));
+
+    let mut ui = Driver::on(fixture::in_maintenance("s23", 60), ":s23 Enter");
+    ui.shows("a new disk").choose("End maintenance").press("Y");
+    assert_eq!(
+        ui.submitted(),
+        CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(name("s23")))
+    );
+}
+
+fn in_two_hours(ui: &Driver) -> jiff::Timestamp {
+    ui.now + SignedDuration::from_hours(2)
+}
+
+#[test]
+fn worker_enters_and_leaves_maintenance_with_a_plan() {
+    let mut ui = Driver::at(":s05 Enter");
+    ui.choose("Start maintenance")
+        .press("2h Tab disk Enter Y")
+        .wrote_nothing();
+    let plan = ui.press("web Enter").submitted_plan();
+    assert_eq!(plan.request.maintenance_target(), Some(&name("s05")));
+
+    let mut ui = Driver::on(fixture::in_maintenance("s05", 60), ":s05 Enter");
+    let plan = ui.choose("End maintenance").press("Y").submitted_plan();
+    assert!(matches!(plan.request, Request::Return(_)));
+}
+
+#[test]
+fn control_plane_has_no_worker_actions() {
+    Driver::at(":s01 Enter A")
+        .shows("Reboot s01")
+        .lacks("maintenance")
+        .lacks("Remove");
+}
+
+#[test]
+fn alert_can_be_acknowledged_and_unacknowledged() {
+    let (alert, severity): (AlertId, _) = ("s17/unreachable".parse().unwrap(), Severity::Warning);
+    let mut ui = Driver::at("4 /s17 Enter");
+    ui.choose("Acknowledge").press("2h Tab disk Enter");
+    let update = MetadataUpdate::Acknowledge {
+        alert: alert.clone(),
+        severity,
+        until: in_two_hours(&ui),
+        reason: "disk".to_owned(),
+    };
+    assert_eq!(ui.submitted(), CommandKind::UpdateMetadata(update));
+
+    let status = fixture::changed(|it| {
+        let note = fixture::note(60);
+        it.acknowledged
+            .insert(alert.clone(), Acknowledged { severity, note });
+    });
+    let mut ui = Driver::on(status, "4 G");
+    ui.shows("a new disk").choose("Unacknowledge").press("Y");
+    assert_eq!(
+        ui.submitted(),
+        CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(alert))
+    );
+}

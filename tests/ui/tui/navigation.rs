@@ -1,0 +1,91 @@
+//! Selection, filtering and movement between screens.
+
+use pooldeck::tui::{Effect, Msg};
+
+use super::{driver::Driver, fixture};
+
+#[test]
+fn selection_follows_the_name_and_never_moves_to_a_neighbour() {
+    let mut ui = Driver::at("2 s jjjj");
+    assert_eq!(ui.copy(), "s05");
+    assert_eq!(ui.status(fixture::without("s02")).copy(), "s05");
+    ui.status(fixture::without("s05")).press("A").lacks("Probe");
+}
+
+#[test]
+fn marked_servers_stay_listed_until_they_are_removed() {
+    let mut ui = Driver::at("2 s Space Space /s23 Enter");
+    ui.shows("✓ s01")
+        .shows("2 selected: 8 cores, 32 GiB")
+        .lacks("s03");
+    assert_eq!(ui.copy(), "s01 s02");
+    assert_eq!(ui.status(fixture::without("s01")).copy(), "s02");
+}
+
+#[test]
+fn sorting_by_cpu_puts_the_busiest_first() {
+    assert_eq!(Driver::at("2 ss").shows("by CPU").copy(), "s04");
+}
+
+#[test]
+fn destroyed_pool_has_no_actions() {
+    let destroyed = fixture::changed(|it| drop(it.fleet.pools.remove("web")));
+    Driver::at("jj Enter")
+        .status(destroyed)
+        .shows("no longer exists")
+        .press("A")
+        .shows("New pool")
+        .lacks("Resize");
+}
+
+#[test]
+fn first_pool_is_selected_when_it_appears() {
+    assert_eq!(
+        Driver::on(fixture::new_fleet(), "")
+            .status(fixture::world())
+            .copy(),
+        "batch"
+    );
+}
+
+#[test]
+fn alert_opens_its_subject() {
+    Driver::at("4 /s17 Enter Enter").shows("Alerts › s17");
+}
+
+#[test]
+fn chart_range_cycles() {
+    Driver::at("")
+        .shows("1h")
+        .press("t")
+        .shows("24h")
+        .press("t")
+        .shows("30d");
+}
+
+#[test]
+fn quit_keys() {
+    for (keys, quits) in [
+        ("q", true),
+        ("Esc", false),
+        ("Enter q", false),
+        ("2 /q", false),
+        ("N q", false),
+        ("N Ctrl-c", true),
+        ("3 p Y Ctrl-c", true),
+    ] {
+        assert_eq!(
+            Driver::at(keys).effects.contains(&Effect::Quit),
+            quits,
+            "{keys}"
+        );
+    }
+}
+
+#[test]
+fn paste_is_not_interpreted_as_keys() {
+    Driver::at("")
+        .send(Msg::Paste("oR".to_owned()))
+        .wrote_nothing()
+        .shows("NODES");
+}

@@ -1,0 +1,154 @@
+//! Choosing a size or servers to create and resize pools.
+
+use pooldeck::{
+    model::{Bytes, Capacity, Role},
+    tui::Effect,
+};
+
+use super::{
+    driver::{Driver, names},
+    fixture,
+};
+
+#[test]
+fn minus_removes_exactly_one_server_and_never_swaps() {
+    // With mixed sizes, a swap could match a smaller target more closely.
+    let mixed = fixture::changed(|it| {
+        let web = it.fleet.pools.get_mut("web").unwrap();
+        for (server, cores) in [("s04", 20), ("s05", 28), ("s06", 4)] {
+            web.members.get_mut(server).unwrap().capacity = Capacity::new(cores, Bytes::gib(47));
+        }
+    });
+    for status in [fixture::world(), mixed] {
+        for presses in 1..=8 {
+            let mut ui = Driver::on(status.clone(), "jj R");
+            let plan = ui
+                .press(&"-".repeat(presses))
+                .press("Enter web Enter")
+                .submitted_plan();
+            assert_eq!(plan.summary.outgoing.len(), presses.min(7));
+            assert_eq!(plan.summary.incoming, []);
+        }
+    }
+}
+
+#[test]
+fn plus_and_minus_cancel_each_other() {
+    let plan = Driver::at("jj R -+++- Enter Y").submitted_plan();
+    assert_eq!(plan.summary.incoming.len(), 1);
+    assert_eq!(plan.summary.outgoing, []);
+}
+
+#[test]
+fn effect_follows_each_key_without_waiting_for_the_planner() {
+    let mut ui = Driver::at("jj R");
+    ui.delay()
+        .press("-")
+        .shows("96 → 84")
+        .press("-")
+        .shows("96 → 72");
+}
+
+#[test]
+fn typed_size_is_the_same_in_picker_review_and_plan() {
+    for (size, cores, confirm) in [
+        ("100", 112, "Y"),
+        ("72", 72, "web Enter"),
+        ("Tab 500", 128, "Y"),
+        ("Tab 282", 72, "web Enter"),
+    ] {
+        let change = format!("96 → {cores}");
+        let mut ui = Driver::at("jj R");
+        ui.press(size).shows(&change).press("Enter").shows(&change);
+        assert_eq!(
+            ui.press(confirm).submitted_plan().summary.after.cores,
+            cores
+        );
+    }
+}
+
+#[test]
+fn impossible_size_cannot_be_applied() {
+    Driver::at("jj R 9000 Enter Y")
+        .wrote_nothing()
+        .shows("Cannot apply");
+    Driver::at("jj R 99999999999 Enter")
+        .shows("many cores")
+        .lacks("Review");
+}
+
+#[test]
+fn superseded_plans_are_skipped_or_ignored() {
+    let mut ui = Driver::at("jj R");
+    ui.delay().press("112").deliver().shows("96 → 112");
+    let plans = ui
+        .effects
+        .iter()
+        .filter(|it| matches!(it, Effect::Plan(..)));
+    assert_eq!(plans.count(), 2);
+    Driver::at("jj R")
+        .delay()
+        .press("9 Backspace")
+        .deliver()
+        .shows("96 → 96");
+}
+
+#[test]
+fn control_planes_can_be_picked() {
+    for (keys, expected) in [
+        ("jj C", &["s25"][..]),
+        ("j C j C j C", &["s24", "s25", "s27"]),
+    ] {
+        let mut ui = Driver::at("N db Down Space");
+        let plan = ui
+            .press(keys)
+            .shows("[C] s25")
+            .press("Enter Y")
+            .submitted_plan();
+        let (workers, control_planes): (Vec<_>, Vec<_>) = plan
+            .summary
+            .incoming
+            .into_iter()
+            .partition(|it| it.role == Role::Worker);
+        assert_eq!(names(&workers), ["s23"]);
+        assert_eq!(names(&control_planes), expected);
+    }
+}
+
+#[test]
+fn new_pool_needs_a_name() {
+    Driver::at("N Tab 16 Enter")
+        .shows("Type a name")
+        .lacks("Review");
+}
+
+#[test]
+fn unavailable_server_cannot_be_picked() {
+    Driver::at("jj R /s26 Enter Space")
+        .shows("unavailable")
+        .shows("slapd")
+        .shows("96 → 96");
+    Driver::on(fixture::in_maintenance("s23", 60), "jj R /s23 Enter Space")
+        .shows("unavailable")
+        .shows("96 → 96");
+}
+
+#[test]
+fn server_that_becomes_unavailable_is_deselected() {
+    let mut ui = Driver::at("2 /s23 Enter");
+    ui.choose("Add s23 to web").shows("96 → 112");
+    ui.status(fixture::without("s23"))
+        .shows("available: s23")
+        .shows("96 → 96");
+}
+
+#[test]
+fn selection_resets_when_the_pool_changes() {
+    let shrunk = fixture::changed(|it| {
+        it.fleet.pools.get_mut("web").unwrap().members.remove("s11");
+    });
+    Driver::at("jj R -")
+        .status(shrunk)
+        .shows("was reset")
+        .shows("84 → 84");
+}

@@ -1,0 +1,95 @@
+//! No key sequence panics, or changes anything that was not displayed first.
+
+use std::cell::Cell;
+
+use pooldeck::{
+    store::command::CommandKind,
+    tui::{Effect, Msg, Settings},
+};
+use proptest::{collection::vec, prelude::*, sample::select};
+
+use super::{driver::Driver, fixture, screens::every_screen};
+
+/// Single keys, and sequences that reach a confirmation.
+const INPUT: &str = "j,k,G,Tab,Enter,Esc,Esc Esc Esc,Space,*,+,-,=,C,b,r,s,t,l,?,/,:,1,2,3,4,5,o,Y,\
+    R + Enter Y,R - Enter web Y,N db Tab 16 Enter Y,A Enter Y,A j Enter . Enter,A G k Enter Y,\
+    p Y,X Y,w Y,u Y,f web Enter,E Y";
+
+fn inputs() -> impl Strategy<Value = Vec<&'static str>> {
+    vec(select(INPUT.split(',').collect::<Vec<_>>()), 1..12)
+}
+
+#[test]
+fn read_only_never_writes() {
+    let settings = Settings {
+        read_only: true,
+        ..Settings::default()
+    };
+    proptest!(ProptestConfig::with_cases(8), |(inputs in inputs(), width in 60..170_u16, height in 16..50_u16)| {
+        for (_, mut ui) in every_screen(settings.clone()) {
+            ui.press("o Y").press(&inputs.join(" "));
+            ui.wrote_nothing().draw(width, height);
+        }
+    });
+    for keys in ["A /back Enter . Enter", "jj A /unprotect Enter web Enter"] {
+        Driver::new(settings.clone(), fixture::world())
+            .press(keys)
+            .wrote_nothing()
+            .shows("read-only");
+    }
+}
+
+#[test]
+fn only_confirmation_keys_write() {
+    for (_, mut ui) in every_screen(Settings::default()) {
+        // The tab keys and `q` would leave the screen.
+        for key in ('!'..='~').rev().filter(|it| !"Yoq12345".contains(*it)) {
+            ui.wait(400).key(&key.to_string()).wrote_nothing();
+        }
+    }
+}
+
+#[test]
+fn submitted_plan_is_the_displayed_one() {
+    let submissions = Cell::new(0);
+    let check = |inputs: &[&str], gone: &str| {
+        let mut ui = Driver::at("jj");
+        for key in inputs.iter().flat_map(|it| it.split(' ')) {
+            let shown = if matches!(key, "Y" | "Enter") {
+                ui.text_at(80, 50)
+            } else {
+                String::new()
+            };
+            if key == "Y" {
+                ui.status(fixture::without(gone));
+            }
+            if let [Effect::Submit(command)] = &ui.press(key).writes()[..] {
+                if let CommandKind::Confirm { plan, .. } = command {
+                    submissions.set(submissions.get() + 1);
+                    for (sign, members) in
+                        [('+', &plan.summary.incoming), ('-', &plan.summary.outgoing)]
+                    {
+                        for member in members {
+                            assert!(
+                                shown.contains(&format!("{sign} {}", member.server)),
+                                "{shown}"
+                            );
+                        }
+                    }
+                }
+                ui.send(Msg::Finished(Ok(String::new())));
+            }
+            ui.effects.clear();
+        }
+    };
+    let first = select(vec![
+        "R 112 Enter Y",
+        "R 72 Enter web Y",
+        "N db Tab 16 Enter Y",
+    ]);
+    let gone = select(vec!["s23", "s24", "s59", "s60"]);
+    proptest!(ProptestConfig::with_cases(40), |(first in first, rest in inputs(), gone in gone)| {
+        check(&[vec![first], rest].concat(), gone);
+    });
+    assert!(submissions.get() > 5);
+}

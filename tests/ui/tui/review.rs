@@ -1,0 +1,153 @@
+//! Review, confirmation and submission of plans.
+
+use pooldeck::{
+    model::{Diagnostic, ErrorKind, RunId},
+    store::command::{COMMAND_RESULT_TIMEOUT, CommandKind, CommandResult},
+    tui::{Effect, Msg},
+};
+
+use super::{
+    driver::{COMMAND_KEY, Driver, GROW, SHRINK, names},
+    fixture,
+};
+
+#[test]
+fn displayed_plan_is_submitted_once_and_opens_its_run() {
+    let mut ui = Driver::at(GROW);
+    ui.shows("+ s24").press("Enter y").wrote_nothing();
+    let plan = ui.press("Y Y").submitted_plan();
+    assert_eq!(names(&plan.summary.incoming), ["s24"]);
+    ui.answer(CommandResult::Run(RunId(12)))
+        .shows("Run 12")
+        .press("Esc")
+        .shows("NODES");
+}
+
+#[test]
+fn confirmation_is_ignored_for_400_ms() {
+    let mut ui = Driver::at(GROW);
+    ui.wait(399).key("Y").wrote_nothing().shows("Not confirmed");
+    ui.wait(1).key("Y").submitted();
+}
+
+#[test]
+fn stalled_display_blocks_confirmation() {
+    let mut ui = Driver::at(GROW);
+    ui.send(Msg::DisplayCurrent(false))
+        .press("Y")
+        .wrote_nothing();
+    ui.send(Msg::DisplayCurrent(true)).key("Y").wrote_nothing();
+    ui.press("Y").submitted();
+}
+
+#[test]
+fn late_plan_restarts_the_input_guard() {
+    let mut ui = Driver::at("");
+    ui.delay().press(GROW).press("Y").shows("Planning");
+    ui.deliver().key("Y").wrote_nothing().press("Y").submitted();
+}
+
+#[test]
+fn uncovered_review_restarts_the_input_guard() {
+    let mut ui = Driver::at("");
+    ui.delay().press(GROW).press("?").deliver().press("Y Esc");
+    ui.key("Y").wrote_nothing().press("Y").submitted();
+}
+
+#[test]
+fn plan_of_a_closed_review_is_ignored() {
+    let mut ui = Driver::at("");
+    ui.delay()
+        .press(GROW)
+        .press("Esc Backspace Backspace 28 Enter");
+    assert_eq!(
+        ui.deliver().press("Y").submitted_plan().summary.after.cores,
+        128
+    );
+}
+
+#[test]
+fn destructive_change_needs_the_name_typed_not_pasted() {
+    let mut ui = Driver::at(SHRINK);
+    ui.send(Msg::Paste("web".to_owned()))
+        .press("Y Enter wex Y Enter")
+        .wrote_nothing();
+    assert!(ui.text_at(60, 16).contains("[wex"));
+    let command = ui.press("Backspace b Enter").submitted();
+    assert!(matches!(command, CommandKind::Confirm { typed: Some(name), .. } if name == "web"));
+}
+
+#[test]
+fn stale_plan_must_be_planned_again() {
+    for (cover, uncover) in [("", ""), ("?", "Esc")] {
+        let mut ui = Driver::at(GROW);
+        ui.press(cover)
+            .status(fixture::without("s24"))
+            .press(uncover);
+        ui.press("Y").wrote_nothing().shows("has changed");
+        assert_ne!(
+            names(&ui.press("r Y").submitted_plan().summary.incoming),
+            ["s24"]
+        );
+    }
+}
+
+#[test]
+fn planning_again_clears_the_typed_name() {
+    let mut ui = Driver::at(SHRINK);
+    ui.press("web Tab r Enter").wrote_nothing();
+    ui.press("web Enter").submitted();
+}
+
+#[test]
+fn drain_policy_is_part_of_the_plan() {
+    let mut ui = Driver::at(SHRINK);
+    assert!(ui.press("Tab b").copy().contains("--if-blocked wait"));
+    let plan = ui.press("b Tab web Enter").submitted_plan();
+    assert!(plan.command_line().contains("--if-blocked suggest"));
+}
+
+#[test]
+fn rejected_plan_cannot_be_confirmed_again() {
+    let error = Diagnostic::new(ErrorKind::Conflict, "s24 was taken");
+    let mut ui = Driver::at(GROW);
+    ui.press("Y").answer(CommandResult::Rejected(error));
+    ui.shows("was taken").press("Y").submitted();
+}
+
+#[test]
+fn failed_submission_is_reported() {
+    let error = Diagnostic::new(ErrorKind::Io, "the store is full");
+    Driver::at(GROW)
+        .delay()
+        .press("Y")
+        .send(Msg::Submitted(Err(error)))
+        .shows("store is full")
+        .lacks("Waiting");
+}
+
+#[test]
+fn pending_command_stays_on_screen_until_withdrawn() {
+    let locked = Diagnostic::new(ErrorKind::Io, "locked");
+    for (result, notice, pending) in [
+        (Ok(true), "Withdrawn", false),
+        (Ok(false), "Too late", true),
+        (Err(locked), "locked", true),
+    ] {
+        let mut ui = Driver::at(GROW);
+        ui.press("Y q 2 Esc").shows("Review");
+        assert_eq!(ui.writes()[1..], [Effect::Withdraw(COMMAND_KEY.to_owned())]);
+        ui.send(Msg::Withdrawn(result)).shows(notice);
+        assert_eq!(ui.press("j").text().contains("Waiting"), pending);
+    }
+}
+
+#[test]
+fn unanswered_command_times_out() {
+    let mut ui = Driver::at(GROW);
+    ui.press("Y").wait(COMMAND_RESULT_TIMEOUT.as_secs() * 1000);
+    ui.shows("Waiting")
+        .wait(1)
+        .shows("response from the captain")
+        .lacks("Waiting");
+}

@@ -1,0 +1,119 @@
+//! The run page: failures, blocked drains and their choices.
+
+use pooldeck::{
+    model::{Diagnostic, ErrorKind, RunId},
+    run::{AnswerRequest, Reply},
+    store::command::CommandKind,
+};
+
+use super::{
+    driver::Driver,
+    fixture::{self, blocked_drain::Story, name},
+};
+
+#[test]
+fn failure_panel_shows_cause_hint_and_choices() {
+    let status = fixture::changed(|it| {
+        let error = Diagnostic::new(ErrorKind::Unavailable, "failed to join")
+            .with_cause("connection timed out")
+            .with_hint("check the cable");
+        it.runs
+            .get_mut(&RunId(12))
+            .unwrap()
+            .waiting
+            .insert(name("s16"), error);
+    });
+    let mut ui = Driver::on(status, "3 Enter");
+    for part in [
+        "▶ s16",
+        "failed to join",
+        "timed out",
+        "the cable",
+        "r Retry",
+        "x Skip s16",
+        "X Cancel",
+    ] {
+        ui.shows(part);
+    }
+    assert!(ui.text_at(60, 16).contains("r Retry"));
+    assert_eq!(
+        ui.press("r").wrote_nothing().press("Y").submitted(),
+        CommandKind::Resume(RunId(12))
+    );
+}
+
+#[test]
+fn pause_resume_and_cancel_need_confirmation() {
+    let id = RunId(13);
+    for (story, key, command) in [
+        (Story::blocked(), "p", CommandKind::Pause(id)),
+        (Story::blocked(), "X", CommandKind::Cancel(id)),
+        (Story::stopped(), "r", CommandKind::Resume(id)),
+    ] {
+        let mut ui = Driver::on(story.status(), "3 Enter");
+        ui.press(key).press("Enter").wrote_nothing();
+        assert_eq!(ui.press("Y").submitted(), command);
+    }
+}
+
+#[test]
+fn blocked_drain_choices_need_confirmation() {
+    for (keys, confirm, reply, typed) in [
+        ("w", "Y", Reply::Wait, None),
+        ("u", "Y", Reply::Revert, None),
+        (
+            "f",
+            "web Enter",
+            Reply::Force("db/pg".to_owned()),
+            Some("web".to_owned()),
+        ),
+    ] {
+        let mut ui = Driver::on(Story::blocked().status(), "3 Enter");
+        ui.shows("db/pg-1")
+            .press(keys)
+            .press("Enter")
+            .wrote_nothing();
+        let answer = AnswerRequest {
+            run: RunId(13),
+            server: name("s11"),
+            reply,
+            typed,
+        };
+        assert_eq!(ui.press(confirm).submitted(), CommandKind::Decide(answer));
+    }
+}
+
+#[test]
+fn partial_success_names_the_server_and_offers_no_choices() {
+    let mut ui = Driver::on(Story::blocked().status(), "3 Enter");
+    ui.status(Story::ended().status())
+        .shows("not applied to s11");
+    ui.press("w Y X Y r Y").wrote_nothing();
+}
+
+#[test]
+fn log_can_be_filtered() {
+    Driver::at("3 Enter l")
+        .shows("kubelet runs")
+        .press("/certificate")
+        .shows("certificate requested")
+        .lacks("kubelet runs");
+}
+
+#[test]
+fn estimate_needs_past_timings() {
+    let first_run = fixture::changed(|it| drop(it.runs.remove(&RunId(11))));
+    Driver::at("3 Enter")
+        .shows(" left")
+        .status(first_run)
+        .lacks(" left");
+}
+
+#[test]
+fn history_lists_decisions_and_opens_their_run() {
+    Driver::on(Story::answered().status(), "5")
+        .shows("ops2")
+        .shows("s11")
+        .press("Enter")
+        .shows("Run 13");
+}
