@@ -163,7 +163,6 @@ impl App {
             Constraint::Length(super::widgets::cells(footer.len())),
         ]));
         super::widgets::render_lines(header, top, buf);
-        super::widgets::render_lines(footer, bottom, buf);
         let (page, ctx) = self.page();
         page.view(ctx, body, buf);
         if page.kind() == ScreenKind::Page && ctx.is_stale() {
@@ -174,6 +173,9 @@ impl App {
             chrome::fade(ctx, body, buf);
             screen.view(ctx, body, buf);
         }
+        // The hints depend on whether the content that was just drawn can scroll.
+        let footer = chrome::footer(ctx, screen, is_tab, area.width);
+        super::widgets::render_lines(footer, bottom, buf);
         if ctx.settings.appearance.ascii {
             to_ascii(buf);
         }
