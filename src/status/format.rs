@@ -1,9 +1,8 @@
-//! Formatting of times, amounts and text for display. Unknown values are `-`, never 0.
+//! Formatting of times, amounts and text for display.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
 pub use crate::model::plural::{count, count_formatted};
-use crate::status::Total;
 
 /// Formats an age coarsely, so that a live screen rarely changes: `<10s`, `40s`, `4m`, `3h`, `12d`.
 pub fn age(duration: SignedDuration) -> String {
@@ -69,26 +68,6 @@ pub fn amount(value: u64, unit: u64) -> String {
     }
 }
 
-/// Formats millicores as cores. A trailing `?` marks a partial total.
-pub fn cpus(total: Option<Total>) -> String {
-    total_in(total, 1000)
-}
-
-/// Formats bytes as GiB, without the unit. A trailing `?` marks a partial total.
-pub fn gib(total: Option<Total>) -> String {
-    total_in(total, 1 << 30)
-}
-
-fn total_in(total: Option<Total>, unit: u64) -> String {
-    total.map_or_else(
-        || "-".to_owned(),
-        |total| {
-            let mark = if total.partial { "?" } else { "" };
-            format!("{}{mark}", amount(total.value, unit))
-        },
-    )
-}
-
 /// Joins as many `items` as fit in `width`, at least one, and counts the rest of `all`:
 /// `s01 in use, s02 foreign and 3 more`.
 pub fn listed(items: &[String], all: usize, width: usize) -> String {
@@ -136,46 +115,9 @@ pub fn sentence(text: &str) -> String {
     first.into_iter().chain(letters).collect()
 }
 
-/// Wraps `text` at spaces into lines of at most `width` characters, splitting longer words.
-pub fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    let mut line = String::new();
-    for word in text.split(' ') {
-        let mut word = word;
-        let length = |text: &str| text.chars().count();
-        if !line.is_empty() && length(&line) + 1 + length(word) > width {
-            lines.push(std::mem::take(&mut line));
-        }
-        while length(word) > width && width > 0 {
-            let at = word
-                .char_indices()
-                .nth(width)
-                .map_or(word.len(), |(at, _)| at);
-            lines.push(word[..at].to_owned());
-            word = &word[at..];
-        }
-        if !line.is_empty() {
-            line.push(' ');
-        }
-        line.push_str(word);
-    }
-    lines.push(line);
-    lines
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unknown_and_partial_totals_are_marked() {
-        assert_eq!(cpus(None), "-");
-        let total = Total {
-            value: 41_000,
-            partial: true,
-        };
-        assert_eq!(cpus(Some(total)), "41?");
-    }
 
     #[test]
     fn small_amounts_have_one_decimal() {
@@ -188,12 +130,5 @@ mod tests {
         ] {
             assert_eq!(amount(value, 1000), text);
         }
-    }
-
-    #[test]
-    fn wrapping_breaks_between_words_and_loses_none() {
-        assert_eq!(wrap("one two three", 8), ["one two", "three"]);
-        assert_eq!(wrap("abcdefgh", 3), ["abc", "def", "gh"]);
-        assert_eq!(wrap("", 8), [""]);
     }
 }

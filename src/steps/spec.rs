@@ -128,7 +128,6 @@ pub enum AppliesTo {
     Hash,
     Serialize,
     Deserialize,
-    strum::EnumIter,
     strum::IntoStaticStr,
     JsonSchema,
 )]

@@ -139,7 +139,7 @@ fn every_screen_is_reachable_and_the_shell_is_restored() {
         tmux.run(&["resize-window", "-x", &x, "-y", &y]);
         tmux.until("the resized frame", |all| {
             let ends = all[1].chars().count() == columns && all[1].ends_with('╮');
-            let ends = all[0].chars().count() == columns && all[0].ends_with(char::is_numeric);
+
             ends && all.len() == rows && !all[rows - 1].is_empty()
         });
     }

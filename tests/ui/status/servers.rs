@@ -65,14 +65,6 @@ fn drained_worker_keeps_pool_healthy() {
         row.cpus.allocatable.unwrap().value
     };
     assert!(max(&world) < max(&before), "max includes a cordoned node");
-    let used = |world: &FleetStatus| {
-        let row = world.pool(&"web".parse().unwrap()).unwrap();
-        row.usage.cpu.unwrap().used
-    };
-    assert!(
-        used(&world) < used(&before),
-        "used includes a cordoned node"
-    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The action menu and its dialogs.
 
-use jiff::SignedDuration;
+use jiff::Timestamp;
 use pooldeck::{
     model::{Diagnostic, ErrorKind},
     plan::Request,
@@ -130,8 +130,8 @@ fn spare_enters_and_leaves_maintenance_without_a_plan() {
     );
 }
 
-fn in_two_hours(ui: &Driver) -> jiff::Timestamp {
-    ui.now + SignedDuration::from_hours(2)
+fn in_two_hours(ui: &Driver) -> Timestamp {
+    Timestamp::from_second(ui.now.as_second() + 7200).unwrap()
 }
 
 #[test]

@@ -63,9 +63,9 @@ fn blocked_drain_choices_need_confirmation() {
         ("u", "Y", Reply::Revert, None),
         (
             "f",
-            "web Enter",
+            "web Space db/pg Enter",
             Reply::Force("db/pg".to_owned()),
-            Some("web".to_owned()),
+            Some("web db/pg".to_owned()),
         ),
     ] {
         let mut ui = Driver::on(Story::blocked().status(), "3 Enter");

@@ -65,7 +65,7 @@ fn old_usage_is_dimmed_then_hidden() {
     assert!(!percentages_are_dim(&mut probed(2)));
     assert!(percentages_are_dim(&mut probed(300)));
     probed(2).shows("43%");
-    probed(901).lacks("43%").shows("CPU -");
+    probed(901).lacks("43%").shows("CPU unknown");
 }
 
 #[test]

@@ -10,7 +10,7 @@ const LATENCY: Duration = Duration::from_millis(300);
 
 #[test]
 fn slow_link_is_detected_and_builds_no_backlog() {
-    let mut pty = Pty::stalled(pty::dashboard("default"));
+    let mut pty = Pty::stalled(pty::dashboard("clock"));
     pty.read_slowly(BYTES_PER_SECOND, LATENCY);
     pty.until(OVERVIEW);
 

@@ -1,14 +1,6 @@
 //! Startup, input, resizing and shutdown in a pseudo-terminal.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
-    thread,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
@@ -86,11 +78,11 @@ impl Store for Faulty {
     }
 }
 
-/// A clock that panics on the UI thread after eight calls.
+/// A clock that panics on the UI thread once the trigger file exists.
 fn broken_clock() -> Timestamp {
-    static CALLS: AtomicU32 = AtomicU32::new(0);
+    let trigger = std::env::var("POOLDECK_TEST_TRIGGER").unwrap();
     assert!(
-        CALLS.fetch_add(1, Ordering::SeqCst) < 8,
+        thread::current().name() != Some("tui-ui") || !std::fs::exists(trigger).unwrap(),
         "injected UI panic"
     );
     fixture::now()
@@ -113,7 +105,7 @@ fn child() {
     options.now = match mode.as_str() {
         "panic" => broken_clock,
 
-        "unwritable" | "onboarding" => running_clock,
+        "clock" | "unwritable" | "onboarding" => running_clock,
         _ => fixture::now,
     };
     if mode == "visit" {
@@ -271,12 +263,13 @@ fn stalled_terminal_does_not_block_exit() {
 
 #[test]
 fn ui_panic_restores_the_terminal() {
-    let mut pty = Pty::start(pty::dashboard("panic"));
+    let dir = tempfile::tempdir().unwrap();
+    let trigger = dir.path().join("trigger");
+    let mut command = pty::dashboard("panic");
+    command.env("POOLDECK_TEST_TRIGGER", &trigger);
+    let mut pty = Pty::start(command);
     pty.until(OVERVIEW);
-    for _ in 0..12 {
-        pty.press("j");
-        thread::sleep(Duration::from_millis(10));
-    }
+    std::fs::write(trigger, "").unwrap();
     let status = pty.ended();
     assert_eq!(status.exit_code(), 9);
     pty.assert_restored();
