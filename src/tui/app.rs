@@ -290,7 +290,7 @@ impl App {
             Command::Back | Command::Close => ctx.pop(),
             Command::Help => ctx.push(help::page()),
             // A stray key must not discard a form.
-            _ if screen.kind() != ScreenKind::Page => (),
+            _ if screen.kind() != ScreenKind::Page && command != Command::Range => (),
             Command::Next if is_tab => self.show_tab(self.tab + 1),
             Command::Previous if is_tab => self.show_tab(self.tab + TABS.len() - 1),
             Command::Range => {

@@ -747,7 +747,7 @@ impl Picker {
             .into_iter()
             .flat_map(|it| &it.summary.notes)
             .map(|it| (theme.muted("· "), it, theme.dim));
-        for (symbol, line, style) in checks.chain(notes) {
+        for (symbol, line, style) in checks.chain(notes.filter(|_| area.width >= 50)) {
             let length = text.lines.len();
             text.hanging(symbol, line, style);
             if text.lines.len() > area.height.into() {

@@ -171,10 +171,9 @@ impl<'a> FleetMapView<'a> {
                     [(first, _), .., (last, _)] => format!("{first}…{last}"),
                     _ => zones[0].0.clone(),
                 };
-                (
-                    label,
-                    zones.iter().flat_map(|(_, servers)| *servers).collect(),
-                )
+                let mut servers: Vec<_> = zones.iter().flat_map(|(_, servers)| *servers).collect();
+                servers.sort_by_key(|it| (it.pool.is_none(), it.pool));
+                (label, servers)
             })
             .collect();
         let label_width = label_width(groups.iter().map(|(label, _)| label));
