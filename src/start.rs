@@ -107,9 +107,9 @@ fn run_backup(command: &[OsString], pool: &PoolName, to: &Path) -> Result<String
     if !output.status.success() {
         return Err(failed.with_cause(String::from_utf8_lossy(&output.stderr).trim()));
     }
-    Ok(format::sentence(
-        String::from_utf8_lossy(&output.stdout).trim(),
-    ))
+    // stderr has the warnings about an incomplete backup.
+    let report = [output.stdout, output.stderr].concat();
+    Ok(format::sentence(String::from_utf8_lossy(&report).trim()))
 }
 
 /// Runs a simulated fleet with its captain and, unless it is headless, a dashboard.

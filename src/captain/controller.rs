@@ -235,7 +235,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let now = self.now();
         self.state.refresh()?;
         // Prune first: a command may create a pool with the name of a deleted one.
-        self.usage.prune(&self.state.snapshot, &mut self.cache);
+        self.usage.prune(&self.state.snapshot, &mut self.cache, now);
         // Drop commands that were withdrawn while waiting for probes.
         let commands = &self.state.snapshot.commands;
         self.probe_waits.retain(|key, _| commands.contains_key(key));

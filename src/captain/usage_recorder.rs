@@ -8,7 +8,7 @@ use super::cache_writer::CacheWriter;
 use crate::{
     model::{
         ServerName,
-        usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
+        usage::{HistoryRange, Resource, UsageHistory, UsageScope, Utilization},
     },
     store::{self, Revision, Store, StoreError, snapshot::Snapshot},
 };
@@ -97,13 +97,20 @@ impl UsageRecorder {
         }
     }
 
-    /// Deletes the history of pools and servers that no longer exist.
-    pub fn prune(&mut self, snapshot: &Snapshot, cache: &mut CacheWriter) {
+    /// Deletes the history of pools and servers that no longer exist. A server gets a day's grace,
+    /// because it may have left the inventory by mistake.
+    pub fn prune(&mut self, snapshot: &Snapshot, cache: &mut CacheWriter, now: Timestamp) {
         if self.pruned_at.replace(snapshot.revision) != Some(snapshot.revision) {
-            for (scope, _) in self
-                .scopes
-                .extract_if(.., |scope, _| !scope.exists_in(&snapshot.fleet))
-            {
+            for (scope, _) in self.scopes.extract_if(.., |scope, recording| {
+                let last_day = || {
+                    recording
+                        .history
+                        .series(Resource::Memory, HistoryRange::Day, now)
+                };
+                !scope.exists_in(&snapshot.fleet)
+                    && (matches!(scope, UsageScope::Pool(_))
+                        || last_day().iter().all(Option::is_none))
+            }) {
                 cache.delete_usage(&scope);
             }
         }

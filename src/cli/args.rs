@@ -426,7 +426,7 @@ pub enum RunCommand {
     ///
     /// Each server is rolled back, or completed if it has started an irreversible step.
     #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::verbose(), flags::output()])]
-    #[command(after_help = example("run cancel 3"))]
+    #[command(arg = flags::confirm(), after_help = example("run cancel 3"))]
     Cancel {
         /// Run ID
         #[arg(value_parser = run_id)]
@@ -434,7 +434,7 @@ pub enum RunCommand {
     },
     /// Like cancel, but record the run as rolled back if every change could be undone
     #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::verbose(), flags::output()])]
-    #[command(after_help = example("run rollback 3"))]
+    #[command(arg = flags::confirm(), after_help = example("run rollback 3"))]
     Rollback {
         /// Run ID
         #[arg(value_parser = run_id)]

@@ -377,7 +377,14 @@ fn abort(ctx: &mut CliContext<'_>, id: RunId, kind: CommandKind) -> CliResult {
     } else {
         ("cancel", "is being cancelled")
     };
-    confirm::yes(ctx, &format!("{action} run {id}"))?;
+    match run.plan().request.pool().filter(|_| !nodes.is_empty()) {
+        Some(pool) => drop(confirm::name(
+            ctx,
+            pool.as_str(),
+            "new nodes are reset without a drain",
+        )?),
+        None => confirm::yes(ctx, &format!("{action} run {id}"))?,
+    }
     session::submit(ctx, &opened, kind)?;
     if !ctx.waits() {
         return follow::detach(ctx, &opened, id, None, status);

@@ -26,7 +26,9 @@ use crate::{
     },
     ops::{Clean, Destroy, Maintain, Reboot, Return},
     run::{AnswerRequest, BlockedDrain, Reply, Run, drain::budgets},
-    status::{Alert, AlertTarget, FleetStatus, Readiness, ServerRow, onboarding::onboarding_row},
+    status::{
+        Alert, AlertTarget, FleetStatus, Readiness, ServerRow, format, onboarding::onboarding_row,
+    },
     store::{
         command::CommandKind,
         metadata::{AlertId, MetadataUpdate},
@@ -537,29 +539,21 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
     if let Some(drain) = server.and_then(|it| run.blocked_drain(it)) {
         actions.extend(for_blocked_drain(ctx, run, &drain));
     }
-    let live = |label: String, command, describe: fn(&Context, &Run) -> String| {
-        let dialog = Dialog::command(label, "", command);
-        Action::dialog(dialog.describe(move |ctx| {
-            ctx.status
-                .run(id)
-                .map(|run| describe(ctx, run))
-                .unwrap_or_default()
-        }))
-    };
+
     if run.paused.is_some() || run.waiting.keys().any(|it| run.blocked_drain(it).is_none()) {
         let verb = if run.paused.is_some() && run.failure.is_none() {
             "Resume"
         } else {
             "Retry"
         };
-        actions.push(
-            live(
-                format!("{verb} run {id}"),
-                CommandKind::Resume(id),
-                describe_resume,
-            )
-            .key(Command::Retry),
-        );
+        let dialog = Dialog::command(format!("{verb} run {id}"), "", CommandKind::Resume(id))
+            .describe(move |ctx| {
+                ctx.status
+                    .run(id)
+                    .map(|run| describe_resume(ctx, run))
+                    .unwrap_or_default()
+            });
+        actions.push(Action::dialog(dialog).key(Command::Retry));
     }
     if let Some(server) = server.filter(|it| run.can_skip(it)) {
         let text = "Its changes are rolled back, and the run continues without it.";
@@ -580,14 +574,7 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
         );
     }
     if run.rollback.is_none() {
-        actions.push(
-            live(
-                format!("Cancel run {id}"),
-                CommandKind::Cancel(id),
-                describe_cancel,
-            )
-            .key(Command::Cancel),
-        );
+        actions.push(cancel(run).key(Command::Cancel));
     }
     actions
 }
@@ -616,7 +603,29 @@ fn describe_resume(ctx: &Context, run: &Run) -> String {
         .join("\n")
 }
 
-fn describe_cancel(_: &Context, run: &Run) -> String {
+/// Requires the pool's name if the rollback resets nodes that already run pods.
+fn cancel(run: &Run) -> Action {
+    let id = run.id();
+    let loses_pods = |run: &Run| !run.nodes_lost_on_rollback().is_empty();
+    let dialog = Dialog::new(format!("Cancel run {id}"), "", move |ctx, typed| {
+        if typed.is_empty() && ctx.status.run(id).is_some_and(loses_pods) {
+            return Err(Diagnostic::invalid_input(
+                "a node has joined in the meantime",
+                "go back and cancel again to accept the loss",
+            ));
+        }
+        Ok(CommandKind::Cancel(id).into())
+    })
+    .describe(move |ctx| ctx.status.run(id).map(describe_cancel).unwrap_or_default());
+    Action::dialog(
+        match run.plan().request.pool().filter(|_| loses_pods(run)) {
+            Some(pool) => dialog.typed_confirmation(pool.to_string()),
+            None => dialog,
+        },
+    )
+}
+
+fn describe_cancel(run: &Run) -> String {
     let text = "Each server is rolled back, or completed if it has started an irreversible step.";
     match run.nodes_lost_on_rollback()[..] {
         [] => text.to_owned(),
@@ -662,9 +671,11 @@ fn for_blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>) -> Vec<
     for (index, budget) in budgets(drain.pods).into_iter().enumerate() {
         let force = Reply::Force(budget.to_owned());
         let required = force.required_confirmation(run, ctx.status.snapshot.is_protected(run));
+        let effects = drain.override_effects(budget);
         let text = format!(
-            "This applies only to {server} in this run.\n{}",
-            drain.override_effects(budget).join("\n")
+            "Deletes {} on {server}, in this run only.\n{}",
+            format::count(effects.len(), "pod"),
+            effects.join("\n")
         );
         let dialog = Dialog::command(
             format!("Override PDB {budget}"),

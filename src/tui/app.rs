@@ -359,13 +359,9 @@ impl App {
         match command.and_then(|it| it.result.clone()) {
             Some(CommandResult::Run(id)) => {
                 self.close_dialogs();
-                let page = RunPage::new(id);
-                if self
-                    .stack
-                    .last()
-                    .is_none_or(|it| it.title() != page.title())
-                {
-                    self.ctx.push(page);
+                let shown = self.stack.last().map(|screen| screen.target(&self.ctx));
+                if !matches!(shown, Some(Target::Run(run, _)) if run == id) {
+                    self.ctx.push(RunPage::new(id));
                 }
             }
             Some(CommandResult::Done(message)) => self.finish(&message),

@@ -28,7 +28,7 @@ pub const TABS: [(Command, &str); 5] = [
     (Command::History, "History"),
 ];
 
-const MAX_NOTICE_LINES: usize = 4;
+const MAX_NOTICE_LINES: usize = 7;
 
 /// Explains that the terminal is smaller than [`MIN_SIZE`].
 pub fn too_small(area: Rect, frame: &mut Frame) {
@@ -190,6 +190,8 @@ pub fn footer(
     let theme = ctx.theme();
     let mut text = Paragraphs::new(theme, width.saturating_sub(2));
     match (&ctx.notice, &ctx.pending) {
+        // No tick: a completed command, such as a probe, can report bad news.
+        (Some((Health::Ok, notice)), _) => text.styled(notice, theme.changing),
         (Some((health, notice)), _) => text.finding(*health, notice),
         (None, Some(Pending::Command { .. })) => {
             text.finding(Health::Changing, "Waiting for the captain…")

@@ -157,7 +157,7 @@ class HighAvailability(Scenario):
         )
         joins = lambda: "s05  join: [etcd] Announced" in self.lab.pooldeck("run", "logs", run)
         eventually("the third etcd member is added", joins, 400)
-        self.lab.pooldeck("run", "cancel", run, "--yes")
+        self.lab.pooldeck("run", "cancel", run, "--yes", "--confirm", "web")
         self.lab.pooldeck("run", "show", run, "--wait", code=130)
         self.assertEqual(
             self.lab.pooldeck("run", "logs", run).count("removed etcd member"), 2, "both joined members left etcd"

@@ -143,7 +143,8 @@ class Recovery(FaultScenario):
         manual.follow(self.lab, manual.script(self.lab, run.number), steps)
         known = len(run.events())
         self.restart_captain()
-        self.lab.pooldeck("run", "cancel" if roll_back else "resume", run.number, "--yes", code=None)
+        command = ["cancel", "--confirm", args[2]] if roll_back else ["resume"]
+        self.lab.pooldeck("run", *command, run.number, "--yes", code=None)
         eventually("the run ends", run.ended, 300)
         self.assertEqual(run.outcome(), "cancelled" if roll_back else "succeeded")
         again = {event["step"] for name, event in run.events()[known:] if name == "started" and event["changes"]}

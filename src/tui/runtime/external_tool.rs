@@ -17,7 +17,7 @@ use std::{
 };
 
 use super::{UiEvent, terminal};
-use crate::model::{Diagnostic, ErrorKind, PoolName};
+use crate::{model::PoolName, tui::Msg};
 
 static RUNNING: AtomicBool = AtomicBool::new(false);
 static KUBECONFIG_PATH: Mutex<Option<PathBuf>> = Mutex::new(None);
@@ -38,24 +38,25 @@ pub fn remove_kubeconfig() {
     }
 }
 
-/// Launches the tool and sends [`UiEvent::ToolExited`] when it ends.
-///
-/// `fetch` is the command that prints the kubeconfig of the pool appended to it.
-pub fn start(pool: PoolName, fetch: Vec<OsString>, events: Sender<UiEvent>) -> io::Result<()> {
+/// Runs `job` while the terminal is released, then sends [`UiEvent::ToolExited`] with its message.
+pub fn start(
+    job: impl FnOnce() -> Option<Msg> + Send + 'static,
+    events: Sender<UiEvent>,
+) -> io::Result<()> {
     RUNNING.store(true, Ordering::SeqCst);
     thread::Builder::new()
         .name("tui-tool".to_owned())
         .spawn(move || {
-            let result =
-                run_tool(&pool, &fetch).map_err(|message| Diagnostic::new(ErrorKind::Io, message));
+            let message = job();
             remove_kubeconfig();
             RUNNING.store(false, Ordering::SeqCst);
-            drop(events.send(UiEvent::ToolExited(result)));
+            drop(events.send(UiEvent::ToolExited(message)));
         })?;
     Ok(())
 }
 
-fn run_tool(pool: &PoolName, fetch: &[OsString]) -> Result<(), String> {
+/// Runs k9s or a shell. `fetch` is the command that prints the kubeconfig of the pool appended to it.
+pub fn run_tool(pool: &PoolName, fetch: &[OsString]) -> Result<(), String> {
     let (mut command, tool) = if on_path("k9s") {
         (Command::new("k9s"), "k9s")
     } else if on_path("kubectl") {

@@ -19,6 +19,7 @@ mod worker;
 
 use std::{
     ffi::OsString,
+    io::Write,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -118,8 +119,8 @@ pub enum UiEvent<M = Msg> {
     FrameWritten(Duration),
     /// The process received SIGCONT.
     Continued,
-    /// The external tool exited or failed to start.
-    ToolExited(Result<(), Diagnostic>),
+    /// The external tool has released the terminal, possibly with a result.
+    ToolExited(Option<M>),
     /// The terminal was closed.
     Hangup,
 }
@@ -312,8 +313,8 @@ impl EventLoop {
             UiEvent::ToolExited(result) => {
                 self.reclaim_terminal()?;
                 self.input.resume();
-                if let Err(error) = result {
-                    self.dispatch(Msg::Notice(Err(error)))?;
+                if let Some(msg) = result {
+                    self.dispatch(msg)?;
                 }
             }
             UiEvent::Hangup => signals::exit(129, &self.worker.pending),
@@ -384,14 +385,7 @@ impl EventLoop {
                 enable_servers::write(&inventory, &names, &previewed)?;
                 Ok(format!("Wrote {}.", previewed.file.display()))
             }),
-            Effect::Backup(pool, path) => {
-                let backup = self.options.backup.clone();
-                self.worker.write(Msg::Finished, move || {
-                    backup.ok_or_else(|| {
-                        Diagnostic::new(ErrorKind::Unavailable, "backups are not available here")
-                    })?(&pool, &path)
-                });
-            }
+            Effect::Backup(pool, path) => self.back_up(pool, path)?,
         }
         Ok(())
     }
@@ -420,19 +414,43 @@ impl EventLoop {
     }
 
     fn launch_tool(&mut self, pool: PoolName) -> Result<()> {
-        let reason = if self.options.kubeconfig.is_empty() {
-            "simulated pools have no Kubernetes API"
-        } else if self.input.pause() {
-            terminal::restore();
-            return Ok(external_tool::start(
-                pool,
-                self.options.kubeconfig.clone(),
-                self.sender.clone(),
-            )?);
-        } else {
-            "failed to release the terminal; try again"
+        let fetch = self.options.kubeconfig.clone();
+        if fetch.is_empty() {
+            return self.report_unavailable("simulated pools have no Kubernetes API");
+        }
+        self.run_in_foreground(move || {
+            let message = external_tool::run_tool(&pool, &fetch).err()?;
+            Some(Msg::Notice(Err(Diagnostic::new(ErrorKind::Io, message))))
+        })
+    }
+
+    /// Runs in the foreground, because ssh may ask for a passphrase.
+    fn back_up(&mut self, pool: PoolName, path: PathBuf) -> Result<()> {
+        let Some(backup) = self.options.backup.clone() else {
+            return self.report_unavailable("backups are not available here");
         };
-        self.dispatch(Msg::Notice(Err(Diagnostic::new(
+        self.run_in_foreground(move || {
+            drop(
+                terminal::open()
+                    .and_then(|mut out| writeln!(out, "backing up {pool}; Ctrl-C cancels")),
+            );
+            Some(Msg::Finished(backup(&pool, &path)))
+        })
+    }
+
+    fn run_in_foreground(
+        &mut self,
+        job: impl FnOnce() -> Option<Msg> + Send + 'static,
+    ) -> Result<()> {
+        if !self.input.pause() {
+            return self.report_unavailable("failed to release the terminal; try again");
+        }
+        terminal::restore();
+        Ok(external_tool::start(job, self.sender.clone())?)
+    }
+
+    fn report_unavailable(&mut self, reason: &str) -> Result<()> {
+        self.dispatch(Msg::Finished(Err(Diagnostic::new(
             ErrorKind::Unavailable,
             reason,
         ))))

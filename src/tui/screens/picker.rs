@@ -169,7 +169,12 @@ impl Screen for Picker {
     fn on_text(&mut self, ctx: &mut Context, event: &Event) -> bool {
         let digit = typed_char(event).and_then(|it| u8::try_from(it.to_digit(10)?).ok());
         if self.focus == Focus::Servers && digit.is_some() {
-            (self.focus, self.cores) = (Focus::Cores, TextInput::default());
+            // After `+` or `-`, the user probably means a relative size, which this must not become.
+            ctx.warn(&format!(
+                "To set a total, press {} and type it in Cores.",
+                ctx.key(Command::Next)
+            ));
+            return true;
         }
         let had_target = self.has_target();
         let consumed = match (self.focus, digit) {

@@ -82,20 +82,19 @@ impl UsagePanels {
                         theme.muted(basis),
                     ])
                 };
-                let mark = if ratio.is_some_and(|it| it.partial) {
-                    "*"
+                let basis = if ratio.is_some_and(|it| it.partial) {
+                    "reporting"
                 } else {
-                    ""
+                    "capacity"
                 };
-                let capacity = totals
-                    .and_then(|it| it.capacity)
-                    .map(|it| it.value)
-                    .or(ratio.map(|it| it.total));
+                let capacity = ratio
+                    .map(|it| it.total)
+                    .or_else(|| Some(totals?.capacity?.value));
                 let mut lines = vec![row(
                     "used",
-                    amount(ratio.map(|it| it.used)) + mark,
+                    amount(ratio.map(|it| it.used)),
                     amount(capacity),
-                    &format!("{unit} capacity"),
+                    &format!("{unit} {basis}"),
                 )];
                 lines.extend(totals.map(|it| {
                     row(

@@ -39,7 +39,7 @@ pub fn percent(theme: &Theme, percent: Option<u64>, width: u16) -> Line<'static>
     line
 }
 
-/// Like [`percent`], followed by `used/total` if there is room.
+/// Like [`percent`], followed by `used/total` if there is room. `*` marks a partial total.
 pub fn usage(theme: &Theme, resource: Resource, ratio: Option<Ratio>, width: u16) -> Line<'static> {
     let figures: u16 = match width {
         ..21 => 0,
@@ -48,19 +48,15 @@ pub fn usage(theme: &Theme, resource: Resource, ratio: Option<Ratio>, width: u16
     };
     let mut line = percent(theme, ratio.map(|it| it.percent().into()), width - figures);
     if let Some(ratio) = ratio {
-        let mark = if ratio.partial { "*" } else { "" };
+        if ratio.partial {
+            line.spans[0] = format!("{:>3}%*", ratio.percent()).into();
+        }
         let text = format!(
-            " {}/{}{mark}",
+            " {}/{}",
             amount(resource, ratio.used),
             amount(resource, ratio.total)
         );
-        line.push_span(theme.muted(if text.len() <= figures.into() {
-            &text
-        } else if figures > 0 {
-            mark
-        } else {
-            ""
-        }));
+        line.extend((text.len() <= figures.into()).then(|| theme.muted(text)));
     }
     line
 }

@@ -91,6 +91,11 @@ async fn history_is_deleted_with_its_pool_or_server() {
     pooldeck::store::Store::write_cache(&*site.store, &[(observation, None)].into()).unwrap();
     let captain = site.captain();
     sleep(Duration::from_secs(10)).await;
+    assert!(!is_empty(&site, &server));
+    captain.abort();
+    sleep(Duration::from_hours(25)).await;
+    let captain = site.captain();
+    sleep(Duration::from_secs(10)).await;
     assert!(is_empty(&site, &server));
 
     for (request, expected) in [(destroy("lab"), "-"), (create("lab", 4, 4), "-#")] {

@@ -98,7 +98,7 @@ fn wait_returns_exit_code_of_finished_run() {
     let fleet = CliFleet::new(&SIZES).probed();
     let create = "pool create web --cores 8 --memory 32GiB --yes --no-wait";
     assert_eq!(fleet.run(create).code, 0);
-    let cancelled = fleet.run("run cancel 1 --yes --wait");
+    let cancelled = fleet.run("run cancel 1 --yes --confirm web --wait");
     assert_eq!(cancelled.code, 130, "{cancelled:?}");
     assert_eq!(fleet.run("run show 1 --wait").code, 130);
     assert_eq!(fleet.run("run show 1 --wait -o json").code, 130);
