@@ -156,7 +156,7 @@ impl Target {
                 );
             }
             Self::Servers(servers) => {
-                actions.extend(for_servers(ctx, servers, self.pool(status).as_ref()))
+                actions.extend(for_servers(ctx, servers, self.pool(status).as_ref()));
             }
             Self::Run(id, server) => actions.extend(
                 status

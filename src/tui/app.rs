@@ -329,7 +329,7 @@ impl App {
             Command::Filter => filter.editing = true,
             _ if is_popup => return false,
             Command::Open | Command::Next | Command::Previous if filter.editing => {
-                filter.editing = false
+                filter.editing = false;
             }
             Command::Back if filter.is_active() => {
                 drop(mem::take(filter));

@@ -194,7 +194,7 @@ pub fn footer(
         (Some((Health::Ok, notice)), _) => text.styled(notice, theme.changing),
         (Some((health, notice)), _) => text.finding(*health, notice),
         (None, Some(Pending::Command { .. })) => {
-            text.finding(Health::Changing, "Waiting for the captain…")
+            text.finding(Health::Changing, "Waiting for the captain…");
         }
         (None, Some(Pending::Task)) => text.finding(Health::Changing, "Working…"),
         (None, None) => (),

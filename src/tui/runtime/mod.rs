@@ -361,7 +361,7 @@ impl EventLoop {
             }
             Effect::LaunchTool(pool) => self.launch_tool(pool)?,
             Effect::Subscribe(subscription) => {
-                drop(self.watcher.send(WatcherRequest::Subscribe(subscription)))
+                drop(self.watcher.send(WatcherRequest::Subscribe(subscription)));
             }
             Effect::Plan(ticket, request) => self.worker.run(
                 move |result| Msg::Planned(ticket, result),

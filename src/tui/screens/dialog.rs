@@ -174,13 +174,13 @@ impl Screen for Dialog {
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, self.fields.len()) {
             (Command::Open, 0) => {
-                ctx.warn(&format!("Press {} to confirm.", ctx.key(Command::Confirm)))
+                ctx.warn(&format!("Press {} to confirm.", ctx.key(Command::Confirm)));
             }
             (Command::Open, count) if self.focus + 1 < count => self.focus += 1,
             (Command::Open | Command::Confirm, _) => self.error = self.submit(ctx).err(),
             (Command::Next | Command::Down, count @ 1..) => self.focus = (self.focus + 1) % count,
             (Command::Previous | Command::Up, count @ 1..) => {
-                self.focus = (self.focus + count - 1) % count
+                self.focus = (self.focus + count - 1) % count;
             }
             _ => return false,
         }

@@ -205,19 +205,19 @@ impl Screen for Picker {
             (Command::Previous, _) => self.cycle_focus(false),
             (Command::Open, _) => self.review(ctx),
             (Command::Add, Focus::ControlPlanes) => {
-                self.control_plane_count = (self.control_plane_count + 2).min(5)
+                self.control_plane_count = (self.control_plane_count + 2).min(5);
             }
             (Command::Remove, Focus::ControlPlanes) => {
-                self.control_plane_count = self.control_plane_count.max(3) - 2
+                self.control_plane_count = self.control_plane_count.max(3) - 2;
             }
             (Command::Add | Command::Remove, _) => self.step(ctx, command == Command::Add),
             (Command::BestFit, _) => self.best_fit(&ctx.status),
             (Command::Mark, Focus::Servers) => self.pick(ctx, Role::Worker),
             (Command::ControlPlane, Focus::Servers) if self.pool.is_none() => {
-                self.pick(ctx, Role::ControlPlane)
+                self.pick(ctx, Role::ControlPlane);
             }
             (Command::Up, Focus::Servers) if self.table.selected() == self.table.keys().first() => {
-                self.focus = Focus::Cores
+                self.focus = Focus::Cores;
             }
             (_, Focus::Servers) => return self.table.on_command(command),
             (Command::Down | Command::Mark | Command::Top | Command::PageDown, _) => {
@@ -718,7 +718,7 @@ impl Picker {
             Some(Err(error)) => text.error(Health::Down, error),
             Some(Ok(plan)) => self.describe_plan(ctx, plan, &mut text),
             None if self.has_target() || !self.changes.is_empty() => {
-                text.styled("Checking…", theme.dim)
+                text.styled("Checking…", theme.dim);
             }
             None => {
                 let [add, remove, mark] =

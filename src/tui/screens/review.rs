@@ -105,7 +105,7 @@ impl Screen for Review {
                 self.plan = Some((
                     Arc::clone(&plan),
                     PlanReview::new(&plan, &ctx.status.step_times),
-                ))
+                ));
             }
             (Ok(plan), Some((shown, _))) => {
                 let regressions = compare::regressions(shown, &plan);
@@ -138,7 +138,7 @@ impl Screen for Review {
                 }
                 // Enter opened this screen, so a repeated Enter must not be enough.
                 None if command == Command::Open => {
-                    ctx.warn(&format!("Press {} to apply.", ctx.key(Command::Confirm)))
+                    ctx.warn(&format!("Press {} to apply.", ctx.key(Command::Confirm)));
                 }
                 name => ctx.confirm(Effect::Submit(CommandKind::Confirm {
                     plan: Box::new(plan.clone()),
@@ -149,7 +149,7 @@ impl Screen for Review {
                 _ = ctx.emit(Effect::Copy(with_program(
                     &ctx.settings.program,
                     &plan.command_line(),
-                )))
+                )));
             }
             (Command::Next | Command::Previous, _) => self.typing = !self.typing,
             (Command::Retry, _) => self.replan(ctx, true),

@@ -322,7 +322,7 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
     match &run.outcome {
         _ if run.is_pruned() => text.styled(&format::sentence(PRUNED), theme.dim),
         Some(Outcome::Failed(error) | Outcome::Stuck(error)) if !is_explained => {
-            text.error(Health::Down, error)
+            text.error(Health::Down, error);
         }
         Some(Outcome::SucceededWithout(servers)) => {
             text.finding(
