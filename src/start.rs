@@ -105,7 +105,11 @@ fn run_backup(command: &[OsString], pool: &PoolName, to: &Path) -> Result<String
         .output()
         .map_err(|error| failed.clone().with_cause(error))?;
     if !output.status.success() {
-        return Err(failed.with_cause(String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(failed.with_cause(
+            String::from_utf8_lossy(&output.stderr)
+                .trim()
+                .trim_start_matches("error: "),
+        ));
     }
     // stderr has the warnings about an incomplete backup.
     let report = [output.stdout, output.stderr].concat();

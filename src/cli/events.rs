@@ -19,7 +19,7 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
     };
     let text = match &event.kind {
         // The preceding `Retrying` event says why there is another attempt.
-        EventKind::Started { attempt: 2.., .. } => return None,
+        EventKind::Started { attempt, .. } if *attempt > 1 => return None,
         EventKind::Started { step, .. } => step_line(step, "started"),
         EventKind::Verified { step } => match run.progress_of(*step).and_then(step_duration) {
             Some(duration) => step_line(step, &format!("done in {duration}")),

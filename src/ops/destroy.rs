@@ -122,7 +122,7 @@ fn warn_undrainable_workers(summary: &mut PlanSummary, context: &PlanContext<'_>
             ),
         };
         let message = format!(
-            "{name} is unreachable and NotReady, so it cannot be drained; use `--without-drain`{alternative}"
+            "{name} is unreachable and NotReady, so the run will wait for it; use `--without-drain`{alternative}"
         );
         summary.warn(WarningKind::Blocked, name, message);
     }

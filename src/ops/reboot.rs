@@ -66,7 +66,10 @@ impl Operation for Reboot {
         summary.title = format!(
             "reboot {}: {}",
             pool.name,
-            format::count(targets.len(), "server")
+            match &targets[..] {
+                [only] => only.to_string(),
+                all => format::count(all.len(), "server"),
+            }
         );
         summary.pods = pods;
         summary.unknown = pods::unknown(context, pool, &targets);

@@ -104,6 +104,11 @@ impl StepTimings {
             }
             self.remaining_for_step(step.action, progress, now)
         })
+        // A run that is stalled before a step starts would otherwise keep the same estimate.
+        .filter(|estimate| {
+            run.has_active_step()
+                || now.duration_since(run.last_event_at) <= estimate.max.max(MAX_SAMPLE_GRACE)
+        })
     }
 
     fn for_action(&self, action: Action) -> Option<Estimate> {

@@ -288,7 +288,8 @@ impl Run {
         joining.filter(|name| self.has_joined(name)).collect()
     }
 
-    /// Returns the outcome's label, distinguishing a replacement that completed despite a cancel.
+    /// Returns the outcome's label, distinguishing a replacement that completed despite a cancel,
+    /// and a shrink that removed nothing.
     pub fn outcome_label(&self) -> Option<&'static str> {
         let outcome = self.outcome.as_ref()?;
         let policy = &self.plan().policy;
@@ -299,6 +300,15 @@ impl Run {
             && policy.leaving.iter().all(|it| self.has_left(it));
         Some(if completed {
             "cancelled too late"
+        } else if matches!(outcome, Outcome::SucceededWithout(_))
+            && policy.joining.is_empty()
+            && !policy.leaving.is_empty()
+            && policy
+                .leaving
+                .iter()
+                .all(|it| self.reverted.contains_key(it))
+        {
+            "reverted"
         } else {
             outcome.label()
         })

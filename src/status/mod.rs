@@ -34,11 +34,11 @@ pub use self::{
 };
 use crate::{
     model::{
-        Capacity, ClusterStatus, NodeStatus, PoolName, RunId, ServerName, ServerState,
-        usage::Utilization,
+        Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, RunId, ServerName,
+        ServerState, usage::Utilization,
     },
-    plan::Action,
-    run::{Estimate, Run, StepState, StepTimings},
+    plan::{Action, RunsOn},
+    run::{Direction, Estimate, Run, StepState, StepTimings},
     store::{LEASE_TTL, metadata::AlertId, snapshot::Snapshot},
 };
 
@@ -126,10 +126,30 @@ impl FleetStatus {
 
     /// Estimates the time an open run still needs; `None` if unknown or if the fleet is stopped.
     pub fn time_remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
-        let is_running = self.snapshot.stopped().is_none();
+        let is_running = self.snapshot.stopped().is_none() && self.unreachable_in(run).is_empty();
         is_running
             .then(|| self.step_times.remaining(run, now))
             .flatten()
+    }
+
+    /// Returns the unreachable servers on which an open run still has work, except those that it is
+    /// rebooting.
+    pub fn unreachable_in<'a>(
+        &'a self,
+        run: &'a Run,
+    ) -> BTreeMap<&'a ServerName, &'a ConnectError> {
+        let unfinished = run.progress().filter(|(step, progress)| {
+            run.is_open() && step.action.runs_on() == RunsOn::Target && progress.ended_at.is_none()
+        });
+        unfinished
+            .filter_map(|(step, _)| {
+                let name = &step.target;
+                let error = self.snapshot.observed.servers.get(name)?.error.as_ref()?;
+                (self.server(name)?.health >= Health::Unknown
+                    && run.direction(name) == Direction::Forward)
+                    .then_some((name, error))
+            })
+            .collect()
     }
 
     /// Returns the numbers of unacknowledged and acknowledged alerts.

@@ -206,7 +206,7 @@ fn resize(status: &FleetStatus, name: &PoolName) -> Action {
 
 fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     let status = &ctx.status;
-    let Some(row) = status.pool(name) else {
+    let Some(pool) = status.snapshot.fleet.pools.get(name) else {
         return Vec::new();
     };
     let mut actions = Vec::new();
@@ -223,7 +223,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         on,
         typed: (!on).then(|| name.to_string()),
     };
-    actions.push(if status.snapshot.fleet.pools[name].protected {
+    actions.push(if pool.protected {
         let text =
             "Small removals that lose no data will no longer require typing the pool's name.";
         Action::dialog(
@@ -244,12 +244,10 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         })
     };
     actions.push(Action::new(format!("Destroy {name}"), destroy(false)));
-    if row.api_unreachable {
-        actions.push(Action::new(
-            format!("Destroy {name} without draining"),
-            destroy(true),
-        ));
-    }
+    actions.push(Action::new(
+        format!("Destroy {name} without drain"),
+        destroy(true),
+    ));
     actions
 }
 

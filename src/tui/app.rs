@@ -285,7 +285,7 @@ impl App {
             return;
         }
         match command {
-            Command::Close if is_tab => _ = ctx.emit(Effect::Quit),
+            Command::Close if screen.kind() == ScreenKind::Page => _ = ctx.emit(Effect::Quit),
             Command::Back if is_tab => self.show_tab(0),
             Command::Back | Command::Close => ctx.pop(),
             Command::Help => ctx.push(help::page()),

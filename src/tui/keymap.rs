@@ -73,7 +73,7 @@ commands! {
     Kubectl "o" "Open k9s or a kubectl shell",
     Mouse "m" "Toggle mouse wheel scrolling",
     Help "? f1" "Show this help",
-    Close "q" "Go back, or quit from a tab",
+    Close "q" "Quit, or close a dialog",
     Quit "ctrl-c" "Quit",
     Repaint "ctrl-l" "Redraw the screen",
     Suspend "ctrl-z" "Suspend to the shell",

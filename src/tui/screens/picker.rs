@@ -189,6 +189,11 @@ impl Screen for Picker {
             }
             _ => false,
         };
+        if matches!(self.focus, Focus::Cores | Focus::Memory)
+            && typed_char(event).is_some_and(char::is_uppercase)
+        {
+            ctx.warn("Type a number without a unit.");
+        }
         if had_target && !self.has_target() {
             self.changes.clear();
         }
@@ -605,7 +610,7 @@ impl Picker {
             Column::number("CPU", 3),
             Column::number("GiB", 4).from(1),
             Column::text("ZONE", 4).grow(6).from(40),
-            Column::text("", 8).grow(15),
+            Column::text("", if area.width < 44 { 8 } else { 13 }).grow(15),
             Column::text(" CPU USED", 12).grow(20).from(64),
             Column::text(" MEMORY", 12).grow(20).from(80),
         ];
@@ -632,7 +637,7 @@ impl Picker {
                         ("[C]", Span::styled("+ control", theme.changing))
                     }
                     _ if automatic.contains(name) => {
-                        ("(C)", Span::styled("+ control", theme.changing))
+                        ("(C)", Span::styled("auto: control", theme.changing))
                     }
                     (true, true) => ("[ ]", Span::styled("- remove", theme.down)),
                     (false, true) => ("[x]", Span::styled("+ add", theme.ok)),

@@ -88,6 +88,7 @@ impl Screen for RunPage {
         let servers = RunProgress::new(run, ctx.now).servers;
         self.servers
             .set_rows(servers.iter().map(|it| it.name.clone()));
+        let unreachable = ctx.status.unreachable_in(run);
         let relevance = |server: &&ServerProgress| {
             let has = |state| {
                 server
@@ -99,7 +100,7 @@ impl Screen for RunPage {
             let is_blocked = run.blocked_drain(&server.name).is_some() || has(PhaseState::Waiting);
             (
                 is_blocked,
-                server.error.is_some(),
+                server.error.is_some() || unreachable.contains_key(&server.name),
                 has(PhaseState::Running),
                 self.servers.selected() == Some(&server.name),
             )
@@ -290,7 +291,7 @@ fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect,
     let timing = match runs::time_left(ctx, run) {
         _ if !run.is_open() => format!("took {elapsed}"),
         Some(left) => format!("{elapsed} elapsed, {left}"),
-        None if run_health(run) == Health::Changing => format!("{elapsed} elapsed, no ETA yet"),
+        None if run_health(run) == Health::Changing => format!("{elapsed} elapsed, ETA unknown"),
         None => format!("{elapsed} elapsed"),
     };
     let mut line = gauge::bar(
@@ -318,7 +319,31 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
         error.hint = error.hint.map(|hint| ctx.hint(&hint));
         text.error(Health::Down, &error);
     }
+    for (name, error) in ctx.status.unreachable_in(run) {
+        if drain.is_some() || selected.is_none_or(|it| it.name != *name || it.error.is_none()) {
+            text.finding(
+                Health::Down,
+                &format!("The run needs {name}, but {}", error.message()),
+            );
+        }
+    }
     let is_explained = !text.lines.is_empty();
+    if run
+        .outcome
+        .as_ref()
+        .is_some_and(|it| *it != Outcome::Succeeded)
+        && !run.is_pruned()
+    {
+        let policy = &run.plan().policy;
+        text.field(
+            "Added",
+            &actions::names(policy.joining.iter().filter(|it| run.has_joined(it))),
+        );
+        text.field(
+            "Removed",
+            &actions::names(policy.leaving.iter().filter(|it| run.has_left(it))),
+        );
+    }
     match &run.outcome {
         _ if run.is_pruned() => text.styled(&format::sentence(PRUNED), theme.dim),
         Some(Outcome::Failed(error) | Outcome::Stuck(error)) if !is_explained => {

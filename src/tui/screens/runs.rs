@@ -9,7 +9,7 @@ use ratatui::{
 use super::{Hint, Screen, run::RunPage};
 use crate::{
     model::RunId,
-    run::{Outcome, Run, RunActivity},
+    run::{Run, RunActivity},
     status::{Health, format, progress::RunProgress, run_health},
     tui::{
         Subscription,
@@ -95,7 +95,7 @@ impl Screen for RunList {
         let columns = [
             Column::number("ID", 4),
             Column::text("OPERATION", 32).grow(60),
-            Column::text("STATUS", 14),
+            Column::text("STATUS", 14).grow(21),
             Column::text("PROGRESS", 8).grow(24).from(90),
             Column::text("STARTED", 12).from(76),
             Column::number("TIME", 6).from(70),
@@ -135,7 +135,6 @@ pub fn title(run: &Run) -> String {
 
 pub fn state_label(run: &Run) -> &'static str {
     match (&run.outcome, run.activity()) {
-        (Some(Outcome::SucceededWithout(_)), _) => "partly done",
         (Some(outcome), _) => run.outcome_label().unwrap_or(outcome.label()),
         (None, RunActivity::DrainBlocked(_)) => "blocked",
         (None, RunActivity::Paused(_)) => "paused",

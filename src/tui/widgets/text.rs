@@ -212,7 +212,7 @@ impl ScrollView {
                 cells(lines.len() + 2 - hidden)
             };
             let area = take_top(&mut rest, height);
-            let borders = if area.height == 1 {
+            let borders = if area.height <= 2 {
                 Borders::TOP
             } else {
                 Borders::ALL

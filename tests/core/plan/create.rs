@@ -26,7 +26,7 @@ fn selects_smallest_control_plane_and_fewest_workers() {
 
 #[test]
 fn excludes_non_spare_servers_with_reasons() {
-    let fixture = fleet_of([
+    let fixture = fleet_of(vec![
         server("s01").size(2, 4),
         server("s02"),
         server("s03").unreachable(),
