@@ -107,6 +107,12 @@ impl Screen for EnableReview {
             None => text.finding(Health::Changing, "Reading the inventory…"),
             Some(Err(error)) => text.error(Health::Down, error),
             Some(Ok(file)) => {
+                if let Some(edited) = &file.edited_file {
+                    text.plain(&format!(
+                        "{} was edited by hand and is kept.",
+                        edited.display()
+                    ));
+                }
                 if let Some(single) = &file.single_file {
                     let hint = "set `pooldeck_use: true` on each server there, or pass its directory to `--inventory`";
                     let message = format!("the inventory is the single file {}", single.display());

@@ -68,7 +68,8 @@ fn quit_keys() {
     for (keys, quits) in [
         ("q", true),
         ("Esc", false),
-        ("Enter q", false),
+        ("Enter q", true),
+        ("R q", false),
         ("2 /q", false),
         ("N q", false),
         ("N Ctrl-c", true),

@@ -152,3 +152,13 @@ fn selection_resets_when_the_pool_changes() {
         .shows("was reset")
         .shows("84 → 84");
 }
+
+#[test]
+fn digits_after_plus_do_not_become_a_smaller_total() {
+    let mut ui = Driver::at("jj R +16");
+    let plan = ui.shows("To set a total").press("Enter Y").submitted_plan();
+    assert_eq!(
+        (plan.summary.incoming.len(), plan.summary.outgoing.len()),
+        (1, 0)
+    );
+}

@@ -1,8 +1,8 @@
 //! The run page: failures, blocked drains and their choices.
 
 use pooldeck::{
-    model::{Diagnostic, ErrorKind, RunId},
-    run::{AnswerRequest, Reply},
+    model::{ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, RunId},
+    run::{AnswerRequest, Reply, StepState},
     store::command::CommandKind,
 };
 
@@ -116,4 +116,47 @@ fn history_lists_decisions_and_opens_their_run() {
         .shows("s11")
         .press("Enter")
         .shows("Run 13");
+}
+
+#[test]
+fn cancel_requires_the_pool_name_once_a_node_has_joined() {
+    let id = RunId(12);
+    let in_state = |state: StepState| {
+        fixture::changed(|it| {
+            let run = it.runs.get_mut(&id).unwrap();
+            let plan = std::sync::Arc::make_mut(&mut run.record.plan);
+            plan.policy.joining.insert(name("s16"));
+            for step in &mut run.steps {
+                step.state = state.clone();
+            }
+        })
+    };
+    let joined = in_state(StepState::Verified);
+    let pool = joined
+        .run(id)
+        .unwrap()
+        .plan()
+        .request
+        .pool()
+        .unwrap()
+        .to_string();
+    let mut ui = Driver::on(in_state(StepState::Pending), "3 Enter X");
+    ui.status(joined).wait(1000).press("Y").shows("has joined");
+    ui.press("Esc X Enter").shows("local data").wrote_nothing();
+    assert_eq!(
+        ui.press(&pool).press("Enter").submitted(),
+        CommandKind::Cancel(id)
+    );
+}
+
+#[test]
+fn unreachable_server_is_named_with_its_choices() {
+    Driver::at("3 Enter").lacks("Needs attention");
+    let status = fixture::changed(|it| {
+        let error = ConnectError::new(ConnectErrorKind::Unreachable, "timed out", fixture::ago(40));
+        it.observed.servers.get_mut("s16").unwrap().error = Some(error);
+    });
+    Driver::on(status, "3 Enter")
+        .shows("The run needs s16")
+        .shows("x Skip s16");
 }
