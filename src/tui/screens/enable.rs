@@ -105,6 +105,10 @@ impl Screen for EnableReview {
         let mut content = Paragraphs::new(ctx.theme(), text.width);
         match &self.file {
             None => text.finding(Health::Changing, "Reading the inventory…"),
+            Some(Err(_)) if ctx.settings.demo => text.finding(
+                Health::Degraded,
+                "The demo has no inventory files to change.",
+            ),
             Some(Err(error)) => text.error(Health::Down, error),
             Some(Ok(file)) => {
                 if let Some(edited) = &file.edited_file {

@@ -282,6 +282,7 @@ impl Widget for FleetMapView<'_> {
             let below = take_bottom(&mut map, rows);
             let details = [
                 Detail::Gauge(21),
+                Detail::Gauge(16),
                 Detail::Gauge(11),
                 Detail::Name,
                 Detail::SpacedSymbol,
