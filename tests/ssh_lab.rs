@@ -30,7 +30,7 @@ use secrecy::SecretString;
 fn steps(name: &str) -> Option<&'static str> {
     Some(match name {
         "lib" => "main() { \"$1\"; }",
-        "cleanup-lib" => "",
+        library if library.ends_with("-lib") => "",
         "true" => "check() { :; }\napply() { :; }",
         "who" => "check() { id -un; }\napply() { id -un; cat; exit 75; }",
         "slow" => "apply() { echo begun; sleep 3; echo done; }",

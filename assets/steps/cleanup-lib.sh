@@ -40,7 +40,7 @@ remove_kubernetes() {
 # but has content on disk, because that content may belong to the pool.
 ctr_list() {
     has ctr || return 0
-    timeout 10 ctr -n k8s.io "$1" ls -q 2>/dev/null || [ -z "$(find /var/lib/containerd/io.containerd.content.v1.content/blobs -type f -print -quit 2>/dev/null)" ]
+    timeout 10 ctr -n k8s.io "$1" ls -q 2>/dev/null || [ -z "$(find "$(containerd_root)/io.containerd.content.v1.content/blobs" -type f -print -quit 2>/dev/null)" ]
 }
 # Removes the containers that `kubeadm reset` left, starting containerd if necessary.
 remove_containers() {
@@ -49,21 +49,23 @@ remove_containers() {
         wait_until 30 ctr_list containers || retry_later 'containerd is not responding and still has images' 'check `journalctl -u containerd`'
     }
     for task in $(ctr_list tasks); do
-        ctr -n k8s.io tasks kill -s SIGKILL --all "$task" 2>/dev/null || :
-        ctr -n k8s.io tasks delete --force "$task" >/dev/null 2>&1 || :
+        timeout 30 ctr -n k8s.io tasks kill -s SIGKILL --all "$task" 2>/dev/null || :
+        timeout 30 ctr -n k8s.io tasks delete --force "$task" >/dev/null 2>&1 || :
     done
-    for container in $(ctr_list containers); do ctr -n k8s.io containers delete "$container" >/dev/null 2>&1 || :; done
+    for container in $(ctr_list containers); do timeout 30 ctr -n k8s.io containers delete "$container" >/dev/null 2>&1 || :; done
 }
 # Private images must not leak to the next pool.
 remove_images() {
     images=$(ctr_list images) || retry_later 'failed to list containerd images' 'the step is retried automatically'
+    [ -n "$images" ] || return 0
+    say 'removing container images'
     # shellcheck disable=SC2086 # word splitting is intended
-    [ -z "$images" ] || ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images' 'the step is retried automatically'
+    timeout 300 ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images' 'the step is retried automatically'
 }
 remove_mounts() {
     # Deepest first. /var/lib/kubelet itself may be a separate disk and stays mounted.
     awk '$2 ~ "^/var/lib/kubelet/." || $2 ~ "^/run/netns/cni-" {print $2}' /proc/mounts | sort -r | while read -r mount; do
-        umount "$mount" 2>/dev/null || umount -l "$mount" || say "failed to unmount $mount" >&2
+        timeout 20 umount "$mount" 2>/dev/null || timeout 20 umount -l "$mount" || say "failed to unmount $mount" >&2
     done
     ! grep -qE ' /var/lib/kubelet/[^ ]' /proc/mounts || retry_later 'volumes are still mounted under /var/lib/kubelet' 'unmount them; no files are deleted until then'
     rm -f /run/netns/cni-*
@@ -93,18 +95,15 @@ undo_prepare() {
     unmask_kubelet
     hosts_drop endpoint
     hosts_drop name
-    packages_hold install
-    rm -f /etc/apt/sources.list.d/pooldeck.list /etc/apt/keyrings/pooldeck.asc /etc/modules-load.d/pooldeck.conf /etc/sysctl.d/90-pooldeck.conf
-    changed=
-    # Record the pending restart first, so that it still happens if this step is interrupted.
-    ! grep -qs "$MARK" /etc/containerd/config.toml || ! systemctl -q is-active containerd || set_marker containerd-restart
-    restore_original /etc/containerd/config.toml
-    for file in /etc/containerd/certs.d/*/hosts.toml; do
-        [ ! -e "$file" ] || { restore_original "$file"; rmdir "$(dirname "$file")" 2>/dev/null || :; }
-    done
-    rmdir /etc/containerd/certs.d 2>/dev/null || :
-    restore_original /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf
-    rmdir /etc/systemd/system/containerd.service.d 2>/dev/null || :
+    [ -z "$(package_manager)" ] || packages release
+    firewall_close
+    containerd_begin_restore
+    remove_ca
+    restore_files
+    packages_end
+    clear_marker containerd-install
+    rm -rf /etc/modules-load.d/pooldeck.conf /etc/sysctl.d/90-pooldeck.conf /run/pooldeck/prepare
+    reload_network_manager
     [ ! -s "$STATE/kept/sysctl" ] || while read -r file value; do
         [ ! -e "$file" ] || echo "$value" >"$file" || :
     done <"$STATE/kept/sysctl"
@@ -113,13 +112,10 @@ undo_prepare() {
     done
     restore_swap
     systemctl daemon-reload
-    # This also starts a containerd that failed to start with pooldeck's configuration.
-    if has_marker containerd-restart || { [ -n "$changed" ] && systemctl -q is-active containerd; }; then
-        systemctl restart containerd || say 'containerd failed to start; check `journalctl -u containerd`'
-        clear_marker containerd-restart
-    fi
+    containerd_finish_restore
     rm -rf "$STATE/kept"
 }
+reload_network_manager() { ! systemctl -q is-active NetworkManager || timeout 30 systemctl reload NetworkManager; }
 restore_swap() {
     ! grep -qs '^# pooldeck-swap ' /etc/fstab || rewrite /etc/fstab sed 's/^# pooldeck-swap //' /etc/fstab
     for unit in $(sort -u "$STATE/kept/swap-units" 2>/dev/null); do systemctl -q unmask "$unit"; done
@@ -183,13 +179,13 @@ remove_state_copies() {
 list_leftovers() {
     for name in kubelet kube-proxy kube-apiserver etcd kube-controller kube-scheduler; do ! is_running "$name" || say "$name is running"; done
     for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-pooldeck.conflist /etc/pooldeck /etc/systemd/system/pooldeck-network.service \
-        /etc/systemd/networkd.conf.d/pooldeck.conf /etc/apt/sources.list.d/pooldeck.list /etc/apt/keyrings/pooldeck.asc /etc/modules-load.d/pooldeck.conf \
+        /etc/systemd/networkd.conf.d/pooldeck.conf "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
         /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up"; do
         [ ! -e "$file" ] || say "$file still exists"
     done
     { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'
-    grep -lsE "$MARK|pooldeck-begin|pooldeck-swap" /etc/hosts /etc/fstab /etc/containerd/config.toml | sed 's/.*/& still has pooldeck entries/'
+    grep -lsE "$MARK|pooldeck-begin|pooldeck-swap|held-by-pooldeck" /etc/dnf/dnf.conf /etc/hosts /etc/fstab /etc/containerd/config.toml | sed 's/.*/& still has pooldeck entries/'
     awk '$2 ~ "^/var/lib/kubelet/." {print "`" $2 "` is mounted"}' /proc/mounts
     ! has ip || ip route show proto 173 2>/dev/null | sed 's/^/route: /'
     for tool in $(iptables_tools); do

@@ -2,9 +2,9 @@
 # Shared by all step scripts: the entry point `main`, result records, claim and epoch checks, the host lock, atomic
 # file updates and polling. Secrets never go to output, argv or disk. See docs/protocol.md.
 #
-# Facts: a host receives the environment, this file, cleanup-lib.sh, the step's script and `main VERB`, and runs them as
+# Facts: a host receives the environment, this file, every *-lib.sh, the step's script and `main VERB`, and runs them as
 # root. flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
-# To lint a step: cat lib.sh cleanup-lib.sh STEP.sh | shellcheck -s sh -
+# To lint a step: cat lib.sh *-lib.sh STEP.sh | shellcheck -s sh -
 set -u
 umask 022
 unset KUBECONFIG
@@ -126,6 +126,8 @@ write_file() {
     mkdir -p "$(dirname "$1")" &&
         (umask 077; printf '%s\n' "$3" >"$1.pooldeck-new") && chmod "$2" "$1.pooldeck-new" && sync "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1" ||
         fail "cannot write $1" 'check disk space and that the file system is writable'
+    # The new file inherited the SELinux label of its directory.
+    ! has restorecon || restorecon "$1" || :
     export changed=yes
 }
 # rewrite FILE COMMAND...: replaces the file with the command's output, keeping its mode. If the command fails, the
@@ -149,6 +151,22 @@ restore_original() {
     if [ -f "$1" ] && ! grep -q "$MARK" "$1"; then rm -f "$1.pooldeck-kept"; return 0; fi
     if [ -e "$1.pooldeck-kept" ]; then mv -f "$1.pooldeck-kept" "$1"; export changed=yes; return 0; fi
     [ ! -e "$1" ] || { rm -f "$1"; export changed=yes; }
+}
+# remember LIST LINE: durably records a change for undo. Call it before making the change.
+remember() { grep -qsxF -- "$2" "$STATE/kept/$1" || { say "$2" >>"$STATE/kept/$1" && sync "$STATE/kept/$1"; }; }
+remembered() { [ ! -e "$STATE/kept/$1" ] || cat "$STATE/kept/$1"; }
+# keep_file FILE: makes restore_files return the file and its directories to their current state.
+keep_file() {
+    remember files "$1"
+    parent=${1%/*}
+    while [ ! -d "$parent/" ]; do remember directories "$parent"; parent=${parent%/*}; done
+    save_original "$1"
+}
+# replace_file FILE MODE TEXT: a write_file that restore_files reverts. TEXT must contain $MARK.
+replace_file() { keep_file "$1"; write_file "$@"; }
+restore_files() {
+    remembered files | while read -r file; do restore_original "$file"; rm -f "$file.pooldeck-new"; done
+    remembered directories | sort -r | while read -r directory; do rmdir "$directory" 2>/dev/null || :; done
 }
 # Markers record what pooldeck created on this host, one word per line, so that cleanup removes nothing else.
 has_marker() { grep -qsx "$1" "$STATE/made"; }
@@ -180,6 +198,24 @@ wait_until() {
         sleep 0.2
     done
 }
+# run_logged SECONDS DESCRIPTION LOG PROGRAM...: runs a program with a timeout and its output in LOG. Prints the
+# description at the start and every 20 seconds.
+run_logged() (
+    limit=$1 description=$2 log=$3 code=0 elapsed=0
+    shift 3
+    say "$description"
+    while sleep 20 >/dev/null 2>&1 && kill -0 $$; do say "$description ($((elapsed += 20))s)"; done &
+    timeout -k 10 "$limit" "$@" >"$log" 2>&1 </dev/null || code=$?
+    kill $! 2>/dev/null || :
+    [ "$code" != 124 ] || say "error: timed out after ${limit}s" >>"$log"
+    exit "$code"
+)
+# with_cause MESSAGE LOG PATTERN: prints the message and the log's matching lines, or else its last ones.
+with_cause() {
+    say "$1"
+    { grep -aE "$3" "$2" || tail -n 3 "$2"; } | redact_urls | awk 'NF && !seen[$0]++' | tail -n 6 | cut -c -600
+}
+redact_urls() { sed 's|://[^/ ]*@|://|g'; }
 
 # kubectl as cluster admin, on a control plane.
 k() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout=15s "$@"; }
@@ -251,26 +287,4 @@ ignored_checks() {
         [ ! -e "$config" ] || { printf none; return 0; }
     done
     printf SystemVerification
-}
-
-# Prints the process that holds an apt or dpkg lock, such as `pid 812, unattended-upgr`.
-apt_lock_holder() {
-    for lock in /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock /var/lib/apt/lists/lock /var/cache/apt/archives/lock; do
-        inode=$(stat -c %i "$lock" 2>/dev/null) || continue
-        pid=$(awk -v inode="$inode" '{split($6, part, ":")} part[3] == inode {print $5; exit}' /proc/locks)
-        [ -z "$pid" ] || { say "pid $pid, $(cat "/proc/$pid/comm" 2>/dev/null)"; return 0; }
-    done
-}
-packages_free() { [ -z "$(apt_lock_holder)" ]; }
-packages_wait() {
-    packages_free && return 0
-    say "waiting for apt ($(apt_lock_holder))"
-    wait_until 600 packages_free || retry_later "timed out waiting for the apt lock ($(apt_lock_holder))"
-}
-packages_hold() {
-    selections=$(dpkg-query -W -f '${Package} ${db:Status-Status} ${db:Status-Want}\n' kubelet kubeadm kubectl 2>/dev/null |
-        awk -v want="$1" '$2 == "installed" && $3 != want {print $1, want}')
-    [ -n "$selections" ] || return 0
-    packages_wait
-    printf '%s\n' "$selections" | dpkg --set-selections
 }

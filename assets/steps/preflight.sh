@@ -54,7 +54,7 @@ check_cgroup() {
     if [ "$minor" -ge 35 ]; then say "Kubernetes 1.$minor requires cgroup v2, found v1"; fi
 }
 check_apt() {
-    holder=$(apt_lock_holder)
+    holder=$(packages_lock_holder)
     [ -z "$holder" ] || say "apt is locked ($holder)"
 }
 check_mirrors() {
@@ -233,8 +233,8 @@ apply() {
         hosts_put name "127.0.1.1$names"
         say "added$names to /etc/hosts"
     fi
-    packages_free || say "waiting for apt ($(apt_lock_holder))"
-    wait_until 120 packages_free || retry_later "apt is locked ($(apt_lock_holder))" 'the step is retried when the lock is released'
+    packages_free || say "waiting for apt ($(packages_lock_holder))"
+    wait_until 120 packages_free || retry_later "apt is locked ($(packages_lock_holder))" 'the step is retried when the lock is released'
     found=$(list_problems)
     [ -z "$found" ] || fail "$found" 'fix these problems or choose another server; `pooldeck server clean` removes the remains of an earlier pool'
 }

@@ -1,171 +1,188 @@
 # shellcheck shell=sh
-# Prepares a server for kubeadm: /etc/hosts, swap, kernel modules, sysctls, packages, containerd and images.
+# Prepares a server for kubeadm: /etc/hosts, swap, kernel modules, sysctls, firewall, packages, containerd and images.
 # Undo reverts everything except installed packages. The kubelet is never started, and containerd is restarted
-# only if its configuration changed.
+# only if it or its configuration changed.
 # Facts: a kubelet enabled before its configuration exists waits out RestartSec=10, so it is kept disabled.
-# Debian's containerd looks for CNI plugins in /usr/lib/cni, but kubernetes-cni installs to /opt/cni/bin.
-# `ctr` ships with containerd.
+# `ctr` ships with containerd, but `crictl` may be missing.
 needs_proxy() { true; }
-packages_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/null | sed -n 's/^.i //p'; }
-# Lists packages whose unpacking was interrupted. apt considers them up to date.
-half_installed() { dpkg-query -W -f '${db:Status-Status} ${binary:Package}\n' | sed -n 's/^half-installed //p'; }
-apt_get() {
-    packages_wait
-    # Finish an interrupted dpkg run first.
-    for update in /var/lib/dpkg/updates/[0-9]*; do [ ! -e "$update" ] || { dpkg --force-confold --configure -a >"$work/apt" 2>&1 || :; break; }; done
-    NEEDRESTART_SUSPEND=1 apt-get -q -y -o DPkg::Lock::Timeout=120 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 \
-        -o Acquire::Retries=2 -o APT::Install-Recommends=false "$@" >"$work/apt" 2>&1 </dev/null
-}
-configure_repository() {
-    case $POOLDECK_PACKAGES in *' '*) from=$POOLDECK_PACKAGES ;; *) from="$POOLDECK_PACKAGES /" ;; esac
-    if [ -n "$POOLDECK_PACKAGES_KEY" ]; then
-        download_key
-        # With a fingerprint, apt ignores every other key in the file (sources.list(5)).
-        trust="[signed-by=/etc/apt/keyrings/pooldeck.asc${POOLDECK_PACKAGES_KEY_FINGERPRINT:+,$POOLDECK_PACKAGES_KEY_FINGERPRINT}]"
-    elif [ "$POOLDECK_ALLOW_UNSIGNED" = 1 ]; then
-        trust='[trusted=yes]'
-    else
-        fail 'the package repository has no signing key' 'set `packages_key` or `allow_unsigned_packages` in `pooldeck_kubernetes`'
-    fi
-    write_file /etc/apt/sources.list.d/pooldeck.list 644 "# $MARK
-deb $trust $from"
-}
-# HTTPS needs ca-certificates, and none of the other packages depends on it.
-install_ca_certificates() {
-    case "$POOLDECK_PACKAGES $POOLDECK_PACKAGES_KEY" in *https:*) ;; *) ! insecure_registry || return 0 ;; esac
-    [ -e /etc/ssl/certs/ca-certificates.crt ] || { apt_get update || :; apt_get install ca-certificates; } ||
-        packages_failed 'failed to install ca-certificates, which HTTPS requires'
-}
-# Downloads on every attempt, so that a bad copy does not persist.
-download_key() {
-    rm -f "$work/key"
-    /usr/lib/apt/apt-helper download-file "$POOLDECK_PACKAGES_KEY" "$work/key" >"$work/apt" 2>&1 ||
-        packages_failed "failed to download the signing key $POOLDECK_PACKAGES_KEY"
-    write_file /etc/apt/keyrings/pooldeck.asc 644 "$(cat "$work/key")"
-}
-# Without Error-Mode=any, apt only warns about a bad signature and keeps using cached lists.
-update_repository() {
-    apt_get update -o APT::Update::Error-Mode=any -o APT::Get::List-Cleanup=0 \
-        -o Dir::Etc::sourcelist=/etc/apt/sources.list.d/pooldeck.list -o Dir::Etc::sourceparts=- && return 0
-    # GnuPG status codes. apt reports GOODSIG for a valid signature by a key other than the pinned one.
-    if signer=$(grep -m 1 -oE '(NO_PUBKEY|GOODSIG|EXPKEYSIG|REVKEYSIG) [0-9A-F]+' "$work/apt"); then
-        fail "signature verification failed for $POOLDECK_PACKAGES: $signer" \
-            'check `packages_key` and `packages_key_fingerprint`; the key may have expired, or the repository was tampered with'
-    fi
-    packages_failed "failed to fetch the package list from $POOLDECK_PACKAGES"
-}
-# packages_install NAME[=VERSION]...: first updates only the Kubernetes repository, because the distribution's
-# lists may be current already, or unreachable on an air-gapped site.
-packages_install() {
-    if [ -z "${lists:-}" ]; then
-        update_repository
-        lists=kubernetes
-    fi
-    half=$(half_installed)
-    # shellcheck disable=SC2086 # word splitting is intended
-    apt_get install ${half:+--reinstall} --allow-downgrades --allow-change-held-packages $half "$@" && return 0
-    [ "$lists" = kubernetes ] || packages_failed "failed to install $*"
-    say 'fetching all package lists'
-    apt_get update || :
-    lists=all
-    packages_install "$@"
-}
-packages_failed() {
-    grep -E '^(E|W):' "$work/apt" | tail -n 6
-    retry_later "$1" 'see the apt errors in the step output; check the apt sources, proxy and mirror'
-}
 
 work=/run/pooldeck/prepare
 version=${POOLDECK_VERSION:-v0}
 version=${version#v}
 # One /etc/hosts line per control plane. Clients try them in order.
 endpoint_lines=$(for address in ${POOLDECK_ENDPOINT_IP:-}; do say "$address ${POOLDECK_ENDPOINT:-}"; done)
-missing_runtime_packages() {
-    has containerd || say containerd
-    has runc || say runc
-    missing_pinned kubeadm
-}
-missing_node_packages() {
-    for name in conntrack socat ethtool ebtables iptables kubernetes-cni; do
-        [ -n "$(packages_version "$name")" ] || say "$name"
+
+# If the server cannot resolve its own name, the kubelet waits 10 s before each pod and `kubeadm init` times out.
+add_host_names() {
+    names=
+    for name in $(printf '%s\n' "$(uname -n)" "$POOLDECK_SERVER" | sort -u); do
+        timeout 2 getent hosts "$name" >/dev/null || names="$names $name"
     done
-    missing_pinned kubelet
-    missing_pinned kubectl
-}
-missing_pinned() {
-    case $(packages_version "$1") in
-        "$version-"*) ;;
-        *) say "$1=$version-*" ;;
-    esac
+    [ -z "$names" ] || { hosts_put name "127.0.1.1$names"; say "added$names to /etc/hosts"; }
 }
 
-# Prints major * 100 + minor: 106, 107, 200, 201.
-containerd_version() { containerd --version | sed -n 's/.* v\{0,1\}\([0-9]*\)\.\([0-9]*\)\..*/\1 \2/p' | { read -r major minor && echo $((major * 100 + minor)); }; }
-sandbox_image() {
-    [ -z "${POOLDECK_SANDBOX_IMAGE:-}" ] || { say "$POOLDECK_SANDBOX_IMAGE"; return 0; }
-    all_images | grep '/pause:'
+trust_ca() {
+    # HTTPS needs ca-certificates, and none of the other packages depends on it.
+    case "$POOLDECK_PACKAGES ${POOLDECK_PACKAGES_KEY:-} ${POOLDECK_CONTAINERD_PACKAGES:-} ${POOLDECK_REGISTRY_MIRRORS:-}" in
+        *https:*) ;;
+        *) [ "${POOLDECK_INSECURE_REGISTRY:-}" != 1 ] || [ -n "${POOLDECK_CA_CERTIFICATES:-}" ] || return 0 ;;
+    esac
+    has update-ca-trust || has update-ca-certificates || { packages_begin; packages install ca-certificates; }
+    [ -n "${POOLDECK_CA_CERTIFICATES:-}" ] || return 0
+    set_marker ca
+    # containerd reads the trust store only once.
+    containerd_write "$(ca_file)" 644 "# $MARK
+$(say "$POOLDECK_CA_CERTIFICATES" | grep .)"
+    update_trust_store
 }
-# Caches the list, because kubeadm takes at least 0.1 s to start.
-load_image_list() { listed=$(kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" --image-repository "$POOLDECK_IMAGES" 2>/dev/null) || :; }
-all_images() { say "$listed"; }
-role_images() {
-    if [ "$POOLDECK_ROLE" = worker ]; then all_images | grep -E '/(pause|kube-proxy):'; else all_images; fi
+
+# The marker covers an installation that was interrupted after the binary was unpacked.
+needs_containerd() { ! containerd_is_compatible || has_marker containerd-install; }
+missing_packages() {
+    ! needs_containerd || say containerd.io
+    [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
+    for name in $HELD_PACKAGES; do
+        case $(packages_version "$name") in "$version-"*) ;; *) say "$name" ;; esac
+    done
 }
-containerd_config() {
-    bin_dirs="bin_dir = '/opt/cni/bin'"
-    if [ "$(containerd_version)" -ge 200 ]; then
-        # containerd 2.1 takes a list, and rejects bin_dir together with its default bin_dirs.
-        [ "$(containerd_version)" -lt 201 ] || bin_dirs="bin_dirs = ['/opt/cni/bin']"
-        images="plugins.'io.containerd.cri.v1.images'" runtime="plugins.'io.containerd.cri.v1.runtime'"
-        printf "# %s\nversion = 3\n[%s.pinned_images]\n  sandbox = '%s'\n" "$MARK" "$images" "$(sandbox_image)"
+# Sets runtime_specs to the packages needed to pull images, and node_specs to the rest. The versions are chosen before the
+# host's sources are added, which may offer others.
+select_packages() {
+    runtime_specs='' node_specs=''
+    missing=$(missing_packages)
+    [ -n "$missing" ] || return 0
+    packages_begin
+    packages_add_repository packages "$POOLDECK_PACKAGES" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+    for package in $missing; do
+        case $package in
+            containerd.io) select_containerd ;;
+            kubernetes-cni) packages_select "$package" '' ;;
+            *) packages_select "$package" "$version-" ;;
+        esac
+        case $package in
+            containerd.io | kubeadm) runtime_specs="$runtime_specs ${selected_spec:?}" ;;
+            *) node_specs="$node_specs $selected_spec" ;;
+        esac
+    done
+}
+select_containerd() {
+    ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-1}" = 1 ] ||
+        fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
+    [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages \
+        "$POOLDECK_CONTAINERD_PACKAGES" "${POOLDECK_CONTAINERD_PACKAGES_KEY:-}" "${POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT:-}"
+    packages_select containerd.io 2.
+    containerd_is_compatible "${selected_version:?}" ||
+        fail "Kubernetes $version needs containerd $POOLDECK_CONTAINERD_MIN, but the repository has only $selected_version" \
+            'update the mirror, or change `containerd_packages` in `pooldeck_kubernetes`'
+    ! has containerd || say "replacing containerd $(containerd_version) with $selected_version"
+    # rpm renames the configuration of a package that it removes.
+    keep_file "$(containerd_file)"
+    set_marker containerd-install
+    set_marker containerd-restart
+}
+install_runtime() {
+    # shellcheck disable=SC2086 # one word per package
+    [ -z "$runtime_specs" ] || packages install $runtime_specs
+    clear_marker containerd-install
+    has runc || has crun || fail 'containerd is installed without runc' 'install runc, or remove containerd'
+}
+install_node() {
+    # The package starts the kubelet, which would crash-loop without a configuration.
+    [ -e /var/lib/kubelet/config.yaml ] || [ -z "$node_specs" ] || systemctl -q mask --runtime kubelet 2>/dev/null || :
+    # shellcheck disable=SC2086
+    [ -z "$node_specs" ] || packages install $node_specs
+    packages hold
+    packages_end
+    if [ -e /var/lib/kubelet/config.yaml ]; then
+        unmask_kubelet
     else
-        images="plugins.'io.containerd.grpc.v1.cri'" runtime=$images
-        printf "# %s\nversion = 2\n[%s]\n  sandbox_image = '%s'\n" "$MARK" "$images" "$(sandbox_image)"
+        # `disable` has no effect on a masked unit. It also reloads systemd, so removing the link is enough.
+        rm -f /run/systemd/system/kubelet.service
+        systemctl -q disable --now kubelet
     fi
-    printf "[%s.registry]\n  config_path = '/etc/containerd/certs.d'\n" "$images"
-    printf "[%s.cni]\n  %s\n  conf_dir = '/etc/cni/net.d'\n" "$runtime" "$bin_dirs"
-    printf "[%s.containerd]\n  default_runtime_name = 'runc'\n" "$runtime"
-    printf "[%s.containerd.runtimes.runc]\n  runtime_type = 'io.containerd.runc.v2'\n" "$runtime"
-    printf '[%s.containerd.runtimes.runc.options]\n  SystemdCgroup = true' "$runtime"
 }
-registry() { say "${POOLDECK_IMAGES%%/*}"; }
-# An insecure registry is tried over HTTPS first, then HTTP. registry.k8s.io always requires HTTPS.
-insecure_registry() { [ "$POOLDECK_INSECURE_REGISTRY" = 1 ] && [ "$(registry)" != registry.k8s.io ]; }
-hosts_file() { say "/etc/containerd/certs.d/$(registry)/hosts.toml"; }
-hosts_toml() { printf '# %s\nserver = "http://%s"\n[host."https://%s"]\n  capabilities = ["pull", "resolve"]' "$MARK" "$(registry)" "$(registry)"; }
+
 # A root-only file: a proxy URL may contain a password, and any user can read unit properties.
 proxy_env=$STATE/kept/proxy
 proxy_variables() {
-    for name in http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY; do ! value=$(printenv "$name") || say "$name=$value"; done
+    say "# $MARK"
+    for name in http_proxy https_proxy HTTP_PROXY HTTPS_PROXY; do ! value=$(printenv "$name") || say "$name=$value"; done
+    # The server's own proxy settings do not exempt the pool.
+    direct=$(say "$POOLDECK_ENDPOINT $POOLDECK_ENDPOINT_IP $POOLDECK_POD_CIDR ${no_proxy:-${NO_PROXY:-localhost}}" | tr ' ' ,)
+    printf '%s\n' "no_proxy=$direct" "NO_PROXY=$direct"
 }
-proxy_dropin() { printf '# %s\n[Service]\nEnvironmentFile=-%s' "$MARK" "$proxy_env"; }
-configure_containerd() {
-    [ "$(containerd_version)" -ge 106 ] ||
-        fail "$(containerd --version | cut -d ' ' -f 1,3) is too old for Kubernetes $POOLDECK_VERSION" 'provide containerd 1.6 or newer in the package repository'
-    ! insecure_registry || { save_original "$(hosts_file)"; write_file "$(hosts_file)" 644 "$(hosts_toml)"; }
-    save_original /etc/containerd/config.toml
-    write_containerd_file /etc/containerd/config.toml 644 "$(containerd_config)"
-    if [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ]; then
-        write_containerd_file "$proxy_env" 600 "$(proxy_variables)"
-        write_containerd_file /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf 644 "$(proxy_dropin)"
-        systemctl daemon-reload
-    fi
-    systemctl -q is-enabled containerd || systemctl -q enable containerd
-    if has_marker containerd-restart; then systemctl restart containerd; else systemctl start containerd; fi
-    wait_until 30 test -S /run/containerd/containerd.sock || retry_later 'containerd failed to start' 'check `journalctl -u containerd`'
-    clear_marker containerd-restart
+configure_proxy() {
+    [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ] || return 0
+    containerd_write "$proxy_env" 600 "$(proxy_variables)"
+    containerd_write /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf 644 "# $MARK
+[Service]
+EnvironmentFile=-$proxy_env"
+    systemctl daemon-reload
 }
-# Records the pending restart first, so that it still happens if this step is interrupted.
-write_containerd_file() { file_equals "$1" "$3" || { set_marker containerd-restart; write_file "$@"; }; }
+kubelet_dropin=/etc/systemd/system/kubelet.service.d/20-pooldeck.conf
+# At boot, cloud-init (`manage_etc_hosts`) can rewrite /etc/hosts, and /etc/sysctl.conf can override our sysctls.
+configure_kubelet_unit() {
+    write_file "$STATE/kept/hosts" 644 "$(sed -n '/^# pooldeck-begin /,/^# pooldeck-end /p' /etc/hosts)"
+    replace_file "$kubelet_dropin" 644 "# $MARK
+[Unit]
+After=cloud-init.service cloud-init-network.service
+[Service]
+EnvironmentFile=-$proxy_env
+ExecStartPre=-/bin/sh -c 'grep -qs \"^# pooldeck-begin endpoint\" /etc/hosts || { echo; cat $STATE/kept/hosts; } >>/etc/hosts'
+ExecStartPre=-/lib/systemd/systemd-sysctl /etc/sysctl.d/90-pooldeck.conf"
+}
+# A device section, unlike `unmanaged-devices`, does not replace the site's own list (NetworkManager.conf(5)).
+configure_network_manager() {
+    [ -d /etc/NetworkManager ] || return 0
+    replace_file /etc/NetworkManager/conf.d/pooldeck.conf 644 "# $MARK
+[device-pooldeck]
+match-device=interface-name:cni0;interface-name:flannel*
+managed=0"
+    reload_network_manager
+}
+
+# Caches the list, because kubeadm takes at least 0.1 s to start.
+load_image_list() { listed=$(timeout 20 kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" --image-repository "$POOLDECK_IMAGES" 2>/dev/null); }
+sandbox_image() { say "$listed" | grep '/pause:'; }
+# ctr pulls in parallel, but ignores CRI's credentials, inline mirrors and snapshotter. If any is configured, kubeadm pulls
+# its images through CRI, and the kubelet pulls the others on first use.
+must_pull_through_cri() {
+    containerd_has "$cri_images.registry." || ! containerd_has "${cri_images:?} snapshotter = 'overlayfs'" || registry_config_path | grep -q :
+}
+wanted_images() {
+    if [ "$POOLDECK_ROLE" = worker ]; then say "$listed" | grep -E '/(pause|kube-proxy|coredns):'; else say "$listed"; fi
+    must_pull_through_cri || for image in ${POOLDECK_EXTRA_IMAGES:-}; do say "$image"; done
+}
 images_missing() {
-    present=$(timeout 20 ctr -n k8s.io images ls -q) || inconclusive 'containerd is not responding'
-    role_images | grep -vxF "${present:--}" || :
+    present=$(timeout 20 ctr -n k8s.io images ls -q) || return
+    wanted_images | grep -vxF "${present:--}" || :
 }
-# Three in parallel, because a single pull rarely saturates the link.
-pull_images() {
-    # shellcheck disable=SC2016 # for the inner shell
-    images_missing | xargs -r -P 3 -n 1 sh -c 'ctr -n k8s.io images pull --hosts-dir /etc/containerd/certs.d "$2" >"$1/pull.$$" 2>&1 &&
-        echo "image $2" || { tail -n 1 "$1/pull.$$"; exit 1; }' - "$work" 2>&1
+# pull DESCRIPTION PROGRAM...: appends a failure to $work/pull-errors.
+pull() {
+    pulled=$1 pull_log=$(mktemp -p "$work")
+    shift
+    run_logged 1200 "pulling $pulled" "$pull_log" "$@" ||
+        with_cause "$pulled:" "$pull_log" '^(ctr:|error|failed to pull)' | paste -sd ' ' >>"$work/pull-errors"
+}
+start_pulls() {
+    images=$(images_missing) || retry_later 'containerd is not responding' 'check `journalctl -u containerd`'
+    [ -n "$images" ] || return 0
+    if must_pull_through_cri; then
+        pull "the images in $POOLDECK_IMAGES" kubeadm config images pull --kubernetes-version "$POOLDECK_VERSION" \
+            --image-repository "$POOLDECK_IMAGES" --cri-socket unix:///run/containerd/containerd.sock &
+    else
+        hosts_dir=$(registry_config_path)
+        for image in $images; do pull "$image" ctr -n k8s.io images pull --hosts-dir "$hosts_dir" "$image" & done
+    fi
+}
+finish_pulls() {
+    wait
+    [ -s "$work/pull-errors" ] || return 0
+    set -- "$(with_cause 'failed to pull images' "$work/pull-errors" .)" \
+        'check the image names, and `registry_credentials`, `registry_mirrors`, `ca_certificates` and `proxy` in `pooldeck_kubernetes`'
+    # Neither tool has distinct exit codes. An error that is not recognized here is only retried.
+    ! grep -qE 'code = NotFound|: not found|401 Unauthorized|403 Forbidden|authorization failed|x509:' "$work/pull-errors" || fail "$@"
+    retry_later "$@"
 }
 
 modules='overlay br_netfilter'
@@ -243,8 +260,8 @@ disable_swap() {
         fi
     done
     if swap_active; then
-        swapoff -a || fail 'failed to disable swap' 'free memory on this server, then try again'
-        say 'disabled swap'
+        say 'disabling swap'
+        timeout 600 swapoff -a || fail 'failed to disable swap' 'free memory on this server, then try again'
     fi
 }
 
@@ -256,49 +273,48 @@ check() {
     reason=$(wrong_sysctls)
     [ -z "$reason" ] || { unsatisfied "$reason"; return; }
     [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || { unsatisfied 'kernel settings would not survive a reboot'; return; }
-    missing="$(missing_runtime_packages)$(missing_node_packages)"
+    missing=$(missing_packages)
     [ -z "$missing" ] || { unsatisfied "packages are missing: $(printf '%s' "$missing" | tr '\n' ' ')"; return; }
-    load_image_list
-    file_equals /etc/containerd/config.toml "$(containerd_config)" || { unsatisfied 'containerd configuration differs'; return; }
-    ! insecure_registry || file_equals "$(hosts_file)" "$(hosts_toml)" || { unsatisfied 'the registry is not configured'; return; }
-    systemctl -q is-active containerd || { unsatisfied 'containerd is not running'; return; }
+    packages is_held || { unsatisfied 'the Kubernetes packages are not held'; return; }
+    [ -e "$kubelet_dropin" ] || { unsatisfied 'the kubelet unit is not configured'; return; }
+    missing=$(firewall_missing) || inconclusive 'cannot read the firewall rules'
+    [ -z "$missing" ] || { unsatisfied "firewall rules are missing: $missing"; return; }
+    load_image_list || { unsatisfied 'kubeadm cannot list its images'; return; }
+    containerd_load
+    missing=$(containerd_unmet "$(containerd_required "$(sandbox_image)")")
+    [ -z "$missing" ] || { unsatisfied "containerd settings differ: $missing"; return; }
+    systemctl -q is-active containerd && containerd_serves_cri || { unsatisfied 'containerd is not serving CRI'; return; }
     ! has_marker containerd-restart || { unsatisfied 'containerd needs a restart'; return; }
     [ -e /var/lib/kubelet/config.yaml ] || { ! systemctl -q is-active kubelet && ! systemctl -q is-enabled kubelet 2>/dev/null; } ||
         { unsatisfied 'kubelet is enabled without a configuration'; return; }
-    missing=$(images_missing) || inconclusive "$missing"
+    missing=$(images_missing) || inconclusive 'containerd is not responding'
     [ -z "$missing" ] || unsatisfied "images are missing: $(printf '%s' "$missing" | tr '\n' ' ')"
 }
 
 apply() {
+    problems=$(packages_problems)
+    [ -z "$problems" ] || fail "${problems%%;*}" "${problems#*; }"
+    rm -rf "$work"
     mkdir -p "$work" "$STATE/kept"
+    add_host_names
     hosts_put endpoint "$endpoint_lines"
     disable_swap
     load_modules
     save_sysctls
     set_sysctls
-    install_ca_certificates
-    configure_repository
-    first=$(missing_runtime_packages)
-    # shellcheck disable=SC2086 # word splitting is intended
-    [ -z "$first" ] || packages_install $first
-    load_image_list
-    configure_containerd
-    pull_images &
-    puller=$!
-    rest=$(missing_node_packages)
-    # The package starts the kubelet, which would crash-loop without a configuration.
-    [ -e /var/lib/kubelet/config.yaml ] || systemctl -q mask --runtime kubelet 2>/dev/null || :
-    # shellcheck disable=SC2086
-    [ -z "$rest" ] || packages_install $rest
-    packages_hold hold
-    if [ -e /var/lib/kubelet/config.yaml ]; then
-        unmask_kubelet
-    else
-        # `disable` has no effect on a masked unit. It also reloads systemd, so removing the link is enough.
-        rm -f /run/systemd/system/kubelet.service
-        systemctl -q disable --now kubelet
-    fi
-    wait "$puller" || retry_later 'failed to pull images' 'see the registry errors in the step output'
+    configure_network_manager
+    configure_kubelet_unit
+    trust_ca
+    select_packages
+    install_runtime
+    load_image_list || fail "$(command -v kubeadm) cannot list the images of Kubernetes $version" 'remove any kubeadm binary that was not installed by a package'
+    configure_proxy
+    containerd_configure "$work" "$(sandbox_image)"
+    containerd_start "$work"
+    start_pulls
+    firewall_open
+    install_node
+    finish_pulls
     rm -rf "$work"
 }
 

@@ -291,7 +291,9 @@ impl<'a> ManualProcedure<'a> {
         let (plan, env) = (self.source.plan(), self.source.env(&self.fleet.id));
         let selected = self.steps().filter(|step| step.is_selected(only));
         let selected: BTreeMap<_, _> = selected.map(|step| (&step.id, &step.step)).collect();
-        let mut sources = BTreeSet::from(["lib", "cleanup-lib"]);
+        let mut sources = BTreeSet::from(steps::LIBRARIES);
+        let libraries = steps::LIBRARIES.map(identifier).join(" ");
+        parts.push(format!("manual_libraries='{libraries}'"));
         for (id, step) in selected {
             let call =
                 script::script(step, ScriptVerb::Apply, &env, plan).with("POOLDECK_STEP", id);

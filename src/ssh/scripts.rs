@@ -1,8 +1,8 @@
 //! Assembles a script from `assets/steps/` with its variables and shared libraries.
 
 use super::shell;
-use crate::model::Script;
 pub use crate::steps::source as file;
+use crate::{model::Script, steps::LIBRARIES};
 
 /// Returns the complete script text, or `None` for an unknown script. The probe omits the libraries
 /// because it also runs on unclaimed servers.
@@ -12,10 +12,9 @@ pub fn render(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option
     if script.name == "probe" {
         return Some(format!("{exports}{step}"));
     }
-    let (library, cleanup) = (file("lib")?, file("cleanup-lib")?);
-    Some(format!(
-        "{exports}{library}\n{cleanup}\n{step}\nmain \"$1\"\n"
-    ))
+    let libraries: Option<Vec<_>> = LIBRARIES.into_iter().map(file).collect();
+    let libraries = libraries?.join("\n");
+    Some(format!("{exports}{libraries}\n{step}\nmain \"$1\"\n"))
 }
 
 /// Returns the remote command line and stdin for running a script with a plain `ssh`, or `None` for

@@ -5,7 +5,7 @@ use super::{Action, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 pub(super) const UPDATE_OS: StepSpec = StepSpec {
     description: "Upgrade OS packages, except Kubernetes and containerd",
     label: "updating",
-    hint: "run `apt-get update` on the server and check /var/log/apt/term.log",
+    hint: "check the package sources on the server, and its apt or dnf log",
     timeout_s: 3600,
     after: &[Action::Drain],
     ..StepSpec::new(

@@ -72,6 +72,17 @@ registry! {
     VerifyPool => node::VERIFY_POOL,
 }
 
+/// Names of the shell libraries that precede every script except the probe, in order.
+pub const LIBRARIES: [&str; 7] = [
+    "lib",
+    "packages-lib",
+    "apt-lib",
+    "dnf-lib",
+    "firewall-lib",
+    "containerd-lib",
+    "cleanup-lib",
+];
+
 /// Libraries, and scripts that run outside plans.
 const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("backup"),
@@ -83,6 +94,11 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("kubeconfig"),
     script!("cleanup-lib"),
     script!("lib"),
+    script!("packages-lib"),
+    script!("apt-lib"),
+    script!("dnf-lib"),
+    script!("firewall-lib"),
+    script!("containerd-lib"),
     script!("probe"),
     script!("token"),
     script!("host-history"),

@@ -37,7 +37,7 @@ pub(super) const PREFLIGHT: StepSpec = StepSpec {
 pub(super) const PREPARE: StepSpec = StepSpec {
     description: "Install packages, configure containerd and the kernel, and pull images",
     label: "preparing",
-    hint: "run `apt-get update` on the server to check the mirror, proxy and apt lock",
+    hint: "check that the server can reach the package repositories and the image registry",
     // About 500 MB from a possibly slow mirror, plus waiting for the apt lock.
     timeout_s: 1800,
     applies_to: AppliesTo::Joining,

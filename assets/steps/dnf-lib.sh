@@ -1,0 +1,67 @@
+# shellcheck shell=sh
+# The package interface (packages-lib.sh) for the RHEL family, with dnf 4. Nothing in /etc/yum.repos.d is changed.
+# Facts: rpm depends on curl. dnf imports a repository's key into the rpm database, and accepts a package signed by any key
+# in that database. The versionlock plugin is not installed by default, so holds use `excludepkgs` (dnf.conf(5)).
+dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
+dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
+dnf_lock_files() { rpm --eval '%{_dbpath}/.rpm.lock'; }
+dnf_download() { run_logged 90 "downloading $1" "$PACKAGE_LOG" curl -fsSL --connect-timeout 20 -o "$2" "$1"; }
+
+# dnf_private SECONDS DESCRIPTION ARGUMENT...: runs dnf with the added repositories as well as the host's, and without the
+# locks that an earlier Kubernetes installation may have left.
+dnf_private() {
+    dnf_limit=$1 dnf_description=$2
+    shift 2
+    run_logged "$dnf_limit" "$dnf_description" "$PACKAGE_LOG" dnf -y --setopt=reposdir="$PACKAGE_DIR/sources,/etc/yum.repos.d" \
+        --setopt=cachedir="$PACKAGE_DIR/lists" --setopt=timeout=20 --setopt=retries=2 --disableexcludes=main --disableplugin=versionlock "$@"
+}
+dnf_add_repository() {
+    {
+        printf '[pooldeck-%s]\nname=%s\nbaseurl=%s\npriority=1\nmodule_hotfixes=1\nskip_if_unavailable=0\n' "$1" "$1" "$2"
+        if [ -n "$3" ]; then printf 'gpgcheck=1\ngpgkey=file://%s\n' "$3"; else say gpgcheck=0; fi
+    } >"$PACKAGE_DIR/sources/$1.repo"
+    [ -z "$3" ] || for key_id in $(pgp_keys "$3.selected" | cut -c 33-40); do
+        rpm -q --quiet "gpg-pubkey-$key_id" || remember rpm-keys "gpg-pubkey-$key_id"
+    done
+    dnf_private 180 "fetching the package list from $2" --repo="pooldeck-$1" repoquery --arch="$(uname -m),noarch" \
+        --qf 'package %{name} %{version}-%{release}' || download_failed "failed to fetch the package list from $2"
+    cat "$PACKAGE_LOG" >>"$PACKAGE_DIR/available"
+}
+dnf_available() { awk -v name="$1" '$1 == "package" && $2 == name {print $3, name "-" $3}' "$PACKAGE_DIR/available"; }
+dnf_install() {
+    wanted=$*
+    packages_wait
+    protected=$(rpm -qa --qf '%{NAME}\n' | grep -vxE "$REPLACEABLE" | paste -sd ,)
+    set -- install --allowerasing --setopt=protected_packages="$protected" --setopt=clean_requirements_on_remove=0 --setopt=install_weak_deps=0 "$@"
+    dnf_private 1200 "installing $wanted" --repo='pooldeck-*' "$@" && return 0
+    # dnf exits with 1 for download, dependency and signature errors alike, so all of them are retried.
+    dnf_private 1200 "installing $wanted with the distribution's repositories" --setopt='*.skip_if_unavailable=1' "$@" ||
+        retry_later "$(packages_error "failed to install $wanted")" 'check /var/log/dnf.log on the server'
+}
+
+# The last name matches no package. It marks the entries as ours.
+dnf_excludes() { say "$HELD_PACKAGES held-by-pooldeck" | tr ' ' ,; }
+dnf_is_held() { grep -qs held-by-pooldeck /etc/dnf/dnf.conf; }
+dnf_hold() {
+    ! dnf_is_held || return 0
+    grep -qs '^\[main\]' /etc/dnf/dnf.conf || printf '\n[main]\n' >>/etc/dnf/dnf.conf
+    # The last assignment wins, so an existing one is extended too.
+    rewrite /etc/dnf/dnf.conf sed -E -e "s/^exclude(pkgs)? *= */&$(dnf_excludes),/" -e "/^\[main\]/a excludepkgs=$(dnf_excludes)" /etc/dnf/dnf.conf
+}
+dnf_release() {
+    ! dnf_is_held || rewrite /etc/dnf/dnf.conf sed "/^excludepkgs=$(dnf_excludes)\$/d; s/$(dnf_excludes),//" /etc/dnf/dnf.conf
+    for key in $(remembered rpm-keys); do
+        ! rpm -q --quiet "$key" || { packages_wait; rpm -e --allmatches "$key"; }
+    done
+}
+
+dnf_refresh() {
+    packages_wait
+    run_logged 300 'fetching the package lists' "$PACKAGE_LOG" dnf -y --refresh --setopt='*.skip_if_unavailable=0' makecache
+}
+dnf_upgrade() { run_logged 3000 'upgrading packages' "$PACKAGE_LOG" dnf -y --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" upgrade; }
+# check-update exits with 100 if there are upgrades.
+dnf_pending() {
+    upgrades=$(dnf -q --cacheonly --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" check-update) && return 0
+    [ $? = 100 ] && say "$upgrades" | awk '/^[^ ]/ {print $1}'
+}

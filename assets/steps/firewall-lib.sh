@@ -1,0 +1,101 @@
+# shellcheck shell=sh
+# The firewall interface. ufw and firewalld each implement `missing` (prints the required rules that do not exist),
+# `add RULE` and `remove RULE`. Only rules that were missing are recorded and later removed. A firewall is never
+# reloaded, which would discard its runtime rules.
+# Facts: the ports are from "Ports and Protocols" in the Kubernetes reference; Flannel's VXLAN uses 8472/udp. NodePort
+# traffic is translated before it is filtered, so the rules for the pod CIDR cover it.
+
+# Prints `firewalld`, `ufw`, or nothing if neither is active.
+firewall_manager() {
+    if has firewall-cmd && systemctl -q is-active firewalld; then
+        say firewalld
+    elif has ufw && grep -qsiE '^ENABLED="?yes' /etc/ufw/ufw.conf; then
+        say ufw
+    fi
+}
+# The ports are open to any source, so that adding a node changes no other node.
+firewall_ports() {
+    say 10250/tcp
+    [ "${POOLDECK_CNI:-flannel}" != flannel ] || say 8472/udp
+    [ "$POOLDECK_ROLE" = worker ] || printf '%s\n' 6443/tcp 2379/tcp 2380/tcp
+}
+firewall_missing() { [ -z "$(firewall_manager)" ] || "$(firewall_manager)_missing"; }
+firewall_open() {
+    firewall=$(firewall_manager)
+    rules=$(firewall_missing) || retry_later "cannot read the rules of $firewall"
+    [ -z "$rules" ] || say "$rules" | while read -r rule; do
+        remember firewall "$firewall $rule"
+        # shellcheck disable=SC2086 # a rule is a list of arguments
+        "${firewall}_add" $rule
+    done
+}
+firewall_close() {
+    remembered firewall | while read -r firewall rule; do
+        # shellcheck disable=SC2086
+        ! has "$firewall" || "${firewall}_remove" $rule
+    done
+    rm -f "$STATE/kept/firewall" /run/pooldeck/firewall.log
+}
+firewall_run() {
+    run_logged 60 "$*" /run/pooldeck/firewall.log "$@" ||
+        retry_later "$(with_cause "\`$*\` failed" /run/pooldeck/firewall.log .)" 'check the firewall configuration on the server'
+}
+
+# ufw overwrites a rule that differs only in its action, logging or comment, so such a rule counts as existing.
+ufw_missing() {
+    existing=$(timeout 20 ufw show added) || return
+    {
+        firewall_ports | sed 's/^/allow /'
+        printf '%s\n' "allow from $POOLDECK_POD_CIDR" "route allow from $POOLDECK_POD_CIDR" "route allow to $POOLDECK_POD_CIDR"
+    } | grep -vxF "$(say "$existing" | sed -E 's/^ufw //; s/ comment .*//; s/ log(-all)? / /; s/(deny|reject|limit) /allow /')" || :
+}
+ufw_add() { firewall_run ufw "$@" comment pooldeck; }
+ufw_remove() {
+    if [ "$1" = route ]; then shift; firewall_run ufw route delete "$@"; else firewall_run ufw delete "$@"; fi
+}
+
+# Prints the zones that traffic from other nodes can arrive in: that of the interface that leads to the control plane,
+# and those that match by source address.
+firewalld_zones() {
+    own=$(ip -o route get "${POOLDECK_ENDPOINT_IP%% *}" | sed -n 's/.* src \([^ ]*\).*/\1/p')
+    link=$(ip -o addr show to "$own" | awk '{print $2; exit}')
+    active=$(timeout 20 firewall-cmd --get-active-zones) || return
+    say "$active" | awk -v link=" $link " '
+        /^[^ ]/ { zone = $1 }
+        $1 == "interfaces:" && index($0 " ", link) { print zone; bound = 1 }
+        $1 == "sources:" && zone !~ /^(drop|block|trusted)$/ { print zone }
+        END { exit !bound }' || timeout 20 firewall-cmd --get-default-zone
+}
+# A rule is `ZONE port=PORT|source=CIDR [--permanent]`.
+firewalld_missing() {
+    zones=$(firewalld_zones) || return
+    for scope in '' --permanent; do
+        for zone in $(say "$zones" | sort -u); do
+            existing=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone="$zone" --list-ports) || return
+            for port in $(firewall_ports); do
+                # Removing a port later would split a range that contains it.
+                say "$existing" | tr ' ' '\n' | awk -F '[-/]' -v port="${port%/*}" -v protocol="${port#*/}" '
+                    NF && $NF == protocol && $1 <= port && port <= $(NF - 1) { found = 1 }
+                    END { exit !found }' || say "$zone port=$port $scope"
+            done
+        done
+        existing=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone=trusted --list-sources) || return
+        say "$existing" | grep -qwF "$POOLDECK_POD_CIDR" || say "trusted source=$POOLDECK_POD_CIDR $scope"
+    done
+}
+firewalld_add() { firewall_run firewall-cmd ${3:+"$3"} --zone="$1" "--add-$2"; }
+firewalld_remove() {
+    if systemctl -q is-active firewalld; then
+        set -- "$1" "$2" firewall-cmd ${3:+"$3"}
+    elif [ -n "${3:-}" ]; then
+        set -- "$1" "$2" firewall-offline-cmd
+    else
+        return 0
+    fi
+    zone=$1 entry=$2
+    shift 2
+    present=0
+    timeout 20 "$@" --zone="$zone" "--query-$entry" >/dev/null 2>&1 </dev/null || present=$?
+    # 1: no such rule. 112: no such zone.
+    case $present in 1 | 112) ;; *) firewall_run "$@" --zone="$zone" "--remove-$entry" ;; esac
+}

@@ -1,0 +1,171 @@
+# shellcheck shell=sh
+# The package interface. apt-lib.sh and dnf-lib.sh implement these operations as apt_OPERATION and dnf_OPERATION:
+#
+#   version NAME                  prints the installed version, if any
+#   owns FILE                     whether a package installed the file
+#   lock_files                    prints the files that a running transaction locks
+#   download URL FILE
+#   add_repository ID SOURCE KEY  fetches the package list; KEY is an armored key file, or empty if unsigned
+#   available NAME                prints `VERSION SPEC` for each version in the added repositories
+#   install SPEC...               takes missing dependencies from the host's sources
+#   hold, is_held                 keeps routine upgrades away from HELD_PACKAGES
+#   release                       reverts everything except the installed packages
+#   refresh, upgrade, pending     OS updates from the host's sources, except NOT_UPGRADED
+#
+# Repositories exist only in PACKAGE_DIR while a step runs, so they cannot conflict with the host's own.
+PACKAGE_DIR=/var/cache/pooldeck
+PACKAGE_LOG=/run/pooldeck/packages.log
+export HELD_PACKAGES='kubelet kubeadm kubectl'
+export NOT_UPGRADED="$HELD_PACKAGES kubernetes-cni cri-tools containerd containerd.io"
+# The only packages that an installation may remove: containerd.io conflicts with them.
+export REPLACEABLE='containerd|runc'
+
+# Prints `apt`, `dnf`, or nothing for an unsupported distribution.
+package_manager() (
+    [ ! -r /etc/os-release ] || . /etc/os-release
+    case " ${ID:-} ${ID_LIKE:-} " in
+        *' debian '* | *' ubuntu '*) say apt ;;
+        *' rhel '* | *' centos '* | *' fedora '*) ! has dnf || say dnf ;;
+    esac
+)
+# packages OPERATION ARGUMENT...
+packages() {
+    operation=$(package_manager)_$1
+    shift
+    has "$operation" || fail 'unsupported distribution' 'use Debian, Ubuntu or a RHEL-compatible distribution with dnf'
+    "$operation" "$@"
+}
+packages_version() { packages version "$1"; }
+
+# Prints `PROBLEM; REMEDY` for each condition that would prevent the installation. Read-only.
+packages_problems() {
+    if [ -z "$(package_manager)" ]; then
+        say 'unsupported distribution; use Debian, Ubuntu or a RHEL-compatible distribution with dnf'
+    elif has containerd && ! containerd_is_compatible && ! packages owns "$(command -v containerd)"; then
+        say "$(command -v containerd) is older than ${POOLDECK_CONTAINERD_MIN:-} and was not installed by a package; upgrade or remove it"
+    fi
+}
+
+# Prints the process that holds a package lock, such as `pid 812, unattended-upgr`.
+packages_lock_holder() {
+    for lock in $(packages lock_files); do
+        inode=$(stat -c %i "$lock" 2>/dev/null) || continue
+        pid=$(awk -v inode="$inode" '{split($6, part, ":")} part[3] == inode {print $5; exit}' /proc/locks)
+        [ -z "$pid" ] || { say "pid $pid, $(cat "/proc/$pid/comm" 2>/dev/null)"; return 0; }
+    done
+}
+packages_free() { [ -z "$(packages_lock_holder)" ]; }
+packages_wait() {
+    packages_free && return 0
+    say "waiting for $(package_manager) ($(packages_lock_holder))"
+    wait_until 600 packages_free || retry_later "timed out waiting for the package lock ($(packages_lock_holder))"
+}
+
+# packages_error MESSAGE: prints the message, followed by the errors of the last package command.
+packages_error() {
+    with_cause "$1" "$PACKAGE_LOG" '^(E:|W: (GPG|OpenPGP)|dpkg: error|[Ee]rror|curl:|Public key| *Problem| +- )|(Depends|Conflicts|Breaks):|trying to overwrite|No space'
+}
+download_failed() { retry_later "$(packages_error "$1")" 'check the repository URL, and `proxy` and `ca_certificates` in `pooldeck_kubernetes`'; }
+
+# Starts without repositories, so that no key or package list of an earlier attempt is trusted.
+packages_begin() {
+    packages_end
+    mkdir -p "$PACKAGE_DIR/sources" "$PACKAGE_DIR/lists/partial"
+}
+packages_end() { rm -rf "$PACKAGE_DIR" "$PACKAGE_LOG"; }
+
+# packages_add_repository SETTING SOURCE KEY_URL FINGERPRINT. SETTING is the repository's name in the inventory.
+packages_add_repository() {
+    key_file=
+    if [ -n "$3" ]; then
+        key_file=$PACKAGE_DIR/$1.asc
+        packages download "$3" "$key_file.download" || download_failed "failed to download the signing key $3"
+        pgp_dearmor "$key_file.download" >"$key_file.all"
+        pgp_select "$key_file.all" "$4" >"$key_file.selected"
+        [ -s "$key_file.selected" ] || fail "$3 does not contain the signing key${4:+ $4}
+keys found: $(pgp_keys "$key_file.all" | cut -d ' ' -f 1 | grep . || say none)" \
+            "check \`$1_key\` and \`$1_key_fingerprint\`; the key was replaced, or the download was tampered with"
+        pgp_armor "$key_file.selected" >"$key_file"
+    elif [ "${POOLDECK_ALLOW_UNSIGNED:-}" != 1 ]; then
+        fail "the repository $2 has no signing key" "set \`$1_key\` or \`allow_unsigned_packages\` in \`pooldeck_kubernetes\`"
+    fi
+    packages add_repository "$1" "$2" "$key_file"
+}
+
+# packages_select NAME PREFIX: sets selected_version and selected_spec to the newest release whose version starts with PREFIX.
+packages_select() {
+    offered=$(packages available "$1" | grep -v '^[0-9.]*~' | sort -uV)
+    selected=$(say "$offered" | awk -v prefix="$2" 'substr($1, 1, length(prefix)) == prefix ""' | tail -n 1)
+    [ -n "$selected" ] || fail "the package repository has no $1${2:+ $2*}
+newest available: $(say "${offered:-none}" | tail -n 3 | cut -d ' ' -f 1 | xargs)" \
+        'check `version`, `packages` and `containerd_packages` in `pooldeck_kubernetes`'
+    export selected_version="${selected% *}" selected_spec="${selected#* }"
+}
+
+# A minimal server has no gpg, and dnf cannot pin a fingerprint. These functions cut the pinned key out of a key file,
+# so that the package manager sees no other. They verify nothing themselves. Formats: RFC 4880, sections 4.2, 6 and 12.2.
+pgp_dearmor() {
+    grep -q '^-----BEGIN PGP' "$1" || { cat "$1"; return; }
+    tr -d '\r' <"$1" | sed -n '/^-----BEGIN PGP/,/^-----END PGP/p' | grep -E '^[A-Za-z0-9+/]+=*$' | base64 -d 2>/dev/null || :
+}
+# rpm requires the CRC-24 line.
+pgp_armor() {
+    crc=$((0xB704CE))
+    for byte in $(od -An -v -tu1 "$1"); do
+        crc=$((crc ^ byte << 16))
+        for _ in 1 2 3 4 5 6 7 8; do crc=$((crc << 1 ^ (crc >> 23) * 0x1864CFB)); done
+    done
+    printf -- '-----BEGIN PGP PUBLIC KEY BLOCK-----\n\n%s\n=%s\n-----END PGP PUBLIC KEY BLOCK-----\n' \
+        "$(base64 -w 64 "$1")" "$(three_bytes "$crc" | base64)"
+}
+three_bytes() { printf %b "$(printf '\\0%o' $(($1 >> 16)) $(($1 >> 8 & 255)) $(($1 & 255)))"; }
+# byte_range FILE OFFSET LENGTH
+byte_range() { head -c $(($2 + $3)) "$1" | tail -c "$3"; }
+# pgp_keys FILE: prints `FINGERPRINT OFFSET LENGTH` for each primary key with its user IDs, subkeys and signatures.
+pgp_keys() {
+    od -An -v -tu1 "$1" | awk '
+        function number(width,  value) { while (width--) value = value * 256 + byte[at++]; return value }
+        function finish() { if (key) print key, start, end - start; key = "" }
+        { for (i = 1; i <= NF; i++) byte[count++] = $i }
+        END {
+            for (at = end = 0; byte[at] >= 128; end = at += size) {
+                header = number(1)
+                if (header < 192) {
+                    if (header % 4 == 3) break
+                    tag = int(header / 4) - 32
+                    size = number(2 ^ (header % 4))
+                } else {
+                    tag = header - 192
+                    size = number(1)
+                    if (size == 255) size = number(4)
+                    else if (size >= 224) break
+                    else if (size >= 192) size = (size - 192) * 256 + number(1) + 192
+                }
+                if (at + size > count || size > 65535) break
+                if (tag != 2 && tag != 13 && tag != 14 && tag != 17) finish()
+                if (tag == 6) { start = end; key = at " " size }
+            }
+            finish()
+        }' | while read -r body size range; do
+        say "$({ three_bytes $((0x990000 + size)); byte_range "$1" "$body" "$size"; } | sha1sum | cut -c -40) $range"
+    done
+}
+# pgp_select FILE FINGERPRINT: prints that key, or every key if FINGERPRINT is empty.
+pgp_select() { pgp_keys "$1" | grep -i "^${2:+$2 }" | while read -r _ offset length; do byte_range "$1" "$offset" "$length"; done; }
+
+# The file that adds the inventory's CA certificates to the system trust store.
+ca_file() {
+    if has update-ca-trust; then say /etc/pki/ca-trust/source/anchors/pooldeck.crt; else say /usr/local/share/ca-certificates/pooldeck.crt; fi
+}
+update_trust_store() {
+    run_logged 120 'updating the trust store' "$PACKAGE_LOG" "$(command -v update-ca-trust || say update-ca-certificates)" ||
+        fail "$(packages_error 'failed to update the trust store')" 'check `ca_certificates` in `pooldeck_kubernetes`'
+}
+remove_ca() {
+    has_marker ca || return 0
+    rm -f "$(ca_file)"
+    # update-ca-certificates leaves the links to a removed file behind.
+    [ ! -d /etc/ssl/certs ] || find /etc/ssl/certs/ \( -lname pooldeck.pem -o -name pooldeck.pem \) -delete
+    update_trust_store
+    clear_marker ca
+}
