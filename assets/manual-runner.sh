@@ -48,13 +48,20 @@ manual_fail() {
 }
 
 manual_apply() {
-    manual_run check </dev/null
+    step_credentials=
+    if [ -n "${POOLDECK_PROXY_CREDENTIALS:-}${POOLDECK_REGISTRY_CREDENTIALS:-}" ]; then
+        credentials_format='one line of `proxy=USER:PASSWORD` and `registry=HOST=BASE64` words'
+        [ ! -t 0 ] || echo "Enter the credentials as $credentials_format:" >&2
+        IFS= read -r step_credentials
+        [ -n "$step_credentials" ] || manual_exit 2 "error: this step needs credentials on stdin, as $credentials_format"
+    fi
+    printf '%s' "$step_credentials" | manual_run check
     case $? in
         0) manual_exit 0 'already done' ;;
         1) ;;
         *) manual_exit 75 'error: cannot determine the current state; nothing was changed' ;;
     esac
-    step_input=
+    step_input=$step_credentials
     if command -v "token_$1" >/dev/null; then
         [ ! -t 0 ] || echo "Paste the output of \`sh manual.sh token $1\`:" >&2
         IFS= read -r step_input
@@ -63,7 +70,7 @@ manual_apply() {
     # printf is a shell builtin, so the token never appears in a process's arguments.
     printf '%s' "$step_input" | manual_run apply
     step_code=$?
-    manual_run check </dev/null
+    printf '%s' "$step_credentials" | manual_run check
     case $? in
         0) manual_exit 0 'done' ;;
         1) manual_fail "$step_code" ;;

@@ -23,7 +23,8 @@ apply() {
     set_marker kubernetes
     [ -e /var/lib/etcd/member ] || set_marker etcd
     write_file "$work/kubeadm.yaml" 600 "$POOLDECK_KUBEADM"
-    write_file "$work/patches/kubeletconfiguration+merge.json" 600 "$POOLDECK_KUBELET_PATCH"
+    write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
+    mkdir -p "$work/patches"
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"

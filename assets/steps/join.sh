@@ -3,7 +3,7 @@
 # The credentials arrive on stdin as one JSON line {token, ca, server, key}. They exist only in a 0600 file on tmpfs
 # while kubeadm runs, never on disk, in argv or in the output.
 # Apply never resets a node that has joined. An etcd member is removed from the cluster before it is stopped.
-# Facts: POOLDECK_KUBEADM refers to discovery.conf and patches in /run/pooldeck/join; the discovery token also serves
+# Facts: POOLDECK_KUBEADM refers to discovery.conf and the kubelet drop-in; the discovery token also serves
 # the TLS bootstrap; kubelet.conf exists before a join succeeds, so the check requires kubelet's client certificate.
 # POOLDECK_ETCD lists the etcd members after a control-plane join, with this server last.
 work=/run/pooldeck/join
@@ -30,7 +30,7 @@ apply() {
         document="${document%%POOLDECK_KEY*}$(field key)${document#*POOLDECK_KEY}"
     fi
     write_file "$work/kubeadm.yaml" 600 "$document"
-    write_file "$work/patches/kubeletconfiguration+merge.json" 600 "$POOLDECK_KUBELET_PATCH"
+    write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
     write_file "$work/discovery.conf" 600 "{\"apiVersion\":\"v1\",\"kind\":\"Config\",\"current-context\":\"join\",
 \"clusters\":[{\"name\":\"pool\",\"cluster\":{\"server\":\"$server\",\"certificate-authority-data\":\"$ca\"}}],
 \"users\":[{\"name\":\"join\",\"user\":{\"token\":\"$token\"}}],

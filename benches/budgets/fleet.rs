@@ -217,7 +217,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: format!("pool{n:02}").parse().unwrap(),
         desired: Capacity::new(16, Bytes::gib(63)),
-        version: "v1.33.13".to_owned(),
+        version: "v1.37.3".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),
         repos: Repos::default(),
@@ -248,7 +248,7 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
     let nodes = pool.members.iter().map(|(server, member)| {
         let node = NodeStatus {
             ready: true,
-            version: "v1.33.13".to_owned(),
+            version: "v1.37.3".to_owned(),
             machine: member.machine.to_string(),
             allocatable_millicores: 15_800,
             allocatable_memory: Bytes::gib(62),

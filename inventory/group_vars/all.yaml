@@ -10,7 +10,7 @@ ansible_become: true
 
 # Mirrors for new pools. The defaults are pkgs.k8s.io and registry.k8s.io.
 # pooldeck_kubernetes:
-#   version: v1.33.13
+#   version: v1.37.3
 #   packages: https://mirror.example/kubernetes/deb
 #   packages_key: https://mirror.example/kubernetes/deb/Release.key
 #   packages_key_fingerprint: DE15B14486CD377B9E876E1A234654DA9A296436

@@ -28,7 +28,9 @@ use crate::{
     },
     plan::{RunsOn, Step, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
-    ssh::{ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, unit_name},
+    ssh::{
+        ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, secrets, unit_name,
+    },
     steps::{AppliesTo, NodeEffect},
 };
 
@@ -93,10 +95,19 @@ enum CheckOutcome {
 
 impl<T: Transport> StepTask<T> {
     /// Runs the attempt and journals its outcome.
-    pub async fn run(self) {
+    pub async fn run(mut self) {
         let done = match self.job.verb {
             ScriptVerb::Undo => self.undo().await,
-            _ => self.apply().await,
+            _ => match secrets::attach(&mut self.check).and(secrets::attach(&mut self.script)) {
+                // A resumed unit already has its passwords, and must be followed to its end.
+                Err(reason) if !self.resumed => {
+                    let step = self.step.id;
+                    self.reporter
+                        .record(vec![EventKind::Failed { step, reason }])
+                        .await
+                }
+                _ => self.apply().await,
+            },
         };
         // An aborted step keeps its journaled state and is scheduled again from there.
         done.ok();
@@ -307,7 +318,12 @@ impl<T: Transport> StepTask<T> {
         let (mut attempts, mut outage) = (0, ConnectionOutage::default());
         loop {
             let called_at = (self.clock)();
-            match self.transport.check(self.host(), &self.check).await {
+            let checked = self.transport.check(self.host(), &self.check).await;
+            let checked = checked.map(|it| ScriptOutput {
+                output: secrets::redact(&self.script, it.output),
+                ..it
+            });
+            match checked {
                 Ok(ScriptOutput {
                     code: exit::OK,
                     output,
@@ -363,6 +379,7 @@ impl<T: Transport> StepTask<T> {
         loop {
             let from = read;
             let mut line = |text: String| {
+                let text = secrets::redact(&self.script, text);
                 read += 1;
                 if output.len() == MAX_OUTPUT_LINES {
                     output.remove(0);

@@ -219,7 +219,7 @@ pub struct CreateArgs {
     /// Use this server as a control plane (repeatable); any others are selected automatically
     #[arg(long, value_name = "SERVER", num_args = 1..)]
     pub control_plane_server: Vec<ServerName>,
-    /// Kubernetes version, such as v1.33.13
+    /// Kubernetes version, such as 1.36 or v1.37.3
     #[arg(long)]
     pub version: Option<String>,
     /// Use these servers as workers instead of selecting them automatically

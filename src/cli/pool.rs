@@ -275,6 +275,9 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Protected", if pool.protected { "yes" } else { "no" }),
         field("Last backup", backup_text(&row.backup, now)),
     ];
+    for (name, value) in pool.repos.settings() {
+        lines.push(field("Setting", format!("{name}: {value}")));
+    }
     for expiry in certificate_expiries(&status.snapshot, pool) {
         let file = or_dash(
             expiry

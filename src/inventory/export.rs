@@ -181,10 +181,5 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
 
 fn repo_vars(server: &Server) -> Option<Value> {
     let repos = &server.repos;
-    if *repos == crate::model::Repos::default() {
-        return None;
-    }
-    let mut vars = json!(repos);
-    vars.as_object_mut()?.retain(|_, value| !value.is_null());
-    Some(vars)
+    (*repos != crate::model::Repos::default()).then(|| json!(repos))
 }

@@ -8,6 +8,7 @@ pub mod export;
 mod files;
 mod groups;
 mod host_pattern;
+mod overrides;
 mod repos;
 mod value;
 mod vars;

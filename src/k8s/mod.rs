@@ -2,7 +2,6 @@
 
 mod pdb;
 mod pods;
-pub mod quantity;
 mod requests;
 pub mod snapshot;
 mod volumes;

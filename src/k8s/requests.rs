@@ -7,7 +7,7 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 
-use super::quantity::parse_milli;
+use crate::model::quantity::parse_milli;
 use crate::model::{Bytes, pods::Resources};
 
 /// CPU in millicores and memory in thousandths of a byte.

@@ -189,7 +189,7 @@ mod tests {
                     {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-11-21T12:00:00Z"}
                 ],
                 "nodeInfo": {
-                    "kubeletVersion": "v1.33.13", "machineID": "3d12", "architecture": "", "bootID": "",
+                    "kubeletVersion": "v1.37.3", "machineID": "3d12", "architecture": "", "bootID": "",
                     "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
                     "operatingSystem": "", "osImage": "", "systemUUID": ""
                 }
@@ -199,7 +199,7 @@ mod tests {
         assert!(status.ready && status.cordoned);
         assert_eq!(
             (status.version.as_str(), status.machine.as_str()),
-            ("v1.33.13", "3d12")
+            ("v1.37.3", "3d12")
         );
         assert_eq!(
             (

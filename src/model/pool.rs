@@ -52,7 +52,7 @@ pub struct Pool {
     pub name: PoolName,
     /// Desired total capacity of the workers. Zero means unconstrained.
     pub desired: Capacity,
-    /// Kubernetes version, such as `v1.33.13`.
+    /// Kubernetes version, such as `v1.37.3`.
     pub version: String,
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,

@@ -1,95 +1,205 @@
-//! Where a pool's packages and images come from, and how they are authenticated.
+//! The `pooldeck_kubernetes` settings: where a pool's packages and images come from, how they are
+//! authenticated, and how Kubernetes is configured.
 
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
-use super::Diagnostic;
+use super::{Diagnostic, credentials::Credentials, overrides::Overrides};
 
-/// Package and image repositories. Unset values default to pkgs.k8s.io and registry.k8s.io.
+/// A pool's sources and overrides. Serializes to the inventory's syntax, without defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Repos {
-    /// Kubernetes version for new pools, such as `v1.33.13`.
+    /// Kubernetes version for new pools, such as `v1.37.3`.
+    #[serde(skip_serializing_if = "is_default")]
     pub version: Option<String>,
-    /// apt repository URL. HTTP is acceptable because apt verifies signatures.
+    /// Kubernetes repository: `URL`, or `URL SUITE COMPONENT` for apt. May contain placeholders.
+    #[serde(skip_serializing_if = "is_default")]
     pub packages: Option<String>,
     /// URL of the repository's ASCII-armored signing key.
+    #[serde(skip_serializing_if = "is_default")]
     pub packages_key: Option<String>,
-    /// 40 hex digits. apt accepts signatures from this key only.
+    /// 40 hex digits. Only signatures from this key are accepted.
+    #[serde(skip_serializing_if = "is_default")]
     pub packages_key_fingerprint: Option<String>,
-    /// Allows `packages` without `packages_key`. A configured key is always verified.
+    /// Repository of the `containerd.io` package, in the same form as `packages`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub containerd_packages: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub containerd_packages_key: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub containerd_packages_key_fingerprint: Option<String>,
+    /// Allows a repository without a key. A configured key is always verified.
+    #[serde(skip_serializing_if = "is_default")]
     pub allow_unsigned_packages: bool,
     /// Image registry with an optional path, such as `10.77.0.1:5000`.
+    #[serde(skip_serializing_if = "is_default")]
     pub images: Option<String>,
+    /// A full image reference, like the next two.
+    #[serde(skip_serializing_if = "is_default")]
+    pub flannel_image: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub flannel_cni_plugin_image: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub smoke_image: Option<String>,
     /// Allows `images` to use plain HTTP. Has no effect on packages.
+    #[serde(skip_serializing_if = "is_default")]
     pub insecure_registry: bool,
+    /// Mirror URLs by registry host, in order of preference.
+    #[serde(skip_serializing_if = "is_default")]
+    pub registry_mirrors: BTreeMap<String, Vec<String>>,
+    /// By registry or mirror host.
+    #[serde(skip_serializing_if = "is_default")]
+    pub registry_credentials: BTreeMap<String, Credentials>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub proxy: Option<Proxy>,
+    /// PEM blocks to add to the servers' trust store.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ca_certificates: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_cgroup_v1: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_configuration: Overrides,
+    #[serde(skip_serializing_if = "is_default")]
+    pub kubelet_configuration: Overrides,
+    #[serde(skip_serializing_if = "is_default")]
+    pub kube_proxy_configuration: Overrides,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Repos {
-    /// Returns whether packages come from a custom repository that has no signing key.
-    pub fn is_unsigned(&self) -> bool {
-        self.packages.is_some() && self.packages_key.is_none()
+    /// Returns the repositories of Kubernetes and of containerd.
+    pub fn package_repos(&self) -> [PackageRepo<'_>; 2] {
+        [
+            PackageRepo {
+                setting: "packages",
+                url: self.packages.as_deref(),
+                key: self.packages_key.as_deref(),
+                fingerprint: self.packages_key_fingerprint.as_deref(),
+            },
+            PackageRepo {
+                setting: "containerd_packages",
+                url: self.containerd_packages.as_deref(),
+                key: self.containerd_packages_key.as_deref(),
+                fingerprint: self.containerd_packages_key_fingerprint.as_deref(),
+            },
+        ]
     }
 
     /// Checks that packages are authenticated, unless unsigned packages are explicitly allowed.
     ///
     /// # Errors
-    /// If the key is missing, its fingerprint is malformed, or it would be fetched over HTTP
-    /// without a fingerprint.
+    /// If a key is missing, its fingerprint is malformed, or it would be fetched over HTTP without
+    /// a fingerprint.
     pub fn check_signing(&self) -> Result<(), Diagnostic> {
-        let fingerprint = self.packages_key_fingerprint.as_deref();
+        self.package_repos()
+            .iter()
+            .try_for_each(|repo| repo.check_signing(self.allow_unsigned_packages))
+    }
+
+    /// Describes the settings that differ from the defaults, by dotted name such as `proxy.url`.
+    /// Omits `version`, which concerns only new pools.
+    pub fn settings(&self) -> BTreeMap<String, String> {
+        let digest = |pem: &String| {
+            let hash = Sha256::digest(pem);
+            let digits: Vec<_> = hash.iter().take(8).map(|it| format!("{it:02x}")).collect();
+            format!("PEM digest {}", digits.concat())
+        };
+        let shown = Self {
+            version: None,
+            ca_certificates: self.ca_certificates.iter().map(digest).collect(),
+            ..self.clone()
+        };
+        let mut settings = BTreeMap::new();
+        flatten(&[], &json!(shown), &mut settings);
+        settings
+    }
+
+    /// Describes each setting that differs in `new`.
+    pub fn changes(&self, new: &Self) -> Vec<String> {
+        let (old, new) = (self.settings(), new.settings());
+        let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
+        let changes = names.into_iter().filter_map(|name| {
+            let [old, new] =
+                [&old, &new].map(|it| it.get(name).map_or("the default", String::as_str));
+            (old != new).then(|| format!("`{name}` changes from {old} to {new}"))
+        });
+        changes.collect()
+    }
+}
+
+fn flatten(path: &[&str], value: &Value, settings: &mut BTreeMap<String, String>) {
+    if let Value::Object(fields) = value {
+        for (name, value) in fields {
+            flatten(&[path, &[name]].concat(), value, settings);
+        }
+    } else {
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        settings.insert(path.join("."), text);
+    }
+}
+
+/// An HTTP proxy for package and image downloads.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Proxy {
+    /// Without user information.
+    pub url: String,
+    /// Hosts, domains and CIDRs to reach directly, besides the pool's own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub no_proxy: Vec<String>,
+    #[serde(flatten)]
+    pub credentials: Option<Credentials>,
+}
+
+/// The settings of one package repository. Unset values default to upstream's.
+#[derive(Debug, Clone, Copy)]
+pub struct PackageRepo<'a> {
+    /// The inventory key of `url`, and the prefix of the other two.
+    pub setting: &'static str,
+    pub url: Option<&'a str>,
+    pub key: Option<&'a str>,
+    pub fingerprint: Option<&'a str>,
+}
+
+impl PackageRepo<'_> {
+    /// Returns whether this is a custom repository that has no signing key.
+    pub fn is_unsigned(&self) -> bool {
+        self.url.is_some() && self.key.is_none()
+    }
+
+    fn check_signing(&self, allow_unsigned: bool) -> Result<(), Diagnostic> {
+        let name = self.setting;
         let is_valid = |hex: &str| hex.len() == 40 && hex.bytes().all(|c| c.is_ascii_hexdigit());
-        let key_uses_https = self
-            .packages_key
-            .as_ref()
-            .is_none_or(|url| url.starts_with("https://"));
-        let (message, hint) = match fingerprint {
+        let (message, hint) = match self.fingerprint {
             Some(hex) if !is_valid(hex) => (
-                "`packages_key_fingerprint` must be 40 hex digits",
-                "print it with `gpg --show-keys Release.key`",
+                format!("`{name}_key_fingerprint` must be 40 hex digits"),
+                "print it with `gpg --show-keys Release.key`".to_owned(),
             ),
             Some(_) if self.is_unsigned() => (
-                "`packages_key_fingerprint` is set without `packages_key`",
-                "set `packages_key` to the URL of the signing key",
+                format!("`{name}_key_fingerprint` is set without `{name}_key`"),
+                format!("set `{name}_key` to the URL of the signing key"),
             ),
-            None if self.is_unsigned() && !self.allow_unsigned_packages => (
-                "the package repository has no signing key",
-                "in `pooldeck_kubernetes`, set `packages_key`, or `allow_unsigned_packages: true` to skip verification",
+            None if self.is_unsigned() && !allow_unsigned => (
+                "the package repository has no signing key".to_owned(),
+                format!(
+                    "in `pooldeck_kubernetes`, set `{name}_key`, or `allow_unsigned_packages: true` to skip verification"
+                ),
             ),
-            None if !key_uses_https => (
-                "`packages_key` does not use HTTPS and is not pinned",
-                "set `packages_key_fingerprint`, or use an HTTPS URL",
+            None if self.key.is_some_and(|url| !url.starts_with("https://")) => (
+                format!("`{name}_key` does not use HTTPS and is not pinned"),
+                format!("set `{name}_key_fingerprint`, or use an HTTPS URL"),
             ),
             _ => return Ok(()),
         };
         Err(Diagnostic::invalid_input(message, hint))
-    }
-}
-
-impl fmt::Display for Repos {
-    /// Lists every setting that affects what a server trusts.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.packages.as_deref().unwrap_or("pkgs.k8s.io"))?;
-        if let Some(key) = self
-            .packages_key_fingerprint
-            .as_ref()
-            .or(self.packages_key.as_ref())
-        {
-            write!(f, " (key {key})")?;
-        }
-        if self.is_unsigned() {
-            f.write_str(" (unsigned)")?;
-        }
-        write!(
-            f,
-            " and {}",
-            self.images.as_deref().unwrap_or("registry.k8s.io")
-        )?;
-        if self.insecure_registry {
-            f.write_str(" (HTTP allowed)")?;
-        }
-        Ok(())
     }
 }
 
@@ -129,7 +239,7 @@ mod tests {
                 allow_unsigned_packages: true,
                 ..mirror(key, fingerprint)
             };
-            assert_eq!(repos.check_signing().is_ok(), valid, "{repos}");
+            assert_eq!(repos.check_signing().is_ok(), valid, "{repos:?}");
         }
     }
 
@@ -147,8 +257,7 @@ mod tests {
                 ..mirror(None, None)
             },
         ];
-        let descriptions: std::collections::BTreeSet<_> =
-            variants.iter().map(Repos::to_string).collect();
+        let descriptions: BTreeSet<_> = variants.iter().map(Repos::settings).collect();
         assert_eq!(descriptions.len(), variants.len());
     }
 }

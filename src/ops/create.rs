@@ -19,7 +19,7 @@ use crate::{
         draft::Draft,
         format, placement,
         placement::{Placement, worker_option},
-        repos, workers,
+        workers,
     },
 };
 
@@ -34,7 +34,7 @@ pub struct Create {
     /// Control planes by name. The rest, up to `control_planes`, are selected automatically.
     #[serde(default)]
     pub control_plane_servers: BTreeSet<ServerName>,
-    /// For example `v1.33.13`. Defaults to the inventory's version, then to the tested one.
+    /// For example `v1.37.3`. Defaults to the inventory's version, then to the tested one.
     pub version: Option<String>,
     /// Workers by name. Selected automatically if empty.
     pub servers: BTreeSet<ServerName>,
@@ -43,7 +43,7 @@ pub struct Create {
     /// Defaults to a free /16.
     pub service_cidr: Option<Ipv4Net>,
     /// Overrides the inventory's repositories.
-    pub sources: Option<Repos>,
+    pub sources: Option<Box<Repos>>,
     /// Accept up to 5% less capacity than requested.
     pub accept_less: bool,
 }
@@ -245,8 +245,7 @@ fn finish(
         summary.warn(WarningKind::Disruption, &zone, message);
     }
     summary.near_match = placement.near_match;
-    summary.unknown.extend(repos::untested(&placement.version));
-    draft.note_pool(&placement.repos);
+    draft.note_pool(context, &placement.repos);
     let protected = "new pools are protected: removing servers requires typing the pool name";
     draft.summary.notes.push(protected.to_owned());
     draft.note_survey(survey);

@@ -185,7 +185,9 @@ impl Reboot {
             let addresses: Vec<_> = members.map(|(_, member)| member.address).collect();
             env.extend(env::etcd_members(&addresses));
         }
-        let update = self.update_os.then(|| (Action::UpdateOs, Env::new()));
+        let update = self
+            .update_os
+            .then(|| (Action::UpdateOs, env::proxy(&pool.repos)));
         update.into_iter().chain([(Action::Reboot, env)]).collect()
     }
 

@@ -254,7 +254,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
         draft.summary.notes.push(note);
     }
     if !resolution.incoming.is_empty() {
-        draft.note_repos(&repos);
+        draft.note_repos(context, &repos);
         draft.note_reservations();
     }
     if resolution.outgoing.is_empty() {

@@ -277,7 +277,10 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
                 Action::Init,
                 env::init(change.pool, name, member, change.repos),
             ),
-            _ => (Action::Join, env::join(name, member, others)),
+            _ => (
+                Action::Join,
+                env::join(name, member, others, &change.pool.repos),
+            ),
         };
         let joined = builder.add(action, name, &needs, env);
         let node_ready = builder.add(
@@ -298,7 +301,12 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
     for (name, member) in joining(change, Role::Worker) {
         let mut needs = prepare(builder, change, name, member);
         needs.extend(&gate);
-        let join = builder.add(Action::Join, name, &needs, env::join(name, member, &[]));
+        let join = builder.add(
+            Action::Join,
+            name,
+            &needs,
+            env::join(name, member, &[], &change.pool.repos),
+        );
         let node_ready = builder.add(
             Action::AwaitReady,
             name,

@@ -11,13 +11,10 @@ use crate::model::{Pool, ServerName};
 type Setting = fn(&Pool) -> String;
 
 /// Pool settings that must not change between preview and confirmation.
-const SETTINGS: [(&str, Setting); 4] = [
+const SETTINGS: [(&str, Setting); 3] = [
     ("the version", |pool| pool.version.clone()),
     ("the pod CIDR", |pool| pool.pod_cidr.to_string()),
     ("the service CIDR", |pool| pool.service_cidr.to_string()),
-    ("the package and image repositories", |pool| {
-        pool.repos.to_string()
-    }),
 ];
 
 /// Describes every way in which `new` is worse than `old`. Empty if `new` may run.
@@ -60,6 +57,9 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
         {
             found.push(format!("{what} would be {after}, not {before}"));
         }
+    }
+    if let (Some(old), Some(new)) = (&old.pool, &new.pool) {
+        found.extend(old.repos.changes(&new.repos));
     }
     if let (Confirmation::Yes, Confirmation::TypeName { reason, .. }) =
         (&old.summary.confirm, &new.summary.confirm)

@@ -6,11 +6,14 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanContext, PlanSummary,
-    Quorum, Request, RunPolicy, Step, Warning, builder, candidates::Survey, format,
-    repos::ResolvedRepos, reservation::Reservation,
+    Action, Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanContext,
+    PlanSummary, Quorum, Request, RunPolicy, Step, Warning, WarningKind, builder,
+    candidates::Survey,
+    format,
+    repos::{ResolvedRepos, untested},
+    reservation::Reservation,
 };
-use crate::model::{Fleet, PlanId, Pool, Role, ServerName};
+use crate::model::{Fleet, PlanId, Pool, Role, ServerName, release};
 
 /// A plan without its ID.
 pub(crate) struct Draft {
@@ -101,8 +104,8 @@ impl Draft {
     }
 
     /// Adds notes on the version, repositories, CIDRs and reservations.
-    pub fn note_pool(&mut self, repos: &ResolvedRepos) {
-        self.note_repos(repos);
+    pub fn note_pool(&mut self, context: &PlanContext<'_>, repos: &ResolvedRepos) {
+        self.note_repos(context, repos);
         let Some(pool) = &self.pool else { return };
         self.summary.notes.push(format!(
             "pod CIDR {}, service CIDR {}, API endpoint {}:6443",
@@ -113,20 +116,66 @@ impl Draft {
         self.note_reservations();
     }
 
-    /// Adds the version and repositories as the first note.
-    pub fn note_repos(&mut self, repos: &ResolvedRepos) {
-        let version = self.pool.as_ref().map(|pool| &pool.version);
-        let note = version.map(|version| format!("Kubernetes {version}; {}", repos.describe()));
-        self.summary.notes.splice(0..0, note);
+    /// Describes what joining servers install. The version and repositories are the first note.
+    pub fn note_repos(&mut self, context: &PlanContext<'_>, repos: &ResolvedRepos) {
+        const END_OF_LIFE_NOTICE_DAYS: i32 = 90;
+        let (summary, version) = (&mut self.summary, &repos.version);
+        summary
+            .notes
+            .insert(0, format!("Kubernetes v{version}; {}", repos.describe()));
+        let settings = self.pool.iter().flat_map(|pool| pool.repos.settings());
+        summary
+            .notes
+            .extend(settings.map(|(name, value)| format!("`{name}`: {value}")));
+        summary.unknown.extend(untested(version));
+        summary.cautions.extend(release::end_of_life(
+            version,
+            context.now,
+            END_OF_LIFE_NOTICE_DAYS,
+        ));
+        self.replace_outdated_containerd(context, repos);
+    }
+
+    /// Warns about each containerd that is too old, and lets `prepare` replace only those.
+    fn replace_outdated_containerd(&mut self, context: &PlanContext<'_>, repos: &ResolvedRepos) {
+        let mut outdated: BTreeMap<&str, Vec<&ServerName>> = BTreeMap::new();
+        for step in self
+            .steps
+            .iter_mut()
+            .filter(|it| it.action == Action::Prepare)
+        {
+            let status = context.observed.servers.get(&step.target);
+            if let Some(installed) =
+                status.and_then(|it| repos.outdated_containerd(it.facts.as_ref()?))
+            {
+                step.env
+                    .insert("POOLDECK_REPLACE_CONTAINERD".to_owned(), "1".to_owned());
+                outdated.entry(installed).or_default().push(&step.target);
+            }
+        }
+        for (installed, servers) in outdated {
+            let subject = format!(
+                "containerd {installed} on {}",
+                format::list(servers, usize::MAX)
+            );
+            let minimum = repos.min_containerd();
+            let message = format!(
+                "replaces {subject} with {minimum} or newer; a rollback does not restore it"
+            );
+            self.summary
+                .warn(WarningKind::Disruption, &subject, message);
+        }
     }
 
     /// Notes the kubelet reservations of joining servers, grouped by size. With many sizes, only
     /// the smallest and largest are listed.
     pub fn note_reservations(&mut self) {
         const LINES: usize = 4;
+        let Some(pool) = &self.pool else { return };
         let mut kinds: BTreeMap<Reservation, Vec<&ServerName>> = BTreeMap::new();
         for it in &self.summary.incoming {
-            let names = kinds.entry(Reservation::of(it.capacity)).or_default();
+            let reservation = Reservation::of(it.capacity).with_overrides(&pool.repos);
+            let names = kinds.entry(reservation).or_default();
             names.push(&it.server);
         }
         let line = |(reservation, names): (&Reservation, &Vec<&ServerName>)| {

@@ -4,8 +4,12 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{Step, kubeadm, repos::ResolvedRepos, reservation::Reservation};
-use crate::model::{MIN_DISK, Member, Pool, Role, RunId, Server, ServerName};
+use serde_json::json;
+
+use super::{Step, kubeadm, repos::ResolvedRepos};
+use crate::model::{
+    MIN_DISK, Member, Pool, Repos, Role, RunId, Server, ServerName, credentials::PROXY_CREDENTIALS,
+};
 
 /// Script variables by full name, including the `POOLDECK_` prefix.
 pub(crate) type Env = BTreeMap<String, String>;
@@ -29,31 +33,55 @@ pub(crate) fn preflight(member: &Member, pool: &Pool, repos: &ResolvedRepos) -> 
         Role::ControlPlane => CONTROL_PLANE_DISK,
         Role::Worker => MIN_DISK.0,
     };
-    env([
-        ("MIN_DISK", disk.to_string()),
-        ("MIRRORS", repos.mirrors()),
-        ("VERSION", pool.version.clone()),
+    let mut variables = sources(pool, member, repos);
+    variables.extend(env([("MIN_DISK", disk.to_string())]));
+    variables
+}
+
+/// Returns the pool's sources, and its addresses that must bypass any proxy.
+fn sources(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
+    let mut direct = vec![
+        pool.endpoint(),
+        pool.pod_cidr.to_string(),
+        pool.service_cidr.to_string(),
+    ];
+    // containerd does not connect to other workers, and listing them would be quadratic.
+    let nodes = pool
+        .members
+        .values()
+        .filter(|it| it.role == Role::ControlPlane || *it == member);
+    direct.extend(nodes.map(|it| it.address.to_string()));
+    let mut variables = repos.env();
+    variables.extend(env([
         ("POD_CIDR", pool.pod_cidr.to_string()),
-    ])
+        ("POOL_NO_PROXY", direct.join(",")),
+    ]));
+    variables
+}
+
+pub(crate) fn proxy(repos: &Repos) -> Env {
+    let Some(proxy) = &repos.proxy else {
+        return Env::new();
+    };
+    let mut variables = env([
+        ("PROXY", proxy.url.clone()),
+        ("NO_PROXY", proxy.no_proxy.join(",")),
+    ]);
+    if let Some(credentials) = &proxy.credentials {
+        variables.insert(PROXY_CREDENTIALS.to_owned(), json!(credentials).to_string());
+    }
+    variables
 }
 
 pub(crate) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
-    env([
-        ("VERSION", pool.version.clone()),
-        ("PACKAGES", repos.packages.clone()),
-        ("PACKAGES_KEY", repos.key.clone()),
-        ("IMAGES", repos.images.clone()),
-        ("PACKAGES_KEY_FINGERPRINT", repos.fingerprint.clone()),
-        ("ALLOW_UNSIGNED", u8::from(repos.key.is_empty()).to_string()),
-        (
-            "INSECURE_REGISTRY",
-            u8::from(repos.insecure_registry).to_string(),
-        ),
+    let mut variables = sources(pool, member, repos);
+    variables.extend(env([
         ("ENDPOINT", pool.endpoint()),
         ("ENDPOINT_IP", space_separated(pool.api_addresses(member))),
         // Empty: the script asks kubeadm for the image that matches the version.
         ("SANDBOX_IMAGE", String::new()),
-    ])
+    ]));
+    variables
 }
 
 /// Returns a member's pod CIDR, or an empty string for a non-member.
@@ -65,24 +93,27 @@ pub(crate) fn node_cidr(pool: &Pool, name: &ServerName) -> String {
 }
 
 pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {
+    bootstrap(
+        kubeadm::init(pool, name, member, repos),
+        member,
+        &pool.repos,
+    )
+}
+
+fn bootstrap(configuration: String, member: &Member, repos: &Repos) -> Env {
     env([
-        ("KUBEADM", kubeadm::init(pool, name, member, repos)),
+        ("KUBEADM", configuration),
+        ("KUBELET_PATCH", kubeadm::kubelet_drop_in(member, repos)),
         (
-            "KUBELET_PATCH",
-            Reservation::of(member.capacity).patch().to_string(),
+            "ALLOW_CGROUP_V1",
+            u8::from(repos.allow_cgroup_v1).to_string(),
         ),
     ])
 }
 
 /// `etcd` lists the etcd members after the join, and is empty for a worker.
-pub(crate) fn join(name: &ServerName, member: &Member, etcd: &[IpAddr]) -> Env {
-    let mut env = env([
-        ("KUBEADM", kubeadm::join(name, member)),
-        (
-            "KUBELET_PATCH",
-            Reservation::of(member.capacity).patch().to_string(),
-        ),
-    ]);
+pub(crate) fn join(name: &ServerName, member: &Member, etcd: &[IpAddr], repos: &Repos) -> Env {
+    let mut env = bootstrap(kubeadm::join(name, member), member, repos);
     env.extend(etcd_members(etcd));
     env
 }

@@ -5,11 +5,12 @@
 
 use serde_json::{Value, json};
 
-use super::repos::ResolvedRepos;
-use crate::model::{Member, Pool, Role, ServerName};
+use super::{repos::ResolvedRepos, reservation::Reservation};
+use crate::model::{Member, Pool, Repos, Role, ServerName};
 
 const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
+const KUBELET_API: &str = "kubelet.config.k8s.io/v1beta1";
 /// The API server port.
 const PORT: u16 = 6443;
 
@@ -59,17 +60,35 @@ pub(crate) fn init(
         ]},
         "etcd": {"local": {"dataDir": "/var/lib/etcd"}},
     });
-    if repos.custom_images {
+    if pool.repos.images.is_some() {
         // With a custom repository kubeadm pulls `coredns` instead of `coredns/coredns`.
         cluster["imageRepository"] = json!(repos.images);
     }
     let kubelet = json!({
-        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "apiVersion": KUBELET_API,
         "kind": "KubeletConfiguration",
         "cgroupDriver": "systemd",
         "serializeImagePulls": false,
+        "failCgroupV1": !pool.repos.allow_cgroup_v1,
     });
-    join_documents(&[init, cluster, kubelet])
+    let kube_proxy = pool.repos.kube_proxy_configuration.apply(json!({
+        "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
+        "kind": "KubeProxyConfiguration",
+    }));
+    let cluster = pool.repos.cluster_configuration.apply(cluster);
+    join_documents(&[init, cluster, kubelet, kube_proxy])
+}
+
+/// Returns a node's reservations and the operator's overrides, for the kubelet's `--config-dir`.
+///
+/// `kubeadm upgrade` rewrites the kubelet's main configuration file, but keeps its flags.
+pub(crate) fn kubelet_drop_in(member: &Member, repos: &Repos) -> String {
+    let mut kubelet = Reservation::of(member.capacity).patch();
+    kubelet["apiVersion"] = json!(KUBELET_API);
+    kubelet["kind"] = json!("KubeletConfiguration");
+    // The setting may have changed since the cluster was created.
+    kubelet["failCgroupV1"] = json!(!repos.allow_cgroup_v1);
+    repos.kubelet_configuration.apply(kubelet).to_string()
 }
 
 /// Returns the configuration for `kubeadm join`.
@@ -82,7 +101,6 @@ pub(crate) fn join(name: &ServerName, member: &Member) -> String {
         "kind": "JoinConfiguration",
         "discovery": {"file": {"kubeConfigPath": "/run/pooldeck/join/discovery.conf"}},
         "nodeRegistration": registration(name, member),
-        "patches": {"directory": "/run/pooldeck/join/patches"},
         "timeouts": {
             "discovery": "1m0s",
             "tlsBootstrap": "2m0s",
@@ -105,7 +123,10 @@ fn registration(name: &ServerName, member: &Member) -> Value {
         "criSocket": SOCKET,
         "imagePullPolicy": "IfNotPresent",
         "imagePullSerial": false,
-        "kubeletExtraArgs": [{"name": "node-ip", "value": member.address}],
+        "kubeletExtraArgs": [
+            {"name": "node-ip", "value": member.address},
+            {"name": "config-dir", "value": "/etc/kubernetes/kubelet.conf.d"},
+        ],
     })
 }
 

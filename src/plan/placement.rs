@@ -18,14 +18,17 @@ use super::{
     workers,
     workers::WorkerQuery,
 };
-use crate::model::{Bytes, Capacity, Pool, Repos, Role};
+use crate::model::{Bytes, Capacity, Pool, Repos, Role, release};
 
 /// What all members of a pool share: architecture, layer-2 subnet and repositories.
 pub(crate) type PlacementGroup<'a> = (&'a str, Ipv4Net, &'a Repos);
 
 /// Repositories in the request override those of the inventory.
 pub(crate) fn group_of<'a>(candidate: &Candidate<'a>, request: &'a Create) -> PlacementGroup<'a> {
-    let sources = request.sources.as_ref().unwrap_or(&candidate.server.repos);
+    let sources = request
+        .sources
+        .as_deref()
+        .unwrap_or(&candidate.server.repos);
     (candidate.facts.arch.as_str(), candidate.subnet, sources)
 }
 
@@ -112,7 +115,8 @@ pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: 
         }
         version
             .as_ref()
-            .and_then(|version| repos::incompatibility(version, candidate.facts))
+            .and_then(|version| repos::incompatibility(version, &pool.repos, candidate.facts))
+            .map(|reason| format!("{reason} and run `pooldeck pool set-sources {}`", pool.name))
     };
     let all = std::mem::take(&mut survey.candidates);
     for candidate in all {
@@ -172,8 +176,9 @@ pub(crate) fn place<'a>(
 ) -> Result<Placement<'a>, PlanError> {
     let named = request.version.as_ref().or(sources.version.as_ref());
     let version = repos::parse_version(named.unwrap_or(&context.site.version))?;
+    release::require_supported(&version)?;
     let repos = ResolvedRepos::of(sources, &version)?;
-    let compatible = filter_by_version(request, &version, candidates, excluded)?;
+    let compatible = filter_by_version(request, &version, sources, candidates, excluded)?;
     let picked = |candidate: &Candidate<'_>| request.names(candidate.name());
     let named = named_control_planes(request, &compatible)?;
     let mut eligible: Vec<&Candidate<'a>> = compatible
@@ -323,19 +328,20 @@ fn select_workers<'a>(
 fn filter_by_version<'a>(
     request: &Create,
     version: &Version,
+    sources: &Repos,
     candidates: Vec<Candidate<'a>>,
     excluded: &mut Vec<Exclusion>,
 ) -> Result<Vec<Candidate<'a>>, PlanError> {
     let mut filter_by_version = Vec::new();
     for candidate in candidates {
-        match repos::incompatibility(version, candidate.facts) {
+        match repos::incompatibility(version, sources, candidate.facts) {
             None => filter_by_version.push(candidate),
             Some(reason) if request.names(candidate.name()) => {
                 return Err(PlanError::cannot(
                     "add",
                     candidate.name(),
                     reason,
-                    "choose another server or Kubernetes version",
+                    "fix this, or choose another server",
                 ));
             }
             Some(reason) => excluded.push(Exclusion::ineligible(candidate.name(), reason)),

@@ -1,130 +1,205 @@
-//! Validates Kubernetes versions and resolves package and image repositories.
+//! Resolves a pool's sources to script variables, and checks servers against its version.
+//!
+//! `load_sources` expands the placeholders that depend on the server, and prefers the variables
+//! that end in `_RPM` on the RHEL family.
 
 use semver::Version;
+use serde_json::json;
 
-use super::{PlanError, site::TESTED_VERSION};
-use crate::model::{Facts, Repos};
+use super::{
+    PlanError,
+    env::{self, Env, env},
+};
+use crate::model::{
+    Facts, Repos,
+    credentials::REGISTRY_CREDENTIALS,
+    release::{self, DEFAULT_VERSION, Release},
+    repos::PackageRepo,
+};
 
-/// The first minor version whose kubeadm reads v1beta4 configuration.
-const FIRST_MINOR: u64 = 31;
-/// The first minor that refuses cgroup v1.
-const NO_CGROUP_V1: u64 = 35;
-/// The last minor that runs on containerd 1.x.
-const LAST_CONTAINERD_1: u64 = 35;
 const DEFAULT_REGISTRY: &str = "registry.k8s.io";
-/// The "isv:kubernetes OBS Project" key, which signs every repository on pkgs.k8s.io. To verify it,
-/// run `gpg --show-keys` on a repository's `Release.key`.
-const UPSTREAM_KEY_FINGERPRINT: &str = "DE15B14486CD377B9E876E1A234654DA9A296436";
 
-/// Package and image locations with defaults filled in.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ResolvedRepos {
-    /// apt repository.
-    pub packages: String,
-    /// URL of the signing key. Empty for an unsigned repository.
-    pub key: String,
-    /// Registry host and path prefix.
-    pub images: String,
-    /// Whether `images` differs from kubeadm's default.
-    pub custom_images: bool,
-    /// Fingerprint that apt must verify. Empty if the key is not pinned.
-    pub fingerprint: String,
-    pub insecure_registry: bool,
+/// A default repository. Each field has the value for deb, then for rpm.
+struct Upstream {
+    url: [&'static str; 2],
+    key: [&'static str; 2],
+    /// To verify it, run `gpg --show-keys` on the key.
+    fingerprint: [&'static str; 2],
 }
 
-/// Parses a version such as `v1.33.13`.
-///
-/// # Errors
-/// If it is malformed or unsupported.
+/// From "Installing kubeadm" on kubernetes.io. The key is "isv:kubernetes OBS Project".
+const KUBERNETES: Upstream = Upstream {
+    url: ["https://pkgs.k8s.io/core:/stable:/v{minor}/{format}/"; 2],
+    key: [
+        "https://pkgs.k8s.io/core:/stable:/v{minor}/deb/Release.key",
+        "https://pkgs.k8s.io/core:/stable:/v{minor}/rpm/repodata/repomd.xml.key",
+    ],
+    fingerprint: ["DE15B14486CD377B9E876E1A234654DA9A296436"; 2],
+};
+
+/// From "Install Docker Engine" on docs.docker.com.
+const DOCKER: Upstream = Upstream {
+    url: [
+        "https://download.docker.com/linux/{distribution} {codename} stable",
+        "https://download.docker.com/linux/{distribution}/{release}/{arch}/stable",
+    ],
+    key: ["https://download.docker.com/linux/{distribution}/gpg"; 2],
+    fingerprint: [
+        "9DC858229FC7DD38854AE2D88D81803C0EBFCD88",
+        "060A61C51B558A7F742B77AAC52FEB6B621E9F35",
+    ],
+};
+
+/// A pool's sources for one Kubernetes version, with defaults filled in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ResolvedRepos {
+    /// Registry host and path prefix.
+    pub images: String,
+    pub version: Version,
+    repos: Repos,
+}
+
+/// Parses a version such as `v1.37.3` or `1.37`.
 pub(crate) fn parse_version(text: &str) -> Result<Version, PlanError> {
-    let hint = format!("use a full version such as {TESTED_VERSION}, which is tested");
-    let version = Version::parse(text.trim_start_matches('v'))
-        .map_err(|_| PlanError::invalid(format!("invalid Kubernetes version \"{text}\""), &hint))?;
-    if version.major != 1 || version.minor < FIRST_MINOR {
-        let message = format!(
-            "unsupported Kubernetes version {text}: requires v1.{FIRST_MINOR} or a later v1"
-        );
-        return Err(PlanError::invalid(message, hint));
-    }
-    Ok(version)
+    Ok(release::parse_version(text)?)
 }
 
 /// Returns a warning if the minor version differs from the tested one.
 pub(crate) fn untested(version: &Version) -> Option<String> {
-    let tested = parse_version(TESTED_VERSION).ok()?;
-    (version.minor != tested.minor).then(|| {
+    let tested = parse_version(DEFAULT_VERSION).ok()?;
+    (version.minor != tested.minor)
+        .then(|| format!("Kubernetes v{version} is untested; the tested version is v{tested}"))
+}
+
+/// Returns why a server cannot run `version`, with the remedy.
+pub(crate) fn incompatibility(version: &Version, repos: &Repos, facts: &Facts) -> Option<String> {
+    // Since 1.35 the kubelet refuses cgroup v1 by default (KEP-5573).
+    (facts.cgroup == 1 && !repos.allow_cgroup_v1).then(|| {
         format!(
-            "Kubernetes v{version} is untested and may not exist; the tested version is v{tested}"
+            "Kubernetes v{version} requires cgroup v2; boot with systemd.unified_cgroup_hierarchy=1, or set `allow_cgroup_v1: true` in `pooldeck_kubernetes`"
         )
     })
 }
 
-/// Returns why a server cannot run `version`, if a reason is known.
-pub(crate) fn incompatibility(version: &Version, facts: &Facts) -> Option<String> {
-    if facts.cgroup == 1 && version.minor >= NO_CGROUP_V1 {
-        return Some(format!(
-            "cgroup v1: Kubernetes v{version} requires cgroup v2"
-        ));
-    }
-    let containerd = facts.containerd.as_deref()?;
-    (containerd.trim_start_matches('v').starts_with("1.") && version.minor > LAST_CONTAINERD_1)
-        .then(|| format!("containerd {containerd}: Kubernetes v{version} requires 2.0 or newer"))
-}
-
 impl ResolvedRepos {
-    /// Fills in the upstream defaults. pkgs.k8s.io has one repository per minor version.
-    ///
     /// # Errors
-    /// If the repository is insecure and `repos` does not allow that.
+    /// If a repository is insecure and `repos` does not allow that.
     pub fn of(repos: &Repos, version: &Version) -> Result<Self, PlanError> {
         repos.check_signing()?;
-        let upstream = format!(
-            "https://pkgs.k8s.io/core:/stable:/v1.{}/deb/",
-            version.minor
-        );
-        let packages = repos.packages.clone().unwrap_or_else(|| upstream.clone());
-        let (key, default_fingerprint) = match (&repos.packages_key, &repos.packages) {
-            (Some(key), _) => (key.clone(), ""),
-            (None, None) => (format!("{upstream}Release.key"), UPSTREAM_KEY_FINGERPRINT),
-            (None, Some(_)) => (String::new(), ""),
-        };
-        let fingerprint = repos.packages_key_fingerprint.as_deref();
         Ok(Self {
-            packages,
-            key,
             images: repos
                 .images
-                .clone()
-                .unwrap_or_else(|| DEFAULT_REGISTRY.to_owned()),
-            custom_images: repos.images.is_some(),
-            fingerprint: fingerprint.unwrap_or(default_fingerprint).to_owned(),
-            insecure_registry: repos.insecure_registry,
+                .as_deref()
+                .unwrap_or(DEFAULT_REGISTRY)
+                .to_owned(),
+            version: version.clone(),
+            repos: repos.clone(),
         })
+    }
+
+    /// Returns the oldest containerd that a joining server may keep.
+    pub fn min_containerd(&self) -> &'static Version {
+        &Release::nearest(&self.version).containerd
+    }
+
+    /// Returns the server's containerd version if it has to be replaced.
+    pub fn outdated_containerd<'f>(&self, facts: &'f Facts) -> Option<&'f str> {
+        facts.containerd.as_deref().filter(|installed| {
+            !Version::parse(installed.trim_start_matches('v'))
+                .is_ok_and(|it| it >= *self.min_containerd())
+        })
+    }
+
+    /// Returns the variables of the steps that download packages and images.
+    pub fn env(&self) -> Env {
+        let repos = &self.repos;
+        let mirrors = repos.registry_mirrors.iter();
+        let mirrors: Vec<_> = mirrors
+            .map(|(host, urls)| format!("{host} {}", urls.join(" ")))
+            .collect();
+        let flag = |on: bool| u8::from(on).to_string();
+        let mut variables = env([
+            ("VERSION", format!("v{}", self.version)),
+            ("CONTAINERD_MIN", self.min_containerd().to_string()),
+            ("IMAGES", self.images.clone()),
+            ("MIRRORS", self.mirrors()),
+            ("REGISTRY_MIRRORS", mirrors.join("\n")),
+            ("CA_CERTIFICATES", repos.ca_certificates.join("\n")),
+            ("ALLOW_UNSIGNED", flag(repos.allow_unsigned_packages)),
+            ("ALLOW_CGROUP_V1", flag(repos.allow_cgroup_v1)),
+            ("INSECURE_REGISTRY", flag(repos.insecure_registry)),
+        ]);
+        for (repo, upstream) in repos.package_repos().into_iter().zip([KUBERNETES, DOCKER]) {
+            let values = self.resolve(repo, &upstream);
+            for (suffix, [deb, rpm]) in ["", "_KEY", "_KEY_FINGERPRINT"].into_iter().zip(values) {
+                let name = format!("POOLDECK_{}{suffix}", repo.setting.to_ascii_uppercase());
+                variables.extend((rpm != deb).then(|| (format!("{name}_RPM"), rpm)));
+                variables.insert(name, deb);
+            }
+        }
+        if !repos.registry_credentials.is_empty() {
+            let credentials = json!(repos.registry_credentials).to_string();
+            variables.insert(REGISTRY_CREDENTIALS.to_owned(), credentials);
+        }
+        variables.extend(env::proxy(repos));
+        variables
+    }
+
+    /// Returns the URL, key and fingerprint, each for deb and for rpm. Upstream's key applies only to
+    /// upstream's repository.
+    fn resolve(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> [[String; 2]; 3] {
+        let (key, fingerprint) = match (repo.url, repo.key) {
+            (None, None) => (upstream.key, upstream.fingerprint),
+            _ => Default::default(),
+        };
+        let minor = release::minor(&self.version);
+        [
+            (repo.url, upstream.url),
+            (repo.key, key),
+            (repo.fingerprint, fingerprint),
+        ]
+        .map(|(custom, defaults)| {
+            defaults.map(|it| custom.unwrap_or(it).replace("{minor}", &minor))
+        })
+    }
+
+    fn base_url(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> String {
+        let [[url, _], ..] = self.resolve(repo, upstream);
+        url.split(' ').next().unwrap_or_default().to_owned()
     }
 
     /// Returns the URLs that preflight must reach, separated by spaces.
     pub fn mirrors(&self) -> String {
-        let scheme = if self.insecure_registry && self.custom_images {
-            "http"
-        } else {
-            "https"
+        let repos = &self.repos;
+        let host = self.images.split('/').next().unwrap_or_default();
+        let registry = match repos
+            .registry_mirrors
+            .get(host)
+            .and_then(|urls| urls.first())
+        {
+            Some(mirror) => mirror.split('/').take(3).collect::<Vec<_>>().join("/"),
+            None if repos.insecure_registry && host != DEFAULT_REGISTRY => format!("http://{host}"),
+            None => format!("https://{host}"),
         };
-        let registry = self.images.split('/').next().unwrap_or_default();
-        format!(
-            "{} {scheme}://{registry}/v2/",
-            self.packages.split(' ').next().unwrap_or_default()
-        )
+        let [kubernetes, _] = repos.package_repos();
+        format!("{} {registry}/v2/", self.base_url(kubernetes, &KUBERNETES))
     }
 
     pub fn describe(&self) -> String {
-        let trust = if self.key.is_empty() {
-            " (unsigned)"
-        } else {
-            ""
+        let describe = |repo: PackageRepo<'_>, upstream| {
+            let url = self.base_url(repo, upstream);
+            match repo.url {
+                None => url.split('/').nth(2).unwrap_or_default().to_owned(),
+                Some(_) if repo.is_unsigned() => format!("{url} (unsigned)"),
+                Some(_) => url,
+            }
         };
+        let [kubernetes, containerd] = self.repos.package_repos();
         format!(
-            "packages from {}{trust}; images from {}",
-            self.packages, self.images
+            "packages from {}; containerd from {}; images from {}",
+            describe(kubernetes, &KUBERNETES),
+            describe(containerd, &DOCKER),
+            self.images
         )
     }
 }

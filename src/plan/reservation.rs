@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::model::{Bytes, Capacity, pods::Resources};
+use crate::model::{Bytes, Capacity, Repos, pods::Resources, quantity::parse_milli};
 
 const MIB: u64 = 1 << 20;
 
@@ -51,6 +51,15 @@ impl Reservation {
         }
     }
 
+    /// Replaces the amounts that the kubelet overrides set.
+    pub fn with_overrides(self, repos: &Repos) -> Self {
+        let overrides = &repos.kubelet_configuration.0;
+        Self {
+            system: self.system.with_overrides(&overrides["systemReserved"]),
+            kube: self.kube.with_overrides(&overrides["kubeReserved"]),
+        }
+    }
+
     /// Returns `capacity` minus the reservation and kubelet's 100 MiB eviction threshold.
     pub fn allocatable(self, capacity: Capacity) -> Resources {
         let reserved = |of: fn(&ReservedShare) -> u64| of(&self.system) + of(&self.kube);
@@ -84,6 +93,17 @@ impl Reservation {
 }
 
 impl ReservedShare {
+    fn with_overrides(self, overrides: &Value) -> Self {
+        let amount = |resource: &str, unit: u64| {
+            let milli = parse_milli(overrides[resource].as_str()?)?;
+            u32::try_from(milli.div_ceil(unit.into())).ok()
+        };
+        Self {
+            millicores: amount("cpu", 1).map_or(self.millicores, u64::from),
+            mib: amount("memory", 1000 * MIB).map_or(self.mib, u64::from),
+        }
+    }
+
     fn json(self) -> Value {
         json!({
             "cpu": format!("{}m", self.millicores),

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::MachineId;
-
-/// The newest Kubernetes version tested end to end in the lab.
-pub const TESTED_VERSION: &str = "v1.33.13";
+use crate::model::{MachineId, release::DEFAULT_VERSION};
 
 /// The captain's host and its defaults. The `Default` value protects no host or network, so
 /// production code must fill it in.
@@ -28,7 +25,7 @@ impl Default for Site {
             machine: None,
             networks: Vec::new(),
             forwarded_agent: false,
-            version: TESTED_VERSION.to_owned(),
+            version: DEFAULT_VERSION.to_owned(),
         }
     }
 }

@@ -115,7 +115,7 @@ pub(super) struct ClaimedHost<'a> {
 pub struct ClusterDescription {
     /// A UID that is stable for the cluster's lifetime.
     pub uid: String,
-    /// Kubernetes version, such as `v1.33.13`.
+    /// Kubernetes version, such as `v1.37.3`.
     pub version: String,
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
@@ -505,7 +505,7 @@ mod tests {
     use super::*;
 
     const DESCRIPTION: &str = "cluster 7f3a\nconfig controlPlaneEndpoint web.pooldeck.internal:6443\n\
-        config kubernetesVersion v1.33.13\nconfig podSubnet 10.100.0.0/16\nconfig serviceSubnet 10.200.0.0/16\n\
+        config kubernetesVersion v1.37.3\nconfig podSubnet 10.100.0.0/16\nconfig serviceSubnet 10.200.0.0/16\n\
         node s01 aa 10.100.0.0/24 10.0.0.11 control-plane 4 4028296Ki\nnode s02 bb - 10.0.0.12 worker 8 8589934592\n";
 
     #[test]
@@ -514,7 +514,7 @@ mod tests {
         let cluster = ClusterDescription::parse(DESCRIPTION, &pool).unwrap();
         assert_eq!(
             (cluster.version.as_str(), cluster.nodes.len()),
-            ("v1.33.13", 2)
+            ("v1.37.3", 2)
         );
         assert_eq!(cluster.nodes[0].capacity.memory, Bytes(4_028_296 << 10));
         assert_eq!(cluster.nodes[1].pod_cidr, None);

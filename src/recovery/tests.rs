@@ -149,7 +149,7 @@ fn describe_cluster(hosts: &[HostSpec], pool: u8) -> ClusterDescription {
     });
     ClusterDescription {
         uid: format!("uid-{pool}"),
-        version: "v1.33.13".to_owned(),
+        version: "v1.37.3".to_owned(),
         pod_cidr: pods,
         service_cidr: "10.200.0.0/16".parse().unwrap(),
         nodes: nodes.collect(),

@@ -12,16 +12,16 @@ use super::{
     simulator::SimState,
 };
 use crate::{
-    model::{Bytes, Capacity, Claim, FleetId, Member, Pool, PoolName, Repos, Role, ServerName},
+    model::{
+        Bytes, Capacity, Claim, FleetId, Member, Pool, PoolName, Repos, Role, ServerName,
+        release::DEFAULT_VERSION,
+    },
     store::{
         Commit, Store, StoreError, json,
         record::{ServerRecord, key},
         snapshot::Snapshot,
     },
 };
-
-/// Kubernetes version of the generated pools.
-pub const VERSION: &str = "v1.33.13";
 
 /// Name, environment, protection, and workers as a percentage of the fleet.
 const POOLS: [(&str, Option<&str>, bool, usize); 3] = [
@@ -138,7 +138,7 @@ fn pool(
         retired_cidr_indexes: std::collections::BTreeSet::new(),
         name,
         desired: Capacity::default(),
-        version: VERSION.to_owned(),
+        version: DEFAULT_VERSION.to_owned(),
         pod_cidr: range(100 + number),
         service_cidr: range(200 + number),
         repos: Repos::default(),

@@ -103,7 +103,7 @@ fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
 fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let disk = &machine.disk;
     let version = disk.packages.as_deref().unwrap_or_default();
-    lines.out("containerd", if version.is_empty() { "" } else { "1.6.20" });
+    lines.out("containerd", if version.is_empty() { "" } else { "2.3.7" });
     lines.out("kubelet", version);
     for listener in &machine.foreign.listeners {
         lines.out("listener", listener);

@@ -14,6 +14,7 @@ pub mod port_forward;
 pub mod probe;
 mod remote_command;
 pub mod scripts;
+pub mod secrets;
 mod shell;
 mod spawn;
 pub(crate) mod upload;

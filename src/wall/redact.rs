@@ -124,9 +124,14 @@ fn repo_values(sources: &Repos) -> impl Iterator<Item = &str> {
         sources.packages.as_deref(),
         sources.packages_key.as_deref(),
         sources.images.as_deref(),
+        sources
+            .proxy
+            .as_ref()
+            .and_then(|it| it.url.split(['/', ':']).nth(3)),
     ]
     .into_iter()
     .flatten()
+    .chain(sources.registry_credentials.keys().map(String::as_str))
 }
 
 fn probe_values(observed: &ServerStatus) -> impl Iterator<Item = &str> {

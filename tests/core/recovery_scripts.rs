@@ -130,7 +130,7 @@ fn describe_pool_reports_cluster_or_fails() {
     let kubectl = dir.path().join("kubectl");
     let api = "#!/bin/sh\ncase \"$*\" in\n\
         *'get namespace'*) printf 7f3a ;;\n\
-        *'get configmap'*) printf 'apiServer:\n  certSANs:\n  - web.pooldeck.internal\ncontrolPlaneEndpoint: web.pooldeck.internal:6443\nkubernetesVersion: \"v1.33.13\"\nnetworking:\n  podSubnet: 10.100.0.0/16\n  serviceSubnet: 10.200.0.0/16\n' ;;\n\
+        *'get configmap'*) printf 'apiServer:\n  certSANs:\n  - web.pooldeck.internal\ncontrolPlaneEndpoint: web.pooldeck.internal:6443\nkubernetesVersion: \"v1.37.3\"\nnetworking:\n  podSubnet: 10.100.0.0/16\n  serviceSubnet: 10.200.0.0/16\n' ;;\n\
         *'get nodes'*) printf 'node s01 aa 10.100.0.0/24 10.0.0.11 control-plane 4 4028296Ki\n' ;;\n\
         esac\n";
     let serve = |text: &str| {
@@ -146,7 +146,7 @@ fn describe_pool_reports_cluster_or_fails() {
     let cluster = ClusterDescription::parse(&output, &"web".parse().unwrap()).unwrap();
     assert_eq!(
         (cluster.version.as_str(), cluster.nodes.len()),
-        ("v1.33.13", 1)
+        ("v1.37.3", 1)
     );
     serve("#!/bin/sh\nexit 1\n");
     assert_ne!(run(dir.path(), &script).1, 0);

@@ -1,8 +1,9 @@
 //! Fuzzes the parsers for cluster output: drain results, API lists, quantities and certificates.
 
 use pooldeck::{
-    k8s::{quantity::parse_milli, snapshot},
+    k8s::snapshot,
     model::cluster_health::{Certificate, PressureKind},
+    model::quantity::parse_milli,
     recovery::{ClusterDescription, HostHistory},
     run::{BlockedPod, drain::budgets},
 };

@@ -3,8 +3,8 @@
 kubeadm_init() {
     cat <<J
 {"apiVersion":"kubeadm.k8s.io/v1beta4","kind":"InitConfiguration","localAPIEndpoint":{"advertiseAddress":"${address[s01]}","bindPort":6443},
-"nodeRegistration":{"name":"s01","criSocket":"unix:///run/containerd/containerd.sock","imagePullPolicy":"IfNotPresent","kubeletExtraArgs":[{"name":"node-ip","value":"${address[s01]}"}]},
-"patches":{"directory":"/run/pooldeck/init/patches"}}
+"nodeRegistration":{"name":"s01","criSocket":"unix:///run/containerd/containerd.sock","imagePullPolicy":"IfNotPresent","kubeletExtraArgs":[{"name":"node-ip","value":"${address[s01]}"},
+{"name":"config-dir","value":"/etc/kubernetes/kubelet.conf.d"}]}}
 ---
 {"apiVersion":"kubeadm.k8s.io/v1beta4","kind":"ClusterConfiguration","kubernetesVersion":"$version","clusterName":"web","controlPlaneEndpoint":"$endpoint:6443","imageRepository":"$LAB_NET.1:5000",
 "networking":{"podSubnet":"$pods.0.0/16","serviceSubnet":"10.2.0.0/16","dnsDomain":"cluster.local"},"apiServer":{"certSANs":["$endpoint","${address[s01]}"]},
@@ -14,8 +14,8 @@ J
 kubeadm_join() {
     cat <<J
 {"apiVersion":"kubeadm.k8s.io/v1beta4","kind":"JoinConfiguration","discovery":{"file":{"kubeConfigPath":"/run/pooldeck/join/discovery.conf"}},
-"nodeRegistration":{"name":"$1","criSocket":"unix:///run/containerd/containerd.sock","imagePullPolicy":"IfNotPresent","kubeletExtraArgs":[{"name":"node-ip","value":"${address[$1]}"}]},
-"patches":{"directory":"/run/pooldeck/join/patches"}}
+"nodeRegistration":{"name":"$1","criSocket":"unix:///run/containerd/containerd.sock","imagePullPolicy":"IfNotPresent","kubeletExtraArgs":[{"name":"node-ip","value":"${address[$1]}"},
+{"name":"config-dir","value":"/etc/kubernetes/kubelet.conf.d"}]}}
 J
 }
 routes() {
@@ -26,6 +26,7 @@ routes() {
 variables() {
     local s=$1
     case $2 in
+        init | join) say POOLDECK_ALLOW_CGROUP_V1=1 ;;
         claim) say "POOLDECK_AT=2026-01-01T12:40:00Z" ;;
         preflight) say "POOLDECK_NOW=$(date +%s)" "POOLDECK_MIN_DISK=1000000000" "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:5000" "POOLDECK_VERSION=$version" | sed 's/ POOLDECK_/\nPOOLDECK_/g' ;;
         prepare)

@@ -28,7 +28,7 @@ async fn watch_reports_closed_ssh_connection() {
         retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: "web".parse().unwrap(),
         desired: Capacity::default(),
-        version: "v1.33.13".to_owned(),
+        version: "v1.37.3".to_owned(),
         pod_cidr: "10.1.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         repos: Repos::default(),

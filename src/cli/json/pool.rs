@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::{DesiredJson, server::ServerJson};
 use crate::{
-    model::{BackupStatus, Pool, cluster_health::WarningEvent, usage::Ratio},
+    model::{BackupStatus, Pool, Repos, cluster_health::WarningEvent, usage::Ratio},
     status::{
         CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
     },
@@ -140,6 +140,9 @@ pub struct PoolDetailJson {
     /// Host name of the API server.
     endpoint: String,
     protected: bool,
+    /// The pool's `pooldeck_kubernetes` settings, in the inventory's syntax and without defaults.
+    #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
+    settings: Repos,
     servers: Vec<ServerJson>,
     /// Time of the last response from the API server.
     last_seen: Option<Timestamp>,
@@ -166,6 +169,7 @@ impl PoolDetailJson {
             service_cidr: pool.service_cidr.to_string(),
             endpoint: pool.endpoint(),
             protected: pool.protected,
+            settings: pool.repos.clone(),
             servers: members.map(Into::into).collect(),
             last_seen: cluster.and_then(|it| it.last_seen),
             pending_pods: cluster

@@ -139,7 +139,9 @@ pub(super) fn simulate(
         }
     }
     for capacity in joining {
-        let allocatable = Reservation::of(*capacity).allocatable(*capacity);
+        let allocatable = Reservation::of(*capacity)
+            .with_overrides(&pool.repos)
+            .allocatable(*capacity);
         result.after.add(Resources::default(), allocatable);
         targets.push(NodeHeadroom {
             allocatable,

@@ -65,6 +65,7 @@ pub enum AlertKind {
     MemoryOveruse,
     BelowDesired,
     Certificate,
+    EndOfLife,
     Backup,
     UnmanagedNode,
 
@@ -105,6 +106,7 @@ impl AlertKind {
             | Self::MemoryOveruse
             | Self::BelowDesired
             | Self::Certificate
+            | Self::EndOfLife
             | Self::Backup
             | Self::UnmanagedNode => Area::Pools,
             Self::Server(_)
@@ -245,8 +247,8 @@ pub(super) fn detect(
             .map(|ack| ack.note.clone());
     }
     alerts.sort_by_cached_key(|alert| {
-        // An overdue backup is less urgent than anything that is already broken.
-        let can_wait = alert.kind == AlertKind::Backup;
+        // These are less urgent than anything that is already broken.
+        let can_wait = matches!(alert.kind, AlertKind::Backup | AlertKind::EndOfLife);
         (
             alert.acknowledged.is_some(),
             Reverse(alert.health),

@@ -1,10 +1,14 @@
-//! Pool alerts: API availability, quorum, capacity, certificates and backups.
+//! Pool alerts: API availability, quorum, capacity, certificates, end of life and backups.
+
+use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    model::{BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, usage::Utilization},
+    model::{
+        BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, release, usage::Utilization,
+    },
     plan::Request,
     status::{
         Health, PoolRow, certificate_expiries, format, runs::open_run_of, servers::is_rebooting,
@@ -42,6 +46,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         }
     }
     alerts.extend(certificate(snapshot, pool, now));
+    alerts.extend(end_of_life(snapshot, pool, now));
     if let Some(message) = backup_overdue(&row.backup, now) {
         let hint = format!("run `pooldeck pool backup {} --to DIR`", pool.name);
         alerts.push(alert(pool, AlertKind::Backup, message, &hint));
@@ -140,6 +145,18 @@ fn certificate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert
         let hint = "run `kubeadm certs renew all`, then restart the static pods";
         alert(pool, AlertKind::Certificate, message, hint).with_health(health)
     })
+}
+
+/// Judges the oldest kubelet, because the pool's record does not follow a manual upgrade.
+fn end_of_life(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
+    let cluster = snapshot.observed.pools.get(&pool.name).into_iter();
+    let nodes = cluster.flat_map(|it| it.nodes.values());
+    let versions: BTreeSet<_> = nodes.map(|node| node.version.as_str()).collect();
+    let parse = |text| release::parse_version(text).ok();
+    let oldest = versions.into_iter().filter_map(parse).min();
+    let message = release::end_of_life(&oldest.or_else(|| parse(&pool.version))?, now, 0)?;
+    let hint = "it gets no security fixes; run `kubeadm upgrade`, or move to a new pool";
+    Some(alert(pool, AlertKind::EndOfLife, message, hint))
 }
 
 /// Describes an overdue backup. An unknown backup status is not treated as overdue.

@@ -68,7 +68,7 @@ fn describe(server: &Server) -> String {
     put("memory", format!("{:?}", server.expected.memory));
     put("address", format!("{:?}", server.node_address));
     if server.repos != Repos::default() {
-        put("repos", format!("{:?}", server.repos));
+        put("repos", serde_json::to_string(&server.repos).unwrap());
     }
     text
 }

@@ -32,7 +32,7 @@ fn ssh_argument() -> impl Strategy<Value = String> {
 fn repos() -> impl Strategy<Value = Repos> {
     (
         option::of((1_u8..9, 0_u8..99)),
-        option::of(value()),
+        option::of("[a-z0-9.:]{1,12}"),
         any::<bool>(),
     )
         .prop_map(|(version, images, mirror)| Repos {
@@ -43,6 +43,7 @@ fn repos() -> impl Strategy<Value = Repos> {
             packages_key_fingerprint: mirror.then(|| "0".repeat(40)),
             allow_unsigned_packages: !mirror,
             insecure_registry: mirror,
+            ..Repos::default()
         })
 }
 

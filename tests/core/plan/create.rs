@@ -87,7 +87,8 @@ fn rejects_invalid_requests_with_hints() {
         rejection(&|request| request.servers = [name("s05")].into()),
         rejection(&|request| request.servers = [name("s99")].into()),
         rejection(&|request| request.servers = [name("s01")].into()),
-        rejection(&|request| request.version = Some("1.33".to_owned())),
+        rejection(&|request| request.version = Some("latest".to_owned())),
+        rejection(&|request| request.version = Some("1.99".to_owned())),
         rejection(&|request| request.version = Some("v1.29.4".to_owned())),
         rejection(&|request| request.pod_cidr = "10.244.0.0/16".parse().ok()),
         rejection(&|request| request.pod_cidr = "10.77.128.0/17".parse().ok()),
@@ -101,10 +102,10 @@ fn rejects_invalid_requests_with_hints() {
         }),
         rejection(&|request| request.service_cidr = "10.97.0.0/28".parse().ok()),
         rejection(&|request| {
-            request.sources = Some(pooldeck::model::Repos {
+            request.sources = Some(Box::new(pooldeck::model::Repos {
                 packages: Some("http://mirror/apt".to_owned()),
                 ..Default::default()
-            });
+            }));
         }),
     ];
     insta::assert_snapshot!(all.join("\n\n"));
@@ -184,7 +185,7 @@ fn excludes_cgroup_v1_for_recent_versions() {
     assert!(!plan.targets().contains(&name("s02")));
     assert_eq!(
         plan.summary.excluded[0].reason,
-        "ineligible: cgroup v1: Kubernetes v1.35.1 requires cgroup v2"
+        "ineligible: Kubernetes v1.35.1 requires cgroup v2; boot with systemd.unified_cgroup_hierarchy=1, or set `allow_cgroup_v1: true` in `pooldeck_kubernetes`"
     );
 }
 
@@ -241,12 +242,12 @@ fn warns_about_untested_version() {
         let plan = lab().plan(&Request::Create(request)).unwrap();
         plan.summary.unknown.join("\n")
     };
-    assert!(warnings("v1.99.0").contains("Kubernetes v1.99.0 is untested"));
-    assert!(warnings("v1.99.0").contains("tested version is v1.33.13"));
-    assert!(warnings("v1.32.1").contains("v1.32.1"));
-    assert_eq!(warnings("v1.33.13"), "");
+    assert!(warnings("1.36").contains("Kubernetes v1.36.8 is untested"));
+    assert!(warnings("1.36").contains("tested version is v1.37.3"));
+    assert!(warnings("v1.35.1").contains("v1.35.1"));
+    assert_eq!(warnings("v1.37.3"), "");
     // Another patch of the tested minor version needs no warning.
-    assert_eq!(warnings("v1.33.20"), "");
+    assert_eq!(warnings("v1.37.20"), "");
 }
 
 #[test]

@@ -11,4 +11,5 @@ mod properties;
 mod reboot;
 mod resize;
 mod scripts;
+mod settings;
 mod size;

@@ -206,9 +206,9 @@ fn grow_uses_observed_version() {
         let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
         for (name, node) in nodes {
             let version = if name.contains(only) {
-                "v1.33.15"
+                "v1.37.5"
             } else {
-                "v1.33.13"
+                "v1.37.3"
             };
             node.version = version.to_owned();
         }
@@ -219,9 +219,9 @@ fn grow_uses_observed_version() {
     assert!(error.contains("finish the upgrade first"), "{error}");
     upgrade(&mut fixture, "");
     let plan = fixture.plan(&request).unwrap();
-    assert_eq!(plan.pool.unwrap().version, "v1.33.15");
+    assert_eq!(plan.pool.unwrap().version, "v1.37.5");
     assert!(
-        plan.summary.notes[0].contains("v1.33.15"),
+        plan.summary.notes[0].contains("v1.37.5"),
         "{:?}",
         plan.summary.notes
     );

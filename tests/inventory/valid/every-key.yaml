@@ -21,7 +21,7 @@ all:
       pooldeck_expect_memory: 384GiB
       pooldeck_address: 10.1.0.5
       pooldeck_kubernetes:
-        version: 1.33.13
+        version: 1.37.3
         packages: http://10.77.0.1/apt
         packages_key: https://mirror.example/key
         images: 10.77.0.1:5000

@@ -124,7 +124,7 @@ fn add_pending_cleanup(site: &TestSite) -> ServerName {
             ..Claim::default()
         });
         machine.disk.prepared = Some(Prepared {
-            version: "v1.33.13".to_owned(),
+            version: "v1.37.3".to_owned(),
             endpoint: String::new(),
             role: "worker".to_owned(),
         });
