@@ -94,14 +94,31 @@ containerd_unmet() { say "$1" | while read -r setting; do containerd_has "$setti
 
 # containerd_write FILE MODE TEXT: records the pending restart first, so that it still happens after an interruption.
 containerd_write() { file_equals "$1" "$3" || { set_marker containerd-restart; replace_file "$@"; }; }
+# containerd_migrate WORKDIR FILE: sets document to the canonical form of the file, or to the defaults if it does not exist.
+containerd_migrate() {
+    document=$(timeout 20 containerd --config "$2" config migrate 2>"$1/containerd.log") ||
+        fail "$(with_cause "containerd $(containerd_version) cannot load $config" "$1/containerd.log" '^containerd:')" 'correct the file or its imports'
+}
+# registry_tables 1|0: prints only the inline mirrors and credentials of the document, or everything else.
+registry_tables() { say "$document" | awk -v want="$1" -v prefix="[$cri_images.registry." '/^ *\[/ { inside = index($1, prefix) } inside + 0 == want'; }
+# A tool that rewrites the file drops our mark but keeps the credentials, which must not pass as the site's own.
+containerd_remark() { ! has_marker registry-credentials || [ ! -e "$config" ] || grep -q "$MARK" "$config" || sed -i "1i # $MARK" "$config"; }
 # containerd_configure WORKDIR SANDBOX_IMAGE
 containerd_configure() {
     config=$(containerd_file)
+    containerd_remark
+    # The site may have corrected its file since a failed attempt.
+    [ ! -e "$config" ] || grep -q "$MARK" "$config" || rm -f "$config.pooldeck-kept"
     keep_file "$config"
-    site=$config.pooldeck-kept
-    [ -e "$site" ] || site=/dev/null
-    document=$(timeout 20 containerd --config "$site" config migrate 2>"$1/containerd.log") ||
-        fail "$(with_cause "containerd $(containerd_version) cannot load $config" "$1/containerd.log" '^containerd:')" 'correct the file or its imports'
+    site=$config.pooldeck-kept current=
+    containerd_migrate "$1" "$site"
+    if grep -qs "$MARK" "$config"; then
+        # Keep later edits, but drop the registry settings of earlier sources.
+        site_registries=$(registry_tables 1) site=$config
+        containerd_migrate "$1" "$config"
+        current=$document
+        document=$(registry_tables 0; say "$site_registries")
+    fi
     containerd_settings=$(say "$document" | toml_settings)
     socket=$(containerd_get grpc address; containerd_get "plugins.'io.containerd.server.v1.grpc'" address)
     case ${socket#/var} in
@@ -111,14 +128,21 @@ containerd_configure() {
     required=$(containerd_required "$2"; containerd_credentials)
     say "$document" | toml_set "$required" >"$1/importing.toml"
     toml_set '. imports = []' <"$1/importing.toml" >"$1/config.toml"
-    grep -qs '^ *imports' "$site" && containerd_keep_imports "$1"
+    ! grep -s '^ *imports' "$site" | grep -qvF '[]' || containerd_keep_imports "$1"
     [ -z "${registry_auth:-}" ] || set_marker registry-credentials
-    containerd_write "$config" 600 "# $MARK; the original is restored when this server leaves its pool
+    [ -n "$current" ] && [ "$current" = "$(containerd_dump "$1/config.toml")" ] ||
+        containerd_write "$config" 600 "# $MARK; the original is restored when this server leaves its pool
 $(cat "$1/config.toml")"
     containerd_load
     unmet=$(containerd_unmet "$required")
     [ -z "$unmet" ] || fail "containerd $(containerd_version) ignores required settings
 $unmet" 'compare them with `containerd config dump`'
+    configure_registry_hosts
+}
+configure_registry_hosts() {
+    remembered files | grep '/hosts\.toml$' | while read -r hosts; do
+        registry_endpoints | cut -d ' ' -f 1 | grep -qxF "$(basename "${hosts%/*}")" || restore_original "$hosts"
+    done
     containerd_has "$cri_images.registry.mirrors." || registry_endpoints | while read -r registry urls; do
         hosts=$(registry_config_path | cut -d : -f 1)/$registry/hosts.toml
         keep_file "$hosts"
@@ -164,8 +188,7 @@ containerd_start() {
 # Call before restoring the kept files.
 containerd_begin_restore() {
     config=$(containerd_file)
-    # A tool that rewrites the file drops our mark but keeps the credentials, which must not reach the next pool.
-    ! has_marker registry-credentials || [ ! -e "$config" ] || grep -q "$MARK" "$config" || sed -i "1i # $MARK" "$config"
+    containerd_remark
     clear_marker registry-credentials
     ! grep -qs "$MARK" "$config" /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf ||
         ! systemctl -q is-active containerd || set_marker containerd-restart

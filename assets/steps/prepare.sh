@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Prepares a server for kubeadm: /etc/hosts, swap, kernel modules, sysctls, firewall, packages, containerd and images.
 # Undo reverts everything except installed packages. The kubelet is never started, and containerd is restarted
-# only if it or its configuration changed.
+# only if it or its configuration changed. On a pool member, apply converges to changed sources and installs nothing.
 # Facts: a kubelet enabled before its configuration exists waits out RestartSec=10, so it is kept disabled.
 # `ctr` ships with containerd, but `crictl` may be missing.
 needs_proxy() { true; }
@@ -11,6 +11,8 @@ version=${POOLDECK_VERSION:-v0}
 version=${version#v}
 # One /etc/hosts line per control plane. Clients try them in order.
 endpoint_lines=$(for address in ${POOLDECK_ENDPOINT_IP:-}; do say "$address ${POOLDECK_ENDPOINT:-}"; done)
+
+is_node() { has_marker kubernetes && [ -e /var/lib/kubelet/config.yaml ]; }
 
 # If the server cannot resolve its own name, the kubelet waits 10 s before each pod and `kubeadm init` times out.
 add_host_names() {
@@ -22,6 +24,7 @@ add_host_names() {
 }
 
 trust_ca() {
+    if [ -z "${POOLDECK_CA_CERTIFICATES:-}" ] && has_marker ca; then set_marker containerd-restart; remove_ca; fi
     # HTTPS needs ca-certificates, and none of the other packages depends on it.
     case "$POOLDECK_PACKAGES ${POOLDECK_PACKAGES_KEY:-} ${POOLDECK_CONTAINERD_PACKAGES:-} ${POOLDECK_REGISTRY_MIRRORS:-}" in
         *https:*) ;;
@@ -39,6 +42,7 @@ $(say "$POOLDECK_CA_CERTIFICATES" | grep .)"
 # The marker covers an installation that was interrupted after the binary was unpacked.
 needs_containerd() { ! containerd_is_compatible || has_marker containerd-install; }
 missing_packages() {
+    ! is_node || return 0
     ! needs_containerd || say containerd.io
     [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
     for name in $HELD_PACKAGES; do
@@ -66,7 +70,7 @@ select_packages() {
     done
 }
 select_containerd() {
-    ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-1}" = 1 ] ||
+    ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-}" = 1 ] ||
         fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
     [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages \
         "$POOLDECK_CONTAINERD_PACKAGES" "${POOLDECK_CONTAINERD_PACKAGES_KEY:-}" "${POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT:-}"
@@ -75,7 +79,6 @@ select_containerd() {
         fail "Kubernetes $version needs containerd $POOLDECK_CONTAINERD_MIN, but the repository has only $selected_version" \
             'update the mirror, or change `containerd_packages` in `pooldeck_kubernetes`'
     ! has containerd || say "replacing containerd $(containerd_version) with $selected_version"
-    # rpm renames the configuration of a package that it removes.
     keep_file "$(containerd_file)"
     set_marker containerd-install
     set_marker containerd-restart
@@ -83,17 +86,22 @@ select_containerd() {
 install_runtime() {
     # shellcheck disable=SC2086 # one word per package
     [ -z "$runtime_specs" ] || packages install $runtime_specs
-    clear_marker containerd-install
+    if has_marker containerd-install; then
+        # The new package may have replaced the site's configuration with its own.
+        config=$(containerd_file)
+        [ ! -e "$config.pooldeck-kept" ] || mv -f "$config.pooldeck-kept" "$config"
+        clear_marker containerd-install
+    fi
     has runc || has crun || fail 'containerd is installed without runc' 'install runc, or remove containerd'
 }
 install_node() {
     # The package starts the kubelet, which would crash-loop without a configuration.
-    [ -e /var/lib/kubelet/config.yaml ] || [ -z "$node_specs" ] || systemctl -q mask --runtime kubelet 2>/dev/null || :
+    is_node || [ -z "$node_specs" ] || systemctl -q mask --runtime kubelet 2>/dev/null || :
     # shellcheck disable=SC2086
     [ -z "$node_specs" ] || packages install $node_specs
     packages hold
     packages_end
-    if [ -e /var/lib/kubelet/config.yaml ]; then
+    if is_node; then
         unmask_kubelet
     else
         # `disable` has no effect on a masked unit. It also reloads systemd, so removing the link is enough.
@@ -102,17 +110,19 @@ install_node() {
     fi
 }
 
+has_proxy() { [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ]; }
 # A root-only file: a proxy URL may contain a password, and any user can read unit properties.
 proxy_env=$STATE/kept/proxy
 proxy_variables() {
     say "# $MARK"
+    has_proxy || return 0
     for name in http_proxy https_proxy HTTP_PROXY HTTPS_PROXY; do ! value=$(printenv "$name") || say "$name=$value"; done
     # The server's own proxy settings do not exempt the pool.
     direct=$(say "$POOLDECK_ENDPOINT $POOLDECK_ENDPOINT_IP $POOLDECK_POD_CIDR ${no_proxy:-${NO_PROXY:-localhost}}" | tr ' ' ,)
     printf '%s\n' "no_proxy=$direct" "NO_PROXY=$direct"
 }
 configure_proxy() {
-    [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ] || return 0
+    has_proxy || [ -e "$proxy_env" ] || return 0
     containerd_write "$proxy_env" 600 "$(proxy_variables)"
     containerd_write /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf 644 "# $MARK
 [Service]
@@ -266,6 +276,8 @@ disable_swap() {
 }
 
 check() {
+    # A check receives no credentials, so it cannot tell whether those of an earlier run are current.
+    file_equals "$STATE/kept/prepared" "$POOLDECK_RUN" || { unsatisfied 'this run has not prepared the server'; return; }
     [ ! -L /run/systemd/system/kubelet.service ] || { unsatisfied 'kubelet is still masked'; return; }
     hosts_has endpoint "$endpoint_lines" || { unsatisfied 'the API endpoint is missing from /etc/hosts'; return; }
     ! swap_active || { unsatisfied 'swap is enabled'; return; }
@@ -285,7 +297,7 @@ check() {
     [ -z "$missing" ] || { unsatisfied "containerd settings differ: $missing"; return; }
     systemctl -q is-active containerd && containerd_serves_cri || { unsatisfied 'containerd is not serving CRI'; return; }
     ! has_marker containerd-restart || { unsatisfied 'containerd needs a restart'; return; }
-    [ -e /var/lib/kubelet/config.yaml ] || { ! systemctl -q is-active kubelet && ! systemctl -q is-enabled kubelet 2>/dev/null; } ||
+    is_node || { ! systemctl -q is-active kubelet && ! systemctl -q is-enabled kubelet 2>/dev/null; } ||
         { unsatisfied 'kubelet is enabled without a configuration'; return; }
     missing=$(images_missing) || inconclusive 'containerd is not responding'
     [ -z "$missing" ] || unsatisfied "images are missing: $(printf '%s' "$missing" | tr '\n' ' ')"
@@ -294,7 +306,7 @@ check() {
 apply() {
     problems=$(packages_problems)
     [ -z "$problems" ] || fail "${problems%%;*}" "${problems#*; }"
-    rm -rf "$work"
+    rm -rf "$work" "$STATE/kept/prepared"
     mkdir -p "$work" "$STATE/kept"
     add_host_names
     hosts_put endpoint "$endpoint_lines"
@@ -315,6 +327,7 @@ apply() {
     firewall_open
     install_node
     finish_pulls
+    write_file "$STATE/kept/prepared" 644 "$POOLDECK_RUN"
     rm -rf "$work"
 }
 
