@@ -157,7 +157,7 @@ sandbox_image() { say "$listed" | grep '/pause:'; }
 # ctr pulls in parallel, but ignores CRI's credentials, inline mirrors and snapshotter. If any is configured, kubeadm pulls
 # its images through CRI, and the kubelet pulls the others on first use.
 must_pull_through_cri() {
-    containerd_has "$cri_images.registry." || ! containerd_has "${cri_images:?} snapshotter = 'overlayfs'" || registry_config_path | grep -q :
+    containerd_has "${cri_images:?}.registry." || ! containerd_has "$cri_images snapshotter = 'overlayfs'" || registry_config_path | grep -q :
 }
 wanted_images() {
     if [ "$POOLDECK_ROLE" = worker ]; then say "$listed" | grep -E '/(pause|kube-proxy|coredns):'; else say "$listed"; fi

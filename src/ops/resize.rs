@@ -255,6 +255,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     }
     if !resolution.incoming.is_empty() {
         draft.note_repos(context, &repos);
+        draft.note_firewall();
         draft.note_reservations();
     }
     if resolution.outgoing.is_empty() {

@@ -113,6 +113,7 @@ impl Draft {
             pool.service_cidr,
             pool.endpoint()
         ));
+        self.note_firewall();
         self.note_reservations();
     }
 
@@ -165,6 +166,12 @@ impl Draft {
             self.summary
                 .warn(WarningKind::Disruption, &subject, message);
         }
+    }
+
+    /// Notes the rules that `assets/steps/firewall-lib.sh` adds on joining servers.
+    pub fn note_firewall(&mut self) {
+        let note = "ufw or firewalld, if active, will allow Kubernetes ports and pod traffic";
+        self.summary.notes.push(note.to_owned());
     }
 
     /// Notes the kubelet reservations of joining servers, grouped by size. With many sizes, only
