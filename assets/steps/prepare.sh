@@ -45,6 +45,8 @@ missing_packages() {
     ! is_node || return 0
     ! needs_containerd || say containerd.io
     [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
+    # The kubelet only recommends it, but the portmap plugin and cleanup need it.
+    has iptables || say iptables
     for name in $HELD_PACKAGES; do
         case $(packages_version "$name") in "$version-"*) ;; *) say "$name" ;; esac
     done
@@ -60,11 +62,12 @@ select_packages() {
     for package in $missing; do
         case $package in
             containerd.io) select_containerd ;;
+            iptables) selected_spec=iptables ;;
             kubernetes-cni) packages_select "$package" '' ;;
             *) packages_select "$package" "$version-" ;;
         esac
         case $package in
-            containerd.io | kubeadm) runtime_specs="$runtime_specs ${selected_spec:?}" ;;
+            containerd.io | kubeadm) runtime_specs="$runtime_specs $selected_spec" ;;
             *) node_specs="$node_specs $selected_spec" ;;
         esac
     done

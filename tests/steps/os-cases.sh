@@ -10,7 +10,7 @@ version=$(wget -qO- "$mirror/Packages" | sed -n 's/^Filename: .*kubeadm_\([0-9.]
 export DEBIAN_FRONTEND=noninteractive POOLDECK_FLEET=5f2a91c2 POOLDECK_EPOCH=1 POOLDECK_STORE=test POOLDECK_HOLDER=test POOLDECK_RUN=1 \
     POOLDECK_AT=2026-01-01T12:00:00Z POOLDECK_POOL=web POOLDECK_SERVER=$HOSTNAME POOLDECK_ROLE=worker POOLDECK_ON=target \
     POOLDECK_VERSION=v$version POOLDECK_PACKAGES=$mirror POOLDECK_PACKAGES_KEY=$mirror/Release.key \
-    POOLDECK_CONTAINERD_PACKAGES=$mirror POOLDECK_CONTAINERD_PACKAGES_KEY=$mirror/Release.key POOLDECK_CONTAINERD_MIN=2.2.0 \
+    POOLDECK_CONTAINERD_PACKAGES="$mirror/containerd {codename} stable" POOLDECK_CONTAINERD_PACKAGES_KEY=$mirror/containerd/gpg POOLDECK_CONTAINERD_MIN=2.2.0 \
     POOLDECK_IMAGES=$registry POOLDECK_INSECURE_REGISTRY=1 POOLDECK_EXTRA_IMAGES=$registry/busybox:1 \
     POOLDECK_ENDPOINT=web.pooldeck.internal POOLDECK_ENDPOINT_IP=$2 POOLDECK_POD_CIDR=10.244.0.0/16
 
@@ -267,6 +267,7 @@ make_rpm() {
 # Turns this Debian server into one that identifies as Rocky Linux, with bash as sh and the lab's binaries as RPMs.
 imitate_rhel() {
     local name
+    echo "deb [trusted=yes] $mirror/containerd bookworm stable" >>/etc/apt/sources.list
     add_mirror_source
     apt-get -qq download kubeadm containerd.io 2>/dev/null
     mkdir -p tree/kubelet/usr/lib/systemd/system /etc/{rpm,yum.repos.d,dnf/vars}
