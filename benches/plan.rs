@@ -63,6 +63,7 @@ fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
         enabled: true,
         zone: Some(format!("z{}", n % 8)),
         labels: BTreeMap::new(),
+        allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
         repos: Repos::default(),

@@ -71,6 +71,7 @@ fn server(name: &str) -> Server {
         enabled: true,
         zone: None,
         labels: BTreeMap::new(),
+        allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
         repos: Repos::default(),

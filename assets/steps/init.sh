@@ -28,7 +28,7 @@ apply() {
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
-    [ -z "${failed:-}" ] || fail 'kubeadm init failed' 'see the kubeadm output in `pooldeck run logs`; the server is rolled back'
+    [ -z "${failed:-}" ] || kubeadm_failed init fail
     wait_until 60 k get --raw=/readyz || retry_later 'the API is not ready yet' 'the step is retried automatically'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
     set_marker initialised

@@ -38,7 +38,7 @@ apply() {
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" join --config "$work/kubeadm.yaml" --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
-    [ -z "${failed:-}" ] || retry_later 'kubeadm join failed' 'see the kubeadm output in `pooldeck run logs`; a retry resets the node first'
+    [ -z "${failed:-}" ] || kubeadm_failed join retry_later
     set_marker joined
 }
 # Fails fast on a firewall between servers, which preflight cannot see and kubeadm reports only as a timeout.
@@ -92,7 +92,7 @@ leave_etcd() {
         say "removed etcd member $own through $other"
         return 0
     done
-    retry_later 'etcd member removal failed on all peers' 'check etcd quorum; the step is retried'
+    keep_waiting 'etcd member removal failed on all peers' 'check etcd quorum; the step is retried'
 }
 
 undo() {

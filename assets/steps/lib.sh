@@ -22,8 +22,15 @@ exit_with() {
 }
 # fail MESSAGE HINT: a permanent failure.
 fail() { exit_with 1 "$@"; }
-# retry_later MESSAGE [HINT]: a temporary failure (EX_TEMPFAIL). The step is retried until its deadline.
+# retry_later MESSAGE [HINT]: a transient failure (EX_TEMPFAIL). The step is retried with backoff, and fails when the
+# first line of MESSAGE occurs for the third time.
 retry_later() { exit_with 75 "$@"; }
+# keep_waiting MESSAGE [HINT]: an expected wait. The step is retried until its deadline.
+keep_waiting() {
+    [ -z "${2:-}" ] || report hint "$2"
+    report progress "$1"
+    exit 75
+}
 # unsatisfied MESSAGE: the check found that the step is not done.
 unsatisfied() { say "$1"; return 1; }
 # inconclusive MESSAGE: the check could not determine the state.
@@ -141,7 +148,7 @@ take_lock() {
     exec 9>>"$STATE/lock" || fail "cannot write $STATE/lock" 'free up disk space on this server'
     flock -n 9 && return 0
     say 'waiting for another step on this server'
-    flock -w 20 9 || retry_later 'another step holds the lock on this server'
+    flock -w 20 9 || keep_waiting 'another step holds the lock on this server'
 }
 # Shows the owning pool and the last run at login.
 update_motd() {
@@ -329,17 +336,52 @@ require_our_cluster() {
 }
 # Redacts bootstrap tokens and certificate keys.
 redact() { sed -uE 's/\b[a-z0-9]{6}\.[a-z0-9]{16}\b/(token)/g; s/\b[a-f0-9]{64}\b/(key)/g'; }
-# kubeadm_run WORKDIR ARGUMENT...: prints kubeadm's phase lines, and its last error lines on failure.
+# kubeadm_run WORKDIR ARGUMENT...: prints kubeadm's phase lines. On failure, prints and sets `kubeadm_errors`.
 kubeadm_run() {
     # The markers must survive a power failure, or cleanup would miss what kubeadm creates.
     [ ! -e "$STATE/made" ] || sync "$STATE/made"
     kubeadm_dir=$1
     shift
-    { kubeadm "$@" 2>&1; echo $? >"$kubeadm_dir/status"; } </dev/null |
+    kubeadm_started=$(date +%s) kubelet_crashed=
+    rm -f "$kubeadm_dir/output" "$kubeadm_dir/crashed"
+    {
+        kubeadm "$@" 2>&1 &
+        kubeadm_pid=$!
+        stop_on_kubelet_crash "$kubeadm_pid" >/dev/null 2>&1 &
+        wait "$kubeadm_pid" 2>/dev/null
+        echo $? >"$kubeadm_dir/status"
+        kill $! 2>/dev/null
+    } </dev/null |
         redact | tee "$kubeadm_dir/output" | grep --line-buffered '^\[' || :
     [ "$(cat "$kubeadm_dir/status")" = 0 ] && return 0
-    grep -v '^\[[a-z-]*\]' "$kubeadm_dir/output" | grep . | tail -n 12
+    [ ! -e "$kubeadm_dir/crashed" ] || kubelet_crashed=yes
+    kubeadm_errors=$({ grep -E '\[ERROR |^error' "$kubeadm_dir/output" || grep . "$kubeadm_dir/output"; } | tail -n 6 | cut -c 1-500)
+    say "$kubeadm_errors"
     return 1
+}
+# stop_on_kubelet_crash PID: ends kubeadm once the kubelet has exited twice. kubeadm itself would wait four minutes.
+stop_on_kubelet_crash() {
+    while sleep 1; do
+        grep -q '^\[kubelet-start\]' "$kubeadm_dir/output" || continue
+        [ "$(systemctl show kubelet -p SubState -p NRestarts | grep -cE '^(SubState=auto-restart|NRestarts=[1-9])')" = 2 ] || continue
+        : >"$kubeadm_dir/crashed"
+        kill "$1"
+        return
+    done
+}
+# Prints the kubelet's latest distinct errors without their klog headers, newest first.
+kubelet_errors() {
+    timeout 10 journalctl -qru kubelet --since "@$kubeadm_started" -o cat 2>/dev/null |
+        sed -nE 's/^[EF][0-9]{4} [^]]*\] //p; t; /^(Error|panic):|Failed at step/p' | awk '!seen[$0]++' | head -n 3 | redact | cut -c 1-500
+}
+# kubeadm_failed COMMAND fail|retry_later: ends the step after kubeadm_run. The second argument applies unless the
+# cause is known to be permanent.
+kubeadm_failed() {
+    [ -z "$kubelet_crashed" ] || fail "kubeadm $1 failed: the kubelet keeps exiting
+$(kubelet_errors)" 'check /etc/default/kubelet or /etc/sysconfig/kubelet, `systemctl cat kubelet` and `kubelet_configuration`'
+    ! say "$kubeadm_errors" | grep -F '[ERROR ' | grep -qvE 'ERROR (CRI|ImagePull|Port-)' || set -- "$1" fail
+    "$2" "kubeadm $1 failed
+$(say "$kubeadm_errors"; kubelet_errors | sed 's/^/kubelet: /')" 'see `pooldeck run logs`, and `journalctl -u kubelet` on the server'
 }
 # Prints the value for kubeadm's --ignore-preflight-errors. Never `all`.
 ignored_checks() {

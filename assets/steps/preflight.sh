@@ -1,240 +1,255 @@
 # shellcheck shell=sh
-# Checks whether this server can become a node and reports every problem at once.
-# Its only change is an /etc/hosts entry when the server cannot resolve its own name. Without it, the kubelet
-# waits 10 s before each pod and `kubeadm init` times out.
-# Facts: a minimal install has perl-base but may lack curl. Files and ports from this pool's own init or join
-# are not conflicts.
+# Reports everything that would keep this server from working as a node. Strictly read-only.
+# The captain also runs `check` outside a run, without a claim, pool or role. Requirements that follow from the probe
+# (root, OS, clock, disk and listeners) are checked in src/model/preflight.rs.
+# Facts: every supported system has bash and util-linux, but may lack curl. tests/lab/hosts.py cites bug reports.
 needs_proxy() { true; }
-list_problems() {
-    [ "$(id -u)" = 0 ] || say 'root access is required'
-    [ -d /run/systemd/system ] || say 'systemd is not running'
-    check_hostname
-    check_clock
-    check_disk
+
+# blocker|warning ID MESSAGE REMEDY. The IDs are stable and listed in docs/guides/servers.md.
+blocker() { finding error "$@"; }
+warning() { finding warning "$@"; }
+finding() { report finding "$(printf '%s\t%s\t%s\t%s' "$@" | tr '\n' ' ')"; }
+
+list_findings() {
+    set +e
+    # The probe reports missing root access, without which these results would be wrong.
+    [ "$(id -u)" = 0 ] || return 0
+    # In parallel, so that all connection timeouts fit into the captain's limit of 15 s.
+    for url in ${POOLDECK_MIRRORS:-}; do check_source "$url" & done
+    has containerd || check_source "${POOLDECK_CONTAINERD_PACKAGES:-}" &
+    [ -d /run/systemd/system ] || blocker systemd 'systemd is not running' 'boot the server with systemd'
+    check_mounts
     check_swap
     check_cgroup
-    check_apt
-    check_mirrors
+    check_modules
+    check_packages
     check_resolver
+    check_routing
+    check_firewall
+    check_kubelet_flags
+    # What this pool's own init or join created is not a conflict.
     has_marker kubernetes || {
-        check_existing_install
+        check_kubernetes_files
+        check_other_installers
+        check_interfaces
         check_ports
-        check_containers
-        check_firewall
     }
+    wait
 }
 
-hostnames() { printf '%s\n%s\n' "$(cat /proc/sys/kernel/hostname)" "$POOLDECK_SERVER" | sort -u; }
-check_hostname() {
-    for name in $(hostnames); do
-        timeout 2 getent hosts "$name" >/dev/null || say "hostname $name does not resolve"
-    done
+# existing PATH...: prints the paths that exist on one line, and fails if there are none.
+existing() {
+    paths=
+    for path; do [ ! -e "$path" ] || paths="$paths $path"; done
+    [ -n "$paths" ] && say "${paths# }"
 }
-# POOLDECK_NOW is the captain's time when the script was sent, so subtract the time spent here since then.
-started=$(uptime_seconds)
-check_clock() {
-    [ -n "${POOLDECK_NOW:-}" ] || return 0
-    off=$(($(date +%s) - POOLDECK_NOW - $(uptime_seconds) + started))
-    if [ "${off#-}" -gt 30 ]; then say "clock is off by ${off}s (limit: 30s); enable NTP"; fi
+
+# find_mount PATH: sets `mount`, `fstype` and `options`, and `parent` to the deepest part of PATH that exists.
+find_mount() {
+    parent=$1
+    until [ -e "${parent:=/}" ]; do parent=${parent%/*}; done
+    # Of several mounts on one directory, the last is visible.
+    # shellcheck disable=SC2046 # three words; findmnt escapes spaces
+    set -- $(findmnt -rn -o TARGET,FSTYPE,OPTIONS -T "$parent" | tail -n 1)
+    mount=${1:-} fstype=${2:-} options=,${3:-},
 }
-check_disk() {
-    free=$(df -B1 --output=avail /var/lib | tail -n 1 | tr -d ' ')
-    if [ "$free" -lt "${POOLDECK_MIN_DISK:-0}" ]; then say "/var/lib has $((free / 1048576)) MiB free, $((POOLDECK_MIN_DISK / 1048576)) MiB required"; fi
+# check_directory PATH blocker|warning PROGRAMS: the directory must be writable and allow execution.
+check_directory() {
+    find_mount "$1"
+    check_writable "$parent"
+    case $options in
+        *,noexec,*) "$2" mount-noexec "$mount is mounted noexec, so $3 in $1 cannot run" \
+            "run \`mount -o remount,bind,exec $mount\` and remove noexec from /etc/fstab" ;;
+    esac
+}
+check_writable() {
+    [ ! -e "$1" ] || [ -w "$1" ] || blocker read-only "$1 is read-only or immutable" "remount it read-write, or run \`chattr -i $1\`"
+}
+# Nothing is executed from /tmp or /run.
+check_mounts() {
+    for path in /etc /etc/hosts /usr/bin; do check_writable "$path"; done
+    check_directory /opt/cni/bin blocker 'CNI plugins'
+    [ "$(package_manager)" != apt ] || check_directory /var/lib/dpkg blocker 'package scripts'
+    check_directory /var/lib/kubelet warning 'programs on emptyDir volumes'
+    data_root=$(containerd_root)
+    find_mount "$data_root"
+    check_writable "$parent"
+    ! grep -Es '^ *snapshotter *= *.[a-z]' /etc/containerd/config.toml | grep -qv '[^-]overlayfs' || return 0
+    case $fstype in
+        overlay | nfs* | cifs | ecryptfs) blocker snapshotter "$data_root is on $fstype, which containerd's overlayfs snapshotter cannot use" \
+            "mount an ext4 or XFS file system on $data_root" ;;
+        zfs) warning snapshotter "$data_root is on ZFS, which supports overlayfs only from OpenZFS 2.2" 'check `zfs version`' ;;
+    esac
 }
 check_swap() {
-    [ "$(wc -l </proc/swaps)" -gt 1 ] || return 0
-    used=$(awk 'NR > 1 {kb += $4} END {print kb + 0}' /proc/swaps)
-    available=$(awk '/^MemAvailable/ {print $2}' /proc/meminfo)
-    if [ "$used" -gt "$available" ]; then say "cannot disable swap: $((used / 1024)) MiB in use, but only $((available / 1024)) MiB of memory available"; fi
-    if systemd-detect-virt -qc; then say 'cannot disable swap inside a container; disable it on the host'; fi
+    used=$(awk 'NR > 1 {kb += $4} END {print kb}' /proc/swaps)
+    [ -n "$used" ] || return 0
+    [ "$used" -le "$(awk '/^MemAvailable/ {print $2}' /proc/meminfo)" ] ||
+        blocker swap 'swap cannot be disabled because its content does not fit into memory' 'stop the processes that use it'
+    ! systemd-detect-virt -qc || blocker swap 'swap cannot be disabled inside a container' 'disable it on the host'
 }
 check_cgroup() {
-    [ ! -e /sys/fs/cgroup/cgroup.controllers ] || return 0
-    minor=${POOLDECK_VERSION:-v1.0} minor=${minor#v1.} minor=${minor%%.*}
-    if [ "$minor" -ge 35 ]; then say "Kubernetes 1.$minor requires cgroup v2, found v1"; fi
-}
-check_apt() {
-    holder=$(packages_lock_holder)
-    [ -z "$holder" ] || say "apt is locked ($holder)"
-}
-check_mirrors() {
-    for mirror in ${POOLDECK_MIRRORS:-}; do
-        ! reachable "$mirror" || continue
-        # An insecure registry may still serve only HTTPS.
-        case $mirror in http://*/v2/) ! reachable "https://${mirror#http://}" || continue ;; esac
-        say "$mirror is unreachable"
-    done
-}
-# Any response counts, and certificates are not verified because ca-certificates may not be installed yet.
-# Behind a proxy the check needs curl and is skipped without it.
-reachable() {
-    if has curl; then curl -k -s -o /dev/null -m 8 "$1"; return; fi
-    [ -z "${http_proxy:-}${https_proxy:-}" ] || return 0
-    host=${1#*://} host=${host%%/*}
-    case $1:$host in
-        *:*:*:*) ;;
-        https:*) host=$host:443 ;;
-        *) host=$host:80 ;;
-    esac
-    timeout 8 perl -MIO::Socket::INET -e 'exit !IO::Socket::INET->new(PeerAddr => $ARGV[0], Timeout => 5)' "$host"
-}
-# CoreDNS forwards to the node's /etc/resolv.conf. With systemd-resolved, kubeadm uses the upstream file instead.
-check_resolver() {
-    ! systemctl -q is-active systemd-resolved || return 0
-    own=$(awk '$1 == "nameserver" && $2 ~ /^(127\.|::1$)/ {print $2; exit}' /etc/resolv.conf 2>/dev/null)
-    [ -z "$own" ] || say "/etc/resolv.conf uses loopback nameserver $own, which causes a CoreDNS forwarding loop; use one that pods can reach"
-}
-check_existing_install() {
-    for file in /etc/kubernetes/kubelet.conf /etc/kubernetes/admin.conf /etc/kubernetes/manifests/*.yaml /etc/cni/net.d/*; do
-        [ ! -e "$file" ] || [ "$file" = /etc/cni/net.d/10-pooldeck.conflist ] || say "$file is from another Kubernetes installation"
-    done
-    # Cleanup deletes all of /etc/kubernetes, so it must not contain unrelated files.
-    find /etc/kubernetes ! -type d ! -name kubelet.conf ! -name admin.conf ! -path '*/manifests/*' \
-        \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5 |
-        while read -r file; do say "$file would be deleted when the server leaves the pool; move it elsewhere"; done
-    [ "$POOLDECK_ROLE" = worker ] || check_etcd_dir
-    ! is_running kubelet || say 'a kubelet is already running'
-    [ -d /etc/pooldeck ] || [ ! -e /sys/class/net/cni0 ] || say 'interface cni0 is from another Kubernetes installation'
-}
-# kubeadm requires an empty directory. A dedicated disk contains lost+found.
-check_etcd_dir() {
-    if [ -e /var/lib/etcd/member ]; then
-        say '/var/lib/etcd contains data from another cluster'
-    elif [ -n "$(ls -A /var/lib/etcd 2>/dev/null)" ]; then
-        say '/var/lib/etcd is not empty; on a dedicated disk, run `rmdir /var/lib/etcd/lost+found`'
+    if [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then
+        [ "${POOLDECK_ALLOW_CGROUP_V1:-0}" = 1 ] || blocker cgroup-v1 'Kubernetes requires cgroup v2, found v1' \
+            'boot with systemd.unified_cgroup_hierarchy=1, or set `allow_cgroup_v1` in `pooldeck_kubernetes`'
+        return 0
     fi
+    for controller in cpu cpuset memory pids; do
+        grep -qw "$controller" /sys/fs/cgroup/cgroup.controllers ||
+            blocker cgroup-controller "the $controller cgroup controller is disabled" 'enable it on the kernel command line and reboot'
+    done
 }
+check_modules() {
+    # A container can neither list nor load modules.
+    ! systemd-detect-virt -qc || return 0
+    for module in overlay br_netfilter vxlan; do
+        [ ! -d "/sys/module/$module" ] || continue
+        [ "$module" != br_netfilter ] || [ ! -d /proc/sys/net/bridge ] || continue
+        # Hardening guides disable a module with `install MODULE /bin/false`.
+        if ! commands=$(modprobe --dry-run -v "$module" 2>&1) || say "$commands" | grep -qE '^install .*/(true|false)'; then
+            blocker kernel-module "kernel module $module cannot be loaded: $commands" \
+                'allow it in /etc/modprobe.d, or install the modules of the running kernel'
+        fi
+    done
+}
+check_packages() {
+    packages_problems | while IFS= read -r problem; do blocker package-manager "${problem%; *}" "${problem##*; }"; done
+}
+
+# url_address URL: prints HOST:PORT, without credentials.
+url_address() {
+    host=${1#*://} && host=${host%%/*} && host=${host##*@}
+    case ${host##*]}/$1 in
+        *:*/"$1") say "$host" ;;
+        */https:*) say "$host:443" ;;
+        *) say "$host:80" ;;
+    esac
+}
+# connect URL: opens a TCP connection. On failure, sets `cause`.
+connect() {
+    address=$(url_address "$1" | tr -d '[]')
+    # shellcheck disable=SC2016 # for the inner shell
+    cause=$(timeout 6 bash --norc -c ': <"/dev/tcp/$1/$2"' - "${address%:*}" "${address##*:}" 2>&1) && return 0
+    cause=$(say "${cause:-Connection timed out}" | sed 's/.*: //; q')
+    return 1
+}
+# Tests only the connection: the CA and credentials are not installed before the prepare step.
+check_source() {
+    url=${1%% *}
+    case $url in
+        https:*) proxy=${https_proxy:-${HTTPS_PROXY:-}} ;;
+        http:*) proxy=${http_proxy:-${HTTP_PROXY:-}} ;;
+        *) return 0 ;;
+    esac
+    if [ -n "$proxy" ]; then
+        # no_proxy may exempt the URL.
+        connect "$proxy" || (connect "$url") ||
+            blocker source-unreachable "proxy $address is unreachable: $cause" 'check `proxy` in `pooldeck_kubernetes`, and /etc/environment'
+        return 0
+    fi
+    # The package manager and containerd may have proxy settings of their own.
+    ! grep -rqsiE '^[^#/]*proxy[ ="]+(http|socks)' /etc/apt/apt.conf /etc/apt/apt.conf.d /etc/dnf/dnf.conf /etc/systemd/system/containerd.service.d || return 0
+    ! connect "$url" || return 0
+    # An insecure registry may still serve only HTTPS.
+    case $url in http://*/v2/) ! (connect "https://${url#http://}") || return 0 ;; esac
+    blocker source-unreachable "$address is unreachable: $cause" 'check DNS and the firewall, or set a mirror or `proxy` in `pooldeck_kubernetes`'
+}
+
+# CoreDNS forwards to the node's resolvers. With systemd-resolved, kubeadm selects its list of upstream servers.
+check_resolver() {
+    file=/etc/resolv.conf
+    ! systemctl -q is-active systemd-resolved || file=/run/systemd/resolve/resolv.conf
+    if ! grep -qs '^[[:space:]]*nameserver' "$file"; then
+        blocker resolv-conf "$file is missing or has no nameserver, so CoreDNS cannot start" 'configure a nameserver'
+    elif loopback=$(grep -m 1 -oE '^nameserver[[:space:]]+(127\.[0-9.]+|::1$)' "$file"); then
+        blocker resolver-loop "$file has nameserver ${loopback##*[[:space:]]}, which causes a CoreDNS forwarding loop" 'use a nameserver that pods can reach'
+    fi
+    timeout 2 getent ahosts localhost | grep -qE '^(127\.|::1 )' ||
+        blocker localhost 'localhost does not resolve to a loopback address' 'add `127.0.0.1 localhost` to /etc/hosts'
+}
+check_routing() {
+    [ -n "$(ip -4 route show table all default)" ] ||
+        warning default-route 'there is no default route, so host-network pods cannot reach Services' 'add a default route, or a route for the service CIDR'
+    # The last file in name order wins (sysctl.d(5)), and `sysctl --system` reads sysctl.conf after all of them.
+    grep -lsE '^ *net\.(ipv4\.(ip_forward|conf\.all\.forwarding)|bridge\.bridge-nf-call-iptables) *= *0' /etc/sysctl.d/*.conf /etc/sysctl.conf |
+        awk -F / '$NF > "90-pooldeck.conf"' | xargs -r realpath | while read -r file; do
+        warning sysctl-override "$file disables IP forwarding or bridge filtering, which breaks the pod network when sysctls are reloaded" \
+            'remove the ip_forward, forwarding and bridge-nf-call-iptables settings from it'
+    done
+}
+# The prepare step opens ufw and firewalld. Other rules are not interpreted; the smoke test shows their effect.
+check_firewall() {
+    [ -z "$(firewall_manager)" ] || return 0
+    # Without this test, iptables-legacy-save would load kernel modules.
+    { nft list ruleset; ! grep -q filter /proc/net/ip_tables_names || iptables-legacy-save; } 2>/dev/null |
+        grep -qE 'hook (input|forward) .*policy drop|^[[:space:]]*(counter packets [0-9]+ bytes [0-9]+ )?(drop|reject)|^:INPUT DROP|^-A INPUT -j (DROP|REJECT)' || return 0
+    warning firewall 'a custom firewall drops traffic by default' 'allow 6443, 2379-2380 and 10250/tcp and 8472/udp between nodes, and all pod traffic'
+}
+
+# Common flags that the kubelet no longer has (Kubernetes changelogs 1.15 to 1.35). The join reports any other.
+removed_flags='allow-privileged|cni-(bin|cache|conf)-dir|container-runtime|docker-endpoint|dynamic-config-dir|image-pull-progress-deadline'
+removed_flags="$removed_flags|log-(dir|file)|logtostderr|network-plugin|pod-infra-container-image"
+check_kubelet_flags() {
+    for file in $(existing /etc/default/kubelet /etc/sysconfig/kubelet /etc/systemd/system/kubelet.service.d/*.conf); do
+        ! grep -q "$MARK" "$file" || continue
+        # Only names are reported, because values may be secret. kubeadm's own drop-in sets the last three.
+        flags=$(grep -v '^ *[#;]' "$file" | grep -oE -e '--[a-z][a-z0-9-]*' | grep -vxE -e '--(config|kubeconfig|bootstrap-kubeconfig)') || continue
+        if removed=$(say "$flags" | grep -xE -e "--($removed_flags)"); then
+            blocker kubelet-flags "$file would stop the kubelet with \"unknown flag: $removed\"" "remove $removed from $file"
+        else
+            warning kubelet-flags "$file overrides the kubelet's configuration with $flags" 'remove any flags left from an earlier installation'
+        fi
+    done
+}
+check_kubernetes_files() {
+    # Cleanup empties these directories, so they must not contain unrelated files either.
+    files=$(
+        find /etc/kubernetes ! -type d ! -path '*/manifests/.*' \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5
+        existing /etc/cni/net.d/* /var/lib/kubelet/config.yaml /var/lib/kubelet/pki/kubelet-client-current.pem
+    )
+    [ -z "$files" ] || blocker kubernetes-files "found files of another Kubernetes installation: $files" 'if it is no longer needed, run `kubeadm reset` and remove them'
+    # kubeadm requires an empty directory, even on a dedicated disk.
+    ! files=$(existing /var/lib/etcd/*) || blocker etcd-directory "/var/lib/etcd is not empty: $files" 'move the content elsewhere, including lost+found'
+    running=$(cat /proc/[0-9]*/comm 2>/dev/null | grep -E '^(kubelet$|containerd-shim|conmon|lxc-start)' | sort -u)
+    [ -z "$running" ] || blocker containers "unmanaged containers or a kubelet are running: $running" 'stop them, or choose another server'
+}
+check_other_installers() {
+    wants=/etc/systemd/system/multi-user.target.wants
+    ! files=$(existing "$wants"/k3s*.service "$wants"/rke2-*.service "$wants"/k0s*.service "$wants"/snap.microk8s.*kubelite.service) ||
+        blocker other-distribution "another Kubernetes distribution starts at boot: $files" 'run its uninstaller, such as k3s-uninstall.sh'
+    # k3s links kubectl and ctr to its own binary.
+    files=$(
+        existing /usr/local/bin/kubeadm /usr/local/bin/kubelet /etc/systemd/system/kubelet.service
+        find /usr/local/bin/kubectl /usr/local/bin/ctr -lname '*k3s' -xtype f 2>/dev/null
+    )
+    [ -z "$files" ] || blocker shadowed-files "files would take precedence over the Kubernetes packages: $files" 'remove them'
+}
+check_interfaces() {
+    for link in cni0 flannel.1 cilium_host cilium_vxlan vxlan.calico weave kube-bridge kube-ipvs0; do
+        [ ! -e "/sys/class/net/$link" ] || blocker cni-interface "interface $link is left from another pod network" "run \`ip link delete $link\`, or reboot"
+    done
+}
+# Any server may be selected as a control plane, so all ports must be free.
 check_ports() {
-    ports='10250 10256'
-    [ "$POOLDECK_ROLE" = worker ] || ports="$ports 6443 2379 2380 2381 10257 10259"
-    # In /proc/net/tcp, field 2 is the local address with a hex port, and state 0A is LISTEN.
-    listening=" $(awk '$4 == "0A" {n = split($2, part, ":"); print part[n]}' /proc/net/tcp /proc/net/tcp6 2>/dev/null | sort -u | tr '\n' ' ') "
-    for port in $ports; do
-        case $listening in
-            *" $(printf %04X "$port") "*) say "port $port is in use" ;;
+    ss -Hltunp | while read -r protocol _ _ _ socket _ users; do
+        port=${socket##*:}/$protocol process=${users#*\"} && process=${process%%\"*}
+        case $port in
+            6443/tcp | 2379/tcp | 238[01]/tcp | 1024[89]/tcp | 1025[0679]/tcp | 8472/udp)
+                blocker port-in-use "port $port is in use by ${process:-the kernel}" 'Kubernetes needs this port; stop or move what uses it' ;;
         esac
     done
 }
-check_containers() {
-    count=$(cat /proc/[0-9]*/comm 2>/dev/null | grep -cE "^(containerd-shim|conmon|lxc-start)" || :)
-    [ "$count" = 0 ] || say "$count unmanaged containers are running"
-}
 
-# Reports required traffic (POOLDECK_INBOUND, a list of SOURCE:PORT) that the firewall certainly drops. A rule
-# that cannot be interpreted is assumed to accept.
-# Facts: `nft` also lists rules written by iptables and ufw. `ip filter FORWARD` is skipped because the network
-# step inserts its own chain first.
-check_firewall() {
-    # shellcheck disable=SC2086 # word splitting is intended
-    set -- ${POOLDECK_INBOUND:-}
-    [ $# != 0 ] && has nft || return 0
-    link=$(ip -o route get "${1%:*}" | sed -n 's/.* dev \([^ ]*\).*/\1/p')
-    range=$(ip -o route show match "${1%:*}" scope link | awk 'END {print $1}')
-    # shellcheck disable=SC2016 # Perl variables
-    nft list ruleset 2>/dev/null | perl -MSocket -e '
-        my ($link, $range, $pods, @inbound) = @ARGV;
-        my (%rules, %base, $table, $chain, %reported);
-        while (<STDIN>) {
-            s/ ?log prefix ".*?"| ?comment ".*?"| ?counter packets \d+ bytes \d+//g;
-            if (/^table (\S+ \S+)/) { $table = $1 }
-            elsif (/^\tchain (\S+)/) { $chain = "$table $1" }
-            elsif (/^\t\}/) { $chain = "" }
-            elsif (!$chain || $chain !~ /^(ip|inet) /) { }
-            elsif (/type filter hook (input|forward) .*policy (\w+)/) { $base{$chain} = [$1, $2] }
-            elsif (/^\t\ttype /) { }
-            elsif (/^\t\t *(.+)/) { push @{$rules{$chain}}, $1 }
-        }
-        sub number { $_[0] =~ /^\d+(\.\d+){3}$/ ? unpack("N", inet_aton($_[0])) : $_[0] =~ /^\d+$/ ? $_[0] : undef }
-        # Whether an nft set contains a value, or undef if unknown.
-        sub has {
-            my ($list, $value) = @_;
-            for my $part (split /,/, $list) {
-                return 1 if $part eq $value;
-                return undef if $part =~ /[@*]/ || $value eq "";
-                next if $value !~ /^\d/;
-                my ($from, $to) = split /-/, $part;
-                my $bits = $from =~ s{/(\d+)$}{} ? 32 - $1 : 0;
-                ($from, $to) = (number($from), number($to || $from));
-                return undef if !defined $from || !defined $to;
-                return 1 if number($value) >= $from && number($value) < $to + 2 ** $bits;
-            }
-            return 0;
-        }
-        sub misses {
-            my ($rule, $packet) = @_;
-            return 1 if $rule =~ /\b(udp [sd]port|icmp (type|code)|icmpv6 |ip6 |igmp )/;
-            for my $key (keys %$packet) {
-                my ($not, $list) = $rule =~ /\b$key (!= )?(\{.*?\}|\S+)/ or next;
-                $list =~ s/[{}" ]//g;
-                my $in = has($list, $packet->{$key});
-                return 1 if defined $in && ($in xor !$not);
-            }
-            return 0;
-        }
-        # Returns "accept" (possibly accepted), "drop" (certainly dropped) or "on" (falls through the chain).
-        sub verdict {
-            my ($chain, $packet) = @_;
-            my $left = 0;
-            for my $rule (@{$rules{$chain}}) {
-                if ($rule =~ / vmap /) {
-                    next if $rule =~ /^ct state vmap/ && $rule !~ /new :/;
-                    return "accept";
-                }
-                next if misses($rule, $packet);
-                my ($when, $then, $to) = $rule =~ /^(.*?) ?\b(accept|drop|reject|return|queue|jump|goto|xt target)\b ?(\S*)/ or next;
-                return "accept" if $then =~ /accept|queue/ || $then eq "xt target" && $to !~ /LOG/;
-                my $end = $then =~ /drop|reject/ ? "drop" : $then =~ /jump|goto/ ? verdict(($chain =~ /^(\S+ \S+ )/)[0] . $to, $packet) : "on";
-                return $end if $end eq "accept";
-                if ($when eq "" && ($end eq "drop" || $then =~ /return|goto/)) { return $left ? "on" : $end }
-                $left = 1 if $then =~ /return|goto/;
-            }
-            return "on";
-        }
-        for my $chain (sort { $base{$b}[0] cmp $base{$a}[0] } grep { $_ ne "ip filter FORWARD" } keys %base) {
-            my ($hook, $policy) = @{$base{$chain}};
-            my %any = ("ct state" => "new", "ct status" => "none", "meta l4proto" => "tcp", "ip protocol" => "tcp", "meta nfproto" => "ipv4", "meta pkttype" => "host");
-            my (%from, %ports);
-            for my $word ($hook eq "input" ? @inbound : $pods =~ s{/.*}{:}r) {
-                my ($address, $port) = split /:/, $word;
-                my $of_pod = has($pods, $address);
-                my $in = $of_pod && $hook eq "input" ? "cni0" : $link;
-                my %packet = (%any, "ip saddr" => $address, "t(?:cp|h) dport" => $port, iif => $in, iifname => $in);
-                $packet{"fib daddr type"} = "local" if $hook eq "input";
-                my $end = verdict($chain, \%packet);
-                next if $end eq "accept" || $end eq "on" && $policy ne "drop";
-                $from{$of_pod ? "pods" : "other nodes"} = 1;
-                $ports{$port} = 1;
-            }
-            %from or next;
-            my $list = join ",", sort { $a <=> $b } keys %ports;
-            my $allow = $chain =~ /^inet firewalld / ? "firewall-cmd --permanent --zone=trusted --add-source=$range --add-source=$pods && firewall-cmd --reload"
-                : $rules{"ip filter ufw-before-input"} && $chain =~ /^ip filter / ? "ufw allow proto tcp from $range to any port $list && ufw allow from $pods"
-                : $chain =~ /^ip filter / ? "iptables -I INPUT -p tcp -s $range -m multiport --dports $list -j ACCEPT && iptables -I INPUT -s $pods -j ACCEPT"
-                : $hook eq "input" ? "nft insert rule $chain ip saddr $range tcp dport { $list } accept; insert rule $chain ip saddr $pods accept"
-                : "nft insert rule $chain ip saddr $pods accept; insert rule $chain ip daddr $pods accept";
-            $allow =~ s/^nft (.*)/nft "$1"/;
-            next if $reported{$allow}++;
-            my $what = $hook eq "input" ? "traffic from " . join(" and ", sort keys %from) . " to port $list" : "pod-to-pod traffic";
-            print "firewall drops $what; allow it with `$allow`\n";
-        }' "$link" "$range" "$POOLDECK_POD_CIDR" "$@"
-}
-
+# Prints the findings and sets `errors` to the blocking ones.
 check() {
-    found=$(list_problems)
-    [ -z "$found" ] || unsatisfied "$found"
+    findings=$(list_findings) || inconclusive 'preflight did not finish'
+    [ -z "$findings" ] || say "$findings" | sort -u
+    errors=$(say "$findings" | grep '^::finding:: error' | sort -u)
+    [ -z "$errors" ]
 }
 
 apply() {
-    names=
-    for name in $(hostnames); do
-        timeout 2 getent hosts "$name" >/dev/null || names="$names $name"
-    done
-    if [ -n "$names" ]; then
-        hosts_put name "127.0.1.1$names"
-        say "added$names to /etc/hosts"
-    fi
-    packages_free || say "waiting for apt ($(packages_lock_holder))"
-    wait_until 120 packages_free || retry_later "apt is locked ($(packages_lock_holder))" 'the step is retried when the lock is released'
-    found=$(list_problems)
-    [ -z "$found" ] || fail "$found" 'fix these problems or choose another server; `pooldeck server clean` removes the remains of an earlier pool'
+    ! check || return 0
+    if say "$errors" | cut -f 2 | grep -qvx source-unreachable; then stop=fail; else stop=retry_later; fi
+    $stop "$(say "$errors" | cut -f 3)" "$(say "$errors" | cut -f 4 | uniq | paste -s | sed 's/\t/; /g')"
 }

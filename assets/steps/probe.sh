@@ -90,11 +90,12 @@ ssh_address() {
 
 software() {
     packages=$(with_timeout 3 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' containerd containerd.io kubelet)
+    [ -n "$packages" ] || packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}\n' containerd containerd.io kubelet)
     emit containerd "$(version containerd "$packages")"
     found=$(version kubelet "$packages")
     emit kubelet "${found:+v$found}"
 }
-# version COMMAND PACKAGES: prints the package version, or asks the binary if dpkg did not install it.
+# version COMMAND PACKAGES: prints the package version, or asks the binary if no package installed it.
 version() {
     has "$1" || return 0
     found=$(printf '%s\n' "$2" | sed -n "s/^$1[.io]* .i *\([0-9.]*\).*/\1/p" | head -n 1)
@@ -105,7 +106,7 @@ version() {
 # in_pool_pod PID: host-network pods of the claiming pool must not count as foreign listeners.
 in_pool_pod() { [ -e /var/lib/pooldeck/claim ] && grep -qs kubepods "/proc/$1/cgroup"; }
 
-# Reports listening sockets, except those of standard system services.
+# Reports listening sockets, except those of standard system services. The captain applies the inventory's allow-list.
 listeners() {
     found=$(with_timeout 3 ss -Hltunp) || { emit blind 'listening sockets (ss)'; return; }
     [ -n "$found" ] || return 0
@@ -122,9 +123,17 @@ listeners() {
         esac
         case ${socket##*:}/$process in
             */sshd | */systemd-resolve* | */chronyd | */ntpd* | */systemd-timesyn* | */systemd-network* | */dhclient | */dhcpcd | 22/systemd | 22/) continue ;;
+            */NetworkManager | */avahi-daemon | */cups-browsed | */lldpd | */rsyslogd | */syslog-ng | */tailscaled | */cockpit-* | 9090/systemd) continue ;;
+            # The default mail transfer agents (`master` is Postfix) and the NFS client.
+            25/master | 25/exim* | 25/sendmail* | */rpc.statd | 111/systemd) continue ;;
             # Monitoring agents.
             */telegraf | */*_exporter | */prometheus-node* | */zabbix_agent* | */collectd | */fluent-bit | */vector | */promtail | */filebeat | */alloy | */nrpe | */snmpd | */rpcbind) continue ;;
         esac
+        # For root, a socket without a process belongs to the kernel. Tunnels (VXLAN, WireGuard) use UDP, and the NFS
+        # client's lock and callback services use dynamic ports. An NFS or iSCSI server is still a workload.
+        if [ -z "$process" ] && [ "$(id -u)" = 0 ]; then
+            [ "$kind" = tcp ] && [ "${socket##*:}" -lt 32768 ] || continue
+        fi
         ! in_pool_pod "$pid" || continue
         emit listener "$kind ${socket##*:} ${process:--}"
     done | sort -u
@@ -180,27 +189,19 @@ installed_state() {
     with_timeout 3 systemctl list-units --all --plain --no-legend 'pooldeck-*' | while read -r unit _ active sub _; do emit unit "$unit $active/$sub"; done
 }
 
-# Reports certificate expiry times; private keys are never read. One perl process (Essential on Debian)
-# parses all 14 certificates in 12 ms, whereas openssl needs a process for each.
+# Reports certificate expiry times; private keys are never read. openssl may be missing and is slow to start, so this
+# searches the DER encoding for the validity: two adjacent times, with two-digit years until 2049 (RFC 5280, 4.1.2.5).
 certificates() {
     [ -e /etc/kubernetes/pki/apiserver.crt ] || return 0
-    # shellcheck disable=SC2016 # Perl variables
-    with_timeout 3 perl -e '
-        for my $file (@ARGV) {
-            open my $in, "<", $file or next;
-            my $text = do { local $/; <$in> };
-            my ($pem) = $text =~ /-----BEGIN CERTIFICATE-----(.*?)-----END/s or next;
-            $pem =~ tr{A-Za-z0-9+/}{}cd;
-            $pem =~ tr{A-Za-z0-9+/}{ -_};
-            my $der = "";
-            $der .= unpack("u", chr(32 + length($1) * 3 / 4) . $1) while $pem =~ /(.{1,60})/gs;
-            # Validity is a SEQUENCE of two times (RFC 5280, 4.1.2.5): UTCTime up to 2049, GeneralizedTime from then on.
-            my $time = qr/\x17\x0d\d{12}Z|\x18\x0f\d{14}Z/;
-            $der =~ /$time(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z/ or next;
-            my $end = defined $1 ? "20$1" : $2;
-            $file =~ s{^/etc/kubernetes/pki/}{};
-            print "$end $file\n";
-        }' /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt | while read -r end file; do emit certificate "$end $file"; done
+    for file in /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt; do
+        printf '\nfile %s\n' "${file#/etc/kubernetes/pki/}"
+        sed '0,/^-----BEGIN/d; /^-----END/,$d' "$file" | base64 -di
+    done 2>/dev/null | grep -aoE '^file .*|[0-9]{12}Z..[0-9]{12,14}Z' | while read -r line; do
+        case $line in 'file '*) file=${line#file } && continue ;; esac
+        end=${line#*Z??}
+        [ "${#end}" = 15 ] || end=20$end
+        emit certificate "${end%Z} $file"
+    done
 }
 
 probe() {

@@ -66,5 +66,5 @@ apply() {
             fail '`systemctl reboot` failed' 'check `systemd-inhibit --list`, or reboot the server manually'
     fi
     sleep 120 || :
-    retry_later 'the server has not shut down yet' 'check `systemctl list-jobs` on the server'
+    keep_waiting 'the server has not shut down yet' 'check `systemctl list-jobs` on the server'
 }

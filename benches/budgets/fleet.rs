@@ -149,6 +149,7 @@ fn server(name: &ServerName) -> Server {
         enabled: true,
         zone: Some(format!("r{}", &name.as_str()[5..])),
         labels: BTreeMap::new(),
+        allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
         repos: Repos::default(),

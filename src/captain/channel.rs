@@ -2,12 +2,12 @@
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::fence::FenceOutcome;
+use super::{fence::FenceOutcome, prober::ProbeResult};
 use crate::{
     model::{ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName, script_output},
     plan::StepId,
     run::{EventKind, Job},
-    ssh::{ProbeOutput, TransportError},
+    ssh::TransportError,
 };
 
 /// A message for the event loop.
@@ -34,7 +34,7 @@ pub enum ControllerInput {
     /// A probe finished.
     Probed {
         server: ServerName,
-        result: Result<ProbeOutput, TransportError>,
+        result: Result<ProbeResult, TransportError>,
     },
     /// A new snapshot of a cluster.
     Cluster {

@@ -93,7 +93,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);
                 if let Some(server) = self.state.snapshot.fleet.servers.get(server) {
-                    self.prober.probe_now(server, now);
+                    self.prober.probe_now(&self.state, server, now);
                 }
                 respond(
                     &mut self.state,
@@ -150,7 +150,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             self.prober.probe_all(now);
         } else {
             for server in names.iter().filter_map(|name| listed.get(name)) {
-                self.prober.probe_now(server, now);
+                self.prober.expire_preflight(&server.name);
+                self.prober.probe_now(&self.state, server, now);
             }
         }
         names.retain(|name| listed.contains_key(name));
@@ -169,9 +170,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let is_recent = |at: Timestamp| now.duration_since(at) < MAX_CLUSTER_STATUS_AGE;
         let cluster_is_fresh =
             pool.is_none_or(|pool| self.last_api_attempt(pool, now).is_some_and(is_recent));
-        // Probes of healthy servers may be queued behind unreachable ones.
-        let whole_fleet = matches!(&command.kind, CommandKind::Check(names) if names.is_empty());
-        let max_wait = if whole_fleet
+        // Probes of healthy servers may be queued behind unreachable ones, and preflight may wait
+        // for an unreachable mirror.
+        let max_wait = if matches!(command.kind, CommandKind::Check(_))
             || !cluster_is_fresh
             || unprobed_joiner(command, &wait.unprobed).is_some()
         {

@@ -29,7 +29,7 @@ use super::{
     metadata,
     options::{ControllerOptions, InventoryProvider},
     partition::detect_partition,
-    prober::{Prober, merge_probe},
+    prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
     state::ControllerState,
     usage_recorder::UsageRecorder,
@@ -43,7 +43,7 @@ use crate::{
     plan::Site,
     recovery::backup::StateBackup,
     run::{Direction, EventKind, Run},
-    ssh::{ProbeOutput, Transport, TransportError},
+    ssh::{Transport, TransportError},
     store::{
         FREE_TO_COMMIT, FREE_TO_START, Store, StoreError,
         heartbeat::{ControllerStatus, GatewayStatus, SuspectedPartition},
@@ -109,7 +109,11 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             usage: UsageRecorder::load(store.as_ref(), (options.clock)())?,
             state: ControllerState::new(store, epoch, (options.clock)())?,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
-            prober: Prober::new(Arc::clone(&transport), sender.clone()),
+            prober: Prober::new(
+                Arc::clone(&transport),
+                sender.clone(),
+                Arc::clone(&options.clock),
+            ),
             watches: ClusterWatches::new(),
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
@@ -459,7 +463,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     fn on_probe_result(
         &mut self,
         server: &ServerName,
-        result: Result<ProbeOutput, TransportError>,
+        result: Result<ProbeResult, TransportError>,
         now: Timestamp,
     ) -> Result<(), StoreError> {
         let sent = self.prober.finish(server).unwrap_or(now);
@@ -519,7 +523,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             }
         }
         if let (true, Some(target)) = (stale_probe, self.state.snapshot.fleet.servers.get(server)) {
-            self.prober.probe_now(target, now);
+            self.prober.probe_now(&self.state, target, now);
         }
         Ok(())
     }
@@ -684,7 +688,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 && let Some(step) = run.plan().step(*step)
                 && let Some(server) = self.state.snapshot.fleet.servers.get(&step.target)
             {
-                self.prober.probe_now(server, now);
+                self.prober.probe_now(&self.state, server, now);
             }
         }
     }

@@ -276,6 +276,7 @@ impl<T: Transport> Engine<T> {
         Some(StepTask {
             transport: Arc::clone(&self.transport),
             reporter: StepReporter::new(self.sender.clone(), run.id(), job.step),
+            earlier_failures: progress.failures(job.verb).to_vec(),
             queued_for: run.queue_time(job.step, state.epoch, now),
             job,
             check,

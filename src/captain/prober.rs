@@ -1,4 +1,6 @@
 //! Probes servers over SSH, at an interval that grows with the size of the fleet.
+//!
+//! Some probes of an enabled server outside pools also run preflight, and report both together.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,13 +12,14 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
-use super::{channel::ControllerInput, state::ControllerState};
+use super::{channel::ControllerInput, options::Clock, state::ControllerState};
 use crate::{
     model,
     model::{
-        ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Server, ServerName, ServerStatus,
-        SshAccess,
+        ConnectErrorKind, Diagnostic, ErrorKind, MachineId, PreflightReport, Repos, Script, Server,
+        ServerName, ServerStatus, SshAccess,
     },
+    plan::preflight,
     ssh::{ProbeOutput, Transport, TransportError, probe},
     store::Revision,
 };
@@ -31,11 +34,30 @@ const ACCESS_DENIED_INTERVAL: SignedDuration = SignedDuration::from_mins(3);
 /// A probe normally takes 100 ms. A server that connects but hangs counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Preflight connects to the package and image sources, so it runs less often than the probe.
+const PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// The operator may be fixing the errors.
+const FAILED_PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+
+/// A successful probe.
+#[derive(Debug)]
+pub struct ProbeResult {
+    output: ProbeOutput,
+    /// When `output` arrived, for computing clock skew.
+    received: Timestamp,
+    allowed_services: Vec<String>,
+    /// `None` if preflight was not due.
+    preflight: Option<PreflightReport>,
+}
+
 /// Schedules probes, at most one per server at a time.
 pub struct Prober<T> {
     transport: Arc<T>,
     sender: mpsc::Sender<ControllerInput>,
     tasks: JoinSet<()>,
+    clock: Clock,
+    /// The time and settings of each server's last preflight.
+    preflights: BTreeMap<ServerName, (Timestamp, Repos)>,
     in_flight: BTreeSet<ServerName>,
     /// The time and connection settings of each server's last probe.
     last: BTreeMap<ServerName, (Timestamp, SshAccess)>,
@@ -46,11 +68,13 @@ pub struct Prober<T> {
 }
 
 impl<T: Transport> Prober<T> {
-    pub fn new(transport: Arc<T>, sender: mpsc::Sender<ControllerInput>) -> Self {
+    pub fn new(transport: Arc<T>, sender: mpsc::Sender<ControllerInput>, clock: Clock) -> Self {
         Self {
             transport,
             sender,
             tasks: JoinSet::new(),
+            clock,
+            preflights: BTreeMap::new(),
             in_flight: BTreeSet::new(),
             last: BTreeMap::new(),
             refresh_requested: None,
@@ -103,7 +127,7 @@ impl<T: Transport> Prober<T> {
         due.sort_by_key(|(last, _)| *last);
         let free = MAX_CONCURRENT_PROBES.saturating_sub(self.in_flight.len());
         for (_, server) in due.into_iter().take(free) {
-            self.probe_now(server, now);
+            self.probe_now(state, server, now);
         }
     }
 
@@ -115,10 +139,51 @@ impl<T: Transport> Prober<T> {
     /// Marks every server as due. The concurrency limit still applies.
     pub fn probe_all(&mut self, now: Timestamp) {
         (self.refresh_requested, self.idle_window) = (Some(now), None);
+        self.preflights.clear();
+    }
+
+    /// Makes the server's next probe include preflight.
+    pub fn expire_preflight(&mut self, server: &ServerName) {
+        self.preflights.remove(server);
+    }
+
+    /// Returns the preflight script if it is due, and records it as sent.
+    fn take_preflight(
+        &mut self,
+        state: &ControllerState,
+        server: &Server,
+        now: Timestamp,
+    ) -> Option<Script> {
+        let (snapshot, name) = (&state.snapshot, &server.name);
+        if !server.enabled || !is_unused(state, name) {
+            self.expire_preflight(name);
+            return None;
+        }
+        let status = snapshot
+            .observed
+            .servers
+            .get(name)
+            .filter(|it| it.error.is_none());
+        let interval = match status.and_then(|it| it.preflight.as_ref()) {
+            None => SignedDuration::ZERO,
+            Some(report) if report.first_error().is_some() => FAILED_PREFLIGHT_INTERVAL,
+            Some(_) => PREFLIGHT_INTERVAL,
+        };
+        let is_current = self.preflights.get(name).is_some_and(|(at, repos)| {
+            now.duration_since(*at).abs() < interval
+                && *repos == server.repos
+                && snapshot.fleet.released_at.get(name) < Some(at)
+        });
+        if is_current {
+            return None;
+        }
+        self.preflights
+            .insert(name.clone(), (now, server.repos.clone()));
+        Some(preflight::script(&server.repos))
     }
 
     /// Probes the server now, unless a probe is already in flight.
-    pub fn probe_now(&mut self, server: &Server, now: Timestamp) {
+    pub fn probe_now(&mut self, state: &ControllerState, server: &Server, now: Timestamp) {
         if !self.in_flight.insert(server.name.clone()) {
             return;
         }
@@ -130,9 +195,10 @@ impl<T: Transport> Prober<T> {
             self.sender.clone(),
             server.clone(),
         );
+        let preflight = self.take_preflight(state, &server, now);
+        let clock = Arc::clone(&self.clock);
         self.tasks.spawn(async move {
-            let result = timeout(PROBE_TIMEOUT, transport.probe(&server)).await;
-            let result = result.unwrap_or_else(|_| Err(timeout_error()));
+            let result = run_probe(&*transport, &server, preflight, &clock).await;
             drop(
                 sender
                     .send(ControllerInput::Probed {
@@ -151,6 +217,35 @@ impl<T: Transport> Prober<T> {
     }
 }
 
+async fn run_probe(
+    transport: &impl Transport,
+    server: &Server,
+    preflight: Option<Script>,
+    clock: &Clock,
+) -> Result<ProbeResult, TransportError> {
+    let output = timeout(PROBE_TIMEOUT, transport.probe(server))
+        .await
+        .map_err(|_| timeout_error())??;
+    let received = clock();
+    let preflight = match preflight {
+        None => None,
+        Some(script) => Some(
+            match timeout(PROBE_TIMEOUT, transport.preflight(server, &script)).await {
+                Ok(result) => {
+                    result.map(|it| PreflightReport::parse(it.code, &it.output, received))?
+                }
+                Err(_) => PreflightReport::incomplete("timed out", received),
+            },
+        ),
+    };
+    Ok(ProbeResult {
+        output,
+        received,
+        allowed_services: server.allowed_services.clone(),
+        preflight,
+    })
+}
+
 fn awaits_cpu_sample(state: &ControllerState, server: &ServerName) -> bool {
     let status = state.snapshot.observed.servers.get(server);
     status.is_some_and(ServerStatus::awaits_cpu_sample)
@@ -165,7 +260,6 @@ fn is_running_steps(state: &ControllerState, server: &ServerName) -> bool {
 
 /// Whether the server denies login or sudo, and no pool, run or cleanup needs it.
 fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
-    let fleet = &state.snapshot.fleet;
     let failure = state.snapshot.observed.servers.get(server);
     let failure = failure.and_then(|status| status.error.as_ref());
     let denied = [
@@ -173,8 +267,12 @@ fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
         ConnectErrorKind::CredentialsLost,
         ConnectErrorKind::SudoRefused,
     ];
-    failure.is_some_and(|it| denied.contains(&it.kind))
-        && !fleet.busy.contains_key(server)
+    failure.is_some_and(|it| denied.contains(&it.kind)) && is_unused(state, server)
+}
+
+fn is_unused(state: &ControllerState, server: &ServerName) -> bool {
+    let fleet = &state.snapshot.fleet;
+    !fleet.busy.contains_key(server)
         && !fleet.pending_cleanups.contains_key(server)
         && fleet.pool_of(server).is_none()
 }
@@ -195,17 +293,19 @@ pub fn merge_probe(
     server: &ServerName,
     before: Option<ServerStatus>,
     pinned: Option<&MachineId>,
-    result: Result<ProbeOutput, TransportError>,
+    result: Result<ProbeResult, TransportError>,
     sent: Timestamp,
     now: Timestamp,
 ) -> ServerStatus {
     let mut status = before.unwrap_or_default();
     status.last_attempt = Some(sent);
     let failure = match result {
-        Ok(text) => {
-            status.host_key = text.host_key.or(status.host_key);
-            match probe::parse(&text.text, now) {
-                Ok((facts, mut usage)) => {
+        Ok(probed) => {
+            status.host_key = probed.output.host_key.or(status.host_key);
+            status.preflight = probed.preflight.or(status.preflight);
+            match probe::parse(&probed.output.text, probed.received) {
+                Ok((mut facts, mut usage)) => {
+                    facts.ignore_services(&probed.allowed_services);
                     let same_boot = status
                         .facts
                         .as_ref()

@@ -34,7 +34,13 @@ use crate::{
     steps::{AppliesTo, NodeEffect},
 };
 
-/// Delay before retrying after a temporary failure (exit code 75).
+/// Delay after a step's first transient failure. It triples with each further one.
+const FIRST_BACKOFF: Duration = Duration::from_secs(5);
+/// Must be less than [`crate::run::MAX_RETRY_DELAY`].
+const MAX_BACKOFF: Duration = Duration::from_secs(45);
+/// A failure that occurs this often is not transient.
+const MAX_IDENTICAL_FAILURES: usize = 3;
+/// Delay between the attempts of a step that is waiting for something.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Delays between reconnection attempts. The last one repeats.
 const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
@@ -75,6 +81,8 @@ pub struct StepTask<T> {
     pub reverting: bool,
     /// Start of the first attempt, from which the timeout is measured.
     pub started_at: Timestamp,
+    /// Messages of the earlier attempts that failed.
+    pub earlier_failures: Vec<String>,
     /// Time spent in the queue, which does not count towards the timeout.
     pub queued_for: SignedDuration,
     /// How long a server may be unreachable in total.
@@ -235,7 +243,7 @@ impl<T: Transport> StepTask<T> {
             .await;
         if *self.host() != self.target {
             // Nothing ran, so another control plane can take over.
-            return Ok(self.retry_or_fail(reason));
+            return Ok(self.wait_or_fail(reason));
         }
         let (reverting, step) = (self.is_reverting(), self.step.id);
         reverting
@@ -265,7 +273,9 @@ impl<T: Transport> StepTask<T> {
                 kind: ErrorKind::InProgress,
                 ..diagnose(check)
             }),
-            _ if retryable => self.retry_or_fail(reason),
+            // A drain has its own policy for pods that cannot be evicted in time.
+            Some(exit::RETRY) if !self.step.evicts() => self.retry_or_fail(reason),
+            _ if retryable => self.wait_or_fail(reason),
             Some(exit::OK) => EventKind::Failed {
                 step: self.step.id,
                 reason: diagnose(check).context("verification failed"),
@@ -347,12 +357,22 @@ impl<T: Transport> StepTask<T> {
                     code: exit::FENCED,
                     output,
                 }) => return self.on_fenced(diagnose(&output)).await.map(Err),
-                Ok(ScriptOutput { output, .. }) => {
+                Ok(ScriptOutput { code, output }) => {
                     outage = ConnectionOutage::default();
                     attempts += 1;
                     if attempts >= MAX_CHECK_ATTEMPTS {
                         let reason = diagnose(&output).context("check was inconclusive");
-                        return Ok(Err(self.retry_or_fail(reason)));
+                        // These checks need the API server, which may be restarting.
+                        let needs_api = self.step.action.runs_on() == RunsOn::ControlPlane
+                            || matches!(
+                                self.step.effect(),
+                                NodeEffect::Starts | NodeEffect::Reboots
+                            );
+                        return Ok(Err(if needs_api || code == exit::MACHINE_ID_MISMATCH {
+                            self.wait_or_fail(reason)
+                        } else {
+                            self.retry_or_fail(reason)
+                        }));
                     }
                     sleep(RETRY_INTERVAL).await;
                 }
@@ -376,6 +396,7 @@ impl<T: Transport> StepTask<T> {
         let (mut outage, mut read, mut output) =
             (ConnectionOutage::default(), 0_u64, Vec::<String>::new());
         let mut started = self.resumed;
+        let mut start_error: Option<Diagnostic> = None;
         loop {
             let from = read;
             let mut line = |text: String| {
@@ -410,8 +431,19 @@ impl<T: Transport> StepTask<T> {
                 Ok(UnitState::Finished { code, .. }) => {
                     return Ok(Ok((Some(code), output.join("\n"))));
                 }
-                Ok(UnitState::Absent) => return Ok(Ok((None, output.join("\n")))),
+                Ok(UnitState::Absent) => {
+                    return Ok(match start_error {
+                        Some(error) => Err(self.retry_or_fail(error)),
+                        None => Ok((None, output.join("\n"))),
+                    });
+                }
                 Err(failure) => {
+                    // The server responded but ran nothing, for example because /run is full.
+                    if started && read == 0 && failure.1.kind == ConnectErrorKind::InvalidResponse {
+                        let error =
+                            Diagnostic::new(ErrorKind::StepFailed, "failed to start the step");
+                        start_error = Some(error.with_cause(failure.1.summary()));
+                    }
                     outage.call_failed(called_at, read > from, (self.clock)());
                     if let Some(event) = self.back_off(failure, &mut outage).await {
                         return Ok(Err(event));
@@ -533,9 +565,27 @@ impl<T: Transport> StepTask<T> {
         None
     }
 
-    /// Schedules a retry, or fails the step if its deadline has passed.
+    /// Like [`Self::retry_or_fail`], but the attempt does not count as a failure.
+    fn wait_or_fail(&self, mut reason: Diagnostic) -> EventKind {
+        if reason.kind == ErrorKind::StepFailed && !self.is_overdue() {
+            reason.kind = ErrorKind::Unavailable;
+        }
+        self.retry_or_fail(reason)
+    }
+
+    /// Schedules a retry, or fails the step if its deadline has passed or the failure keeps
+    /// recurring. Any kind but [`ErrorKind::StepFailed`] is a wait, which only the deadline limits.
     fn retry_or_fail(&self, mut reason: Diagnostic) -> EventKind {
-        if self.is_overdue() {
+        let (mut delay, mut occurrences) = (RETRY_INTERVAL, 0);
+        if reason.kind == ErrorKind::StepFailed {
+            let earlier = self.earlier_failures.iter();
+            delay = earlier
+                .clone()
+                .fold(FIRST_BACKOFF, |delay, _| MAX_BACKOFF.min(delay * 3));
+            // The cause is not compared, because it quotes logs with timestamps.
+            occurrences = 1 + earlier.filter(|it| **it == reason.message).count();
+        }
+        if self.is_overdue() || occurrences >= MAX_IDENTICAL_FAILURES {
             if reason.kind == ErrorKind::InProgress {
                 reason.kind = ErrorKind::Timeout;
             }
@@ -547,7 +597,7 @@ impl<T: Transport> StepTask<T> {
         EventKind::Retrying {
             step: self.step.id,
             reason,
-            after: (self.clock)() + RETRY_INTERVAL,
+            after: (self.clock)() + delay,
             unreachable_for: self.disconnected_for(),
         }
     }
@@ -588,12 +638,13 @@ impl<T: Transport> StepTask<T> {
                 return Ok(Err(self.retry_or_fail(error.into())));
             }
         };
-        let facts = match probe::parse(&text, (self.clock)()) {
+        let mut facts = match probe::parse(&text, (self.clock)()) {
             Ok((facts, _)) => facts,
             Err(error) => {
                 return Ok(Err(self.retry_or_fail(error.into())));
             }
         };
+        facts.ignore_services(&self.target.allowed_services);
         let workloads = facts.foreign_workloads().into_iter();
         let unconfirmed: Vec<String> = workloads
             .filter(|it| !confirmed.contains(it.as_str()))

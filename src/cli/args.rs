@@ -313,13 +313,13 @@ pub enum ServerCommand {
     /// List servers with their pool, state and capacity
     #[command(arg = flags::output(), after_help = example("server list"))]
     List,
-    /// Show a server's hardware, node status and eligibility checks
+    /// Show a server's hardware, node status and preflight findings
     #[command(arg = flags::output(), after_help = example("server show s01"))]
     Show {
         /// Server name
         name: ServerName,
     },
-    /// Probe servers over SSH now; exits with 1 if a probe fails
+    /// Probe servers and run the read-only preflight checks; exits with 1 on errors
     #[command(arg = flags::output(), after_help = example("server check s01 s02"))]
     Check {
         /// Server names [default: all]

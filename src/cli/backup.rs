@@ -39,6 +39,7 @@ pub fn backup(ctx: &mut CliContext<'_>, name: &PoolName, to: &Path) -> CliResult
         .store
         .lease()?
         .map_or_else(Default::default, |it| it.epoch);
+    ctx.note(format!("waiting for an etcd snapshot of pool \"{name}\""))?;
     let mut interrupt = InterruptGuard::new()?;
     let result = from_control_plane(&fleet, pool, "a backup", |access, member| {
         if interrupt.is_interrupted() {
@@ -56,7 +57,7 @@ pub fn backup(ctx: &mut CliContext<'_>, name: &PoolName, to: &Path) -> CliResult
     }
     let (server, (size, stderr)) = result?;
     session::audit_secret_access(ctx, &opened, &format!("back up {name}"))?;
-    for line in stderr.lines().filter_map(script_output::display) {
+    for line in stderr.trim().lines().filter_map(script_output::display) {
         ctx.note(line)?;
     }
     let file = file.display().to_string();

@@ -7,7 +7,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
     json::{OperationJson, PlanJson},
     progress::LiveProgress,
     session,
+    slow_steps::{SAMPLE_INTERVAL, SlowSteps},
     style::Tone,
 };
 use crate::{
@@ -109,6 +110,7 @@ fn watch(
     let mut log = BriefLog::new(live.is_none());
     let mut follower = RunFollower::new(id);
     let (mut latest, mut had_captain) = (None, true);
+    let (mut slow_steps, mut sampled) = (SlowSteps::default(), Instant::now());
     while !interrupted.load(Ordering::Relaxed) {
         // Buffered, so that the live lines are hidden only if there is something to print.
         let mut messages = Vec::new();
@@ -120,6 +122,15 @@ fn watch(
             }
             None => check_captain(buffered, opened, &mut had_captain)?,
         };
+        if let Some(RunUpdate { run, .. }) = &latest
+            && sampled.elapsed() >= SAMPLE_INTERVAL
+        {
+            sampled = Instant::now();
+            let time = events::clock(buffered.now());
+            for notice in slow_steps.sample(run, |step| follower.last_line(step)) {
+                buffered.note(format!("{time}  {notice}"))?;
+            }
+        }
         match &live {
             Some(live) if !messages.is_empty() => live.suspend(|| ctx.write_stderr(&messages))?,
             _ => ctx.write_stderr(&messages)?,

@@ -67,8 +67,13 @@ pub fn from_control_plane<'p, T>(
 }
 
 fn read_admin_conf(access: &SshAccess) -> Result<String, Diagnostic> {
+    // Separates the file from what the login shell prints before and after it.
+    const MARKER: &str = "#pooldeck-kubeconfig";
     let sudo = if access.needs_sudo() { "sudo -n " } else { "" };
-    let output = ssh::operator_command(access, &format!("{sudo}cat /etc/kubernetes/admin.conf"))
+    let command = format!(
+        r#"{sudo}sh -c 'echo "{MARKER}" && timeout 30 cat /etc/kubernetes/admin.conf && echo "{MARKER}"'"#
+    );
+    let output = ssh::operator_command(access, &command)
         .stdin(Stdio::null())
         .output()
         .map_err(|error| Diagnostic::new(ErrorKind::Io, "failed to run ssh").with_cause(error))?;
@@ -77,7 +82,8 @@ fn read_admin_conf(access: &SshAccess) -> Result<String, Diagnostic> {
             &output.stderr,
         )));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let text = String::from_utf8_lossy(&output.stdout);
+    Ok(text.split(MARKER).nth(1).unwrap_or_default().to_owned())
 }
 
 /// Builds a new kubeconfig from only the CA, client certificate and key in `admin_conf`.

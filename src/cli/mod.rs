@@ -23,6 +23,7 @@ mod reference;
 mod run;
 mod server;
 pub mod session;
+mod slow_steps;
 mod staged_file;
 mod stop;
 mod style;

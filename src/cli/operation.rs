@@ -2,6 +2,8 @@
 
 use std::io;
 
+use jiff::{SignedDuration, Timestamp};
+
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm, follow,
     json::PlanJson,
@@ -11,12 +13,15 @@ use super::{
 };
 use crate::{
     client,
-    model::{Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, ServerName},
     plan::{Plan, Request},
     run::StepTimings,
     status::review::PlanReview,
-    store::command::CommandKind,
+    store::{command::CommandKind, snapshot::Snapshot},
 };
+
+/// An older preflight report is refreshed for a preview.
+const MAX_PREFLIGHT_AGE: SignedDuration = SignedDuration::from_secs(3);
 
 /// Previews `request` and, once it is confirmed, has the captain execute it.
 pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
@@ -24,11 +29,21 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
         ctx.require_writable()?;
     }
     let opened = session::open_for_planning(ctx)?;
-    let snapshot = opened.snapshot()?;
+    let mut snapshot = opened.snapshot()?;
     if let Some(error) = snapshot.inventory.blocking_error() {
         return Err(CliError::Usage(error));
     }
-    let plan = client::preview(&snapshot, request, ctx.now())?;
+    let mut plan = client::preview(&snapshot, request, ctx.now());
+    let stale = stale_preflights(&snapshot, plan.as_ref().ok(), ctx.now());
+    if !stale.is_empty() && !ctx.global.read_only {
+        // A preview must work on a full disk, and the captain checks again on confirmation.
+        if let Err(error) = session::submit(ctx, &opened, CommandKind::Check(stale)) {
+            ctx.warn(format!("failed to run preflight: {error}"))?;
+        }
+        snapshot = opened.snapshot()?;
+        plan = client::preview(&snapshot, request, ctx.now());
+    }
+    let plan = plan?;
     check_plan_id(ctx, &plan)?;
     let timings = StepTimings::from_runs(&snapshot.runs, None);
     let review = PlanReview::new(&plan, &timings);
@@ -65,6 +80,20 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
         return follow::follow(ctx, &opened, id, Some(document));
     }
     follow::detach(ctx, &opened, id, Some(document), "started")
+}
+
+/// Returns the servers to check again: those that join or, without a plan, those with errors that
+/// the operator may have just fixed.
+fn stale_preflights(snapshot: &Snapshot, plan: Option<&Plan>, now: Timestamp) -> Vec<ServerName> {
+    let stale = snapshot.observed.servers.iter().filter(|(name, status)| {
+        let report = status.preflight.as_ref();
+        let is_relevant = match plan {
+            Some(plan) => plan.policy.joining.contains(*name),
+            None => status.error.is_none() && report.is_some_and(|it| it.first_error().is_some()),
+        };
+        is_relevant && report.is_none_or(|it| now.duration_since(it.at) > MAX_PREFLIGHT_AGE)
+    });
+    stale.map(|(name, _)| name.clone()).collect()
 }
 
 /// Fails if `--plan` names a different plan than the current one.

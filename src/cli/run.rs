@@ -317,7 +317,7 @@ fn pause(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
 fn resume(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     let (opened, run) = open_run(ctx, id)?;
     let started = session::ensure_captain(ctx, &opened)?;
-    client::await_observations(&*opened.store, started)?;
+    session::await_observations(ctx, &opened, started)?;
     let snapshot = opened.snapshot()?;
     warn_if_stopped(ctx, &snapshot)?;
 

@@ -6,7 +6,7 @@ use super::{
     CliContext, CliError, CliExit, CliResult,
     args::{NoteArgs, ServerCommand},
     confirm, host_keys,
-    json::{ServerDetailJson, ServerListJson},
+    json::{ServerCheckJson, ServerDetailJson, ServerListJson},
     operation, run, session,
     table::{
         Align::{Left, Right},
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     client::{self, OpenStore},
-    model::{Bytes, Facts, Server, ServerName, ServerState, eligibility::checks, plural::count},
+    model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
     plan::{Clean, Maintain, Request, Return},
     status::{FleetStatus, ServerRow, format::exact_age, runbook},
     store::{command::CommandKind, metadata::MetadataUpdate},
@@ -133,17 +133,15 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
         "Usage",
         format!("CPU {cpu}, memory {memory}, disk {disk}"),
     ));
-    if let (None, Some(facts)) = (&row.pool, facts) {
-        let failures: Vec<_> = checks(facts)
-            .into_iter()
-            .filter_map(|check| check.failure)
-            .collect();
-        let result = if failures.is_empty() {
-            "passed".to_owned()
-        } else {
-            failures.join("; ")
-        };
-        lines.push(field("Checks", result));
+    let findings = status.findings(row);
+    if findings.is_empty() && row.is_spare() && observed.is_some_and(|it| it.preflight.is_some()) {
+        lines.push(field("Preflight", "passed"));
+    }
+    for finding in &findings {
+        lines.extend([
+            field("Preflight", finding),
+            field("Remedy", &finding.remedy),
+        ]);
     }
     if let Some(cleanup) = fleet.pending_cleanups.get(name) {
         let (age, pool) = (exact_age(cleanup.since, now), &cleanup.pool);
@@ -249,15 +247,41 @@ fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
 
     let is_selected = |name: &ServerName| names.is_empty() || names.contains(name);
     let status = client::await_probes(&opened, is_selected, since)?;
-    let mut rows = status.servers.iter().filter(|row| is_selected(&row.name));
-    print_list(ctx, rows.clone())?;
-    let failed = rows.any(|row| {
-        // These are allowed to be down, unless the operator named them.
-        let exempt =
-            names.is_empty() && (row.in_maintenance() || row.state == ServerState::Disabled);
+    let rows = status.servers.iter().filter(|row| is_selected(&row.name));
+    let mut lines = server_table(rows.clone(), ctx.now());
+    let mut failed = false;
+    // Unless the operator named them, these are allowed to be down.
+    let is_exempt = |row: &ServerRow| {
+        names.is_empty() && (row.in_maintenance() || row.state == ServerState::Disabled)
+    };
+    for row in rows.clone().filter(|row| !is_exempt(row)) {
         let observed = status.snapshot.observed.servers.get(&row.name);
-        !exempt && observed.is_none_or(|it| it.error.is_some() || it.last_seen.is_none())
-    });
+        let error = observed.and_then(|it| it.error.as_ref());
+        let findings = status.findings(row);
+        // Likewise, a server is allowed to be used for something else.
+        let must_pass = !names.is_empty() || matches!(row.state, ServerState::Ineligible(_));
+        failed |= error.is_some()
+            || observed.is_none_or(|it| it.last_seen.is_none())
+            || must_pass && findings.iter().any(PreflightFinding::is_error);
+        if error.is_some() || !findings.is_empty() {
+            lines.extend([String::new(), format!("{}:", row.name)]);
+        }
+        if let Some(error) = error {
+            lines.push(format!("  error: {}", error.message()));
+            lines.extend(error.hint().map(|hint| format!("    hint: {hint}")));
+        }
+        for finding in findings {
+            lines.extend([
+                format!("  {finding}"),
+                format!("    hint: {}", finding.remedy),
+            ]);
+        }
+    }
+    if ctx.flags.json {
+        ctx.print_json(&ServerCheckJson::new(&status, rows))?;
+    } else {
+        ctx.print_all(lines)?;
+    }
     Ok(if failed {
         CliExit::Failure
     } else {

@@ -3,6 +3,7 @@
 use std::{
     env,
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use jiff::Timestamp;
@@ -60,9 +61,42 @@ pub(super) fn open_for_planning(ctx: &mut CliContext<'_>) -> CliResult<OpenStore
     let opened = open(ctx)?;
     if !ctx.global.read_only {
         let started = ensure_captain(ctx, &opened)?;
-        client::await_observations(&*opened.store, started)?;
+        await_observations(ctx, &opened, started)?;
     }
     Ok(opened)
+}
+
+/// Waits for current observations, and says what is missing if that takes long.
+pub(super) fn await_observations(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    started: Option<Timestamp>,
+) -> Result<(), StoreError> {
+    let mut notice = WaitNotice::new();
+    client::await_observations(&*opened.store, started, |missing| {
+        notice.print(ctx, missing)
+    })
+}
+
+/// Prints what a command is waiting for: after three seconds, and then every ten.
+struct WaitNotice {
+    due: Instant,
+}
+
+impl WaitNotice {
+    fn new() -> Self {
+        Self {
+            due: Instant::now() + Duration::from_secs(3),
+        }
+    }
+
+    fn print(&mut self, ctx: &mut CliContext<'_>, subject: &str) {
+        if self.due <= Instant::now() {
+            self.due = Instant::now() + Duration::from_secs(10);
+            // A closed stderr must not abort the command.
+            ctx.note(format!("waiting for {subject}")).ok();
+        }
+    }
 }
 
 /// Opens the store, with a launcher if a captain may be started.
@@ -120,7 +154,7 @@ pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
     if can_start_captain(ctx) {
         match ensure_captain(ctx, &opened) {
             Ok(None) => (),
-            Ok(started) => client::await_observations(&*opened.store, started)?,
+            Ok(started) => await_observations(ctx, &opened, started)?,
             Err(CliError::Failed(error)) if opened.snapshot()?.inventory.loaded_at.is_some() => {
                 ctx.warn(error)?;
             }
@@ -228,7 +262,16 @@ pub(super) fn submit(
     kind: CommandKind,
 ) -> CliResult<Accepted> {
     ctx.require_writable()?;
+    let subject = match kind {
+        CommandKind::Check(_) => "probes and preflight checks",
+        CommandKind::Confirm { .. } | CommandKind::Resume(_) => {
+            "the captain to check the servers and the Kubernetes API again"
+        }
+        _ => "the captain",
+    };
+    let mut notice = WaitNotice::new();
     match client::submit(&*opened.store, kind, || {
+        notice.print(ctx, subject);
         ensure_captain(ctx, opened).map(drop)
     })? {
         CommandResult::Run(id) => Ok(Accepted::Run(id)),

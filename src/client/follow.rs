@@ -76,6 +76,11 @@ impl RunFollower {
         }
     }
 
+    /// Returns the latest output of a step, as of the last poll.
+    pub fn last_line(&self, step: StepId) -> Option<&str> {
+        self.last_lines.get(&step).map(|line| line.text.as_str())
+    }
+
     /// Returns `None` if the store has not changed since the previous call.
     pub fn poll(&mut self, store: &dyn Store) -> Result<Option<RunUpdate>, Diagnostic> {
         let version = store.version()?;

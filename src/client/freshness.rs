@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{OpenStore, POLL_INTERVAL};
 use crate::{
     model::{ServerName, ServerStatus},
+    plan::format::list,
     status::FleetStatus,
     store::{Store, StoreError, snapshot::Snapshot},
 };
@@ -24,8 +25,13 @@ const API_TIMEOUT: Duration = Duration::from_mins(1);
 /// API.
 ///
 /// `started` is the time at which the caller started the captain, if it did. A timeout is not an
-/// error: the planner rejects stale observations itself.
-pub fn await_observations(store: &dyn Store, started: Option<Timestamp>) -> Result<(), StoreError> {
+/// error: the planner rejects stale observations itself. `on_wait` is called on every poll with a
+/// description of what is missing.
+pub fn await_observations(
+    store: &dyn Store,
+    started: Option<Timestamp>,
+    mut on_wait: impl FnMut(&str),
+) -> Result<(), StoreError> {
     let requested_at = Timestamp::now();
     let since = Instant::now();
     let (mut version, mut freshness) = (None, Freshness::default());
@@ -34,9 +40,14 @@ pub fn await_observations(store: &dyn Store, started: Option<Timestamp>) -> Resu
         if version.replace(current) != Some(current) {
             freshness = Freshness::of(&Snapshot::read(store)?, started, requested_at);
         }
-        if (freshness.servers || since.elapsed() > PROBE_TIMEOUT) && freshness.pools {
+        let servers = freshness
+            .servers
+            .as_ref()
+            .filter(|_| since.elapsed() <= PROBE_TIMEOUT);
+        let Some(missing) = servers.or(freshness.pools.as_ref()) else {
             break;
-        }
+        };
+        on_wait(missing);
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
@@ -69,11 +80,11 @@ pub fn await_probes(
     }
 }
 
-/// Whether the observations of all servers and of all pools are current.
+/// Describes the observations of servers and of pools that are not current yet.
 #[derive(Default)]
 struct Freshness {
-    servers: bool,
-    pools: bool,
+    servers: Option<String>,
+    pools: Option<String>,
 }
 
 impl Freshness {
@@ -98,9 +109,21 @@ impl Freshness {
             Some(requested_at) < status.last_attempt
                 || status.error.is_none() && status.last_attempt.is_some_and(fresh)
         };
+        let servers: Vec<_> = snapshot
+            .inventory
+            .servers
+            .keys()
+            .filter(|it| !probed(*it))
+            .collect();
+        let pools: Vec<_> = fleet.pools.keys().filter(|it| !contacted(*it)).collect();
         Self {
-            servers: inventory_loaded && snapshot.inventory.servers.keys().all(probed),
-            pools: fleet.pools.keys().all(contacted),
+            servers: if inventory_loaded {
+                (!servers.is_empty()).then(|| format!("SSH probes of {}", list(&servers, 3)))
+            } else {
+                Some("the captain to load the inventory".to_owned())
+            },
+            pools: (!pools.is_empty())
+                .then(|| format!("the Kubernetes API of {}", list(&pools, 3))),
         }
     }
 }

@@ -164,6 +164,10 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
         (!server.labels.is_empty()).then(|| json!(server.labels)),
     );
     put(
+        "pooldeck_allowed_services",
+        (!server.allowed_services.is_empty()).then(|| json!(server.allowed_services)),
+    );
+    put(
         "pooldeck_expect_cores",
         server.expected.cores.map(|cores| json!(cores)),
     );

@@ -232,6 +232,29 @@ pub(super) fn labels(
     Some(labels)
 }
 
+/// Reads a list of process names, `PORT/tcp` and `PORT/udp`.
+pub(super) fn services(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<String>> {
+    let items = super::repos::items(key, node, errors);
+    let service = |item: &YamlNode| {
+        let service = text(key, item, errors)?;
+        let is_valid = match service.split_once('/') {
+            Some((port, protocol)) => {
+                port.parse::<u16>().is_ok() && ["tcp", "udp"].contains(&protocol)
+            }
+            None => !service.contains(',') && !service.bytes().all(|it| it.is_ascii_digit()),
+        };
+        if !is_valid {
+            errors.push(InventoryError::new(
+                &item.at,
+                format!("invalid service `{service}` in `{key}`"),
+                "use a list of process names and ports, such as `[nginx, 9443/tcp]`",
+            ));
+        }
+        Some(service)
+    };
+    items.iter().map(service).collect()
+}
+
 /// Reads a zone, which must be a valid label value.
 pub(super) fn zone(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let zone = text(key, node, errors)?;

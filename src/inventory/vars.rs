@@ -25,13 +25,14 @@ const ANSIBLE_KEYS: [&str; 8] = [
     "ansible_become",
 ];
 
-const POOLDECK_KEYS: [&str; 7] = [
+const POOLDECK_KEYS: [&str; 8] = [
     "pooldeck_use",
     "pooldeck_zone",
     "pooldeck_labels",
     "pooldeck_expect_cores",
     "pooldeck_expect_memory",
     "pooldeck_address",
+    "pooldeck_allowed_services",
     "pooldeck_kubernetes",
 ];
 
@@ -134,6 +135,9 @@ impl Vars {
                 cores: self.get("pooldeck_expect_cores", errors, value::number),
                 memory: self.get("pooldeck_expect_memory", errors, value::bytes),
             },
+            allowed_services: self
+                .get("pooldeck_allowed_services", errors, value::services)
+                .unwrap_or_default(),
             node_address: self.get("pooldeck_address", errors, value::address),
             repos: self
                 .get("pooldeck_kubernetes", errors, parse_repos)

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     model::{ClusterStatus, Pool, Server},
-    ssh::openssh::OpenSsh,
+    ssh::{openssh::OpenSsh, relay::Relay},
 };
 
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,6 +32,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long enough to ride out a kube-apiserver restart.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
+
+/// Limit for the first complete list of nodes and pods.
+const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 
 type WatchResult<T> = Result<T, watcher::Error>;
 
@@ -55,7 +58,7 @@ impl ClusterApi for KubeApi {
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> String {
-        let mut config = match sanitized_config(pool, &kubeconfig).await {
+        let config = match sanitized_config(pool, &kubeconfig).await {
             Ok(config) => config,
             Err(error) => {
                 return format!("invalid kubeconfig for pool `{}`: {error}", pool.name);
@@ -67,22 +70,32 @@ impl ClusterApi for KubeApi {
             Ok(forward) => forward,
             Err(error) => return error.summary(),
         };
-        let url = format!("https://127.0.0.1:{}", forward.port).parse();
-        let client = url
-            .map_err(|_| "invalid tunnel URL".to_owned())
-            .and_then(|url| {
-                config.cluster_url = url;
-                Client::try_from(config).map_err(|error| error.to_string())
-            });
-        let reason = match client {
-            Ok(client) => stream_snapshots(client, || forward.is_alive(), on_update).await,
-            Err(reason) => reason,
+        let reason = if let Ok(client) = connect(config.clone(), forward.port).await {
+            stream_snapshots(client, || forward.is_alive(), on_update).await
+        } else {
+            // If sshd forbids forwarding, ssh still opens the port but closes every connection.
+            match Relay::open(Arc::clone(&self.ssh), control_plane.clone(), port).await {
+                Ok(relay) => match connect(config, relay.port).await {
+                    Ok(client) => stream_snapshots(client, || forward.is_alive(), on_update).await,
+                    Err(reason) => reason,
+                },
+                Err(error) => error.cause.unwrap_or(error.message),
+            }
         };
         format!(
             "API server on {} is unreachable: {reason}",
             control_plane.name
         )
     }
+}
+
+/// Returns a client once the API server has responded through the tunnel on the local `port`.
+async fn connect(mut config: Config, port: u16) -> Result<Client, String> {
+    let url = format!("https://127.0.0.1:{port}").parse();
+    config.cluster_url = url.map_err(|_| "invalid tunnel URL".to_owned())?;
+    let client = Client::try_from(config).map_err(|error| error.to_string())?;
+    ping(&client).await?;
+    Ok(client)
 }
 
 /// Builds a client configuration from inline credentials only. The kubeconfig comes from a server
@@ -145,6 +158,7 @@ async fn stream_snapshots(
     let (mut changed, mut observed_at, mut last_response) =
         (false, Timestamp::now(), Instant::now());
     let mut due = true;
+    let started = Instant::now();
     let mut reason = "no response".to_owned();
     loop {
         let result = tokio::select! {
@@ -159,15 +173,16 @@ async fn stream_snapshots(
                 apply_event(&mut volumes, event, volumes::summarize_volume)
             }
             event = warning_events.try_next() => {
-                event.map(|event| event.map(|event| warnings.apply(event)))
-                    .map_err(|error| error.to_string())
+                apply_with(event, |event| warnings.apply(event))
             }
             _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
                     return "the SSH connection closed".to_owned();
                 }
-                if last_response.elapsed() > UNREACHABLE_AFTER {
+                let is_listed = nodes.items().is_some() && pods.items().is_some();
+                let list_timed_out = !is_listed && started.elapsed() > LIST_TIMEOUT;
+                if list_timed_out || last_response.elapsed() > UNREACHABLE_AFTER {
                     return reason;
                 }
                 due = true;
@@ -209,14 +224,23 @@ where
     watcher(api, options).default_backoff().boxed()
 }
 
-/// Applies a watch event and returns whether the cache changed; `None` if there was no event.
+/// Applies a watch event and returns whether the cache changed; `None` if the API sent nothing.
 fn apply_event<K: Resource, T: PartialEq>(
     cache: &mut WatchCache<T>,
     event: WatchResult<Option<watcher::Event<K>>>,
     summarize: fn(&K) -> T,
 ) -> Result<Option<bool>, String> {
+    apply_with(event, |event| cache.apply(event, summarize))
+}
+
+fn apply_with<K>(
+    event: WatchResult<Option<watcher::Event<K>>>,
+    apply: impl FnOnce(watcher::Event<K>) -> bool,
+) -> Result<Option<bool>, String> {
     let event = event.map_err(|error| error.to_string())?;
-    Ok(event.map(|event| cache.apply(event, summarize)))
+    // The watcher emits `Init` before each attempt to list, even if the API is down.
+    let is_response = !matches!(event, Some(watcher::Event::Init));
+    Ok(event.map(apply).filter(|_| is_response))
 }
 
 /// Marks the cache as unknown if listing failed. Returns whether it held data.

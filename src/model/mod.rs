@@ -8,7 +8,6 @@ pub mod claim;
 pub mod cluster_health;
 pub mod connect;
 pub mod credentials;
-pub mod eligibility;
 pub mod error;
 pub mod id;
 pub mod name;
@@ -18,6 +17,7 @@ pub mod overrides;
 pub mod plural;
 pub mod pods;
 pub mod pool;
+pub mod preflight;
 pub mod quantity;
 pub mod release;
 pub mod repos;
@@ -37,13 +37,13 @@ pub use self::{
     capacity::{Bytes, Capacity, SizeChange},
     claim::Claim,
     connect::{ConnectError, ConnectErrorKind},
-    eligibility::MIN_DISK,
     error::{Diagnostic, ErrorKind},
     id::{BootId, Epoch, FleetId, MachineId, PlanId, RunId},
     name::{PoolName, ServerName},
     note::{Maintenance, Note},
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
     pool::{Member, Pool, Role},
+    preflight::{MIN_DISK, PreflightFinding, PreflightReport},
     repos::Repos,
     script::{Script, ScriptVerb},
     server::{ExpectedHardware, FileLocation, Server, SshAccess},

@@ -18,6 +18,7 @@ use super::{
     name::{PoolName, ServerName},
     pods::{BudgetStatus, EvictablePods, Resources},
     pool::{Pool, Role},
+    preflight::{PreflightFinding, PreflightReport, check_facts},
     usage::CpuTimes,
 };
 
@@ -100,9 +101,19 @@ pub struct ServerStatus {
     pub host_key: Option<String>,
     pub facts: Option<Facts>,
     pub usage: Option<Usage>,
+    /// Only refreshed while the server is enabled and in no pool.
+    pub preflight: Option<PreflightReport>,
 }
 
 impl ServerStatus {
+    /// Returns all preflight findings, errors first. They do not apply to a pool member.
+    pub fn findings(&self) -> Vec<PreflightFinding> {
+        let mut findings = self.facts.as_ref().map(check_facts).unwrap_or_default();
+        findings.extend(self.preflight.iter().flat_map(|it| &it.findings).cloned());
+        findings.sort_by_key(|it| it.severity);
+        findings
+    }
+
     /// Returns whether the server needs a second probe before its CPU usage is known.
     pub fn awaits_cpu_sample(&self) -> bool {
         self.error.is_none()
@@ -177,6 +188,17 @@ pub struct Facts {
 }
 
 impl Facts {
+    /// Drops the listeners that match a process name, `PORT/tcp` or `PORT/udp` in `allowed`.
+    pub fn ignore_services(&mut self, allowed: &[String]) {
+        self.listeners.retain(|listener| {
+            !allowed.iter().any(|entry| match entry.split_once('/') {
+                Some((port, protocol)) => listener.starts_with(&format!("{protocol} {port} ")),
+                // The kernel truncates process names.
+                None => process_name(listener) == entry.get(..15).unwrap_or(entry),
+            })
+        });
+    }
+
     pub fn runs_kubelet(&self) -> bool {
         self.kubernetes.iter().any(|mark| mark == "kubelet-running")
     }
@@ -318,6 +340,22 @@ fn process_name(listener: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn allowed_services_match_by_process_or_port() {
+        let listeners = [
+            "tcp 80 nginx",
+            "udp 80 quic",
+            "tcp 8080 java",
+            "tcp 9 a-very-long-dae",
+        ];
+        let mut facts = Facts {
+            listeners: listeners.map(str::to_owned).into(),
+            ..Facts::default()
+        };
+        facts.ignore_services(&["80/tcp", "a-very-long-daemon", "jav"].map(str::to_owned));
+        assert_eq!(facts.listeners, ["udp 80 quic", "tcp 8080 java"]);
+    }
 
     #[test]
     fn foreign_workloads_exclude_kubernetes_components() {

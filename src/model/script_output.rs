@@ -3,7 +3,7 @@
 //! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib.sh`.
 //! Every other line is free-form log output. The exit code says whether a failure is temporary.
 
-use super::error::{Diagnostic, ErrorKind};
+use super::{Diagnostic, ErrorKind, PreflightFinding};
 
 /// How many log lines are quoted as the cause of a failure.
 const CAUSE_LINES: usize = 3;
@@ -22,6 +22,8 @@ pub enum RecordTag {
     Pod,
     /// A pod and the `PodDisruptionBudget` that blocks it, as `key=value` pairs. Not displayed.
     Blocked,
+    /// A [`PreflightFinding`].
+    Finding,
 }
 
 impl RecordTag {
@@ -50,6 +52,7 @@ pub fn display(line: &str) -> Option<String> {
         None => Some(line.to_owned()),
         Some((RecordTag::Pod | RecordTag::Progress, text)) => Some(text.to_owned()),
         Some((RecordTag::Blocked, _)) => None,
+        Some((RecordTag::Finding, text)) => PreflightFinding::parse(text).map(|it| it.to_string()),
         Some((tag, text)) => Some(format!("{tag}: {text}")),
     }
 }
@@ -67,7 +70,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
             Some((RecordTag::Error, text)) if in_error => error.push(text),
             Some((RecordTag::Error, text)) => (error, hint) = (vec![text], None),
             Some((RecordTag::Hint, text)) => hint = Some(text.to_owned()),
-            Some((RecordTag::Blocked, _)) => (),
+            Some((RecordTag::Blocked | RecordTag::Finding, _)) => (),
             Some((RecordTag::Pod | RecordTag::Progress, text)) => log.push(text),
             None => log.push(line),
         }

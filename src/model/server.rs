@@ -38,6 +38,10 @@ pub struct Server {
     pub zone: Option<String>,
     /// `pooldeck_labels`: Kubernetes node labels.
     pub labels: BTreeMap<String, String>,
+    /// `pooldeck_allowed_services`: listeners that do not make the server "in use", as process
+    /// names, `PORT/tcp` or `PORT/udp`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_services: Vec<String>,
     pub expected: ExpectedHardware,
     /// `pooldeck_address`: the node IP. Defaults to the server-side address of the SSH connection.
     pub node_address: Option<IpAddr>,

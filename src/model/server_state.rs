@@ -8,8 +8,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Facts, Fleet, MachineId, Note, PoolName, RunId, ServerName, ServerStatus, claim::Claim,
-    eligibility::first_failure,
+    Facts, Fleet, MachineId, Note, PoolName, PreflightFinding, RunId, ServerName, ServerStatus,
+    claim::Claim,
 };
 
 /// Whether a server is available to pools. String payloads are reasons for display.
@@ -152,7 +152,7 @@ pub fn state_if_enabled(
             now.duration_since(probed_at).as_mins()
         ));
     }
-    state_from_facts(fleet, fleet.machines.get(server), facts)
+    state_from_facts(fleet, fleet.machines.get(server), facts, status)
 }
 
 /// Lists workloads started since the server left its pool. They block cleanup until an operator
@@ -167,7 +167,12 @@ fn foreign_workloads_suffix(facts: Option<&Facts>) -> String {
 }
 
 /// Classifies an enabled server that the store considers free.
-fn state_from_facts(fleet: &Fleet, pinned: Option<&MachineId>, facts: &Facts) -> ServerState {
+fn state_from_facts(
+    fleet: &Fleet,
+    pinned: Option<&MachineId>,
+    facts: &Facts,
+    status: &ServerStatus,
+) -> ServerState {
     if let Some(claim) = &facts.claim {
         return if claim.belongs_to(&fleet.id) {
             let reason = format!("still claimed by pool {}", claim.pool);
@@ -202,7 +207,16 @@ fn state_from_facts(fleet: &Fleet, pinned: Option<&MachineId>, facts: &Facts) ->
     if let Some(check) = &facts.failed_check {
         return ServerState::Unknown(format!("failed to check {check}"));
     }
-    first_failure(facts).map_or(ServerState::Spare, ServerState::Ineligible)
+    let errors = status
+        .findings()
+        .into_iter()
+        .filter(PreflightFinding::is_error);
+    let errors: Vec<String> = errors.map(|it| it.message).collect();
+    if errors.is_empty() {
+        ServerState::Spare
+    } else {
+        ServerState::Ineligible(errors.join("; "))
+    }
 }
 
 /// Records that a server left a pool without verified cleanup. The server cannot join a pool until

@@ -6,7 +6,8 @@ use jiff::Timestamp;
 
 use super::{PlanError, Site, candidates, candidates::Survey};
 use crate::model::{
-    ClusterStatus, ConnectError, Fleet, Observed, Pool, PoolName, Role, Server, ServerName,
+    ClusterStatus, ConnectError, Fleet, Observed, Pool, PoolName, PreflightFinding, Role, Server,
+    ServerName, ServerState, ServerStatus,
     error::{Diagnostic, ErrorKind},
 };
 
@@ -105,10 +106,24 @@ impl<'a> PlanContext<'a> {
             return Ok(());
         }
         let server = self.server(name)?;
-        let reason = candidates::classify(self.fleet, self.observed, server, self.now, self.site)
-            .err()
-            .map_or_else(String::new, |state| state.to_string());
-        let hint = self.hint(name, "choose another server");
+        let state =
+            candidates::classify(self.fleet, self.observed, server, self.now, self.site).err();
+        let is_fixable = matches!(
+            state,
+            Some(ServerState::Ineligible(_) | ServerState::InUse(_))
+        );
+        let status = self.observed.servers.get(name).filter(|_| is_fixable);
+        let findings = status.into_iter().flat_map(ServerStatus::findings);
+        let mut remedies: Vec<_> = findings
+            .filter(PreflightFinding::is_error)
+            .map(|it| it.remedy)
+            .collect();
+        remedies.dedup();
+        if remedies.is_empty() {
+            remedies.push("choose another server".to_owned());
+        }
+        let reason = state.map_or_else(String::new, |state| state.to_string());
+        let hint = self.hint(name, &remedies.join("; "));
         Err(PlanError::cannot("add", name, reason, hint))
     }
 

@@ -29,13 +29,7 @@ pub(crate) fn env<const N: usize>(pairs: [(&str, String); N]) -> Env {
 }
 
 pub(crate) fn preflight(member: &Member, pool: &Pool, repos: &ResolvedRepos) -> Env {
-    let disk = match member.role {
-        Role::ControlPlane => CONTROL_PLANE_DISK,
-        Role::Worker => MIN_DISK.0,
-    };
-    let mut variables = sources(pool, member, repos);
-    variables.extend(env([("MIN_DISK", disk.to_string())]));
-    variables
+    sources(pool, member, repos)
 }
 
 /// Returns the pool's sources, and its addresses that must bypass any proxy.

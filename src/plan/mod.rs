@@ -19,6 +19,7 @@ pub mod lint;
 pub mod placement;
 pub mod pods;
 pub mod policy;
+pub mod preflight;
 pub mod removal;
 pub mod repos;
 mod reservation;
@@ -74,6 +75,7 @@ pub fn plan(
     let mut draft = request.operation().plan(&context)?;
     availability::check_host_keys(&draft, &context)?;
     availability::warn_unavailable(&mut draft, &context);
+    preflight::add_cautions(&mut draft, &context);
     if site.forwarded_agent {
         let note = "the captain uses a forwarded SSH agent; if you log out, the run waits until an agent is available";
         draft.summary.cautions.push(note.to_owned());

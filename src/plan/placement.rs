@@ -263,7 +263,7 @@ fn named_control_planes<'b, 'a>(
     ))
 }
 
-/// Mirrors the preflight check. An unknown disk size is left for preflight to judge.
+/// An unknown disk size does not disqualify the server.
 fn can_be_control_plane(candidate: &Candidate<'_>) -> bool {
     let disk =
         candidate.facts.disk_total.0 == 0 || candidate.facts.disk_free.0 >= CONTROL_PLANE_DISK;

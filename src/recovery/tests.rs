@@ -77,6 +77,7 @@ fn server(n: usize) -> Server {
         enabled: true,
         zone: None,
         labels: BTreeMap::new(),
+        allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
         repos: Repos::default(),

@@ -28,7 +28,7 @@ pub use self::{
     schedule::{Job, MAX_RETRY_DELAY},
 };
 use crate::{
-    model::{Diagnostic, Epoch, ErrorKind, FleetId, RunId, ServerName},
+    model::{Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
     plan::{Plan, RunsOn, Step, StepId, Undo, script::RunEnv},
     steps::NodeEffect,
 };
@@ -116,6 +116,10 @@ pub struct StepProgress {
     pub last_error: Option<Diagnostic>,
     /// Whether the step failed permanently. Kept after an undo.
     pub has_failed: bool,
+    /// Messages of the retried apply attempts that failed, as opposed to waiting.
+    pub apply_failures: Vec<String>,
+    /// The same for undo attempts.
+    pub undo_failures: Vec<String>,
 }
 
 /// Lifecycle of a step.
@@ -252,6 +256,8 @@ impl Run {
             attempt_times: Vec::new(),
             last_error: None,
             has_failed: false,
+            apply_failures: Vec::new(),
+            undo_failures: Vec::new(),
         };
         Self {
             steps: vec![pending; record.plan.steps.len()],
@@ -672,10 +678,21 @@ impl StepProgress {
         matches!(self.state, StepState::Running | StepState::Undoing)
     }
 
+    /// Returns the messages of the failed attempts that were retried, oldest first.
+    pub fn failures(&self, verb: ScriptVerb) -> &[String] {
+        match verb {
+            ScriptVerb::Undo => &self.undo_failures,
+            _ => &self.apply_failures,
+        }
+    }
+
     fn schedule_retry(&mut self, reason: Diagnostic, after: Timestamp) {
+        let failure = (reason.kind == ErrorKind::StepFailed).then(|| reason.message.clone());
         self.state = if self.state == StepState::Undoing {
+            self.undo_failures.extend(failure);
             StepState::UndoRetrying { reason, after }
         } else {
+            self.apply_failures.extend(failure);
             self.last_error = (reason.kind != ErrorKind::InProgress).then(|| reason.clone());
             StepState::Retrying { reason, after }
         };
@@ -693,6 +710,7 @@ impl StepProgress {
         self.state = StepState::Retrying { reason, after: at };
         self.ended_at = None;
         self.has_failed = false;
+        self.apply_failures.clear();
         self.restart_timeout(at);
     }
 

@@ -132,6 +132,7 @@ fn inventory_entry(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
         enabled: true,
         zone: Some(format!("r{rack}")),
         labels: BTreeMap::new(),
+        allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
         repos: Repos::default(),

@@ -14,7 +14,10 @@ use tokio::{
 
 use super::fault::HostFaults;
 use crate::{
-    model::{BootId, Bytes, Capacity, Claim, MachineId, Role, ServerName, usage::CpuTimes},
+    model::{
+        BootId, Bytes, Capacity, Claim, MachineId, PreflightFinding, Role, ServerName,
+        usage::CpuTimes,
+    },
     ssh::UnitName,
 };
 
@@ -64,8 +67,8 @@ pub struct SimDisk {
     /// `/var/lib/pooldeck/copy.of`: the backup's fleet ID and revision.
     pub copy_of: Option<String>,
     pub manual: ManualFile,
-    /// Whether preflight added the hostname to `/etc/hosts`.
-    pub hosts_name: bool,
+    /// Conditions that preflight reports, such as a `noexec` mount.
+    pub findings: Vec<PreflightFinding>,
     /// Installed Kubernetes version. Cleanup leaves packages in place.
     pub packages: Option<String>,
     pub prepared: Option<Prepared>,
@@ -161,8 +164,6 @@ pub struct SimHost {
     pub disk: SimDisk,
     pub boot: BootState,
     pub power: bool,
-    /// Whether DNS resolves the hostname.
-    pub resolves: bool,
     /// When the current boot completes.
     pub up_from: Timestamp,
     /// Clock skew in seconds.
@@ -184,7 +185,6 @@ impl SimHost {
             disk,
             boot: BootState::new(boot, since),
             power: true,
-            resolves: true,
             up_from: since,
             clock_ahead: 0.0,
             faults: HostFaults::default(),
@@ -244,7 +244,6 @@ impl SimHost {
                 disk.backed_up.is_some(),
                 "`/var/lib/pooldeck/backed-up` exists",
             ),
-            (disk.hosts_name, "`/etc/hosts` has pooldeck entries"),
             (
                 disk.manual.text().is_some(),
                 "`/var/lib/pooldeck/manual.sh` exists",

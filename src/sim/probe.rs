@@ -96,8 +96,7 @@ fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     {
         lines.out("route", route.split('=').next().unwrap_or_default());
     }
-    let resolves = machine.resolves || machine.disk.hosts_name;
-    lines.out("dns_self", if resolves { "ok" } else { "no" });
+    lines.out("dns_self", "ok");
 }
 
 fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
@@ -141,7 +140,7 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
         lines.out("backup", disk.backed_up.clone().unwrap_or_else(never));
     }
     for (present, mark) in [
-        (disk.hosts_name || disk.prepared.is_some(), "hosts"),
+        (disk.prepared.is_some(), "hosts"),
         (disk.prepared.is_some(), "containerd"),
         (disk.prepared.is_some(), "sysctl"),
         (disk.prepared.is_some(), "modules"),

@@ -194,6 +194,12 @@ impl Transport for Simulator {
         Self::respond(server, &session, ())
     }
 
+    /// Part of the preceding probe, so it has no latency or faults of its own.
+    async fn preflight(&self, server: &Server, _: &Script) -> Result<ScriptOutput, TransportError> {
+        self.machine(&server.name, |machine| steps::preflight::output(machine))
+            .ok_or_else(|| transport_error(server, ConnectErrorKind::Unreachable))
+    }
+
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         let session = self.connect(server, false).await?;
         let text = self.with(|world| probe::text(world, &server.name, self.clock.now()));

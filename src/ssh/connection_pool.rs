@@ -1,4 +1,6 @@
-//! Keeps at most one SSH connection per server, and limits concurrent logins and sessions.
+//! Keeps SSH connections open, and limits concurrent logins and sessions.
+//!
+//! A server's connections are numbered. Only connection 0 is used unless sshd is restricted.
 
 use std::{
     collections::HashMap,
@@ -26,7 +28,7 @@ use super::{
 };
 use crate::model::{ConnectErrorKind, Server, ServerName, SshAccess};
 
-/// Per server. sshd's `MaxSessions` defaults to 10.
+/// Per connection. sshd's `MaxSessions` defaults to 10.
 const MAX_SESSIONS: usize = 8;
 /// Concurrent logins. Each costs about 50 ms of CPU on both sides.
 const MAX_LOGINS: usize = 64;
@@ -44,7 +46,7 @@ const MAX_DIR_PATH_BYTES: usize = 61;
 pub(super) struct ConnectionPool {
     config: Option<PathBuf>,
     control: ControlDir,
-    by_server: Mutex<HashMap<ServerName, Arc<HostConnection>>>,
+    by_server: Mutex<HashMap<(ServerName, usize), Arc<HostConnection>>>,
     /// The latest connection settings, which override those passed by callers.
     current_access: Mutex<HashMap<ServerName, SshAccess>>,
     logins: Semaphore,
@@ -114,9 +116,13 @@ impl ConnectionPool {
     }
 
     /// Waits for a free session, connecting first if necessary.
-    pub(super) async fn acquire(&self, server: &Server) -> Result<SessionPermit, TransportError> {
+    pub(super) async fn acquire(
+        &self,
+        server: &Server,
+        index: usize,
+    ) -> Result<SessionPermit, TransportError> {
         let server = &self.with_current_access(server);
-        let host = self.host(server);
+        let host = self.host(server, index);
         let closed =
             |_| error::transport_error(server, ConnectErrorKind::Disconnected, "shutting down");
         let permit = Arc::clone(&host.sessions)
@@ -138,17 +144,17 @@ impl ConnectionPool {
         server: &Server,
     ) -> Result<Arc<SshConnection>, TransportError> {
         let server = &self.with_current_access(server);
-        self.get_or_connect(&self.host(server), server).await
+        self.get_or_connect(&self.host(server, 0), server).await
     }
 
     /// Closes the server's connection and clears its last error.
     pub(super) fn reset(&self, server: &ServerName) {
-        self.locked().remove(server);
+        self.locked().retain(|(name, _), _| name != server);
     }
 
     /// Drops a dead connection unless it has already been replaced.
-    pub(super) async fn close(&self, server: &Server, dead: &Arc<SshConnection>) {
-        let host = self.host(&self.with_current_access(server));
+    pub(super) async fn close(&self, server: &Server, index: usize, dead: &Arc<SshConnection>) {
+        let host = self.host(&self.with_current_access(server), index);
         let mut slot = host.connection.lock().await;
         if slot
             .as_ref()
@@ -215,9 +221,10 @@ impl ConnectionPool {
         }
     }
 
-    fn host(&self, server: &Server) -> Arc<HostConnection> {
+    fn host(&self, server: &Server, index: usize) -> Arc<HostConnection> {
         let mut hosts = self.locked();
-        let known = hosts.get(&server.name);
+        let key = (server.name.clone(), index);
+        let known = hosts.get(&key);
         if let Some(host) = known.filter(|host| host.access == server.access) {
             return Arc::clone(host);
         }
@@ -230,7 +237,7 @@ impl ConnectionPool {
             is_proxied: OnceCell::new(),
             last_used: AtomicU64::new(0),
         });
-        hosts.insert(server.name.clone(), Arc::clone(&host));
+        hosts.insert(key, Arc::clone(&host));
         host
     }
 
@@ -260,7 +267,9 @@ impl ConnectionPool {
         }
     }
 
-    fn locked(&self) -> std::sync::MutexGuard<'_, HashMap<ServerName, Arc<HostConnection>>> {
+    fn locked(
+        &self,
+    ) -> std::sync::MutexGuard<'_, HashMap<(ServerName, usize), Arc<HostConnection>>> {
         self.by_server
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -109,12 +109,29 @@ pub(super) fn classify_connect(
 
 /// Classifies a command that gave no result although the connection is alive.
 pub(super) fn classify_command(server: &Server, stderr: &str) -> TransportError {
+    // sudo warns about an unresolvable host name even when it succeeds.
     let sudo = stderr
         .lines()
-        .find(|line| line.starts_with("sudo:") || line.contains("not in the sudoers file"))
-        .or_else(|| line_with(stderr, "sudo: not found"));
+        .filter(|line| !line.contains("unable to resolve host"))
+        .find(|line| {
+            [
+                "sudo:",
+                "sudo-rs:",
+                "not in the sudoers file",
+                "is not allowed to execute",
+            ]
+            .iter()
+            .any(|it| line.contains(it))
+        });
     if let Some(line) = sudo {
-        return transport_error(server, Kind::SudoRefused, line);
+        let mut error = transport_error(server, Kind::SudoRefused, line);
+        if line.contains("must have a tty") {
+            let user = server.access.user.as_deref().unwrap_or("USER");
+            error.hint = Some(format!(
+                "sudoers sets `requiretty`; add `Defaults:{user} !requiretty` after it"
+            ));
+        }
+        return error;
     }
     let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
     let last = last.unwrap_or("the command exited without a result");
@@ -262,6 +279,15 @@ mod tests {
             );
             assert_eq!(error.cause.as_deref(), Some("Broken pipe"));
         }
+    }
+
+    #[test]
+    fn requiretty_has_its_own_hint() {
+        let stderr =
+            "sudo: unable to resolve host s01\nWelcomesudo: sorry, you must have a tty to run sudo";
+        let error = classify_command(&fixture::server("s01"), stderr);
+        assert_eq!(error.kind, Kind::SudoRefused);
+        assert!(error.hint.unwrap().contains("!requiretty"));
     }
 
     #[test]

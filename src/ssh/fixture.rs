@@ -16,6 +16,7 @@ pub(super) fn server(name: &str) -> Server {
         enabled: true,
         zone: None,
         labels: std::collections::BTreeMap::new(),
+        allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
         repos: Repos::default(),

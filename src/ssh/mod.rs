@@ -12,6 +12,7 @@ pub mod known_hosts;
 pub mod openssh;
 pub mod port_forward;
 pub mod probe;
+pub mod relay;
 mod remote_command;
 pub mod scripts;
 pub mod secrets;
@@ -136,6 +137,15 @@ pub trait Transport: Send + Sync + 'static {
         &self,
         server: &Server,
     ) -> impl Future<Output = Result<ProbeOutput, TransportError>> + Send;
+
+    /// Like [`Self::check`], for the preflight script that accompanies a probe outside a run.
+    fn preflight(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> impl Future<Output = Result<ScriptOutput, TransportError>> + Send {
+        self.check(server, script)
+    }
 
     /// Applies new connection settings, including for steps that are retrying with an older copy of
     /// `server`.

@@ -2,7 +2,6 @@
 
 use std::{env, ffi::OsString, io, path::PathBuf, time::Duration};
 
-use jiff::Timestamp;
 use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{sleep, timeout};
 
@@ -22,6 +21,8 @@ use crate::model::{
 const SCRIPT_TIMEOUT_SECS: u64 = 30;
 /// Extra time allowed for login and a slow network.
 const NETWORK_GRACE_SECS: u64 = 45;
+/// Per server. With `MaxSessions 1`, each step, probe and API watch needs its own connection.
+const MAX_CONNECTIONS: usize = 16;
 /// Longer output is truncated from the start.
 const MAX_OUTPUT_BYTES: usize = 64 * 1024;
 /// Size limit for probe output and fetched secrets.
@@ -55,9 +56,12 @@ impl OpenSsh {
     }
 
     /// Starts a shell that runs `fragments`, reconnecting if necessary.
+    ///
+    /// Uses the first connection from `index` on which sshd's `MaxSessions` allows another session.
     pub(super) async fn start_command<'a>(
         &self,
         server: &'a Server,
+        mut index: usize,
         variables: &[(&str, &str)],
         fragments: &[&str],
     ) -> Result<RemoteCommand<'a>, TransportError> {
@@ -65,18 +69,21 @@ impl OpenSsh {
         let root = [("ROOT", self.unit_dir.as_str()), ("MARK", &marker)];
         let message = shell::message(&marker, &[&root, variables].concat(), fragments);
         let mut last = String::new();
-        // Retry: an idle connection may have died unnoticed, and sessions free up quickly.
-        for wait in [0, 50, 100, 200, 400].map(Duration::from_millis) {
-            sleep(wait).await;
-            let permit = self.connections.acquire(server).await?;
+        // Retry: an idle connection may have died unnoticed.
+        let mut delays = [50, 100, 200, 400].map(Duration::from_millis).into_iter();
+        while index < MAX_CONNECTIONS {
+            let permit = self.connections.acquire(server, index).await?;
             match RemoteCommand::start(server, permit, marker.clone(), &message).await {
                 Ok(command) => return Ok(command),
                 Err(SessionError::SessionLimit) => {
                     "sshd session limit reached (`MaxSessions`)".clone_into(&mut last);
+                    index += 1;
                 }
                 Err(SessionError::Disconnected(connection)) => {
                     last = connection.last_error();
-                    self.connections.close(server, &connection).await;
+                    self.connections.close(server, index, &connection).await;
+                    let Some(delay) = delays.next() else { break };
+                    sleep(delay).await;
                 }
             }
         }
@@ -96,13 +103,21 @@ impl OpenSsh {
         fragments: &[&str],
         max_bytes: usize,
     ) -> Result<(i32, Vec<u8>, String, Option<String>), TransportError> {
-        let limit = Duration::from_secs(SCRIPT_TIMEOUT_SECS + NETWORK_GRACE_SECS);
         let run = async {
-            let command = self.start_command(server, variables, fragments).await?;
+            let command = self.start_command(server, 0, variables, fragments).await?;
             let host_key = command.host_key();
             let (code, output, stderr) = command.wait(max_bytes).await?;
             Ok((code, output, stderr, host_key))
         };
+        Self::with_timeout(server, run).await
+    }
+
+    /// Limits a login and a short command.
+    pub(super) async fn with_timeout<T>(
+        server: &Server,
+        run: impl Future<Output = Result<T, TransportError>>,
+    ) -> Result<T, TransportError> {
+        let limit = Duration::from_secs(SCRIPT_TIMEOUT_SECS + NETWORK_GRACE_SECS);
         timeout(limit, run).await.unwrap_or_else(|_| {
             let cause = format!("no response within {}s", limit.as_secs());
             Err(error::transport_error(
@@ -138,19 +153,16 @@ impl OpenSsh {
         .await
     }
 
-    /// Assembles the script text. `POOLDECK_NOW` is set here because a job can be created long
-    /// before it is sent.
+    /// Assembles the script text.
     pub(super) fn render(
         &self,
         server: &Server,
         script: &Script,
     ) -> Result<String, TransportError> {
-        let text = scripts::render(self.scripts, script).ok_or_else(|| {
+        scripts::render(self.scripts, script).ok_or_else(|| {
             let cause = format!("unknown script `{}`", script.name);
             error::transport_error(server, ConnectErrorKind::InvalidResponse, &cause)
-        })?;
-        let now = Timestamp::now().as_second();
-        Ok(format!("export POOLDECK_NOW={now}\n{text}"))
+        })
     }
 
     /// Starts the unit if `script` is set, then follows it if `from` is set, in a single SSH
@@ -181,7 +193,9 @@ impl OpenSsh {
         if from.is_some() {
             fragments.push(shell::FOLLOW);
         }
-        let mut command = self.start_command(server, &variables, &fragments).await?;
+        let mut command = self
+            .start_command(server, 0, &variables, &fragments)
+            .await?;
         command.skip_banner().await?;
         while let Some(raw) = command.line().await {
             match parse_unit_line(&raw) {

@@ -51,7 +51,7 @@ impl OpenSsh {
             }
         }
         if !connection.is_responsive().await {
-            self.connections.close(server, &connection).await;
+            self.connections.close(server, 0, &connection).await;
         }
         let cause = format!("failed to forward a port to {host}:{port}: {last_error}");
         Err(error::transport_error(

@@ -9,6 +9,7 @@ use std::{
 use openssh::{Child, ChildStderr, ChildStdin, ChildStdout, Session, Stdio};
 use tokio::{
     io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
     runtime::Handle,
     task::JoinHandle,
     time::timeout,
@@ -20,6 +21,7 @@ use super::{
 use crate::model::{ConnectErrorKind, Server};
 
 const MAX_LINE_BYTES: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 8 * 1024;
 const MAX_STDERR_BYTES: usize = 4 * 1024;
 
 /// How long to wait for a session to close before releasing its permit anyway.
@@ -133,14 +135,14 @@ impl<'a> RemoteCommand<'a> {
     ) -> Result<(i32, Vec<u8>, String), TransportError> {
         self.skip_banner().await?;
         let mut output = Vec::new();
-        let mut chunk = [0; 8192];
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             match self.output.read(&mut chunk).await {
                 Ok(n) if n > 0 => output.extend_from_slice(&chunk[..n]),
                 _ => break,
             }
             // Do not wait for EOF: a background process may keep stdout open.
-            if output.ends_with(b"\n") && parse_exit_code(&output, &self.marker).is_some() {
+            if parse_exit_code(&output, &self.marker).is_some() {
                 break;
             }
             if output.len() > 2 * max_bytes + MAX_STDERR_BYTES {
@@ -153,6 +155,16 @@ impl<'a> RemoteCommand<'a> {
         output.truncate(length);
         output.drain(..output.len().saturating_sub(max_bytes));
         Ok((code, output, self.stderr().await))
+    }
+
+    /// Copies between `stream` and the command's stdin and stdout until either side closes.
+    pub(super) async fn pipe(mut self, mut stream: TcpStream) {
+        let Some(open) = &mut self.open else { return };
+        let (mut reader, mut writer) = stream.split();
+        tokio::select! {
+            _ = tokio::io::copy(&mut reader, &mut open.stdin) => (),
+            _ = tokio::io::copy_buf(&mut self.output, &mut writer) => (),
+        }
     }
 
     /// Determines why the output is incomplete.
@@ -200,15 +212,16 @@ async fn session_error(permit: &SessionPermit) -> SessionError {
 /// Returns the exit code after the final marker, and the length of the output before it.
 fn parse_exit_code(output: &[u8], marker: &str) -> Option<(i32, usize)> {
     let marker = format!("\n{marker} ");
-    // The marker is followed by at most `-2147483648`.
-    let from = output.len().saturating_sub(marker.len() + 16);
+    // The line ends in the last chunk, but the login shell may print more when it exits.
+    let from = output.len().saturating_sub(CHUNK_BYTES + 2 * marker.len());
     let tail = &output[from..];
     let at = from
         + tail
             .windows(marker.len())
             .rposition(|chunk| chunk == marker.as_bytes())?;
-    let code = std::str::from_utf8(&output[at + marker.len()..]).ok()?;
-    Some((code.trim().parse().ok()?, at))
+    let rest = String::from_utf8_lossy(&output[at + marker.len()..]);
+    let (code, _) = rest.split_once('\n')?;
+    Some((code.parse().ok()?, at))
 }
 
 async fn bounded_line(reader: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> bool {

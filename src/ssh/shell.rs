@@ -10,6 +10,8 @@ pub(super) const EXEC: &str = include_str!("../../assets/transport/exec.sh");
 pub(super) const START: &str = include_str!("../../assets/transport/start.sh");
 /// Streams a unit's output and result.
 pub(super) const FOLLOW: &str = include_str!("../../assets/transport/follow.sh");
+/// Connects the session to a TCP port.
+pub(super) const RELAY: &str = include_str!("../../assets/transport/relay.sh");
 /// Stops and removes units.
 pub(super) const REMOVE: &str = include_str!("../../assets/transport/remove.sh");
 /// The wrapper that runs inside a unit.
@@ -31,7 +33,8 @@ pub(super) fn command(sudo: bool) -> String {
 /// Builds the stdin for [`command`]. The script prints `marker` first, to separate its output from
 /// the login shell's.
 pub(super) fn message(marker: &str, variables: &[(&str, &str)], fragments: &[&str]) -> String {
-    let mut body = format!("printf '%s\\n' {}\n", quoted(marker));
+    // The login shell may have left an unfinished line on either stream.
+    let mut body = format!("echo >&2; printf '\\n%s\\n' {}\n", quoted(marker));
     for (key, value) in variables {
         assign(&mut body, key, value);
     }
@@ -101,13 +104,13 @@ mod tests {
     fn quoting_preserves_special_characters() {
         let nasty = "it's $HOME `id` \\ \"x\"\nline two\t* !";
         let output = run(&message("m", &[("V", nasty)], &["printf %s \"$V\""]));
-        assert_eq!(output, format!("m\n{nasty}"));
+        assert_eq!(output, format!("\nm\n{nasty}"));
     }
 
     #[test]
     fn script_can_read_remaining_stdin() {
         let input = message("m", &[], &["read -r rest; printf %s \"$rest\""]) + "the rest\n";
-        assert_eq!(run(&input), "m\nthe rest");
+        assert_eq!(run(&input), "\nm\nthe rest");
     }
 
     #[test]

@@ -34,8 +34,8 @@ pub use self::{
 };
 use crate::{
     model::{
-        Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, RunId, ServerName,
-        ServerState, usage::Utilization,
+        Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, PreflightFinding, RunId,
+        ServerName, ServerState, ServerStatus, usage::Utilization,
     },
     plan::{Action, RunsOn},
     run::{Direction, Estimate, Run, StepState, StepTimings},
@@ -166,6 +166,13 @@ impl FleetStatus {
     pub fn server(&self, name: &ServerName) -> Option<&ServerRow> {
         let index = self.servers.binary_search_by(|row| row.name.cmp(name));
         index.ok().map(|index| &self.servers[index])
+    }
+
+    /// Returns the preflight findings of a reachable server that is in no pool, errors first.
+    pub fn findings(&self, row: &ServerRow) -> Vec<PreflightFinding> {
+        let status = self.snapshot.observed.servers.get(&row.name);
+        let status = status.filter(|it| it.error.is_none() && row.pool.is_none());
+        status.map(ServerStatus::findings).unwrap_or_default()
     }
 
     pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {

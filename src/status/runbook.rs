@@ -54,8 +54,9 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
             format!("after a reinstall, `pooldeck server trust {name}` names the key to remove"),
         ],
         ConnectErrorKind::SudoRefused => vec![
-            "allow passwordless sudo with `visudo -f /etc/sudoers.d/pooldeck`".to_owned(),
+            "allow passwordless sudo without `requiretty`, using `visudo`".to_owned(),
             sudoers_line(user),
+            format!("Defaults:{} !requiretty", user.unwrap_or("USER")),
             "or set `ansible_user: root` in the inventory".to_owned(),
         ],
         ConnectErrorKind::Disconnected => vec![
@@ -63,7 +64,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
             format!("if it happens often, check the network and `ssh {ssh} uptime`"),
         ],
         ConnectErrorKind::InvalidResponse => vec![
-            format!("check that `ssh {ssh} true` succeeds and prints nothing"),
+            format!("check that `ssh {ssh} true` succeeds"),
             "check the login scripts, the key file and the SSH configuration".to_owned(),
         ],
         ConnectErrorKind::MachineIdMismatch => vec![
@@ -107,7 +108,9 @@ pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
         ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does",
         ServerState::Foreign(_) => "ask its owner to release it; pooldeck never cleans it",
         ServerState::NeedsCleanup(_) => &format!("run `pooldeck server clean {name}`"),
-        ServerState::Ineligible(_) => "fix the failed requirement; the next probe checks it again",
+        ServerState::Ineligible(_) => {
+            &format!("fix the errors, then run `pooldeck server check {name}`")
+        }
         ServerState::Disabled => "set `pooldeck_use: true` for the server in the inventory",
         ServerState::Unknown(_)
         | ServerState::Member(_)
@@ -160,6 +163,7 @@ mod tests {
             enabled: false,
             zone: None,
             labels: std::collections::BTreeMap::new(),
+            allowed_services: Vec::new(),
             expected: ExpectedHardware::default(),
             node_address: None,
             repos: Repos::default(),

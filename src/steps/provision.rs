@@ -20,12 +20,12 @@ pub(super) const PREFLIGHT: StepSpec = StepSpec {
     description: "Check that the server meets the node requirements",
     label: "preflight",
     hint: "fix the reported problem and retry; nothing was installed",
-    // The script waits up to two minutes for the apt lock.
+    // Allows for three attempts while a mirror is unreachable.
     timeout_s: 180,
     waits_only: true,
     applies_to: AppliesTo::Joining,
     after: &[Action::Claim],
-    variables: &["MIN_DISK", "MIRRORS", "VERSION"],
+    variables: &["MIRRORS", "VERSION"],
     ..StepSpec::new(
         script!("preflight"),
         RunsOn::Target,

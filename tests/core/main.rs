@@ -5,6 +5,7 @@
 mod drain_script;
 mod fuzz_corpus;
 mod inventory;
+mod kubeadm_script;
 mod plan;
 mod recovery_scripts;
 mod run;

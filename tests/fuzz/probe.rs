@@ -1,7 +1,7 @@
 //! Fuzzes the probe output parser.
 
 use pooldeck::{
-    model::{Facts, Usage, eligibility},
+    model::{Facts, Usage, preflight},
     ssh::probe::{ProbeError, parse},
 };
 
@@ -55,5 +55,5 @@ fn assert_sane(facts: &Facts, usage: Usage) {
         },
         *facts
     );
-    drop(eligibility::checks(facts));
+    drop(preflight::check_facts(facts));
 }

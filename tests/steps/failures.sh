@@ -49,7 +49,6 @@ apt_lock() {
     expect 0 s07 claim apply
     on s07 sh -c 'systemd-run -q --unit=holder python3 -c "import fcntl, time; f = open(\"/var/lib/dpkg/lock-frontend\", \"w\"); fcntl.lockf(f, fcntl.LOCK_EX); time.sleep(25)"'
     sleep 1
-    expect 1 s07 preflight check; assert_output 'apt is locked (pid '
     expect 0 s07 prepare apply; assert_output 'waiting for apt (pid '
     expect 0 s07 prepare check
 }

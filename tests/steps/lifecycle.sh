@@ -34,21 +34,21 @@ lifecycle() {
     done
     on s07 nft list table ip site | grep -q 203.0.113.9 || die 'an existing firewall rule was removed'
 }
-# preflight_problems SERVER: preflight must report every problem at once and fix only the hostname.
+# preflight_problems SERVER: preflight must report every problem at once and change nothing.
 preflight_problems() {
     on "$1" sh -c 'mkdir -p /etc/kubernetes; : >/etc/kubernetes/kubelet.conf; sed -i "/127.0.1.1/d" /etc/hosts
         systemd-run -q --unit=taken python3 -m http.server 10250; echo nameserver 127.0.0.1 >>/etc/resolv.conf
         nft "add table inet closed; add chain inet closed input { type filter hook input priority 0; policy drop; }
             add rule inet closed input ct state established accept; add rule inet closed input iif lo accept"'
     expect 0 "$1" claim apply
-    variables() { printf '%s\n' POOLDECK_NOW=$(($(date +%s) + 3600)) POOLDECK_MIN_DISK=99000000000000 "POOLDECK_INBOUND=${address[s01]}:10250" "POOLDECK_POD_CIDR=$pods.0.0/16" "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:9" POOLDECK_VERSION=v1.35.0; }
+    variables() { printf '%s\n' "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:9" POOLDECK_VERSION=v1.35.0; }
     until on "$1" python3 -c 'import socket; socket.create_connection(("127.0.0.1", 10250))' 2>/dev/null; do sleep 0.1; done
     expect 1 "$1" preflight check
-    assert_output 'does not resolve'; assert_output 'clock is off by'; assert_output 'MiB required'; assert_output 'port 10250 is in use'; assert_output ':9 is unreachable'; assert_output 'is from another Kubernetes'; assert_output 'requires cgroup v2'
-    assert_output 'firewall drops traffic from other nodes to port 10250'; assert_output 'nameserver 127.0.0.1'
+    assert_output 'port 10250/tcp is in use'; assert_output ':9 is unreachable'; assert_output 'of another Kubernetes'; assert_output 'requires cgroup v2'
+    assert_output 'custom firewall'; assert_output 'nameserver 127.0.0.1'
     ! grep -q ':8080' "$log/out" || die 'a reachable mirror was reported'
     expect 1 "$1" preflight apply
-    ! grep -q 'does not resolve' "$log/out" || die 'the hostname was not added to /etc/hosts'
+    ! on "$1" grep -q pooldeck /etc/hosts || die 'preflight changed /etc/hosts'
     on "$1" sh -c 'systemctl stop taken; rm -rf /etc/kubernetes; nft delete table inet closed; sed -i "\$d" /etc/resolv.conf'
     # shellcheck source-path=SCRIPTDIR
     . "$here/variables.sh"

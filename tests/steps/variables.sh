@@ -28,7 +28,7 @@ variables() {
     case $2 in
         init | join) say POOLDECK_ALLOW_CGROUP_V1=1 ;;
         claim) say "POOLDECK_AT=2026-01-01T12:40:00Z" ;;
-        preflight) say "POOLDECK_NOW=$(date +%s)" "POOLDECK_MIN_DISK=1000000000" "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:5000" "POOLDECK_VERSION=$version" | sed 's/ POOLDECK_/\nPOOLDECK_/g' ;;
+        preflight) say POOLDECK_ALLOW_CGROUP_V1=1 "POOLDECK_MIRRORS=http://$LAB_NET.1:8080 http://$LAB_NET.1:5000" "POOLDECK_VERSION=$version" | sed 's/ POOLDECK_/\nPOOLDECK_/g' ;;
         prepare)
             printf '%s\n' "POOLDECK_VERSION=$version" "POOLDECK_PACKAGES=http://$LAB_NET.1:8080 ./" "POOLDECK_PACKAGES_KEY=http://$LAB_NET.1:8080/Release.key" "POOLDECK_IMAGES=$LAB_NET.1:5000" \
                 POOLDECK_INSECURE_REGISTRY=1 "POOLDECK_ENDPOINT=$endpoint" "POOLDECK_ENDPOINT_IP=${address[s01]}" POOLDECK_SANDBOX_IMAGE= ;;

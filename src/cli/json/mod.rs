@@ -21,7 +21,7 @@ pub use self::{
     plan::PlanJson,
     pool::{BackupFileJson, PoolDetailJson, PoolListJson},
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
-    server::{ServerDetailJson, ServerListJson},
+    server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     usage::UsageReportJson,
 };
 use super::recover::RecoverOutput;
@@ -43,6 +43,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<PoolDetailJson>(),
         generator.subschema_for::<BackupFileJson>(),
         generator.subschema_for::<ServerListJson>(),
+        generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),
         generator.subschema_for::<UsageReportJson>(),
         generator.subschema_for::<PlanJson>(),

@@ -8,18 +8,57 @@ use super::CapacityJson;
 use crate::{
     model::{
         Claim, ConnectError, ConnectErrorKind, Diagnostic, Facts, NodeStatus, Note, PendingCleanup,
-        Role,
-        cluster_health::Pressure,
-        eligibility::{EligibilityCheck, checks},
-        usage::Ratio,
+        PreflightFinding, Role, cluster_health::Pressure, usage::Ratio,
     },
     status::{FleetStatus, ServerRow, runbook},
 };
 
-/// Output of `server list` and `server check`.
+/// Output of `server list`.
 #[derive(Serialize, JsonSchema)]
 pub struct ServerListJson {
     pub servers: Vec<ServerJson>,
+}
+
+/// Output of `server check`.
+#[derive(Serialize, JsonSchema)]
+pub struct ServerCheckJson {
+    servers: Vec<CheckedServerJson>,
+}
+
+impl ServerCheckJson {
+    pub fn new<'r>(status: &FleetStatus, rows: impl Iterator<Item = &'r ServerRow>) -> Self {
+        Self {
+            servers: rows
+                .map(|row| CheckedServerJson::new(status, row))
+                .collect(),
+        }
+    }
+}
+
+/// A server with the results of its probe and preflight.
+#[derive(Serialize, JsonSchema)]
+struct CheckedServerJson {
+    #[serde(flatten)]
+    summary: ServerJson,
+    connect_error: Option<ConnectErrorJson>,
+    /// When the preflight script last ran. It runs only on enabled servers outside pools.
+    preflight_at: Option<Timestamp>,
+    /// Errors first. Empty for pool members and unreachable servers.
+    findings: Vec<PreflightFinding>,
+}
+
+impl CheckedServerJson {
+    fn new(status: &FleetStatus, row: &ServerRow) -> Self {
+        let observed = status.snapshot.observed.servers.get(&row.name);
+        Self {
+            summary: row.into(),
+            connect_error: observed.and_then(|it| it.error.as_ref()).map(Into::into),
+            preflight_at: observed
+                .and_then(|it| it.preflight.as_ref())
+                .map(|it| it.at),
+            findings: status.findings(row),
+        }
+    }
 }
 
 /// Summary of a server.
@@ -72,15 +111,13 @@ impl From<&ServerRow> for ServerJson {
 #[derive(Serialize, JsonSchema)]
 pub struct ServerDetailJson {
     #[serde(flatten)]
-    summary: ServerJson,
+    summary: CheckedServerJson,
     /// Position in the inventory.
     defined_at: Option<String>,
     /// Fingerprint of the SSH host key.
     host_key: Option<String>,
-    connect_error: Option<ConnectErrorJson>,
     facts: Option<FactsJson>,
     node: Option<NodeJson>,
-    checks: Option<Vec<CheckJson>>,
     pending_cleanup: Option<CleanupJson>,
     /// Suggested operator actions.
     next_steps: Vec<String>,
@@ -99,15 +136,13 @@ impl ServerDetailJson {
             .as_ref()
             .and_then(|pool| snapshot.observed.pools.get(pool));
         Self {
-            summary: row.into(),
+            summary: CheckedServerJson::new(status, row),
             defined_at: server.map(|server| server.location.to_string()),
             host_key: observed.and_then(|it| it.host_key.clone()),
-            connect_error: observed.and_then(|it| it.error.as_ref()).map(Into::into),
             facts: facts.map(Into::into),
             node: cluster
                 .and_then(|it| it.nodes.get(name.as_str()))
                 .map(Into::into),
-            checks: facts.map(|facts| checks(facts).iter().map(Into::into).collect()),
             pending_cleanup: snapshot.fleet.pending_cleanups.get(name).map(Into::into),
             next_steps: runbook::for_server(status, name),
             runs: status.runs_on(name).map(|run| run.id().0).collect(),
@@ -223,23 +258,6 @@ impl From<&NodeStatus> for NodeJson {
             allocatable_bytes: node.allocatable_memory.0,
             not_ready_since: node.not_ready_since,
             pressures: node.pressures.clone(),
-        }
-    }
-}
-
-/// A requirement for becoming a node.
-#[derive(Serialize, JsonSchema)]
-struct CheckJson {
-    name: &'static str,
-    /// `null` if the check passed.
-    failure: Option<String>,
-}
-
-impl From<&EligibilityCheck> for CheckJson {
-    fn from(check: &EligibilityCheck) -> Self {
-        Self {
-            name: check.name,
-            failure: check.failure.clone(),
         }
     }
 }

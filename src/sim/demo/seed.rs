@@ -96,5 +96,6 @@ fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
         host_key: output.host_key,
         facts: Some(facts),
         usage: Some(usage),
+        preflight: None,
     })
 }

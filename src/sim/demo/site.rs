@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 
 use super::DemoOptions;
 use crate::{
-    model::{Bytes, Diagnostic, Pool, Role},
+    model::{Bytes, Diagnostic, Pool, PreflightFinding, Role},
     sim::{
         Clock,
         cluster::{PodController, SimCluster},
@@ -96,6 +96,9 @@ pub fn build(
                 host.hardware.disk.0,
                 1.0 - LoadCurve::of(host).disk(),
             ));
+            if host.clock_ahead > 0.0 {
+                host.disk.findings = preflight_findings();
+            }
             if host.disk.etcd
                 && host
                     .disk
@@ -111,6 +114,22 @@ pub fn build(
         lab.and_then(|pool| fail_worker(world, pool));
     });
     Ok(fleet)
+}
+
+/// Further problems of the server whose clock is wrong.
+fn preflight_findings() -> Vec<PreflightFinding> {
+    vec![
+        PreflightFinding::error(
+            "mount-noexec",
+            "/opt is mounted noexec, so CNI plugins in /opt/cni/bin cannot run",
+            "run `mount -o remount,bind,exec /opt` and remove noexec from /etc/fstab",
+        ),
+        PreflightFinding::warning(
+            "kubelet-flags",
+            "/etc/default/kubelet overrides the kubelet's configuration with --max-pods",
+            "remove any flags left from an earlier installation",
+        ),
+    ]
 }
 
 fn deploy(cluster: &mut SimCluster, pool: &Pool) {

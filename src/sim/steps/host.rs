@@ -1,4 +1,4 @@
-//! Models of the scripts that configure a host: claim, release, fence, uploads, preflight, prepare
+//! Models of the scripts that configure a host: claim, release, fence, uploads, prepare
 //! and network.
 
 use secrecy::ExposeSecret;
@@ -219,66 +219,6 @@ pub async fn fence(shell: &Shell) -> Result<(), ScriptExit> {
     });
 
     Ok(())
-}
-
-/// Lists the reasons why the host cannot become a node.
-fn preflight_errors(machine: &SimHost, call: &ScriptCall) -> Vec<String> {
-    let (disk, foreign) = (&machine.disk, &machine.foreign);
-    let mut found = Vec::new();
-    if !machine.resolves && !disk.hosts_name {
-        found.push(format!(
-            "hostname `{}` does not resolve",
-            machine.hardware.name
-        ));
-    }
-    if machine.clock_ahead.abs() > 30.0 {
-        let off = machine.clock_ahead;
-        found.push(format!("clock skew of {off:.0} s exceeds 30 s; enable NTP"));
-    }
-    let min: u64 = call.env("POOLDECK_MIN_DISK").parse().unwrap_or_default();
-    if disk.free.0 < min {
-        found.push(format!(
-            "/var/lib has {} MiB free, {} MiB are needed",
-            disk.free.0 >> 20,
-            min >> 20
-        ));
-    }
-    if !disk.markers.contains("kubernetes") {
-        if machine.api_url().is_some() {
-            found.push("`/etc/kubernetes/kubelet.conf` belongs to another cluster".to_owned());
-        }
-        if disk.etcd {
-            found.push("/var/lib/etcd contains data of another cluster".to_owned());
-        }
-        if foreign.containers > 0 {
-            found.push(format!(
-                "{} foreign containers are running",
-                foreign.containers
-            ));
-        }
-    }
-    found
-}
-
-pub fn is_eligible(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let found = preflight_errors(machine, call);
-    ScriptExit::require(found.is_empty(), &found.join("\n"))
-}
-
-pub async fn preflight(shell: &Shell) -> Result<(), ScriptExit> {
-    shell.sleep(500).await;
-    let found = shell.machine(|machine| {
-        if !machine.resolves {
-            machine.disk.hosts_name = true;
-        }
-        preflight_errors(machine, &shell.call)
-    });
-    let found = found.unwrap_or_default();
-    if found.is_empty() {
-        return Ok(());
-    }
-    let hint = "fix the problem or choose another server";
-    Err(ScriptExit::fail(&found.join("\n"), hint))
 }
 
 /// Approximate size of packages and images, in bytes.

@@ -327,7 +327,9 @@ pub fn leave_etcd(shell: &Shell) -> Result<(), ScriptExit> {
             return Ok(());
         }
         cluster.etcd.insert(server.clone(), votes);
-        Err(ScriptExit::retry("etcd member removal failed on all peers"))
+        Err(ScriptExit::in_progress(
+            "etcd member removal failed on all peers",
+        ))
     })
 }
 
@@ -385,7 +387,7 @@ pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
     change_own_host(shell, |machine| {
         reset_files(machine);
         let disk = &mut machine.disk;
-        (disk.network, disk.prepared, disk.etcd, disk.hosts_name) = (None, None, false, false);
+        (disk.network, disk.prepared, disk.etcd) = (None, None, false);
         disk.backed_up = None;
         disk.markers.clear();
         disk.manual = ManualFile::Refused;

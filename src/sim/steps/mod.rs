@@ -8,6 +8,7 @@ mod generic;
 mod host;
 mod kubeadm;
 mod node;
+pub mod preflight;
 mod recovery;
 mod shell;
 
@@ -241,7 +242,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     match action {
         Action::Claim => host::is_claimed(machine, call),
         Action::Release => host::is_released(machine),
-        Action::Preflight => host::is_eligible(machine, call),
+        Action::Preflight => preflight::check(machine),
         Action::Prepare => host::is_prepared(machine, call),
         Action::Network | Action::Routes => host::is_networked(machine, call),
         Action::Init => {
@@ -288,7 +289,7 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Claim, Apply) => host::claim(shell).await,
         (Action::Claim, Undo) => host::unclaim(shell).await,
         (Action::Release, Apply) => host::release(shell).await,
-        (Action::Preflight, Apply) => host::preflight(shell).await,
+        (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prepare, Undo) => host::undo_prepare(shell).await,
         (Action::Network | Action::Routes, Apply) => host::network(shell).await,

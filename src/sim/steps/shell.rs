@@ -157,10 +157,9 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
                 host::before_fence(shell).await?;
             }
             let wait = tokio::time::timeout(Duration::from_secs(20), lock.lock_owned());
-            Some(
-                wait.await
-                    .map_err(|_| ScriptExit::retry("another step holds the lock on this server"))?,
-            )
+            Some(wait.await.map_err(|_| {
+                ScriptExit::in_progress("another step holds the lock on this server")
+            })?)
         }
         None => None,
     };

@@ -6,7 +6,7 @@ use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
 use super::{Hint, Screen, WIDE, or_dash, pool, runs, servers, usage::UsagePanels};
 use crate::{
     model::{
-        Claim, Facts, NodeStatus, ServerName, eligibility,
+        Claim, Facts, NodeStatus, PreflightFinding, ServerName, ServerState,
         usage::{Resource, UsageScope},
     },
     status::{
@@ -179,21 +179,27 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
             steps.push(alert.hint.clone());
         }
     }
+    let findings = ctx.status.findings(row);
+    let is_explained = !text.lines.is_empty()
+        || matches!(row.state, ServerState::Ineligible(_))
+            && findings.iter().any(PreflightFinding::is_error);
     if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
         text.finding(Health::Degraded, &error.message());
-    } else if let Some(reason) = row.state.reason().filter(|_| text.lines.is_empty()) {
+    } else if let Some(reason) = row.state.reason().filter(|_| !is_explained) {
         text.finding(Health::Degraded, &format::sentence(reason));
     }
-    if let Some(facts) = observed
-        .and_then(|it| it.facts.as_ref())
-        .filter(|_| row.pool.is_none())
-    {
-        let failures = eligibility::checks(facts)
-            .into_iter()
-            .filter_map(|it| it.failure);
-        for failure in failures.filter(|it| row.state.reason() != Some(it)) {
-            text.finding(Health::Degraded, &format::sentence(&failure));
-        }
+    for finding in findings {
+        let health = if finding.is_error() {
+            Health::Down
+        } else {
+            Health::Degraded
+        };
+        text.finding(health, &format::sentence(&finding.message));
+        text.hanging(
+            ctx.theme().muted("  → "),
+            &ctx.hint(&finding.remedy),
+            Style::new(),
+        );
     }
     if let Some((run, action, reason)) = last_failure_on(&ctx.status, &row.name) {
         text.finding(

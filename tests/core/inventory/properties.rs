@@ -65,6 +65,7 @@ prop_compose! {
             enabled: flags.1,
             zone,
             labels,
+            allowed_services: Vec::new(),
             expected: ExpectedHardware { cores, memory: memory.map(Bytes) },
             node_address: None,
             repos,

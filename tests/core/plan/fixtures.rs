@@ -58,6 +58,7 @@ pub fn server(text: &str) -> TestServer {
             enabled: true,
             zone: None,
             labels: BTreeMap::new(),
+            allowed_services: Vec::new(),
             expected: pooldeck::model::ExpectedHardware::default(),
             node_address: None,
             repos: Repos::default(),

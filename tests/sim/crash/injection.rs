@@ -245,6 +245,13 @@ impl Transport for CrashingTransport {
         self.send(async move { transport.remove_units(&server, &units).await })
             .await
     }
+    async fn preflight(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.transport.preflight(server, script).await
+    }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.transport.probe(server).await
     }

@@ -106,6 +106,13 @@ impl Transport for SuspendingTransport {
     ) -> Result<(), TransportError> {
         self.pass(self.sim.remove_units(server, units)).await
     }
+    async fn preflight(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.sim.preflight(server, script).await
+    }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.wait_until_resumed().await;
         self.sim.probe(server).await

@@ -84,6 +84,13 @@ impl Transport for DelayingTransport {
     ) -> Result<(), TransportError> {
         self.sim.remove_units(server, units).await
     }
+    async fn preflight(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.sim.preflight(server, script).await
+    }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.sim.probe(server).await
     }

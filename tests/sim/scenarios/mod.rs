@@ -13,6 +13,7 @@ mod lost_workers;
 pub mod maintenance;
 mod manual;
 mod partition;
+mod preflight;
 mod reboot;
 mod recovery;
 mod simulator;

@@ -103,6 +103,13 @@ impl Transport for CheckedTransport {
         self.wait_until_resumed().await;
         forgotten
     }
+    async fn preflight(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.sim.preflight(server, script).await
+    }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.wait_until_resumed().await;
         let text = self.sim.probe(server).await;

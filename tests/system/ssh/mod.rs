@@ -7,7 +7,7 @@ use std::{fs, sync::Arc};
 
 use pooldeck::{
     model::{ConnectErrorKind, Script, ScriptVerb},
-    ssh::{Transport, UnitName, UnitState},
+    ssh::{Transport, UnitName, UnitState, relay::Relay},
 };
 use secrecy::{ExposeSecret, SecretString};
 
@@ -382,6 +382,78 @@ async fn port_forward_works_and_closes_on_drop() {
     drop((stream, forward));
     wait_until("the local port is closed", || {
         std::net::TcpStream::connect(("127.0.0.1", local_port)).is_err()
+    })
+    .await;
+}
+
+/// Prints unfinished lines before and after every command.
+const NOISY_LOGIN: &str =
+    "ForceCommand printf hello; printf hello >&2; sh -c \"$SSH_ORIGINAL_COMMAND\"; printf bye\n";
+
+#[tokio::test]
+async fn login_shell_output_is_ignored() {
+    let mut sshd = TestSshd::start();
+    sshd.configure(NOISY_LOGIN);
+    let (ssh, server) = (sshd.transport(scripts), sshd.server());
+    let secret = ssh
+        .fetch(&server, &script("secret", ScriptVerb::Fetch))
+        .await
+        .unwrap();
+    assert_eq!(secret.expose_secret(), "the token\n");
+    let mut lines = Vec::new();
+    ssh.run(
+        &server,
+        &unit("noisy"),
+        &script("lines", ScriptVerb::Apply),
+        &mut |line| lines.push(line),
+    )
+    .await
+    .unwrap();
+    assert_eq!(lines, ["one", "two", "half"]);
+}
+
+#[tokio::test]
+async fn relay_works_without_forwarding_and_with_one_session_per_connection() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let mut sshd = TestSshd::start();
+    sshd.configure(&format!(
+        "DisableForwarding yes\nMaxSessions 1\n{NOISY_LOGIN}"
+    ));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        loop {
+            let (mut reader, mut writer) = listener.accept().await.unwrap().0.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut reader, &mut writer).await });
+        }
+    });
+    let ssh = Arc::new(sshd.transport(scripts));
+    let error = Relay::open(Arc::clone(&ssh), sshd.server(), 1)
+        .await
+        .unwrap_err();
+    assert!(error.summary().contains("refused"), "{error}");
+
+    let relay = Relay::open(Arc::clone(&ssh), sshd.server(), port)
+        .await
+        .unwrap();
+    let sent: Vec<u8> = (0..=255).collect();
+    let mut streams = Vec::new();
+    for _ in 0..3 {
+        let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", relay.port))
+            .await
+            .unwrap();
+        stream.write_all(&sent).await.unwrap();
+        let mut received = vec![0; sent.len()];
+        stream.read_exact(&mut received).await.unwrap();
+        assert_eq!(received, sent);
+        streams.push(stream);
+    }
+    ssh.check(&sshd.server(), &script("who", ScriptVerb::Check))
+        .await
+        .unwrap();
+    drop(relay);
+    wait_until("the relays have exited", || {
+        sshd.remote_processes().is_empty()
     })
     .await;
 }

@@ -61,6 +61,14 @@ impl TestSshd {
         self.sshd = serve(self.dir.path(), self.port, "other");
     }
 
+    /// Restarts sshd with `options`, which override the defaults.
+    pub fn configure(&mut self, options: &str) {
+        fs::write(self.path("options"), options).unwrap();
+        self.sshd.kill().unwrap();
+        self.sshd.wait().unwrap();
+        self.sshd = serve(self.dir.path(), self.port, "host");
+    }
+
     /// Makes `key` the only entry in `known_hosts`.
     pub fn trust_key(&self, key: &str) {
         let key = fs::read_to_string(self.dir.path().join(format!("{key}.pub"))).unwrap();
@@ -97,6 +105,7 @@ impl TestSshd {
             enabled: true,
             zone: None,
             labels: std::collections::BTreeMap::new(),
+            allowed_services: Vec::new(),
             expected: ExpectedHardware::default(),
             node_address: None,
             repos: Repos::default(),
@@ -195,7 +204,7 @@ fn serve(dir: &Path, port: u16, host_key: &str) -> Child {
     drop(fs::create_dir_all("/run/sshd"));
     let config = dir.join("sshd_config");
     let text = format!(
-        "ListenAddress 127.0.0.1\nPort {port}\nHostKey {dir}/{host_key}\nAuthorizedKeysFile {dir}/authorized_keys\nStrictModes no\nUsePAM no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nPidFile none\nMaxSessions 10\nSetEnv HOME={dir} PATH={dir}/bin:/usr/bin:/bin:/usr/sbin:/sbin\nX11Forwarding no\n",
+        "Include {dir}/options\nListenAddress 127.0.0.1\nPort {port}\nHostKey {dir}/{host_key}\nAuthorizedKeysFile {dir}/authorized_keys\nStrictModes no\nUsePAM no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nPidFile none\nMaxSessions 10\nSetEnv HOME={dir} PATH={dir}/bin:/usr/bin:/bin:/usr/sbin:/sbin\nX11Forwarding no\n",
         dir = dir.display()
     );
     fs::write(&config, text).unwrap();

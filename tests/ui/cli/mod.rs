@@ -255,6 +255,52 @@ fn failed_submission_is_withdrawn() {
 }
 
 #[test]
+fn preflight_findings_appear_in_check_and_preview() {
+    use pooldeck::model::PreflightFinding;
+    let fleet = CliFleet::new(&SIZES).probed();
+    let add = |finding| {
+        fleet
+            .rack
+            .machine(&"s03".parse().unwrap(), |it| it.disk.findings.push(finding))
+    };
+    let create = "pool create web --server s03 --plan-only";
+    add(PreflightFinding::warning(
+        "firewall",
+        "drops traffic",
+        "open it",
+    ));
+    let json = fleet.json("server check s03");
+    assert_eq!(json["servers"][0]["findings"][0]["id"], "firewall");
+    let preview = fleet.run(create);
+    assert!(
+        preview.stdout.contains("s03: drops traffic; open it"),
+        "{preview:?}"
+    );
+
+    add(PreflightFinding::error(
+        "mount-noexec",
+        "/opt is noexec",
+        "remount it",
+    ));
+    add(PreflightFinding::error(
+        "localhost",
+        "no localhost",
+        "edit /etc/hosts",
+    ));
+    let (check, preview) = (fleet.run("server check"), fleet.run(create));
+    assert_eq!((check.code, preview.code), (1, 1));
+    for text in [
+        "/opt is noexec",
+        "remount it",
+        "no localhost",
+        "edit /etc/hosts",
+    ] {
+        assert!(check.stdout.contains(text), "{check:?}");
+        assert!(preview.stderr.contains(text), "{preview:?}");
+    }
+}
+
+#[test]
 fn export_excludes_busy_servers_from_spare() {
     let fleet = CliFleet::new(&SIZES).probed();
     let busy: ServerName = "s03".parse().unwrap();

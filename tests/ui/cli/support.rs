@@ -207,6 +207,7 @@ fn server(name: &ServerName, enabled: bool) -> Server {
         enabled,
         zone: None,
         labels: BTreeMap::new(),
+        allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
         repos: Repos::default(),

@@ -1,0 +1,76 @@
+//! Preflight outside a run: the script's invocation, and its findings in a preview.
+
+use std::collections::BTreeMap;
+
+use super::{
+    PlanContext,
+    draft::Draft,
+    format,
+    repos::{ResolvedRepos, parse_version},
+};
+use crate::{
+    model::{
+        PreflightFinding, Repos, Script, ScriptVerb, ServerName, ServerState,
+        preflight::check_facts, release::DEFAULT_VERSION, server_state,
+    },
+    steps::Action,
+};
+
+/// Returns the read-only check for a server with these inventory settings. It needs no secret.
+pub fn script(repos: &Repos) -> Script {
+    let mut script = Script::new(Action::Preflight.script(), ScriptVerb::Check)
+        .with("POOLDECK_ALLOW_CGROUP_V1", &u8::from(repos.allow_cgroup_v1));
+    let version = parse_version(repos.version.as_deref().unwrap_or(DEFAULT_VERSION));
+    // Planning reports invalid sources. The other checks do not need them.
+    if let Ok(resolved) = version.and_then(|version| ResolvedRepos::of(repos, &version)) {
+        script.env.extend(resolved.env());
+    }
+    script
+}
+
+/// Adds the warnings of joining servers, and the servers that only the script's findings exclude.
+pub(super) fn add_cautions(draft: &mut Draft, context: &PlanContext<'_>) {
+    let summary = &mut draft.summary;
+    if summary.incoming.is_empty() {
+        return;
+    }
+    let statuses = &context.observed.servers;
+    let mut warnings: BTreeMap<PreflightFinding, Vec<&ServerName>> = BTreeMap::new();
+    for (name, status) in summary
+        .incoming
+        .iter()
+        .filter_map(|it| statuses.get_key_value(&it.server))
+    {
+        for finding in status.findings() {
+            warnings.entry(finding).or_default().push(name);
+        }
+    }
+    for (
+        PreflightFinding {
+            message, remedy, ..
+        },
+        names,
+    ) in warnings
+    {
+        summary
+            .cautions
+            .push(format!("{}: {message}; {remedy}", format::list(&names, 3)));
+    }
+    let failed = summary.excluded.iter().filter_map(|it| {
+        let status = statuses.get(&it.server)?;
+        let error = status.preflight.as_ref()?.first_error()?;
+        let state = server_state(context.fleet, Some(status), &it.server, context.now);
+        let facts_pass = !check_facts(status.facts.as_ref()?)
+            .iter()
+            .any(PreflightFinding::is_error);
+        (facts_pass && matches!(state, ServerState::Ineligible(_)))
+            .then(|| format!("{} ({})", it.server, error.message))
+    });
+    let failed: Vec<String> = failed.collect();
+    if !failed.is_empty() {
+        summary.cautions.push(format!(
+            "preflight excludes {}; see `pooldeck server check`",
+            format::list(&failed, 2)
+        ));
+    }
+}

@@ -1,0 +1,91 @@
+//! Failing early: preflight before and during a run, and the limit on retries.
+
+use pooldeck::{
+    model::{PreflightFinding, Role, ScriptVerb, ServerName},
+    plan::Action,
+    run::Outcome,
+    sim::ScriptFault,
+    store::command::{CommandKind, CommandResult},
+};
+
+use crate::support::site::{TestSite, joining_server, resize};
+
+fn break_server(site: &TestSite, server: &ServerName) {
+    let finding = PreflightFinding::error("mount-noexec", "/opt is noexec", "remount /opt");
+    site.sim
+        .machine(server, |it| it.disk.findings.push(finding));
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_after_preview_rejects_plan_and_excludes_server_until_fixed() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let request = resize("web", "+1");
+    let plan = Box::new(site.plan(&request).await.unwrap());
+    let server = plan.summary.incoming[0].server.clone();
+    break_server(&site, &server);
+    let result = site
+        .submit(CommandKind::Confirm { plan, typed: None })
+        .await;
+    let CommandResult::Rejected(error) = result else {
+        panic!("{result:?}")
+    };
+    assert!(error.summary().contains("/opt is noexec"), "{error}");
+    assert!(site.sim.applied(&server).is_empty());
+
+    for is_broken in [true, false] {
+        site.wait_until("the findings are stored", |it| {
+            (it.observed.servers[&server].findings().is_empty() != is_broken).then_some(())
+        })
+        .await;
+        let plan = site.plan(&request).await.unwrap();
+        assert_eq!(plan.policy.joining.contains(&server), !is_broken);
+        assert_eq!(
+            plan.summary.cautions.concat().contains("/opt is noexec"),
+            is_broken
+        );
+        site.sim.machine(&server, |it| it.disk.findings.clear());
+    }
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_after_confirmation_fails_the_step_with_its_remedy() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let run = site.start(resize("web", "+1")).await;
+    let server = joining_server(&site.run(run), Role::Worker);
+    break_server(&site, &server);
+    assert_ne!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    assert_eq!(site.run(run).failure.unwrap().hint.unwrap(), "remount /opt");
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn identical_failure_backs_off_and_stops_after_three_attempts() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let run = site.start(resize("web", "+1")).await;
+    let server = joining_server(&site.run(run), Role::Worker);
+    site.sim.inject_fault(
+        &server,
+        "prepare",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(75),
+        100,
+    );
+    assert_ne!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    let run = site.run(run);
+    let (_, prepare) = run
+        .steps_on(&server)
+        .find(|(step, _)| step.action == Action::Prepare)
+        .unwrap();
+    let [first, second, third] = prepare.attempt_times[..] else {
+        panic!("{prepare:?}")
+    };
+    assert!(second.duration_since(first).as_secs() >= 5);
+    assert!(third.duration_since(second).as_secs() >= 15);
+    site.assert_consistent();
+    captain.abort();
+}
