@@ -73,67 +73,6 @@ record_epoch() { write_file "$STATE/epoch" 644 "$POOLDECK_FLEET $POOLDECK_EPOCH"
 # access to the pool's API and which kubeadm would copy into the control-plane manifests.
 needs_proxy() { false; }
 
-# Resolves the pool's sources for this server. See src/plan/repos.rs and src/ssh/secrets.rs.
-load_sources() {
-    read_credentials
-    export_proxy
-    resolve_repositories /etc/os-release
-}
-# Sets proxy_login (`USER:PASSWORD@`) and registry_auth (lines of `HOST BASE64`) from stdin.
-read_credentials() {
-    proxy_login='' registry_auth='' credentials=''
-    [ -z "${POOLDECK_PROXY_CREDENTIALS:-}${POOLDECK_REGISTRY_CREDENTIALS:-}" ] || read -r credentials || :
-    for credential in $credentials; do
-        login=${credential#*=}
-        case $credential in
-            proxy=*) proxy_login=$login@ ;;
-            registry=*) registry_auth=$([ -z "$registry_auth" ] || say "$registry_auth"; say "${login%%=*} ${login#*=}") ;;
-        esac
-    done
-}
-# The inventory's proxy replaces the server's own. The pool's addresses bypass either.
-export_proxy() {
-    if [ -n "${POOLDECK_PROXY:-}" ]; then
-        http_proxy=${POOLDECK_PROXY%%://*}://$proxy_login${POOLDECK_PROXY#*://}
-        export http_proxy https_proxy="$http_proxy" HTTP_PROXY="$http_proxy" HTTPS_PROXY="$http_proxy"
-    fi
-    [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ] || return 0
-    no_proxy=${no_proxy:-${NO_PROXY:-}}
-    for direct in "${POOLDECK_NO_PROXY:-}" localhost,127.0.0.1,.svc,.cluster.local "${POOLDECK_POOL_NO_PROXY:-}"; do
-        [ -z "$direct" ] || no_proxy=${no_proxy:+$no_proxy,}$direct
-    done
-    export no_proxy NO_PROXY="$no_proxy"
-}
-# os_placeholders OS_RELEASE_FILE: prints `FORMAT DISTRIBUTION RELEASE CODENAME`. A derivative counts as its base.
-os_placeholders() (
-    # shellcheck disable=SC1090
-    [ ! -r "$1" ] || . "$1"
-    case " ${ID:-} ${ID_LIKE:-} " in
-        *' ubuntu '*) family='deb ubuntu' ;;
-        ' centos '* | ' fedora '*) family="rpm $ID" ;;
-        *' rhel '* | *' fedora '*) family='rpm rhel' ;;
-        *) family='deb debian' ;;
-    esac
-    os_version=${VERSION_ID:-unknown}
-    say "$family ${os_version%%.*} ${UBUNTU_CODENAME:-${VERSION_CODENAME:-unknown}}"
-)
-# resolve_repositories OS_RELEASE_FILE: selects the deb or rpm value of each variable and expands its placeholders.
-resolve_repositories() {
-    # shellcheck disable=SC2046 # word splitting is intended
-    set -- $(os_placeholders "$1")
-    for setting in MIRRORS PACKAGES PACKAGES_KEY PACKAGES_KEY_FINGERPRINT \
-        CONTAINERD_PACKAGES CONTAINERD_PACKAGES_KEY CONTAINERD_PACKAGES_KEY_FINGERPRINT; do
-        eval "resolved=\${POOLDECK_$setting:-}"
-        [ "$1" = deb ] || eval "resolved=\${POOLDECK_${setting}_RPM:-\$resolved}"
-        # dnf has no suites or components.
-        case $1:$setting in rpm:*PACKAGES) resolved=${resolved%% *} ;; esac
-        case $resolved in
-            *'{'*) resolved=$(say "$resolved" | sed "s|{format}|$1|g; s|{distribution}|$2|g; s|{release}|$3|g; s|{codename}|$4|g; s|{arch}|$(uname -m)|g") ;;
-        esac
-        export "POOLDECK_$setting=$resolved"
-    done
-}
-
 # Exits 77 if the address now leads to a different machine.
 require_machine_id() {
     machine=$(cat /etc/machine-id 2>/dev/null)

@@ -23,22 +23,6 @@ add_host_names() {
     [ -z "$names" ] || { hosts_put name "127.0.1.1$names"; say "added$names to /etc/hosts"; }
 }
 
-trust_ca() {
-    if [ -z "${POOLDECK_CA_CERTIFICATES:-}" ] && has_marker ca; then set_marker containerd-restart; remove_ca; fi
-    # HTTPS needs ca-certificates, and none of the other packages depends on it.
-    case "$POOLDECK_PACKAGES ${POOLDECK_PACKAGES_KEY:-} ${POOLDECK_CONTAINERD_PACKAGES:-} ${POOLDECK_REGISTRY_MIRRORS:-}" in
-        *https:*) ;;
-        *) [ "${POOLDECK_INSECURE_REGISTRY:-}" != 1 ] || [ -n "${POOLDECK_CA_CERTIFICATES:-}" ] || return 0 ;;
-    esac
-    has update-ca-trust || has update-ca-certificates || { packages_begin; packages install ca-certificates; }
-    [ -n "${POOLDECK_CA_CERTIFICATES:-}" ] || return 0
-    set_marker ca
-    # containerd reads the trust store only once.
-    containerd_write "$(ca_file)" 644 "# $MARK
-$(say "$POOLDECK_CA_CERTIFICATES" | grep .)"
-    update_trust_store
-}
-
 # The marker covers an installation that was interrupted after the binary was unpacked.
 needs_containerd() { ! containerd_is_compatible || has_marker containerd-install; }
 missing_packages() {
@@ -113,25 +97,6 @@ install_node() {
     fi
 }
 
-has_proxy() { [ -n "${http_proxy:-}${https_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}" ]; }
-# A root-only file: a proxy URL may contain a password, and any user can read unit properties.
-proxy_env=$STATE/kept/proxy
-proxy_variables() {
-    say "# $MARK"
-    has_proxy || return 0
-    for name in http_proxy https_proxy HTTP_PROXY HTTPS_PROXY; do ! value=$(printenv "$name") || say "$name=$value"; done
-    # The server's own proxy settings do not exempt the pool.
-    direct=$(say "$POOLDECK_ENDPOINT $POOLDECK_ENDPOINT_IP $POOLDECK_POD_CIDR ${no_proxy:-${NO_PROXY:-localhost}}" | tr ' ' ,)
-    printf '%s\n' "no_proxy=$direct" "NO_PROXY=$direct"
-}
-configure_proxy() {
-    has_proxy || [ -e "$proxy_env" ] || return 0
-    containerd_write "$proxy_env" 600 "$(proxy_variables)"
-    containerd_write /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf 644 "# $MARK
-[Service]
-EnvironmentFile=-$proxy_env"
-    systemctl daemon-reload
-}
 kubelet_dropin=/etc/systemd/system/kubelet.service.d/20-pooldeck.conf
 # At boot, cloud-init (`manage_etc_hosts`) can rewrite /etc/hosts, and /etc/sysctl.conf can override our sysctls.
 configure_kubelet_unit() {
@@ -140,7 +105,7 @@ configure_kubelet_unit() {
 [Unit]
 After=cloud-init.service cloud-init-network.service
 [Service]
-EnvironmentFile=-$proxy_env
+EnvironmentFile=-${proxy_env:?}
 ExecStartPre=-/bin/sh -c 'grep -qs \"^# pooldeck-begin endpoint\" /etc/hosts || { echo; cat $STATE/kept/hosts; } >>/etc/hosts'
 ExecStartPre=-/lib/systemd/systemd-sysctl /etc/sysctl.d/90-pooldeck.conf"
 }
@@ -152,50 +117,6 @@ configure_network_manager() {
 match-device=interface-name:cni0;interface-name:flannel*
 managed=0"
     reload_network_manager
-}
-
-# Caches the list, because kubeadm takes at least 0.1 s to start.
-load_image_list() { listed=$(timeout 20 kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" --image-repository "$POOLDECK_IMAGES" 2>/dev/null); }
-sandbox_image() { say "$listed" | grep '/pause:'; }
-# ctr pulls in parallel, but ignores CRI's credentials, inline mirrors and snapshotter. If any is configured, kubeadm pulls
-# its images through CRI, and the kubelet pulls the others on first use.
-must_pull_through_cri() {
-    containerd_has "${cri_images:?}.registry." || ! containerd_has "$cri_images snapshotter = 'overlayfs'" || registry_config_path | grep -q :
-}
-wanted_images() {
-    if [ "$POOLDECK_ROLE" = worker ]; then say "$listed" | grep -E '/(pause|kube-proxy|coredns):'; else say "$listed"; fi
-    must_pull_through_cri || for image in ${POOLDECK_EXTRA_IMAGES:-}; do say "$image"; done
-}
-images_missing() {
-    present=$(timeout 20 ctr -n k8s.io images ls -q) || return
-    wanted_images | grep -vxF "${present:--}" || :
-}
-# pull DESCRIPTION PROGRAM...: appends a failure to $work/pull-errors.
-pull() {
-    pulled=$1 pull_log=$(mktemp -p "$work")
-    shift
-    run_logged 1200 "pulling $pulled" "$pull_log" "$@" ||
-        with_cause "$pulled:" "$pull_log" '^(ctr:|error|failed to pull)' | paste -sd ' ' >>"$work/pull-errors"
-}
-start_pulls() {
-    images=$(images_missing) || retry_later 'containerd is not responding' 'check `journalctl -u containerd`'
-    [ -n "$images" ] || return 0
-    if must_pull_through_cri; then
-        pull "the images in $POOLDECK_IMAGES" kubeadm config images pull --kubernetes-version "$POOLDECK_VERSION" \
-            --image-repository "$POOLDECK_IMAGES" --cri-socket unix:///run/containerd/containerd.sock &
-    else
-        hosts_dir=$(registry_config_path)
-        for image in $images; do pull "$image" ctr -n k8s.io images pull --hosts-dir "$hosts_dir" "$image" & done
-    fi
-}
-finish_pulls() {
-    wait
-    [ -s "$work/pull-errors" ] || return 0
-    set -- "$(with_cause 'failed to pull images' "$work/pull-errors" .)" \
-        'check the image names, and `registry_credentials`, `registry_mirrors`, `ca_certificates` and `proxy` in `pooldeck_kubernetes`'
-    # Neither tool has distinct exit codes. An error that is not recognized here is only retried.
-    ! grep -qE 'code = NotFound|: not found|401 Unauthorized|403 Forbidden|authorization failed|x509:' "$work/pull-errors" || fail "$@"
-    retry_later "$@"
 }
 
 modules='overlay br_netfilter'

@@ -186,6 +186,9 @@ pub enum PoolCommand {
     #[command(args = [flags::confirm(), flags::output()])]
     #[command(after_help = example("pool set web --env PROD"))]
     Set(SetArgs),
+    /// Apply the inventory's repositories, proxy, CAs and registry settings to a pool
+    #[command(args = flags::operation(), after_help = example("pool set-sources web --plan-only"))]
+    SetSources(crate::ops::SetSources),
     /// Print the admin kubeconfig, which grants full access to the cluster
     #[command(after_help = example("pool kubeconfig web"))]
     Kubeconfig {

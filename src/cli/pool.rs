@@ -47,6 +47,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
             operation::run(ctx, &Request::Destroy(destroy))
         }
         PoolCommand::Set(args) => set(ctx, args),
+        PoolCommand::SetSources(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
         PoolCommand::Backup { name, to } => backup::backup(ctx, name, to),
     }

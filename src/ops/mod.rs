@@ -9,6 +9,7 @@ pub mod destroy;
 pub mod maintain;
 pub mod reboot;
 pub mod resize;
+pub mod set_sources;
 
 use std::{collections::BTreeSet, fmt};
 
@@ -84,6 +85,7 @@ operations! {
     resize::Resize,
     destroy::Destroy,
     reboot::Reboot,
+    set_sources::SetSources,
     clean::Clean,
     maintain::Maintain,
     maintain::Return,

@@ -16,6 +16,7 @@ macro_rules! script {
 mod host;
 mod node;
 mod provision;
+mod sources;
 mod spec;
 mod teardown;
 
@@ -61,6 +62,8 @@ registry! {
     Cordon => node::CORDON,
     Drain => node::DRAIN,
     UpdateOs => host::UPDATE_OS,
+    UpdateSources => sources::UPDATE_SOURCES,
+    UpdateImages => sources::UPDATE_IMAGES,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
     StopKubelet => teardown::STOP_KUBELET,
@@ -73,13 +76,14 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 7] = [
+pub const LIBRARIES: [&str; 8] = [
     "lib",
     "packages-lib",
     "apt-lib",
     "dnf-lib",
     "firewall-lib",
     "containerd-lib",
+    "sources-lib",
     "cleanup-lib",
 ];
 
@@ -99,6 +103,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("dnf-lib"),
     script!("firewall-lib"),
     script!("containerd-lib"),
+    script!("sources-lib"),
     script!("probe"),
     script!("token"),
     script!("host-history"),

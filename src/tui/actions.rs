@@ -24,7 +24,7 @@ use crate::{
         ConnectErrorKind, Diagnostic, Note, PoolName, Role, RunId, ServerName, ServerState,
         note::{EXPIRY_EXAMPLES, parse_expiry},
     },
-    ops::{Clean, Destroy, Maintain, Reboot, Return},
+    ops::{Clean, Destroy, Maintain, Reboot, Return, SetSources},
     run::{AnswerRequest, BlockedDrain, Reply, Run, drain::budgets},
     status::{
         Alert, AlertTarget, FleetStatus, Readiness, ServerRow, format, onboarding::onboarding_row,
@@ -217,6 +217,10 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     );
     actions.extend([resize(status, name), backup(name)]);
     actions.extend(reboots(name, &[]));
+    actions.push(Action::new(
+        format!("Set sources of {name}"),
+        Review::new(SetSources { pool: name.clone() }),
+    ));
 
     let protect = |on: bool| CommandKind::Protect {
         pool: name.clone(),

@@ -210,8 +210,9 @@ server.serve_forever()'
     sed -i 's/max_concurrent_downloads = 3/max_concurrent_downloads = 7/' "$config"
     (
         unset POOLDECK_PROXY POOLDECK_CA_CERTIFICATES POOLDECK_REGISTRY_MIRRORS credentials
-        POOLDECK_RUN=2 expect 1 prepare check
-        POOLDECK_RUN=2 POOLDECK_IMAGES=$registry POOLDECK_INSECURE_REGISTRY=1 prepare
+        for call in '1 check' '0 apply' '0 check'; do
+            POOLDECK_RUN=2 POOLDECK_IMAGES=$registry POOLDECK_INSECURE_REGISTRY=1 expect "${call% *}" update-sources "${call#* }"
+        done
     )
     contains 'max_concurrent_downloads = 7' containerd config dump
     not grep -rlE "proxy-secret|$auth|$private" /etc /var/lib/pooldeck "/proc/$(containerd_pid)/environ"

@@ -10,9 +10,11 @@ use std::{
 use pooldeck::{
     inventory,
     model::{Repos, RunId, Script, ScriptVerb, credentials::PasswordSource, release},
+    ops::SetSources,
     plan::{
         Action, Plan,
         compare::regressions,
+        lint::lint,
         script::{RunEnv, script},
     },
     ssh::secrets,
@@ -63,8 +65,9 @@ fn expand(script: &Script, os_release: &str, text: &str) -> String {
     let secret = script.secret.as_ref().map_or("", |it| it.expose_secret());
     fs::write(dir.path().join("stdin"), secret).unwrap();
     fs::write(dir.path().join("os-release"), os_release).unwrap();
-    let library = steps::source("lib")
-        .unwrap()
+    let library = ["lib", "sources-lib"]
+        .map(|name| steps::source(name).unwrap())
+        .concat()
         .replace("/etc/os-release", "./os-release");
     let output = Command::new("/bin/sh")
         .arg("-c")
@@ -236,5 +239,31 @@ fn pool_past_its_end_of_life_grows_with_a_caution() {
     assert_eq!(
         plan.summary.cautions,
         ["Kubernetes 1.34 is past its end of life"]
+    );
+}
+
+#[test]
+fn set_sources_previews_the_difference_and_skips_disabled_members() {
+    let mut fixture = fleet_with(&Repos::default()).pool("web", "s01", &["s02", "s03"]);
+    let request = SetSources { pool: pool("web") }.into();
+    let unchanged = fixture.plan(&request).unwrap();
+    fixture.fleet.servers.get_mut("s01").unwrap().repos = Repos {
+        images: Some("harbor.example/k8s".to_owned()),
+        ..site_settings()
+    };
+    assert_ne!(
+        regressions(&unchanged, &fixture.plan(&request).unwrap()).len(),
+        0
+    );
+
+    fixture.fleet.servers.get_mut("s03").unwrap().enabled = false;
+    let plan = fixture.plan(&request).unwrap();
+    assert_eq!(lint(&plan), [""; 0]);
+    assert_eq!(plan.steps[0].target, name("s02"));
+    assert!(!plan.targets().contains(&name("s03")));
+    insta::assert_snapshot!(
+        [plan.summary.disruptions(), plan.summary.cautions]
+            .concat()
+            .join("\n")
     );
 }

@@ -17,6 +17,7 @@ mod preflight;
 mod reboot;
 mod recovery;
 mod simulator;
+mod sources;
 mod ssh_agent;
 mod state_backup;
 mod store_full;

@@ -187,6 +187,10 @@ fn random_action(
                 )
             }
         }
+        20 if prng.chance(30) => (
+            "set sources",
+            run(pooldeck::ops::SetSources { pool: pool? }.into()),
+        ),
         19 | 20 => (
             "reboot",
             run(reboot(

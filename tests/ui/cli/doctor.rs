@@ -33,6 +33,7 @@ fn healthy_fleet_has_no_findings() {
         0
     );
     fleet.await_healthy("web");
+    fleet.acknowledge_end_of_life("web");
     let healthy = fleet.run("doctor --read-only");
     assert_eq!(healthy.code, 0, "{healthy:?}");
     let document = fleet.json("doctor");
@@ -47,6 +48,7 @@ fn reports_missing_claim() {
     let create = "pool create web --cores 16 --memory 64GiB --server s02 s03 --yes --wait";
     assert_eq!(fleet.run(create).code, 0);
     fleet.await_healthy("web");
+    fleet.acknowledge_end_of_life("web");
     fleet
         .rack
         .machine(&"s02".parse().unwrap(), |machine| machine.disk.claim = None);

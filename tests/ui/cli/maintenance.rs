@@ -8,6 +8,7 @@ fn worker_maintenance_lifecycle() {
     let create = "pool create web --cores 16 --memory 64GiB --server s02 s03 --yes --wait";
     assert_eq!(fleet.run(create).code, 0);
     fleet.await_healthy("web");
+    fleet.acknowledge_end_of_life("web");
     let maintain = "server maintain s02 --until 2h --reason disk";
 
     let preview = fleet.run(&format!("{maintain} --plan-only --read-only"));

@@ -151,6 +151,14 @@ impl CliFleet {
         self
     }
 
+    /// Silences the alert that the real clock raises once the default version is out of support.
+    /// Until then the command finds no such alert and changes nothing.
+    pub fn acknowledge_end_of_life(&self, pool: &str) {
+        self.run(&format!(
+            "alert ack {pool}/end-of-life --until 1d --reason test"
+        ));
+    }
+
     /// Waits until the pool is healthy and returns its `pool show` document.
     pub fn await_healthy(&self, pool: &str) -> serde_json::Value {
         eventually("the pool is healthy", || {

@@ -181,3 +181,13 @@ fn alert_can_be_acknowledged_and_unacknowledged() {
         CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(alert))
     );
 }
+
+#[test]
+fn sources_are_reviewed_first() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Set sources of web")
+        .shows("No setting changes")
+        .wrote_nothing();
+    let request = ui.press("Y").submitted_plan().request;
+    assert_eq!(request.to_string(), "pooldeck pool set-sources web");
+}
