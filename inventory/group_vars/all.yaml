@@ -8,7 +8,7 @@ ansible_user: ops
 # Requires passwordless sudo.
 ansible_become: true
 
-# Mirrors for new pools. The defaults are pkgs.k8s.io and registry.k8s.io.
+# Mirrors for new pools. For proxies, credentials and more, see docs/guides/sources.md.
 # pooldeck_kubernetes:
 #   version: v1.37.3
 #   packages: https://mirror.example/kubernetes/deb
