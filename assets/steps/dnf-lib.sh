@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # The package interface (packages-lib.sh) for the RHEL family, with dnf 4. Nothing in /etc/yum.repos.d is changed.
-# Facts: rpm depends on curl. dnf imports a repository's key into the rpm database, and accepts a package signed by any key
-# in that database. The versionlock plugin is not installed by default, so holds use `excludepkgs` (dnf.conf(5)).
+# Facts: rpm depends on curl. dnf accepts a package signed by any key in the rpm database.
+# The versionlock plugin is not installed by default, so holds use `excludepkgs` (dnf.conf(5)).
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
 dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
 dnf_lock_files() { rpm --eval '%{_dbpath}/.rpm.lock'; }
@@ -20,12 +20,19 @@ dnf_add_repository() {
         printf '[pooldeck-%s]\nname=%s\nbaseurl=%s\npriority=1\nmodule_hotfixes=1\nskip_if_unavailable=0\n' "$1" "$1" "$2"
         if [ -n "$3" ]; then printf 'gpgcheck=1\ngpgkey=file://%s\n' "$3"; else say gpgcheck=0; fi
     } >"$PACKAGE_DIR/sources/$1.repo"
-    [ -z "$3" ] || for key_id in $(pgp_keys "$3.selected" | cut -c 33-40); do
-        rpm -q --quiet "gpg-pubkey-$key_id" || remember rpm-keys "gpg-pubkey-$key_id"
-    done
+    [ -z "$3" ] || dnf_import_key "$3"
     dnf_private 180 "fetching the package list from $2" --repo="pooldeck-$1" repoquery --arch="$(uname -m),noarch" \
         --qf 'package %{name} %{version}-%{release}' || download_failed "failed to fetch the package list from $2"
     cat "$PACKAGE_LOG" >>"$PACKAGE_DIR/available"
+}
+# dnf would import it on demand, but while rpm has no keys, dnf refuses to start if any repository lacks `gpgkey`.
+dnf_import_key() {
+    for key_id in $(pgp_keys "$1.selected" | cut -c 33-40); do
+        rpm -q --quiet "gpg-pubkey-$key_id" || remember rpm-keys "gpg-pubkey-$key_id"
+    done
+    packages_wait
+    run_logged 60 'importing the signing key' "$PACKAGE_LOG" rpm --import "$1" ||
+        fail "$(packages_error 'rpm rejected the signing key')" "check the key's expiry date and the server's crypto policy"
 }
 dnf_available() { awk -v name="$1" '$1 == "package" && $2 == name {print $3, name "-" $3}' "$PACKAGE_DIR/available"; }
 dnf_install() {

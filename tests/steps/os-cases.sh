@@ -317,6 +317,7 @@ case_rhel() {
     POOLDECK_PACKAGES=http://127.0.0.1:9 expect 75 prepare apply '::error::.*connect'
     expect 75 prepare apply '::error::.*site-tool'
     rpm -e site-tool
+    undo
     POOLDECK_PACKAGES_KEY_FINGERPRINT=$attacker POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT=$attacker expect 75 prepare apply '::error::.*GPG check FAILED'
     prepare
     contains "kubectl-$version" rpm -q kubectl site-library
