@@ -33,7 +33,9 @@ Dir::Cache { pkgcache "$PACKAGE_DIR/pkgcache.bin"; srcpkgcache "$PACKAGE_DIR/src
 Acquire { Languages "none"; AllowInsecureRepositories "false"; };
 APT { Install-Recommends "false"; Get::AutomaticRemove "false"; Get::AllowUnauthenticated "false"; };
 APT::Default-Release "";
-#clear APT::Update;
+#clear APT::Update::Pre-Invoke;
+#clear APT::Update::Post-Invoke;
+#clear APT::Update::Post-Invoke-Success;
 END
 }
 

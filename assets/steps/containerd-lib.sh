@@ -5,6 +5,7 @@
 # Facts (containerd 2.3): imports override the main file, but cannot shorten `disabled_plugins`. Inline registry `mirrors`
 # exclude `config_path`, and `bin_dir` excludes `bin_dirs`. Docker's package disables CRI, and Debian's looks for CNI
 # plugins in /usr/lib/cni.
+export CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=1
 cri_images="plugins.'io.containerd.cri.v1.images'"
 cri_runtime="plugins.'io.containerd.cri.v1.runtime'"
 

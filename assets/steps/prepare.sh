@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Prepares a server for kubeadm: /etc/hosts, swap, kernel modules, sysctls, firewall, packages, containerd and images.
 # Undo reverts everything except installed packages. The kubelet is never started, and containerd is restarted
-# only if it or its configuration changed. On a pool member, apply converges to changed sources and installs nothing.
+# only if it or its configuration changed.
 # Facts: a kubelet enabled before its configuration exists waits out RestartSec=10, so it is kept disabled.
 # `ctr` ships with containerd, but `crictl` may be missing.
 needs_proxy() { true; }
@@ -26,7 +26,6 @@ add_host_names() {
 # The marker covers an installation that was interrupted after the binary was unpacked.
 needs_containerd() { ! containerd_is_compatible || has_marker containerd-install; }
 missing_packages() {
-    ! is_node || return 0
     ! needs_containerd || say containerd.io
     [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
     # The kubelet only recommends it, but the portmap plugin and cleanup need it.
