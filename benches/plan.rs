@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use pooldeck::{
     model::{
-        Bytes, Capacity, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
+        Bytes, Capacity, Cni, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
         Observed, Repos, Server, ServerStatus, SshAccess,
     },
     plan::{Create, Plan, Request, Site, plan},
@@ -85,6 +85,7 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         servers: BTreeSet::new(),
         pod_cidr: None,
         service_cidr: None,
+        cni: Cni::Flannel,
         sources: None,
         accept_less: false,
     });

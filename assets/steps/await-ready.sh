@@ -1,7 +1,9 @@
 # shellcheck shell=sh
-# Sets a new node's pod CIDR and labels, waits until it is Ready, and verifies its machine ID, address and version. For
+# Sets a new node's labels, waits until it is Ready, and verifies its machine ID, address and version. For
 # an additional control plane, every etcd member in POOLDECK_ETCD must also list all of them as voters.
-# Facts: `kubectl wait --for=create` exists since 1.31; the controller manager does not allocate node CIDRs here.
+# With POOLDECK_AWAITS_CNI=1 no node can be Ready yet, so one that lacks only its network is accepted.
+# The annotation `pooldeck/joined` tells recovery that kubeadm has finished.
+# Facts: `kubectl wait --for=create` exists since 1.31.
 check() {
     [ "${POOLDECK_UNDONE:-0}" != 1 ] || ! pool_is_destroyed || { unsatisfied 'the cluster no longer exists'; return; }
     found=$(node_summary 2>&1) || inconclusive "$found"
@@ -11,7 +13,8 @@ check() {
         [ "${found%% *}" = "$POOLDECK_MACHINE_ID" ] || unsatisfied "node \`$POOLDECK_NODE\` has a different machine ID"
         return
     fi
-    expected="$POOLDECK_MACHINE_ID $POOLDECK_NODE_IP $POOLDECK_VERSION $POOLDECK_NODE_CIDR $(expected_labels)True"
+    expected="$POOLDECK_MACHINE_ID $POOLDECK_NODE_IP $POOLDECK_VERSION true $(expected_labels)True"
+    [ "${POOLDECK_AWAITS_CNI:-0}" != 1 ] || ! is_ready_for_cni || found="${found% *} True"
     [ "$found" = "$expected" ] || { unsatisfied "node \`$POOLDECK_NODE\` is \`$found\`, expected \`$expected\`"; return; }
     all_members_vote
 }
@@ -32,13 +35,13 @@ labels() {
     [ -z "${POOLDECK_ZONE:-}" ] || printf ' topology.kubernetes.io/zone=%s' "$POOLDECK_ZONE"
 }
 expected_labels() { for label in $(labels); do printf '%s ' "$label"; done; }
-# Prints machine ID, address, version, pod CIDR, current label values and readiness; nothing if the node is missing.
+# Prints machine ID, address, version, annotation, current label values and readiness; nothing if the node is missing.
 node_summary() {
     label_template=
     for label in $(labels); do label_template="$label_template${label%%=*}={{with .metadata.labels}}{{with index . \"${label%%=*}\"}}{{.}}{{end}}{{end}} "; done
     k get node "$POOLDECK_NODE" --ignore-not-found -o go-template="{{.status.nodeInfo.machineID}} \
 {{range .status.addresses}}{{if eq .type \"InternalIP\"}}{{.address}}{{end}}{{end}} {{.status.nodeInfo.kubeletVersion}} \
-{{with .spec.podCIDR}}{{.}}{{else}}-{{end}} $label_template{{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}"
+{{with .metadata.annotations}}{{or (index . \"pooldeck/joined\") \"-\"}}{{end}} $label_template{{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}"
 }
 
 apply() {
@@ -51,21 +54,18 @@ apply() {
     fi
     machine=${found%% *}
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'check for two servers with the same name or a cloned /etc/machine-id'
-    range=$(printf '%s' "$found" | cut -d ' ' -f 4)
-    [ "$range" = - ] || [ "$range" = "$POOLDECK_NODE_CIDR" ] ||
-        fail "node \`$POOLDECK_NODE\` has pod CIDR $range, not $POOLDECK_NODE_CIDR" 'delete the node and join it again: the pod CIDR is immutable'
-    k patch node "$POOLDECK_NODE" --type=merge -p "{\"spec\":{\"podCIDR\":\"$POOLDECK_NODE_CIDR\",\"podCIDRs\":[\"$POOLDECK_NODE_CIDR\"]},\"metadata\":{\"labels\":{$(labels_json)}}}" >/dev/null || retry_later 'failed to set the pod CIDR and labels' 'the step is retried automatically'
+    k patch node "$POOLDECK_NODE" --type=merge -p "{\"metadata\":{\"annotations\":{\"pooldeck/joined\":\"true\"},\"labels\":{$(labels_json)}}}" >/dev/null || retry_later 'failed to label the node' 'the step is retried automatically'
     # A registered node no longer needs its bootstrap token. Delete it while waiting for Ready.
     [ "$POOLDECK_ROLE" = control-plane ] || { k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null & token=$!; }
     [ -z "${POOLDECK_ETCD:-}" ] || delete_join_secrets
-    case $found in
+    case ${POOLDECK_AWAITS_CNI:-0}:$found in
         *' True') ;;
+        1:*) wait_until "$limit" is_ready_for_cni || not_ready ;;
         *)
             say "waiting until node $POOLDECK_NODE is Ready"
-            wait_for condition=Ready || retry_later "node \`$POOLDECK_NODE\` is not Ready within $limit s: $(ready_message)" 'check `journalctl -u kubelet` on that server'
+            wait_for condition=Ready || not_ready
             ;;
     esac
-    say "node $POOLDECK_NODE is Ready"
     wait_until "$limit" all_members_vote || retry_later "not all etcd members became voters within $limit s: $(all_members_vote)" 'check `crictl logs` of etcd on that server'
     [ -z "${token:-}" ] || wait "$token" || retry_later 'failed to delete the bootstrap token' 'the step is retried automatically'
 }
@@ -85,7 +85,20 @@ labels_json() {
     done
 }
 wait_for() { kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$1" "node/$POOLDECK_NODE" --timeout="${limit}s" >/dev/null 2>&1; }
-ready_message() { k get node "$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].message}' 2>&1; }
+# Prints the status and message of the Ready condition.
+readiness() { k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={range .status.conditions[?(@.type=="Ready")]}{.status} {.message}{end}'; }
+# The runtime's reason code appears only inside the message.
+is_ready_for_cni() { readiness | grep -qE '^(True|False .*NetworkPluginNotReady)'; }
+not_ready() {
+    condition=$(readiness) || retry_later 'the API server is unreachable'
+    # Flannel's images are already on the node, but another CNI may still be downloading its own.
+    case $POOLDECK_CNI:$condition in
+        flannel:False*) give_up=fail ;;
+        *) give_up=retry_later ;;
+    esac
+    "$give_up" "node \`$POOLDECK_NODE\` is not Ready within $limit s
+$(pod_warnings --field-selector "spec.nodeName=$POOLDECK_NODE"; say "${condition#* }")" 'check `journalctl -u kubelet` on that server'
+}
 
 undo() {
     ! pool_is_destroyed || { say 'the cluster no longer exists'; return 0; }
@@ -93,4 +106,6 @@ undo() {
         retry_later 'the API server is unreachable' 'the step is retried automatically'
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || { say "this machine has no Node object"; return 0; }
     k delete node "$POOLDECK_NODE" --ignore-not-found || retry_later 'failed to delete the node' 'the step is retried automatically'
+    # The pod garbage collector would take a minute to remove them, including the pod of an interrupted smoke test.
+    k -n kube-system delete pods --field-selector "spec.nodeName=$POOLDECK_NODE" --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
 }

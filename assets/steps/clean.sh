@@ -4,7 +4,6 @@
 # Never flushes a firewall, removes etcd data that pooldeck did not create, or acts on another cluster's node.
 apply() {
     remove_kubernetes
-    undo_network
     undo_prepare
     rm -f "$STATE/made"
     # Background uploads still in flight see this marker and discard their file.

@@ -29,7 +29,7 @@ remove_kubernetes() {
     remove_images
     remove_mounts
     remove_interfaces
-    remove_chains 'KUBE-|CNI-'
+    remove_chains 'KUBE-|CNI-|FLANNEL-'
     for family in ip ip6; do ! has nft || nft delete table "$family" kube-proxy 2>/dev/null || :; done
     remove_files
     clear_marker kubernetes
@@ -74,14 +74,15 @@ remove_interfaces() {
     has ip || return 0
     # Only interfaces attached to cni0: other bridges use the same veth names.
     for link in /sys/class/net/cni0/brif/*; do [ ! -e "$link" ] || ip link delete "${link##*/}" 2>/dev/null || :; done
-    for link in cni0 kube-ipvs0; do [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"; done
+    for link in cni0 flannel.1 kube-ipvs0; do [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"; done
 }
 remove_files() {
-    rm -rf /etc/kubernetes /var/lib/cni /var/log/pods /var/log/containers
+    rm -rf /etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/containers
     [ ! -d /var/lib/kubelet ] || find /var/lib/kubelet -xdev -mindepth 1 -delete
-    # A CNI plugin installed later leaves its configuration and cluster credentials here. Preflight verified
+    # The CNI plugin leaves its configuration and cluster credentials here. Preflight verified
     # that the directory was empty before the server joined.
-    [ ! -d /etc/cni/net.d ] || ! has_marker kubernetes || find /etc/cni/net.d -mindepth 1 ! -name 10-pooldeck.conflist -delete
+    [ ! -d /etc/cni/net.d ] || ! has_marker kubernetes || find /etc/cni/net.d -mindepth 1 -delete
+    ! has_marker kubernetes || rm -f /opt/cni/bin/flannel
     [ ! -d /var/lib/etcd ] || ! has_marker etcd || { find /var/lib/etcd/ -mindepth 1 -delete; rmdir /var/lib/etcd 2>/dev/null || :; }
     rm -rf /run/pooldeck/init /run/pooldeck/join /run/pooldeck/prepare /run/pooldeck/kubectl /run/pooldeck/backup.*
     rm -f "$STATE/backed-up"
@@ -126,16 +127,6 @@ restore_swap() {
     done
 }
 
-# Removes the pod network. pooldeck's routes are tagged with protocol 173, so other routes are untouched.
-undo_network() {
-    systemctl -q disable --now pooldeck-network.service 2>/dev/null || :
-    rm -f /etc/systemd/system/pooldeck-network.service /etc/systemd/networkd.conf.d/pooldeck.conf /etc/cni/net.d/10-pooldeck.conflist /etc/cni/net.d/*.pooldeck-new
-    rmdir /etc/systemd/networkd.conf.d /etc/cni/net.d /etc/cni 2>/dev/null || :
-    systemctl daemon-reload
-    ip route flush proto 173 2>/dev/null || :
-    remove_chains 'POOLDECK-'
-    rm -rf /etc/pooldeck
-}
 # Lists the installed iptables variants (nft and legacy, IPv4 and IPv6).
 iptables_tools() {
     for tool in iptables-nft iptables-legacy ip6tables-nft ip6tables-legacy iptables ip6tables; do ! has "$tool-save" || say "$tool"; done
@@ -178,8 +169,8 @@ remove_state_copies() {
 # Prints one line per remaining pooldeck or Kubernetes artifact. Fails if the list may be incomplete.
 list_leftovers() {
     for name in kubelet kube-proxy kube-apiserver etcd kube-controller kube-scheduler; do ! is_running "$name" || say "$name is running"; done
-    for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-pooldeck.conflist /etc/pooldeck /etc/systemd/system/pooldeck-network.service \
-        /etc/systemd/networkd.conf.d/pooldeck.conf "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
+    for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-flannel.conflist /run/flannel /sys/class/net/flannel.1 \
+        "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
         /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up"; do
         [ ! -e "$file" ] || say "$file still exists"
@@ -187,10 +178,9 @@ list_leftovers() {
     { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'
     grep -lsE "$MARK|pooldeck-begin|pooldeck-swap|held-by-pooldeck" /etc/dnf/dnf.conf /etc/hosts /etc/fstab /etc/containerd/config.toml | sed 's/.*/& still has pooldeck entries/'
     awk '$2 ~ "^/var/lib/kubelet/." {print "`" $2 "` is mounted"}' /proc/mounts
-    ! has ip || ip route show proto 173 2>/dev/null | sed 's/^/route: /'
     for tool in $(iptables_tools); do
-        count=$("$tool-save" 2>/dev/null | grep -cE '^:(KUBE|CNI|POOLDECK)-' || :)
-        [ "$count" = 0 ] || say "$tool has $count Kubernetes or pooldeck chains"
+        count=$("$tool-save" 2>/dev/null | grep -cE '^:(KUBE|CNI|FLANNEL)-' || :)
+        [ "$count" = 0 ] || say "$tool has $count Kubernetes or CNI chains"
     done
     containers=$(ctr_list containers) || { say 'containerd is not responding and still has images'; return 1; }
     [ -z "$containers" ] || say "$(say "$containers" | wc -l) containers remain"

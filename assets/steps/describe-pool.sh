@@ -6,12 +6,15 @@ fetch() {
     uid=$(k get namespace kube-system -o 'jsonpath={.metadata.uid}') || return
     config=$(k -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}') || return
     nodes=$(nodes) || return
+    flannel=$(k -n kube-flannel get daemonsets -l app.kubernetes.io/managed-by=pooldeck -o name) || return
+    [ -z "$flannel" ] || say 'cni flannel'
     printf 'cluster %s\n' "$uid"
     printf '%s\n' "$config" | sed -n 's/^ *\(controlPlaneEndpoint\|kubernetesVersion\|podSubnet\|serviceSubnet\): *"\{0,1\}\([^"]*\)"\{0,1\}$/config \1 \2/p'
     printf '%s\n' "$nodes"
 }
-# Prints `node NAME MACHINE_ID POD_CIDR ADDRESS ROLE CPUS MEMORY` per node, with `-` for a missing value.
+# Prints `node NAME MACHINE_ID joined|joining ADDRESS ROLE CPUS MEMORY` per node, with `-` for a missing value.
+# A worker has joined once its startup taint is gone, and a control plane once await-ready has annotated it.
 nodes() {
-    k get nodes -o go-template='{{range .items}}node {{.metadata.name}} {{with .status.nodeInfo.machineID}}{{.}}{{else}}-{{end}} {{with .spec.podCIDR}}{{.}}{{else}}-{{end}} {{$address := "-"}}{{range .status.addresses}}{{if eq .type "InternalIP"}}{{$address = .address}}{{end}}{{end}}{{$address}} {{$role := "worker"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$role = "control-plane"}}{{end}}{{end}}{{$role}} {{.status.capacity.cpu}} {{.status.capacity.memory}}
+    k get nodes -o go-template='{{range .items}}node {{.metadata.name}} {{with .status.nodeInfo.machineID}}{{.}}{{else}}-{{end}} {{$state := "joined"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$state = "joining"}}{{end}}{{end}}{{range $key, $value := .metadata.annotations}}{{if eq $key "pooldeck/joined"}}{{$state = "joined"}}{{end}}{{end}}{{range .spec.taints}}{{if eq .key "pooldeck/startup"}}{{$state = "joining"}}{{end}}{{end}}{{$state}} {{$address := "-"}}{{range .status.addresses}}{{if eq .type "InternalIP"}}{{$address = .address}}{{end}}{{end}}{{$address}} {{$role := "worker"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$role = "control-plane"}}{{end}}{{end}}{{$role}} {{.status.capacity.cpu}} {{.status.capacity.memory}}
 {{end}}'
 }

@@ -226,6 +226,17 @@ redact_urls() { sed 's|://[^/ ]*@|://|g'; }
 
 # kubectl as cluster admin, on a control plane.
 k() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout=15s "$@"; }
+# pod_warnings SELECTOR...: prints the last crash message and Warning events of up to three matching pods that are not Ready.
+pod_warnings() {
+    k get pods -A "$@" -o 'jsonpath={range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}' |
+        grep -v ' True$' | head -n 3 | while read -r pod_namespace pod_name pod_uid _; do
+        {
+            k -n "$pod_namespace" get pod "$pod_name" -o 'jsonpath={.status.containerStatuses[*].lastState.terminated.message}' | grep . | tail -n 1
+            k -n "$pod_namespace" get events --field-selector "type=Warning,involvedObject.uid=$pod_uid" \
+                -o 'jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}' | awk 'NF && !seen[$1]++' | tail -n 2
+        } | sed -E "s/ \"[0-9a-f]{64}\"//; s/^/pod $pod_name: /"
+    done
+}
 # Fails if the Node named POOLDECK_NODE is no longer the planned machine.
 require_same_node() {
     machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') || retry_later 'the API server is unreachable'

@@ -177,7 +177,6 @@ installed_state() {
     ! grep -qs 'written by pooldeck' /etc/containerd/config.toml || emit mark containerd
     [ ! -e /etc/sysctl.d/90-pooldeck.conf ] || emit mark sysctl
     [ ! -e /etc/modules-load.d/pooldeck.conf ] || emit mark modules
-    [ ! -e /etc/systemd/system/pooldeck-network.service ] || emit mark network
     [ ! -e /etc/motd.d/pooldeck ] || emit mark motd
     if [ -e /var/lib/etcd/member ]; then
         # The CA key was created together with the pool.

@@ -9,8 +9,8 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::{
     model::{
-        Bytes, Capacity, ClusterStatus, ConnectError, ConnectErrorKind, ExpectedHardware, Facts,
-        FileLocation, MachineId, Member, NodeStatus, Pool, Repos, Role, Server, ServerName,
+        Bytes, Capacity, ClusterStatus, Cni, ConnectError, ConnectErrorKind, ExpectedHardware,
+        Facts, FileLocation, MachineId, Member, NodeStatus, Pool, Repos, Role, Server, ServerName,
         ServerStatus, SshAccess, Usage,
         pods::{EvictablePods, NamedPod},
         usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
@@ -208,19 +208,17 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
             },
             machine: MachineId(server.to_string()),
             address: format!("10.7.{n}.{slot}").parse().unwrap(),
-            cidr_index: slot,
             capacity: capacity(),
-            stale_routes: None,
         };
         (server.clone(), member)
     };
     Pool {
-        retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: format!("pool{n:02}").parse().unwrap(),
         desired: Capacity::new(16, Bytes::gib(63)),
         version: "v1.37.3".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),
+        cni: Cni::Flannel,
         repos: Repos::default(),
         env: Some("PROD".to_owned()),
         protected: true,

@@ -1,4 +1,4 @@
-//! Starts runs that finish pending cleanups and sync stale routes once a server is reachable again.
+//! Starts runs that finish pending cleanups once a server is reachable again.
 //!
 //! These go through the normal planner. A server is cleaned automatically only if it is enabled,
 //! its claim matches the pending cleanup, and the plan needs no typed confirmation.
@@ -7,8 +7,8 @@ use jiff::Timestamp;
 
 use super::{commands, state::ControllerState};
 use crate::{
-    model::{PendingCleanup, Pool, RunId, ServerName},
-    plan::{Clean, Confirmation, Request, Resize, Site, plan},
+    model::{PendingCleanup, ServerName},
+    plan::{Clean, Confirmation, Request, Site, plan},
     run::Run,
     store::{Commit, StoreError},
 };
@@ -16,7 +16,7 @@ use crate::{
 /// After this many unsuccessful runs the problem is left to the operator.
 const MAX_ATTEMPTS: usize = 2;
 
-/// Starts at most one run, for the first cleanup or route sync that is possible now.
+/// Starts at most one run, for the first cleanup that is possible now.
 pub fn start_next_run(
     state: &mut ControllerState,
     site: &Site,
@@ -29,27 +29,22 @@ pub fn start_next_run(
     let cleanable = cleanable.filter(|(server, cleanup)| {
         !state.unfenced.contains_key(*server) && can_auto_clean(state, server, cleanup, now)
     });
-    let cleanups = cleanable.map(|(server, _)| {
-        let server = server.clone();
-        (Request::from(Clean { server }), "captain (pending cleanup)")
-    });
-    let stale_pools = fleet.pools.values();
-    let stale_pools = stale_pools.filter(|pool| needs_route_sync(state, pool, now));
-    let route_syncs = stale_pools.map(|pool| {
-        let request = Request::from(Resize::unchanged(pool.name.clone()));
-        (request, "captain (route sync)")
+    let mut cleanups = cleanable.map(|(server, _)| {
+        Request::from(Clean {
+            server: server.clone(),
+        })
     });
     // Skip requests that need the pool's API or a confirmation, so that they do not block the rest.
-    let planned = |(request, by)| {
+    let planned = |request| {
         let plan = plan(fleet, observed, &request, now, site).ok()?;
         let can_start = !plan.is_empty() && plan.summary.confirm == Confirmation::Yes;
-        can_start.then_some((plan, by))
+        can_start.then_some(plan)
     };
-    let Some((plan, by)) = cleanups.chain(route_syncs).find_map(planned) else {
+    let Some(plan) = cleanups.find_map(planned) else {
         return Ok(());
     };
     let mut commit = Commit::default();
-    commands::create_run(state, &mut commit, plan, by, now)?;
+    commands::create_run(state, &mut commit, plan, "captain (pending cleanup)", now)?;
     match state.commit(commit) {
         Err(StoreError::Conflict(_)) => Ok(()),
         other => other,
@@ -90,25 +85,6 @@ fn can_auto_clean(
         && status
             .last_seen
             .is_some_and(|at| cleanup.since < at || clock_went_back(cleanup, now))
-}
-
-/// Whether a reachable member has stale routes and attempts left.
-fn needs_route_sync(state: &ControllerState, pool: &Pool, now: Timestamp) -> bool {
-    let snapshot = &state.snapshot;
-    let request = Request::from(Resize::unchanged(pool.name.clone()));
-    let failed_attempts = |name: &ServerName, since: RunId| {
-        let later = snapshot.runs.range(since..);
-        let syncs = later.filter(|(_, run)| run.plan().request == request);
-        // Cancelled runs count too, or the sync would restart after every cancel.
-        let failed = |run: &Run| run.skipped.contains_key(name) || run.rollback.is_some();
-        syncs.filter(|(_, run)| failed(run)).count()
-    };
-    pool.members.iter().any(|(name, member)| {
-        snapshot.allows_background_work(name, now)
-            && member
-                .stale_routes
-                .is_some_and(|run| failed_attempts(name, run) < MAX_ATTEMPTS)
-    })
 }
 
 /// Whether the record is dated in the future, which makes timestamp comparisons useless.

@@ -76,19 +76,18 @@ fn next_to_compact(snapshot: &Snapshot, limit: usize) -> Option<&Run> {
         .filter(|_| limit < prunable().map(size).sum())
 }
 
-/// Runs referenced by pending cleanups, stale routes, maintenance, busy servers or claims.
+/// Runs referenced by pending cleanups, maintenance, busy servers or claims.
 fn referenced_runs(snapshot: &Snapshot) -> BTreeSet<RunId> {
     let fleet = &snapshot.fleet;
     let members = || fleet.pools.values().flat_map(|pool| &pool.members);
     let cleanups = fleet.pending_cleanups.values().map(|cleanup| cleanup.run);
-    let stale_routes = members().filter_map(|(_, member)| member.stale_routes);
     let maintenance = fleet.maintenance_windows.values().filter_map(|it| it.run);
     let busy = fleet.busy.values().copied();
     let stuck = snapshot
         .runs
         .values()
         .filter(|run| needs_manual_finish(run, fleet));
-    let referenced = cleanups.chain(stale_routes).chain(maintenance).chain(busy);
+    let referenced = cleanups.chain(maintenance).chain(busy);
     let mut referenced: BTreeSet<RunId> = referenced.chain(stuck.map(Run::id)).collect();
     // A server's claim refers to the latest run that added it.
     let claimed = members()

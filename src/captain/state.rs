@@ -208,9 +208,6 @@ impl ControllerState {
             ..ServerRecord::default()
         };
         let mut commit = Commit::default();
-        if let Some(pool) = self.retire_node_cidr(server) {
-            commit.put(&self.snapshot, key::pool(&pool.name), Some(json(&pool)?));
-        }
         commit.put(&self.snapshot, key::server(server), Some(json(&fresh)?));
         let text = format!("forgot the machine ID of {server}; the next probe pins a new one");
         Ok((CommandResult::Done(text), commit))
@@ -224,16 +221,6 @@ impl ControllerState {
         let machine = status.and_then(|status| status.facts.as_ref()?.machine.as_ref());
         let replaced = machine.is_some_and(|machine| *machine != cleanup.machine);
         (self.snapshot.inventory.servers.contains_key(server) && !replaced).then_some(cleanup)
-    }
-
-    /// Returns the pool with this server's node CIDR permanently reserved, because an uncleaned
-    /// server may come back as a node.
-    fn retire_node_cidr(&self, server: &ServerName) -> Option<Pool> {
-        let fleet = &self.snapshot.fleet;
-        let cleanup = fleet.pending_cleanups.get(server)?;
-        let mut pool = fleet.pools.get(&cleanup.pool)?.clone();
-        pool.retired_cidr_indexes.insert(cleanup.cidr_index?);
-        Some(pool)
     }
 
     pub(super) fn write_pool(&mut self, pool: &Pool) -> Result<(), StoreError> {
@@ -459,7 +446,6 @@ impl ControllerState {
         pool.members.retain(|name, _| !departed.contains(name));
         if !run.is_open() {
             pool.desired = run.desired_at_end(&pool);
-            run.mark_stale_routes(&mut pool);
         }
         if pool.members.is_empty() {
             commit.writes.insert(key::pool(&pool.name), None);
@@ -479,9 +465,7 @@ impl ControllerState {
         reason: &str,
         now: Timestamp,
     ) -> Option<PendingCleanup> {
-        let pool = run.plan().pool.as_ref()?;
-        let slot = pool.members.get(server).map(|member| member.cidr_index);
-        let pool = pool.name.clone();
+        let pool = run.plan().pool.as_ref()?.name.clone();
         let machine = self.snapshot.fleet.machines.get(server)?.clone();
         Some(PendingCleanup {
             pool,
@@ -489,7 +473,6 @@ impl ControllerState {
             run: run.id(),
             since: now,
             reason: reason.to_owned(),
-            cidr_index: slot,
         })
     }
 }

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
 use crate::{
     model::{
-        Bytes, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry,
+        Bytes, Cni, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry,
         usage::HistoryRange,
     },
     plan::IfBlocked,
@@ -234,6 +234,9 @@ pub struct CreateArgs {
     /// IPv4 range for Services
     #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<Ipv4Net>,
+    /// Pod network plugin
+    #[arg(long, value_enum, default_value_t)]
+    pub cni: Cni,
     /// Accept up to 5% less than the requested size
     #[arg(long)]
     pub accept_less: bool,

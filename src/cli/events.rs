@@ -183,6 +183,7 @@ pub fn result_lines(run: &Run) -> Vec<String> {
     for (server, reason) in &run.reverted {
         lines.push(format!("{server} stays in its pool: {reason}"));
     }
+    lines.extend(run.follow_up().map(|hint| format!("hint: {hint}")));
     lines.extend(run.proposed.as_ref().map(ToString::to_string));
     lines
 }

@@ -73,6 +73,7 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateArgs) -> CliResult {
         servers: args.server.iter().cloned().collect(),
         pod_cidr: args.pod_cidr,
         service_cidr: args.service_cidr,
+        cni: args.cni,
         sources: None,
         accept_less: args.accept_less,
     };
@@ -84,8 +85,7 @@ fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> CliResult {
         && args.memory.is_none()
         && args.add.is_empty()
         && args.remove.is_empty();
-    // A resize without arguments is how stale pod routes are repaired.
-    if no_change && !has_stale_routes(ctx, &args.name)? {
+    if no_change {
         return Err(CliError::usage(
             "no change requested",
             "pass `--cores`, `--memory`, `--add` or `--remove`",
@@ -102,16 +102,6 @@ fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> CliResult {
         if_blocked: args.if_blocked.into(),
     };
     operation::run(ctx, &Request::Resize(resize))
-}
-
-fn has_stale_routes(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult<bool> {
-    let status = session::status(ctx)?;
-    let pool = status.snapshot.fleet.pools.get(name);
-    Ok(pool.is_some_and(|pool| {
-        pool.members
-            .values()
-            .any(|member| member.stale_routes.is_some())
-    }))
 }
 
 /// Updates the pool's record directly, so no captain is needed.
@@ -271,6 +261,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         ),
         field("Version", &pool.version),
         field("API endpoint", format!("{}:6443", pool.endpoint())),
+        field("CNI", pool.cni),
         field("Pod CIDR", pool.pod_cidr),
         field("Service CIDR", pool.service_cidr),
         field("Protected", if pool.protected { "yes" } else { "no" }),

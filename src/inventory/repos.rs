@@ -52,9 +52,9 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
             .get("containerd_packages_key_fingerprint", fingerprint),
         allow_unsigned_packages: fields.get("allow_unsigned_packages", boolean) == Some(true),
         images: fields.get("images", image),
-        flannel_image: fields.get("flannel_image", image),
-        flannel_cni_plugin_image: fields.get("flannel_cni_plugin_image", image),
-        smoke_image: fields.get("smoke_image", image),
+        flannel_image: fields.get("flannel_image", image_reference),
+        flannel_cni_plugin_image: fields.get("flannel_cni_plugin_image", image_reference),
+        smoke_image: fields.get("smoke_image", image_reference),
         insecure_registry: fields.get("insecure_registry", boolean) == Some(true),
         registry_mirrors: fields.get("registry_mirrors", |key, node, errors| {
             by_registry(key, node, errors, mirrors)
@@ -267,6 +267,24 @@ fn image(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
         );
     }
     Some(value.trim_end_matches('/').to_owned())
+}
+
+/// containerd does not expand short names such as `busybox`.
+fn image_reference(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
+    let value = image(key, node, errors)?;
+    let is_full = value.split_once('/').is_some_and(|(registry, path)| {
+        (registry.contains(['.', ':']) || registry == "localhost") && path.contains(':')
+    });
+    if is_full {
+        return Some(value);
+    }
+    let hint = "include the registry and the tag, as in `docker.io/library/busybox:1.36`";
+    reject(
+        node,
+        errors,
+        format!("`{key}` is not a full image reference"),
+        hint,
+    )
 }
 
 fn by_registry<T>(

@@ -16,7 +16,7 @@ use super::{
     volumes::CachedVolume,
 };
 use crate::model::{
-    ClusterStatus, NodeStatus,
+    ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster_health::{Pressure, PressureKind, WarningEvent},
     pods::Resources,
 };
@@ -35,6 +35,11 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
     let max = allocatable
         .map(ResourceRequests::from_quantities)
         .unwrap_or_default();
+    let taints = || {
+        spec.and_then(|spec| spec.taints.as_ref())
+            .into_iter()
+            .flatten()
+    };
     NodeStatus {
         ready: ready.is_some_and(|ready| ready.status == "True"),
         cordoned: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
@@ -56,11 +61,13 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .flatten()
             .filter_map(pressure)
             .collect(),
-        tainted: spec
-            .and_then(|spec| spec.taints.as_ref())
-            .into_iter()
-            .flatten()
-            .any(is_blocking_user_taint),
+        tainted: taints().any(is_blocking_user_taint),
+        startup_taint: taints().any(|taint| taint.key == STARTUP_TAINT),
+        // The runtime's reason code appears only inside the message.
+        lacks_cni: ready
+            .filter(|ready| ready.status == "False")
+            .and_then(|ready| ready.message.as_ref())
+            .is_some_and(|message| message.contains("NetworkPluginNotReady")),
         ..NodeStatus::default()
     }
 }
@@ -68,7 +75,17 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
 /// Whether a user-defined taint prevents scheduling. Built-in taints mirror node conditions and the
 /// control-plane role, which are tracked separately.
 fn is_blocking_user_taint(taint: &Taint) -> bool {
-    taint.effect != "PreferNoSchedule" && !taint.key.contains("kubernetes.io/")
+    const BUILT_IN: [&str; 8] = [
+        "node-role.kubernetes.io/control-plane",
+        "node.kubernetes.io/not-ready",
+        "node.kubernetes.io/unreachable",
+        "node.kubernetes.io/unschedulable",
+        "node.kubernetes.io/memory-pressure",
+        "node.kubernetes.io/disk-pressure",
+        "node.kubernetes.io/pid-pressure",
+        "node.kubernetes.io/network-unavailable",
+    ];
+    taint.effect != "PreferNoSchedule" && !BUILT_IN.contains(&taint.key.as_str())
 }
 
 fn pressure(condition: &NodeCondition) -> Option<Pressure> {
@@ -175,6 +192,19 @@ mod tests {
     fn read_pod(spec: &serde_json::Value, phase: &str) -> CachedPod {
         let all = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": phase}});
         summarize_pod(&serde_json::from_value(all).unwrap())
+    }
+
+    #[test]
+    fn only_built_in_taints_are_ignored() {
+        for (key, expected) in [
+            ("node.kubernetes.io/not-ready", (false, false)),
+            ("node-role.kubernetes.io/infra", (true, false)),
+            (STARTUP_TAINT, (true, true)),
+        ] {
+            let node = json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}});
+            let status = summarize_node(&serde_json::from_value(node).unwrap());
+            assert_eq!((status.tainted, status.startup_taint), expected, "{key}");
+        }
     }
 
     #[test]

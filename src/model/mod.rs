@@ -6,6 +6,7 @@ pub mod backup;
 pub mod capacity;
 pub mod claim;
 pub mod cluster_health;
+pub mod cni;
 pub mod connect;
 pub mod credentials;
 pub mod error;
@@ -36,6 +37,7 @@ pub use self::{
     backup::BackupStatus,
     capacity::{Bytes, Capacity, SizeChange},
     claim::Claim,
+    cni::{Cni, STARTUP_TAINT},
     connect::{ConnectError, ConnectErrorKind},
     error::{Diagnostic, ErrorKind},
     id::{BootId, Epoch, FleetId, MachineId, PlanId, RunId},

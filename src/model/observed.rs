@@ -13,6 +13,7 @@ use super::{
     capacity::{Bytes, Capacity},
     claim::Claim,
     cluster_health::{Certificate, Pressure, PressureKind, WarningEvent},
+    cni::Cni,
     connect::ConnectError,
     id::{BootId, MachineId},
     name::{PoolName, ServerName},
@@ -54,7 +55,7 @@ impl Observed {
         error.is_some_and(|error| error.kind.is_gone())
             && self.reachable_cluster(pool).is_some_and(|it| {
                 let node = it.nodes.get(server.as_str());
-                node.is_none_or(|node| !node.ready)
+                node.is_none_or(|node| !node.is_kubelet_up())
             })
     }
 
@@ -66,7 +67,16 @@ impl Observed {
         self.servers.get(server).is_some_and(reachable)
             && self.reachable_cluster(pool).is_some_and(|it| {
                 let node = it.nodes.get(server.as_str());
-                node.is_some_and(|node| !node.ready)
+                node.is_some_and(|node| !node.is_kubelet_up())
+            })
+    }
+
+    /// Returns whether the operator has yet to install the CNI of a pool created without one.
+    pub fn awaits_cni(&self, pool: &Pool) -> bool {
+        pool.cni == Cni::None
+            && self.pools.get(&pool.name).is_some_and(|cluster| {
+                let nodes = || cluster.nodes.values();
+                nodes().all(|node| !node.ready) && nodes().any(|node| node.lacks_cni)
             })
     }
 
@@ -172,7 +182,7 @@ pub struct Facts {
     pub kubernetes: Vec<String>,
     /// API server URL from the kubelet or admin kubeconfig.
     pub cluster: Option<String>,
-    /// Configuration written by pooldeck that is present, such as `hosts` or `network`.
+    /// Configuration written by pooldeck that is present, such as `hosts` or `sysctl`.
     pub marks: Vec<String>,
     /// pooldeck's systemd units and their states: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB.service
     /// active/exited`.
@@ -296,6 +306,10 @@ impl ClusterStatus {
 /// A node as reported by the Kubernetes API.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a Node"
+)]
 pub struct NodeStatus {
     pub ready: bool,
     pub cordoned: bool,
@@ -320,9 +334,18 @@ pub struct NodeStatus {
     pub pressures: Vec<Pressure>,
     /// The node has a custom taint, so ordinary pods are not scheduled on it.
     pub tainted: bool,
+    /// The node still has the startup taint that the smoke test removes.
+    pub startup_taint: bool,
+    /// The kubelet works, but the node is NotReady because no CNI is configured.
+    pub lacks_cni: bool,
 }
 
 impl NodeStatus {
+    /// Returns whether the node is Ready, or would be if it had a CNI.
+    pub const fn is_kubelet_up(&self) -> bool {
+        self.ready || self.lacks_cni
+    }
+
     /// Returns whether the node is Ready, uncordoned and free of pressure taints. Memory pressure
     /// is ignored because most pods tolerate it.
     pub fn is_schedulable(&self) -> bool {

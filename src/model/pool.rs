@@ -1,10 +1,6 @@
 //! Pools and their members. A pool is one kubeadm cluster with a desired size.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    net::IpAddr,
-};
+use std::{collections::BTreeMap, fmt, net::IpAddr};
 
 use ipnet::Ipv4Net;
 use schemars::JsonSchema;
@@ -12,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     capacity::Capacity,
-    id::{MachineId, RunId},
+    cni::Cni,
+    id::MachineId,
     name::{PoolName, ServerName},
     repos::Repos,
 };
@@ -56,6 +53,7 @@ pub struct Pool {
     pub version: String,
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
+    pub cni: Cni,
     pub repos: Repos,
     /// Environment tag shown next to the name, such as `PROD`.
     pub env: Option<String>,
@@ -64,10 +62,6 @@ pub struct Pool {
     /// Incremented by every accepted run that affects the pool.
     pub generation: u64,
     pub members: BTreeMap<ServerName, Member>,
-    /// Node CIDRs that are never reused, because their servers were forgotten before cleanup and
-    /// may still be running. In testing, two nodes with the same CIDR assigned duplicate pod IPs.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub retired_cidr_indexes: BTreeSet<u16>,
 }
 
 /// A server's membership in a pool.
@@ -77,13 +71,8 @@ pub struct Member {
     pub machine: MachineId,
     /// Node IP.
     pub address: IpAddr,
-    /// Index of the node's /24 within the pool's pod CIDR.
-    pub cidr_index: u16,
     /// Hardware capacity, as last probed while the pool had no open run.
     pub capacity: Capacity,
-    /// The run whose route update this member missed. Cleared once its routes are synced.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stale_routes: Option<RunId>,
 }
 
 impl Pool {
@@ -93,15 +82,18 @@ impl Pool {
     }
 
     /// Returns the control-plane addresses in the order `member` tries them. A control plane starts
-    /// with itself; workers are spread evenly.
+    /// with itself; workers are spread by address.
     pub fn api_addresses(&self, member: &Member) -> Vec<IpAddr> {
         let control_planes = self.with_role(Role::ControlPlane);
         let mut addresses: Vec<IpAddr> = control_planes.map(|(_, it)| it.address).collect();
         let own_index = addresses
             .iter()
             .position(|address| *address == member.address);
-        let first =
-            own_index.unwrap_or_else(|| usize::from(member.cidr_index) % addresses.len().max(1));
+        let last_octet = match member.address {
+            IpAddr::V4(address) => address.octets()[3],
+            IpAddr::V6(address) => address.octets()[15],
+        };
+        let first = own_index.unwrap_or_else(|| usize::from(last_octet) % addresses.len().max(1));
         addresses.rotate_left(first);
         addresses
     }
@@ -117,10 +109,5 @@ impl Pool {
         self.with_role(Role::Worker)
             .map(|(_, member)| member.capacity)
             .sum()
-    }
-
-    /// Returns the /24 at `cidr_index` in the pod CIDR, or `None` if it is out of range.
-    pub fn node_cidr(&self, cidr_index: u16) -> Option<Ipv4Net> {
-        self.pod_cidr.subnets(24).ok()?.nth(cidr_index.into())
     }
 }

@@ -231,9 +231,6 @@ pub struct PendingCleanup {
     pub run: RunId,
     pub since: Timestamp,
     pub reason: String,
-    /// Its node CIDR, which stays reserved because its pods may still be running.
-    #[serde(default)]
-    pub cidr_index: Option<u16>,
 }
 
 impl PendingCleanup {

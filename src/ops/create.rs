@@ -8,12 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
-    model::{Bytes, Capacity, Pool, PoolName, Repos, Role, ServerName, error::ErrorKind},
+    model::{Bytes, Capacity, Cni, Pool, PoolName, Repos, Role, ServerName, error::ErrorKind},
     plan::{
         PlanError, Request, ServerGroup, WarningKind, builder,
         candidates::{Exclusion, Survey},
         cidr,
-        cidr::allocate_node_cidr,
         command::CommandLine,
         context::PlanContext,
         draft::Draft,
@@ -42,6 +41,7 @@ pub struct Create {
     pub pod_cidr: Option<Ipv4Net>,
     /// Defaults to a free /16.
     pub service_cidr: Option<Ipv4Net>,
+    pub cni: Cni,
     /// Overrides the inventory's repositories.
     pub sources: Option<Box<Repos>>,
     /// Accept up to 5% less capacity than requested.
@@ -84,6 +84,7 @@ impl Operation for Create {
             .option("server", &self.servers)
             .option("pod-cidr", self.pod_cidr)
             .option("service-cidr", self.service_cidr)
+            .option("cni", (self.cni != Cni::default()).then_some(self.cni))
             .flag("accept-less", self.accept_less)
     }
 
@@ -198,6 +199,7 @@ fn finish(
     let hardware: Capacity = placement.workers.iter().map(|it| it.capacity).sum();
     let (pool, incoming) = new_pool(context, request, &placement, hardware)?;
     let desired = pool.desired;
+    let awaits_cni = pool.cni == Cni::None;
     let steps = builder::change(&builder::MembershipChange {
         pool: &pool,
         fleet: context.fleet,
@@ -207,6 +209,7 @@ fn finish(
         lost: &[],
         unavailable: &[],
         accepted_losses: "",
+        awaits_cni,
     });
     let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
     let all = request.control_planes;
@@ -230,6 +233,7 @@ fn finish(
     ];
     let mut draft = Draft::for_pool(Request::Create(request.clone()), pool, steps);
     draft.policy.groups = groups;
+    draft.policy.awaits_cni = awaits_cni;
     draft.incoming(&incoming, reason);
     let summary = &mut draft.summary;
     let count = format::count(placement.workers.len(), "worker");
@@ -273,12 +277,12 @@ fn new_pool(
         desired = hardware;
     }
     let mut pool = Pool {
-        retired_cidr_indexes: BTreeSet::new(),
         name: request.pool.clone(),
         desired,
         version: format!("v{}", placement.version),
         pod_cidr,
         service_cidr,
+        cni: request.cni,
         repos: placement.sources.clone(),
         env: None,
         protected: true,
@@ -290,9 +294,9 @@ fn new_pool(
     let all = control_planes.chain(placement.workers.iter().map(|it| (it, Role::Worker)));
     let mut names = Vec::new();
     for (it, role) in all {
-        let member = allocate_node_cidr(context.fleet, &pool, it, role)?;
-        pool.members.insert(it.name().clone(), member);
+        pool.members.insert(it.name().clone(), it.to_member(role));
         names.push(it.name().clone());
     }
+    cidr::check_capacity(&pool)?;
     Ok((pool, names))
 }

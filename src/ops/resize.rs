@@ -16,9 +16,8 @@ use crate::{
     },
     plan::{
         Plan, PlanError, Request, Step, builder,
-        builder::sync_routes,
         candidates::{Exclusion, Survey},
-        cidr::allocate_node_cidr,
+        cidr,
         command::CommandLine,
         context,
         context::PlanContext,
@@ -54,7 +53,7 @@ pub struct Resize {
 }
 
 impl Resize {
-    /// Returns a request that keeps the membership and only syncs stale routes.
+    /// Returns a request that changes nothing.
     pub const fn unchanged(pool: PoolName) -> Self {
         Self {
             pool,
@@ -217,6 +216,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     let mut draft = Draft::for_pool(Request::Resize(request.clone()), next, steps);
     draft.policy.if_blocked = request.if_blocked;
     draft.policy.has_alternatives = true;
+    draft.policy.awaits_cni = context.observed.awaits_cni(pool);
     draft.incoming(&resolution.incoming, |name, _| {
         if request.add.contains(name) {
             "requested by name".to_owned()
@@ -233,12 +233,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     });
     draft.baseline(context, pool);
     let summary = &mut draft.summary;
-    summary.title = if resolution.keeps_membership() && !draft.steps.is_empty() {
-        let nodes = format::count(draft.steps.len(), "node");
-        format!("sync routes on {nodes} of {}", pool.name)
-    } else {
-        title(pool, &resolution.incoming, &resolution.outgoing)
-    };
+    summary.title = title(pool, &resolution.incoming, &resolution.outgoing);
     summary.after = select::total(&resolution.workers);
     summary.desired = desired;
     summary.near_match = near_match;
@@ -256,6 +251,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     if !resolution.incoming.is_empty() {
         draft.note_repos(context, &repos);
         draft.note_firewall();
+        draft.note_smoke_test();
         draft.note_reservations();
     }
     if resolution.outgoing.is_empty() {
@@ -335,10 +331,11 @@ impl Resolution<'_> {
         };
         for name in &self.incoming {
             if let Some(it) = survey.candidates.iter().find(|it| it.name() == name) {
-                let member = allocate_node_cidr(context.fleet, &next, it, Role::Worker)?;
-                next.members.insert(name.clone(), member);
+                next.members
+                    .insert(name.clone(), it.to_member(Role::Worker));
             }
         }
+        cidr::check_capacity(&next)?;
         Ok(next)
     }
 
@@ -356,7 +353,7 @@ impl Resolution<'_> {
         pods: &PodImpact,
     ) -> Vec<Step> {
         if self.keeps_membership() {
-            return sync_routes(&self.stale_routes(context));
+            return Vec::new();
         }
         builder::change(&builder::MembershipChange {
             pool: next,
@@ -367,11 +364,11 @@ impl Resolution<'_> {
             lost,
             unavailable: &self.unavailable(context),
             accepted_losses: &pods.accepted_losses(),
+            awaits_cni: context.observed.awaits_cni(self.pool),
         })
     }
 
-    /// Returns the remaining members that are in maintenance or lost. Their routes are synced when
-    /// they return.
+    /// Returns the remaining members that are in maintenance or lost.
     fn unavailable(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
         let remaining = self.pool.members.keys();
         let remaining = remaining.filter(|name| !self.outgoing.contains(name));
@@ -384,20 +381,6 @@ impl Resolution<'_> {
 
     fn keeps_membership(&self) -> bool {
         self.incoming.is_empty() && self.outgoing.is_empty()
-    }
-
-    /// Returns the enabled, reachable members whose routes are out of date.
-    fn stale_routes(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
-        let is_available = |name: &ServerName| {
-            let status = context.observed.servers.get(name);
-            let in_service = context.fleet.maintenance(name, context.now).is_none();
-            let server = context.fleet.servers.get(name);
-            let is_enabled = server.is_some_and(|it| it.enabled);
-            is_enabled && in_service && status.is_some_and(|status| status.error.is_none())
-        };
-        let members = self.pool.members.iter();
-        let stale = members.filter(|(name, it)| it.stale_routes.is_some() && is_available(name));
-        stale.map(|(name, _)| name.clone()).collect()
     }
 
     /// Explains why a request to shrink removes nothing, and suggests the worker that comes

@@ -58,8 +58,7 @@ pub(crate) fn warn_unavailable(draft: &mut Draft, context: &PlanContext<'_>) {
     }
 }
 
-/// Notes the members that the final verification skips, and those that may fail it. A server whose
-/// maintenance has expired is verified like any other.
+/// Notes the unavailable members that the run leaves alone.
 fn note_verification(draft: &mut Draft, context: &PlanContext<'_>) {
     let mut steps = draft.steps.iter();
     let Some(verify) = steps.find(|step| step.action == Action::VerifyPool) else {
@@ -72,20 +71,14 @@ fn note_verification(draft: &mut Draft, context: &PlanContext<'_>) {
             continue;
         }
         let skipped = |state| format!("{name} is {state} and is skipped");
-        let at_risk =
-            |state| format!("{name} {state}; the final verification fails unless it is Ready");
         if context.fleet.maintenance(name, context.now).is_some() {
             summary.notes.push(skipped("in maintenance"));
         } else if env::is_exempt(verify, name) {
             summary.notes.push(skipped("lost"));
-        } else if context.fleet.maintenance_windows.contains_key(name) {
-            summary
-                .unknown
-                .push(at_risk("is past its maintenance window"));
         } else if member.role == Role::Worker && context.observed.is_kubelet_down(&pool.name, name)
         {
             // Control planes are covered by the quorum warning.
-            summary.unknown.push(at_risk("is reachable but NotReady"));
+            summary.notes.push(skipped("NotReady"));
         }
     }
 }

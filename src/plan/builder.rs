@@ -7,7 +7,7 @@ use super::{
     env::Env, pods::ANY_WORKLOAD, repos::ResolvedRepos,
 };
 use crate::{
-    model::{Fleet, Member, Pool, Role, RunId, ServerName},
+    model::{Cni, Fleet, Member, Pool, Role, RunId, ServerName},
     steps::DRAIN_SECONDS,
 };
 
@@ -23,10 +23,12 @@ pub(crate) struct MembershipChange<'a> {
     /// Outgoing servers that are unreachable. Their Nodes are deleted and their cleanup stays
     /// pending.
     pub lost: &'a [ServerName],
-    /// Remaining members that are lost or in maintenance. Their routes are synced later.
+    /// Remaining members that are lost or in maintenance. The verification ignores them.
     pub unavailable: &'a [ServerName],
     /// Workloads whose data loss the operator confirms.
     pub accepted_losses: &'a str,
+    /// The pool has no CNI yet, so new nodes are neither tainted nor tested.
+    pub awaits_cni: bool,
 }
 
 /// Collects steps and assigns their IDs.
@@ -94,12 +96,6 @@ impl StepBuilder {
 pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     let mut builder = StepBuilder::default();
     let pool = change.pool;
-    let old =
-        |name: &ServerName| !change.incoming.contains(name) && !change.outgoing.contains(name);
-    let is_available =
-        |name: &&ServerName| !change.lost.contains(name) && !change.unavailable.contains(name);
-    // Existing members get the new routes while the new servers are prepared.
-    let growing = !change.incoming.is_empty();
     let mut before_verify = Vec::new();
     let mut removed = Vec::new();
     // Delete lost nodes first: nothing depends on them, and their pods are rescheduled sooner.
@@ -113,16 +109,6 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
             .push(StateChange::ForceRemove);
         removed.push(step);
     }
-    if growing {
-        for name in pool
-            .members
-            .keys()
-            .filter(|name| !change.incoming.contains(name))
-            .filter(is_available)
-        {
-            before_verify.push(routes(&mut builder, name, &[]));
-        }
-    }
     let added = join_servers(&mut builder, change);
     before_verify.extend(&added);
     for name in change.outgoing {
@@ -134,16 +120,6 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
                 &added,
                 change.accepted_losses,
             ));
-        }
-    }
-    if !change.outgoing.is_empty() {
-        for name in pool
-            .members
-            .keys()
-            .filter(|name| old(name) || change.incoming.contains(name))
-            .filter(is_available)
-        {
-            before_verify.push(routes(&mut builder, name, &removed));
         }
     }
     before_verify.extend(&removed);
@@ -159,15 +135,6 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
         }
     }
     builder.steps
-}
-
-fn routes(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId]) -> StepId {
-    let step = builder.add(Action::Routes, name, needs, Env::new());
-    builder
-        .policy(step)
-        .on_success
-        .push(StateChange::SyncRoutes);
-    step
 }
 
 /// Adds the removal of a worker, from cordon to release, starting after `after`.
@@ -258,13 +225,15 @@ pub(crate) fn clean(
     builder.steps
 }
 
-/// Prepares all new servers in parallel and joins them. Returns the last step of each.
+/// Prepares all new servers in parallel and joins them. Returns the steps that verify the nodes.
 ///
 /// Control planes join one at a time, because etcd allows only one learner.
 fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec<StepId> {
     let mut ready = Vec::new();
     let mut etcd: Vec<IpAddr> = Vec::new();
     let mut init = None;
+    let has_flannel = change.pool.cni == Cni::Flannel;
+    let mut network = Vec::new();
     // Workers wait until etcd membership is stable: a failed election would fail all their joins.
     let mut gate = Vec::new();
     for (name, member) in joining(change, Role::ControlPlane) {
@@ -279,14 +248,17 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
             ),
             _ => (
                 Action::Join,
-                env::join(name, member, others, &change.pool.repos),
+                env::join(name, member, others, &change.pool.repos, false),
             ),
         };
         let joined = builder.add(action, name, &needs, env);
+        if others.is_empty() && has_flannel {
+            network.push(builder.add(Action::Network, name, &[joined], Env::new()));
+        }
         let node_ready = builder.add(
             Action::AwaitReady,
             name,
-            &[joined],
+            &[&[joined], &network[..]].concat(),
             await_env(change, name, member, others),
         );
         if others.is_empty() {
@@ -301,16 +273,16 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
     for (name, member) in joining(change, Role::Worker) {
         let mut needs = prepare(builder, change, name, member);
         needs.extend(&gate);
-        let join = builder.add(
-            Action::Join,
-            name,
-            &needs,
-            env::join(name, member, &[], &change.pool.repos),
-        );
+        if has_flannel && init.is_none() {
+            // The images that Flannel was installed with may no longer be available to a new node.
+            needs = vec![builder.add(Action::Network, name, &needs, Env::new())];
+        }
+        let env = env::join(name, member, &[], &change.pool.repos, !change.awaits_cni);
+        let join = builder.add(Action::Join, name, &needs, env);
         let node_ready = builder.add(
             Action::AwaitReady,
             name,
-            &[join],
+            &[&[join], &network[..]].concat(),
             await_env(change, name, member, &[]),
         );
         // Even a failed join can create the Node. It is deleted after the join is undone, because a
@@ -318,7 +290,12 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
         builder.policy(node_ready).undo = UndoRule::CleansUpAfter(join);
         ready.push(node_ready);
     }
-    for step in &ready {
+    let tests = if change.awaits_cni {
+        Vec::new()
+    } else {
+        smoke_tests(builder, change.pool, ready.split_at(etcd.len()))
+    };
+    for step in if change.awaits_cni { &ready } else { &tests } {
         builder
             .policy(*step)
             .on_success
@@ -328,7 +305,32 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
         // Deleting a Node needs the API server, which undoing init removes.
         builder.policy(init).undo = UndoRule::After(ready.clone());
     }
-    ready
+    [ready, tests].concat()
+}
+
+/// Adds a smoke test after each of the steps that wait for a node to be Ready.
+///
+/// A test needs a CoreDNS replica on another node. For a single control plane that node is a worker,
+/// which takes no pods until it has passed its own test.
+fn smoke_tests(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    (control_planes, workers): (&[StepId], &[StepId]),
+) -> Vec<StepId> {
+    let mut add = |ready: StepId, peers: &[StepId]| {
+        let name = builder.steps[ready.0 as usize].target.clone();
+        let needs = [&[ready], peers].concat();
+        builder.add(
+            Action::SmokeTest,
+            &name,
+            &needs,
+            env::smoke_test(pool, &name),
+        )
+    };
+    let mut tests: Vec<_> = workers.iter().map(|it| add(*it, &[])).collect();
+    let peers = tests.clone();
+    tests.extend(control_planes.iter().map(|it| add(*it, &peers)));
+    tests
 }
 
 fn joining<'a>(
@@ -359,7 +361,6 @@ fn prepare(
                 env::preflight(member, pool, change.repos),
             ),
             (Action::Prepare, env::prepare(pool, member, change.repos)),
-            (Action::Network, Env::new()),
         ],
     )
 }
@@ -445,14 +446,5 @@ pub(crate) fn end_maintenance(pool: &Pool, name: &ServerName, run: RunId) -> Vec
         .policy(step)
         .on_success
         .push(StateChange::EndMaintenance);
-    builder.steps
-}
-
-/// Returns the steps that rewrite the pod routes on `names`.
-pub(crate) fn sync_routes(names: &[ServerName]) -> Vec<Step> {
-    let mut builder = StepBuilder::default();
-    for name in names {
-        routes(&mut builder, name, &[]);
-    }
     builder.steps
 }

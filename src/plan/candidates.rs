@@ -9,7 +9,8 @@ use jiff::Timestamp;
 
 use super::Site;
 use crate::model::{
-    Capacity, Facts, Fleet, MachineId, Observed, Server, ServerName, ServerState, server_state,
+    Capacity, Facts, Fleet, MachineId, Member, Observed, Role, Server, ServerName, ServerState,
+    server_state,
 };
 
 /// A spare server that can become a node.
@@ -21,14 +22,21 @@ pub(crate) struct Candidate<'a> {
     pub capacity: Capacity,
     /// The node IP.
     pub address: Ipv4Addr,
-    /// The layer-2 subnet of `address`.
-    pub subnet: Ipv4Net,
     pub facts: &'a Facts,
 }
 
 impl Candidate<'_> {
     pub fn name(&self) -> &ServerName {
         &self.server.name
+    }
+
+    pub fn to_member(&self, role: Role) -> Member {
+        Member {
+            role,
+            machine: self.machine.clone(),
+            address: self.address.into(),
+            capacity: self.capacity,
+        }
     }
 }
 
@@ -126,24 +134,20 @@ fn check_eligible<'a>(
         }
         None => return Err("node address unknown".to_owned()),
     };
-    let subnet = subnet_of(address, &facts.addresses).ok_or_else(|| {
-        format!("{address} is not assigned to any interface; set `pooldeck_address`")
-    })?;
+    let mut assigned = facts
+        .addresses
+        .iter()
+        .filter_map(|text| text.parse::<Ipv4Net>().ok());
+    if !assigned.any(|net| net.addr() == address) {
+        return Err(format!(
+            "{address} is not assigned to any interface; set `pooldeck_address`"
+        ));
+    }
     Ok(Candidate {
         server,
         machine,
         capacity: facts.capacity,
         address,
-        subnet,
         facts,
     })
-}
-
-/// The subnet of the interface that has this address.
-fn subnet_of(address: Ipv4Addr, addresses: &[String]) -> Option<Ipv4Net> {
-    addresses
-        .iter()
-        .filter_map(|text| text.parse::<Ipv4Net>().ok())
-        .find(|net| net.addr() == address)
-        .map(|net| net.trunc())
 }

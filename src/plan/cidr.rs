@@ -1,16 +1,16 @@
-//! Allocates and validates pod, service and node CIDRs.
+//! Allocates and validates pod and service CIDRs.
 //!
 //! A pool's CIDRs must not overlap any network used by a server, another pool or the captain's
 //! host.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::{PlanError, Site, candidates::Candidate, format};
-use crate::model::{Facts, Fleet, Member, Observed, Pool, Role};
+use super::{PlanError, Site, format};
+use crate::model::{Facts, Fleet, Observed, Pool};
 
-/// Prefix length of a node's pod CIDR: 254 addresses, above kubelet's default of 110 pods.
+/// Prefix length of a node's pod CIDR: the controller manager's default.
 pub(crate) const NODE_PREFIX: u8 = 24;
 /// kube-apiserver rejects a larger service CIDR.
 const LARGEST_SERVICES: u8 = 12;
@@ -204,44 +204,19 @@ fn invalid_cidr(what: &str, net: Ipv4Net, reason: &str) -> PlanError {
     )
 }
 
-/// Builds the member record of a joining server, with the first free node CIDR.
-///
-/// The CIDR of a server that left without verified cleanup stays reserved, because its pods may
-/// still be running.
-pub(crate) fn allocate_node_cidr(
-    fleet: &Fleet,
-    pool: &Pool,
-    candidate: &Candidate<'_>,
-    role: Role,
-) -> Result<Member, PlanError> {
-    let pending = fleet
-        .pending_cleanups
-        .values()
-        .filter(|cleanup| cleanup.pool == pool.name);
-    let members = pool.members.values().map(|member| member.cidr_index);
-    let used: BTreeSet<u16> = members
-        .chain(pending.filter_map(|cleanup| cleanup.cidr_index))
-        .chain(pool.retired_cidr_indexes.iter().copied())
-        .collect();
-    let cidr_index = (0..=u16::MAX)
-        .find(|cidr_index| !used.contains(cidr_index) && pool.node_cidr(*cidr_index).is_some());
-    let Some(cidr_index) = cidr_index else {
-        return Err(PlanError::precondition(
-            format!(
-                "pod CIDR {} of pool \"{}\" is exhausted at {}",
-                pool.pod_cidr,
-                pool.name,
-                format::count(pool.members.len(), "node")
-            ),
-            "create a pool with a larger `--pod-cidr`",
-        ));
-    };
-    Ok(Member {
-        role,
-        machine: candidate.machine.clone(),
-        address: candidate.address.into(),
-        cidr_index,
-        capacity: candidate.capacity,
-        stale_routes: None,
-    })
+/// Checks that the controller manager can allocate a node CIDR to every member.
+pub(crate) fn check_capacity(pool: &Pool) -> Result<(), PlanError> {
+    let limit = 1_usize << NODE_PREFIX.saturating_sub(pool.pod_cidr.prefix_len());
+    if pool.members.len() <= limit {
+        return Ok(());
+    }
+    Err(PlanError::precondition(
+        format!(
+            "pod CIDR {} of pool \"{}\" is exhausted at {}",
+            pool.pod_cidr,
+            pool.name,
+            format::count(limit, "node")
+        ),
+        "create a pool with a larger `--pod-cidr`",
+    ))
 }

@@ -6,8 +6,8 @@ use jiff::Timestamp;
 
 use super::{PlanError, Site, candidates, candidates::Survey};
 use crate::model::{
-    ClusterStatus, ConnectError, Fleet, Observed, Pool, PoolName, PreflightFinding, Role, Server,
-    ServerName, ServerState, ServerStatus,
+    ClusterStatus, ConnectError, Fleet, NodeStatus, Observed, Pool, PoolName, PreflightFinding,
+    Role, Server, ServerName, ServerState, ServerStatus,
     error::{Diagnostic, ErrorKind},
 };
 
@@ -89,7 +89,7 @@ impl<'a> PlanContext<'a> {
         let ready = |name: &ServerName| {
             nodes
                 .and_then(|nodes| nodes.get(name.as_str()))
-                .is_some_and(|node| node.ready)
+                .is_some_and(NodeStatus::is_kubelet_up)
         };
         let all = pool.with_role(Role::ControlPlane).count();
         let healthy = pool

@@ -9,11 +9,11 @@ use super::{
     Action, Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanContext,
     PlanSummary, Quorum, Request, RunPolicy, Step, Warning, WarningKind, builder,
     candidates::Survey,
-    format,
+    env, format,
     repos::{ResolvedRepos, untested},
     reservation::Reservation,
 };
-use crate::model::{Fleet, PlanId, Pool, Role, ServerName, release};
+use crate::model::{Cni, Fleet, PlanId, Pool, Role, ServerName, release};
 
 /// A plan without its ID.
 pub(crate) struct Draft {
@@ -113,8 +113,24 @@ impl Draft {
             pool.service_cidr,
             pool.endpoint()
         ));
+        if pool.cni == Cni::Flannel {
+            let note = "CNI: Flannel (VXLAN, UDP port 8472), which does not enforce NetworkPolicy";
+            self.summary.notes.push(note.to_owned());
+        }
         self.note_firewall();
+        self.note_smoke_test();
         self.note_reservations();
+    }
+
+    /// Notes how new nodes are tested, and the images that they pull besides those of kubeadm.
+    pub fn note_smoke_test(&mut self) {
+        let Some(pool) = &self.pool else { return };
+        self.summary.notes.push(if self.policy.awaits_cni {
+            "nodes stay NotReady and untested until you install a CNI".to_owned()
+        } else {
+            let images = env::extra_images(pool, false).join(", ");
+            format!("new nodes must pass a network smoke test; they also pull {images}")
+        });
     }
 
     /// Describes what joining servers install. The version and repositories are the first note.

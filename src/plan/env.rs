@@ -6,9 +6,10 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use serde_json::json;
 
-use super::{Step, kubeadm, repos::ResolvedRepos};
+use super::{Step, flannel, kubeadm, repos::ResolvedRepos};
 use crate::model::{
-    MIN_DISK, Member, Pool, Repos, Role, RunId, Server, ServerName, credentials::PROXY_CREDENTIALS,
+    Cni, MIN_DISK, Member, Pool, Repos, Role, RunId, Server, ServerName,
+    credentials::PROXY_CREDENTIALS,
 };
 
 /// Script variables by full name, including the `POOLDECK_` prefix.
@@ -78,14 +79,6 @@ pub(crate) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> En
     variables
 }
 
-/// Returns a member's pod CIDR, or an empty string for a non-member.
-pub(crate) fn node_cidr(pool: &Pool, name: &ServerName) -> String {
-    pool.members
-        .get(name)
-        .and_then(|member| pool.node_cidr(member.cidr_index))
-        .map_or_else(String::new, |net| net.to_string())
-}
-
 pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {
     bootstrap(
         kubeadm::init(pool, name, member, repos),
@@ -105,9 +98,16 @@ fn bootstrap(configuration: String, member: &Member, repos: &Repos) -> Env {
     ])
 }
 
-/// `etcd` lists the etcd members after the join, and is empty for a worker.
-pub(crate) fn join(name: &ServerName, member: &Member, etcd: &[IpAddr], repos: &Repos) -> Env {
-    let mut env = bootstrap(kubeadm::join(name, member), member, repos);
+/// `etcd` lists the etcd members after the join, and is empty for a worker. A `tainted` node
+/// registers with the startup taint.
+pub(crate) fn join(
+    name: &ServerName,
+    member: &Member,
+    etcd: &[IpAddr],
+    repos: &Repos,
+    tainted: bool,
+) -> Env {
+    let mut env = bootstrap(kubeadm::join(name, member, tainted), member, repos);
     env.extend(etcd_members(etcd));
     env
 }
@@ -130,7 +130,7 @@ pub(crate) fn await_ready(
         .collect();
     env([
         ("NODE", name.to_string()),
-        ("NODE_CIDR", node_cidr(pool, name)),
+        ("CNI", pool.cni.to_string()),
         ("MACHINE_ID", member.machine.to_string()),
         ("NODE_IP", member.address.to_string()),
         ("VERSION", pool.version.clone()),
@@ -142,6 +142,31 @@ pub(crate) fn await_ready(
         ),
         ("LABELS", labels.join(",")),
     ])
+}
+
+pub(crate) fn smoke_test(pool: &Pool, name: &ServerName) -> Env {
+    let mut env = node(pool, name);
+    env.insert(
+        "POOLDECK_SMOKE_IMAGE".to_owned(),
+        smoke_image(pool).to_owned(),
+    );
+    env
+}
+
+/// The default is the image that Kubernetes' own tests use, which avoids Docker Hub's rate limit.
+fn smoke_image(pool: &Pool) -> &str {
+    let image = pool.repos.smoke_image.as_deref();
+    image.unwrap_or("registry.k8s.io/e2e-test-images/busybox:1.36.1-1")
+}
+
+/// Returns the images that a new node needs besides those of kubeadm.
+pub(crate) fn extra_images(pool: &Pool, awaits_cni: bool) -> Vec<&str> {
+    let mut images = Vec::new();
+    if pool.cni == Cni::Flannel {
+        images.extend(flannel::images(&pool.repos));
+    }
+    images.extend((!awaits_cni).then(|| smoke_image(pool)));
+    images
 }
 
 /// Identifies a Node by name and machine ID, because another machine may have taken the name.

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use super::{repos::ResolvedRepos, reservation::Reservation};
-use crate::model::{Member, Pool, Repos, Role, ServerName};
+use crate::model::{Member, Pool, Repos, Role, STARTUP_TAINT, ServerName};
 
 const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
@@ -26,7 +26,7 @@ pub(crate) fn init(
         "kind": "InitConfiguration",
         "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": PORT},
         "nodeRegistration": registration(name, member),
-        "patches": {"directory": "/run/pooldeck/init/patches"},
+        "patches": {"directory": "/etc/kubernetes/patches"},
         // This phase would print a bootstrap token.
         "skipPhases": ["show-join-command"],
         // Slow disks can take minutes. The step timeout exceeds the sum of these.
@@ -51,8 +51,6 @@ pub(crate) fn init(
             "dnsDomain": "cluster.local",
         },
         "controllerManager": {"extraArgs": [
-            // The planner assigns node CIDRs, so routes are known in advance.
-            {"name": "allocate-node-cidrs", "value": "false"},
             // Each controller requests a service account at startup. At the default 20 QPS that
             // delayed the first pod by five seconds.
             {"name": "kube-api-qps", "value": "100"},
@@ -95,7 +93,7 @@ pub(crate) fn kubelet_drop_in(member: &Member, repos: &Repos) -> String {
 ///
 /// The script writes the discovery file and replaces the `POOLDECK_KEY` placeholder with the
 /// certificate key.
-pub(crate) fn join(name: &ServerName, member: &Member) -> String {
+pub(crate) fn join(name: &ServerName, member: &Member, tainted: bool) -> String {
     let mut join = json!({
         "apiVersion": API,
         "kind": "JoinConfiguration",
@@ -113,6 +111,10 @@ pub(crate) fn join(name: &ServerName, member: &Member) -> String {
             "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": PORT},
             "certificateKey": "POOLDECK_KEY",
         });
+    }
+    if tainted {
+        join["nodeRegistration"]["taints"] =
+            json!([{"key": STARTUP_TAINT, "effect": "NoSchedule"}]);
     }
     join_documents(&[join])
 }

@@ -63,7 +63,7 @@ impl<'a> Linter<'a> {
     fn steps_by_server(&self) -> BTreeMap<&'a ServerName, Vec<&'a Step>> {
         let mut by_server: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for step in &self.plan.steps {
-            if !matches!(step.action, Action::Routes | Action::VerifyPool) {
+            if step.action != Action::VerifyPool {
                 by_server.entry(&step.target).or_default().push(step);
             }
         }
@@ -157,7 +157,10 @@ impl<'a> Linter<'a> {
     fn check_pool_order(&mut self) {
         let plan = self.plan;
         // New capacity is available before any is taken away.
-        let mut joined: Vec<&Step> = self.steps(Action::AwaitReady).collect();
+        let mut joined: Vec<&Step> = self
+            .steps(Action::AwaitReady)
+            .chain(self.steps(Action::SmokeTest))
+            .collect();
         joined.retain(|step| self.joining.contains(&step.target));
         for cordon in self.steps(Action::Cordon) {
             self.require_after(cordon, joined.iter().copied());
@@ -189,6 +192,11 @@ impl<'a> Linter<'a> {
             || self.leaving != policy.leaving.iter().collect()
         {
             self.report("the preview and the policy list different servers");
+        }
+        if !policy.awaits_cni {
+            for server in &self.joining - &self.targets(Action::SmokeTest) {
+                self.report(format!("{server} joins without a smoke test"));
+            }
         }
         for server in &self.joining & &self.leaving {
             self.report(format!("{server} both joins and leaves"));
@@ -243,14 +251,10 @@ impl<'a> Linter<'a> {
 
     fn check_members(&mut self, pool: &Pool) {
         let members = || pool.members.values();
-        let indexes: BTreeSet<_> = members().map(|it| it.cidr_index).collect();
         let machines: BTreeSet<_> = members().map(|it| &it.machine).collect();
         let addresses: BTreeSet<_> = members().map(|it| it.address).collect();
-        if [indexes.len(), machines.len(), addresses.len()] != [pool.members.len(); 3] {
-            self.report("two members share a node CIDR, machine ID or address");
-        }
-        if members().any(|it| pool.node_cidr(it.cidr_index).is_none()) {
-            self.report("a node CIDR is outside the pod CIDR");
+        if [machines.len(), addresses.len()] != [pool.members.len(); 2] {
+            self.report("two members share a machine ID or address");
         }
         let (pods, services) = (pool.pod_cidr, pool.service_cidr);
         if pods.contains(&services) || services.contains(&pods) {

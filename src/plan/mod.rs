@@ -13,6 +13,7 @@ pub mod context;
 pub mod draft;
 pub mod env;
 pub mod error;
+pub(crate) mod flannel;
 pub mod format;
 mod kubeadm;
 pub mod lint;
@@ -166,6 +167,7 @@ impl Plan {
             steps: Vec::new(),
             policy: RunPolicy {
                 joining: self.policy.joining.clone(),
+                awaits_cni: self.policy.awaits_cni,
                 ..RunPolicy::default()
             },
             generations: Generations::default(),

@@ -1,8 +1,7 @@
 //! Decides which servers can share a pool, and picks the first members of a new one.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
-use ipnet::Ipv4Net;
 use semver::Version;
 
 use super::{
@@ -20,8 +19,8 @@ use super::{
 };
 use crate::model::{Bytes, Capacity, Pool, Repos, Role, release};
 
-/// What all members of a pool share: architecture, layer-2 subnet and repositories.
-pub(crate) type PlacementGroup<'a> = (&'a str, Ipv4Net, &'a Repos);
+/// What all members of a pool share: architecture and repositories.
+pub(crate) type PlacementGroup<'a> = (&'a str, &'a Repos);
 
 /// Repositories in the request override those of the inventory.
 pub(crate) fn group_of<'a>(candidate: &Candidate<'a>, request: &'a Create) -> PlacementGroup<'a> {
@@ -29,7 +28,7 @@ pub(crate) fn group_of<'a>(candidate: &Candidate<'a>, request: &'a Create) -> Pl
         .sources
         .as_deref()
         .unwrap_or(&candidate.server.repos);
-    (candidate.facts.arch.as_str(), candidate.subnet, sources)
+    (candidate.facts.arch.as_str(), sources)
 }
 
 /// Groups the candidates. Named servers must all be in one group, and only that group is returned.
@@ -55,7 +54,7 @@ pub(crate) fn group_candidates<'a>(
                 "add",
                 outlier.name(),
                 describe_mismatch(first, outlier),
-                "choose servers with the same architecture, subnet and repositories",
+                "choose servers with the same architecture and repositories",
             ));
         }
         groups.retain(|other, _| *other == group);
@@ -65,24 +64,21 @@ pub(crate) fn group_candidates<'a>(
 
 /// Explains why two servers cannot share a pool.
 pub(crate) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) -> String {
-    if first.facts.arch != other.facts.arch {
-        let (actual, expected) = (&other.facts.arch, &first.facts.arch);
+    let (actual, expected) = (&other.facts.arch, &first.facts.arch);
+    if actual == expected {
+        format!("`pooldeck_kubernetes` differs from {}", first.name())
+    } else {
         format!(
             "architecture {actual} differs from {} ({expected})",
             first.name()
         )
-    } else if first.subnet != other.subnet {
-        let (actual, expected) = (other.subnet, first.subnet);
-        format!("subnet {actual} differs from {} ({expected})", first.name())
-    } else {
-        format!("`pooldeck_kubernetes` differs from {}", first.name())
     }
 }
 
 /// Excludes candidates whose architecture, network or runtime is incompatible with an existing
 /// pool.
 pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
-    let Some((name, control_plane)) = pool.with_role(Role::ControlPlane).next() else {
+    let Some((name, _)) = pool.with_role(Role::ControlPlane).next() else {
         return;
     };
     let facts = context
@@ -101,13 +97,6 @@ pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: 
             return Some(format!(
                 "architecture {} differs from {} ({arch})",
                 candidate.facts.arch, pool.name
-            ));
-        }
-        if !matches!(control_plane.address, IpAddr::V4(address) if candidate.subnet.contains(&address))
-        {
-            let (actual, expected) = (candidate.subnet, control_plane.address);
-            return Some(format!(
-                "subnet {actual} does not contain the control plane {expected}"
             ));
         }
         if let Some(net) = cidr::conflicting_network(pool, candidate.facts) {
@@ -170,7 +159,7 @@ impl Placement<'_> {
 pub(crate) fn place<'a>(
     context: &PlanContext<'_>,
     request: &Create,
-    (_, _, sources): PlacementGroup<'a>,
+    (_, sources): PlacementGroup<'a>,
     candidates: Vec<Candidate<'a>>,
     excluded: &mut Vec<Exclusion>,
 ) -> Result<Placement<'a>, PlanError> {

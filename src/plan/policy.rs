@@ -31,6 +31,8 @@ pub struct RunPolicy {
     pub has_alternatives: bool,
     /// Whether the plan can be confirmed before the pool's API has been queried.
     pub works_without_api: bool,
+    /// The pool has no CNI yet, so its nodes can neither become Ready nor be tested.
+    pub awaits_cni: bool,
     /// The pool's desired capacity before the run, restored if the run changes no member.
     pub desired_before: Capacity,
 }
@@ -115,15 +117,12 @@ pub enum OnFailure {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StateChange {
-    /// The joining server is a Ready node, and stays in the pool even if a later step fails.
+    /// The joining server is a working node, and stays in the pool even if a later step fails.
     AddMember,
     /// The server leaves its pool and is a spare again.
     Release,
     /// The server leaves its pool with its cleanup pending.
     ForceRemove,
-    /// The server's pod routes are current. Members without this change are marked as stale if the
-    /// pool's membership changed.
-    SyncRoutes,
     /// Takes effect only if the whole run succeeds.
     StartMaintenance {
         until: Timestamp,

@@ -86,7 +86,8 @@ fn no_healthy_worker_left(
     let is_down = |name: &&ServerName| {
         let status = context.observed.servers.get(*name);
         let node = nodes.and_then(|nodes| nodes.get(name.as_str()));
-        status.is_some_and(|status| status.error.is_some()) || node.is_some_and(|node| !node.ready)
+        status.is_some_and(|status| status.error.is_some())
+            || node.is_some_and(|node| !node.is_kubelet_up())
     };
     let removes_healthy = outgoing.iter().any(|it| !lost.contains(&it.server));
     (removes_healthy && !remaining.is_empty() && remaining.iter().all(is_down)).then(|| {

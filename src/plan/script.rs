@@ -6,11 +6,10 @@ use jiff::Timestamp;
 
 use super::{
     Action, Plan, RunsOn, Step,
-    env::{ETCD, env as variables, is_exempt, node_cidr},
+    env::{ETCD, env as variables, extra_images, is_exempt},
+    flannel,
 };
-use crate::model::{
-    Epoch, FleetId, Member, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName,
-};
+use crate::model::{Epoch, FleetId, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName};
 
 /// The run-wide values from which script variables are derived.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +91,7 @@ pub fn script(step: &Step, verb: ScriptVerb, env: &RunEnv, plan: &Plan) -> Scrip
         .with("POOLDECK_ROLE", &role.as_str())
         .with("POOLDECK_LIMIT", &step.timeout_s);
     script.env.extend(step.env.clone());
-    add_peer_env(&mut script.env, step, plan, env);
+    add_pool_env(&mut script.env, step, plan, env);
     let overridden = env.overridden.get(&step.target);
     if let (Action::Drain, Some(budgets)) = (step.action, overridden) {
         let names: Vec<&str> = budgets.iter().map(String::as_str).collect();
@@ -125,28 +124,32 @@ pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
     })
 }
 
-/// Adds the variables that describe the other members.
+/// Adds the variables that describe the whole pool.
 ///
 /// They are computed on demand because storing them per step would make a plan quadratic in the
 /// pool size.
-fn add_peer_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan, env: &RunEnv) {
+fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan, env: &RunEnv) {
     let Some(pool) = &plan.pool else { return };
-    let target = &step.target;
-    let peer_env = match step.action {
-        Action::Preflight => variables([("INBOUND", inbound(pool, target).join(" "))]),
-        Action::Network | Action::Routes => {
-            // Routes to leaving servers are kept until the sync that waits for their removal.
-            let has_left = step.action == Action::Routes && !step.needs.is_empty();
-            let is_present = |name: &ServerName| !has_left || stays(plan, env, name);
-            variables([
-                ("POD_CIDR", pool.pod_cidr.to_string()),
-                ("SERVICE_CIDR", pool.service_cidr.to_string()),
-                ("NODE_CIDR", node_cidr(pool, target)),
-                ("ROUTES", routes(pool, target, is_present).join(" ")),
-            ])
-        }
+    if plan.policy.awaits_cni {
+        script.insert("POOLDECK_AWAITS_CNI".to_owned(), "1".to_owned());
+    }
+    let pool_env = match step.action {
+        Action::Preflight | Action::Prepare => variables([
+            ("CNI", pool.cni.to_string()),
+            (
+                "EXTRA_IMAGES",
+                extra_images(pool, plan.policy.awaits_cni).join(" "),
+            ),
+        ]),
+        Action::Network => variables([
+            ("MANIFEST", flannel::manifest(pool)),
+            ("FLANNEL_IMAGES", flannel::images(&pool.repos).join(" ")),
+        ]),
         Action::VerifyPool => {
-            variables([("NODES", expected_nodes(pool, step, plan, env).join(" "))])
+            let nodes = expected_nodes(pool, step, plan, env);
+            let mut added = nodes.clone();
+            added.retain(|name| plan.policy.joining.contains(name.as_str()));
+            variables([("NODES", nodes.join(" ")), ("ADDED", added.join(" "))])
         }
         Action::Cordon | Action::Drain | Action::RemoveNode | Action::AwaitReady
             if plan.destroys_pool() || plan.policy.joining.len() == pool.members.len() =>
@@ -160,7 +163,7 @@ fn add_peer_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
         }
         _ => return,
     };
-    script.extend(peer_env);
+    script.extend(pool_env);
 }
 
 /// Returns whether a server is expected to be a member at the end of the run.
@@ -168,51 +171,10 @@ fn stays(plan: &Plan, env: &RunEnv, name: &ServerName) -> bool {
     env.reverted.contains(name) || !plan.policy.leaving.contains(name)
 }
 
-/// Returns the routes to the other members' pods: `10.244.3.0/24=10.0.0.8`.
-fn routes(
-    pool: &Pool,
-    target: &ServerName,
-    is_present: impl Fn(&ServerName) -> bool,
-) -> Vec<String> {
-    let others = pool.members.iter();
-    let others = others.filter(|(name, _)| *name != target && is_present(name));
-    let route = |(_, member): (_, &Member)| {
-        let range = pool.node_cidr(member.cidr_index)?;
-        Some(format!("{range}={}", member.address))
-    };
-    others.filter_map(route).collect()
-}
-
-/// Returns the nodes that the final verification expects to be Ready.
+/// Returns the nodes that the final verification expects to find.
 fn expected_nodes(pool: &Pool, step: &Step, plan: &Plan, env: &RunEnv) -> Vec<String> {
     let wanted = pool.members.keys().filter(|name| {
         stays(plan, env, name) && !env.skipped.contains(*name) && !is_exempt(step, name)
     });
     wanted.map(ToString::to_string).collect()
-}
-
-/// Returns the `source:port` pairs that a member's firewall must allow: kubelet from control
-/// planes, the API from all members and local pods, and etcd from other control planes.
-fn inbound(pool: &Pool, target: &ServerName) -> Vec<String> {
-    let Some(member) = pool.members.get(target) else {
-        return Vec::new();
-    };
-    let is_control_plane = |it: &Member| it.role == Role::ControlPlane;
-    let others = pool.members.iter().filter(|(other, _)| *other != target);
-    let mut all: Vec<String> = others
-        .flat_map(|(_, other)| {
-            let ports: &[u16] = match (is_control_plane(member), is_control_plane(other)) {
-                (true, true) => &[6443, 10250, 2379, 2380],
-                (true, false) => &[6443],
-                (false, true) => &[10250],
-                (false, false) => &[],
-            };
-            ports.iter().map(|port| format!("{}:{port}", other.address))
-        })
-        .collect();
-    let pods = pool
-        .node_cidr(member.cidr_index)
-        .filter(|_| is_control_plane(member));
-    all.extend(pods.map(|range| format!("{}:6443", range.network())));
-    all
 }

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 
 use crate::{
     model::{
-        Bytes, Capacity, Claim, Epoch, Facts, FleetId, MachineId, Maintenance, Member, PoolName,
-        Role, RunId, Server, ServerName,
+        Bytes, Capacity, Claim, Cni, Epoch, Facts, FleetId, MachineId, Maintenance, Member,
+        PoolName, Role, RunId, Server, ServerName,
         error::{Diagnostic, ErrorKind},
         plural::count,
     },
@@ -91,12 +91,10 @@ pub struct BackupPool {
     pub version: String,
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
+    pub cni: Cni,
     pub members: BTreeMap<ServerName, Member>,
     /// Members that an open run had reserved. They may not have finished joining.
     pub changing: BTreeSet<ServerName>,
-    /// CIDR indexes of members and of servers pending cleanup.
-    pub cidr_indexes: BTreeMap<MachineId, u16>,
-    pub retired_cidr_indexes: BTreeSet<u16>,
 }
 
 /// A reachable host with a valid claim of the fleet.
@@ -119,6 +117,7 @@ pub struct ClusterDescription {
     pub version: String,
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
+    pub cni: Cni,
     pub nodes: Vec<NodeDescription>,
 }
 
@@ -127,8 +126,8 @@ pub struct ClusterDescription {
 pub struct NodeDescription {
     pub name: ServerName,
     pub machine: MachineId,
-    /// The node's pod CIDR; `None` if its join never completed.
-    pub pod_cidr: Option<Ipv4Net>,
+    /// False if its join never completed, or its kubelet has since recreated the Node.
+    pub joined: bool,
     pub address: std::net::IpAddr,
     pub role: Role,
     pub capacity: Capacity,
@@ -255,29 +254,19 @@ impl FetchedBackup {
         let (fleet, runs) = (snapshot.fleet, snapshot.runs);
         let mut pools = BTreeMap::new();
         for (name, pool) in fleet.pools {
-            let members = pool
-                .members
-                .values()
-                .map(|member| (member.machine.clone(), member.cidr_index));
-            let cleanups = fleet
-                .pending_cleanups
-                .values()
-                .filter(|cleanup| cleanup.pool == name)
-                .filter_map(|cleanup| Some((cleanup.machine.clone(), cleanup.cidr_index?)));
             let changing = pool
                 .members
                 .keys()
                 .filter(|name| fleet.busy.contains_key(*name));
             let pool = BackupPool {
-                cidr_indexes: members.chain(cleanups).collect(),
                 changing: changing.cloned().collect(),
                 desired: pool.desired,
                 env: pool.env,
                 version: pool.version,
                 pod_cidr: pool.pod_cidr,
                 service_cidr: pool.service_cidr,
+                cni: pool.cni,
                 members: pool.members,
-                retired_cidr_indexes: pool.retired_cidr_indexes,
             };
             pools.insert(name, pool);
         }
@@ -407,6 +396,11 @@ impl ClusterDescription {
             version: field(&["config", "kubernetesVersion"])?,
             pod_cidr: cidr("podSubnet")?,
             service_cidr: cidr("serviceSubnet")?,
+            cni: if field(&["cni"]).is_ok() {
+                Cni::Flannel
+            } else {
+                Cni::None
+            },
             nodes: lines
                 .iter()
                 .filter(|line| line[..].first() == Some(&"node"))
@@ -418,24 +412,13 @@ impl ClusterDescription {
         })
     }
 
-    /// Returns the position of the node's /24 within the cluster's pod CIDR.
-    pub fn cidr_index(&self, node: &NodeDescription) -> Option<u16> {
-        let own = node.pod_cidr?;
-        let index = self
-            .pod_cidr
-            .subnets(24)
-            .ok()?
-            .position(|cidr| cidr == own)?;
-        u16::try_from(index).ok()
-    }
-
     pub fn node_of(&self, machine: &MachineId) -> Option<&NodeDescription> {
         self.nodes.iter().find(|node| node.machine == *machine)
     }
 }
 
 fn parse_node(line: &[&str]) -> Option<NodeDescription> {
-    let [_, name, machine, pod_cidr, address, role, cores, memory] = line else {
+    let [_, name, machine, state, address, role, cores, memory] = line else {
         return None;
     };
     let role = match *role {
@@ -446,7 +429,11 @@ fn parse_node(line: &[&str]) -> Option<NodeDescription> {
     Some(NodeDescription {
         name: name.parse().ok()?,
         machine: MachineId((*machine).to_owned()),
-        pod_cidr: pod_cidr.parse().ok(),
+        joined: match *state {
+            "joined" => true,
+            "joining" => false,
+            _ => return None,
+        },
         address: address.parse().ok()?,
         role,
         capacity: Capacity::new(cores.parse().ok()?, parse_memory(memory)?),
@@ -506,7 +493,7 @@ mod tests {
 
     const DESCRIPTION: &str = "cluster 7f3a\nconfig controlPlaneEndpoint web.pooldeck.internal:6443\n\
         config kubernetesVersion v1.37.3\nconfig podSubnet 10.100.0.0/16\nconfig serviceSubnet 10.200.0.0/16\n\
-        node s01 aa 10.100.0.0/24 10.0.0.11 control-plane 4 4028296Ki\nnode s02 bb - 10.0.0.12 worker 8 8589934592\n";
+        node s01 aa joined 10.0.0.11 control-plane 4 4028296Ki\nnode s02 bb joining 10.0.0.12 worker 8 8589934592\n";
 
     #[test]
     fn rejects_incomplete_cluster_description() {
@@ -517,7 +504,7 @@ mod tests {
             ("v1.37.3", 2)
         );
         assert_eq!(cluster.nodes[0].capacity.memory, Bytes(4_028_296 << 10));
-        assert_eq!(cluster.nodes[1].pod_cidr, None);
+        assert!(!cluster.nodes[1].joined);
         for line in DESCRIPTION.lines() {
             let cut = DESCRIPTION.replace(line, "");
             let is_node = line.starts_with("node");

@@ -219,10 +219,10 @@ impl<'a> PoolEvidence<'a> {
     /// Adds the pool, or what remains of it, to `recovery`. Returns the reason if it cannot.
     fn rebuild(&self, recovery: &mut Recovery) -> Result<(), String> {
         self.require_unique_claims()?;
-        let (source, version, cidrs, members, mut retired) = match self.control_plane()? {
+        let (source, version, network, members) = match self.control_plane()? {
             ControlPlaneState::Responding(cluster) => {
-                let mut joined = cluster.nodes.iter().filter(|node| node.pod_cidr.is_some());
-                // Without any pod CIDR, the create never finished and no workload can have run.
+                let mut joined = cluster.nodes.iter().filter(|node| node.joined);
+                // If no node has joined, the create never finished and no workload can have run.
                 if joined.clone().next().is_none()
                     && self.unresponsive_control_planes().next().is_none()
                     && self.backup.is_none_or(|backup| !backup.changing.is_empty())
@@ -231,33 +231,18 @@ impl<'a> PoolEvidence<'a> {
                     return Ok(());
                 }
                 if !joined.any(|node| node.role == Role::ControlPlane) {
-                    return Err("no control-plane node has a pod CIDR".to_owned());
+                    return Err("no control-plane node has finished joining".to_owned());
                 }
                 let members = self.members_from_cluster(cluster, recovery);
-                // A node that is left to the operator may still run pods in its CIDR.
-                let nodes = cluster.nodes.iter();
-                let retired = nodes.filter_map(|node| cluster.cidr_index(node)).collect();
-                let cidrs = (cluster.pod_cidr, cluster.service_cidr);
-                (
-                    EvidenceSource::Cluster,
-                    &cluster.version,
-                    cidrs,
-                    members,
-                    retired,
-                )
+                let network = (cluster.pod_cidr, cluster.service_cidr, cluster.cni);
+                (EvidenceSource::Cluster, &cluster.version, network, members)
             }
             ControlPlaneState::Unreachable(reason) => {
                 let backup = self.backup.ok_or(reason)?;
                 self.report_stopped_control_plane(recovery);
                 let members = self.members_from_backup(backup, recovery);
-                let cidrs = (backup.pod_cidr, backup.service_cidr);
-                (
-                    EvidenceSource::Backup,
-                    &backup.version,
-                    cidrs,
-                    members,
-                    BTreeSet::new(),
-                )
+                let network = (backup.pod_cidr, backup.service_cidr, backup.cni);
+                (EvidenceSource::Backup, &backup.version, network, members)
             }
             ControlPlaneState::Gone => {
                 self.dissolve(recovery);
@@ -277,24 +262,22 @@ impl<'a> PoolEvidence<'a> {
                     .or_else(|| self.evidence.servers.get(name))
             })
             .ok_or("none of its control planes was found")?;
-        retired.extend(self.retired_in_backup(recovery));
         let mut pool = Pool {
             name: self.name.clone(),
             desired: Capacity::default(),
             version: version.clone(),
-            pod_cidr: cidrs.0,
-            service_cidr: cidrs.1,
+            pod_cidr: network.0,
+            service_cidr: network.1,
+            cni: network.2,
             // Whoever chooses the repositories gets root on every server that joins later.
             repos: control_plane.server.repos.clone(),
             env: self.backup.and_then(|backup| backup.env.clone()),
             protected: true,
             generation: recovery.revision,
             members: BTreeMap::new(),
-            retired_cidr_indexes: retired,
         };
         let mut member_sources = BTreeMap::new();
         for (name, (member, sources)) in members {
-            pool.retired_cidr_indexes.remove(&member.cidr_index);
             member_sources.insert(name.clone(), sources);
             pool.members.insert(name, member);
         }
@@ -470,7 +453,7 @@ impl<'a> PoolEvidence<'a> {
             let Some(sources) = self.verify_node(node, recovery) else {
                 continue;
             };
-            if let Some(member) = self.member(cluster, node) {
+            if let Some(member) = self.member(node) {
                 members.insert(node.name.clone(), (member, sources));
             } else if let Some(host) = self
                 .claimed
@@ -481,7 +464,7 @@ impl<'a> PoolEvidence<'a> {
             } else {
                 recovery.add_conflict(
                     &node.name,
-                    format!("node of pool {pool} without a pod CIDR"),
+                    format!("node of pool {pool} that did not finish joining"),
                     LEFT_TO_OPERATOR,
                 );
             }
@@ -552,27 +535,26 @@ impl<'a> PoolEvidence<'a> {
         Some(vec![EvidenceSource::Cluster])
     }
 
-    /// Returns `None` for a node that has no pod CIDR yet.
-    fn member(&self, cluster: &ClusterDescription, node: &NodeDescription) -> Option<Member> {
+    /// Returns `None` for a node that did not finish joining.
+    fn member(&self, node: &NodeDescription) -> Option<Member> {
         let backup = self
             .backup
             .filter(|backup| !backup.changing.contains(&node.name));
         let previous = backup.and_then(|backup| backup.members.get(&node.name));
         let previous = previous.filter(|member| member.machine == node.machine);
+        // A worker whose kubelet recreated its Node has the startup taint again.
+        if !(node.joined || node.role == Role::Worker && previous.is_some()) {
+            return None;
+        }
         let host = self.evidence.host_of(&node.machine);
         let probed = host.and_then(|host| Some(host.facts.as_ref().ok()?.capacity));
         Some(Member {
             role: node.role,
             machine: node.machine.clone(),
             address: node.address,
-            // A worker whose kubelet recreated its Node has lost its pod CIDR.
-            cidr_index: cluster.cidr_index(node).or(previous
-                .filter(|_| node.role == Role::Worker)
-                .map(|member| member.cidr_index))?,
             capacity: probed
                 .filter(|size| size.cores > 0 && size.memory.0 > 0)
                 .unwrap_or(node.capacity),
-            stale_routes: previous.and_then(|member| member.stale_routes),
         })
     }
 
@@ -615,23 +597,6 @@ impl<'a> PoolEvidence<'a> {
             recovery.add_conflict(&host.name, finding, LEFT_TO_OPERATOR);
         }
         members
-    }
-
-    /// Returns the CIDR indexes that the backup assigns to machines not known to be clean.
-    fn retired_in_backup(&self, recovery: &Recovery) -> BTreeSet<u16> {
-        let Some(backup) = self.backup else {
-            return BTreeSet::new();
-        };
-        let mut retired = backup.retired_cidr_indexes.clone();
-        for (machine, index) in &backup.cidr_indexes {
-            let unresolved = |host: &ClaimedHost<'_>| {
-                host.machine == machine && !recovery.cleanups.contains_key(&host.name)
-            };
-            if self.evidence.host_of(machine).is_none() || self.claimed.iter().any(unresolved) {
-                retired.insert(*index);
-            }
-        }
-        retired
     }
 
     /// Handles the hosts left by an interrupted create or destroy.
@@ -686,9 +651,6 @@ impl<'a> PoolEvidence<'a> {
             run: RunId(host.claim.run.parse().unwrap_or(0)),
             since: self.evidence.at,
             reason: format!("{reason} (found by recovery)"),
-            cidr_index: self
-                .backup
-                .and_then(|backup| backup.cidr_indexes.get(host.machine).copied()),
         };
         recovery.cleanups.insert(host.name.clone(), cleanup);
     }

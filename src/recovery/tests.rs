@@ -11,7 +11,7 @@ use super::{
     *,
 };
 use crate::model::{
-    Bytes, Capacity, Claim, ExpectedHardware, Facts, FileLocation, FleetId, MachineId, Member,
+    Bytes, Capacity, Claim, Cni, ExpectedHardware, Facts, FileLocation, FleetId, MachineId, Member,
     Repos, Role, Server, ServerName, SshAccess,
 };
 
@@ -29,7 +29,7 @@ struct HostSpec {
     files: bool,
     /// The cluster that lists it as a node. 0: none; 1: web; 2: lab.
     node: u8,
-    has_cidr: bool,
+    joined: bool,
     epoch: u64,
 }
 
@@ -43,14 +43,14 @@ fn host_spec() -> impl Strategy<Value = HostSpec> {
         flags,
     )
         .prop_map(
-            |(reachable, claim, node, epoch, (control_plane, kubelet, files, has_cidr))| HostSpec {
+            |(reachable, claim, node, epoch, (control_plane, kubelet, files, joined))| HostSpec {
                 reachable,
                 claim,
                 control_plane,
                 kubelet,
                 files,
                 node,
-                has_cidr,
+                joined,
                 epoch,
             },
         )
@@ -137,9 +137,7 @@ fn describe_cluster(hosts: &[HostSpec], pool: u8) -> ClusterDescription {
     let nodes = nodes.map(|(n, item)| NodeDescription {
         name: name(n),
         machine: MachineId(format!("m{n}")),
-        pod_cidr: item
-            .has_cidr
-            .then(|| format!("10.{pool}.{n}.0/24").parse().unwrap()),
+        joined: item.joined,
         address: format!("10.20.0.{n}").parse().unwrap(),
         role: if item.control_plane {
             Role::ControlPlane
@@ -153,6 +151,7 @@ fn describe_cluster(hosts: &[HostSpec], pool: u8) -> ClusterDescription {
         version: "v1.37.3".to_owned(),
         pod_cidr: pods,
         service_cidr: "10.200.0.0/16".parse().unwrap(),
+        cni: Cni::Flannel,
         nodes: nodes.collect(),
     }
 }
@@ -190,7 +189,7 @@ type ForgedMember = (u8, usize, usize, usize, bool);
 
 fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
     let mut pools = BTreeMap::new();
-    for (cidr_index, &(pool, server, machine, address, control_plane)) in (0..).zip(members) {
+    for &(pool, server, machine, address, control_plane) in members {
         let pool = pools
             .entry(pool_name(pool).parse().unwrap())
             .or_insert_with(|| BackupPool {
@@ -199,10 +198,9 @@ fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
                 version: "v1.0.0".to_owned(),
                 pod_cidr: "10.66.0.0/16".parse().unwrap(),
                 service_cidr: "10.67.0.0/16".parse().unwrap(),
+                cni: Cni::Flannel,
                 members: BTreeMap::new(),
                 changing: BTreeSet::new(),
-                cidr_indexes: BTreeMap::new(),
-                retired_cidr_indexes: BTreeSet::new(),
             });
         let member = Member {
             role: if control_plane {
@@ -212,9 +210,7 @@ fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
             },
             machine: MachineId(format!("m{machine}")),
             address: format!("10.20.0.{address}").parse().unwrap(),
-            cidr_index,
             capacity: Capacity::default(),
-            stale_routes: None,
         };
         pool.members.insert(name(server), member);
     }
@@ -318,7 +314,7 @@ fn unreachable_node_of_two_clusters_is_a_conflict() {
         kubelet: true,
         files: true,
         node: pool,
-        has_cidr: true,
+        joined: true,
         epoch: 7,
     };
     let unreachable = HostSpec {
@@ -405,7 +401,7 @@ fn disagreeing_control_planes_make_the_pool_unrecoverable() {
         kubelet: true,
         files: true,
         node: 1,
-        has_cidr: true,
+        joined: true,
         epoch: 7,
     };
     let mut evidence = evidence(&[host.clone(), host], [true, true]);
@@ -424,7 +420,7 @@ const CONTROL_PLANE: HostSpec = HostSpec {
     kubelet: true,
     files: true,
     node: 1,
-    has_cidr: true,
+    joined: true,
     epoch: 7,
 };
 const WORKER: HostSpec = HostSpec {
@@ -460,19 +456,19 @@ fn impostor_control_plane_cannot_get_a_pool_cleaned() {
     };
     let hosts = [CONTROL_PLANE, CONTROL_PLANE, WORKER, stopped];
     for listed in 0..=hosts.len() {
-        for with_cidr in 0..=listed {
+        for joined in 0..=listed {
             let mut evidence = evidence(&hosts, [true, true]);
             evidence.backup = Some(forged_backup(&[]));
             evidence.clusters.insert(name(1), Err("timeout".to_owned()));
             let nodes = nodes_mut(&mut evidence, 0);
             nodes.truncate(listed);
-            for node in &mut nodes[with_cidr..] {
-                node.pod_cidr = None;
+            for node in &mut nodes[joined..] {
+                node.joined = false;
             }
             let recovery = rebuild(&evidence);
             assert!(recovery.cleanups.is_empty(), "{recovery:?}");
             let blocked = !recovery.unrecoverable.is_empty();
-            assert_eq!(blocked, listed < 2 || with_cidr == 0, "{recovery:?}");
+            assert_eq!(blocked, listed < 2 || joined == 0, "{recovery:?}");
         }
     }
 }
@@ -480,7 +476,7 @@ fn impostor_control_plane_cannot_get_a_pool_cleaned() {
 #[test]
 fn control_plane_that_reports_an_unfinished_create_is_cleaned() {
     let mut evidence = evidence(&[CONTROL_PLANE], [true, true]);
-    nodes_mut(&mut evidence, 0)[0].pod_cidr = None;
+    nodes_mut(&mut evidence, 0)[0].joined = false;
     assert!(rebuild(&evidence).cleanups.contains_key(&name(0)));
 }
 

@@ -153,11 +153,7 @@ impl<'a> ManualProcedure<'a> {
     fn remaining_steps(&self, run: &Run) -> Vec<ManualStep> {
         let (mut to_undo, mut to_apply) = (Vec::new(), Vec::new());
         for (step, progress) in run.progress() {
-            // A member that stays in the pool needs its routes even if the run skipped it.
-            let needs_routes = step.policy.on_success.contains(&StateChange::SyncRoutes)
-                && !run.is_joining(&step.target)
-                && run.rollback.is_none();
-            if run.step_direction(step) != Direction::Back || needs_routes {
+            if run.step_direction(step) != Direction::Back {
                 if progress.state != StepState::Verified {
                     to_apply.push(step);
                 }

@@ -310,7 +310,30 @@ impl Run {
         {
             "reverted"
         } else {
-            outcome.label()
+            self.result_label()?
+        })
+    }
+
+    /// Returns the outcome's label. A successful run that leaves the pool without a CNI says so.
+    pub fn result_label(&self) -> Option<&'static str> {
+        Some(match self.outcome.as_ref()? {
+            Outcome::Succeeded if self.plan().policy.awaits_cni => "waiting for a CNI",
+            outcome => outcome.label(),
+        })
+    }
+
+    /// Returns what the operator still has to do after a successful run.
+    pub fn follow_up(&self) -> Option<String> {
+        let pool = self.plan().pool.as_ref()?;
+        let succeeded = matches!(
+            self.outcome,
+            Some(Outcome::Succeeded | Outcome::SucceededWithout(_))
+        );
+        (succeeded && self.plan().policy.awaits_cni).then(|| {
+            format!(
+                "install a CNI for the pod CIDR {}; until then the nodes are NotReady",
+                pool.pod_cidr
+            )
         })
     }
 
@@ -460,12 +483,12 @@ impl Run {
         self.state_changes().any(|it| it == (server, change))
     }
 
-    /// Returns whether this run added the server and saw its node Ready.
+    /// Returns whether this run added the server and verified its node.
     pub fn has_joined(&self, server: &ServerName) -> bool {
         self.has_recorded(server, &StateChange::AddMember)
     }
 
-    /// Returns the new servers that were skipped before they became Ready nodes.
+    /// Returns the new servers that were skipped before they became working nodes.
     pub fn failed_to_join(&self) -> impl Iterator<Item = &ServerName> {
         self.skipped
             .keys()
@@ -579,36 +602,6 @@ impl Run {
             clamp_between(reached.cores, before.cores, requested.cores),
             clamp_between(reached.memory, before.memory, requested.memory),
         )
-    }
-
-    /// Marks the members of `pool` whose pod routes are stale at the end of the run.
-    pub fn mark_stale_routes(&self, pool: &mut Pool) {
-        let changed = !self.has_original_members(pool);
-        let syncs: Vec<_> = self
-            .progress()
-            .filter(|(step, _)| step.policy.on_success.contains(&StateChange::SyncRoutes))
-            .collect();
-        // Covers lost members and those in maintenance, which have no step.
-        if changed && !syncs.is_empty() {
-            for (_, member) in pool
-                .members
-                .iter_mut()
-                .filter(|(name, _)| !self.is_joining(name))
-            {
-                member.stale_routes = Some(self.id());
-            }
-        }
-        // A member's last step decides, since it has the final routing table.
-        for (step, progress) in syncs {
-            let Some(member) = pool.members.get_mut(&step.target) else {
-                continue;
-            };
-            if progress.state == StepState::Verified {
-                member.stale_routes = None;
-            } else if changed {
-                member.stale_routes = Some(self.id());
-            }
-        }
     }
 
     fn has_original_members(&self, pool: &Pool) -> bool {

@@ -146,9 +146,12 @@ fn nodes(
             requested_memory: Bytes(req_memory),
             pods: pods.map(|_| 1).sum(),
             evictable: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
-            not_ready_since: (!node.ready).then_some(node.last_heartbeat),
+            not_ready_since: (!node.ready && !cluster.lacks_cni(node, now))
+                .then_some(node.last_heartbeat),
             pressures: Vec::new(),
-            tainted: false,
+            tainted: node.startup_taint,
+            startup_taint: node.startup_taint,
+            lacks_cni: cluster.lacks_cni(node, now),
         };
         (name.clone(), status)
     });

@@ -27,8 +27,8 @@ pub struct SimNode {
     pub address: String,
     /// kubelet's version.
     pub version: String,
-    /// `spec.podCIDR`.
-    pub pod_cidr: Option<String>,
+    pub annotations: BTreeMap<&'static str, String>,
+    pub startup_taint: bool,
     /// ID of the run that cordoned the node; an empty string for an external cordon.
     pub cordoned: Option<String>,
     /// Run ID and start time of the current drain.
@@ -72,10 +72,21 @@ pub struct SimPod {
     pub terminates_at: Option<Timestamp>,
 }
 
+/// The installed pod network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SimCni {
+    /// Installed by pooldeck, with these images.
+    Flannel(String),
+    /// Installed by the operator.
+    Other,
+}
+
 /// The state of one cluster.
 #[derive(Debug, Clone)]
 pub struct SimCluster {
     pub pool: String,
+    /// No node is Ready without one.
+    pub cni: Option<SimCni>,
     /// Selected fields of kubeadm's `ClusterConfiguration`.
     pub config: BTreeMap<&'static str, String>,
     /// etcd members: `true` for voters, `false` for learners.
@@ -102,6 +113,7 @@ impl SimCluster {
         Self {
             pool,
             config: BTreeMap::new(),
+            cni: None,
             etcd: BTreeMap::from([(control_plane, true)]),
             nodes: BTreeMap::new(),
             pods: Vec::new(),
@@ -127,6 +139,11 @@ impl SimCluster {
             machine.is_some_and(|it| it.disk.etcd && it.serves_in(id, now))
         };
         voters().filter(|(name, _)| alive(name)).count() * 2 > voters().count()
+    }
+
+    /// Returns whether the node's kubelet reports that it has no network.
+    pub fn lacks_cni(&self, node: &SimNode, now: Timestamp) -> bool {
+        self.cni.is_none() && now.duration_since(node.last_heartbeat) <= NODE_MONITOR_GRACE
     }
 
     /// Adds a pending pod.
@@ -167,6 +184,11 @@ impl SimCluster {
             version: version.clone().unwrap_or_default(),
             allocatable: allocatable(size),
             last_heartbeat: now,
+            startup_taint: machine
+                .disk
+                .kubernetes
+                .as_ref()
+                .is_some_and(|it| it.startup_taint),
             control_plane,
             ..SimNode::default()
         };
@@ -218,9 +240,9 @@ impl SimCluster {
         for (name, node) in &mut self.nodes {
             let machine = machines.get(name.as_str());
             let alive = machine.filter(|machine| machine.is_alive_in(id, now));
-            if let Some(machine) = alive {
+            if alive.is_some() {
                 node.last_heartbeat = now;
-                node.ready = node.pod_cidr.is_some() && machine.disk.network.is_some();
+                node.ready = self.cni.is_some();
             } else if now.duration_since(node.last_heartbeat) > NODE_MONITOR_GRACE {
                 node.ready = false;
             }
@@ -259,7 +281,11 @@ impl SimCluster {
                     && node.allocatable.memory.0 >= memory + pod.memory.0;
                 // Only system pods tolerate the control-plane taint.
                 let tolerated = !node.control_plane || pod.workload.starts_with("kube-system/");
-                node.ready && node.cordoned.is_none() && has_capacity && tolerated
+                node.ready
+                    && !node.startup_taint
+                    && node.cordoned.is_none()
+                    && has_capacity
+                    && tolerated
             };
             let place = self.nodes.iter().filter(fits).min_by_key(|(name, node)| {
                 let (cpu, _) = requested.get(*name).copied().unwrap_or_default();

@@ -92,6 +92,8 @@ pub struct HostFaults {
     pub connect_error: Option<ConnectErrorKind>,
     pub link: Option<LinkFault>,
     pub scripts: Vec<ScheduledFault>,
+    /// The node becomes Ready, but its pods cannot reach other nodes.
+    pub drops_pod_traffic: bool,
 }
 
 impl HostFaults {

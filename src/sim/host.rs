@@ -72,7 +72,6 @@ pub struct SimDisk {
     /// Installed Kubernetes version. Cleanup leaves packages in place.
     pub packages: Option<String>,
     pub prepared: Option<Prepared>,
-    pub network: Option<PodNetwork>,
     pub kubernetes: Option<KubeadmState>,
     /// `/var/lib/etcd/member`.
     pub etcd: bool,
@@ -120,15 +119,6 @@ pub struct Prepared {
     pub role: String,
 }
 
-/// State written by the network step.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PodNetwork {
-    pub pod_cidr: String,
-    pub node_cidr: String,
-    /// `RANGE=ADDRESS`, sorted.
-    pub routes: Vec<String>,
-}
-
 /// State written by kubeadm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KubeadmState {
@@ -138,6 +128,8 @@ pub struct KubeadmState {
     pub role: Role,
     /// Whether kubeadm ran to completion.
     pub finished: bool,
+    /// Whether the kubelet registers its Node with the startup taint.
+    pub startup_taint: bool,
     /// When kubeadm started. Certificates expire a year later.
     pub since: Timestamp,
 }
@@ -234,7 +226,6 @@ impl SimHost {
                 disk.kubernetes.is_some() || self.foreign.cluster.is_some(),
                 "`/etc/kubernetes/kubelet.conf` exists",
             ),
-            (disk.network.is_some(), "`/etc/pooldeck` exists"),
             (
                 disk.prepared.is_some(),
                 "`/etc/sysctl.d/90-pooldeck.conf` exists",

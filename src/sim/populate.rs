@@ -6,16 +6,17 @@ use ipnet::Ipv4Net;
 use jiff::SignedDuration;
 
 use super::{
-    cluster::{PodController, SimCluster},
+    cluster::{PodController, SimCluster, SimCni},
     fleet::{Anomalies, SimFleet, add_anomalies},
-    host::{KubeadmState, PodNetwork, Prepared},
+    host::{KubeadmState, Prepared},
     simulator::SimState,
 };
 use crate::{
     model::{
-        Bytes, Capacity, Claim, FleetId, Member, Pool, PoolName, Repos, Role, ServerName,
+        Bytes, Capacity, Claim, Cni, FleetId, Member, Pool, PoolName, Repos, Role, ServerName,
         release::DEFAULT_VERSION,
     },
+    plan::flannel,
     store::{
         Commit, Store, StoreError, json,
         record::{ServerRecord, key},
@@ -118,8 +119,7 @@ fn pool(
     let all = std::iter::once((control_plane, Role::ControlPlane))
         .chain(workers.iter().map(|name| (name, Role::Worker)));
     let members: BTreeMap<ServerName, Member> = all
-        .zip(0_u16..)
-        .filter_map(|((name, role), slot)| {
+        .filter_map(|(name, role)| {
             let hardware = sim_fleet
                 .sim
                 .machine(name, |machine| machine.hardware.clone())?;
@@ -127,20 +127,18 @@ fn pool(
                 role,
                 machine: hardware.machine,
                 address: hardware.address.into(),
-                cidr_index: slot,
                 capacity: hardware.capacity,
-                stale_routes: None,
             };
             Some((name.clone(), member))
         })
         .collect();
     let mut pool = Pool {
-        retired_cidr_indexes: std::collections::BTreeSet::new(),
         name,
         desired: Capacity::default(),
         version: DEFAULT_VERSION.to_owned(),
         pod_cidr: range(100 + number),
         service_cidr: range(200 + number),
+        cni: Cni::Flannel,
         repos: Repos::default(),
         env: None,
         protected: true,
@@ -174,10 +172,11 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
                 ("serviceSubnet", pool.service_cidr.to_string()),
             ]
             .into();
-            for (name, node) in &mut cluster.nodes {
-                let member = pool.members.get(name.as_str());
-                let range = member.and_then(|member| pool.node_cidr(member.cidr_index));
-                node.pod_cidr = range.map(|range| range.to_string());
+            cluster.cni = (pool.cni == Cni::Flannel)
+                .then(|| SimCni::Flannel(flannel::images(&pool.repos).join(" ")));
+            for node in cluster.nodes.values_mut() {
+                node.annotations
+                    .insert("pooldeck/joined", "true".to_owned());
             }
             deploy(cluster, pool);
         }
@@ -230,15 +229,6 @@ fn install_member(
     let Some(machine) = world.machines.get_mut(name) else {
         return;
     };
-    let range = |member: &Member| {
-        pool.node_cidr(member.cidr_index)
-            .map_or_else(String::new, |net| net.to_string())
-    };
-    let others = pool.members.iter().filter(|(other, _)| *other != name);
-    let mut routes: Vec<String> = others
-        .map(|(_, other)| format!("{}={}", range(other), other.address))
-        .collect();
-    routes.sort();
     // Vary the age, so that the oldest pool's certificates expire within weeks.
     let age = i64::try_from(cluster * 151 % 330).unwrap_or(0);
     let disk = &mut machine.disk;
@@ -263,17 +253,13 @@ fn install_member(
         role: member.role.as_str().to_owned(),
     });
     disk.packages = Some(pool.version.clone());
-    disk.network = Some(PodNetwork {
-        pod_cidr: pool.pod_cidr.to_string(),
-        node_cidr: range(member),
-        routes,
-    });
     disk.kubernetes = Some(KubeadmState {
         cluster,
         pool: pool.name.to_string(),
         role: member.role,
         finished: true,
-        since: now - SignedDuration::from_hours(24 * (30 + i64::from(member.cidr_index) + age)),
+        startup_taint: false,
+        since: now - SignedDuration::from_hours(24 * (30 + age)),
     });
     disk.etcd = member.role == Role::ControlPlane;
     if pool.env.is_some() && disk.etcd {

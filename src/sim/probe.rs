@@ -88,14 +88,6 @@ fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     lines.out("address", format!("{address}/15"));
     lines.out("route_default", "198.18.0.1 dev eth0");
     lines.out("route", "198.18.0.0/15");
-    for route in machine
-        .disk
-        .network
-        .iter()
-        .flat_map(|network| &network.routes)
-    {
-        lines.out("route", route.split('=').next().unwrap_or_default());
-    }
     lines.out("dns_self", "ok");
 }
 
@@ -120,8 +112,8 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
         (control_plane, "admin.conf"),
         (control_plane, "manifests"),
         (disk.etcd, "etcd-data"),
-        (disk.network.is_some(), "cni-conf"),
-        (disk.network.is_some() && joined, "cni-link"),
+        (disk.kubernetes.is_some(), "cni-conf"),
+        (disk.kubernetes.is_some(), "cni-link"),
     ] {
         if present {
             lines.out("kubernetes", trace);
@@ -144,7 +136,6 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
         (disk.prepared.is_some(), "containerd"),
         (disk.prepared.is_some(), "sysctl"),
         (disk.prepared.is_some(), "modules"),
-        (disk.network.is_some(), "network"),
         (disk.claim.is_some(), "motd"),
     ] {
         if present {

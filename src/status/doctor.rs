@@ -474,7 +474,7 @@ mod tests {
             Some(("91c2", RunId(12)))
         );
         for other in [
-            "pooldeck-network.service",
+            "pooldeck-wall.service",
             "pooldeck-91c2-copy-812.service",
             "pooldeck-91c2-fence-5.service",
             "ssh.service",

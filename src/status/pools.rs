@@ -4,7 +4,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 
-use super::{Health, ServerRow, runs::open_run_of, servers::is_recent};
+use super::{Health, ServerCondition, ServerRow, runs::open_run_of, servers::is_recent};
 use crate::{
     model::{
         BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role,
@@ -54,6 +54,8 @@ pub enum PoolState {
     /// A member is unhealthy or pods have been Pending for a minute.
     Degraded,
     ApiUnreachable,
+    /// Created with `--cni none`, and the operator has yet to install one.
+    AwaitingCni,
     /// A finished change has not been observed yet.
     Changing,
     Growing,
@@ -83,6 +85,7 @@ impl PoolState {
             Self::Unknown => (Health::Unknown, "unknown"),
             Self::Degraded => (Health::Degraded, "degraded"),
             Self::ApiUnreachable => (Health::Down, "no API"),
+            Self::AwaitingCni => (Health::Changing, "waiting for a CNI"),
             Self::Changing => (Health::Changing, "changing"),
             Self::Growing => (Health::Changing, "growing"),
             Self::Shrinking => (Health::Changing, "shrinking"),
@@ -212,11 +215,19 @@ fn pool_state(
     }
     let visible = members.iter().filter(|row| !row.partitioned);
     let worst = visible.map(|row| row.health).max();
-    if worst.is_some_and(|worst| worst >= Health::Unknown) || cluster.has_overdue_pods(now) {
+    let awaits_cni = members
+        .iter()
+        .any(|row| row.condition == ServerCondition::AwaitingCni);
+    if worst.is_some_and(|worst| worst >= Health::Unknown)
+        || !awaits_cni && cluster.has_overdue_pods(now)
+    {
         return PoolState::Degraded;
     }
     if members.iter().any(|row| row.partitioned) {
         return PoolState::Unknown;
+    }
+    if awaits_cni {
+        return PoolState::AwaitingCni;
     }
     // A new node takes about a second to appear in the watch cache.
     if worst == Some(Health::Changing) {

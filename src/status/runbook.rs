@@ -2,7 +2,10 @@
 
 use super::{FleetStatus, ServerCondition};
 use crate::{
-    model::{ConnectErrorKind, Server, ServerName, ServerState, cluster_health::PressureKind},
+    model::{
+        ConnectErrorKind, STARTUP_TAINT, Server, ServerName, ServerState,
+        cluster_health::PressureKind,
+    },
     plan::Action,
 };
 
@@ -132,7 +135,10 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> St
         ServerCondition::Pressure(PressureKind::Memory) => "add a server, or set memory limits",
         ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
         ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
-        ServerCondition::Pressure(PressureKind::Network) => "check `ip route` and /etc/pooldeck",
+        ServerCondition::Pressure(PressureKind::Network) => "check the CNI pod on the node",
+        ServerCondition::Untested => {
+            &format!("if pods work there, run `kubectl taint node {name} {STARTUP_TAINT}-`")
+        }
         _ => return format!("see `pooldeck server show {name}`"),
     };
     step.to_owned()

@@ -64,6 +64,10 @@ pub enum ServerCondition {
     /// A pool member without a Node object.
     NodeMissing,
     NotReady,
+    /// NotReady only because the operator has yet to install a CNI.
+    AwaitingCni,
+    /// Has the startup taint, as after its Node was deleted and registered again.
+    Untested,
     Pressure(PressureKind),
     /// Cordoned outside a maintenance window.
     Cordoned,
@@ -106,6 +110,8 @@ impl ServerCondition {
             Self::Down => (Health::Down, "down"),
             Self::NodeMissing => (Health::Degraded, "no node"),
             Self::NotReady => (Health::Degraded, "NotReady"),
+            Self::AwaitingCni => (Health::Changing, "no CNI"),
+            Self::Untested => (Health::Degraded, "untested"),
             Self::Pressure(kind) => (Health::Degraded, kind.label()),
             Self::Cordoned => (Health::Degraded, "cordoned"),
             Self::NotCordoned => (Health::Degraded, "not cordoned"),
@@ -342,7 +348,7 @@ fn member_condition(
     let node = node(snapshot, pool, name);
     if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
         // `Down` needs two independent signals: SSH and the Node.
-        let not_ready = watched_at.is_some() && node.is_none_or(|node| !node.ready);
+        let not_ready = watched_at.is_some() && node.is_none_or(|node| !node.is_kubelet_up());
         return if error.kind.is_offline() && not_ready {
             C::Down
         } else {
@@ -357,7 +363,11 @@ fn member_condition(
     let pressure = node.and_then(|node| node.pressures.iter().min_by_key(|it| it.kind.label()));
     let condition = match (node, pressure) {
         (None, _) if watched_at.is_some() => C::NodeMissing,
+        (Some(node), _) if node.lacks_cni && snapshot.observed.awaits_cni(&fleet.pools[pool]) => {
+            C::AwaitingCni
+        }
         (Some(node), _) if !node.ready => C::NotReady,
+        (Some(node), _) if node.startup_taint => C::Untested,
         (_, Some(pressure)) => C::Pressure(pressure.kind),
         (Some(node), _) if node.cordoned => C::Cordoned,
         _ if !snapshot.inventory.servers.contains_key(name) => C::NotListed,
@@ -370,9 +380,13 @@ fn member_condition(
             && watched_at.is_none_or(|at| at.duration_since(released) <= WATCH_DELAY)
     });
     match condition {
-        C::Ok | C::NodeMissing | C::NotReady | C::Cordoned if api_unreachable => C::ApiUnreachable,
+        C::Ok | C::NodeMissing | C::NotReady | C::AwaitingCni | C::Untested | C::Cordoned
+            if api_unreachable =>
+        {
+            C::ApiUnreachable
+        }
         C::NodeMissing if watch_lags => C::Joining,
-        C::NotReady | C::Cordoned if watch_lags => C::Changing,
+        C::NotReady | C::Untested | C::Cordoned if watch_lags => C::Changing,
         other => other,
     }
 }

@@ -8,20 +8,55 @@ pub const DRAIN_SECONDS: u32 = 900;
 /// Long enough to outlast the restart of a pool's only API server.
 const API_RESTART_SECONDS: u32 = 300;
 
+/// Needs no undo: the objects belong to the cluster, not to the step's server.
+pub(super) const NETWORK: StepSpec = StepSpec {
+    description: "Install Flannel, or update it if the pool's images have changed",
+    label: "network",
+    hint: "check `kubectl -n kube-flannel get daemonsets,events`",
+    timeout_s: API_RESTART_SECONDS,
+    waits_only: true,
+    applies_to: AppliesTo::Joining,
+    after: &[Action::Prepare, Action::Init],
+    ..StepSpec::new(
+        script!("network"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Join,
+    )
+};
+
 pub(super) const AWAIT_READY: StepSpec = StepSpec {
-    description: "Set the pod CIDR and labels of the node and wait until it is Ready",
+    description: "Label the node and wait until it is Ready",
     label: "starting",
     hint: "check `journalctl -u kubelet` on the server",
     // The node's first pods may have to pull images.
     timeout_s: 300,
     waits_only: true,
     after: &[Action::Init, Action::Join],
-    variables: &["NODE", "NODE_CIDR", "MACHINE_ID", "NODE_IP", "VERSION"],
+    variables: &["NODE", "CNI", "MACHINE_ID", "NODE_IP", "VERSION"],
     ..StepSpec::new(
         script!("await-ready"),
         RunsOn::ControlPlane,
         Undo::Reversible,
         Phase::Ready,
+    )
+};
+
+/// Needs no undo: undoing [`AWAIT_READY`] deletes the Node and the test pod.
+pub(super) const SMOKE_TEST: StepSpec = StepSpec {
+    description: "Test pod, Service and DNS traffic from the node, then remove its startup taint",
+    label: "testing",
+    hint: "check the firewalls between the nodes, and `journalctl -u kubelet` on the server",
+    // The script gives up after 90 seconds unless the API or the node is down.
+    timeout_s: API_RESTART_SECONDS,
+    applies_to: AppliesTo::Joining,
+    after: &[Action::AwaitReady],
+    variables: &["NODE", "MACHINE_ID", "SMOKE_IMAGE"],
+    ..StepSpec::new(
+        script!("smoke-test"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Test,
     )
 };
 
@@ -89,7 +124,7 @@ pub(super) const REMOVE_NODE: StepSpec = StepSpec {
 };
 
 pub(super) const VERIFY_POOL: StepSpec = StepSpec {
-    description: "Verify that all nodes are Ready and run the pool's version",
+    description: "Verify the pool's membership, its new nodes and CoreDNS",
     label: "verifying",
     hint: "check `kubectl get nodes` for a node that is NotReady or has another version",
     timeout_s: API_RESTART_SECONDS,

@@ -51,33 +51,6 @@ pub(super) const PREPARE: StepSpec = StepSpec {
     )
 };
 
-pub(super) const NETWORK: StepSpec = StepSpec {
-    description: "Configure the pod network",
-    label: "network",
-    hint: "check `ip route` and /etc/pooldeck on the server for conflicting network configuration",
-    applies_to: AppliesTo::Joining,
-    after: &[Action::Prepare],
-    ..StepSpec::new(
-        script!("network"),
-        RunsOn::Target,
-        Undo::Reversible,
-        Phase::Prepare,
-    )
-};
-
-/// Needs no undo: a surplus route is harmless, and the next change rewrites the whole table.
-pub(super) const ROUTES: StepSpec = StepSpec {
-    description: "Update the routes to the other nodes' pods",
-    label: "network",
-    hint: "check `ip route` and /etc/pooldeck on the server for conflicting network configuration",
-    ..StepSpec::new(
-        script!("network"),
-        RunsOn::Target,
-        Undo::NotNeeded,
-        Phase::Routes,
-    )
-};
-
 pub(super) const INIT: StepSpec = StepSpec {
     description: "Create the cluster with kubeadm init",
     label: "init",
@@ -85,7 +58,7 @@ pub(super) const INIT: StepSpec = StepSpec {
     // The sum of kubeadm's own timeouts, plus resetting a failed attempt.
     timeout_s: 720,
     applies_to: AppliesTo::Joining,
-    after: &[Action::Prepare, Action::Network],
+    after: &[Action::Prepare],
     variables: &["KUBEADM", "KUBELET_PATCH"],
     effect: NodeEffect::Starts,
     ..StepSpec::new(
@@ -105,7 +78,7 @@ pub(super) const JOIN: StepSpec = StepSpec {
     // Many concurrent joins time out: kubernetes/kubeadm#3181, kubernetes/kubernetes#112170.
     max_parallel: Some(24),
     applies_to: AppliesTo::Joining,
-    after: &[Action::Prepare, Action::Network],
+    after: &[Action::Prepare],
     variables: &["KUBEADM", "KUBELET_PATCH"],
     effect: NodeEffect::Starts,
     needs_token: true,

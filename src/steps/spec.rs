@@ -138,6 +138,7 @@ pub enum Phase {
     Prepare,
     Join,
     Ready,
+    Test,
     Cordon,
     Drain,
     Update,
@@ -146,7 +147,6 @@ pub enum Phase {
     Leave,
     Reset,
     Clean,
-    Routes,
     Verify,
 }
 

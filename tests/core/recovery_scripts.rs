@@ -131,7 +131,7 @@ fn describe_pool_reports_cluster_or_fails() {
     let api = "#!/bin/sh\ncase \"$*\" in\n\
         *'get namespace'*) printf 7f3a ;;\n\
         *'get configmap'*) printf 'apiServer:\n  certSANs:\n  - web.pooldeck.internal\ncontrolPlaneEndpoint: web.pooldeck.internal:6443\nkubernetesVersion: \"v1.37.3\"\nnetworking:\n  podSubnet: 10.100.0.0/16\n  serviceSubnet: 10.200.0.0/16\n' ;;\n\
-        *'get nodes'*) printf 'node s01 aa 10.100.0.0/24 10.0.0.11 control-plane 4 4028296Ki\n' ;;\n\
+        *'get nodes'*) printf 'node s01 aa joined 10.0.0.11 control-plane 4 4028296Ki\n' ;;\n\
         esac\n";
     let serve = |text: &str| {
         fs::write(&kubectl, text).unwrap();

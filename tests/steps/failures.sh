@@ -95,12 +95,13 @@ interrupted_prepare() {
 interrupted_join() {
     local seconds s
     number=1
-    for s in s01 s07; do for step in claim preflight prepare network; do expect 0 $s $step apply; done & done; wait
+    for s in s01 s07; do for step in claim preflight prepare; do expect 0 $s $step apply; done & done; wait
     for seconds in 0.5 2 5; do
         interrupt s01 init "$seconds"
     done
     expect 0 s01 init apply
     expect 0 s01 init check
+    expect 0 s01 network apply
     for seconds in 0.4 0.8 1.6 2.5; do
         interrupt s07 join "$seconds"
     done
@@ -152,7 +153,7 @@ can_reach() {
     cluster exec "$1" -- /bin/busybox sh -c 'ip=$(busybox nslookup "${1%:*}" | busybox awk "/^Address: /{print \$2}")
         printf "GET / HTTP/1.0\r\n\r\n" | busybox nc -w 3 "$ip" "${1#*:}"' - "$2" 2>/dev/null | grep -q '200 OK'
 }
-# Pod networking before and after a power loss, removal of stale routes, and drains.
+# Pod networking before and after a power loss, and drains.
 reboot_and_drain() {
     timed
     workloads
@@ -161,15 +162,11 @@ reboot_and_drain() {
     for s in s01 s02 s07; do "$lab" on "$s"; done
     SECONDS=0
     until cluster get --raw=/readyz >/dev/null 2>&1; do sleep 0.5; [ "$SECONDS" -lt 90 ] || die 'no API after the reboot'; done
-    for s in s01 s02 s07; do expect 0 $s network check; expect 0 $s prepare check; done
+    for s in s01 s02 s07; do expect 0 $s prepare check; done
     expect 75 s01 verify-pool apply
     cluster wait --for=condition=Ready pod -l app=client --timeout=60s >/dev/null
     cluster wait --for=condition=Available deployment/web --timeout=60s >/dev/null
     assert_connectivity
-    routes_now="$pods.1.0/24=${address[s02]}" expect 1 s01 network check
-    routes_now="$pods.1.0/24=${address[s02]}" expect 0 s01 network apply
-    [ "$(on s01 ip route show proto 173 | wc -l)" = 1 ] || die 'a stale route was not removed'
-    expect 0 s01 network apply
     drains
 }
 drains() {
@@ -229,7 +226,7 @@ rollback() {
     timed
     workloads
     for s in s02 s07 s01; do
-        for step in await-ready join init network prepare claim; do
+        for step in await-ready join init prepare claim; do
             case $step/${role[$s]} in
                 join/control-plane | init/worker) continue ;;
             esac

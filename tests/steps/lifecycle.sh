@@ -11,13 +11,14 @@ lifecycle() {
         step "$s" claim
         number=$((number + 1)); expect 0 "$s" preflight apply; expect 0 "$s" preflight check
         step "$s" prepare
-        step "$s" network
     done
     step s01 init
+    step s01 network
     step s01 await-ready
     for s in s02 s07; do
         step "$s" join
         step "$s" await-ready
+        step "$s" smoke-test
     done
     expect 75 s01 verify-pool apply # the following check decides the result
     expect 0 s01 verify-pool check
@@ -72,12 +73,12 @@ timed() {
             time_step "$s" claim
             time_step "$s" preflight
             time_step "$s" prepare
-            time_step "$s" network
             : >"$log/ready.$s"
         } &
     done
     wait_for_file "$log/ready.s01"
     time_step s01 init
+    time_step s01 network
     for s in s01 s02 s07; do
         {
             if [ "$s" != s01 ]; then
@@ -85,6 +86,7 @@ timed() {
                 time_step "$s" join
             fi
             time_step "$s" await-ready
+            time_step "$s" smoke-test
         } &
     done
     wait

@@ -7,8 +7,7 @@ kubeadm_init() {
 {"name":"config-dir","value":"/etc/kubernetes/kubelet.conf.d"}]}}
 ---
 {"apiVersion":"kubeadm.k8s.io/v1beta4","kind":"ClusterConfiguration","kubernetesVersion":"$version","clusterName":"web","controlPlaneEndpoint":"$endpoint:6443","imageRepository":"$LAB_NET.1:5000",
-"networking":{"podSubnet":"$pods.0.0/16","serviceSubnet":"10.2.0.0/16","dnsDomain":"cluster.local"},"apiServer":{"certSANs":["$endpoint","${address[s01]}"]},
-"controllerManager":{"extraArgs":[{"name":"allocate-node-cidrs","value":"false"}]}}
+"networking":{"podSubnet":"$pods.0.0/16","serviceSubnet":"10.2.0.0/16","dnsDomain":"cluster.local"},"apiServer":{"certSANs":["$endpoint","${address[s01]}"]}}
 J
 }
 kubeadm_join() {
@@ -18,9 +17,9 @@ kubeadm_join() {
 {"name":"config-dir","value":"/etc/kubernetes/kubelet.conf.d"}]}}
 J
 }
-routes() {
-    local other
-    for other in s01 s02 s07; do [ "$other" = "$1" ] || printf '%s ' "$pods.${cidr_index[$other]}.0/24=${address[$other]}"; done | sed 's/ $//'
+# Prints the Flannel objects from the planner's snapshot, adapted to the lab.
+flannel_manifest() {
+    grep '^{' "$here/../core/plan/snapshots/core__plan__network__flannel_manifest.snap" | sed "s/registry.example/$LAB_NET.1:5000/g; s/10.244.0.0/$pods.0.0/"
 }
 # variables TARGET STEP: prints the step-specific variables.
 variables() {
@@ -32,15 +31,16 @@ variables() {
         prepare)
             printf '%s\n' "POOLDECK_VERSION=$version" "POOLDECK_PACKAGES=http://$LAB_NET.1:8080 ./" "POOLDECK_PACKAGES_KEY=http://$LAB_NET.1:8080/Release.key" "POOLDECK_IMAGES=$LAB_NET.1:5000" \
                 POOLDECK_INSECURE_REGISTRY=1 "POOLDECK_ENDPOINT=$endpoint" "POOLDECK_ENDPOINT_IP=${address[s01]}" POOLDECK_SANDBOX_IMAGE= ;;
-        network) printf '%s\n' "POOLDECK_POD_CIDR=$pods.0.0/16" POOLDECK_SERVICE_CIDR=10.2.0.0/16 "POOLDECK_NODE_CIDR=$pods.${cidr_index[$s]}.0/24" "POOLDECK_ROUTES=${routes_now:-$(routes "$s")}" ;;
+        network) say "POOLDECK_FLANNEL_IMAGES=$LAB_NET.1:5000/flannel:v0.28.4 $LAB_NET.1:5000/flannel-cni-plugin:lab" ;;
+        smoke-test) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_SMOKE_IMAGE=$LAB_NET.1:5000/busybox:1" ;;
         await-ready)
-            printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_NODE_CIDR=$pods.${cidr_index[$s]}.0/24" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \
+            printf '%s\n' "POOLDECK_NODE=$s" POOLDECK_CNI=flannel "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \
                 "POOLDECK_VERSION=$version" POOLDECK_ZONE=row-1 POOLDECK_LABELS=rack=r1,disk=ssd "POOLDECK_ENDS=${ends:-}" "POOLDECK_UNDONE=${undone:-0}" ;;
         cordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_EXCLUSIVE=${exclusive:-0}" ;;
         remove-node) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" ;;
         uncordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_CORDONED=${cordoned:-$run}" ;;
         drain) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_DEADLINE=${deadline:-60}" "POOLDECK_OVERRIDE=${override:-}" "POOLDECK_MAY_LOSE=${may_lose:-}" ;;
         token) say POOLDECK_TTL=600 ;;
-        verify-pool) printf '%s\n' "POOLDECK_NODES=${nodes:-s01 s02 s07}" "POOLDECK_VERSION=$version" ;;
+        verify-pool) printf '%s\n' "POOLDECK_NODES=${nodes:-s01 s02 s07}" "POOLDECK_ADDED=${nodes:-s01 s02 s07}" "POOLDECK_VERSION=$version" ;;
     esac
 }

@@ -4,7 +4,7 @@ use std::{fs, sync::Arc};
 
 use pooldeck::{
     k8s::{ClusterApi, watch::KubeApi},
-    model::{Capacity, Pool, Repos},
+    model::{Capacity, Cni, Pool, Repos},
     ssh::Transport,
 };
 use secrecy::SecretString;
@@ -25,12 +25,12 @@ async fn watch_reports_closed_ssh_connection() {
     ssh.probe(&server).await.unwrap();
     let api = KubeApi::new(Arc::clone(&ssh));
     let pool = Pool {
-        retired_cidr_indexes: std::collections::BTreeSet::new(),
         name: "web".parse().unwrap(),
         desired: Capacity::default(),
         version: "v1.37.3".to_owned(),
         pod_cidr: "10.1.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
+        cni: Cni::Flannel,
         repos: Repos::default(),
         env: None,
         protected: true,

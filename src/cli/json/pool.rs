@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::{DesiredJson, server::ServerJson};
 use crate::{
-    model::{BackupStatus, Pool, Repos, cluster_health::WarningEvent, usage::Ratio},
+    model::{BackupStatus, Cni, Pool, Repos, cluster_health::WarningEvent, usage::Ratio},
     status::{
         CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
     },
@@ -137,6 +137,7 @@ pub struct PoolDetailJson {
     version: String,
     pod_cidr: String,
     service_cidr: String,
+    cni: Cni,
     /// Host name of the API server.
     endpoint: String,
     protected: bool,
@@ -167,6 +168,7 @@ impl PoolDetailJson {
             version: pool.version.clone(),
             pod_cidr: pool.pod_cidr.to_string(),
             service_cidr: pool.service_cidr.to_string(),
+            cni: pool.cni,
             endpoint: pool.endpoint(),
             protected: pool.protected,
             settings: pool.repos.clone(),

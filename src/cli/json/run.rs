@@ -59,7 +59,7 @@ struct RunJson {
     pruned: bool,
     /// `running`, `blocked`, `waiting`, `paused`, `rolling back` or the outcome.
     state: &'static str,
-    /// `null` while the run is open; `succeeded` if everything was done.
+    /// `null` while the run is open; `succeeded` or `waiting for a CNI` if everything was done.
     outcome: Option<&'static str>,
     error: Option<Diagnostic>,
     /// Servers that the run continued without.
@@ -95,7 +95,7 @@ impl From<&Run> for RunJson {
             steps_total: (!run.is_pruned()).then_some(steps_total),
             pruned: run.is_pruned(),
             state: events::state(run),
-            outcome: run.outcome.as_ref().map(Outcome::label),
+            outcome: run.result_label(),
             error: match &run.outcome {
                 Some(Outcome::Failed(error) | Outcome::Stuck(error)) => Some(error.clone()),
                 _ => None,

@@ -1,12 +1,11 @@
-//! Models of the scripts that configure a host: claim, release, fence, uploads, prepare
-//! and network.
+//! Models of the scripts that configure a host: claim, release, fence, uploads and prepare.
 
 use secrecy::ExposeSecret;
 
 use super::{ScriptCall, ScriptExit, Shell, claim as own_claim, shell};
 use crate::{
     model::{Bytes, Claim},
-    sim::host::{ManualFile, PodNetwork, Prepared, SimHost},
+    sim::host::{ManualFile, Prepared, SimHost},
     ssh::UnitName,
 };
 
@@ -274,37 +273,5 @@ pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
 pub async fn undo_prepare(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(500).await;
     shell.machine(|machine| machine.disk.prepared = None);
-    Ok(())
-}
-
-fn desired_network(call: &ScriptCall) -> PodNetwork {
-    let mut routes: Vec<String> = call
-        .env("POOLDECK_ROUTES")
-        .split_whitespace()
-        .map(str::to_owned)
-        .collect();
-    routes.sort();
-    PodNetwork {
-        pod_cidr: call.env("POOLDECK_POD_CIDR").to_owned(),
-        node_cidr: call.env("POOLDECK_NODE_CIDR").to_owned(),
-        routes,
-    }
-}
-
-pub fn is_networked(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let configured = machine.disk.network == Some(desired_network(call));
-    ScriptExit::require(configured, "the pod network differs from the plan")
-}
-
-pub async fn network(shell: &Shell) -> Result<(), ScriptExit> {
-    shell.sleep(350).await;
-    let desired = desired_network(&shell.call);
-    shell.machine(|machine| machine.disk.network = Some(desired));
-    Ok(())
-}
-
-pub async fn undo_network(shell: &Shell) -> Result<(), ScriptExit> {
-    shell.sleep(250).await;
-    shell.machine(|machine| machine.disk.network = None);
     Ok(())
 }

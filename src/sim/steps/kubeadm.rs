@@ -5,7 +5,7 @@ use secrecy::SecretString;
 
 use super::{ScriptCall, ScriptExit, Shell, recovery::cluster_config};
 use crate::{
-    model::{Role, ScriptVerb},
+    model::{Role, STARTUP_TAINT, ScriptVerb},
     sim::{
         host::{KubeadmState, ManualFile, SimHost},
         prng::{CANARY, Prng},
@@ -203,6 +203,7 @@ fn kubeadm_files(world: &mut SimState, shell: &Shell, cluster: u64, pool: &str, 
             pool: pool.to_owned(),
             role,
             finished: false,
+            startup_taint: shell.env("POOLDECK_KUBEADM").contains(STARTUP_TAINT),
             since,
         });
         machine.disk.etcd = role == Role::ControlPlane;
@@ -387,7 +388,7 @@ pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
     change_own_host(shell, |machine| {
         reset_files(machine);
         let disk = &mut machine.disk;
-        (disk.network, disk.prepared, disk.etcd) = (None, None, false);
+        (disk.prepared, disk.etcd) = (None, false);
         disk.backed_up = None;
         disk.markers.clear();
         disk.manual = ManualFile::Refused;

@@ -7,6 +7,7 @@ mod drain;
 mod generic;
 mod host;
 mod kubeadm;
+mod network;
 mod node;
 pub mod preflight;
 mod recovery;
@@ -244,7 +245,8 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Release => host::is_released(machine),
         Action::Preflight => preflight::check(machine),
         Action::Prepare => host::is_prepared(machine, call),
-        Action::Network | Action::Routes => host::is_networked(machine, call),
+        Action::Network => network::is_installed(world, call),
+        Action::SmokeTest => network::is_tested(world, call),
         Action::Init => {
             kubeadm::is_initialized(machine, call, world.api_on(&call.server).is_some())
         }
@@ -292,8 +294,8 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prepare, Undo) => host::undo_prepare(shell).await,
-        (Action::Network | Action::Routes, Apply) => host::network(shell).await,
-        (Action::Network, Undo) => host::undo_network(shell).await,
+        (Action::Network, Apply) => network::install(shell).await,
+        (Action::SmokeTest, Apply) => network::smoke_test(shell).await,
         (Action::Init, Apply) => kubeadm::init(shell).await,
         (Action::Join, Apply) => kubeadm::join(shell).await,
         (Action::Init | Action::Join, Undo) | (Action::Reset, Apply) => kubeadm::reset(shell).await,

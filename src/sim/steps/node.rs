@@ -34,7 +34,7 @@ pub fn pool_is_destroyed(world: &SimState, call: &ScriptCall) -> bool {
     ends && wiped && world.cluster_of(call.env("POOLDECK_POOL")).is_none()
 }
 
-fn node<'a>(cluster: &'a mut SimCluster, call: &ScriptCall) -> Option<&'a mut SimNode> {
+pub fn node<'a>(cluster: &'a mut SimCluster, call: &ScriptCall) -> Option<&'a mut SimNode> {
     cluster.nodes.get_mut(call.env("POOLDECK_NODE"))
 }
 
@@ -42,6 +42,10 @@ fn node<'a>(cluster: &'a mut SimCluster, call: &ScriptCall) -> Option<&'a mut Si
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 pub fn retryable(error: ScriptExit) -> ScriptExit {
     ScriptExit::retry(&error.text)
+}
+
+fn awaits_cni(call: &ScriptCall) -> bool {
+    call.env("POOLDECK_AWAITS_CNI") == "1"
 }
 
 pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -59,13 +63,11 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
         let own = node.machine == call.env("POOLDECK_MACHINE_ID");
         return ScriptExit::require(own, &format!("node `{name}` has a different machine ID"));
     }
-    let pods = node.pod_cidr.clone().unwrap_or_default();
-    let found = [&node.machine, &node.address, &node.version, &pods].map(String::as_str);
+    let found = [&node.machine, &node.address, &node.version].map(String::as_str);
     let keys = [
         "POOLDECK_MACHINE_ID",
         "POOLDECK_NODE_IP",
         "POOLDECK_VERSION",
-        "POOLDECK_NODE_CIDR",
     ];
     let expected = keys.map(|key| call.env(key));
     let text = format!(
@@ -74,7 +76,12 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
         node.ready,
         expected.join(" ")
     );
-    ScriptExit::require(found == expected && node.ready, &text)?;
+    ScriptExit::require(
+        found == expected
+            && node.annotations.contains_key("pooldeck/joined")
+            && (node.ready || awaits_cni(call)),
+        &text,
+    )?;
     ScriptExit::require(
         etcd_complete,
         &format!("etcd has {voters} voters, expected {members}"),
@@ -100,22 +107,15 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
                     hint,
                 ));
             }
-            let range = call.env("POOLDECK_NODE_CIDR");
-            let has = node.pod_cidr.get_or_insert_with(|| range.to_owned());
-            if has != range {
-                let hint = "delete the node and join it again";
-                return Err(ScriptExit::fail(
-                    &format!("node `{name}` has pod CIDR {has}, not {range}"),
-                    hint,
-                ));
-            }
+            node.annotations
+                .insert("pooldeck/joined", "true".to_owned());
             let labels = call
                 .env("POOLDECK_LABELS")
                 .split(',')
                 .filter_map(|pair| pair.split_once('='));
             node.labels
                 .extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
-            Ok(node.ready && now >= node.last_heartbeat)
+            Ok((node.ready || awaits_cni(call)) && now >= node.last_heartbeat)
         })?;
         if ready {
             return Ok(());
@@ -274,6 +274,7 @@ pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), Sc
     let cluster = cluster(world, call)?;
     let list = |key| -> Vec<&str> { call.env(key).split_whitespace().collect() };
     let (expected, ignored) = (list("POOLDECK_NODES"), list("POOLDECK_NODES_LOST"));
+    let added = list("POOLDECK_ADDED");
     let mut problems = Vec::new();
     let counts = |name: &&String| !ignored.contains(&name.as_str());
     for (name, node) in cluster.nodes.iter().filter(|(name, _)| counts(name)) {
@@ -282,7 +283,10 @@ pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), Sc
             () if !expected.contains(&name.as_str()) => {
                 problems.push(format!("node `{name}` is not a member of this pool"));
             }
-            () if !node.ready => problems.push(format!("node `{name}` is not Ready")),
+            () if !added.contains(&name.as_str()) => (),
+            () if !node.ready && !awaits_cni(call) => {
+                problems.push(format!("node `{name}` is not Ready"))
+            }
             () if node.version != version => problems.push(format!(
                 "node `{name}` runs {}, expected {version}",
                 node.version
@@ -299,20 +303,19 @@ pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), Sc
         .pods
         .iter()
         .any(|pod| pod.workload == "kube-system/coredns" && pod.ready_at <= now);
-    ScriptExit::require(dns, "CoreDNS is not available")
+    ScriptExit::require(dns || awaits_cni(call), "CoreDNS is not available")
 }
 
 /// Returns the output of a successful pool verification.
 pub fn verify_output(call: &ScriptCall) -> String {
-    let (version, nodes) = (call.env("POOLDECK_VERSION"), call.env("POOLDECK_NODES"));
     format!(
-        "Ready at {version}: {nodes}\nno other node is in the cluster, and CoreDNS is available"
+        "verified the nodes of the pool: {}",
+        call.env("POOLDECK_NODES")
     )
 }
 
 pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {
-    let nodes = shell.env("POOLDECK_NODES");
-    shell.print(&format!("waiting until every node is Ready: {nodes}"));
+    shell.print("waiting for the nodes and CoreDNS");
     for _ in 0..240 {
         match shell.world(|world| is_pool_healthy(world, &shell.call)) {
             Ok(()) => break,

@@ -8,7 +8,11 @@ use secrecy::SecretString;
 use super::{ScriptCall, ScriptExit};
 use crate::{
     model::Role,
-    sim::{cluster::SimNode, host::SimHost, simulator::SimState},
+    sim::{
+        cluster::{SimCni, SimNode},
+        host::SimHost,
+        simulator::SimState,
+    },
 };
 
 /// Returns the host's epoch, backup revision, running units and `applied` log.
@@ -65,6 +69,9 @@ pub fn describe_pool(world: &SimState, call: &ScriptCall) -> Result<SecretString
         format!("cluster uid-{id}"),
         format!("config controlPlaneEndpoint {endpoint}"),
     ];
+    if matches!(cluster.cni, Some(SimCni::Flannel(_))) {
+        lines.push("cni flannel".to_owned());
+    }
     let config = cluster.config.iter();
     lines.extend(config.map(|(key, value)| format!("config {key} {value}")));
     let nodes = cluster.nodes.iter();
@@ -81,10 +88,15 @@ fn line(world: &SimState, name: &str, node: &SimNode) -> String {
     } else {
         Role::Worker
     };
-    let range = node.pod_cidr.as_deref().unwrap_or("-");
+    let unfinished = node.control_plane && !node.annotations.contains_key("pooldeck/joined");
+    let state = if node.startup_taint || unfinished {
+        "joining"
+    } else {
+        "joined"
+    };
     let (machine, address) = (&node.machine, &node.address);
     let (role, cores, memory) = (role.as_str(), size.cores, size.memory.0);
-    format!("node {name} {machine} {range} {address} {role} {cores} {memory}")
+    format!("node {name} {machine} {state} {address} {role} {cores} {memory}")
 }
 
 /// Extracts the fields that kubeadm stores in the cluster from its configuration documents.

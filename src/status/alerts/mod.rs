@@ -73,7 +73,6 @@ pub enum AlertKind {
     Server(ServerCondition),
     MaintenanceExpired,
     HardwareMismatch,
-    StaleRoutes,
     NodeAddress,
     ClaimMismatch,
     DuplicateHost,
@@ -112,7 +111,6 @@ impl AlertKind {
             Self::Server(_)
             | Self::MaintenanceExpired
             | Self::HardwareMismatch
-            | Self::StaleRoutes
             | Self::NodeAddress
             | Self::ClaimMismatch
             | Self::DuplicateHost

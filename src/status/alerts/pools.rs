@@ -36,10 +36,12 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
             .filter(|(name, _)| !is_rebooting(snapshot, name, now))
             .map(|(name, _)| cluster.nodes.get(name.as_str()));
         if !row.api_unreachable {
-            if expected_up.any(|node| node.is_none_or(|node| !node.ready)) {
+            if expected_up.any(|node| node.is_none_or(|node| !node.is_kubelet_up())) {
                 alerts.extend(quorum(pool, row));
             }
-            alerts.extend(pending_pods(pool, cluster, now));
+            if !snapshot.observed.awaits_cni(pool) {
+                alerts.extend(pending_pods(pool, cluster, now));
+            }
             alerts.extend(memory_overuse(snapshot, pool, row, now));
         } else if !row.partitioned && expected_up.next().is_some() {
             alerts.extend(api_unreachable(snapshot, pool, cluster));

@@ -17,7 +17,6 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     }
     let alerts = [
         unhealthy(snapshot, row, now),
-        stale_routes(snapshot, row),
         changed_address(snapshot, row),
     ];
     alerts.into_iter().flatten().collect()
@@ -79,6 +78,7 @@ fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
         },
         ServerCondition::NodeMissing => "Node object is missing",
         ServerCondition::NotCordoned => "not cordoned during maintenance",
+        ServerCondition::Untested => "takes no pods because it has the startup taint",
         ServerCondition::NotListed => "not listed in the inventory",
         other => other.label(),
     };
@@ -133,19 +133,6 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
     } else {
         format!("run `pooldeck server clean {name}`")
     }
-}
-
-fn stale_routes(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
-    let (name, pool) = (&row.name, row.pool.as_ref()?);
-    let run = snapshot.fleet.pools[pool].members.get(name)?.stale_routes?;
-    let observed = snapshot.observed.servers.get(name);
-    let hint = if snapshot.is_enabled(name) && observed.is_some_and(|it| it.error.is_none()) {
-        format!("run `pooldeck pool resize {pool}` to sync routes now")
-    } else {
-        "routes are synced once the server is enabled and reachable".to_owned()
-    };
-    let message = format!("missed the route update for {pool} in run {run}");
-    Some(alert(row, AlertKind::StaleRoutes, &message, &hint))
 }
 
 /// A node that lost its address looks healthy, but pods on other nodes cannot reach it.

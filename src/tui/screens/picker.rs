@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     model::{
-        Bytes, Capacity, Diagnostic, Pool, PoolName, Role, ServerName, SizeChange,
+        Bytes, Capacity, Cni, Diagnostic, Pool, PoolName, Role, ServerName, SizeChange,
         usage::{Resource, UsageScope},
     },
     plan::{CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize},
@@ -57,6 +57,7 @@ enum Focus {
     Cores,
     Memory,
     ControlPlanes,
+    Cni,
     Servers,
 }
 
@@ -69,6 +70,7 @@ pub struct Picker {
     /// In GiB.
     memory: TextInput,
     control_plane_count: u8,
+    cni: Cni,
     /// Control planes that the operator picked. The planner selects the rest.
     control_planes: BTreeSet<ServerName>,
     /// The pool's current workers.
@@ -115,10 +117,10 @@ impl Screen for Picker {
             }
             _ => hints.push((Command::Down, "pick servers")),
         }
-        let step = if self.focus == Focus::ControlPlanes {
-            "1, 3 or 5"
-        } else {
-            "one server"
+        let step = match self.focus {
+            Focus::ControlPlanes => "1, 3 or 5",
+            Focus::Cni => "flannel or none",
+            _ => "one server",
         };
         hints.extend([(Command::Add, ""), (Command::Remove, step)]);
         hints.extend((self.focus == Focus::Servers).then_some((Command::BestFit, "best fit")));
@@ -214,6 +216,12 @@ impl Screen for Picker {
             }
             (Command::Remove, Focus::ControlPlanes) => {
                 self.control_plane_count = self.control_plane_count.max(3) - 2;
+            }
+            (Command::Add | Command::Remove | Command::Mark, Focus::Cni) => {
+                self.cni = match self.cni {
+                    Cni::Flannel => Cni::None,
+                    Cni::None => Cni::Flannel,
+                };
             }
             (Command::Add | Command::Remove, _) => self.step(ctx, command == Command::Add),
             (Command::BestFit, _) => self.best_fit(&ctx.status),
@@ -386,6 +394,7 @@ impl Picker {
                 version: None,
                 pod_cidr: None,
                 service_cidr: None,
+                cni: self.cni,
                 sources: None,
             }
             .into()
@@ -422,6 +431,7 @@ impl Picker {
                 Focus::Cores,
                 Focus::Memory,
                 Focus::ControlPlanes,
+                Focus::Cni,
                 Focus::Servers,
             ],
         };
@@ -580,7 +590,11 @@ impl Picker {
         );
         field(
             Focus::Memory,
-            if is_narrow { "GiB" } else { "Memory GiB" },
+            if is_narrow || self.pool.is_none() && area.width < 90 {
+                "GiB"
+            } else {
+                "Memory GiB"
+            },
             &self.memory,
             5,
             format::amount(after.memory.0, GIB),
@@ -594,6 +608,8 @@ impl Picker {
                 2,
                 String::new(),
             );
+            let cni = TextInput::new(self.cni.to_string());
+            field(Focus::Cni, "CNI", &cni, 8, String::new());
             line.spans.pop();
         } else {
             line.push_span(theme.muted(format!("now {}", servers::size(before))));

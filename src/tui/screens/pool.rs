@@ -238,10 +238,11 @@ pub fn env_tag(ctx: &Context, name: Option<&PoolName>) -> Option<Span<'static>> 
 }
 
 pub fn state_label(row: &PoolRow) -> String {
-    format::sentence(if row.state == PoolState::Ok {
-        "Ready"
-    } else {
-        row.state.label()
+    format::sentence(match row.state {
+        PoolState::Ok => "Ready",
+        // The full label does not fit the status column.
+        PoolState::AwaitingCni => "Needs CNI",
+        state => state.label(),
     })
 }
 
@@ -374,7 +375,10 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
     text.field("Desired", &pool.desired.format_desired());
     text.field(
         "Networks",
-        &format!("pods {}, services {}", pool.pod_cidr, pool.service_cidr),
+        &format!(
+            "pods {}, services {}, CNI {}",
+            pool.pod_cidr, pool.service_cidr, pool.cni
+        ),
     );
     text.field("Protected", if pool.protected { "yes" } else { "no" });
     text.field(

@@ -355,7 +355,11 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
                 &format!("The change was not applied to {}.", actions::names(servers)),
             );
         }
-        Some(_) => (),
+        Some(_) => {
+            if let Some(hint) = run.follow_up() {
+                text.finding(Health::Changing, &format::sentence(&hint));
+            }
+        }
         None => {
             if let Some(stop) = snapshot.stopped() {
                 text.finding(

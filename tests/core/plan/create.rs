@@ -302,7 +302,6 @@ fn named_control_planes_are_completed_from_other_zones() {
 fn rejects_unsuitable_named_control_planes() {
     let mut fixture = lab();
     fixture.add(server("s07").disabled());
-    fixture.add(server("s08").at("10.78.0.8/16"));
     for (named, expected) in [
         (
             &["s01", "s02"][..],
@@ -314,7 +313,6 @@ fn rejects_unsuitable_named_control_planes() {
             "s04 is too small for a control plane: it has 1 CPU",
         ),
         (&["s07"], "cannot add s07"),
-        (&["s08"], "subnet 10.78.0.0/16 differs"),
     ] {
         let error = fixture
             .plan(&with_control_planes(1, named))

@@ -8,9 +8,9 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::{
     model::{
-        Bytes, Capacity, Claim, ClusterStatus, ConnectError, ConnectErrorKind, Facts, FileLocation,
-        Fleet, FleetId, MachineId, NodeStatus, Observed, PendingCleanup, PoolName, Repos, RunId,
-        Server, ServerName, ServerStatus, SshAccess,
+        Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError, ConnectErrorKind, Facts,
+        FileLocation, Fleet, FleetId, MachineId, NodeStatus, Observed, PendingCleanup, PoolName,
+        Repos, RunId, Server, ServerName, ServerStatus, SshAccess,
         pods::{EvictablePods, Resources},
     },
     plan::{Create, Destroy, IfBlocked, Plan, PlanError, Request, Resize, Site, plan},
@@ -139,7 +139,6 @@ impl TestServer {
             run: RunId(7),
             since: now(),
             reason: "cleanup not verified".to_owned(),
-            cidr_index: None,
         });
         self
     }
@@ -279,6 +278,7 @@ pub fn create(text: &str, cores: u32, gib: u64) -> Create {
         servers: BTreeSet::new(),
         pod_cidr: None,
         service_cidr: None,
+        cni: Cni::Flannel,
         sources: None,
         accept_less: false,
     }

@@ -51,7 +51,7 @@ fn reports_each_corruption() {
         broken(|plan| plan.summary.outgoing.push(plan.summary.incoming[0].clone())),
         broken(|plan| {
             let members = &mut plan.pool.as_mut().unwrap().members;
-            members.get_mut("s03").unwrap().cidr_index = 0;
+            members.get_mut("s03").unwrap().address = members["s01"].address;
         }),
         broken(|plan| plan.generations.servers.clear()),
     ];

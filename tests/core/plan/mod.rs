@@ -5,6 +5,7 @@ mod create;
 pub mod fixtures;
 mod lint;
 mod maintain;
+mod network;
 mod pods;
 mod preview;
 mod properties;

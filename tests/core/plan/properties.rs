@@ -187,6 +187,6 @@ fn plan_id_depends_on_generation_but_not_probe_age() {
         plan.id,
         "probe age changed the plan ID"
     );
-    assert_eq!(plan.pool.unwrap().members[&name("s03")].cidr_index, 2);
+    assert!(plan.pool.unwrap().members.contains_key(&name("s03")));
     assert_eq!(plan.request.pool(), Some(&pool("web")));
 }

@@ -10,7 +10,7 @@ use pooldeck::{
 
 use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, resize, server};
 
-fn env() -> RunEnv {
+pub fn env() -> RunEnv {
     RunEnv {
         epoch: Epoch(5),
         store: "/var/lib/pooldeck".to_owned(),
@@ -33,7 +33,7 @@ fn web() -> TestFleet {
     ])
 }
 
-fn script_for(plan: &Plan, action: Action, target: &str, env: &RunEnv) -> Script {
+pub fn script_for(plan: &Plan, action: Action, target: &str, env: &RunEnv) -> Script {
     let mut steps = plan.steps.iter();
     let step = steps
         .rfind(|step| step.action == action && step.target == name(target))
@@ -65,8 +65,8 @@ fn new_worker_variables() {
     let steps = [
         Action::Preflight,
         Action::Prepare,
-        Action::Network,
         Action::AwaitReady,
+        Action::SmokeTest,
     ];
     let texts: Vec<String> = steps
         .map(|action| render(&script_for(&plan, action, "s04", &env())))
@@ -89,48 +89,18 @@ fn verification_ignores_skipped_servers() {
 }
 
 #[test]
-fn reverted_server_keeps_routes_and_is_verified() {
+fn reverted_server_is_verified() {
     let fixture = web().pool("web", "s01", &["s02", "s03", "s04"]);
     let mut request = resize("web", "", "");
     request.remove = [name("s03"), name("s04")].into();
     let plan = fixture.plan(&Request::Resize(request)).unwrap();
-    let routes =
-        |env: &RunEnv| script_for(&plan, Action::Routes, "s02", env).env["POOLDECK_ROUTES"].clone();
-    assert_eq!(routes(&env()), "10.244.0.0/24=10.77.0.2");
     let reverted = RunEnv {
         reverted: [name("s03")].into(),
         ..env()
     };
-    assert_eq!(
-        routes(&reverted),
-        "10.244.0.0/24=10.77.0.2 10.244.2.0/24=10.77.0.4"
-    );
     let verify = script_for(&plan, Action::VerifyPool, "s01", &reverted);
     assert_eq!(verify.env["POOLDECK_NODES"], "s01 s02 s03");
     assert!(!verify.env.keys().any(|key| key.ends_with("_LEFT")));
-}
-
-#[test]
-fn routes_include_leaving_servers_until_removed() {
-    let fixture = web().pool("web", "s01", &["s02", "s03"]);
-    let mut request = resize("web", "", "");
-    (request.add, request.remove) = ([name("s04")].into(), [name("s03")].into());
-    let plan = fixture.plan(&Request::Resize(request)).unwrap();
-    let sent = plan.steps.iter().filter(|step| step.target == name("s02"));
-    let sent = sent.map(|step| script(step, ScriptVerb::Apply, &env(), &plan).env);
-    let routes: Vec<String> = sent.map(|env| env["POOLDECK_ROUTES"].clone()).collect();
-    let (control_plane, leaving, joining) = (
-        "10.244.0.0/24=10.77.0.2",
-        "10.244.2.0/24=10.77.0.4",
-        "10.244.3.0/24=10.77.0.5",
-    );
-    assert_eq!(
-        routes,
-        [
-            [control_plane, leaving, joining].join(" "),
-            [control_plane, joining].join(" ")
-        ]
-    );
 }
 
 #[test]

@@ -249,12 +249,12 @@ impl RunDriver {
         };
         for new in &effects.incoming {
             let membership = self.memberships[&new.server];
-            let ready = self.state(&new.server, Action::AwaitReady) == Some(StepState::Verified);
+            let ready = self.state(&new.server, Action::SmokeTest) == Some(StepState::Verified);
             let claim = self.state(&new.server, Action::Claim).unwrap();
             match membership {
                 Membership::Member => assert!(
                     ready,
-                    "{} is a member but not Ready: {:?}",
+                    "{} is a member but not tested: {:?}",
                     new.server, self.run
                 ),
                 Membership::Free => assert!(

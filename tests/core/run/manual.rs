@@ -114,13 +114,6 @@ fn listed(procedure: &ManualProcedure<'_>, goal: ManualGoal) -> BTreeSet<(StepId
 
 /// Derives the remaining work from actions and step states, independently of the plan's policy.
 fn expected(run: &Run) -> BTreeSet<(StepId, ScriptVerb)> {
-    let is_new = |server: &ServerName| {
-        run.plan()
-            .summary
-            .incoming
-            .iter()
-            .any(|it| it.server == *server)
-    };
     let join_started = |server: &ServerName| {
         run.progress()
             .any(|(step, it)| step.target == *server && step.action == Action::Join && it.changes)
@@ -129,9 +122,7 @@ fn expected(run: &Run) -> BTreeSet<(StepId, ScriptVerb)> {
     for (step, progress) in run.progress() {
         let server = &step.target;
         let back = run.direction(server) == Direction::Back;
-        let still_needed = run.rollback.is_none()
-            && (step.action == Action::VerifyPool
-                || step.action == Action::Routes && !is_new(server));
+        let still_needed = run.rollback.is_none() && step.action == Action::VerifyPool;
         if progress.state != StepState::Verified && (!back || still_needed) {
             all.insert((step.id, ScriptVerb::Apply));
         }
@@ -393,7 +384,6 @@ fn finished_run_lists_only_pending_cleanups() {
         run: RunId(1),
         since: now(),
         reason: "unreachable".to_owned(),
-        cidr_index: None,
     };
     fleet.pending_cleanups.insert(name("s02"), cleanup);
     let sections = ManualProcedure::new(&driver.run, &fleet).sections;

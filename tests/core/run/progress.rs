@@ -44,13 +44,13 @@ fn first_row(driver: &RunDriver) -> (String, ServerProgress) {
 fn failure_stays_visible_after_its_rollback() {
     let mut driver = RunDriver::new(plans().remove(1));
     let step = advance_to(&mut driver, Action::Join);
-    assert_eq!(first_row(&driver).0, "✓✓◐·");
+    assert_eq!(first_row(&driver).0, "✓✓◐··");
     let reason = Diagnostic::new(ErrorKind::StepFailed, "kubelet exited");
     let expected = reason.clone().with_hint(Action::Join.spec().hint);
     driver.record(vec![EventKind::Failed { step, reason }]);
     driver.run_to_end(&[]);
     let (symbols, row) = first_row(&driver);
-    assert_eq!(symbols, "↶↶✕↶");
+    assert_eq!(symbols, "↶↶✕↶·");
     assert_eq!((row.step, row.error), (Some(step), Some(expected)));
     assert!(RunProgress::new(&driver.run, driver.now).percent < 100);
 }

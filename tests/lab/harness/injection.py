@@ -263,7 +263,7 @@ class FaultScenario(Scenario):
             return run.ended()
 
         eventually("the run ends", ends, 900)
-        self.assert_run_succeeded(run, allow_route_repair=True)
+        self.assert_run_succeeded(run)
         return missed
 
     def resume(self, run: Run):
@@ -272,32 +272,18 @@ class FaultScenario(Scenario):
             with suppress(CheckFailed):
                 self.lab.pooldeck("run", "resume", run.number, "--yes", timeout=120)
 
-    def assert_run_succeeded(self, run: Run, allow_route_repair=False) -> list[int]:
+    def assert_run_succeeded(self, run: Run) -> list[int]:
         """Checks that the run succeeded and that each step was applied at most once per attempt. Returns the apply
-        counts.
-
-        With `allow_route_repair`, an unreachable member may get its routes from a follow-up run.
-        """
+        counts."""
         shown = self.lab.json("run", "show", run.number)
-        unrouted = {
-            step["server"] for step in shown["steps"] if step["action"] == "routes" and step["state"] != "verified"
-        }
-        late = unrouted if allow_route_repair else set()
-        self.assertEqual(
-            (shown["outcome"], set(shown["skipped"])), ("partially succeeded" if late else "succeeded", late)
-        )
-        others = lambda: [item for item in self.lab.json("run", "list")["runs"] if item["id"] > run.number]
-        if late:
-            repaired = lambda: [item for item in others() if item["outcome"] == "succeeded"]
-            eventually("the stale routes are repaired", repaired, 120)
+        self.assertEqual((shown["outcome"], set(shown["skipped"])), ("succeeded", set()))
         self.assertEqual(
             [(step["number"], step["phase"]) for step in shown["steps"]],
             list(enumerate(run.phases)),
             "the plan matches the preview",
         )
-        self.assertEqual(
-            {item["by"] for item in others()}, {"captain (route sync)"} if late else set(), "unexpected follow-up run"
-        )
+        later = [item for item in self.lab.json("run", "list")["runs"] if item["id"] > run.number]
+        self.assertEqual(later, [], "unexpected follow-up run")
         self.assert_no_violations(self.detector.overlaps, "two attempts of a step overlapped")
         started = [event for name, event in run.events() if name == "started"]
         applied = self.host_records(run)[1]

@@ -38,8 +38,7 @@ fn membership(site: &TestSite, text: &mut String) {
         )
         .unwrap();
         for (server, member) in &pool.members {
-            let (role, slot) = (member.role, member.cidr_index);
-            writeln!(text, "  {server} {role:?} {slot}").unwrap();
+            writeln!(text, "  {server} {:?}", member.role).unwrap();
         }
     }
     for (server, record) in &snapshot.records {
@@ -88,14 +87,14 @@ fn machines(world: &SimState, ends_early: bool, text: &mut String) {
         let disk = &machine.disk;
         let claim = disk.claim.as_ref();
         let claim = claim.map(|it| (&it.fleet, &it.pool, &it.role, &it.server, &it.run));
-        let (prepared, network) = (&disk.prepared, &disk.network);
+        let prepared = &disk.prepared;
         let kubernetes = disk.kubernetes.as_ref();
         let kubernetes = kubernetes.map(|it| (&it.pool, it.role, it.finished));
         // The manual procedure is removed asynchronously after the run ends.
         let mut traces = machine.traces();
         traces.retain(|it| !it.contains("manual"));
         writeln!(text, "server {name} {claim:?} {traces:?}").unwrap();
-        writeln!(text, "  {prepared:?} {network:?} {kubernetes:?}").unwrap();
+        writeln!(text, "  {prepared:?} {kubernetes:?}").unwrap();
         let (kubelet, made) = (disk.kubelet, &disk.markers);
         // A rollback leaves packages installed, so their presence depends on timing.
         let packages = disk.packages.as_ref().filter(|_| !ends_early);
@@ -115,9 +114,9 @@ fn clusters(world: &SimState, text: &mut String) {
         }
         writeln!(text, "cluster {pool} on {etcd:?}").unwrap();
         for (name, node) in &cluster.nodes {
-            let (pods, cordoned) = (&node.pod_cidr, &node.cordoned);
+            let (tainted, cordoned) = (node.startup_taint, &node.cordoned);
             let (labels, ready) = (&node.labels, node.ready);
-            writeln!(text, "  {name} {pods:?} {cordoned:?} {labels:?} {ready}").unwrap();
+            writeln!(text, "  {name} {tainted} {cordoned:?} {labels:?} {ready}").unwrap();
         }
         let mut sets = BTreeMap::<&str, (usize, usize)>::new();
         for pod in cluster

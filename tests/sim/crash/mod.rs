@@ -199,22 +199,22 @@ async fn controller_downtime_does_not_count_toward_step_timeout() {
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
-    // The network step times out after a minute. Its second attempt fails long after that and must
+    // The join step times out after eight minutes. Its second attempt fails after that and must
     // still be retried.
     site.sim.inject_fault(
         &server,
-        "network",
+        "join",
         ScriptVerb::Apply,
         ScriptFault::Fails(75),
         2,
     );
     site.wait_until("tried once", |snapshot| {
-        let now = step_state(&snapshot.runs[&run], Action::Network, &server);
+        let now = step_state(&snapshot.runs[&run], Action::Join, &server);
         matches!(now, StepState::Retrying { .. }).then_some(())
     })
     .await;
     captain.abort();
-    tokio::time::sleep(Duration::from_mins(5)).await;
+    tokio::time::sleep(Duration::from_mins(9)).await;
     let next = site.captain();
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(

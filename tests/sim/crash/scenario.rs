@@ -136,7 +136,6 @@ fn add_pending_cleanup(site: &TestSite) -> ServerName {
         run: RunId(0),
         since: now,
         reason: "it was lost".to_owned(),
-        cidr_index: None,
     };
     let record = ServerRecord {
         machine,

@@ -1,9 +1,9 @@
-//! Automatic reconciliation: pending cleanups, stale routes and hardware changes.
+//! Automatic reconciliation: pending cleanups and hardware changes.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use pooldeck::{
-    model::{ConnectErrorKind, Role, RunId, ScriptVerb, ServerName, ServerState, server_state},
+    model::{Role, RunId, ScriptVerb, ServerName, ServerState, server_state},
     plan::{Clean, Confirmation, Request},
     run::{Outcome, Run},
     sim::{ApiFault, ScriptFault},
@@ -212,56 +212,6 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
         1,
         "retried without confirmation"
     );
-    captain.abort();
-}
-
-#[tokio::test(start_paused = true)]
-async fn stale_routes_are_reported_until_synced() {
-    let site = TestSite::new(18, 3);
-    let captain = site.captain();
-    let pool = site.pool("batch").unwrap();
-    let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.sim.inject_fault(
-        worker,
-        "network",
-        ScriptVerb::Check,
-        ScriptFault::Slow(20),
-        1,
-    );
-    let run = site.start(resize("batch", "+4")).await;
-    site.sim
-        .set_connect_error(worker, Some(ConnectErrorKind::Unreachable));
-    let outcome = site.wait_for_outcome(run).await;
-    let without = Outcome::SucceededWithout(vec![worker.clone()]);
-    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
-    tokio::time::sleep(Duration::from_mins(10)).await;
-    let found = alerts(&site, worker);
-    let missed = found
-        .iter()
-        .find(|(text, _)| text.contains("missed the route update"));
-    let (_, hint) = missed.unwrap();
-    assert_eq!(
-        hint,
-        "routes are synced once the server is enabled and reachable"
-    );
-    assert_eq!(site.snapshot().runs.len(), 1);
-    site.sim.set_connect_error(worker, None);
-    site.wait_until("routes synced", |snapshot| {
-        let member = &snapshot.fleet.pools["batch"].members[worker];
-        let free = !snapshot.fleet.busy.contains_key(worker);
-        (free && member.stale_routes.is_none()).then_some(())
-    })
-    .await;
-    let pool = site.pool("batch").unwrap();
-    let others = pool.members.iter().filter(|(name, _)| *name != worker);
-    let mut wanted: Vec<String> = others
-        .map(|(_, it)| format!("{}={}", pool.node_cidr(it.cidr_index).unwrap(), it.address))
-        .collect();
-    wanted.sort();
-    let network = site.sim.machine(worker, |it| it.disk.network.clone());
-    assert_eq!(network.flatten().unwrap().routes, wanted);
-    assert_eq!(alerts(&site, worker), []);
-    site.assert_consistent();
     captain.abort();
 }
 

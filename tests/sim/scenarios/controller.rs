@@ -219,10 +219,9 @@ async fn probes_continue_after_clock_is_set_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forget_with_pending_cleanup_requires_replaced_machine_and_retires_cidr() {
+async fn forget_with_pending_cleanup_requires_replaced_machine() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
-    let before = site.pool("web").unwrap();
     let dead = force_remove_worker(&site, "web").await;
     let forget = || site.submit(CommandKind::Forget(dead.clone()));
     let refused = forget().await;
@@ -245,14 +244,5 @@ async fn forget_with_pending_cleanup_requires_replaced_machine_and_retires_cidr(
     });
     mismatch.await;
     assert!(matches!(forget().await, CommandResult::Done(_)));
-    let slot = before.members[&dead].cidr_index;
-    assert_eq!(
-        site.pool("web").unwrap().retired_cidr_indexes,
-        [slot].into()
-    );
-    let run = site.start(resize("web", "+4")).await;
-    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
-    let members = site.pool("web").unwrap().members;
-    assert!(members.values().all(|member| member.cidr_index != slot));
     captain.abort();
 }

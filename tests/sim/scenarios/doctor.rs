@@ -323,7 +323,6 @@ async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
         run: RunId(1),
         since: site.sim.clock.now(),
         reason: "it was gone".to_owned(),
-        cidr_index: None,
     };
     let mut servers = snapshot.fleet.servers.values();
     let disabled = servers.find(|it| !it.enabled).unwrap().name.clone();

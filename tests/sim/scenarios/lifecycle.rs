@@ -109,33 +109,6 @@ async fn undo_has_its_own_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_route_sync_keeps_member_and_is_retried() {
-    let site = TestSite::new(18, 3);
-    let captain = site.captain();
-    let pool = site.pool("batch").unwrap();
-    let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
-    site.sim.inject_fault(
-        worker,
-        "network",
-        ScriptVerb::Apply,
-        ScriptFault::Fails(1),
-        1,
-    );
-    let run = site.start(resize("batch", "+4")).await;
-    let outcome = site.wait_for_outcome(run).await;
-    let without = Outcome::SucceededWithout(vec![worker.clone()]);
-    assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
-    let synced = site.wait_until("routes synced", |snapshot| {
-        let member = &snapshot.fleet.pools["batch"].members[worker];
-        let free = !snapshot.fleet.busy.contains_key(worker);
-        (free && member.stale_routes.is_none()).then_some(snapshot.runs.len())
-    });
-    assert_eq!(synced.await, 2);
-    site.assert_consistent();
-    captain.abort();
-}
-
-#[tokio::test(start_paused = true)]
 async fn aborted_resize_restores_desired_size() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
@@ -296,7 +269,6 @@ async fn rollback_verifies_node_deletion() {
         .into_iter()
         .collect();
     for control_plane in &control_planes {
-        // The node never gets a pod CIDR, so it stays `NotReady`.
         site.sim.inject_fault(
             control_plane,
             "await-ready",

@@ -65,7 +65,7 @@ async fn lost_worker_is_removed_and_pending_cleanup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_worker_does_not_block_growth_and_is_synced_on_return() {
+async fn lost_worker_does_not_block_growth() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (dead, _) = lose_worker(&site).await;
@@ -78,19 +78,6 @@ async fn lost_worker_does_not_block_growth_and_is_synced_on_return() {
     );
     let run = site.start(params).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
-    assert!(
-        site.pool("web").unwrap().members[&dead]
-            .stale_routes
-            .is_some(),
-        "a powered-off member must have stale routes"
-    );
-    site.sim.power_on(&dead);
-    site.wait_until("routes synced", |snapshot| {
-        let member = &snapshot.fleet.pools["web"].members[&dead];
-        let free = !snapshot.fleet.busy.contains_key(&dead);
-        (free && member.stale_routes.is_none()).then_some(())
-    })
-    .await;
     site.assert_consistent();
     captain.abort();
 }
@@ -184,8 +171,7 @@ async fn force_removal_can_be_paused_and_resumed() {
     assert_eq!(resumed, CommandResult::Run(run));
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(!site.pool("web").unwrap().members.contains_key(&dead));
-    let slot = site.snapshot().fleet.pending_cleanups[&dead].cidr_index;
-    assert!(slot.is_some(), "its pod CIDR must stay reserved");
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
     captain.abort();
 }
 

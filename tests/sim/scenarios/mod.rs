@@ -12,6 +12,7 @@ mod lifecycle;
 mod lost_workers;
 pub mod maintenance;
 mod manual;
+mod network;
 mod partition;
 mod preflight;
 mod reboot;

@@ -523,7 +523,6 @@ fn forge_backup(site: &TestSite) -> Vec<u8> {
                     run: RunId(999),
                     since: site.sim.clock.now(),
                     reason: ATTACKER.to_owned(),
-                    cidr_index: None,
                 }),
                 ..ServerRecord::default()
             };

@@ -127,12 +127,12 @@ async fn undo_is_verified() {
         let server = joining_server(&site.run(run), Role::Worker);
         site.sim.inject_fault(
             &server,
-            "network",
+            "claim",
             ScriptVerb::Undo,
             ScriptFault::FalseSuccess,
             times,
         );
-        site.wait_for_step(run, Action::Network, &server, &StepState::Verified)
+        site.wait_for_step(run, Action::Prepare, &server, &StepState::Verified)
             .await;
         site.submit(CommandKind::Cancel(run)).await;
         let outcome = site.wait_for_outcome(run).await;

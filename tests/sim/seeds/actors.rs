@@ -6,7 +6,7 @@ use std::{
 };
 
 use pooldeck::{
-    model::{Bytes, Capacity, PoolName, Role, RunId, ServerName, SizeChange},
+    model::{Bytes, Capacity, Cni, PoolName, Role, RunId, ServerName, SizeChange},
     plan::{
         Action, Clean, Confirmation, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize,
         Return, Site as Place, plan,
@@ -259,6 +259,7 @@ fn random_create(prng: &mut Prng) -> Request {
         servers: BTreeSet::new(),
         pod_cidr: None,
         service_cidr: None,
+        cni: Cni::Flannel,
         sources: None,
         accept_less: false,
     })

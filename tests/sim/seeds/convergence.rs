@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    model::{Member, Pool, ServerName},
+    model::{Pool, ServerName},
     run::{Outcome, Run},
     store::snapshot::Snapshot,
 };
@@ -46,7 +46,6 @@ fn check_pool(
             ));
         }
     }
-    check_routes(simulation, pool, &lost, mismatches);
     let control_planes = pool
         .members
         .iter()
@@ -82,12 +81,13 @@ fn check_pool(
             .iter()
             .filter(|(name, _)| !lost.contains(name.as_str()));
         let in_maintenance = |name: &str| snapshot.fleet.maintenance_windows.contains_key(name);
-        let bad = nodes
-            .filter(|(name, node)| !node.ready || node.cordoned.is_some() && !in_maintenance(name));
+        let bad = nodes.filter(|(name, node)| {
+            !node.ready || node.startup_taint || node.cordoned.is_some() && !in_maintenance(name)
+        });
         bad.map(|(name, node)| {
             format!(
-                "node {name} is ready: {}, cordoned: {:?}",
-                node.ready, node.cordoned
+                "node {name} is ready: {}, tainted: {}, cordoned: {:?}",
+                node.ready, node.startup_taint, node.cordoned
             )
         })
         .collect()
@@ -104,31 +104,6 @@ fn check_pool(
             "{}: desired {desired:?}, actual {actual:?}",
             pool.name
         ));
-    }
-}
-
-/// Checks that every member has a route to every other. The step's own check only compares against
-/// the routes that the controller sent.
-fn check_routes(
-    simulation: &Simulation,
-    pool: &Pool,
-    lost: &BTreeSet<ServerName>,
-    mismatches: &mut Vec<String>,
-) {
-    let is_synced =
-        |(name, it): &(&ServerName, &Member)| it.stale_routes.is_none() && !lost.contains(*name);
-    for (name, _) in pool.members.iter().filter(is_synced) {
-        let network = simulation
-            .site
-            .sim
-            .machine(name, |it| it.disk.network.clone());
-        let routes = network.flatten().map(|it| it.routes).unwrap_or_default();
-        for (other, it) in pool.members.iter().filter(|(other, _)| *other != name) {
-            let wanted = format!("{}={}", pool.node_cidr(it.cidr_index).unwrap(), it.address);
-            if !routes.contains(&wanted) {
-                mismatches.push(format!("{name} of {} has no route to {other}", pool.name));
-            }
-        }
     }
 }
 

@@ -238,14 +238,8 @@ fn small_site(seed: u64, prng: &mut Prng) -> TestSite {
     })
 }
 
-/// Returns whether no cleanup or route update is pending.
 fn is_reconciled(it: &Snapshot) -> bool {
-    let mut members = it
-        .fleet
-        .pools
-        .values()
-        .flat_map(|pool| pool.members.values());
-    it.fleet.pending_cleanups.is_empty() && members.all(|member| member.stale_routes.is_none())
+    it.fleet.pending_cleanups.is_empty()
 }
 
 /// Statistics, invariant violations and the commit log of one simulation.

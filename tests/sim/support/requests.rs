@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    model::{Bytes, Capacity, SizeChange},
+    model::{Bytes, Capacity, Cni, SizeChange},
     ops::Reboot,
     plan::{Create, Destroy, IfBlocked, Request, Resize},
 };
@@ -18,6 +18,7 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
         servers: BTreeSet::new(),
         pod_cidr: None,
         service_cidr: None,
+        cni: Cni::Flannel,
         sources: None,
         accept_less: false,
     })

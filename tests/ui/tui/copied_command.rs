@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use pooldeck::{
     cli,
     cli::{Cli, CliCommand, CliContext, CliExit},
-    model::{Bytes, Capacity, SizeChange},
+    model::{Bytes, Capacity, Cni, SizeChange},
     plan::{
         Clean, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize, Return, Site, plan,
     },
@@ -118,6 +118,7 @@ fn requests() -> impl Strategy<Value = Request> {
             servers,
             pod_cidr: None,
             service_cidr: None,
+            cni: Cni::Flannel,
             sources: None,
             accept_less,
         })

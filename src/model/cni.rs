@@ -1,0 +1,32 @@
+//! A pool's choice of pod network.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Key of the `NoSchedule` taint that holds a new worker until it has passed the smoke test.
+pub const STARTUP_TAINT: &str = "pooldeck/startup";
+
+/// The CNI plugin that pooldeck installs. It is fixed when the pool is created.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+    strum::Display,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum Cni {
+    /// Flannel with VXLAN
+    #[default]
+    Flannel,
+    /// Install a CNI yourself after the pool is created
+    None,
+}
