@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""external_host.py ADDRESS SUBNET: serves HTTP and DNS from outside the server subnet.
+"""external_host.py ADDRESS SUBNET ROUTED_SUBNET: serves HTTP and DNS from outside the server subnets.
 
-Resolves `external.lab`, `sNN.lab` and `fNN.lab`, and returns NXDOMAIN for any other name.
+Resolves `external.lab`, `sNN.lab`, `rNN.lab` and `fNN.lab`, and returns NXDOMAIN for any other name.
 """
 
 import http.server
@@ -11,15 +11,16 @@ import struct
 import sys
 import threading
 
-ADDRESS, SUBNET = sys.argv[1:3]
+ADDRESS, SUBNET, ROUTED_SUBNET = sys.argv[1:4]
 A, NO_ERROR, NXDOMAIN = 1, 0, 3
 
 
 def address_of(name: str) -> str | None:
     if name == "external.lab":
         return ADDRESS
-    server = re.fullmatch(r"([sf])(\d\d)\.lab", name)
-    return server and f"{SUBNET}.{int(server[2]) + (10 if server[1] == 's' else 200)}"
+    server = re.fullmatch(r"([srf])(\d\d)\.lab", name)
+    subnet = ROUTED_SUBNET if name.startswith("r") else SUBNET
+    return server and f"{subnet}.{int(server[2]) + (200 if server[1] == 'f' else 10)}"
 
 
 def answer(query: bytes) -> bytes:

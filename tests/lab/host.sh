@@ -7,6 +7,7 @@ dir=$(realpath -m "${LAB_DIR:-/var/tmp/pooldeck-lab}")
 net=${LAB_NET:-10.77.0}
 lab_id=pooldeck-$(sha256sum <<<"$dir" | cut -c1-8)
 external=192.0.2.2   # a host outside the server subnet, in a documentation range (RFC 5737)
+routed=198.51.100 # second server subnet, one router hop from the first
 storage=192.168.77 # subnet of the secondary NICs
 
 # Runs a command in the lab's network namespace. `ip netns exec` would hide /sys/fs/cgroup.
@@ -95,11 +96,12 @@ network_up() {
     }
     ip -n "$netns" link set lo up
   done
-  for bridge in rack storage; do
+  for bridge in rack routed storage; do
     ip -n "$lab_id" link show "$bridge" >/dev/null 2>&1 || ip -n "$lab_id" link add "$bridge" type bridge
     ip -n "$lab_id" link set "$bridge" up
   done
   ip -n "$lab_id" addr replace "$net.1/24" dev rack
+  ip -n "$lab_id" addr replace "$routed.1/24" dev routed
   # The external host has no route to pod CIDRs, so pod traffic reaches it only when masqueraded.
   ip -n "$lab_id" link show out >/dev/null 2>&1 || ip -n "$lab_id" link add out type veth peer name in netns "$lab_id-external"
   ip -n "$lab_id" addr replace 192.0.2.1/24 dev out
@@ -107,9 +109,10 @@ network_up() {
   ip -n "$lab_id-external" addr replace "$external/24" dev in
   ip -n "$lab_id-external" link set in up
   ip -n "$lab_id-external" route replace "$net.0/24" via 192.0.2.1
+  ip -n "$lab_id-external" route replace "$routed.0/24" via 192.0.2.1
   inside sysctl -qw net.ipv4.ip_forward=1
   configure_kernel
-  SERVE_IN=$lab_id-external serve external python3 "$here/external_host.py" "$external" "$net"
+  SERVE_IN=$lab_id-external serve external python3 "$here/external_host.py" "$external" "$net" "$routed"
   wait_for 10 "the external host" inside python3 -c "import urllib.request as u; u.urlopen('http://$external/', timeout=1)"
 }
 
@@ -127,7 +130,7 @@ disks_up() {
 
 # Kernel settings that are not namespaced, so servers cannot set them.
 configure_kernel() {
-  modprobe -qa overlay br_netfilter nf_conntrack 2>/dev/null || true                   # may be built in
+  modprobe -qa overlay br_netfilter nf_conntrack vxlan 2>/dev/null || true             # may be built in
   [ "$(cat /proc/sys/fs/inotify/max_user_instances)" -ge 8192 ] || sysctl -qw fs.inotify.max_user_instances=8192 # the default of 128 runs out at 16 servers
   sysctl -qw net.netfilter.nf_conntrack_max=131072 || true                             # the value that kube-proxy would try to write
 }
@@ -142,7 +145,7 @@ modules() {
   if [ ! -e "$generated/$release/modules.dep" ]; then
     mkdir -p "$generated/$release"
     : >"$generated/$release/modules.order"
-    printf 'kernel/%s.ko\n' fs/overlayfs/overlay net/bridge/br_netfilter net/netfilter/nf_conntrack >"$generated/$release/modules.builtin"
+    printf 'kernel/%s.ko\n' fs/overlayfs/overlay net/bridge/br_netfilter net/netfilter/nf_conntrack drivers/net/vxlan/vxlan >"$generated/$release/modules.builtin"
     depmod -b "$dir/kernel" "$release" 2>/dev/null
   fi
   echo "$generated"

@@ -6,17 +6,19 @@ identity_dir() { echo "$dir/identity/$1"; }
 server_names() { find "$dir/servers" -mindepth 1 -maxdepth 1 ! -name lost+found -printf '%f\n' 2>/dev/null | sort; }
 exists() { [ -e "$(server_dir "$1")/.made" ] || { echo "unknown server \`$1\`" >&2; return 1; }; }
 
-# server_spec NAME: prints cores, GiB, login user, secondary NIC and /etc/hosts flag from the `servers` table.
-server_spec() { awk -v name="$1" '$1 == name || $1 == "*" {print $2, $3, $4, $5, $6; exit}' "$here/servers"; }
+# server_spec NAME: prints cores, GiB, login user, secondary NIC, /etc/hosts flag and codename from the `servers` table.
+server_spec() { awk -v name="$1" '$1 == name || $1 == "*" {print $2, $3, $4, $5, $6, $7; exit}' "$here/servers"; }
 
 host_octet() {
   case $1 in
-    s[0-9][0-9]) echo $((10 + 10#${1#s})) ;;
+    [sr][0-9][0-9]) echo $((10 + 10#${1#?})) ;;
     f[0-9][0-9]) echo $((200 + 10#${1#f})) ;;
-    *) echo "invalid server name \`$1\`: expected sNN or fNN" >&2; return 2 ;;
+    *) echo "invalid server name \`$1\`: expected sNN, rNN or fNN" >&2; return 2 ;;
   esac
 }
-address() { echo "$net.$(host_octet "$1")"; }
+bridge_of() { case $1 in r*) echo routed ;; *) echo rack ;; esac; }
+subnet_of() { case $1 in r*) echo "$routed" ;; *) echo "$net" ;; esac; }
+address() { echo "$(subnet_of "$1").$(host_octet "$1")"; }
 
 # Prints the host PID of the server's init process.
 init_pid() {
@@ -55,12 +57,12 @@ generate_identity() {
 
 # provision NAME: installs the base system without booting it.
 provision() {
-  local name=$1 server base cores gib login extra_nic in_hosts root file
+  local name=$1 server base cores gib login extra_nic in_hosts codename root file
   server=$(server_dir "$name")
   [ ! -e "$server/.made" ] || return 0
-  read -r cores gib login extra_nic in_hosts <<<"$(server_spec "$name")"
+  read -r cores gib login extra_nic in_hosts codename <<<"$(server_spec "$name")"
   generate_identity "$name"
-  base=$("$here/base/build")
+  base=$("$here/base/build" "$codename")
   wipe "$name"
   mkdir -p "$server"/{upper,work,root,hardware}
   echo "$base" >"$server/base"
@@ -74,9 +76,16 @@ provision() {
   printf '127.0.0.1\tlocalhost\n' >"$root/etc/hosts"
   [ "$in_hosts" != yes ] || printf '127.0.1.1\t%s.lab\t%s\n' "$name" "$name" >>"$root/etc/hosts"
   echo "nameserver $external" >"$root/etc/resolv.conf"
-  printf '[Match]\nName=host0\n\n[Network]\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$net" >"$root/etc/systemd/network/10-rack.network"
+  printf '[Match]\nName=host0\n\n[Network]\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$(subnet_of "$name")" >"$root/etc/systemd/network/10-rack.network"
   [ "$extra_nic" = - ] || printf '[Match]\nName=%s0\n\n[Link]\nRequiredForOnline=no\n\n[Network]\nAddress=%s.%s/24\n' \
     "$extra_nic" "$storage" "$(host_octet "$name")" >"$root/etc/systemd/network/20-$extra_nic.network"
+  # Debian 12 servers cannot reach their sources and get dependencies from the Kubernetes repository, as in an
+  # air-gapped site. Other releases have a working Debian mirror.
+  if [ "$codename" != bookworm ]; then
+    file=$("$here/debian-packages" "$codename")
+    ln -sfn "$file" "$dir/www/$codename"
+    echo "deb [trusted=yes] http://$net.1:8080/$codename ./" >"$root/etc/apt/sources.list"
+  fi
   file=$root/root
   if [ "$login" != root ]; then
     chroot "$root" useradd -m -s /bin/bash "$login"
@@ -89,6 +98,26 @@ provision() {
   install -m 600 "$dir/key.pub" "$file/.ssh/authorized_keys"
   [ "$login" = root ] || chroot "$root" chown -R "$login:" "/home/$login/.ssh"
   touch "$server/.made"
+}
+
+# install_packages NAME PACKAGE...: installs Debian packages without changing the server's sources or package lists.
+install_packages() {
+  local name=$1 codename repository
+  shift
+  read -r _ _ _ _ _ codename <<<"$(server_spec "$name")"
+  repository=$("$here/debian-packages" "$codename" "$@")
+  ln -sfn "$repository" "$dir/www/${repository##*/}"
+  server_exec "$name" sh -eus "http://$net.1:8080/${repository##*/}" "$@" <<'REMOTE'
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+chmod 755 "$work"
+mkdir "$work/lists"
+echo "deb [trusted=yes] $1 ./" >"$work/sources.list"
+shift
+apt="apt-get -qq -y -o Dir::Etc::sourcelist=$work/sources.list -o Dir::Etc::sourceparts=- -o Dir::State::lists=$work/lists"
+$apt update
+DEBIAN_FRONTEND=noninteractive $apt -o Dpkg::Use-Pty=0 --no-install-recommends install "$@" </dev/null
+REMOTE
 }
 
 mount_root() {

@@ -58,9 +58,9 @@ class Lab:
     def ctl(self, *args, **options):
         return run(LAB_SOURCE / "lab", *args, env=self.env, **options)[0]
 
-    def up(self, count: int, foreign=False):
+    def up(self, count: int, foreign=False, named=()):
         self.ctl("down")
-        self.ctl("up", count)
+        self.ctl("up", count, *named)
         if foreign:
             self.ctl("foreign")
         self.new_store()
@@ -169,7 +169,7 @@ class Lab:
             "a process": "pgrep -l 'kubelet|kube-|etcd|coredns|containerd-shim'",
             "a claim": "cat /var/lib/pooldeck/claim",
             "a state backup": "ls /var/lib/pooldeck/copy.*",
-            "kubeadm files": "find /etc/kubernetes -type f 2>/dev/null | grep -v /manifests/.gitkeep",
+            "kubeadm files": "find /etc/kubernetes -type f 2>/dev/null | grep -v /manifests/.kubelet-keep",
             "etcd's data": "ls -A /var/lib/etcd",
             "kubelet's data": "ls -A /var/lib/kubelet/pki /var/lib/kubelet/config.yaml",
             "pod network configuration": "ls -A /etc/cni/net.d; ip -br link show cni0; ip route | grep -v -e default -e 'scope link'",
@@ -204,6 +204,7 @@ class Scenario(unittest.TestCase):
     """Tests that share one lab and run in name order. After a failure the rest are skipped."""
 
     servers, foreign = 6, False
+    named_servers: tuple[str, ...] = ()
     failed_test, passed = None, 0
     counters: dict[str, int] = {}
 
@@ -211,7 +212,7 @@ class Scenario(unittest.TestCase):
     def setUpClass(cls):
         cls.lab = Lab(cls.__name__.lower())
         cls.addClassCleanup(cls.lab.down)
-        cls.lab.up(cls.servers, cls.foreign)
+        cls.lab.up(cls.servers, cls.foreign, cls.named_servers)
 
     @classmethod
     def tearDownClass(cls):
