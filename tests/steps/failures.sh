@@ -82,8 +82,9 @@ interrupted_prepare() {
     expect 0 s07 prepare check
     ! on s07 dpkg --audit | grep . || die 'dpkg reports broken packages'
     # apt considers a half-installed package up to date.
+    on s07 wget -qO /root/kubectl.deb "http://$LAB_NET.1:8080/kubectl_${version#v}-1.1_amd64.deb"
     on s07 sh -c 'apt-get -q -y remove --allow-change-held-packages kubectl >/dev/null
-        systemd-run -q --unit=unpack apt-get -q -y install --allow-change-held-packages kubectl=1.33.13-\*
+        systemd-run -q --unit=unpack apt-get -q -y install --allow-change-held-packages /root/kubectl.deb
         until tail -n 1 /var/log/dpkg.log | grep -q "half-installed kubectl"; do :; done
         systemctl kill -s KILL unpack; dpkg-query -W -f "\${db:Status-Status}" kubectl' | grep -qx half-installed || die 'kubectl is not half unpacked'
     expect 1 s07 prepare check
