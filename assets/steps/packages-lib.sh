@@ -58,7 +58,7 @@ packages_free() { [ -z "$(packages_lock_holder)" ]; }
 packages_wait() {
     packages_free && return 0
     say "waiting for $(package_manager) ($(packages_lock_holder))"
-    wait_until 600 packages_free || retry_later "timed out waiting for the package lock ($(packages_lock_holder))"
+    wait_until 600 packages_free || keep_waiting "timed out waiting for the package lock ($(packages_lock_holder))"
 }
 
 # packages_error MESSAGE: prints the message, followed by the errors of the last package command.

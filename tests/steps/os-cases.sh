@@ -78,6 +78,12 @@ case_apt_sources() {
     snapshot /etc/apt | diff before -
     contains busybox ctr -n k8s.io images ls -q
     contains kubelet apt-mark showhold
+    # Starting the kubelet restores what cloud-init and sysctl.conf can undo at boot.
+    sed -i /pooldeck/d /etc/hosts
+    sysctl -qw net.ipv4.ip_forward=0
+    systemctl start kubelet
+    systemctl stop kubelet
+    expect 0 prepare check
     expect 1 update-os check
     expect 0 update-os apply
     expect 0 update-os check
