@@ -11,7 +11,7 @@ from harness.lab import Scenario, eventually
 PUBLISH_UPDATES = r"""
 set -e
 mkdir -p /srv/updates && cd /srv/updates
-for package in example=1 example=2 containerd=99 kubelet=99 kubernetes-cni=99; do
+for package in example=1 example=2 containerd.io=99 kubelet=99 kubernetes-cni=99; do
     name=${package%=*} version=${package#*=}
     mkdir -p build/DEBIAN
     printf 'Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: lab\nDescription: test\n' $name $version >build/DEBIAN/control
@@ -66,7 +66,7 @@ class Reboot(Scenario):
             self.lab.sh(name, PUBLISH_UPDATES)
         self.lab.sh("s03", f"echo 'deb http://127.0.0.1:9/ ./' >{BROKEN_SOURCE}")
         versions = lambda packages: {self.lab.sh(name, f"dpkg-query -W {packages}") for name in members}
-        before, pinned = self.boot_ids(), versions("containerd kubelet kubernetes-cni")
+        before, pinned = self.boot_ids(), versions("containerd.io kubelet kubernetes-cni")
 
         self.lab.pooldeck("pool", "reboot", "web", "--update-os", "--confirm", "web", "--wait", code=3)
         self.assertEqual(self.rebooted(before), {"s01"})
@@ -78,7 +78,7 @@ class Reboot(Scenario):
         self.assert_succeeds()
         self.assertEqual(self.rebooted(before), {"s03", "s05"})
         self.assertEqual(versions("example"), {"example\t2"})
-        self.assertEqual(versions("containerd kubelet kubernetes-cni"), pinned)
+        self.assertEqual(versions("containerd.io kubelet kubernetes-cni"), pinned)
 
     def test_3_killed_captain_does_not_repeat_a_reboot(self):
         before = self.boot_ids()
