@@ -103,7 +103,7 @@ undo_prepare() {
     restore_files
     packages_end
     clear_marker containerd-install
-    rm -rf /etc/modules-load.d/pooldeck.conf /etc/sysctl.d/90-pooldeck.conf /run/pooldeck/prepare
+    rm -rf /etc/modules-load.d/pooldeck.conf* /etc/sysctl.d/90-pooldeck.conf* /etc/*.pooldeck-new /etc/dnf/*.pooldeck-new /run/pooldeck/prepare
     reload_network_manager
     [ ! -s "$STATE/kept/sysctl" ] || while read -r file value; do
         [ ! -e "$file" ] || echo "$value" >"$file" || :

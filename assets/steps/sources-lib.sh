@@ -116,7 +116,7 @@ images_missing() {
 }
 # pull DESCRIPTION PROGRAM...: appends a failure to $work/pull-errors.
 pull() {
-    pulled=$1 pull_log=$(mktemp -p "$work")
+    pulled=$1 pull_log=$(mktemp -p "${work:?}")
     shift
     run_logged 1200 "pulling $pulled" "$pull_log" "$@" ||
         with_cause "$pulled:" "$pull_log" '^(ctr:|error|failed to pull)' | paste -sd ' ' >>"$work/pull-errors"
