@@ -25,7 +25,7 @@ check() {
 
 apply() {
     for workload in $workloads; do
-        image=$(current_image "$workload") || retry_later 'the API server is unreachable'
+        image=$(current_image "$workload") || keep_waiting 'the API server is unreachable'
         [ -z "$image" ] || k -n kube-system set image "$workload" "${workload#*/}=$(moved_image "$image")" ||
             retry_later "failed to update $workload"
     done

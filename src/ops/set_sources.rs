@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
-    model::{Pool, PoolName, Repos, Role, ServerName},
+    model::{Cni, Pool, PoolName, Repos, Role, ServerName},
     plan::{
         OnFailure, PlanContext, PlanError, PlanSummary, WarningKind,
         builder::{self, StepBuilder},
@@ -72,6 +72,9 @@ impl Operation for SetSources {
             let env = env::prepare(&pool, member, &repos);
             previous = builder.chain(name, &previous, [(Action::UpdateSources, env)]);
         }
+        if pool.cni == Cni::Flannel {
+            previous = builder.chain(first, &previous, [(Action::Network, env::Env::new())]);
+        }
         let images = env::env([("IMAGES", repos.images)]);
         builder.chain(first, &previous, [(Action::UpdateImages, images)]);
 
@@ -127,7 +130,7 @@ fn describe_effects(summary: &mut PlanSummary, old: &Repos, new: &Repos, wanted:
         (
             old.flannel_image != new.flannel_image
                 || old.flannel_cni_plugin_image != new.flannel_cni_plugin_image,
-            "restarts Flannel with the new images",
+            "restarts Flannel, if pooldeck installed it, with the new images",
         ),
         (
             old.kubelet_configuration != new.kubelet_configuration,

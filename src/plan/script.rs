@@ -134,7 +134,7 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
         script.insert("POOLDECK_AWAITS_CNI".to_owned(), "1".to_owned());
     }
     let pool_env = match step.action {
-        Action::Preflight | Action::Prepare => variables([
+        Action::Preflight | Action::Prepare | Action::UpdateSources => variables([
             ("CNI", pool.cni.to_string()),
             (
                 "EXTRA_IMAGES",

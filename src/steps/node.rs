@@ -15,7 +15,6 @@ pub(super) const NETWORK: StepSpec = StepSpec {
     hint: "check `kubectl -n kube-flannel get daemonsets,events`",
     timeout_s: API_RESTART_SECONDS,
     waits_only: true,
-    applies_to: AppliesTo::Joining,
     after: &[Action::Prepare, Action::Init],
     ..StepSpec::new(
         script!("network"),

@@ -259,6 +259,10 @@ fn set_sources_previews_the_difference_and_skips_disabled_members() {
     fixture.fleet.servers.get_mut("s03").unwrap().enabled = false;
     let plan = fixture.plan(&request).unwrap();
     assert_eq!(lint(&plan), [""; 0]);
+    assert_eq!(
+        script_of(&plan, Action::Network).env["POOLDECK_SERVER"],
+        "s01"
+    );
     assert_eq!(plan.steps[0].target, name("s02"));
     assert!(!plan.targets().contains(&name("s03")));
     insta::assert_snapshot!(
