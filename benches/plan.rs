@@ -53,12 +53,14 @@ fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
     };
     let server = Server {
         name: name.clone(),
+        inventory_name: None,
         access: SshAccess {
             host: name.to_string(),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
+            options: Vec::new(),
         },
         enabled: true,
         zone: Some(format!("z{}", n % 8)),

@@ -49,6 +49,7 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult 
     };
     options.autostart = launcher
         .map(|launcher| -> tui::AutostartFn { Arc::new(move || launcher.ensure_running()) });
+    options.inventory = session::inventory_path(ctx);
     options.settings.demo = opened.is_demo()?;
     if !options.settings.demo {
         options.kubeconfig = pool_command(ctx, "kubeconfig")?;

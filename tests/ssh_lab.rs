@@ -60,6 +60,7 @@ fn ssh() -> OpenSsh {
 fn server(name: &str) -> Server {
     Server {
         name: name.parse().unwrap(),
+        inventory_name: None,
         access: SshAccess {
             host: name.to_owned(),
             port: None,
@@ -67,6 +68,7 @@ fn server(name: &str) -> Server {
             key_file: None,
             // s05 uses a non-root login.
             sudo: name == "s05",
+            options: Vec::new(),
         },
         enabled: true,
         zone: None,

@@ -139,12 +139,14 @@ fn history(now: Timestamp, offset: u32) -> UsageHistory {
 fn server(name: &ServerName) -> Server {
     Server {
         name: name.clone(),
+        inventory_name: None,
         access: SshAccess {
             host: name.to_string(),
             port: None,
             user: None,
             key_file: None,
             sudo: true,
+            options: Vec::new(),
         },
         enabled: true,
         zone: Some(format!("r{}", &name.as_str()[5..])),

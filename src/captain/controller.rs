@@ -53,19 +53,8 @@ use crate::{
 /// The lease expires after 10 seconds.
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How often inventory file metadata is polled, as a fallback for inotify.
-const INVENTORY_POLL_INTERVAL: Duration = Duration::from_secs(5);
-
 /// How often a full or locked store is retried.
 pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Inventory fingerprints at the last poll and the last load, and the time of the next poll.
-#[derive(Default)]
-struct InventoryPoll {
-    polled: Option<u64>,
-    loaded: Option<u64>,
-    next: Timestamp,
-}
 
 /// Event loop state for one epoch.
 pub struct Controller<T, C> {
@@ -81,7 +70,7 @@ pub struct Controller<T, C> {
     deferred_fences: BTreeSet<ServerName>,
     /// Commands waiting for fresh probes, by store key.
     pub(super) probe_waits: BTreeMap<String, ProbeWait>,
-    inventory_poll: InventoryPoll,
+    inventory: inventory_watch::InventoryLoader,
     backup: StateBackup,
     manuals: ManualUploader,
     usage: UsageRecorder,
@@ -118,7 +107,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
             probe_waits: BTreeMap::new(),
-            inventory_poll: InventoryPoll::default(),
+            inventory: inventory_watch::InventoryLoader::default(),
             backup: StateBackup::default(),
             manuals: ManualUploader::default(),
             partition: None,
@@ -144,7 +133,16 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     ) -> Result<ExitReason, StoreError> {
         let now = self.now();
         let _watcher = self.watch_inventory();
-        inventory_watch::reload(&mut self.state, &self.options, now)?;
+        inventory_watch::reload(&mut self.inventory, &mut self.state, &self.options, now)?;
+        // The stored inventory may enable servers that have since been disabled.
+        while self.inventory.is_loading() {
+            tokio::select! {
+                () = signals.recv() => return Ok(ExitReason::Terminated),
+                () = tokio::time::sleep(Duration::from_millis(250)) => self.renew_lease()?,
+            }
+            self.state.refresh()?;
+            self.poll_inventory(self.now())?;
+        }
         lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
         self.fence_servers(&fence::servers_to_fence(&self.state));
         let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
@@ -308,23 +306,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
 
     /// Reloads the inventory if its files changed and then stayed the same for one poll interval.
     fn poll_inventory(&mut self, now: Timestamp) -> Result<(), StoreError> {
-        let directory = match &self.options.source {
-            InventoryProvider::Fixed(_) => return Ok(()),
-            InventoryProvider::Dynamic(_) => {
-                return inventory_watch::reload(&mut self.state, &self.options, now);
-            }
-            InventoryProvider::Path(directory) => directory,
-        };
-        if now < self.inventory_poll.next {
+        if matches!(self.options.source, InventoryProvider::Fixed(_)) {
             return Ok(());
         }
-        let fingerprint = inventory_watch::fingerprint(directory);
-        let is_stable = self.inventory_poll.polled.replace(fingerprint) == Some(fingerprint);
-        self.inventory_poll.next = now + INVENTORY_POLL_INTERVAL;
-        if is_stable && self.inventory_poll.loaded.replace(fingerprint) != Some(fingerprint) {
-            inventory_watch::reload(&mut self.state, &self.options, now)?;
-        }
-        Ok(())
+        inventory_watch::reload(&mut self.inventory, &mut self.state, &self.options, now)
     }
 
     fn watch_inventory(&self) -> Option<notify::RecommendedWatcher> {
@@ -657,7 +642,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     fn on_inventory_changed(&mut self, now: Timestamp) -> Result<(), StoreError> {
-        inventory_watch::reload(&mut self.state, &self.options, now)?;
+        self.inventory.notify();
+        self.poll_inventory(now)?;
         self.hold_disabled_servers(now)
     }
 

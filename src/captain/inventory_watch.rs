@@ -4,7 +4,10 @@ use std::{
     collections::HashSet,
     hash::{DefaultHasher, Hash, Hasher},
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
+    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    thread,
+    time::Duration,
 };
 
 use jiff::Timestamp;
@@ -20,7 +23,7 @@ use super::{
     state::ControllerState,
 };
 use crate::{
-    inventory,
+    inventory::{self, Environment, Inventory, InventoryError},
     model::{MachineId, ServerName},
     store::{
         Commit, StoreError, json,
@@ -28,13 +31,114 @@ use crate::{
     },
 };
 
-/// Reads the inventory and stores it if it changed. An invalid inventory keeps the last valid
-/// servers and records the errors.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the event loop waits for a load, so that an edit normally precedes the next command.
+const INLINE_WAIT: Duration = Duration::from_millis(500);
+/// Minimum time between runs of Ansible. A script may write its cache into the inventory.
+const ANSIBLE_COOLDOWN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_mins(1);
+const ANSIBLE_REFRESH: Duration = Duration::from_mins(5);
+
+type LoadResult = Result<Inventory, Vec<InventoryError>>;
+
+/// Decides when to read the inventory, and reads it on a thread: Ansible can outlast the lease.
+#[derive(Default)]
+pub struct InventoryLoader {
+    /// Fingerprints at the last poll and at the start of the last load.
+    polled: Option<u64>,
+    loaded: Option<u64>,
+    next_poll: Timestamp,
+    notified: bool,
+    not_before: Timestamp,
+    refresh_at: Option<Timestamp>,
+    running: Option<Receiver<LoadResult>>,
+    /// Kept until it is in the store, because a commit can fail with a conflict.
+    finished: Option<LoadResult>,
+}
+
+impl InventoryLoader {
+    /// Records that a file was completely written.
+    pub fn notify(&mut self) {
+        self.notified = true;
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Starts a load if one is due, and collects its result.
+    fn advance(&mut self, root: &Path, now: Timestamp) {
+        let mut wait = Duration::ZERO;
+        if self.running.is_none() && self.take_due(root, now) {
+            let (root, (sender, receiver)) = (root.to_owned(), channel());
+            thread::spawn(move || {
+                drop(sender.send(inventory::read_in(&root, &Environment::current())))
+            });
+            (self.running, wait) = (Some(receiver), INLINE_WAIT);
+        }
+        match self.running.as_ref().map(|it| it.recv_timeout(wait)) {
+            None | Some(Err(RecvTimeoutError::Timeout)) => (),
+            Some(Ok(result)) => self.finish(result, now),
+            Some(Err(RecvTimeoutError::Disconnected)) => {
+                let error = InventoryError::in_file(
+                    root,
+                    "internal error while reading the inventory",
+                    "see the captain's log",
+                );
+                self.finish(Err(vec![error]), now);
+            }
+        }
+    }
+
+    fn take_due(&mut self, root: &Path, now: Timestamp) -> bool {
+        if now < self.not_before || now < self.next_poll && !self.notified {
+            return false;
+        }
+        let current = Some(fingerprint(inventory::watched_paths(
+            root,
+            &Environment::current(),
+        )));
+        // Without a notification, a file that is still changing may be half written.
+        let is_stable = self.notified || self.loaded.is_none() || self.polled == current;
+        (self.polled, self.notified) = (current, false);
+        self.next_poll = now + POLL_INTERVAL;
+        let is_due =
+            is_stable && (self.loaded != current || self.refresh_at.is_some_and(|at| at <= now));
+        if is_due {
+            self.loaded = current;
+        }
+        is_due
+    }
+
+    fn finish(&mut self, result: LoadResult, now: Timestamp) {
+        let refresh = match &result {
+            Ok(inventory) => inventory.needs_ansible.then_some(ANSIBLE_REFRESH),
+            Err(_) => Some(RETRY_INTERVAL),
+        };
+        self.refresh_at = refresh.map(|interval| now + interval);
+        let ansible_failed =
+            |errors: &Vec<InventoryError>| errors.iter().any(|it| it.ansible_output.is_some());
+        if result
+            .as_ref()
+            .map_or_else(ansible_failed, |it| it.needs_ansible)
+        {
+            self.not_before = now + ANSIBLE_COOLDOWN;
+        }
+        (self.running, self.finished) = (None, Some(result));
+    }
+}
+
+/// Stores the inventory if it changed. An invalid inventory keeps the last valid servers and records
+/// the errors.
 pub fn reload(
+    loader: &mut InventoryLoader,
     state: &mut ControllerState,
     options: &ControllerOptions,
     now: Timestamp,
 ) -> Result<(), StoreError> {
+    if let InventoryProvider::Path(root) = &options.source {
+        loader.advance(root, now);
+    }
     let old = &state.snapshot.inventory;
     let listed = match &options.source {
         InventoryProvider::Fixed(servers) => InventoryRecord {
@@ -56,21 +160,25 @@ pub fn reload(
                 ..old.clone()
             },
         },
-        InventoryProvider::Path(directory) => match inventory::read(directory) {
-            Ok(inventory) => InventoryRecord {
-                servers: inventory.servers,
+        InventoryProvider::Path(directory) => match &loader.finished {
+            None => return Ok(()),
+            Some(Ok(inventory)) => InventoryRecord {
+                servers: inventory.servers.clone(),
+                warnings: inventory.warnings.len(),
                 path: directory.display().to_string(),
                 loaded_at: Some(now),
                 ..InventoryRecord::default()
             },
-            Err(errors) => InventoryRecord {
+            Some(Err(errors)) => InventoryRecord {
                 errors: errors.iter().map(ToString::to_string).collect(),
                 path: directory.display().to_string(),
                 ..old.clone()
             },
         },
     };
-    store_if_changed(state, options, listed)
+    store_if_changed(state, options, listed)?;
+    loader.finished = None;
+    Ok(())
 }
 
 /// Recomputes which server is the controller's own host, without reading the files.
@@ -145,11 +253,11 @@ fn own_host(
         .map(|(name, _)| name.clone())
 }
 
-/// Hashes file names, sizes and modification times. Detects changes that inotify misses, such as a
+/// Hashes file names, sizes and change times. Detects changes that inotify misses, such as a
 /// replaced directory.
-pub fn fingerprint(root: &Path) -> u64 {
+fn fingerprint(mut pending: Vec<PathBuf>) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let (mut pending, mut visited) = (vec![root.to_owned()], HashSet::new());
+    let mut visited = HashSet::new();
     while let Some(next) = pending.pop() {
         let Ok(metadata) = next.metadata() else {
             continue;
@@ -159,11 +267,21 @@ pub fn fingerprint(root: &Path) -> u64 {
             continue;
         }
         if !metadata.is_dir() {
-            (next, metadata.len(), metadata.modified().ok()).hash(&mut hasher);
+            (
+                next,
+                metadata.len(),
+                metadata.ino(),
+                metadata.ctime(),
+                metadata.ctime_nsec(),
+            )
+                .hash(&mut hasher);
             continue;
         }
         let entries = next.read_dir().into_iter().flatten();
-        let mut paths: Vec<_> = entries.filter_map(|it| Some(it.ok()?.path())).collect();
+        let visible = entries
+            .flatten()
+            .filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
+        let mut paths: Vec<_> = visible.map(|it| it.path()).collect();
         paths.sort();
         pending.extend(paths);
     }
@@ -185,9 +303,12 @@ pub fn watch(
             drop(sender.try_send(ControllerInput::InventoryChanged));
         }
     })?;
-    match root.parent().filter(|_| root.is_file()) {
-        Some(directory) => watcher.watch(directory, RecursiveMode::NonRecursive)?,
-        None => watcher.watch(root, RecursiveMode::Recursive)?,
+    for path in inventory::watched_paths(root, &Environment::current()) {
+        if path.is_dir() {
+            watcher.watch(&path, RecursiveMode::Recursive)?;
+        } else if let Some(directory) = path.parent().filter(|_| path.is_file()) {
+            watcher.watch(directory, RecursiveMode::NonRecursive)?;
+        }
     }
     Ok(watcher)
 }
@@ -209,9 +330,32 @@ fn is_complete_change(event: &notify::Event) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, time::Duration};
+    use std::fs;
 
     use super::*;
+
+    #[test]
+    fn ansible_runs_only_after_a_change_or_the_refresh_interval() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("hosts");
+        fs::write(&root, "s01\n").unwrap();
+        let mut dynamic = inventory::read(&root).unwrap();
+        dynamic.needs_ansible = true;
+        let (mut loader, mut loads) = (InventoryLoader::default(), Vec::new());
+        for second in 0..400 {
+            if second == 303 {
+                fs::create_dir(dir.path().join("group_vars")).unwrap();
+                fs::write(dir.path().join("group_vars/all"), "a: b").unwrap();
+            }
+            let now = Timestamp::from_second(second).unwrap();
+            loader.notify();
+            if loader.take_due(&root, now) {
+                loader.finish(Ok(dynamic.clone()), now);
+                loads.push(second);
+            }
+        }
+        assert_eq!(loads, [0, 300, 310]);
+    }
 
     #[tokio::test]
     async fn watch_notifies_on_close_not_on_write() {

@@ -116,6 +116,23 @@ pub enum CliCommand {
 /// Commands that inspect or change a fleet.
 #[derive(Debug, Subcommand)]
 pub enum FleetCommand {
+    /// Write a first inventory
+    ///
+    /// Creates inventory/hosts.yaml, or the path given with --inventory, and enables the servers for
+    /// use in pools. Connects to nothing, and fails if an inventory already exists.
+    #[command(arg = flags::output())]
+    #[command(after_help = example("init s01=ops@10.0.0.11 s02=ops@10.0.0.12"))]
+    Init {
+        #[arg(
+            value_name = "HOST",
+            required = true,
+            help = "Server as [NAME=][USER@]HOST[:PORT], or a range such as ops@node[01:20]"
+        )]
+        hosts: Vec<String>,
+        /// List the servers without enabling them
+        #[arg(long)]
+        disabled: bool,
+    },
     /// Create, inspect and change pools
     #[command(subcommand)]
     Pool(PoolCommand),
@@ -499,7 +516,7 @@ pub enum InventoryCommand {
     Check,
     /// Print the inventory YAML that enables servers for use in pools
     ///
-    /// Save the output as a file in the inventory directory. Without names, lists which servers can
+    /// Save the output as the file that the command names. Without names, lists which servers can
     /// be enabled.
     #[command(arg = flags::output(), after_help = example("inventory enable s01 s02"))]
     Enable {

@@ -17,7 +17,7 @@ pub struct GlobalFlags {
         long,
         global = true,
         value_name = "PATH",
-        help = "Inventory file or directory [default: $POOLDECK_INVENTORY, ./inventory, ~/.config/pooldeck/inventory]"
+        help = "Inventory file, directory or ansible.cfg [default: $POOLDECK_INVENTORY, ./ansible.cfg, ./inventory, ~/.config/pooldeck/inventory]"
     )]
     pub inventory: Option<PathBuf>,
     /// State store, such as sqlite:FILE

@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, fs, io::Write, path::Path, process::Command};
 
 use super::{CliContext, CliError, CliExit, CliResult, confirm, session};
 use crate::{
+    client,
     model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count},
     ssh::{
         host_keys, host_keys::HostKey, known_hosts, known_hosts::KeyImport, openssh::SshOptions,
@@ -18,8 +19,13 @@ const FORMAT_HINT: &str = "pass a file in the format of ~/.ssh/known_hosts";
 /// Fetches, displays and, after confirmation, trusts the host key of each server.
 pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     let opened = session::open_for_ssh(ctx)?;
-    session::ensure_captain(ctx, &opened)?;
-    let servers = opened.snapshot()?.fleet.servers;
+    let started = session::ensure_captain(ctx, &opened)?;
+    if started.is_some() {
+        client::await_observations(&*opened.store, started)?;
+    }
+    let fleet = opened.snapshot()?.fleet;
+    session::load_ssh_options(ctx, &fleet)?;
+    let servers = fleet.servers;
     for name in names {
         let server = servers
             .get(name)
@@ -199,8 +205,8 @@ fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
 /// Returns the host as written in known_hosts: `[host]:2222` for a non-default port.
 fn known_hosts_name(access: &SshAccess) -> String {
     match access.port {
-        Some(port) if port != 22 => format!("[{}]:{port}", access.host),
-        _ => access.host.clone(),
+        Some(port) if port != 22 => format!("[{}]:{port}", access.host.to_lowercase()),
+        _ => access.host.to_lowercase(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `pooldeck inventory`: validates and exports the inventory. Never modifies its files.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, env};
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
@@ -14,8 +14,8 @@ use super::{
     },
 };
 use crate::{
-    inventory::{self, enable, export},
-    model::{Diagnostic, ErrorKind, ServerName, ServerState, plural::count, server_state},
+    inventory::{self, Environment, enable, export},
+    model::{Diagnostic, ErrorKind, Server, ServerName, ServerState, plural::count, server_state},
     status::{OnboardingRow, Readiness, onboarding_rows},
     store::snapshot::Snapshot,
 };
@@ -35,15 +35,21 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &InventoryCommand) -> CliResu
 }
 
 fn check(ctx: &mut CliContext<'_>) -> CliResult {
-    let loaded = session::inventory(ctx)?;
-    for file in inventory::ignored_files(&loaded.origin, &loaded.files) {
+    let mut loaded = session::inventory(ctx)?;
+    let unused = inventory::unused_files(
+        &loaded.origin,
+        &Environment::current(),
+        &env::current_dir()?,
+    );
+    loaded.warnings.extend(unused);
+    for warning in &loaded.warnings {
+        ctx.warn(Diagnostic::from(warning.clone()))?;
+    }
+    if !loaded.skipped.is_empty() {
         ctx.warn(format!(
-            "ignoring {}: encrypted or not YAML",
-            file.display()
+            "skipped because of the faults above: {}",
+            loaded.skipped.join(", ")
         ))?;
-        ctx.hint(
-            "move any `pooldeck_*` variables, such as `pooldeck_use: false`, to a plain file",
-        )?;
     }
     if ctx.flags.json {
         return ctx.print_json(&InventoryJson::from(&loaded));
@@ -55,6 +61,11 @@ fn check(ctx: &mut CliContext<'_>) -> CliResult {
         count(loaded.servers.len(), "server"),
         count(loaded.files.len(), "file")
     ))?;
+    for (name, server) in &loaded.servers {
+        if let Some(host) = &server.inventory_name {
+            ctx.print(format!("{host} has the node name {name}"))?;
+        }
+    }
     if enabled == 0 {
         ctx.hint("set `pooldeck_use: true` on the servers that pools may use")?;
     }
@@ -91,7 +102,8 @@ fn list_candidates(ctx: &mut CliContext<'_>) -> CliResult {
 }
 
 fn print_enable_yaml(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
-    let rows = onboarding_rows(&session::status(ctx)?, ctx.now());
+    let status = session::status(ctx)?;
+    let rows = onboarding_rows(&status, ctx.now());
     for name in names {
         let row = rows
             .iter()
@@ -111,9 +123,25 @@ fn print_enable_yaml(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResul
     let names: BTreeSet<_> = names.iter().cloned().collect();
     if let Some(path) = session::inventory_path(ctx) {
         // Fails if the existing inventory would override the new file.
-        enable::generate(&path, &names)?;
+        let generated = enable::generate(&path, &Environment::current(), &names)?;
+        ctx.hint(format!("save this as {}", generated.file.display()))?;
+        return ctx.print_all([generated.text.trim_end()]);
     }
-    ctx.print_all([enable::render(&names).trim_end()])
+    let servers = names
+        .iter()
+        .filter_map(|name| status.snapshot.fleet.servers.get(name));
+    ctx.print_all([enable::render(servers.map(Server::inventory_name)).trim_end()])
+}
+
+/// Points to `inventory check` if the captain skipped hosts or settings.
+pub(super) fn mention_warnings(ctx: &mut CliContext<'_>, snapshot: &Snapshot) -> CliResult<()> {
+    match snapshot.inventory.warnings {
+        0 => Ok(()),
+        n => ctx.hint(format!(
+            "the inventory has {}; see `pooldeck inventory check`",
+            count(n, "warning")
+        )),
+    }
 }
 
 fn export_ansible(ctx: &mut CliContext<'_>, list: bool, host: Option<&ServerName>) -> CliResult {
@@ -125,6 +153,12 @@ fn export_ansible(ctx: &mut CliContext<'_>, list: bool, host: Option<&ServerName
     if fleet.servers.is_empty() {
         // No captain has loaded the inventory yet.
         fleet.servers = session::inventory(ctx)?.servers;
+    }
+    session::load_ssh_options(ctx, &fleet)?;
+    for (name, server) in &fleet.servers {
+        if let Err(error) = server.access.option_arguments(None) {
+            ctx.warn(error.context(format!("exporting {name} without its SSH options")))?;
+        }
     }
     if let Some(name) = host {
         // Ansible also asks about hosts from other inventories and expects an empty object.

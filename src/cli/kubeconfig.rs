@@ -40,13 +40,15 @@ pub fn from_control_plane<'p, T>(
     description: &str,
     mut fetch: impl FnMut(&SshAccess, &Member) -> Result<T, Diagnostic>,
 ) -> Result<(&'p ServerName, T), Diagnostic> {
+    let config = ssh::openssh::SshOptions::from_env().config;
     let (mut causes, mut hint) = (Vec::new(), None);
     for (name, member) in pool.with_role(Role::ControlPlane) {
         let Some(server) = fleet.servers.get(name) else {
             causes.push(format!("{name}: not in the inventory"));
             continue;
         };
-        match fetch(&server.access, member) {
+        let options = server.access.option_arguments(config.as_deref());
+        match options.and_then(|_| fetch(&server.access, member)) {
             Ok(value) => return Ok((name, value)),
             Err(error) => {
                 causes.push(format!("{name}: {}", error.summary()));

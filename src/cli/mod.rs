@@ -10,6 +10,7 @@ mod events;
 mod flags;
 mod follow;
 mod host_keys;
+mod init;
 mod inventory;
 mod json;
 mod kubeconfig;
@@ -42,6 +43,7 @@ pub use self::{
 /// Runs a command that inspects or changes the fleet.
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
     match command {
+        FleetCommand::Init { hosts, disabled } => init::init(ctx, hosts, !disabled),
         FleetCommand::Pool(command) => pool::dispatch(ctx, command),
         FleetCommand::Server(command) => server::dispatch(ctx, command),
         FleetCommand::Run(command) => run::dispatch(ctx, command),

@@ -25,6 +25,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
     match command {
         ServerCommand::List => {
             let status = session::status(ctx)?;
+            super::inventory::mention_warnings(ctx, &status.snapshot)?;
             print_list(ctx, status.servers.iter())
         }
         ServerCommand::Show { name } => show(ctx, name),
@@ -175,11 +176,14 @@ fn inventory_lines(server: &Server) -> [String; 3] {
     let port = access
         .port
         .map_or_else(String::new, |port| format!(":{port}"));
+    let via = access.proxy().map_or_else(String::new, |it| {
+        format!(", proxy {}", it.public_value().unwrap_or("command"))
+    });
     let sudo = if access.sudo { ", with sudo" } else { "" };
     [
         field("Defined at", &server.location),
         field("Zone", or_dash(server.zone.as_ref())),
-        field("SSH", format!("{user}{}{port}{sudo}", access.host)),
+        field("SSH", format!("{user}{}{port}{via}{sudo}", access.host)),
     ]
 }
 

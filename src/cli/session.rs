@@ -11,8 +11,8 @@ use jiff::Timestamp;
 use super::{CliContext, CliError, CliResult};
 use crate::{
     client::{self, CaptainLauncher, OpenStore},
-    inventory::{self, Inventory},
-    model::{Diagnostic, ErrorKind, RunId},
+    inventory::{self, Environment, Inventory},
+    model::{Diagnostic, ErrorKind, Fleet, RunId},
     status::FleetStatus,
     store::{
         Commit, StoreError,
@@ -53,7 +53,20 @@ pub(super) fn open_for_ssh(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
             "`tests/lab/try` creates real servers on one machine",
         ));
     }
+    load_ssh_options(ctx, &opened.snapshot()?.fleet)?;
     Ok(opened)
+}
+
+/// Reads the operator's inventory if `fleet` has SSH options that are not kept in the store.
+pub(super) fn load_ssh_options(ctx: &mut CliContext<'_>, fleet: &Fleet) -> CliResult<()> {
+    let mut servers = fleet.servers.values();
+    // Not fatal: the servers that this command needs may have no such options.
+    if servers.any(|it| it.access.option_arguments(None).is_err())
+        && let Err(CliError::Inventory(errors)) = inventory(ctx)
+    {
+        errors.iter().try_for_each(|error| ctx.warn(error))?;
+    }
+    Ok(())
 }
 
 /// Opens the store and, unless `--read-only` is set, waits for a captain and current observations.
@@ -181,7 +194,7 @@ pub fn inventory_path(ctx: &CliContext<'_>) -> Option<PathBuf> {
     let cwd = env::current_dir().unwrap_or_default();
     inventory::find(
         ctx.global.inventory.as_deref(),
-        |name| env::var_os(name),
+        &Environment::current(),
         &cwd,
     )
     .map(|path| cwd.join(path))
@@ -195,15 +208,15 @@ pub(super) fn inventory(ctx: &CliContext<'_>) -> CliResult<Inventory> {
         .and_then(|cwd| path.strip_prefix(cwd).ok().map(Path::to_owned))
         .filter(|relative| !relative.as_os_str().is_empty())
         .unwrap_or(path);
-    inventory::read(&path)
+    inventory::read_in(&path, &Environment::current())
         .map_err(|errors| CliError::Inventory(errors.into_iter().map(Into::into).collect()))
 }
 
 pub fn no_inventory() -> CliError {
     CliError::Usage(
         Diagnostic::new(ErrorKind::NotFound, "no inventory found")
-            .with_cause("POOLDECK_INVENTORY is unset, and ./inventory and ~/.config/pooldeck/inventory do not exist")
-            .with_hint("pass an Ansible YAML inventory with `--inventory PATH`, or try `pooldeck demo`"),
+            .with_cause("POOLDECK_INVENTORY is unset, no ansible.cfg sets `inventory`, and ./inventory and ~/.config/pooldeck/inventory do not exist")
+            .with_hint("create one with `pooldeck init HOST...`, pass an Ansible inventory with `--inventory PATH`, or try `pooldeck demo`"),
     )
 }
 

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{InventoryError, read_with};
+use super::{Environment, InventoryError, project::Project, read_with};
 use crate::model::{Diagnostic, ErrorKind, ServerName};
 
 /// A number is appended if the user has edited the file with this name.
@@ -29,9 +29,6 @@ pub struct EnableFile {
     pub text: String,
     /// The current contents, if the file was generated before.
     pub previous: Option<String>,
-    /// Set if the inventory is this single file. Sibling files are not read, so the user must merge
-    /// the text into it.
-    pub single_file: Option<PathBuf>,
     /// A previously generated file that the user edited, which is preserved.
     pub edited_file: Option<PathBuf>,
 }
@@ -40,25 +37,26 @@ pub struct EnableFile {
 ///
 /// # Errors
 /// If a server is unknown, would stay disabled, or the resulting inventory is invalid.
-pub fn generate(root: &Path, names: &BTreeSet<ServerName>) -> Result<EnableFile, Diagnostic> {
-    let single_file = root.is_file().then(|| root.to_owned());
-    let dir = match &single_file {
-        Some(file) => file.parent().unwrap_or(file),
-        None => root,
-    };
-    if !dir.is_dir() {
-        return Err(Diagnostic::new(
-            ErrorKind::NotFound,
-            format!("inventory `{}` not found", root.display()),
-        )
-        .with_hint("pass `--inventory DIR`"));
+pub fn generate(
+    root: &Path,
+    env: &Environment,
+    names: &BTreeSet<ServerName>,
+) -> Result<EnableFile, Diagnostic> {
+    let current = read_with(root, env, None).map_err(describe)?;
+    let mut hosts = Vec::new();
+    for name in names {
+        let server = current.servers.get(name).ok_or_else(|| {
+            Diagnostic::new(
+                ErrorKind::NotFound,
+                format!("server `{name}` not found in the inventory"),
+            )
+            .with_hint("list servers with `pooldeck server list`")
+        })?;
+        hosts.push(server.inventory_name());
     }
+    let project = Project::open(root, env)?;
     let mut edited_file = None;
-    for number in 1..=MAX_FILES {
-        let file = dir.join(match number {
-            1 => format!("{FILE_STEM}.yaml"),
-            n => format!("{FILE_STEM}-{n}.yaml"),
-        });
+    for file in file_names(&project.sources[0]) {
         let previous = match fs::read_to_string(&file) {
             Ok(text) => Some(text),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -78,82 +76,105 @@ pub fn generate(root: &Path, names: &BTreeSet<ServerName>) -> Result<EnableFile,
             continue;
         };
         let generated = EnableFile {
-            text: render(names.iter().chain(&enabled)),
+            text: render(
+                hosts
+                    .iter()
+                    .copied()
+                    .chain(enabled.iter().map(String::as_str)),
+            ),
             file,
             previous,
-            single_file,
             edited_file,
         };
-        return validate(root, names, generated);
+        return validate(root, env, names, generated);
     }
     Err(Diagnostic::new(
         ErrorKind::FailedPrecondition,
-        format!("too many edited {FILE_STEM} files in `{}`", dir.display()),
+        format!("too many edited {FILE_STEM} files for `{}`", root.display()),
     )
     .with_hint("merge them into your host files"))
 }
 
-/// Renders a file that enables `names`.
-pub fn render<'n>(names: impl IntoIterator<Item = &'n ServerName>) -> String {
-    let names: BTreeSet<&ServerName> = names.into_iter().collect();
-    let line = |name: &ServerName| {
-        // Quote names that YAML would read as a number or null.
-        let plain = name.as_str().starts_with(|c: char| c.is_ascii_alphabetic());
-        if plain && name.as_str() != "null" {
+/// Yields the possible generated files of an inventory source.
+///
+/// Those of a single file carry its name, so that they do not apply to other inventories beside it.
+pub(super) fn file_names(source: &Path) -> impl Iterator<Item = PathBuf> {
+    let stem = if source.is_dir() {
+        source.join(FILE_STEM)
+    } else {
+        source.with_added_extension(FILE_STEM)
+    };
+    (1..=MAX_FILES).map(move |number| {
+        let mut file = stem.clone().into_os_string();
+        if number > 1 {
+            file.push(format!("-{number}"));
+        }
+        file.push(".yaml");
+        file.into()
+    })
+}
+
+/// Renders a file that enables the hosts with these inventory names.
+pub fn render<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
+    let line = |name: &str| {
+        // A word with a leading letter and a digit is never a YAML number, boolean or null.
+        let plain = name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.contains(|c: char| c.is_ascii_digit())
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        if plain {
             format!("    {name}: {{ pooldeck_use: true }}\n")
         } else {
-            format!("    \"{name}\": {{ pooldeck_use: true }}\n")
+            format!(
+                "    {}: {{ pooldeck_use: true }}\n",
+                serde_json::json!(name)
+            )
         }
     };
+    let names: BTreeSet<&str> = names.into_iter().collect();
     names
         .into_iter()
         .fold(HEADER.to_owned(), |text, name| text + &line(name))
 }
 
-/// Returns the servers in a generated file, or `None` if it has been edited.
-fn parse_generated(previous: &str) -> Option<BTreeSet<ServerName>> {
-    let name = |line: &str| -> Option<ServerName> {
-        line.trim()
-            .split(':')
-            .next()?
-            .trim_matches('"')
-            .parse()
-            .ok()
+/// Returns the hosts in a generated file, or `None` if it has been edited.
+fn parse_generated(previous: &str) -> Option<BTreeSet<String>> {
+    let name = |line: &str| {
+        Some(
+            line.trim()
+                .rsplit_once(": {")?
+                .0
+                .trim_matches('"')
+                .to_owned(),
+        )
     };
     let lines = previous.strip_prefix(HEADER)?.lines();
-    let names: BTreeSet<ServerName> = lines.map(name).collect::<Option<_>>()?;
-    (render(&names) == previous).then_some(names)
+    let names: BTreeSet<String> = lines.map(name).collect::<Option<_>>()?;
+    (render(names.iter().map(String::as_str)) == previous).then_some(names)
+}
+
+fn describe(errors: Vec<InventoryError>) -> Diagnostic {
+    let causes: Vec<String> = errors
+        .into_iter()
+        .map(|error| Diagnostic::from(error).message)
+        .collect();
+    Diagnostic::invalid_input(
+        "cannot enable the servers",
+        "fix these inventory errors, or set `pooldeck_use` in your own files",
+    )
+    .with_cause(causes.join("; "))
 }
 
 /// Checks that the inventory loads with the new file and that it enables all of `names`.
 fn validate(
     root: &Path,
+    env: &Environment,
     names: &BTreeSet<ServerName>,
     generated: EnableFile,
 ) -> Result<EnableFile, Diagnostic> {
-    let describe = |errors: Vec<InventoryError>| {
-        let causes: Vec<String> = errors
-            .into_iter()
-            .map(|error| Diagnostic::from(error).message)
-            .collect();
-        Diagnostic::invalid_input(
-            "cannot enable the servers",
-            "fix these inventory errors, or set `pooldeck_use` in your own files",
-        )
-        .with_cause(causes.join("; "))
-    };
-    let current = read_with(root, None).map_err(describe)?;
-    if let Some(name) = names
-        .iter()
-        .find(|name| !current.servers.contains_key(*name))
-    {
-        return Err(Diagnostic::new(
-            ErrorKind::NotFound,
-            format!("server `{name}` not found in the inventory"),
-        )
-        .with_hint("list servers with `pooldeck server list`"));
-    }
-    let updated = read_with(root, Some((&generated.file, &generated.text))).map_err(describe)?;
+    let updated =
+        read_with(root, env, Some((&generated.file, &generated.text))).map_err(describe)?;
     let still_disabled = names.iter().find(|name| {
         let server = updated.servers.get(*name);
         !server.is_some_and(|server| server.enabled)

@@ -12,20 +12,19 @@ use serde_json::{Map, Value, json};
 use crate::model::{Fleet, Pool, Role, Server, ServerName};
 
 /// A group name and its hosts.
-type LeafGroup<'f> = (String, Vec<&'f ServerName>);
+type LeafGroup<'f> = (String, Vec<&'f str>);
 
 struct ExportGroups<'f> {
     /// Each pool's group, with its control-plane and worker subgroups.
     pools: Vec<(String, [LeafGroup<'f>; 2])>,
-    spare: Vec<&'f ServerName>,
+    spare: Vec<&'f str>,
 }
 
 impl<'f> ExportGroups<'f> {
     fn new(fleet: &'f Fleet, spare: &'f BTreeSet<ServerName>) -> Self {
         let listed = |pool: &'f Pool, role| {
             pool.with_role(role)
-                .map(|(name, _)| name)
-                .filter(|name| fleet.servers.contains_key(*name))
+                .filter_map(|(name, _)| fleet.servers.get(name).map(Server::inventory_name))
                 .collect()
         };
         // Ansible warns about dashes in group names. Pool names contain no `_`, so this cannot
@@ -52,7 +51,7 @@ impl<'f> ExportGroups<'f> {
         });
         let spare = spare
             .iter()
-            .filter(|name| fleet.servers.contains_key(*name));
+            .filter_map(|name| fleet.servers.get(name).map(Server::inventory_name));
         Self {
             pools: pools.collect(),
             spare: spare.collect(),
@@ -68,8 +67,12 @@ pub fn yaml(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> String {
     if fleet.servers.is_empty() {
         text.insert_str(text.len() - 1, " {}");
     }
-    for (name, server) in &fleet.servers {
-        line(&mut text, 4, format_args!("{}:", quoted(name.as_str())));
+    for server in fleet.servers.values() {
+        line(
+            &mut text,
+            4,
+            format_args!("{}:", quoted(server.inventory_name())),
+        );
         for (key, value) in vars(server) {
             line(&mut text, 6, format_args!("{key}: {value}"));
         }
@@ -88,11 +91,11 @@ pub fn yaml(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> String {
     text
 }
 
-fn hosts(text: &mut String, indent: usize, names: &[&ServerName]) {
+fn hosts(text: &mut String, indent: usize, names: &[&str]) {
     let empty = if names.is_empty() { " {}" } else { "" };
     line(text, indent, format_args!("hosts:{empty}"));
     for name in names {
-        line(text, indent + 2, format_args!("{}:", quoted(name.as_str())));
+        line(text, indent + 2, format_args!("{}:", quoted(name)));
     }
 }
 
@@ -121,13 +124,18 @@ pub fn list(fleet: &Fleet, spare: &BTreeSet<ServerName>) -> Value {
     }
     top.insert("spare".to_owned(), json!({ "hosts": groups.spare }));
     let is_ungrouped =
-        |name: &&ServerName| fleet.pool_of(name).is_none() && !groups.spare.contains(name);
-    let ungrouped: Vec<_> = fleet.servers.keys().filter(is_ungrouped).collect();
+        |it: &&Server| fleet.pool_of(&it.name).is_none() && !spare.contains(&it.name);
+    let ungrouped: Vec<_> = fleet
+        .servers
+        .values()
+        .filter(is_ungrouped)
+        .map(Server::inventory_name)
+        .collect();
     top.insert("ungrouped".to_owned(), json!({ "hosts": ungrouped }));
     let hostvars: BTreeMap<_, _> = fleet
         .servers
-        .iter()
-        .map(|(name, server)| (name, vars(server)))
+        .values()
+        .map(|server| (server.inventory_name(), vars(server)))
         .collect();
     top.insert("_meta".to_owned(), json!({ "hostvars": hostvars }));
     Value::Object(top)
@@ -152,6 +160,10 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
     put(
         "ansible_ssh_private_key_file",
         access.key_file.as_ref().map(|file| json!(file)),
+    );
+    put(
+        "ansible_ssh_common_args",
+        access.option_line().map(Value::String),
     );
     put("ansible_become", access.sudo.then_some(Value::Bool(true)));
     put("pooldeck_use", server.enabled.then_some(Value::Bool(true)));

@@ -3,12 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    InventoryError, host_pattern, nearest, value,
+    InventoryError, Report, host_pattern, nearest, value,
     value::{Errors, duplicate_key},
     vars::Vars,
-    yaml,
-    yaml::{ImplicitType, Position, YamlKey, YamlNode, YamlValue, implicit_type},
+    yaml::{Position, YamlKey, YamlNode, YamlValue, implicit_type},
 };
+
+/// Hosts by inventory name.
+pub(super) type Hosts = BTreeMap<String, Host>;
+
+/// A host with its own and its groups' variables.
+pub(super) struct Host {
+    /// Position of the first definition.
+    pub(super) at: Position,
+    pub(super) vars: Vars,
+}
 
 /// The groups and hosts of all inventory files, before precedence is applied.
 #[derive(Debug, Default)]
@@ -39,29 +48,15 @@ pub(super) struct HostEntry {
 
 impl GroupTree {
     /// Adds the groups and hosts of one file.
-    pub(super) fn add(&mut self, file: &YamlNode, errors: &mut Errors) {
-        let YamlValue::Map(groups) = &file.value else {
-            let hint = match &file.value {
-                // YAML parses an INI host list as a single multi-line scalar.
-                YamlValue::Scalar { text, .. } if yaml::is_ini(text) => yaml::INI_HINT,
-                _ => "start with `all:` and nest `hosts:` or `children:` under it",
-            };
-            errors.push(InventoryError::new(
+    pub(super) fn add(&mut self, file: &YamlNode, report: &mut Report) {
+        match &file.value {
+            YamlValue::Map(groups) => self.add_groups(groups, None, report),
+            _ => report.errors.push(InventoryError::new(
                 &file.at,
                 "an inventory file must be a mapping of groups",
-                hint,
-            ));
-            return;
-        };
-        if let Some((key, _)) = groups.iter().find(|(key, _)| key.text == "plugin") {
-            errors.push(InventoryError::new(
-                &key.at,
-                "inventory plugins are not supported",
-                "remove the file, or replace it with the output of `ansible-inventory --list --yaml`",
-            ));
-            return;
+                "start with `all:` and nest `hosts:` or `children:` under it",
+            )),
         }
-        self.add_groups(groups, None, errors);
     }
 
     /// Adds top-level groups, or the children of `parent`.
@@ -69,23 +64,18 @@ impl GroupTree {
         &mut self,
         groups: &[(YamlKey, YamlNode)],
         parent: Option<&str>,
-        errors: &mut Errors,
+        report: &mut Report,
     ) {
-        let mut defined = BTreeSet::new();
-        for (key, node) in groups {
-            if !defined.insert(&key.text) {
-                errors.push(duplicate_key(key));
+        for (key, node) in last_definitions(groups, report) {
+            report.errors.extend(invalid_name(key, "group"));
+            if let Some(parent) = parent.and_then(|parent| self.groups.get_mut(parent)) {
+                parent.children.insert(key.text.clone());
             }
-            if check_name(key, "group", errors) {
-                if let Some(parent) = parent.and_then(|parent| self.groups.get_mut(parent)) {
-                    parent.children.insert(key.text.clone());
-                }
-                self.add_group(key, node, errors);
-            }
+            self.add_group(key, node, report);
         }
     }
 
-    fn add_group(&mut self, key: &YamlKey, node: &YamlNode, errors: &mut Errors) {
+    fn add_group(&mut self, key: &YamlKey, node: &YamlNode, report: &mut Report) {
         self.groups
             .entry(key.text.clone())
             .or_insert_with(|| GroupEntry {
@@ -94,25 +84,25 @@ impl GroupTree {
                 children: BTreeSet::new(),
                 priority: 1,
             });
-        let Some(sections) = value::entries(&key.text, node, errors) else {
-            return;
-        };
-        let mut defined = BTreeSet::new();
-        for (section, node) in sections {
-            if !defined.insert(&section.text) {
-                errors.push(duplicate_key(section));
-            }
+        let mut malformed = Vec::new();
+        let sections = value::entries(&key.text, node, &mut malformed).unwrap_or_default();
+        for error in malformed {
+            report.add(error, has_pooldeck_key(key, node));
+        }
+        for (section, node) in last_definitions(sections, report) {
             match section.text.as_str() {
-                "vars" => self.add_vars(&key.text, node, errors),
+                "vars" => self.add_vars(&key.text, node, &mut report.errors),
                 "children" => {
-                    let groups = section_entries("children", node, errors);
-                    self.add_groups(&groups, Some(&key.text), errors);
+                    let groups = section_entries("children", node, &mut report.errors);
+                    self.add_groups(&groups, Some(&key.text), report);
                 }
                 "hosts" => {
-                    let hosts = section_entries("hosts", node, errors);
-                    self.add_hosts(&hosts, &key.text, errors);
+                    let hosts = section_entries("hosts", node, &mut report.errors);
+                    for (pattern, node) in last_definitions(&hosts, report) {
+                        self.add_hosts(pattern, node, &key.text, report);
+                    }
                 }
-                _ => errors.push(unknown_section(section)),
+                _ => report.add(unknown_section(section), has_pooldeck_key(section, node)),
             }
         }
     }
@@ -121,66 +111,38 @@ impl GroupTree {
         let Some(entries) = value::entries("vars", node, errors) else {
             return;
         };
-        let vars = Vars::parse(entries, errors);
-        let priority = entries
-            .iter()
-            .find(|(key, _)| key.text == "ansible_group_priority")
-            .and_then(|(key, node)| value::signed(&key.text, node, errors));
+        let vars = Vars::parse(entries);
+        let key = "ansible_group_priority";
+        let priority = vars
+            .get(key)
+            .and_then(|node| value::signed(key, node, errors));
         if let Some(group) = self.groups.get_mut(group) {
             group.vars.overlay(&vars);
             group.priority = priority.unwrap_or(group.priority);
         }
     }
 
-    fn add_hosts(&mut self, hosts: &[(YamlKey, YamlNode)], group: &str, errors: &mut Errors) {
-        let mut defined = BTreeMap::new();
-        for (key, node) in hosts {
-            if !check_name(key, "server", errors) {
-                continue;
-            }
-            let mut vars = match value::entries(&key.text, node, errors) {
-                Some(entries) => Vars::parse(entries, errors),
-                None => Vars::default(),
-            };
-            let names = match host_pattern::expand(&key.text) {
-                Ok((names, port)) => {
-                    vars.port(key, port);
-                    names
-                }
-                Err(reason) => {
-                    errors.push(InventoryError::new(
-                        &key.at,
-                        reason,
-                        "write ranges as `node[01:20]` or `node[a:d]`",
-                    ));
-                    continue;
-                }
-            };
-            for name in names {
-                if let Some(first) = defined.insert(name.clone(), &key.at) {
-                    errors.push(InventoryError::new(
-                        &key.at,
-                        format!("duplicate server `{name}` in group `{group}`"),
-                        format!("first defined at {}; remove one of them", first.location()),
-                    ));
-                } else {
-                    self.add_host(&name, &key.at, group, &vars, errors);
-                }
-            }
+    fn add_hosts(&mut self, pattern: &YamlKey, node: &YamlNode, group: &str, report: &mut Report) {
+        let at = &pattern.at;
+        let mut faults = Vec::from_iter(invalid_name(pattern, "server"));
+        let mut vars =
+            Vars::parse(value::entries(&pattern.text, node, &mut faults).unwrap_or_default());
+        if !faults.is_empty() {
+            vars.overlay(&Vars::faulty(faults));
         }
-    }
-
-    fn add_host(
-        &mut self,
-        name: &str,
-        at: &Position,
-        group: &str,
-        vars: &Vars,
-        errors: &mut Errors,
-    ) {
-        if self.hosts.len() >= host_pattern::MAX_HOSTS && !self.hosts.contains_key(name) {
-            if self.hosts.len() == host_pattern::MAX_HOSTS {
-                errors.push(InventoryError::new(
+        let (names, port) = match host_pattern::expand(&pattern.text) {
+            Ok(expanded) => expanded,
+            Err(reason) => {
+                let hint = "write ranges as `node[01:20]` or `node[a:d]`";
+                return report.errors.push(InventoryError::new(at, reason, hint));
+            }
+        };
+        let port = port.map(|port| {
+            Vars::parse(&[YamlNode::string(at, port.to_string()).named("ansible_port")])
+        });
+        for name in names {
+            if self.hosts.len() >= host_pattern::MAX_HOSTS && !self.hosts.contains_key(&name) {
+                return report.errors.push(InventoryError::new(
                     at,
                     format!(
                         "the inventory has more than {} servers",
@@ -189,46 +151,67 @@ impl GroupTree {
                     "check the host ranges, or split the fleet across several stores",
                 ));
             }
-            return;
-        }
-        let host = self
-            .hosts
-            .entry(name.to_owned())
-            .or_insert_with(|| HostEntry {
+            let host = self.hosts.entry(name.clone()).or_insert_with(|| HostEntry {
                 at: at.clone(),
-                vars: Vars::default(),
+                // Ansible applies `host:port` only where the host first appears.
+                vars: port.clone().unwrap_or_default(),
                 groups: BTreeSet::new(),
             });
-        for (key, first, second) in host.vars.conflicts(vars) {
-            errors.push(InventoryError::new(
-                &second.at,
-                format!("server `{name}` has conflicting values for `{key}`"),
-                format!("first set at {}; remove one of them", first.at.location()),
-            ));
+            for (key, first, second) in port
+                .iter()
+                .chain([&vars])
+                .flat_map(|it| host.vars.conflicts(it))
+            {
+                let conflict = InventoryError::new(
+                    &second.at,
+                    format!("server `{name}` has conflicting values for `{key}`"),
+                    format!("first set at {}; remove one of them", first.at.location()),
+                );
+                report.add(conflict, key == "pooldeck_use");
+            }
+            host.vars.overlay(&vars);
+            host.groups.insert(group.to_owned());
         }
-        host.vars.overlay(vars);
-        host.groups.insert(group.to_owned());
     }
 }
 
-/// Reports a name that YAML 1.1 does not read as a string. Returns whether it is valid.
-fn check_name(key: &YamlKey, kind: &str, errors: &mut Errors) -> bool {
-    let Some(yaml_type) = implicit_type(key) else {
-        return true;
-    };
-    errors.push(InventoryError::new(
-        &key.at,
-        format!(
-            "invalid {kind} name `{}`: Ansible reads it as a YAML {yaml_type}",
-            key.text
-        ),
-        if yaml_type == ImplicitType::Boolean {
-            "choose another name; tools that rewrite YAML often drop quotes".to_owned()
+/// Reports duplicate keys and, like Ansible, keeps the last definition of each.
+fn last_definitions<'e>(
+    entries: &'e [(YamlKey, YamlNode)],
+    report: &mut Report,
+) -> Vec<&'e (YamlKey, YamlNode)> {
+    let (mut kept, mut indexes) = (Vec::new(), BTreeMap::new());
+    for entry in entries {
+        let index = *indexes.entry(&entry.0.text).or_insert(kept.len());
+        if index == kept.len() {
+            kept.push(entry);
         } else {
-            format!("quote it: `\"{}\"`", key.text)
-        },
-    ));
-    false
+            let (key, node) = std::mem::replace(&mut kept[index], entry);
+            report.add(duplicate_key(&entry.0), has_pooldeck_key(key, node));
+        }
+    }
+    kept
+}
+
+/// Ansible skips misplaced entries with a warning. Skipping a `pooldeck_*` variable is an error
+/// instead, because it may be what keeps a server disabled.
+fn has_pooldeck_key(key: &YamlKey, node: &YamlNode) -> bool {
+    key.text.starts_with("pooldeck_")
+        || match &node.value {
+            YamlValue::Map(entries) => entries.iter().any(|(key, it)| has_pooldeck_key(key, it)),
+            YamlValue::List(items) => items.iter().any(|item| has_pooldeck_key(key, item)),
+            _ => false,
+        }
+}
+
+/// Rejects a name that YAML 1.1 does not read as a string.
+fn invalid_name(key: &YamlKey, kind: &str) -> Option<InventoryError> {
+    let (name, yaml_type) = (&key.text, implicit_type(key)?);
+    Some(InventoryError::new(
+        &key.at,
+        format!("invalid {kind} name `{name}`: Ansible reads it as a YAML {yaml_type}"),
+        format!("quote it: `\"{name}\"`"),
+    ))
 }
 
 /// Returns the entries of `hosts:` or `children:`. As in Ansible, a scalar is a single entry.
@@ -239,22 +222,7 @@ fn section_entries(
 ) -> Vec<(YamlKey, YamlNode)> {
     match &node.value {
         YamlValue::Scalar { .. } => value::text(section, node, errors)
-            .map(|text| {
-                let key = YamlKey {
-                    at: node.at.clone(),
-                    text,
-                    plain: true,
-                };
-                let null = YamlValue::Scalar {
-                    text: String::new(),
-                    plain: true,
-                };
-                let node = YamlNode {
-                    at: node.at.clone(),
-                    value: null,
-                };
-                vec![(key, node)]
-            })
+            .map(|text| vec![YamlNode::null(&node.at).named(text)])
             .unwrap_or_default(),
         _ => value::entries(section, node, errors)
             .map(<[_]>::to_vec)
@@ -279,9 +247,10 @@ fn unknown_section(key: &YamlKey) -> InventoryError {
 ///
 /// 1. Inline variables of `all`.
 /// 2. Inline variables of other groups, by depth, `ansible_group_priority`, then name.
-/// 3. `group_vars/`, in the same order.
-/// 4. Inline host variables.
-/// 5. `host_vars/`.
+/// 3. `group_vars/all` beside the inventory, then in the playbook directory.
+/// 4. Other `group_vars/` beside the inventory, then in the playbook directory.
+/// 5. Inline host variables.
+/// 6. `host_vars/` beside the inventory, then in the playbook directory.
 ///
 /// Source: `vars/manager.py` in ansible-core 2.14. The `ansible-agrees` test compares the two.
 pub(super) struct VarResolver<'t> {
@@ -289,7 +258,7 @@ pub(super) struct VarResolver<'t> {
     /// Distance of each group from `all`.
     depth: BTreeMap<&'t str, usize>,
     parents: BTreeMap<&'t str, Vec<&'t str>>,
-    group_vars: &'t BTreeMap<String, Vars>,
+    group_vars: &'t [BTreeMap<String, Vars>],
     /// Merged variables per set of groups. Many hosts share the same set.
     cache: BTreeMap<BTreeSet<&'t str>, Vars>,
 }
@@ -298,7 +267,7 @@ impl<'t> VarResolver<'t> {
     /// Computes group depths and reports cycles.
     pub(super) fn new(
         tree: &'t GroupTree,
-        group_vars: &'t BTreeMap<String, Vars>,
+        group_vars: &'t [BTreeMap<String, Vars>],
         errors: &mut Errors,
     ) -> Self {
         let mut parents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -344,17 +313,25 @@ impl<'t> VarResolver<'t> {
         Some(depth)
     }
 
-    /// Returns a host's effective variables.
-    pub(super) fn resolve(&mut self, host: &'t HostEntry, host_vars: Option<&Vars>) -> Vars {
+    /// Returns every host with its effective variables.
+    pub(super) fn resolve(mut self, host_vars: &[BTreeMap<String, Vars>]) -> Hosts {
+        let hosts = self.tree.hosts.iter().map(|(name, host)| {
+            let mut vars = self.inherited(host);
+            vars.overlay(&host.vars);
+            for file in host_vars.iter().filter_map(|dir| dir.get(name)) {
+                vars.overlay(file);
+            }
+            let at = host.at.clone();
+            (name.clone(), Host { at, vars })
+        });
+        hosts.collect()
+    }
+
+    fn inherited(&mut self, host: &'t HostEntry) -> Vars {
         let groups: BTreeSet<&str> = host.groups.iter().map(String::as_str).collect();
         let cached = self.cache.get(&groups).cloned();
-        let mut vars = cached.unwrap_or_else(|| self.merge_groups(&groups));
+        let vars = cached.unwrap_or_else(|| self.merge_groups(&groups));
         self.cache.entry(groups).or_insert_with(|| vars.clone());
-
-        vars.overlay(&host.vars);
-        if let Some(host_vars) = host_vars {
-            vars.overlay(host_vars);
-        }
         vars
     }
 
@@ -387,8 +364,12 @@ impl<'t> VarResolver<'t> {
         for group in order.iter().filter_map(|name| self.tree.groups.get(*name)) {
             vars.overlay(&group.vars);
         }
-        for file in order.iter().filter_map(|name| self.group_vars.get(*name)) {
-            vars.overlay(file);
+        for names in [&order[..1], &order[1..]] {
+            for dir in self.group_vars {
+                for file in names.iter().filter_map(|name| dir.get(*name)) {
+                    vars.overlay(file);
+                }
+            }
         }
         vars
     }

@@ -1,5 +1,7 @@
 //! Expands Ansible host patterns: `node[01:20]`, `node[a:d]`, `node[0:10:2]-[x:z]`, `s01:2222`.
 
+use std::net::IpAddr;
+
 /// Ten times the largest benchmarked fleet.
 pub(super) const MAX_HOSTS: usize = 100_000;
 
@@ -8,15 +10,23 @@ const LETTERS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /// Returns the pattern's host names and optional port, or a description of the syntax error.
 pub(super) fn expand(pattern: &str) -> Result<(Vec<String>, Option<u16>), String> {
     let (pattern, port) = split_port(pattern)?;
+    let bracketed = pattern
+        .strip_prefix('[')
+        .and_then(|it| it.strip_suffix(']'));
+    if let Some(address) = bracketed.filter(|it| it.parse::<IpAddr>().is_ok()) {
+        return Ok((vec![address.to_owned()], port));
+    }
     let mut names = Vec::new();
     expand_into(pattern, &mut names)?;
     Ok((names, port))
 }
 
-/// Splits off a `:2222` suffix, ignoring colons inside a range.
+/// Splits off a `:2222` suffix, ignoring colons inside a range or an IPv6 address.
 fn split_port(pattern: &str) -> Result<(&str, Option<u16>), String> {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+    let has_colon = |name: &str| name.split(['[', ']']).step_by(2).any(|it| it.contains(':'));
     match pattern.rsplit_once(':') {
-        Some((name, port)) if !port.contains(']') && !name.is_empty() => port
+        Some((name, port)) if is_number(port) && !has_colon(name) && !name.is_empty() => port
             .parse()
             .map(|port| (name, Some(port)))
             .map_err(|_| format!("invalid port `{port}`")),
@@ -125,7 +135,15 @@ mod tests {
             expand("s[1:2]:2222").unwrap(),
             (vec!["s1".to_owned(), "s2".to_owned()], Some(2222))
         );
-        assert!(expand("s1:ssh").is_err());
+        assert!(expand("s1:70000").is_err());
+        assert_eq!(
+            expand("fd00::1").unwrap(),
+            (vec!["fd00::1".to_owned()], None)
+        );
+        assert_eq!(
+            expand("[fd00::1]:22").unwrap(),
+            (vec!["fd00::1".to_owned()], Some(22))
+        );
     }
 
     #[test]

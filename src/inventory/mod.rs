@@ -1,15 +1,24 @@
-//! Reads servers from an Ansible YAML inventory.
+//! Reads servers from an Ansible inventory.
 //!
-//! Loading is all or nothing, and reports every error with its position. This module never writes
-//! files, decrypts vaults or evaluates templates.
+//! Loading is all or nothing, and reports every error with its position. Static INI and YAML files
+//! are read directly; Ansible is run for everything else. The inventory is never modified.
 
+mod ansible;
+mod config;
+mod connection;
 pub mod enable;
+mod environment;
 pub mod export;
 mod files;
 mod groups;
 mod host_pattern;
-mod overrides;
+mod ini;
+pub mod init;
+mod project;
 mod repos;
+mod servers;
+mod ssh_args;
+mod template;
 mod value;
 mod vars;
 mod yaml;
@@ -21,13 +30,11 @@ use std::{
     sync::Arc,
 };
 
-pub use self::files::{find, ignored_files};
-use self::{
-    groups::{GroupTree, VarResolver},
-    value::Errors,
-    vars::Vars,
-    yaml::Position,
+pub use self::{
+    environment::Environment,
+    project::{find, unused_files, watched_paths},
 };
+use self::{files::Loader, project::Project, value::Errors, yaml::Position};
 use crate::model::{Diagnostic, FileLocation, Server, ServerName};
 
 /// A successfully loaded inventory.
@@ -38,14 +45,23 @@ pub struct Inventory {
     pub origin: PathBuf,
     /// Every file that was read, in order.
     pub files: Vec<PathBuf>,
+    /// Settings that are not applied, and faults in hosts that are not enabled.
+    pub warnings: Vec<InventoryError>,
+    /// Inventory names of the hosts that are left out because of such a fault.
+    pub skipped: Vec<String>,
+    /// The result depends on Ansible, so it can change although no file does.
+    pub needs_ansible: bool,
 }
 
-/// An error at a position in an inventory file.
+/// An error or warning at a position in an inventory file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InventoryError {
     pub location: FileLocation,
     pub message: String,
     pub hint: String,
+    /// Set if Ansible could not be used. It may quote secrets, so `Display`, which gives the stored
+    /// form, omits it.
+    pub ansible_output: Option<String>,
 }
 
 impl InventoryError {
@@ -54,6 +70,23 @@ impl InventoryError {
             location: at.location(),
             message: message.into(),
             hint: hint.into(),
+            ansible_output: None,
+        }
+    }
+
+    pub(crate) fn in_file(
+        file: &Path,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) -> Self {
+        Self::new(&Position::file(&Arc::from(file)), message, hint)
+    }
+
+    fn from_ansible(at: &Position, subject: &str, error: &Diagnostic) -> Self {
+        let message = format!("cannot read {subject}: {}", error.message);
+        Self {
+            ansible_output: Some(error.cause.clone().unwrap_or_default()),
+            ..Self::new(at, message, error.hint.clone().unwrap_or_default())
         }
     }
 
@@ -64,133 +97,83 @@ impl InventoryError {
 
 impl From<InventoryError> for Diagnostic {
     fn from(error: InventoryError) -> Self {
-        Self::invalid_input(format!("{}: {}", error.location, error.message), error.hint)
+        Self {
+            cause: error.ansible_output.filter(|output| !output.is_empty()),
+            ..Self::invalid_input(format!("{}: {}", error.location, error.message), error.hint)
+        }
     }
 }
 
 impl fmt::Display for InventoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Diagnostic::from(self.clone()).fmt(f)
+        write!(
+            f,
+            "{}: {}\nhint: {}",
+            self.location, self.message, self.hint
+        )
     }
 }
 
-/// Reads the inventory file or directory at `root`.
+/// The findings of one load.
+#[derive(Default)]
+struct Report {
+    errors: Errors,
+    warnings: Errors,
+    skipped: Vec<String>,
+    files: Vec<PathBuf>,
+    needs_ansible: bool,
+}
+
+impl Report {
+    fn add(&mut self, finding: InventoryError, is_error: bool) {
+        if is_error {
+            self.errors.push(finding);
+        } else {
+            self.warnings.push(finding);
+        }
+    }
+}
+
+/// Like [`read_in`] with an empty environment: reads only the project's files and runs no program.
+pub fn read(root: &Path) -> Result<Inventory, Vec<InventoryError>> {
+    read_in(root, &Environment::default())
+}
+
+/// Reads the inventory file, directory or `ansible.cfg` at `root`.
+///
+/// This may block on Ansible, which executes the inventory's scripts and lookups. Never pass a path
+/// that comes from the store.
 ///
 /// # Errors
 /// Every error found, sorted by file and line.
-pub fn read(root: &Path) -> Result<Inventory, Vec<InventoryError>> {
-    read_with(root, None)
+pub fn read_in(root: &Path, env: &Environment) -> Result<Inventory, Vec<InventoryError>> {
+    read_with(root, env, None)
 }
 
-/// Like [`read`], with one file added or replaced by the `(path, contents)` in `extra`.
-fn read_with(root: &Path, extra: Option<(&Path, &str)>) -> Result<Inventory, Vec<InventoryError>> {
-    let mut errors = Vec::new();
-    let mut paths = files::hosts(root, &mut errors);
-    if let Some((file, _)) = extra.filter(|(file, _)| !paths.iter().any(|it| it == file)) {
-        paths.push(file.to_owned());
+/// Like [`read_in`], followed by the YAML source `(path, contents)` in `extra`.
+fn read_with(
+    root: &Path,
+    env: &Environment,
+    extra: Option<(&Path, &str)>,
+) -> Result<Inventory, Vec<InventoryError>> {
+    let project = Project::open(root, env).map_err(|error| vec![error])?;
+    let (hosts, mut report) = Loader::load(&project, extra);
+    let servers = servers::resolve(&hosts, &project, &mut report);
+    for findings in [&mut report.errors, &mut report.warnings] {
+        findings.sort();
+        findings.dedup();
     }
-    let mut tree = GroupTree::default();
-    for file in &paths {
-        let node = match extra.filter(|(path, _)| path == file) {
-            Some((_, text)) => yaml::parse(&Arc::from(file.as_path()), text)
-                .map_err(|error| errors.push(error))
-                .ok()
-                .flatten(),
-            None => files::load(file, &mut errors),
-        };
-        if let Some(node) = node {
-            tree.add(&node, &mut errors);
-        }
+    if !report.errors.is_empty() {
+        return Err(report.errors);
     }
-    let base = if root.is_file() {
-        root.parent().unwrap_or(root)
-    } else {
-        root
-    };
-    let implicit_groups = ["all".to_owned(), "ungrouped".to_owned()];
-    let others = tree
-        .groups
-        .keys()
-        .filter(|name| !implicit_groups.contains(name));
-    let group_vars = files::vars(
-        &base.join("group_vars"),
-        implicit_groups.iter().chain(others),
-        &mut paths,
-        &mut errors,
-    );
-    let host_vars = files::vars(
-        &base.join("host_vars"),
-        tree.hosts.keys(),
-        &mut paths,
-        &mut errors,
-    );
-    let servers = resolve_servers(&tree, &group_vars, &host_vars, &mut errors);
-    if errors.is_empty() {
-        return Ok(Inventory {
-            servers,
-            origin: root.to_owned(),
-            files: paths,
-        });
-    }
-    errors.sort();
-    errors.dedup();
-    Err(errors)
-}
-
-/// Resolves each host's variables and rejects duplicate addresses.
-fn resolve_servers(
-    tree: &GroupTree,
-    group_vars: &BTreeMap<String, Vars>,
-    host_vars: &BTreeMap<String, Vars>,
-    errors: &mut Errors,
-) -> BTreeMap<ServerName, Server> {
-    let mut resolver = VarResolver::new(tree, group_vars, errors);
-    let mut servers = BTreeMap::new();
-    let mut addresses = BTreeMap::new();
-    for (name, host) in &tree.hosts {
-        let name: ServerName = match name.parse() {
-            Ok(name) => name,
-            Err(error) => {
-                errors.push(InventoryError::from_diagnostic(&host.at, error));
-                continue;
-            }
-        };
-        let vars = resolver.resolve(host, host_vars.get(name.as_str()));
-        // Invalid values were already reported where they are defined.
-        let server = vars.to_server(name.clone(), host.at.location(), &mut Vec::new());
-        for (address, key) in server_addresses(&server) {
-            let location = vars
-                .location(key)
-                .unwrap_or_else(|| server.location.clone());
-            if let Some((other, first)) =
-                addresses.insert(address.clone(), (name.clone(), location.clone()))
-            {
-                errors.push(InventoryError {
-                    location,
-                    message: format!(
-                        "servers `{other}` and `{name}` have the same address `{address}`"
-                    ),
-                    hint: format!("first used at {first}; list each machine only once"),
-                });
-            }
-        }
-        servers.insert(name, server);
-    }
-    servers
-}
-
-/// Returns the server's SSH address and explicit node IP, each with the variable that sets it.
-fn server_addresses(server: &Server) -> impl Iterator<Item = (String, &'static str)> {
-    let access = &server.access;
-    let ssh = format!(
-        "{}:{}",
-        access.host.to_ascii_lowercase(),
-        access.port.unwrap_or(22)
-    );
-    let node = server
-        .node_address
-        .map(|address| (address.to_string(), "pooldeck_address"));
-    std::iter::once((ssh, "ansible_host")).chain(node)
+    Ok(Inventory {
+        servers,
+        origin: root.to_owned(),
+        files: report.files,
+        warnings: report.warnings,
+        skipped: report.skipped,
+        needs_ansible: report.needs_ansible,
+    })
 }
 
 /// Returns the candidate closest to `text` if it is similar enough for a "did you mean" hint.

@@ -7,42 +7,30 @@ use std::{collections::BTreeMap, net::IpAddr, str::FromStr};
 
 use super::{
     InventoryError,
-    yaml::{YamlKey, YamlNode, YamlValue},
+    yaml::{YamlKey, YamlNode, YamlValue, is_template},
 };
 use crate::model::Bytes;
 
 pub(super) type Errors = Vec<InventoryError>;
 
-/// Reads a string. Vault-encrypted values are treated as unset.
+/// Reads a string.
 pub(super) fn text(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     match &node.value {
-        YamlValue::Scalar { text, plain } => {
-            if is_null(text, *plain) {
+        YamlValue::Scalar { text, .. } => {
+            if node.is_null() {
                 return None;
             }
 
-            if text.contains("{{") || text.contains("{%") {
+            if is_template(text) {
                 errors.push(InventoryError::new(
                     &node.at,
-                    format!("`{key}` uses a Jinja2 template, which is not supported"),
+                    format!("`{key}` contains a template that cannot be evaluated"),
                     "use a literal value",
                 ));
                 return None;
             }
             Some(text.clone())
         }
-        // Falling back to the inventory name could connect to the wrong machine.
-        YamlValue::Tagged(tag)
-            if tag.starts_with("!vault") && ["ansible_host", "ansible_ssh_host"].contains(&key) =>
-        {
-            errors.push(InventoryError::new(
-                &node.at,
-                format!("`{key}` is vault-encrypted, which is not supported"),
-                "store this value in plain text",
-            ));
-            None
-        }
-        YamlValue::Tagged(tag) if tag.starts_with("!vault") => None,
         YamlValue::Tagged(tag) => {
             errors.push(InventoryError::new(
                 &node.at,
@@ -62,10 +50,6 @@ pub(super) fn text(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
     }
 }
 
-fn is_null(text: &str, plain: bool) -> bool {
-    plain && matches!(text, "" | "~" | "null" | "Null" | "NULL")
-}
-
 /// Reads a string that is safe as an ssh argument: non-empty, without whitespace, and not an
 /// option.
 pub(super) fn ssh_argument(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
@@ -82,15 +66,26 @@ pub(super) fn ssh_argument(key: &str, node: &YamlNode, errors: &mut Errors) -> O
     Some(text)
 }
 
-/// Reads a hostname or IP address. A value with `@` may contain a password, so it is rejected
-/// without being echoed.
-pub(super) fn host(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
-    let text = ssh_argument(key, node, errors)?;
-    if text.contains('@') {
+/// Reads `[USER@]HOST`. A malformed value may contain a password, so it is not echoed.
+pub(super) fn destination(
+    key: &str,
+    node: &YamlNode,
+    errors: &mut Errors,
+) -> Option<(Option<String>, String)> {
+    let whole = text(key, node, errors)?;
+    let (user, host) = whole.trim().rsplit_once('@').unzip();
+    let text = host.unwrap_or(whole.trim());
+    let is_word = |word: &str| {
+        let bad = |c: char| c.is_whitespace() || c.is_control() || ":,".contains(c);
+        !word.is_empty() && !word.starts_with('-') && !word.contains(bad)
+    };
+    let (address, zone) = text.split_once('%').unzip();
+    let is_ip = address.unwrap_or(text).parse::<IpAddr>().is_ok() && zone.is_none_or(is_word);
+    if !(user.is_none_or(is_word) && (is_ip || is_word(text))) {
         errors.push(InventoryError::new(
             &node.at,
-            format!("`{key}` must not contain `@`"),
-            "set the user with `ansible_user`; password authentication is not supported",
+            format!("`{key}` must be a hostname or IP address"),
+            "set the port with `ansible_port`; password authentication is not supported",
         ));
         return None;
     }
@@ -104,7 +99,7 @@ pub(super) fn host(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
         ));
         return None;
     }
-    Some(text)
+    Some((user.map(str::to_owned), text.to_owned()))
 }
 
 /// Reads a boolean in any spelling that Ansible accepts, quoted or not.
@@ -191,7 +186,7 @@ pub(super) fn entries<'n>(
             drop(text(key, node, errors));
             None
         }
-        YamlValue::Scalar { text, plain } if is_null(text, *plain) => None,
+        YamlValue::Scalar { .. } if node.is_null() => None,
         YamlValue::Scalar { .. } | YamlValue::List(_) => {
             errors.push(InventoryError::new(
                 &node.at,

@@ -1,29 +1,15 @@
-//! The inventory variables that pooldeck reads.
-//!
-//! All others are dropped, except that a misspelled `pooldeck_*` variable is an error.
+//! Inventory variables, and the ones among them that pooldeck reads.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc, slice};
 
 use super::{
-    InventoryError, nearest,
+    InventoryError, connection, nearest,
     repos::parse_repos,
     value,
     value::{Errors, duplicate_key},
-    yaml::{YamlKey, YamlNode, YamlValue},
+    yaml::{Position, YamlKey, YamlNode, YamlValue},
 };
 use crate::model::{ExpectedHardware, FileLocation, Server, ServerName, SshAccess};
-
-/// The legacy `ansible_ssh_*` spellings take precedence, as in Ansible.
-const ANSIBLE_KEYS: [&str; 8] = [
-    "ansible_host",
-    "ansible_ssh_host",
-    "ansible_port",
-    "ansible_ssh_port",
-    "ansible_user",
-    "ansible_ssh_user",
-    "ansible_ssh_private_key_file",
-    "ansible_become",
-];
 
 const POOLDECK_KEYS: [&str; 8] = [
     "pooldeck_use",
@@ -36,94 +22,131 @@ const POOLDECK_KEYS: [&str; 8] = [
     "pooldeck_kubernetes",
 ];
 
-/// Supported variables from one or more precedence levels.
+/// Unevaluated variables, as layers from lowest to highest precedence. Hosts share group layers.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Vars(BTreeMap<&'static str, YamlNode>);
+pub(super) struct Vars(Vec<Rc<Layer>>);
+
+/// The variables of one mapping or file.
+#[derive(Debug, Default)]
+struct Layer {
+    values: BTreeMap<String, YamlNode>,
+    faults: Errors,
+    warnings: Errors,
+    /// Set for an encrypted file, whose values are unknown.
+    vault: Option<Position>,
+}
 
 impl Vars {
-    /// Extracts the supported variables and reports misspelled keys, duplicates and invalid values.
-    pub(super) fn parse(entries: &[(YamlKey, YamlNode)], errors: &mut Errors) -> Self {
-        let mut vars = Self::default();
+    /// Records the entries, along with misspelled, duplicate and unsupported keys.
+    pub(super) fn parse(entries: &[(YamlKey, YamlNode)]) -> Self {
+        let mut layer = Layer::default();
         for (key, node) in entries {
-            let known = ANSIBLE_KEYS
-                .iter()
-                .chain(&POOLDECK_KEYS)
-                .find(|known| **known == key.text);
-            if let Some(known) = known {
-                if vars.0.insert(known, node.clone()).is_some() {
-                    errors.push(duplicate_key(key));
-                }
-            } else if has_pooldeck_prefix(&key.text) {
-                errors.push(unknown_variable(key));
+            let name = key.text.as_str();
+            let is_duplicate = layer
+                .values
+                .insert(key.text.clone(), node.clone())
+                .is_some();
+            if POOLDECK_KEYS.contains(&name) {
+                layer
+                    .faults
+                    .extend(is_duplicate.then(|| duplicate_key(key)));
+            } else if name.starts_with("ansible_") {
+                layer
+                    .warnings
+                    .extend(is_duplicate.then(|| duplicate_key(key)));
+                layer.warnings.extend(connection::unsupported(name, node));
+            } else if has_pooldeck_prefix(name) {
+                layer.faults.push(unknown_variable(key));
             }
         }
-        // Validate now, so that an invalid value is reported even if it is overridden.
-        if let Ok(placeholder) = "placeholder".parse() {
-            drop(vars.to_server(placeholder, FileLocation::default(), errors));
-        }
-        vars
+        Self(vec![Rc::new(layer)])
+    }
+
+    /// Returns a layer that only attaches `faults` to the hosts it applies to.
+    pub(super) fn faulty(faults: Errors) -> Self {
+        Self(vec![Rc::new(Layer {
+            faults,
+            ..Layer::default()
+        })])
+    }
+
+    pub(super) fn encrypted(file: Position) -> Self {
+        Self(vec![Rc::new(Layer {
+            vault: Some(file),
+            ..Layer::default()
+        })])
     }
 
     /// Merges in `upper`, whose values take precedence.
     pub(super) fn overlay(&mut self, upper: &Self) {
-        for (key, node) in &upper.0 {
-            self.0.insert(key, node.clone());
-        }
+        self.0.extend_from_slice(&upper.0);
     }
 
-    /// Applies the port from a `host:port` pattern unless `ansible_port` is set.
-    pub(super) fn port(&mut self, key: &YamlKey, port: Option<u16>) {
-        if let Some(port) = port {
-            self.0.entry("ansible_port").or_insert_with(|| YamlNode {
-                at: key.at.clone(),
-                value: YamlValue::Scalar {
-                    text: port.to_string(),
-                    plain: true,
-                },
-            });
-        }
+    pub(super) fn get(&self, key: &str) -> Option<&YamlNode> {
+        self.0.iter().rev().find_map(|layer| layer.values.get(key))
     }
 
-    /// Yields `(key, value here, value in other)` for each variable with two different values.
+    pub(super) fn faults(&self) -> Errors {
+        self.0
+            .iter()
+            .flat_map(|layer| &layer.faults)
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn warnings(&self) -> impl Iterator<Item = &InventoryError> {
+        self.0.iter().flat_map(|layer| &layer.warnings)
+    }
+
+    pub(super) fn vaults(&self) -> impl Iterator<Item = &Position> {
+        self.0.iter().filter_map(|layer| layer.vault.as_ref())
+    }
+
+    /// Yields `(key, value here, value in other)` for each setting with two different values.
     pub(super) fn conflicts<'a>(
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (&'static str, &'a YamlNode, &'a YamlNode)> {
-        other.0.iter().filter_map(|(key, theirs)| {
-            let ours = self.0.get(key)?;
+        Settings::keys().flatten().filter_map(|key| {
+            let (ours, theirs) = (self.get(key)?, other.get(key)?);
             (!is_same(&ours.value, &theirs.value)).then_some((*key, ours, theirs))
         })
     }
+}
 
-    pub(super) fn location(&self, key: &str) -> Option<FileLocation> {
-        self.0.get(key).map(|node| node.at.location())
+/// The evaluated variables of one host that pooldeck reads.
+#[derive(Default)]
+pub(super) struct Settings(BTreeMap<&'static str, YamlNode>);
+
+impl Settings {
+    /// Yields the aliases of each setting.
+    pub(super) fn keys() -> impl Iterator<Item = &'static [&'static str]> {
+        connection::KEYS
+            .into_iter()
+            .chain(POOLDECK_KEYS.iter().map(slice::from_ref))
+    }
+
+    /// As in Ansible, an empty connection setting other than the address is left to ssh.
+    pub(super) fn insert(&mut self, key: &'static str, node: YamlNode) {
+        if !node.is_unset() || POOLDECK_KEYS.contains(&key) || connection::HOST.contains(&key) {
+            self.0.insert(key, node);
+        }
+    }
+
+    pub(super) fn position(&self, key: &str) -> Option<&Position> {
+        self.0.get(key).map(|node| &node.at)
     }
 
     pub(super) fn to_server(
         &self,
         name: ServerName,
+        access: SshAccess,
         location: FileLocation,
         errors: &mut Errors,
     ) -> Server {
         Server {
-            access: SshAccess {
-                host: self
-                    .get("ansible_ssh_host", errors, value::host)
-                    .or_else(|| self.get("ansible_host", errors, value::host))
-                    .unwrap_or_else(|| name.to_string()),
-                port: self
-                    .get("ansible_ssh_port", errors, value::number)
-                    .or_else(|| self.get("ansible_port", errors, value::number)),
-                user: self
-                    .get("ansible_ssh_user", errors, value::ssh_argument)
-                    .or_else(|| self.get("ansible_user", errors, value::ssh_argument)),
-                key_file: self
-                    .get("ansible_ssh_private_key_file", errors, value::text)
-                    .map(Into::into),
-                sudo: self
-                    .get("ansible_become", errors, value::boolean)
-                    .unwrap_or(false),
-            },
+            inventory_name: None,
+            access,
             enabled: self
                 .get("pooldeck_use", errors, value::boolean)
                 .unwrap_or(false),
@@ -147,7 +170,17 @@ impl Vars {
         }
     }
 
-    fn get<T>(
+    /// Reads whichever of `aliases` is set.
+    pub(super) fn any<T>(
+        &self,
+        aliases: &[&str],
+        errors: &mut Errors,
+        read: fn(&str, &YamlNode, &mut Errors) -> Option<T>,
+    ) -> Option<T> {
+        aliases.iter().find_map(|key| self.get(key, errors, read))
+    }
+
+    pub(super) fn get<T>(
         &self,
         key: &str,
         errors: &mut Errors,
@@ -160,7 +193,9 @@ impl Vars {
 /// Compares values, ignoring position and quoting.
 fn is_same(left: &YamlValue, other: &YamlValue) -> bool {
     match (left, other) {
-        (YamlValue::Scalar { text, .. }, YamlValue::Scalar { text: other, .. }) => text == other,
+        (YamlValue::Scalar { text, .. }, YamlValue::Scalar { text: other, .. }) => {
+            text.eq_ignore_ascii_case(other)
+        }
         (YamlValue::List(left), YamlValue::List(other)) => {
             let mut pairs = left.iter().zip(other);
             left.len() == other.len()

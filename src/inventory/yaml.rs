@@ -13,9 +13,7 @@ use crate::model::FileLocation;
 const ALIAS_BUDGET: usize = 1_000_000;
 /// Nesting limit, including expanded aliases.
 const MAX_DEPTH: usize = 256;
-pub(super) const INI_HINT: &str =
-    "INI inventories are not supported; convert with `ansible-inventory -i FILE --list --yaml`";
-const BOOLEANS: [&str; 8] = ["y", "n", "yes", "no", "on", "off", "true", "false"];
+const BOOLEANS: [&str; 6] = ["yes", "no", "on", "off", "true", "false"];
 
 /// A [`FileLocation`] that is cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +30,15 @@ impl Position {
             file: Arc::clone(file),
             line: 0,
             column: 0,
+        }
+    }
+
+    /// Refers to the start of a 1-based line.
+    pub(super) fn line(file: &Arc<Path>, line: u32) -> Self {
+        Self {
+            file: Arc::clone(file),
+            line,
+            column: 1,
         }
     }
 
@@ -59,6 +66,69 @@ pub(super) struct YamlNode {
     pub(super) value: YamlValue,
 }
 
+impl YamlNode {
+    pub(super) fn string(at: &Position, text: impl Into<String>) -> Self {
+        Self {
+            at: at.clone(),
+            value: YamlValue::Scalar {
+                text: text.into(),
+                plain: false,
+            },
+        }
+    }
+
+    pub(super) fn null(at: &Position) -> Self {
+        Self {
+            at: at.clone(),
+            value: YamlValue::Scalar {
+                text: String::new(),
+                plain: true,
+            },
+        }
+    }
+
+    pub(super) fn map(at: &Position, entries: impl IntoIterator<Item = (YamlKey, Self)>) -> Self {
+        Self {
+            at: at.clone(),
+            value: YamlValue::Map(entries.into_iter().collect()),
+        }
+    }
+
+    /// Makes this node the value of a mapping entry.
+    pub(super) fn named(self, key: impl Into<String>) -> (YamlKey, Self) {
+        let key = YamlKey {
+            at: self.at.clone(),
+            text: key.into(),
+            plain: false,
+        };
+        (key, self)
+    }
+
+    /// Returns the text of a scalar that is not null.
+    pub(super) fn as_str(&self) -> Option<&str> {
+        match &self.value {
+            YamlValue::Scalar { text, .. } if !self.is_null() => Some(text),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_null(&self) -> bool {
+        matches!(&self.value, YamlValue::Scalar { text, plain: true }
+            if matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL"))
+    }
+
+    /// Returns whether this is null or the empty string.
+    pub(super) fn is_unset(&self) -> bool {
+        self.is_null() || self.as_str() == Some("")
+    }
+
+    /// Returns whether Ansible may print this scalar differently from how it is written.
+    pub(super) fn is_respelled(&self) -> bool {
+        matches!(&self.value, YamlValue::Scalar { text, plain: true }
+            if plain_type(text).is_some() && !text.parse::<i64>().is_ok_and(|n| n.to_string() == *text))
+    }
+}
+
 /// A YAML value. Scalars stay untyped until a variable is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum YamlValue {
@@ -72,6 +142,23 @@ pub(super) enum YamlValue {
     Map(Vec<(YamlKey, YamlNode)>),
     /// A value with a custom tag such as `!vault`. Only the tag is kept.
     Tagged(String),
+}
+
+impl YamlValue {
+    /// Represents a string that Ansible marks as `!unsafe`, which must never be evaluated.
+    pub(super) fn untemplated(text: &str) -> Self {
+        if is_template(text) {
+            return Self::Tagged("!unsafe".to_owned());
+        }
+        Self::Scalar {
+            text: text.to_owned(),
+            plain: false,
+        }
+    }
+}
+
+pub(super) fn is_template(text: &str) -> bool {
+    text.contains("{{") || text.contains("{%")
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,23 +185,20 @@ struct OpenMap {
     key: Option<YamlKey>,
 }
 
-/// Parses a single document. Returns `None` if the file is empty or vault-encrypted.
+/// Parses a single document. Returns `None` if the file has no content.
 pub(super) fn parse(file: &Arc<Path>, text: &str) -> Result<Option<YamlNode>, InventoryError> {
-    if text.starts_with("$ANSIBLE_VAULT") {
-        return Ok(None);
-    }
     let mut builder = TreeBuilder::default();
     for next in Parser::new_from_str(text) {
         let (event, span) = next.map_err(|error| {
             InventoryError::new(
                 &Position::mark(file, error.marker()),
                 format!("invalid YAML: {}", error.info()),
-                syntax_hint(text),
+                "check the indentation, quotes and colons",
             )
         })?;
         builder.event(event, Position::mark(file, &span.start))?;
     }
-    Ok(builder.root)
+    Ok(builder.root.filter(|root| !root.is_null()))
 }
 
 #[derive(Default)]
@@ -136,6 +220,9 @@ impl TreeBuilder {
             Event::Scalar(text, style, anchor, tag) => {
                 let value = match custom_tag(tag.as_deref()) {
                     Some(tag) => YamlValue::Tagged(tag),
+                    None if tag.as_deref().is_some_and(|it| it.original() == "!unsafe") => {
+                        YamlValue::untemplated(&text)
+                    }
                     None => YamlValue::Scalar {
                         text: text.into_owned(),
                         plain: style == ScalarStyle::Plain && tag.is_none(),
@@ -297,23 +384,6 @@ fn resolve_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNo
     resolved
 }
 
-pub(super) fn syntax_hint(text: &str) -> &'static str {
-    if is_ini(text) {
-        INI_HINT
-    } else {
-        "check the indentation, quotes and colons"
-    }
-}
-
-/// Detects an INI inventory from a first line of the form `[group]` or `name key=value`.
-pub(super) fn is_ini(text: &str) -> bool {
-    let mut lines = text.lines().map(str::trim);
-    let first = lines.find(|line| !line.is_empty() && !line.starts_with(['#', ';']));
-    first.is_some_and(|line| {
-        line.starts_with('[') && line.ends_with(']') || line.contains('=') && !line.contains(": ")
-    })
-}
-
 /// A non-string type that YAML infers for an unquoted scalar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
@@ -324,15 +394,14 @@ pub(super) enum ImplicitType {
 }
 
 /// Returns the type that YAML 1.1, which Ansible uses, gives this key, unless it is a string.
-///
-/// Booleans count even when quoted, because tools that rewrite the file tend to drop the quotes.
 pub(super) fn implicit_type(key: &YamlKey) -> Option<ImplicitType> {
-    let lower = key.text.to_ascii_lowercase();
+    plain_type(&key.text).filter(|_| key.plain)
+}
+
+fn plain_type(text: &str) -> Option<ImplicitType> {
+    let lower = text.to_ascii_lowercase();
     if BOOLEANS.contains(&lower.as_str()) {
         return Some(ImplicitType::Boolean);
-    }
-    if !key.plain {
-        return None;
     }
     if matches!(lower.as_str(), "" | "~" | "null") {
         return Some(ImplicitType::Null);
@@ -343,6 +412,7 @@ pub(super) fn implicit_type(key: &YamlKey) -> Option<ImplicitType> {
         && number
             .bytes()
             .all(|b| b.is_ascii_digit() || b"_.:".contains(&b))
+        && !number.contains("::")
         && number.bytes().filter(|b| *b == b'.').count() < 2;
     (radix || digits).then_some(ImplicitType::Number)
 }
@@ -353,14 +423,6 @@ mod tests {
 
     use super::{Position, *};
 
-    #[test]
-    fn ini_inventory_gets_conversion_hint() {
-        for ini in ["# ours\n\n[web]\ns01", "s01 ansible_host=10.0.0.5"] {
-            assert!(syntax_hint(ini).contains("--yaml"), "{ini}");
-        }
-        assert!(!syntax_hint("all:\n  hosts: {s01: {a: b=c}").contains("--yaml"));
-    }
-
     fn key(text: &str, plain: bool) -> YamlKey {
         YamlKey {
             at: Position::file(&Arc::from(Path::new("x"))),
@@ -370,10 +432,10 @@ mod tests {
     }
 
     #[test]
-    fn boolean_names_are_rejected_even_when_quoted() {
-        for text in ["no", "NO", "y", "On", "off", "true"] {
+    fn boolean_names_require_quotes() {
+        for text in ["no", "NO", "On", "off", "true"] {
             assert!(implicit_type(&key(text, true)).is_some(), "{text}");
-            assert!(implicit_type(&key(text, false)).is_some(), "{text}");
+            assert!(implicit_type(&key(text, false)).is_none(), "{text}");
         }
     }
 

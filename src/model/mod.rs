@@ -26,6 +26,7 @@ pub mod script;
 pub mod script_output;
 pub mod server;
 pub mod server_state;
+mod ssh_option;
 pub mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +51,7 @@ pub use self::{
     script::{Script, ScriptVerb},
     server::{ExpectedHardware, FileLocation, Server, SshAccess},
     server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
+    ssh_option::SshOption,
 };
 
 /// Fleet-wide probe rate limit: 1,000 servers are each probed every 20 seconds.

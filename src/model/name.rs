@@ -5,6 +5,7 @@
 use std::{borrow::Borrow, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::Diagnostic;
 
@@ -67,7 +68,7 @@ macro_rules! name {
 }
 
 name!(
-    /// A server's inventory name, also used as its Kubernetes node name.
+    /// A server's Kubernetes node name, derived from its inventory name.
     ServerName,
     validate_server_name
 );
@@ -76,6 +77,48 @@ name!(
     PoolName,
     validate_pool_name
 );
+
+impl ServerName {
+    /// Derives the node name from an inventory name, such as `web-01` from `Web_01`.
+    ///
+    /// The result has at most 63 characters, because the kubelet copies it to the
+    /// `kubernetes.io/hostname` label. Deriving it again does not change it.
+    pub fn derive(host: &str) -> Self {
+        let replaced = host
+            .to_ascii_lowercase()
+            .replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
+        let labels = replaced.split('.').map(|label| label.trim_matches('-'));
+        let mut name = labels
+            .filter(|it| !it.is_empty())
+            .collect::<Vec<_>>()
+            .join(".");
+        if host.is_ascii() && (1..=63).contains(&name.len()) {
+            return Self(name);
+        }
+        // A hash keeps names distinct when letters are lost.
+        let hash = Sha256::digest(host);
+        let hash = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]);
+        name.truncate(54);
+        match name.trim_end_matches(['-', '.']) {
+            "" => Self(format!("host-{hash:08x}")),
+            stem => Self(format!("{stem}-{hash:08x}")),
+        }
+    }
+}
+
+/// Lets every command accept the inventory's spelling of a server.
+impl clap::builder::ValueParserFactory for ServerName {
+    type Parser = fn(&str) -> Result<Self, &'static str>;
+
+    fn value_parser() -> Self::Parser {
+        |text| {
+            if text.is_empty() || text.contains([',', '*']) {
+                return Err("expected the name of one server");
+            }
+            Ok(Self::derive(text))
+        }
+    }
+}
 
 /// Accepts dot-separated labels of up to 253 characters in total.
 fn validate_server_name(text: &str) -> Result<(), Diagnostic> {

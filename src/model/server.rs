@@ -1,10 +1,17 @@
 //! Server configuration from the inventory.
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Repos, capacity::Bytes, name::ServerName};
+use super::{
+    Diagnostic, Repos, SshOption, capacity::Bytes, name::ServerName, ssh_option::is_shell_safe,
+};
 
 /// A position in a configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -31,6 +38,9 @@ impl fmt::Display for FileLocation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
     pub name: ServerName,
+    /// The host's name in the inventory, if it differs from `name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inventory_name: Option<String>,
     pub access: SshAccess,
     /// `pooldeck_use`: pooldeck only ever changes enabled servers.
     pub enabled: bool,
@@ -51,10 +61,17 @@ pub struct Server {
     pub location: FileLocation,
 }
 
+impl Server {
+    /// Returns the name by which Ansible knows the server.
+    pub fn inventory_name(&self) -> &str {
+        self.inventory_name.as_deref().unwrap_or(self.name.as_str())
+    }
+}
+
 /// SSH connection settings. Unset values fall back to the user's SSH configuration.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SshAccess {
-    /// `ansible_host`. Defaults to the server name.
+    /// `ansible_host`. Defaults to the inventory name.
     pub host: String,
     /// `ansible_port`.
     pub port: Option<u16>,
@@ -64,9 +81,63 @@ pub struct SshAccess {
     pub key_file: Option<PathBuf>,
     /// `ansible_become`: use passwordless sudo.
     pub sudo: bool,
+    /// From `ansible_ssh_common_args` and its siblings, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub options: Vec<SshOption>,
 }
 
 impl SshAccess {
+    /// Returns the `ProxyJump` or `ProxyCommand` option that ssh uses, which is the first.
+    pub fn proxy(&self) -> Option<&SshOption> {
+        self.options
+            .iter()
+            .find(|it| it.is("ProxyJump") || it.is("ProxyCommand"))
+    }
+
+    /// Returns the value of `ProxyJump`, if the connection uses it.
+    pub fn proxy_jump(&self) -> Option<&str> {
+        self.proxy()?
+            .public_value()
+            .filter(|hosts| *hosts != "none")
+    }
+
+    /// Returns `options` as ssh arguments, without `-F` if the caller has its own `config`.
+    ///
+    /// # Errors
+    /// If they could run a command that this process has not read from an inventory.
+    pub fn option_arguments(&self, config: Option<&Path>) -> Result<Vec<String>, Diagnostic> {
+        let may_run_shell =
+            self.proxy().is_some() || self.options.iter().any(|it| it.is(SshOption::CONFIG_FILE));
+        if may_run_shell
+            && !self
+                .user
+                .iter()
+                .chain([&self.host])
+                .all(|it| is_shell_safe(it))
+        {
+            return Err(Diagnostic::invalid_input(
+                "the SSH host or user contains characters that are unsafe in a proxy command",
+                "set them in your SSH configuration instead",
+            ));
+        }
+        let mut arguments = Vec::new();
+        for option in &self.options {
+            if config.is_none() || !option.is(SshOption::CONFIG_FILE) {
+                arguments.extend(option.arguments()?);
+            }
+        }
+        Ok(arguments)
+    }
+
+    /// Returns `options` quoted for a shell, or `None` if there are none or they are unavailable.
+    pub fn option_line(&self) -> Option<String> {
+        let arguments = self
+            .option_arguments(None)
+            .ok()
+            .filter(|it| !it.is_empty())?;
+        shlex::try_join(arguments.iter().map(String::as_str)).ok()
+    }
+
     /// Returns whether commands run through sudo. A root login skips it even with `ansible_become`.
     pub fn needs_sudo(&self) -> bool {
         self.sudo && self.user.as_deref() != Some("root")

@@ -67,12 +67,14 @@ fn name(n: usize) -> ServerName {
 fn server(n: usize) -> Server {
     Server {
         name: name(n),
+        inventory_name: None,
         access: SshAccess {
             host: format!("s{n:02}"),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
+            options: Vec::new(),
         },
         enabled: true,
         zone: None,

@@ -121,12 +121,14 @@ fn machine(
 
 fn inventory_entry(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
     Server {
+        inventory_name: None,
         access: SshAccess {
             host: address.to_string(),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
+            options: Vec::new(),
         },
         name,
         enabled: true,

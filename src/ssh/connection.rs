@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{TransportError, error, spawn};
-use crate::model::{ConnectErrorKind, Server, SshAccess};
+use crate::model::{ConnectErrorKind, Server, SshAccess, SshOption};
 
 /// Covers authentication too. `ConnectTimeout` only covers the TCP connection and banner.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,6 +73,7 @@ impl SshConnection {
         socket: PathBuf,
         authenticated_before: bool,
     ) -> Result<Self, TransportError> {
+        check_options(server, config)?;
         let extra_option = no_fork_option().await;
         let command = master_command(&server.access, config, &socket, extra_option);
         let spawn_error = |error: std::io::Error| {
@@ -188,14 +189,38 @@ fn master_command(
     command
 }
 
-/// Appends the configuration file, port, user, key and host to an ssh command line.
+/// Fails with the reason if [`destination`] cannot apply the server's options.
+pub(super) fn check_options(server: &Server, config: Option<&Path>) -> Result<(), TransportError> {
+    let arguments = server.access.option_arguments(config);
+    arguments
+        .map(drop)
+        .map_err(|error| TransportError::new(ConnectErrorKind::InvalidResponse, error))
+}
+
+/// Appends the options, configuration file, port, user, key and host to an ssh command line.
 pub(super) fn destination<'a>(
     command: &'a mut std::process::Command,
     access: &SshAccess,
     config: Option<&Path>,
 ) -> &'a mut std::process::Command {
+    // ssh uses the first value of an option, so these cannot override the caller's.
+    match access.option_arguments(config) {
+        Ok(arguments) => command.args(arguments),
+        // Without its bastion, the address may belong to another machine.
+        Err(_) => command.args(["-o", "ProxyCommand=false"]),
+    };
+    if let Some(dir) = access
+        .options
+        .iter()
+        .find_map(SshOption::working_dir)
+        .filter(|dir| dir.is_dir())
+    {
+        command.current_dir(dir);
+    }
     if let Some(config) = config {
-        command.arg("-F").arg(config);
+        command
+            .arg("-F")
+            .arg(config.canonicalize().as_deref().unwrap_or(config));
     }
     if let Some(port) = access.port {
         command.arg("-p").arg(port.to_string());

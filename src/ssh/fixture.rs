@@ -6,12 +6,14 @@ use crate::model::{ExpectedHardware, FileLocation, Repos, Server, SshAccess};
 pub(super) fn server(name: &str) -> Server {
     Server {
         name: name.parse().unwrap(),
+        inventory_name: None,
         access: SshAccess {
             host: name.to_owned(),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
+            options: Vec::new(),
         },
         enabled: true,
         zone: None,

@@ -72,6 +72,7 @@ impl HostKey {
 /// # Errors
 /// If the server cannot be reached.
 pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, TransportError> {
+    connection::check_options(server, config)?;
     let failed =
         |line: String| error::transport_error(server, ConnectErrorKind::Unreachable, &line);
     let dir = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
@@ -98,7 +99,19 @@ pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, Transport
     let result = result.map_err(|error| failed(format!("ssh: {error}")))?;
     let line = std::fs::read_to_string(&scratch_file).unwrap_or_default();
     if line.trim().is_empty() {
-        return Err(error::classify_connect(server, &result.1, false));
+        let mut error = error::classify_connect(server, &result.1, false);
+        // The scan accepts any key from the server itself, so a jump host was rejected.
+        if matches!(
+            error.kind,
+            ConnectErrorKind::HostKeyUnknown | ConnectErrorKind::HostKeyChanged
+        ) {
+            error.message = format!(
+                "the host key of the bastion of {} is not trusted",
+                server.name
+            );
+            error.hint = Some("connect to the bastion with `ssh` and verify its key".to_owned());
+        }
+        return Err(error);
     }
     let mut keygen = Command::new("ssh-keygen");
     let listing = output(keygen.args(["-l", "-f"]).arg(&scratch_file));

@@ -99,7 +99,8 @@ fn ssh_arguments(server: &Server) -> String {
     let access = &server.access;
     let port = access.port.map(|port| format!("-p {port} "));
     let user = access.user.as_ref().map(|user| format!("{user}@"));
-    port.unwrap_or_default() + &user.unwrap_or_default() + &access.host
+    let jump = access.proxy_jump().map(|hosts| format!("-J {hosts} "));
+    jump.unwrap_or_default() + &port.unwrap_or_default() + &user.unwrap_or_default() + &access.host
 }
 
 /// Returns the steps that make a reachable server available; empty if none are needed.
@@ -159,12 +160,14 @@ mod tests {
     fn server(user: Option<&str>) -> Server {
         Server {
             name: "s01".parse().unwrap(),
+            inventory_name: None,
             access: SshAccess {
                 host: "10.0.0.5".to_owned(),
                 port: Some(2222),
                 user: user.map(str::to_owned),
                 key_file: None,
                 sudo: true,
+                options: Vec::new(),
             },
             enabled: false,
             zone: None,

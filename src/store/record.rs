@@ -98,6 +98,8 @@ pub struct InventoryRecord {
     pub loaded_at: Option<Timestamp>,
     /// Errors in the current files. If there are any, `servers` is from an earlier load.
     pub errors: Vec<String>,
+    /// The number of warnings in the last valid load.
+    pub warnings: usize,
     /// The controller's own host, if it is in the inventory. It is never enabled.
     pub captain_host: Option<ServerName>,
 }
@@ -106,7 +108,8 @@ impl InventoryRecord {
     /// Returns the inventory's file stem as the fleet's display name, unless it is a generic one.
     pub fn name(&self) -> Option<&str> {
         let name = Path::new(&self.path).file_stem()?.to_str()?;
-        (!["inventory", "hosts", "simulated"].contains(&name)).then_some(name)
+        (!["inventory", "hosts", "ansible", ".ansible", "simulated"].contains(&name))
+            .then_some(name)
     }
 
     /// Returns the error that blocks new runs while the inventory is invalid: the unreadable edit

@@ -116,6 +116,12 @@ fn server_values(server: &Server) -> impl Iterator<Item = &str> {
     ]
     .into_iter()
     .flatten()
+    .chain(
+        access
+            .proxy_jump()
+            .into_iter()
+            .flat_map(|it| it.split([',', '@', ':'])),
+    )
     .chain(repo_values(&server.repos))
 }
 

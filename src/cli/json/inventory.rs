@@ -8,16 +8,20 @@ use serde::Serialize;
 use super::CapacityJson;
 use crate::{
     inventory::{Inventory, export},
-    model::{Fleet, FleetId, Server},
+    model::{Diagnostic, Fleet, FleetId, Server},
     status::OnboardingRow,
 };
 
-/// Output of `inventory check`.
+/// Output of `inventory check` and `init`.
 #[derive(Serialize, JsonSchema)]
 pub struct InventoryJson {
     path: PathBuf,
     files: Vec<PathBuf>,
     servers: Vec<InventoryHostJson>,
+    /// Settings that are not applied, and faults in hosts that are not enabled.
+    warnings: Vec<Diagnostic>,
+    /// Hosts that are left out because of such a fault.
+    skipped: Vec<String>,
 }
 
 impl From<&Inventory> for InventoryJson {
@@ -26,13 +30,20 @@ impl From<&Inventory> for InventoryJson {
             path: inventory.origin.clone(),
             files: inventory.files.clone(),
             servers: inventory.servers.values().map(Into::into).collect(),
+            warnings: inventory.warnings.iter().cloned().map(Into::into).collect(),
+            skipped: inventory.skipped.clone(),
         }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
 struct InventoryHostJson {
+    /// The Kubernetes node name.
     name: String,
+    /// The name as spelled in the inventory.
+    inventory_name: String,
+    /// The bastions, if the connection uses `ProxyJump`.
+    proxy_jump: Option<String>,
     /// Position in the inventory.
     defined_at: String,
     /// The effective inventory variables.
@@ -45,6 +56,8 @@ impl From<&Server> for InventoryHostJson {
         fleet.servers.insert(server.name.clone(), server.clone());
         Self {
             name: server.name.to_string(),
+            inventory_name: server.inventory_name().to_owned(),
+            proxy_jump: server.access.proxy_jump().map(str::to_owned),
             defined_at: server.location.to_string(),
             variables: export::host(&fleet, &server.name),
         }

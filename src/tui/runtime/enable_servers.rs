@@ -4,7 +4,10 @@
 use std::{collections::BTreeSet, io, path::Path};
 
 use crate::{
-    inventory::enable::{EnableFile, generate},
+    inventory::{
+        Environment,
+        enable::{EnableFile, generate},
+    },
     model::{Diagnostic, ErrorKind, ServerName},
     store::{atomic_write, atomic_write::WriteOptions},
 };
@@ -15,10 +18,11 @@ use crate::{
 /// If the inventory changed since the preview, or the file cannot be written.
 pub fn write(
     path: &Path,
+    env: &Environment,
     names: &BTreeSet<ServerName>,
     previewed: &EnableFile,
 ) -> Result<EnableFile, Diagnostic> {
-    let fragment = generate(path, names)?;
+    let fragment = generate(path, env, names)?;
     if fragment != *previewed {
         let message = "the inventory changed since the preview: nothing was written";
         return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint("preview it again"));
@@ -62,8 +66,8 @@ mod tests {
     }
 
     fn enable(path: &Path, all: &[&str]) -> Result<EnableFile, Diagnostic> {
-        let fragment = generate(path, &names(all))?;
-        write(path, &names(all), &fragment)
+        let fragment = generate(path, &Environment::default(), &names(all))?;
+        write(path, &Environment::default(), &names(all), &fragment)
     }
 
     fn enabled(path: &Path) -> Vec<String> {
@@ -102,9 +106,10 @@ mod tests {
     #[test]
     fn stale_preview_is_rejected() {
         let (_dir, path) = inventory_dir();
-        let fragment = generate(&path, &names(&["s01"])).unwrap();
+        let fragment = generate(&path, &Environment::default(), &names(&["s01"])).unwrap();
         enable(&path, &["s02"]).unwrap();
-        let reason = write(&path, &names(&["s01"]), &fragment).unwrap_err();
+        let reason =
+            write(&path, &Environment::default(), &names(&["s01"]), &fragment).unwrap_err();
         assert!(reason.kind == ErrorKind::Conflict, "{reason}");
         assert_eq!(enabled(&path), ["s02"]);
     }
@@ -114,25 +119,29 @@ mod tests {
         let (_dir, path) = inventory_dir();
         let no = "all:\n  hosts:\n    s01: { pooldeck_use: false }\n    s02:\n";
         fs::write(path.join("hosts.yaml"), no).unwrap();
-        let reason = generate(&path, &names(&["s01"])).unwrap_err().to_string();
+        let reason = generate(&path, &Environment::default(), &names(&["s01"]))
+            .unwrap_err()
+            .to_string();
         assert!(reason.contains("conflicting values"), "{reason}");
         fs::create_dir(path.join("host_vars")).unwrap();
         fs::write(path.join("host_vars/s02.yaml"), "pooldeck_use: false\n").unwrap();
-        let reason = generate(&path, &names(&["s02"])).unwrap_err().to_string();
+        let reason = generate(&path, &Environment::default(), &names(&["s02"]))
+            .unwrap_err()
+            .to_string();
         assert!(reason.contains("disabled in host_vars"), "{reason}");
     }
 
     #[test]
-    fn fragment_is_flagged_for_single_file_inventory() {
+    fn fragment_applies_only_to_its_single_file_inventory() {
         let (_dir, path) = inventory_dir();
-        let file = path.join("hosts.yaml");
-        let fragment = enable(&file, &["s01"]).unwrap();
-        assert_eq!(fragment.single_file.as_deref(), Some(&*file));
-        assert_eq!(enabled(&file), Vec::<String>::new());
-        assert_eq!(
-            enabled(&path),
-            ["s01"],
-            "the directory includes the fragment"
-        );
+        let [production, staging] = ["production", "staging"].map(|name| path.join(name));
+        for file in [&production, &staging] {
+            fs::write(file, "[web]\nWeb_01\nno\ns03\n").unwrap();
+        }
+        enable(&staging, &["no"]).unwrap();
+        assert_eq!(enable(&staging, &["web-01"]).unwrap().edited_file, None);
+        assert_eq!(enabled(&staging), ["no", "web-01"]);
+        assert_eq!(inventory::read(&staging).unwrap().warnings, []);
+        assert!(enabled(&production).is_empty());
     }
 }

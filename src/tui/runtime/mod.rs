@@ -48,7 +48,7 @@ pub use self::{
 use super::{App, Appearance, Effect, Msg, Settings, config::UserConfig};
 use crate::{
     client,
-    inventory::enable,
+    inventory::{Environment, enable},
     model::{Diagnostic, ErrorKind, PoolName},
     status::{FleetStatus, time_zone},
     store::{Store, command::Command, snapshot::Snapshot},
@@ -74,6 +74,8 @@ pub type BackupFn = Arc<dyn Fn(&PoolName, &Path) -> Result<String, Diagnostic> +
 
 /// Options for [`dashboard`].
 pub struct DashboardOptions {
+    /// The inventory that the operator selected. Ansible is run for no other.
+    pub inventory: Option<PathBuf>,
     pub settings: Settings,
     /// Recorded in the audit history, for example `ops1@jump1`.
     pub operator: String,
@@ -105,6 +107,7 @@ impl DashboardOptions {
             now: Timestamp::now,
             kubeconfig: Vec::new(),
             backup: None,
+            inventory: None,
             autostart: None,
         }
     }
@@ -339,6 +342,12 @@ impl EventLoop {
             (self.options.now)(),
         );
         let inventory = PathBuf::from(&status.snapshot.inventory.path);
+        // The path comes from the store, so it must not be able to select a script to run.
+        let env = if self.options.inventory.as_ref() == Some(&inventory) {
+            Environment::current
+        } else {
+            Environment::default
+        };
         match effect {
             Effect::Quit => self.quit = true,
             Effect::Repaint => self.screen.clear()?,
@@ -379,10 +388,10 @@ impl EventLoop {
             }),
             Effect::PreviewEnable(ticket, names) => self.worker.run(
                 move |result| Msg::EnablePreviewed(ticket, result),
-                move || enable::generate(&inventory, &names).map(Box::new),
+                move || enable::generate(&inventory, &env(), &names).map(Box::new),
             ),
             Effect::Enable(names, previewed) => self.worker.write(Msg::Finished, move || {
-                enable_servers::write(&inventory, &names, &previewed)?;
+                enable_servers::write(&inventory, &env(), &names, &previewed)?;
                 Ok(format!("Wrote {}.", previewed.file.display()))
             }),
             Effect::Backup(pool, path) => self.back_up(pool, path)?,

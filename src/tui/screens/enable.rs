@@ -44,11 +44,7 @@ impl EnableReview {
 
     /// Returns the file if writing it would enable the servers.
     fn writable(&self) -> Option<&EnableFile> {
-        self.file
-            .as_ref()?
-            .as_deref()
-            .ok()
-            .filter(|file| file.single_file.is_none())
+        self.file.as_ref()?.as_deref().ok()
     }
 }
 
@@ -117,21 +113,15 @@ impl Screen for EnableReview {
                         edited.display()
                     ));
                 }
-                if let Some(single) = &file.single_file {
-                    let hint = "set `pooldeck_use: true` on each server there, or pass its directory to `--inventory`";
-                    let message = format!("the inventory is the single file {}", single.display());
-                    text.error(Health::Down, &Diagnostic::invalid_input(message, hint));
+                let verb = if file.previous.is_some() {
+                    "replaces"
                 } else {
-                    let verb = if file.previous.is_some() {
-                        "replaces"
-                    } else {
-                        "creates"
-                    };
-                    text.plain(&format!(
-                        "This {verb} {}. Your own files are not changed.",
-                        file.file.display()
-                    ));
-                }
+                    "creates"
+                };
+                text.plain(&format!(
+                    "This {verb} {}. Your own files are not changed.",
+                    file.file.display()
+                ));
                 content
                     .lines
                     .extend(file.text.lines().map(|line| line.to_owned().into()));

@@ -322,7 +322,7 @@ fn getting_started(ctx: &Context, width: u16) -> Vec<Line<'static>> {
     let (state, next) = if status.servers.is_empty() && ctx.is_captain_starting() {
         ("Reading the inventory…".to_owned(), String::new())
     } else if status.servers.is_empty() {
-        let next = "List them in an Ansible inventory and run `pooldeck --inventory DIR`, or try `pooldeck demo`.";
+        let next = "Run `pooldeck init HOST...`, pass an Ansible inventory with `--inventory PATH`, or try `pooldeck demo`.";
         ("No servers yet.".to_owned(), next.to_owned())
     } else if status.enabled == 0 {
         let [servers, mark, enable] =

@@ -61,7 +61,8 @@ prop_compose! {
     ) -> Server {
         Server {
             name: "x".parse().unwrap(),
-            access: SshAccess { host: String::new(), port, user, key_file: key_file.map(Into::into), sudo: flags.0 },
+            inventory_name: None,
+            access: SshAccess { host: String::new(), port, user, key_file: key_file.map(Into::into), sudo: flags.0 , options: Vec::new()},
             enabled: flags.1,
             zone,
             labels,

@@ -48,12 +48,14 @@ pub fn server(text: &str) -> TestServer {
     TestServer {
         server: Server {
             name: name(text),
+            inventory_name: None,
             access: SshAccess {
                 host: address.clone(),
                 port: None,
                 user: None,
                 key_file: None,
                 sudo: false,
+                options: Vec::new(),
             },
             enabled: true,
             zone: None,

@@ -137,7 +137,9 @@ pub fn impure(files: &Files) -> Vec<String> {
             "src/run/",
         ]
         .iter()
-        .any(|module| path.starts_with(module));
+        .any(|module| path.starts_with(module))
+            && !["src/inventory/ansible.rs", "src/inventory/environment.rs"]
+                .contains(&path.as_str());
         let reads = path.starts_with("src/inventory");
         let code = code(text);
         let words = SIDE_EFFECTS

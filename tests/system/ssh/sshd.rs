@@ -95,12 +95,14 @@ impl TestSshd {
     pub fn server(&self) -> Server {
         Server {
             name: "s01".parse().unwrap(),
+            inventory_name: None,
             access: SshAccess {
                 host: "127.0.0.1".to_owned(),
                 port: Some(self.port),
                 user: None,
                 key_file: None,
                 sudo: false,
+                options: Vec::new(),
             },
             enabled: true,
             zone: None,

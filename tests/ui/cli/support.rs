@@ -205,12 +205,14 @@ pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
 fn server(name: &ServerName, enabled: bool) -> Server {
     Server {
         name: name.clone(),
+        inventory_name: None,
         access: SshAccess {
             host: name.to_string(),
             port: None,
             user: None,
             key_file: None,
             sudo: false,
+            options: Vec::new(),
         },
         enabled,
         zone: None,

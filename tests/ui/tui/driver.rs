@@ -97,7 +97,6 @@ impl Driver {
                     file: "pooldeck-enabled.yaml".into(),
                     text: hosts.join("\n"),
                     previous: None,
-                    single_file: None,
                     edited_file: None,
                 };
                 vec![Msg::EnablePreviewed(*ticket, Ok(Box::new(file)))]

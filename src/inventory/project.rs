@@ -1,0 +1,209 @@
+//! Locates an inventory and the Ansible project around it.
+//!
+//! Ansible looks for `ansible.cfg` and relative paths in its working directory. Here that directory
+//! is derived from the inventory's path, so that the CLI and the captain agree wherever they start.
+
+use std::{
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use super::{Environment, InventoryError, config::AnsibleConfig, enable, value::Errors};
+
+const CONFIG_FILE: &str = "ansible.cfg";
+const VARS_DIRS: [&str; 2] = ["group_vars", "host_vars"];
+
+/// Locates the inventory, in the order given in `docs/reference/configuration.md`.
+///
+/// The result may be an Ansible configuration file, which stands for the sources that it lists. An
+/// explicit path is returned even if it does not exist.
+pub fn find(flag: Option<&Path>, env: &Environment, cwd: &Path) -> Option<PathBuf> {
+    let variable = |name| env.get(name).map(|path| env.expand(path));
+    let explicit = flag
+        .map(Path::to_owned)
+        .or_else(|| variable("POOLDECK_INVENTORY"))
+        .or_else(|| variable("ANSIBLE_INVENTORY"));
+    if explicit.is_some() {
+        return explicit;
+    }
+    let lists_inventory = |file: &PathBuf| {
+        AnsibleConfig::read(Some(file.clone()), env).is_ok_and(|it| !it.inventory().is_empty())
+    };
+    let local = local_config(cwd, env);
+    let global = global_config(env).filter(|_| local.is_none());
+    let xdg = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
+    let candidates = [
+        local.filter(lists_inventory),
+        Some(cwd.join("inventory")),
+        xdg.map(|dir| dir.join("pooldeck/inventory")),
+        global.filter(lists_inventory),
+    ];
+    candidates.into_iter().flatten().find(|path| path.exists())
+}
+
+/// Returns the files and directories whose changes can affect the inventory at `root`.
+pub fn watched_paths(root: &Path, env: &Environment) -> Vec<PathBuf> {
+    let Ok(project) = Project::open(root, env) else {
+        return vec![root.to_owned()];
+    };
+    let dirs = project.vars_dirs().into_iter();
+    dirs.flat_map(|dir| VARS_DIRS.map(|name| dir.join(name)))
+        .chain(project.sources)
+        .chain(project.config.file)
+        .collect()
+}
+
+/// Reports files in `cwd` that Ansible would use there, but that do not apply to `root`.
+pub fn unused_files(root: &Path, env: &Environment, cwd: &Path) -> Vec<InventoryError> {
+    let Ok(project) = Project::open(root, env) else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::new();
+    let config = cwd.join(CONFIG_FILE);
+    if config.is_file()
+        && !is_world_writable(cwd)
+        && env.get("ANSIBLE_CONFIG").is_none()
+        && project.config.file.as_deref().map(canonical) != Some(canonical(&config))
+    {
+        warnings.push(InventoryError::in_file(
+            &config,
+            "ignoring this file: the inventory belongs to another directory",
+            "to use it, set ANSIBLE_CONFIG for both the CLI and the captain",
+        ));
+    }
+    let used: Vec<_> = project.vars_dirs().iter().map(|it| canonical(it)).collect();
+    for dir in [cwd, &project.dir.join("playbooks")] {
+        if has_vars(dir) && !used.contains(&canonical(dir)) {
+            warnings.push(InventoryError::in_file(
+                dir,
+                "ignoring `group_vars` and `host_vars` in this directory",
+                "to use them, set `playbook_dir` in ansible.cfg",
+            ));
+        }
+    }
+    warnings
+}
+
+/// Inventory sources with the configuration that applies to them.
+pub(super) struct Project<'e> {
+    /// The absolute directory that Ansible would be run in.
+    pub(super) dir: PathBuf,
+    /// Absolute. Holds the playbook-level `group_vars` and `host_vars`.
+    pub(super) playbook_dir: PathBuf,
+    /// Files and directories, in order. Never empty.
+    pub(super) sources: Vec<PathBuf>,
+    pub(super) config: AnsibleConfig<'e>,
+    pub(super) warnings: Errors,
+}
+
+impl<'e> Project<'e> {
+    pub(super) fn open(root: &Path, env: &'e Environment) -> Result<Self, InventoryError> {
+        let base = canonical(directory_of(root));
+        // Some inventories are called `hosts.cfg`, so the name alone does not decide.
+        let as_config = (root.extension())
+            .filter(|extension| *extension == "cfg" || *extension == "ini")
+            .and_then(|_| AnsibleConfig::read(Some(root.to_owned()), env).ok())
+            .filter(|config| !config.inventory().is_empty());
+        let mut warnings = Vec::new();
+        let (dir, mut sources, config) = if let Some(config) = as_config {
+            (base, config.inventory(), config)
+        } else if root.ends_with(CONFIG_FILE) {
+            AnsibleConfig::read(Some(root.to_owned()), env)?;
+            let hint = "set `inventory` under `[defaults]`";
+            return Err(InventoryError::in_file(
+                root,
+                "no inventory is configured",
+                hint,
+            ));
+        } else {
+            let dir = project_dir(&base, &mut warnings).to_owned();
+            let file = local_config(&dir, env).or_else(|| global_config(env));
+            (dir, vec![root.to_owned()], AnsibleConfig::read(file, env)?)
+        };
+        if sources[0].is_file() {
+            let generated = enable::file_names(&sources[0]).filter(|file| file.exists());
+            sources.extend(generated.collect::<Vec<_>>());
+        }
+        Ok(Self {
+            playbook_dir: canonical(config.playbook_dir().as_ref().unwrap_or(&dir)),
+            dir,
+            sources,
+            config,
+            warnings,
+        })
+    }
+
+    /// Returns the parents of `group_vars` and `host_vars`, from lowest to highest precedence.
+    pub(super) fn vars_dirs(&self) -> Vec<PathBuf> {
+        let mut dirs = Vec::<PathBuf>::new();
+        let beside_sources = self.sources.iter().map(|source| directory_of(source));
+        for dir in beside_sources.chain([self.playbook_dir.as_path()]) {
+            if !dirs.iter().any(|known| canonical(known) == canonical(dir)) {
+                dirs.push(dir.to_owned());
+            }
+        }
+        dirs
+    }
+}
+
+/// Finds the project of the inventory in the absolute directory `base`.
+fn project_dir<'p>(base: &'p Path, warnings: &mut Errors) -> &'p Path {
+    let configured = base.ancestors().filter(|it| it.join(CONFIG_FILE).is_file());
+    let conventional = (base.ancestors().take(3))
+        .filter(|dir| dir.ends_with("inventory") || dir.ends_with("inventories"))
+        .filter_map(Path::parent);
+    let with_vars = base.ancestors().skip(1).take(2).filter(|dir| has_vars(dir));
+    for dir in configured.chain(conventional).chain(with_vars) {
+        if !is_world_writable(dir) {
+            return dir;
+        }
+        if dir.join(CONFIG_FILE).exists() || has_vars(dir) {
+            warnings.push(InventoryError::in_file(
+                dir,
+                "ignoring the Ansible configuration in this world-writable directory",
+                "run `chmod o-w` on the directory",
+            ));
+        }
+    }
+    base
+}
+
+/// The first half of Ansible's search order (`find_ini_config_file` in `config/manager.py`).
+fn local_config(dir: &Path, env: &Environment) -> Option<PathBuf> {
+    let explicit = env.get("ANSIBLE_CONFIG").map(|path| env.expand(path));
+    let explicit = explicit
+        .into_iter()
+        .flat_map(|it| [it.join(CONFIG_FILE), it]);
+    explicit
+        .chain((!is_world_writable(dir)).then(|| dir.join(CONFIG_FILE)))
+        .find(|file| file.is_file())
+}
+
+fn global_config(env: &Environment) -> Option<PathBuf> {
+    let home = env.get("HOME").map(|it| Path::new(it).join(".ansible.cfg"));
+    let mut files = home.into_iter().chain(env.system_config.clone());
+    files.find(|file| file.is_file())
+}
+
+fn has_vars(dir: &Path) -> bool {
+    VARS_DIRS.iter().any(|name| dir.join(name).is_dir())
+}
+
+fn is_world_writable(dir: &Path) -> bool {
+    dir.metadata()
+        .is_ok_and(|it| it.permissions().mode() & 0o002 != 0)
+}
+
+/// Returns a directory itself, or the parent of a file.
+pub(super) fn directory_of(source: &Path) -> &Path {
+    source
+        .parent()
+        .filter(|_| !source.is_dir())
+        .unwrap_or(source)
+}
+
+/// Resolves a path if it exists. The empty path is the working directory.
+pub(super) fn canonical(path: &Path) -> PathBuf {
+    let resolved = Path::new(".").join(path).canonicalize();
+    resolved.unwrap_or_else(|_| path.to_owned())
+}
