@@ -304,7 +304,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         Ok((limit < idle_for && self.engine.is_idle()).then_some(ExitReason::Idle))
     }
 
-    /// Reloads the inventory if its files changed and then stayed the same for one poll interval.
+    /// Reloads the inventory if it may have changed.
     fn poll_inventory(&mut self, now: Timestamp) -> Result<(), StoreError> {
         if matches!(self.options.source, InventoryProvider::Fixed(_)) {
             return Ok(());

@@ -136,7 +136,7 @@ pub(super) fn to_node(value: &Value, at: &Position) -> YamlNode {
     let value = match value {
         Value::Null => return YamlNode::null(at),
         Value::String(text) => return YamlNode::string(at, text),
-        Value::Bool(_) | Value::Number(_) => return YamlNode::string(at, value.to_string()),
+        Value::Bool(_) | Value::Number(_) => return YamlNode::plain(at, value.to_string()),
         Value::Array(items) => YamlValue::List(items.iter().map(|it| to_node(it, at)).collect()),
         Value::Object(map) if map.contains_key("__ansible_vault") => {
             YamlValue::Tagged("!vault".to_owned())

@@ -150,11 +150,25 @@ impl<'e> AnsibleConfig<'e> {
             .map_or(IGNORED_SUFFIXES, |(list, _)| list)
     }
 
+    fn ignored_patterns(&self) -> Option<(&str, Position)> {
+        self.get("inventory.ignore_patterns", "INVENTORY_IGNORE_REGEX")
+            .or_else(|| self.in_file("defaults.inventory_ignore_patterns"))
+    }
+
+    /// Returns whether to skip the entry `name` in an inventory directory.
+    pub(super) fn ignores(&self, name: &str) -> bool {
+        fn items(list: &str) -> impl Iterator<Item = &str> {
+            list.split(',').map(str::trim).filter(|it| !it.is_empty())
+        }
+        matches!(name, "group_vars" | "host_vars" | "vars_plugins")
+            || items(self.ignored_suffixes()).any(|suffix| name.ends_with(suffix))
+            || items(self.ignored_patterns().map_or("", |it| it.0)).any(|it| name.contains(it))
+    }
+
     /// Returns a setting that only Ansible itself can apply.
     pub(super) fn custom_loader(&self) -> Option<Position> {
-        let patterns = self
-            .get("inventory.ignore_patterns", "INVENTORY_IGNORE_REGEX")
-            .or_else(|| self.in_file("defaults.inventory_ignore_patterns"));
+        let is_regex = |c: char| !c.is_alphanumeric() && !"-_, ".contains(c);
+        let patterns = self.ignored_patterns().filter(|it| it.0.contains(is_regex));
         let changed = LOADER_SETTINGS.iter().find_map(|(key, variable, default)| {
             self.get(key, variable)
                 .filter(|(value, _)| value != default)

@@ -38,7 +38,7 @@ impl Loader {
         loader.report.files.extend(project.config.file.clone());
         loader.report.warnings.clone_from(&project.warnings);
         for source in &project.sources {
-            loader.add_source(source, project.config.ignored_suffixes());
+            loader.add_source(source, project);
         }
         if let Some((file, text)) = extra {
             loader.add_yaml(&file.into(), text);
@@ -98,15 +98,11 @@ impl Loader {
         (hosts, report)
     }
 
-    fn add_source(&mut self, source: &Path, ignored_suffixes: &str) {
+    fn add_source(&mut self, source: &Path, project: &Project<'_>) {
         if !source.is_dir() {
             return self.add_file(source, true);
         }
-        let is_source = |name: &str, _: &Path| {
-            let mut suffixes = ignored_suffixes.split(',').map(str::trim);
-            !matches!(name, "group_vars" | "host_vars" | "vars_plugins")
-                && !suffixes.any(|suffix| !suffix.is_empty() && name.ends_with(suffix))
-        };
+        let is_source = |name: &str, _: &Path| !project.config.ignores(name);
         let (mut files, loaded) = (Vec::new(), self.report.files.len());
         if let Err(error) = walk(source, &mut files, &is_source) {
             return self.report.errors.push(read_error(source, &error));

@@ -108,7 +108,7 @@ fn literal(text: &str, at: &Position) -> Option<YamlNode> {
         }
         (_, "None") => Some(YamlNode::null(at)),
         (_, bare) => (["True", "False"].contains(&bare) || bare.parse::<i64>().is_ok())
-            .then(|| YamlNode::string(at, bare)),
+            .then(|| YamlNode::plain(at, bare)),
     }
 }
 

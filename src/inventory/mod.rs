@@ -14,6 +14,7 @@ mod groups;
 mod host_pattern;
 mod ini;
 pub mod init;
+mod overrides;
 mod project;
 mod repos;
 mod servers;

@@ -146,9 +146,9 @@ impl Evaluator<'_> {
         }
         match word(rest) {
             "" => Err(NeedsAnsible),
-            number if number.parse::<u64>().is_ok() => Ok(YamlNode::string(self.at, number)),
-            "true" | "True" => Ok(YamlNode::string(self.at, "True")),
-            "false" | "False" => Ok(YamlNode::string(self.at, "False")),
+            number if number.parse::<u64>().is_ok() => Ok(YamlNode::plain(self.at, number)),
+            "true" | "True" => Ok(YamlNode::plain(self.at, "true")),
+            "false" | "False" => Ok(YamlNode::plain(self.at, "false")),
             "omit" | "none" | "None" => Ok(YamlNode::null(self.at)),
             "hostvars" => {
                 let other = self.subscript(rest, host)?.ok_or(NeedsAnsible)?;

@@ -77,14 +77,19 @@ impl YamlNode {
         }
     }
 
-    pub(super) fn null(at: &Position) -> Self {
+    /// Creates an unquoted scalar, such as a number or boolean.
+    pub(super) fn plain(at: &Position, text: impl Into<String>) -> Self {
         Self {
             at: at.clone(),
             value: YamlValue::Scalar {
-                text: String::new(),
+                text: text.into(),
                 plain: true,
             },
         }
+    }
+
+    pub(super) fn null(at: &Position) -> Self {
+        Self::plain(at, "")
     }
 
     pub(super) fn map(at: &Position, entries: impl IntoIterator<Item = (YamlKey, Self)>) -> Self {

@@ -17,7 +17,8 @@ thread_local! {
 pub fn inventory(data: &[u8]) {
     DIR.with(|dir| {
         let dir = dir.as_ref().expect("create temporary directory");
-        let file = dir.path().join("hosts.yaml");
+        // Without an extension, the contents decide between INI and YAML.
+        let file = dir.path().join("hosts");
         let text = str::from_utf8(data);
         match read(&file, data) {
             Ok(servers) => assert_round_trips(&file, servers),
@@ -57,7 +58,7 @@ fn assert_located(errors: &[inventory::InventoryError], file: &Path) {
     for error in errors {
         assert_eq!(error.location.file, file, "{error}");
         assert!(
-            0 < error.location.line && 0 < error.location.column,
+            error.ansible_output.is_some() || 0 < error.location.line && 0 < error.location.column,
             "{error}"
         );
         assert!(

@@ -1,6 +1,8 @@
 //! Inventory loading. Each file or directory under `valid/` and `invalid/` is a case with a
 //! snapshot beside it.
 
+mod ansible;
+mod projects;
 mod properties;
 
 use std::{
@@ -11,15 +13,37 @@ use std::{
 };
 
 use pooldeck::{
-    inventory,
+    inventory::{self, Environment},
     model::{Repos, Server},
 };
+
+/// Writes `(path, contents)` pairs to a new directory. Scripts are made executable.
+fn project(files: &[(&str, &str)]) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        let file = dir.path().join(name);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(&file, text).unwrap();
+        if text.starts_with("#!") {
+            assert!(
+                Command::new("chmod")
+                    .arg("+x")
+                    .arg(file)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+        }
+    }
+    dir
+}
 
 fn cases(kind: &str) -> Vec<(String, PathBuf)> {
     let dir = Path::new("tests/inventory").join(kind);
     let mut cases: Vec<_> = fs::read_dir(&dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
+        .filter(|path| !path.ends_with("group_vars"))
         .filter(|path| {
             path.is_dir()
                 || path
@@ -39,6 +63,7 @@ fn cases(kind: &str) -> Vec<(String, PathBuf)> {
 }
 
 fn assert_snapshot(kind: &str, name: &str, text: &str) {
+    assert!(!text.contains("canary"), "{text}");
     let dir = std::env::current_dir()
         .unwrap()
         .join("tests/inventory")
@@ -60,6 +85,7 @@ fn describe(server: &Server) -> String {
     put("port", format!("{:?}", access.port));
     put("user", format!("{:?}", access.user));
     put("key", format!("{:?}", access.key_file));
+    put("options", format!("{:?}", access.option_line()));
     put("sudo", access.sudo.to_string());
     put("enabled", server.enabled.to_string());
     put("zone", format!("{:?}", server.zone));
@@ -86,7 +112,9 @@ fn valid_cases_match_snapshots() {
                     .join("\n")
             )
         });
-        let servers: Vec<_> = loaded.servers.values().map(describe).collect();
+        let mut servers: Vec<_> = loaded.servers.values().map(describe).collect();
+        servers.extend(loaded.warnings.iter().map(|it| format!("warning: {it}")));
+        servers.extend(loaded.skipped.iter().map(|it| format!("skipped: {it}")));
         assert_snapshot("valid", &name, &servers.join("\n"));
     }
 }
@@ -126,28 +154,38 @@ fn search_order_matches_documentation() {
     fs::create_dir_all(path("cwd/inventory")).unwrap();
     fs::create_dir_all(path(".config/pooldeck/inventory")).unwrap();
     let env = |set: &'static [&str]| {
-        let home = home.path().to_owned();
-        move |name: &str| set.contains(&name).then(|| home.clone().into_os_string())
+        let vars = set
+            .iter()
+            .map(|name| ((*name).to_owned(), home.path().display().to_string()));
+        Environment {
+            vars: vars.collect(),
+            system_config: None,
+        }
     };
     let all: &[&str] = &["POOLDECK_INVENTORY", "HOME"];
     let flag = Path::new("explicit");
     assert_eq!(
-        inventory::find(Some(flag), env(all), &path("cwd")),
+        inventory::find(Some(flag), &env(all), &path("cwd")),
         Some(flag.into())
     );
     assert_eq!(
-        inventory::find(None, env(all), &path("cwd")),
+        inventory::find(None, &env(all), &path("cwd")),
         Some(path(""))
     );
     assert_eq!(
-        inventory::find(None, env(&["HOME"]), &path("cwd")),
+        inventory::find(None, &env(&["HOME"]), &path("cwd")),
         Some(path("cwd/inventory"))
     );
     assert_eq!(
-        inventory::find(None, env(&["HOME"]), &path("")),
+        inventory::find(None, &env(&["HOME"]), &path("")),
         Some(path(".config/pooldeck/inventory"))
     );
-    assert_eq!(inventory::find(None, env(&[]), &path("")), None);
+    assert_eq!(inventory::find(None, &env(&[]), &path("")), None);
+    fs::write(path("cwd/ansible.cfg"), "[defaults]\ninventory = prod\n").unwrap();
+    assert_eq!(
+        inventory::find(None, &env(&["HOME"]), &path("cwd")),
+        Some(path("cwd/ansible.cfg"))
+    );
 }
 
 #[test]
@@ -163,25 +201,24 @@ fn fifo_is_rejected_without_blocking() {
 
 #[test]
 fn ignored_files_are_reported() {
-    let dir = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
-    fs::create_dir(dir.path().join("host_vars")).unwrap();
-    write(
-        "hosts.yaml",
-        "all:\n  hosts:\n    db1: {pooldeck_use: true}\n",
-    );
-    write("more.json", "{\"all\": {\"hosts\": {\"db2\": {}}}}");
-    write("keep", "[all]\ndb1 pooldeck_use=false\n");
-    write("README.md", "of no interest");
-    write("host_vars/db1.yml", "$ANSIBLE_VAULT;1.1;AES256\n6162\n");
+    let dir = project(&[
+        ("hosts.ini", "db1\n"),
+        ("more.json", r#"{"all": {"hosts": {"db2": {}}}}"#),
+        ("README.md", "of no interest"),
+        ("admin.creds", "canary\n"),
+        ("login", "ops:canary\n"),
+    ]);
     let loaded = inventory::read(dir.path()).unwrap();
     assert_eq!(loaded.servers.len(), 2);
-    let ignored = inventory::ignored_files(dir.path(), &loaded.files);
-    let names = ignored
+    let ignored: Vec<_> = loaded
+        .warnings
         .iter()
-        .map(|file| file.strip_prefix(dir.path()).unwrap());
-    let names: Vec<&str> = names.map(|name| name.to_str().unwrap()).collect();
-    assert_eq!(names, ["host_vars/db1.yml", "keep"]);
+        .map(|it| it.location.file.clone())
+        .collect();
+    assert_eq!(
+        ignored,
+        ["admin.creds", "login"].map(|it| dir.path().join(it))
+    );
 }
 
 #[test]
@@ -189,7 +226,7 @@ fn symlink_cycles_are_skipped_and_url_credentials_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let hosts = |packages: &str| {
         let text = format!(
-            "all:\n  hosts:\n    s01: {{pooldeck_kubernetes: {{allow_unsigned_packages: true, packages: \"{packages}\"}}}}\n"
+            "all:\n  hosts:\n    s01: {{pooldeck_use: true, pooldeck_kubernetes: {{allow_unsigned_packages: true, packages: \"{packages}\"}}}}\n"
         );
         fs::write(dir.path().join("hosts.yaml"), text).unwrap();
         inventory::read(dir.path())

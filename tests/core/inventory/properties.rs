@@ -62,7 +62,7 @@ prop_compose! {
         Server {
             name: "x".parse().unwrap(),
             inventory_name: None,
-            access: SshAccess { host: String::new(), port, user, key_file: key_file.map(Into::into), sudo: flags.0 , options: Vec::new()},
+            access: SshAccess { host: String::new(), port, user, key_file: key_file.map(|it| format!("/{it}").into()), sudo: flags.0 , options: Vec::new()},
             enabled: flags.1,
             zone,
             labels,
@@ -111,6 +111,20 @@ proptest! {
             .map(|(name, server)| (name, Server { location: FileLocation::default(), ..server }))
             .collect();
         prop_assert_eq!(servers, fleet.servers);
+    }
+
+    #[test]
+    fn derived_node_names_are_valid_and_stable(host in ".{0,80}|[aZ0._-]{0,80}") {
+        let name = ServerName::derive(&host);
+        prop_assert!(name.as_str().len() <= 63 && name.as_str().parse::<ServerName>().is_ok());
+        prop_assert_eq!(ServerName::derive(name.as_str()), name);
+    }
+
+    #[test]
+    fn arbitrary_ini_values_do_not_panic(
+        value in r#"(\{\{|\}\}|a|hostvars|\|d\(|-o|ProxyCommand=|[-\[\]().~'" é\\]){0,20}"#
+    ) {
+        drop(read(&format!("[all]\na\n[all:vars]\na={value}\nansible_ssh_args={value}")));
     }
 
     #[test]

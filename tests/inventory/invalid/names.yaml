@@ -6,7 +6,7 @@ all:
     Web_01: {}
     12: {}
     "-oProxyCommand=x": {}
-    ok-1: {}
+    web-01: {}
   children:
     on: {hosts: {s02: }}
     1.5: {}

@@ -1,4 +1,5 @@
 all:
+  hosts: s01
   vars:
     pooldeck_kubernetes:
       version: 1.33

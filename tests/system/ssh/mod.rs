@@ -1,5 +1,6 @@
 //! Tests the transport against a real sshd. systemd is faked here; the lab tests use the real one.
 
+mod bastion;
 mod host_keys;
 pub mod sshd;
 

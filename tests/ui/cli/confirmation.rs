@@ -59,7 +59,8 @@ const COMMANDS: [(&str, Requires); 37] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 9] = [
+const OTHERS: [&str; 10] = [
+    "init",
     "captain",
     "schema",
     "inventory check",

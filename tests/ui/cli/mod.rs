@@ -7,6 +7,7 @@ mod demo;
 mod demo_store;
 mod doctor;
 mod help;
+mod inventory;
 mod json;
 mod maintenance;
 mod progress;
