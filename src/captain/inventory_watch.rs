@@ -72,7 +72,7 @@ impl InventoryLoader {
         if self.running.is_none() && self.take_due(root, now) {
             let (root, (sender, receiver)) = (root.to_owned(), channel());
             thread::spawn(move || {
-                drop(sender.send(inventory::read_in(&root, &Environment::current())))
+                drop(sender.send(inventory::read_in(&root, &Environment::current())));
             });
             (self.running, wait) = (Some(receiver), INLINE_WAIT);
         }

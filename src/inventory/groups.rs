@@ -66,7 +66,7 @@ impl GroupTree {
         parent: Option<&str>,
         report: &mut Report,
     ) {
-        for (key, node) in last_definitions(groups, report) {
+        for ((key, node), _) in last_definitions(groups, report) {
             report.errors.extend(invalid_name(key, "group"));
             if let Some(parent) = parent.and_then(|parent| self.groups.get_mut(parent)) {
                 parent.children.insert(key.text.clone());
@@ -89,7 +89,7 @@ impl GroupTree {
         for error in malformed {
             report.add(error, has_pooldeck_key(key, node));
         }
-        for (section, node) in last_definitions(sections, report) {
+        for ((section, node), _) in last_definitions(sections, report) {
             match section.text.as_str() {
                 "vars" => self.add_vars(&key.text, node, &mut report.errors),
                 "children" => {
@@ -98,8 +98,8 @@ impl GroupTree {
                 }
                 "hosts" => {
                     let hosts = section_entries("hosts", node, &mut report.errors);
-                    for (pattern, node) in last_definitions(&hosts, report) {
-                        self.add_hosts(pattern, node, &key.text, report);
+                    for (entry, is_duplicate) in last_definitions(&hosts, report) {
+                        self.add_hosts(entry, is_duplicate, &key.text, report);
                     }
                 }
                 _ => report.add(unknown_section(section), has_pooldeck_key(section, node)),
@@ -122,9 +122,17 @@ impl GroupTree {
         }
     }
 
-    fn add_hosts(&mut self, pattern: &YamlKey, node: &YamlNode, group: &str, report: &mut Report) {
+    fn add_hosts(
+        &mut self,
+        (pattern, node): &(YamlKey, YamlNode),
+        is_duplicate: bool,
+        group: &str,
+        report: &mut Report,
+    ) {
         let at = &pattern.at;
         let mut faults = Vec::from_iter(invalid_name(pattern, "server"));
+        // A mistyped name would point an enabled server at another machine.
+        faults.extend(is_duplicate.then(|| duplicate_key(pattern)));
         let mut vars =
             Vars::parse(value::entries(&pattern.text, node, &mut faults).unwrap_or_default());
         if !faults.is_empty() {
@@ -175,18 +183,19 @@ impl GroupTree {
     }
 }
 
-/// Reports duplicate keys and, like Ansible, keeps the last definition of each.
+/// Reports duplicate keys and, like Ansible, keeps the last definition of each. The flag is set if
+/// it replaced another.
 fn last_definitions<'e>(
     entries: &'e [(YamlKey, YamlNode)],
     report: &mut Report,
-) -> Vec<&'e (YamlKey, YamlNode)> {
+) -> Vec<(&'e (YamlKey, YamlNode), bool)> {
     let (mut kept, mut indexes) = (Vec::new(), BTreeMap::new());
     for entry in entries {
         let index = *indexes.entry(&entry.0.text).or_insert(kept.len());
         if index == kept.len() {
-            kept.push(entry);
+            kept.push((entry, false));
         } else {
-            let (key, node) = std::mem::replace(&mut kept[index], entry);
+            let ((key, node), _) = std::mem::replace(&mut kept[index], (entry, true));
             report.add(duplicate_key(&entry.0), has_pooldeck_key(key, node));
         }
     }

@@ -136,6 +136,7 @@ impl<'h> Draft<'h> {
         let (mut faults, mut connection_faults) = (host.vars.faults(), Errors::new());
         // An unreadable `pooldeck_use` is always an error, since the host may be enabled.
         let enabled = settings.get("pooldeck_use", &mut report.errors, value::boolean);
+        report.errors.extend(host.vars.use_typos().cloned());
         for (key, error) in failed {
             match key {
                 "pooldeck_use" => report.errors.push(error),

@@ -32,6 +32,8 @@ struct Layer {
     values: BTreeMap<String, YamlNode>,
     faults: Errors,
     warnings: Errors,
+    /// Misspellings of `pooldeck_use`.
+    use_typos: Errors,
     /// Set for an encrypted file, whose values are unknown.
     vault: Option<Position>,
 }
@@ -56,7 +58,10 @@ impl Vars {
                     .extend(is_duplicate.then(|| duplicate_key(key)));
                 layer.warnings.extend(connection::unsupported(name, node));
             } else if has_pooldeck_prefix(name) {
-                layer.faults.push(unknown_variable(key));
+                match nearest(name, POOLDECK_KEYS) {
+                    Some("pooldeck_use") => layer.use_typos.push(unknown_variable(key)),
+                    _ => layer.faults.push(unknown_variable(key)),
+                }
             }
         }
         Self(vec![Rc::new(layer)])
@@ -96,6 +101,10 @@ impl Vars {
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = &InventoryError> {
         self.0.iter().flat_map(|layer| &layer.warnings)
+    }
+
+    pub(super) fn use_typos(&self) -> impl Iterator<Item = &InventoryError> {
+        self.0.iter().flat_map(|layer| &layer.use_typos)
     }
 
     pub(super) fn vaults(&self) -> impl Iterator<Item = &Position> {

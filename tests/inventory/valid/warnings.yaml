@@ -19,7 +19,7 @@ all:
     alias: {ansible_host: s02}
     twice: {ansible_user: first}
     twice: {ansible_port: 2}
-    bad-zone: {pooldeck_zone: a b, pooldeck_usee: true}
+    bad-zone: {pooldeck_zone: a b, pooldeck_lables: {}}
     bad-port: {ansible_port: ssh}
     undefined: {ansible_host: "{{ address }}"}
     windows: {ansible_connection: winrm}

@@ -1,1 +1,1 @@
-all: {children: {web: {hosts: {s01: }}}}
+all: {children: {web: {hosts: {s01: {pooldeck_use: true}}}}}
