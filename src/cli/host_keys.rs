@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, fs, io::Write, path::Path, process::Command};
 
 use super::{CliContext, CliError, CliExit, CliResult, confirm, session};
 use crate::{
-    client,
     model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count},
     ssh::{
         host_keys, host_keys::HostKey, known_hosts, known_hosts::KeyImport, openssh::SshOptions,
@@ -21,7 +20,7 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     let opened = session::open_for_ssh(ctx)?;
     let started = session::ensure_captain(ctx, &opened)?;
     if started.is_some() {
-        client::await_observations(&*opened.store, started)?;
+        session::await_observations(ctx, &opened, started)?;
     }
     let fleet = opened.snapshot()?.fleet;
     session::load_ssh_options(ctx, &fleet)?;

@@ -242,6 +242,7 @@ fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     ctx.require_writable()?;
     let opened = session::open_for_planning(ctx)?;
     let status = opened.status()?;
+    super::inventory::mention_warnings(ctx, &status.snapshot)?;
     for name in names {
         find(&status, name)?;
     }
