@@ -221,7 +221,7 @@ class Faults(Scenario):
         self.await_state("s04", "spare")
 
     def test_09_concurrent_confirmations_conflict(self):
-        # Keep s04 in its first step until the next test.
+        # Keep s04 in its prepare step until the next test.
         self.lab.sh("s04", f'setsid python3 -c "{HOLD_APT}" >/dev/null 2>&1 </dev/null &')
         requests = {pool: ("pool", "create", pool, "--server", "s03", "--server", "s04") for pool in ("web", "lab")}
         plans = {pool: self.plan_id(*args) for pool, args in requests.items()}
@@ -273,7 +273,7 @@ class Faults(Scenario):
         output = self.lab.pooldeck("run", "show", 1, "--wait", code=None, timeout=600)
         outcome = self.runs()[0]["outcome"]
         self.assertEqual(outcome, "partially succeeded", output)
-        self.assertIn("s04 was skipped: preflight: ", output)
+        self.assertIn("s04 was skipped: prepare: ", output)
         plane = next(server for server in ("s01", "s02", "s05") if server in self.claims(off="s04"))
         self.assertEqual(self.lab.nodes(plane), {plane: True, "s03": True})
         self.await_state("s04", "needs cleanup")

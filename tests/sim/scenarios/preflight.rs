@@ -1,19 +1,34 @@
 //! Failing early: preflight before and during a run, and the limit on retries.
 
 use pooldeck::{
-    model::{PreflightFinding, Role, ScriptVerb, ServerName},
+    model::{PreflightFinding, RunId, ScriptVerb, ServerName},
     plan::Action,
     run::Outcome,
     sim::ScriptFault,
     store::command::{CommandKind, CommandResult},
 };
 
-use crate::support::site::{TestSite, joining_server, resize};
+use crate::support::site::{TestSite, resize};
 
 fn break_server(site: &TestSite, server: &ServerName) {
     let finding = PreflightFinding::error("mount-noexec", "/opt is noexec", "remount /opt");
     site.sim
         .machine(server, |it| it.disk.findings.push(finding));
+}
+
+/// Starts adding a server on which every apply of `script` has the fault.
+async fn grow_with_fault(
+    site: &TestSite,
+    script: &'static str,
+    fault: ScriptFault,
+) -> (RunId, ServerName) {
+    let request = resize("web", "+1");
+    let server = site.plan(&request).await.unwrap().summary.incoming[0]
+        .server
+        .clone();
+    site.sim
+        .inject_fault(&server, script, ScriptVerb::Apply, fault, 100);
+    (site.start(request).await, server)
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,8 +68,7 @@ async fn error_after_preview_rejects_plan_and_excludes_server_until_fixed() {
 async fn error_after_confirmation_fails_the_step_with_its_remedy() {
     let site = TestSite::new(24, 7);
     let captain = site.captain();
-    let run = site.start(resize("web", "+1")).await;
-    let server = joining_server(&site.run(run), Role::Worker);
+    let (run, server) = grow_with_fault(&site, "claim", ScriptFault::Slow(10)).await;
     break_server(&site, &server);
     assert_ne!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert_eq!(site.run(run).failure.unwrap().hint.unwrap(), "remount /opt");
@@ -66,15 +80,7 @@ async fn error_after_confirmation_fails_the_step_with_its_remedy() {
 async fn identical_failure_backs_off_and_stops_after_three_attempts() {
     let site = TestSite::new(24, 7);
     let captain = site.captain();
-    let run = site.start(resize("web", "+1")).await;
-    let server = joining_server(&site.run(run), Role::Worker);
-    site.sim.inject_fault(
-        &server,
-        "prepare",
-        ScriptVerb::Apply,
-        ScriptFault::Fails(75),
-        100,
-    );
+    let (run, server) = grow_with_fault(&site, "prepare", ScriptFault::Fails(75)).await;
     assert_ne!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     let run = site.run(run);
     let (_, prepare) = run

@@ -15,9 +15,11 @@ if [ -e fail ]; then
   exit 1
 fi
 case "$*" in
-*admin.conf)
+*admin.conf*)
+  echo 'Welcome: [#pooldeck-kubeconfig'
   echo "clusters: [{name: k, cluster: {server: 'https://web.pooldeck.internal:6443', certificate-authority-data: QUJD}}]"
   echo "users: [{name: u, user: {client-certificate-data: QUJE, client-key-data: QUJF}}]"
+  printf '#pooldeck-kubeconfig\nGoodbye'
   ;;
 *)
   printf 'pooldeck-backup-%s\n3 ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad\nabc' "$PPID"
