@@ -68,7 +68,8 @@ class Subnets(Scenario):
         targets = {step["server"] for step in self.lab.json("run", "show", number)["steps"]}
         self.assertIn(changed, targets)
         self.assertNotIn(untouched, targets)
-        runs = self.lab.sh(untouched, "cut -d ' ' -f 1 /var/lib/pooldeck/applied").split()
+        # Steps are numbered. The log also lists uploads such as the state backup, which a worker may hold.
+        runs = self.lab.sh(untouched, "awk '$2 ~ /^[0-9]+$/ {print $1}' /var/lib/pooldeck/applied").split()
         self.assertIn(str(number - 1), runs, "the run that added the worker is logged")
         self.assertNotIn(str(number), runs)
 
