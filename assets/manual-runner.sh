@@ -50,7 +50,7 @@ manual_fail() {
 manual_apply() {
     step_credentials=
     if [ -n "${POOLDECK_PROXY_CREDENTIALS:-}${POOLDECK_REGISTRY_CREDENTIALS:-}" ]; then
-        credentials_format='one line of `proxy=USER:PASSWORD` and `registry=HOST=BASE64` words'
+        credentials_format='one line of proxy=USER:PASSWORD and registry=HOST=BASE64 words'
         [ ! -t 0 ] || echo "Enter the credentials as $credentials_format:" >&2
         IFS= read -r step_credentials
         [ -n "$step_credentials" ] || manual_exit 2 "error: this step needs credentials on stdin, as $credentials_format"
