@@ -69,7 +69,7 @@ impl Operation for SetSources {
         let mut builder = StepBuilder::new(OnFailure::Pause);
         let mut previous = Vec::new();
         for (name, member) in &targets {
-            let env = env::prepare(&pool, member, &repos);
+            let env = env::prepare(&pool, member);
             previous = builder.chain(name, &previous, [(Action::UpdateSources, env)]);
         }
         if pool.cni == Cni::Flannel {

@@ -356,11 +356,8 @@ fn prepare(
         name,
         &[claim],
         [
-            (
-                Action::Preflight,
-                env::preflight(member, pool, change.repos),
-            ),
-            (Action::Prepare, env::prepare(pool, member, change.repos)),
+            (Action::Preflight, Env::new()),
+            (Action::Prepare, env::prepare(pool, member)),
         ],
     )
 }

@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use serde_json::json;
 
-use super::{Step, flannel, kubeadm, repos::ResolvedRepos};
+use super::{
+    Step, flannel, kubeadm,
+    repos::{ResolvedRepos, parse_version},
+};
 use crate::model::{
     Cni, MIN_DISK, Member, Pool, Repos, Role, RunId, Server, ServerName,
     credentials::PROXY_CREDENTIALS,
@@ -29,12 +32,11 @@ pub(crate) fn env<const N: usize>(pairs: [(&str, String); N]) -> Env {
         .collect()
 }
 
-pub(crate) fn preflight(member: &Member, pool: &Pool, repos: &ResolvedRepos) -> Env {
-    sources(pool, member, repos)
-}
-
 /// Returns the pool's sources, and its addresses that must bypass any proxy.
-fn sources(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
+/// Returns `None` for a non-member or invalid settings, which planning rules out.
+pub(crate) fn sources(pool: &Pool, name: &ServerName) -> Option<Env> {
+    let member = pool.members.get(name)?;
+    let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version).ok()?).ok()?;
     let mut direct = vec![
         pool.endpoint(),
         pool.pod_cidr.to_string(),
@@ -51,7 +53,7 @@ fn sources(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
         ("POD_CIDR", pool.pod_cidr.to_string()),
         ("POOL_NO_PROXY", direct.join(",")),
     ]));
-    variables
+    Some(variables)
 }
 
 pub(crate) fn proxy(repos: &Repos) -> Env {
@@ -68,15 +70,11 @@ pub(crate) fn proxy(repos: &Repos) -> Env {
     variables
 }
 
-pub(crate) fn prepare(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Env {
-    let mut variables = sources(pool, member, repos);
-    variables.extend(env([
+pub(crate) fn prepare(pool: &Pool, member: &Member) -> Env {
+    env([
         ("ENDPOINT", pool.endpoint()),
         ("ENDPOINT_IP", space_separated(pool.api_addresses(member))),
-        // Empty: the script asks kubeadm for the image that matches the version.
-        ("SANDBOX_IMAGE", String::new()),
-    ]));
-    variables
+    ])
 }
 
 pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {

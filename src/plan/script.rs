@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::{
     Action, Plan, RunsOn, Step,
-    env::{ETCD, env as variables, extra_images, is_exempt},
+    env::{ETCD, env as variables, extra_images, is_exempt, sources},
     flannel,
 };
 use crate::model::{Epoch, FleetId, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName};
@@ -134,13 +134,16 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
         script.insert("POOLDECK_AWAITS_CNI".to_owned(), "1".to_owned());
     }
     let pool_env = match step.action {
-        Action::Preflight | Action::Prepare | Action::UpdateSources => variables([
-            ("CNI", pool.cni.to_string()),
-            (
-                "EXTRA_IMAGES",
-                extra_images(pool, plan.policy.awaits_cni).join(" "),
-            ),
-        ]),
+        Action::Preflight | Action::Prepare | Action::UpdateSources => {
+            script.extend(sources(pool, &step.target).unwrap_or_default());
+            variables([
+                ("CNI", pool.cni.to_string()),
+                (
+                    "EXTRA_IMAGES",
+                    extra_images(pool, plan.policy.awaits_cni).join(" "),
+                ),
+            ])
+        }
         Action::Network => variables([
             ("MANIFEST", flannel::manifest(pool)),
             ("FLANNEL_IMAGES", flannel::images(&pool.repos).join(" ")),

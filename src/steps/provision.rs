@@ -25,7 +25,6 @@ pub(super) const PREFLIGHT: StepSpec = StepSpec {
     waits_only: true,
     applies_to: AppliesTo::Joining,
     after: &[Action::Claim],
-    variables: &["MIRRORS", "VERSION"],
     ..StepSpec::new(
         script!("preflight"),
         RunsOn::Target,
@@ -42,7 +41,7 @@ pub(super) const PREPARE: StepSpec = StepSpec {
     timeout_s: 1800,
     applies_to: AppliesTo::Joining,
     after: &[Action::Preflight],
-    variables: &["VERSION", "PACKAGES", "IMAGES", "ENDPOINT", "ENDPOINT_IP"],
+    variables: &["ENDPOINT", "ENDPOINT_IP"],
     ..StepSpec::new(
         script!("prepare"),
         RunsOn::Target,

@@ -7,7 +7,7 @@ pub(super) const UPDATE_SOURCES: StepSpec = StepSpec {
     label: "updating",
     hint: "check `pooldeck_kubernetes` and `journalctl -u containerd`",
     timeout_s: 1800,
-    variables: &["VERSION", "IMAGES"],
+    variables: &["ENDPOINT", "ENDPOINT_IP"],
     ..StepSpec::new(
         script!("update-sources"),
         RunsOn::Target,

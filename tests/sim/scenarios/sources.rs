@@ -53,11 +53,7 @@ async fn pool_moves_to_a_private_registry_without_storing_its_password() {
 
     let grow = site.start(resize("web", "+1")).await;
     assert_eq!(site.wait_for_outcome(grow).await, Outcome::Succeeded);
-    assert!(
-        json!(site.run(grow).plan().steps)
-            .to_string()
-            .contains("harbor.example/k8s")
-    );
+    assert_eq!(site.run(grow).plan().pool.as_ref().unwrap().repos, repos);
     let stored = format!(
         "{manual} {:?} {:?}",
         site.store.list("").unwrap(),
