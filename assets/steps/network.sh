@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Installs Flannel from the objects in POOLDECK_MANIFEST (src/plan/flannel.rs). Runs on a control plane.
-# They are applied again only when the pool's Flannel images change, so an operator's edits survive a resize.
+# `pool set-sources` applies them again only if the Flannel images change.
 check() {
     applied=$(k -n kube-flannel get daemonset kube-flannel-ds --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/images}' 2>&1) ||
         inconclusive "$applied"

@@ -232,7 +232,6 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
     let mut ready = Vec::new();
     let mut etcd: Vec<IpAddr> = Vec::new();
     let mut init = None;
-    let has_flannel = change.pool.cni == Cni::Flannel;
     let mut network = Vec::new();
     // Workers wait until etcd membership is stable: a failed election would fail all their joins.
     let mut gate = Vec::new();
@@ -252,7 +251,7 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
             ),
         };
         let joined = builder.add(action, name, &needs, env);
-        if others.is_empty() && has_flannel {
+        if others.is_empty() && change.pool.cni == Cni::Flannel {
             network.push(builder.add(Action::Network, name, &[joined], Env::new()));
         }
         let node_ready = builder.add(
@@ -273,10 +272,6 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
     for (name, member) in joining(change, Role::Worker) {
         let mut needs = prepare(builder, change, name, member);
         needs.extend(&gate);
-        if has_flannel && init.is_none() {
-            // The images that Flannel was installed with may no longer be available to a new node.
-            needs = vec![builder.add(Action::Network, name, &needs, Env::new())];
-        }
         let env = env::join(name, member, &[], &change.pool.repos, !change.awaits_cni);
         let join = builder.add(Action::Join, name, &needs, env);
         let node_ready = builder.add(

@@ -289,7 +289,7 @@ impl Run {
     }
 
     /// Returns the outcome's label, distinguishing a replacement that completed despite a cancel,
-    /// and a shrink that removed nothing.
+    /// a shrink that removed nothing and a grow that added nothing.
     pub fn outcome_label(&self) -> Option<&'static str> {
         let outcome = self.outcome.as_ref()?;
         let policy = &self.plan().policy;
@@ -309,6 +309,15 @@ impl Run {
                 .all(|it| self.reverted.contains_key(it))
         {
             "reverted"
+        } else if matches!(outcome, Outcome::SucceededWithout(_))
+            && policy.leaving.is_empty()
+            && !policy.joining.is_empty()
+            && policy
+                .joining
+                .iter()
+                .all(|it| self.skipped.contains_key(it))
+        {
+            "failed"
         } else {
             self.result_label()?
         })

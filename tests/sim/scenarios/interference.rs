@@ -156,7 +156,7 @@ async fn control_plane_login_failure_is_not_blamed_on_joining_server() {
         ScriptFault::Slow(20),
         1,
     );
-    site.wait_for_step(run, Action::Network, &joining, &StepState::Verified)
+    site.wait_for_step(run, Action::Prepare, &joining, &StepState::Verified)
         .await;
     site.sim
         .set_connect_error(&host, Some(ConnectErrorKind::Authentication));
@@ -324,7 +324,7 @@ async fn start_slow_join_check(site: &TestSite) -> (RunId, ServerName) {
     let server = joining_server(&site.run(run), Role::Worker);
     site.sim
         .inject_fault(&server, "join", ScriptVerb::Check, ScriptFault::Slow(30), 1);
-    site.wait_for_step(run, Action::Network, &server, &StepState::Verified)
+    site.wait_for_step(run, Action::Prepare, &server, &StepState::Verified)
         .await;
     (run, server)
 }

@@ -36,8 +36,9 @@ async fn worker_that_fails_the_smoke_test_is_never_added() {
         .unwrap();
     assert!(node.ready && node.startup_taint);
 
-    assert_ne!(site.wait_for_outcome(id).await, Outcome::Succeeded);
+    site.wait_for_outcome(id).await;
     let run = site.run(id);
+    assert_eq!(run.outcome_label(), Some("failed"));
     assert!(
         run.skipped[&server]
             .to_string()

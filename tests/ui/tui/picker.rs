@@ -162,3 +162,12 @@ fn digits_after_plus_do_not_become_a_smaller_total() {
         (1, 0)
     );
 }
+
+#[test]
+fn new_pool_can_be_created_without_a_cni() {
+    let plan = Driver::at("N db Tab 8 Tab Tab Tab")
+        .shows("flannel")
+        .press("Space Enter Y")
+        .submitted_plan();
+    assert!(plan.request.to_string().contains("--cni none"));
+}
