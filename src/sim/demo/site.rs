@@ -96,7 +96,7 @@ pub fn build(
                 host.hardware.disk.0,
                 1.0 - LoadCurve::of(host).disk(),
             ));
-            if host.clock_ahead > 0.0 {
+            if host.clock_ahead > 30.0 {
                 host.disk.findings = preflight_findings();
             }
             if host.disk.etcd
