@@ -91,7 +91,10 @@ readiness() { k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={range
 is_ready_for_cni() { readiness | grep -qE '^(True|False .*NetworkPluginNotReady)'; }
 not_ready() {
     condition=$(readiness) || retry_later 'the API server is unreachable'
-    # Flannel's images are already on the node, but another CNI may still be downloading its own.
+    case $condition in
+        False*) ! is_pulling --field-selector "spec.nodeName=$POOLDECK_NODE" || keep_waiting "node $POOLDECK_NODE is still pulling images" ;;
+    esac
+    # Another CNI may need longer to start.
     case $POOLDECK_CNI:$condition in
         flannel:False*) give_up=fail ;;
         *) give_up=retry_later ;;

@@ -50,7 +50,10 @@ containerd_load() { containerd_settings=$(containerd_dump "$(containerd_file)" |
 # containerd_get TABLE KEY: prints a string, or the strings of an array one per line.
 containerd_get() { say "$containerd_settings" | awk -F "'" -v key="$1 $2 = " 'index($0, key) == 1 { $0 = substr($0, length(key)); for (i = 2; i < NF; i += 2) print $i }'; }
 containerd_has() { case $containerd_settings in *"$1"*) ;; *) return 1 ;; esac; }
-registry_config_path() { containerd_get "$cri_images.registry" config_path | grep . || say /etc/containerd/certs.d; }
+# containerd 2.2.0 defaults to a list, which its transfer service takes for one directory (containerd issue 12636).
+registry_config_path() {
+    containerd_get "$cri_images.registry" config_path | grep -vxF /etc/containerd/certs.d:/etc/docker/certs.d | grep . || say /etc/containerd/certs.d
+}
 
 # Prints `REGISTRY URL...` for each registry with mirrors. An insecure registry is tried over HTTPS first, then HTTP.
 registry_endpoints() {
@@ -80,6 +83,7 @@ containerd_required() {
         done
     else
         say "$cri_images.registry config_path = '$(registry_config_path)'"
+        case $(registry_config_path) in *:*) say "$cri_images use_local_image_pull = true" ;; esac
     fi
 }
 containerd_credentials() {
@@ -104,10 +108,16 @@ containerd_migrate() {
 registry_tables() { say "$document" | awk -v want="$1" -v prefix="[$cri_images.registry." '/^ *\[/ { inside = index($1, prefix) } inside + 0 == want'; }
 # A tool that rewrites the file drops our mark but keeps the credentials, which must not pass as the site's own.
 containerd_remark() { ! has_marker registry-credentials || [ ! -e "$config" ] || grep -q "$MARK" "$config" || sed -i "1i # $MARK" "$config"; }
+# Whether our file was edited, including edits that a change of sources has since merged.
+containerd_is_edited() {
+    grep -qs "$MARK" "$config" || return 1
+    [ -n "$(remembered containerd-edited)" ] || ! remembered containerd-checksums | grep -qxF "$(cksum <"$config")"
+}
 # containerd_configure WORKDIR SANDBOX_IMAGE
 containerd_configure() {
     config=$(containerd_file)
     containerd_remark
+    ! containerd_is_edited || remember containerd-edited yes
     # The site may have corrected its file since a failed attempt.
     [ ! -e "$config" ] || grep -q "$MARK" "$config" || rm -f "$config.pooldeck-kept"
     keep_file "$config"
@@ -131,9 +141,11 @@ containerd_configure() {
     toml_set '. imports = []' <"$1/importing.toml" >"$1/config.toml"
     ! grep -s '^ *imports' "$site" | grep -qvF '[]' || containerd_keep_imports "$1"
     [ -z "${registry_auth:-}" ] || set_marker registry-credentials
-    [ -n "$current" ] && [ "$current" = "$(containerd_dump "$1/config.toml")" ] ||
-        containerd_write "$config" 600 "# $MARK; the original is restored when this server leaves its pool
-$(cat "$1/config.toml")"
+    if [ -z "$current" ] || [ "$current" != "$(containerd_dump "$1/config.toml")" ]; then
+        document=$(say "# $MARK; the original is restored when this server leaves its pool"; cat "$1/config.toml")
+        remember containerd-checksums "$(say "$document" | cksum)"
+        containerd_write "$config" 600 "$document"
+    fi
     containerd_load
     unmet=$(containerd_unmet "$required")
     [ -z "$unmet" ] || fail "containerd $(containerd_version) ignores required settings
@@ -186,10 +198,18 @@ containerd_start() {
     }
     clear_marker containerd-restart
 }
+# Credentials can be removed reliably only from the canonical form.
+containerd_save_edits() {
+    document=$(containerd_dump "$config") || { say "discarding the edits to $config, because containerd cannot load it"; return 0; }
+    write_file "$config.edited-$POOLDECK_RUN" 600 "$(say "$document" | awk -v prefix="[$cri_images.registry." '
+        /^ *\[/ { secret = index($1, prefix) && !index($1, prefix "mirrors") } !secret')"
+    say "$config was edited; saved a copy without registry credentials as $config.edited-$POOLDECK_RUN"
+}
 # Call before restoring the kept files.
 containerd_begin_restore() {
     config=$(containerd_file)
     containerd_remark
+    ! containerd_is_edited || containerd_save_edits
     clear_marker registry-credentials
     ! grep -qs "$MARK" "$config" /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf ||
         ! systemctl -q is-active containerd || set_marker containerd-restart

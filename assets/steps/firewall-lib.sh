@@ -13,11 +13,16 @@ firewall_manager() {
         say ufw
     fi
 }
-# The ports are open to any source, so that adding a node changes no other node.
+# Prints `PORT/PROTOCOL [SOURCE]`. Only the API server is open to any source.
 firewall_ports() {
-    say 10250/tcp
-    [ "${POOLDECK_CNI:-flannel}" != flannel ] || say 8472/udp
-    [ "$POOLDECK_ROLE" = worker ] || printf '%s\n' 6443/tcp 2379/tcp 2380/tcp
+    [ "$POOLDECK_ROLE" = worker ] || say 6443/tcp
+    for network in $POOLDECK_NODE_NETWORKS; do
+        # ufw lists rules in these short forms.
+        network=${network%/32} && network=${network#0.0.0.0/0}
+        say "10250/tcp $network"
+        [ "${POOLDECK_CNI:-flannel}" != flannel ] || say "8472/udp $network"
+        [ "$POOLDECK_ROLE" = worker ] || printf '%s\n' "2379/tcp $network" "2380/tcp $network"
+    done
 }
 firewall_missing() { [ -z "$(firewall_manager)" ] || "$(firewall_manager)_missing"; }
 firewall_open() {
@@ -45,7 +50,7 @@ firewall_run() {
 ufw_missing() {
     existing=$(timeout 20 ufw show added) || return
     {
-        firewall_ports | sed 's/^/allow /'
+        firewall_ports | sed -E 's|^([0-9]+)/(...) (.+)|from \3 to any port \1 proto \2|; s/ $//; s/^/allow /'
         printf '%s\n' "allow from $POOLDECK_POD_CIDR" "route allow from $POOLDECK_POD_CIDR" "route allow to $POOLDECK_POD_CIDR"
     } | grep -vxF "$(say "$existing" | sed -E 's/^ufw //; s/ comment .*//; s/ log(-all)? / /; s/(deny|reject|limit) /allow /')" || :
 }
@@ -66,13 +71,18 @@ firewalld_zones() {
         $1 == "sources:" && zone !~ /^(drop|block|trusted)$/ { print zone }
         END { exit !bound }' || timeout 20 firewall-cmd --get-default-zone
 }
-# A rule is `ZONE port=PORT|source=CIDR [--permanent]`.
+# A rule is `ZONE port=PORT|PORT@CIDR|source=CIDR [--permanent]`.
 firewalld_missing() {
     zones=$(firewalld_zones) || return
     for scope in '' --permanent; do
         for zone in $(say "$zones" | sort -u); do
             existing=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone="$zone" --list-ports) || return
-            for port in $(firewall_ports); do
+            rich_rules=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone="$zone" --list-rich-rules) || return
+            firewall_ports | while read -r port network; do
+                if [ -n "$network" ]; then
+                    say "$rich_rules" | grep -qxF "$(firewalld_rich_rule "$port@$network")" || say "$zone $port@$network $scope"
+                    continue
+                fi
                 # Removing a port later would split a range that contains it.
                 say "$existing" | tr ' ' '\n' | awk -F '[-/]' -v port="${port%/*}" -v protocol="${port#*/}" '
                     NF && $NF == protocol && $1 <= port && port <= $(NF - 1) { found = 1 }
@@ -83,7 +93,9 @@ firewalld_missing() {
         say "$existing" | grep -qwF "$POOLDECK_POD_CIDR" || say "trusted source=$POOLDECK_POD_CIDR $scope"
     done
 }
-firewalld_add() { firewall_run firewall-cmd ${3:+"$3"} --zone="$1" "--add-$2"; }
+firewalld_rich_rule() { say "$1" | sed -E 's|(.*)/(.*)@(.*)|rule family="ipv4" source address="\3" port port="\1" protocol="\2" accept|'; }
+firewalld_entry() { case $1 in *@*) say "rich-rule=$(firewalld_rich_rule "$1")" ;; *) say "$1" ;; esac; }
+firewalld_add() { firewall_run firewall-cmd ${3:+"$3"} --zone="$1" "--add-$(firewalld_entry "$2")"; }
 firewalld_remove() {
     if systemctl -q is-active firewalld; then
         set -- "$1" "$2" firewall-cmd ${3:+"$3"}
@@ -92,7 +104,7 @@ firewalld_remove() {
     else
         return 0
     fi
-    zone=$1 entry=$2
+    zone=$1 entry=$(firewalld_entry "$2")
     shift 2
     present=0
     timeout 20 "$@" --zone="$zone" "--query-$entry" >/dev/null 2>&1 </dev/null || present=$?

@@ -237,6 +237,16 @@ pod_warnings() {
         } | sed -E "s/ \"[0-9a-f]{64}\"//; s/^/pod $pod_name: /"
     done
 }
+# is_pulling SELECTOR...: whether a matching Pending pod has started an image pull that has neither finished nor failed.
+is_pulling() {
+    for pod_uid in $(k get pods -A "$@" -o 'jsonpath={.items[?(@.status.phase=="Pending")].metadata.uid}'); do
+        k get events -A --field-selector "involvedObject.uid=$pod_uid" -o 'jsonpath={range .items[*]}{.reason} {.involvedObject.fieldPath}{"\n"}{end}' | awk '
+            $1 == "Pulling" { started[$2] = 1 }
+            $1 == "Pulled" || $1 == "Failed" { ended[$2] = 1 }
+            END { for (container in started) if (!(container in ended)) exit 0; exit 1 }' && return 0
+    done
+    return 1
+}
 # Fails if the Node named POOLDECK_NODE is no longer the planned machine.
 require_same_node() {
     machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') || retry_later 'the API server is unreachable'

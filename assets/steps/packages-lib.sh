@@ -15,8 +15,8 @@
 # Repositories exist only in PACKAGE_DIR while a step runs, so they cannot conflict with the host's own.
 PACKAGE_DIR=/var/cache/pooldeck
 PACKAGE_LOG=/run/pooldeck/packages.log
-export HELD_PACKAGES='kubelet kubeadm kubectl'
-export NOT_UPGRADED="$HELD_PACKAGES kubernetes-cni cri-tools containerd containerd.io"
+export HELD_PACKAGES='kubelet kubeadm kubectl containerd containerd.io'
+export NOT_UPGRADED="$HELD_PACKAGES kubernetes-cni cri-tools"
 # The only packages that an installation may remove: containerd.io conflicts with them.
 export REPLACEABLE='containerd|runc'
 
@@ -92,9 +92,11 @@ keys found: $(pgp_keys "$key_file.all" | cut -d ' ' -f 1 | grep . || say none)" 
     packages add_repository "$1" "$2" "$key_file"
 }
 
+# Like `available`, but oldest first and without prereleases.
+packages_offered() { packages available "$1" | grep -v '^[0-9.]*~' | sort -uV; }
 # packages_select NAME PREFIX: sets selected_version and selected_spec to the newest release whose version starts with PREFIX.
 packages_select() {
-    offered=$(packages available "$1" | grep -v '^[0-9.]*~' | sort -uV)
+    offered=$(packages_offered "$1")
     selected=$(say "$offered" | awk -v prefix="$2" 'substr($1, 1, length(prefix)) == prefix ""' | tail -n 1)
     [ -n "$selected" ] || fail "the package repository has no $1${2:+ $2*}
 newest available: $(say "${offered:-none}" | tail -n 3 | cut -d ' ' -f 1 | xargs)" \

@@ -16,7 +16,10 @@ list_findings() {
     [ "$(id -u)" = 0 ] || return 0
     # In parallel, so that all connection timeouts fit into the captain's limit of 15 s.
     for url in ${POOLDECK_MIRRORS:-}; do check_source "$url" & done
-    has containerd || check_source "${POOLDECK_CONTAINERD_PACKAGES:-}" &
+    # Outside a run, it is not known whether the pool will use these images.
+    if [ -n "${POOLDECK_CNI:-}" ]; then severity=blocker; else severity=warning; fi
+    for url in $(extra_registries); do check_source "$url" "$severity" & done
+    { has containerd && containerd_is_compatible; } || check_source "${POOLDECK_CONTAINERD_PACKAGES:-}" &
     [ -d /run/systemd/system ] || blocker systemd 'systemd is not running' 'boot the server with systemd'
     check_mounts
     check_swap
@@ -133,6 +136,15 @@ connect() {
     cause=$(say "${cause:-Connection timed out}" | sed 's/.*: //; q')
     return 1
 }
+# Prints the URL of the registry, or of its first mirror, for the images that are not in kubeadm's registry.
+extra_registries() {
+    for image in ${POOLDECK_EXTRA_IMAGES:-}; do
+        host=${image%%/*}
+        [ "$host" != "${POOLDECK_IMAGES%%/*}" ] || continue
+        say "${POOLDECK_REGISTRY_MIRRORS:-}" | awk -v host="$host" '$1 == host {print $2}' | grep . || say "https://$host"
+    done | sed 's|//docker.io$|//registry-1.docker.io|' | sort -u
+}
+# check_source URL [blocker|warning]
 # Tests only the connection: the CA and credentials are not installed before the prepare step.
 check_source() {
     url=${1%% *}
@@ -144,7 +156,7 @@ check_source() {
     if [ -n "$proxy" ]; then
         # no_proxy may exempt the URL.
         connect "$proxy" || (connect "$url") ||
-            blocker source-unreachable "proxy $address is unreachable: $cause" 'check `proxy` in `pooldeck_kubernetes`, and /etc/environment'
+            "${2:-blocker}" source-unreachable "proxy $address is unreachable: $cause" 'check `proxy` in `pooldeck_kubernetes`, and /etc/environment'
         return 0
     fi
     # The package manager and containerd may have proxy settings of their own.
@@ -152,14 +164,17 @@ check_source() {
     ! connect "$url" || return 0
     # An insecure registry may still serve only HTTPS.
     case $url in http://*/v2/) ! (connect "https://${url#http://}") || return 0 ;; esac
-    blocker source-unreachable "$address is unreachable: $cause" 'check DNS and the firewall, or set a mirror or `proxy` in `pooldeck_kubernetes`'
+    "${2:-blocker}" source-unreachable "$address is unreachable: $cause" 'check DNS and the firewall, or set a mirror or `proxy` in `pooldeck_kubernetes`'
 }
 
 # CoreDNS forwards to the node's resolvers. With systemd-resolved, kubeadm selects its list of upstream servers.
 check_resolver() {
     file=/etc/resolv.conf
     ! systemctl -q is-active systemd-resolved || file=/run/systemd/resolve/resolv.conf
-    if ! grep -qs '^[[:space:]]*nameserver' "$file"; then
+    file=${POOLDECK_RESOLV_CONF-$file}
+    if [ -z "$file" ]; then
+        : # An empty `resolvConf` keeps pods from inheriting any resolver.
+    elif ! grep -qs '^[[:space:]]*nameserver' "$file"; then
         blocker resolv-conf "$file is missing or has no nameserver, so CoreDNS cannot start" 'configure a nameserver'
     elif loopback=$(grep -m 1 -oE '^nameserver[[:space:]]+(127\.[0-9.]+|::1$)' "$file"); then
         blocker resolver-loop "$file has nameserver ${loopback##*[[:space:]]}, which causes a CoreDNS forwarding loop" 'use a nameserver that pods can reach'

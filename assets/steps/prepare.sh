@@ -30,7 +30,7 @@ missing_packages() {
     [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
     # The kubelet only recommends it, but the portmap plugin and cleanup need it.
     has iptables || say iptables
-    for name in $HELD_PACKAGES; do
+    for name in kubelet kubeadm kubectl; do
         case $(packages_version "$name") in "$version-"*) ;; *) say "$name" ;; esac
     done
 }
@@ -60,7 +60,9 @@ select_containerd() {
         fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
     [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages \
         "$POOLDECK_CONTAINERD_PACKAGES" "${POOLDECK_CONTAINERD_PACKAGES_KEY:-}" "${POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT:-}"
-    packages_select containerd.io 2.
+    series=${POOLDECK_CONTAINERD_SERIES:-2}.
+    packages_offered containerd.io | grep -q "^${series%.}\." || series=2.
+    packages_select containerd.io "$series"
     containerd_is_compatible "${selected_version:?}" ||
         fail "Kubernetes $version needs containerd $POOLDECK_CONTAINERD_MIN, but the repository has only $selected_version" \
             'update the mirror, or change `containerd_packages` in `pooldeck_kubernetes`'
@@ -210,7 +212,7 @@ check() {
     [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || { unsatisfied 'kernel settings would not survive a reboot'; return; }
     missing=$(missing_packages)
     [ -z "$missing" ] || { unsatisfied "packages are missing: $(printf '%s' "$missing" | tr '\n' ' ')"; return; }
-    packages is_held || { unsatisfied 'the Kubernetes packages are not held'; return; }
+    packages is_held || { unsatisfied 'the Kubernetes and containerd packages are not held'; return; }
     [ -e "$kubelet_dropin" ] || { unsatisfied 'the kubelet unit is not configured'; return; }
     missing=$(firewall_missing) || inconclusive 'cannot read the firewall rules'
     [ -z "$missing" ] || { unsatisfied "firewall rules are missing: $missing"; return; }

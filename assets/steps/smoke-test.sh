@@ -16,13 +16,13 @@ apply() {
     require_same_node
     say "starting a test pod on $POOLDECK_NODE"
     poll create_pod || test_failed 'the test pod was rejected' 'allow the pod in the namespace `kube-system`'
-    poll pod_is_running || test_failed 'the test pod did not start' 'check `journalctl -u containerd -u kubelet` on that server, and the `smoke_image` setting'
+    poll_while_pulling pod_is_running --field-selector "spec.nodeName=$POOLDECK_NODE" || test_failed 'the test pod did not start' 'check `journalctl -u containerd -u kubelet` on that server, and the `smoke_image` setting'
     say 'waiting for CoreDNS on another node'
-    poll find_peers || test_failed 'no CoreDNS pod is Ready on another node' 'check `kubectl -n kube-system describe pods -l k8s-app=kube-dns`' dns_events
+    poll_while_pulling find_peers -l k8s-app=kube-dns || test_failed 'no CoreDNS pod is Ready on another node' 'check `kubectl -n kube-system describe pods -l k8s-app=kube-dns`' dns_events
     peers=$output
     say 'testing pod, Service and DNS traffic'
     poll test_traffic || case $status in
-        11) test_failed 'the test pod cannot reach a pod on another node' "allow the CNI's traffic between the nodes (Flannel: UDP port 8472) and forwarding from the pod CIDR" ;;
+        11) test_failed 'the test pod cannot reach a pod on another node' "allow the CNI's traffic between the nodes (Flannel: UDP port 8472) and forwarding from the pod CIDR; for a new subnet, check \`node_networks\` and run \`pooldeck pool set-sources $POOLDECK_POOL\`" ;;
         12) test_failed 'the test pod cannot reach a Service' 'check kube-proxy on that node, and that its firewall forwards traffic from the pod CIDR' ;;
         13) test_failed 'the test pod cannot resolve cluster DNS' "check the CoreDNS logs and the kubelet's clusterDNS setting" ;;
         *) test_failed 'cannot run commands in the test pod' 'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`' ;;
@@ -39,6 +39,16 @@ poll() {
         status=$?
         [ "$(uptime_seconds)" -lt "$deadline" ] || return 1
         sleep 0.5
+    done
+}
+# poll_while_pulling COMMAND SELECTOR...: like poll, but extends the deadline while a matching pod pulls an image.
+poll_while_pulling() {
+    condition=$1
+    shift
+    until poll "$condition"; do
+        is_pulling "$@" || return 1
+        say 'waiting for an image pull'
+        deadline=$(($(uptime_seconds) + limit))
     done
 }
 

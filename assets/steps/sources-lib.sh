@@ -135,9 +135,6 @@ start_pulls() {
 finish_pulls() {
     wait
     [ -s "$work/pull-errors" ] || return 0
-    set -- "$(with_cause 'failed to pull images' "$work/pull-errors" .)" \
+    retry_later "$(with_cause 'failed to pull images' "$work/pull-errors" .)" \
         'check the image names, and `registry_credentials`, `registry_mirrors`, `ca_certificates` and `proxy` in `pooldeck_kubernetes`'
-    # Neither tool has distinct exit codes. An error that is not recognized here is only retried.
-    ! grep -qE 'code = NotFound|: not found|401 Unauthorized|403 Forbidden|authorization failed|x509:' "$work/pull-errors" || fail "$@"
-    retry_later "$@"
 }

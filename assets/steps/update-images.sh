@@ -1,5 +1,6 @@
 # shellcheck shell=sh
 # Moves kube-proxy, CoreDNS and kubeadm's `imageRepository` to POOLDECK_IMAGES, keeping their tags. Runs on a control plane.
+# Then waits until they and Flannel have rolled out on the Ready nodes.
 # Facts: kubeadm names the CoreDNS image coredns/coredns on registry.k8s.io, and coredns elsewhere. `kubeadm upgrade` reads
 # the repository from the kubeadm-config ConfigMap.
 workloads='daemonset/kube-proxy deployment/coredns'
@@ -14,6 +15,38 @@ moved_image() {
     esac
 }
 
+# unfinished_pods NAMESPACE KIND/NAME SELECTOR: prints `POD [REASON...]` for each pod on ready_nodes that is outdated or not Ready.
+# `kubectl rollout status` would also wait for pods on other nodes, and for a CoreDNS replica that cannot be scheduled.
+unfinished_pods() {
+    wanted=$(k -n "$1" get "$2" --ignore-not-found -o 'jsonpath={.spec.template.spec.initContainers[*].image} {.spec.template.spec.containers[*].image}') || return
+    [ -n "$wanted" ] || return 0
+    fields='{.metadata.name}|{.spec.nodeName}|{.spec.initContainers[*].image} {.spec.containers[*].image}|{.status.conditions[?(@.type=="Ready")].status}'
+    reasons='{.status.initContainerStatuses[*].state.waiting.reason} {.status.containerStatuses[*].state.waiting.reason}'
+    pods=$(k -n "$1" get pods -l "$3" --field-selector 'status.phase!=Failed,status.phase!=Succeeded' -o "jsonpath={range .items[*]}$fields|$reasons{\"\\n\"}{end}") || return
+    say "$pods" | awk -F '|' -v nodes=" $ready_nodes " -v wanted="$wanted" '$2 != "" && index(nodes, " " $2 " ") && ($3 != wanted || $4 != "True") {print $1, $5}'
+}
+list_unfinished() {
+    nodes=$(k get nodes -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status} {.metadata.name}{"\n"}{end}') || return
+    ready_nodes=$(say "$nodes" | sed -n 's/^True //p' | xargs)
+    unfinished_pods kube-flannel daemonset/kube-flannel-ds app=flannel &&
+        unfinished_pods kube-system daemonset/kube-proxy k8s-app=kube-proxy &&
+        unfinished_pods kube-system deployment/coredns k8s-app=kube-dns
+}
+await_rollouts() {
+    deadline=$(($(uptime_seconds) + ${POOLDECK_DEADLINE:-45}))
+    say 'waiting for Flannel, kube-proxy and CoreDNS'
+    while :; do
+        unfinished=$(list_unfinished) || keep_waiting 'the API server is unreachable'
+        [ -n "$unfinished" ] || return 0
+        [ "$(uptime_seconds)" -lt "$deadline" ] || break
+        sleep 2
+    done
+    broken=$(say "$unfinished" | awk '/ (ErrImagePull|ImagePullBackOff|InvalidImageName|CrashLoopBackOff)/ {print $1; exit}')
+    [ -z "$broken" ] || retry_later "pod $broken cannot start
+$(pod_warnings --field-selector "metadata.name=$broken")" 'cancel the run, correct the images or credentials in `pooldeck_kubernetes`, and repeat the command'
+    keep_waiting "pods that are not updated and Ready: $(say "$unfinished" | wc -l)" 'a NotReady node can block a rollout; repair or remove it'
+}
+
 check() {
     config=$(k -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}') || inconclusive 'the API server is unreachable'
     say "$config" | grep -qxF "imageRepository: $POOLDECK_IMAGES" || { unsatisfied 'kubeadm uses another registry'; return; }
@@ -21,6 +54,8 @@ check() {
         image=$(current_image "$workload") || inconclusive 'the API server is unreachable'
         [ "$image" = "$(moved_image "$image")" ] || { unsatisfied "$workload uses $image"; return; }
     done
+    unfinished=$(list_unfinished) || inconclusive 'the API server is unreachable'
+    [ -z "$unfinished" ] || unsatisfied "pod ${unfinished%% *} is not updated and Ready"
 }
 
 apply() {
@@ -31,4 +66,5 @@ apply() {
     done
     k -n kube-system get configmap kubeadm-config -o json | sed 's|\(\\nimageRepository: \)[^\\]*|\1'"$POOLDECK_IMAGES|" | k replace -f - ||
         retry_later 'failed to update the kubeadm-config ConfigMap'
+    await_rollouts
 }

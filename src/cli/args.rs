@@ -62,6 +62,12 @@ impl Cli {
                 "dashboard options cannot precede a command",
             ));
         }
+        if flags::has_unused_output(&matches) {
+            return Err(Self::command().error(
+                clap::error::ErrorKind::ArgumentConflict,
+                "this command does not support `--output`",
+            ));
+        }
         Ok(Self {
             command,
             global,
@@ -74,6 +80,7 @@ impl Cli {
 #[derive(Debug, Parser)]
 #[command(name = "pooldeck", version, about = ABOUT, long_about = None, after_help = EXIT_CODES)]
 #[command(max_term_width = 100, disable_help_subcommand = true)]
+#[command(arg = flags::output().help("Output format, for commands that have JSON output"))]
 struct RootArgs {
     #[command(subcommand)]
     command: Option<CliCommand>,

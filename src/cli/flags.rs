@@ -5,7 +5,7 @@ use std::{
     path::{self, PathBuf},
 };
 
-use clap::{Arg, ArgMatches, Args, arg};
+use clap::{Arg, ArgMatches, Args, arg, parser::ValueSource};
 
 use crate::plan::command::{PROGRAM, quoted};
 
@@ -98,14 +98,12 @@ pub struct CommandFlags {
 }
 
 impl CommandFlags {
-    pub(super) fn from_matches(matches: &ArgMatches) -> Self {
-        if let Some((_, subcommand)) = matches.subcommand() {
-            return Self::from_matches(subcommand);
-        }
+    pub(super) fn from_matches(root: &ArgMatches) -> Self {
+        let matches = leaf(root);
         let is_set = |id| matches!(matches.try_get_one::<bool>(id), Ok(Some(true)));
         let value = |id| matches.try_get_one::<String>(id).ok().flatten().cloned();
         Self {
-            json: value("output").as_deref() == Some("json"),
+            json: explicit_output(matches).or(explicit_output(root)) == Some("json"),
             plan_only: is_set("plan-only"),
             plan: value("plan"),
             verbose: is_set("verbose"),
@@ -114,6 +112,29 @@ impl CommandFlags {
             wait: (is_set("wait") || is_set("no-wait")).then(|| is_set("wait")),
         }
     }
+}
+
+/// Returns the matches of the innermost subcommand.
+fn leaf(matches: &ArgMatches) -> &ArgMatches {
+    matches.subcommand().map_or(matches, |(_, it)| leaf(it))
+}
+
+fn output_format(matches: &ArgMatches) -> Option<&str> {
+    matches
+        .try_get_one::<String>("output")
+        .ok()?
+        .map(String::as_str)
+}
+
+fn explicit_output(matches: &ArgMatches) -> Option<&str> {
+    output_format(matches)
+        .filter(|_| matches.value_source("output") == Some(ValueSource::CommandLine))
+}
+
+/// Returns whether a leading `--output` is not followed by a command that has this flag.
+pub(super) fn has_unused_output(root: &ArgMatches) -> bool {
+    explicit_output(root).is_some()
+        && (root.subcommand().is_none() || output_format(leaf(root)).is_none())
 }
 
 /// The flags of every command that previews a plan and starts a run.

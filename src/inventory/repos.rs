@@ -10,6 +10,7 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use ipnet::Ipv4Net;
 
 use super::{
     InventoryError, nearest,
@@ -65,6 +66,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         proxy: fields.get("proxy", proxy),
         ca_certificates: fields.get("ca_certificates", certificates),
         allow_cgroup_v1: fields.get("allow_cgroup_v1", boolean) == Some(true),
+        node_networks: fields.get("node_networks", networks),
         cluster_configuration: fields.get("cluster_configuration", parse_overrides),
         kubelet_configuration: fields.get("kubelet_configuration", parse_overrides),
         kube_proxy_configuration: fields.get("kube_proxy_configuration", parse_overrides),
@@ -247,6 +249,22 @@ fn key_url(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
 /// Reads `URL` or `URL SUITE COMPONENT...`.
 fn repository(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     url(key, node, errors, &[&PLACEHOLDERS[..], &[" "]].concat())
+}
+
+fn networks(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<Ipv4Net> {
+    let networks = items(key, node, errors).iter().filter_map(|item| {
+        let network = text(key, item, errors)?.parse::<Ipv4Net>().ok();
+        network.map(|it| it.trunc()).or_else(|| {
+            let message = format!("`{key}` has an invalid IPv4 CIDR");
+            reject(
+                item,
+                errors,
+                message,
+                "write networks such as `10.0.0.0/24`",
+            )
+        })
+    });
+    networks.collect()
 }
 
 fn mirrors(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<String>> {

@@ -28,6 +28,8 @@ struct Candidate {
     server: Server,
     /// `pooldeck_use` is false, not merely unset.
     opted_out: bool,
+    /// Its connection settings have no faults. Otherwise only its opt-out counts.
+    is_usable: bool,
     /// The SSH address and explicit node IP, each with the place that sets it.
     addresses: Vec<(String, FileLocation)>,
 }
@@ -55,7 +57,7 @@ pub(super) fn resolve(
     }
     let candidates = drafts
         .into_iter()
-        .filter_map(|it| it.finish(&defaults, project, report));
+        .map(|it| it.finish(&defaults, project, report));
     reject_duplicates(candidates.collect(), report)
 }
 
@@ -119,13 +121,8 @@ impl<'h> Draft<'h> {
         }
     }
 
-    /// Reports the host's faults. Returns `None` if it is not known how to connect to it.
-    fn finish(
-        self,
-        defaults: &Vars,
-        project: &Project<'_>,
-        report: &mut Report,
-    ) -> Option<Candidate> {
+    /// Reports the host's faults.
+    fn finish(self, defaults: &Vars, project: &Project<'_>, report: &mut Report) -> Candidate {
         let Self {
             name,
             host,
@@ -174,7 +171,6 @@ impl<'h> Draft<'h> {
         }
         if !is_usable {
             report.skipped.push(name.to_owned());
-            return None;
         }
         let location = |keys: &[&str]| {
             let at = keys.iter().find_map(|key| settings.position(key));
@@ -192,11 +188,12 @@ impl<'h> Draft<'h> {
                 .node_address
                 .map(|ip| (ip.to_string(), location(&["pooldeck_address"]))),
         );
-        Some(Candidate {
+        Candidate {
             server,
             opted_out: enabled == Some(false),
+            is_usable,
             addresses,
-        })
+        }
     }
 }
 
@@ -207,10 +204,11 @@ fn reject_duplicates(
 ) -> BTreeMap<ServerName, Server> {
     candidates.sort_by_cached_key(|it| (!it.server.enabled, it.server.inventory_name.is_some()));
     let mut servers = BTreeMap::<ServerName, Server>::new();
-    let mut owners = BTreeMap::<_, (ServerName, FileLocation)>::new();
+    let mut owners = BTreeMap::<(String, _), (ServerName, FileLocation)>::new();
     'candidates: for Candidate {
         server,
         opted_out,
+        is_usable,
         addresses,
     } in candidates
     {
@@ -224,6 +222,22 @@ fn reject_duplicates(
             hint,
             ansible_output: None,
         };
+        if !is_usable {
+            for (address, location) in addresses.iter().filter(|_| opted_out) {
+                // The fault may hide its bastion, so the address matches behind any.
+                let owner = owners
+                    .iter()
+                    .find(|((it, _), (other, _))| it == address && servers[other].enabled);
+                if let Some((_, (other, first))) = owner {
+                    let hint = format!("first used at {first}; list each machine only once");
+                    let shared = format!("address `{address}`");
+                    report
+                        .errors
+                        .push(conflict(&servers[other], shared, location.clone(), hint));
+                }
+            }
+            continue;
+        }
         if let Some(other) = servers.get(&server.name) {
             let shared = format!("node name `{}`", server.name);
             let hint = format!("first used at {}; rename one of them", other.location);

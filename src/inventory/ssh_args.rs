@@ -175,7 +175,9 @@ fn proxy_command(command: &str, insecure: &mut Vec<String>) -> Result<String, &'
     if command.contains("sshpass -p") {
         return Err("`sshpass -p` exposes the password to other users; use a key for the bastion");
     }
-    let mut parts = command.split(" -o");
+    let words: Vec<_> = command.split(' ').map(separate_option_flag).collect();
+    let separated = words.join(" ");
+    let mut parts = separated.split(" -o");
     let mut kept = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let start = part.trim_start();
@@ -190,5 +192,55 @@ fn proxy_command(command: &str, insecure: &mut Vec<String>) -> Result<String, &'
             _ => kept.extend([" -o", part]),
         }
     }
-    Ok(kept)
+    // A shell accepts many more spellings than can be removed safely.
+    let unquoted = kept.replace(['"', '\'', '\\'], "").replace('=', " ");
+    let words: Vec<_> = unquoted.split_whitespace().collect();
+    if words.windows(2).any(|pair| {
+        let name = split_option_flag(pair[0]).map_or(pair[0], |(_, name)| name);
+        weakens_host_keys(name, pair[1])
+    }) {
+        return Err("remove the options that skip host key verification from ProxyCommand");
+    }
+    Ok(if kept == separated {
+        command.to_owned()
+    } else {
+        kept
+    })
+}
+
+/// Splits a word such as `-qoName` into the flags before `o` and the rest.
+fn split_option_flag(word: &str) -> Option<(&str, &str)> {
+    let is_switch = |c: char| c.is_ascii_alphanumeric() && !FLAGS_WITH_VALUE.contains(c);
+    word.strip_prefix('-')?
+        .split_once('o')
+        .filter(|(flags, _)| flags.chars().all(is_switch))
+}
+
+/// Rewrites `-qo` as `-q -o`.
+fn separate_option_flag(word: &str) -> String {
+    match split_option_flag(word) {
+        Some((flags, rest)) if !flags.is_empty() => format!("-{flags} -o{rest}"),
+        _ => word.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::proxy_command;
+
+    #[test]
+    fn proxy_command_cannot_skip_host_keys() {
+        for (command, expected) in [
+            ("ssh -qo StrictHostKeyChecking=no jump", Some("ssh -q jump")),
+            (
+                "ssh -4qoStrictHostKeyChecking=no -lroot jump",
+                Some("ssh -4q -lroot jump"),
+            ),
+            ("ssh -qo Port=2 jump", Some("ssh -qo Port=2 jump")),
+            ("ssh '-oStrictHostKeyChecking no' jump", None),
+        ] {
+            let kept = proxy_command(command, &mut Vec::new()).ok();
+            assert_eq!(kept.as_deref(), expected, "{command}");
+        }
+    }
 }

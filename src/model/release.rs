@@ -25,6 +25,8 @@ pub struct Release {
     pub end_of_life: Date,
     /// The oldest containerd that a joining server may keep.
     pub containerd: Version,
+    /// The containerd minor version to install if the repository has it, such as `2.3`.
+    pub containerd_series: String,
 }
 
 impl Release {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -61,6 +62,10 @@ pub struct Repos {
     pub ca_certificates: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub allow_cgroup_v1: bool,
+    /// Sources that host firewalls admit to the kubelet, etcd and VXLAN. Empty selects the subnets
+    /// of the enabled servers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_networks: Vec<Ipv4Net>,
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_configuration: Overrides,
     #[serde(skip_serializing_if = "is_default")]

@@ -250,7 +250,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     }
     if !resolution.incoming.is_empty() {
         draft.note_repos(context, &repos);
-        draft.note_firewall();
+        draft.allow_node_networks(context);
         draft.note_smoke_test();
         draft.note_reservations();
     }

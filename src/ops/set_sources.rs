@@ -81,6 +81,7 @@ impl Operation for SetSources {
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         draft.policy.must_be_enabled = targets.iter().map(|(name, _)| (*name).clone()).collect();
         draft.baseline(context, old);
+        draft.allow_node_networks(context);
         draft.note_rollback("the run pauses at the first failure");
         draft.note_rollback(
             "cancelling reverts nothing; restore the inventory and repeat this command",

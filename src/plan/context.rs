@@ -1,7 +1,8 @@
 //! The inputs of planning, and lookups that all operations share.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 
 use super::{PlanError, Site, candidates, candidates::Survey};
@@ -24,6 +25,34 @@ impl<'a> PlanContext<'a> {
     /// Classifies all servers as candidates or exclusions.
     pub fn survey(&self) -> Survey<'a> {
         candidates::survey(self.fleet, self.observed, self.now, self.site)
+    }
+
+    /// Returns the pool's `node_networks`, or else the subnets of its members and of all enabled
+    /// servers, so that adding one of them later changes no other node.
+    pub fn node_networks(&self, pool: &Pool) -> Vec<Ipv4Net> {
+        if !pool.repos.node_networks.is_empty() {
+            return Ipv4Net::aggregate(&pool.repos.node_networks);
+        }
+        let facts = |name: &ServerName| self.observed.servers.get(name)?.facts.as_ref();
+        let enabled = self.fleet.servers.values().filter(|it| it.enabled);
+        let enabled = enabled.filter_map(|it| {
+            Some((
+                &it.name,
+                it.node_address.or_else(|| facts(&it.name)?.ssh_address)?,
+            ))
+        });
+        let members = pool.members.iter().map(|(name, it)| (name, it.address));
+        let subnets = enabled.chain(members).filter_map(|(name, address)| {
+            let IpAddr::V4(address) = address else {
+                return None;
+            };
+            let interfaces = facts(name).into_iter().flat_map(|it| &it.addresses);
+            let subnet = interfaces
+                .filter_map(|it| it.parse::<Ipv4Net>().ok())
+                .find(|it| it.addr() == address);
+            Some(subnet.map_or(Ipv4Net::from(address), |it| it.trunc()))
+        });
+        Ipv4Net::aggregate(&subnets.collect())
     }
 
     /// Looks up a server of the inventory.

@@ -117,7 +117,7 @@ impl Draft {
             let note = "CNI: Flannel (VXLAN, UDP port 8472), which does not enforce NetworkPolicy";
             self.summary.notes.push(note.to_owned());
         }
-        self.note_firewall();
+        self.allow_node_networks(context);
         self.note_smoke_test();
         self.note_reservations();
     }
@@ -184,10 +184,14 @@ impl Draft {
         }
     }
 
-    /// Notes the rules that `assets/steps/firewall-lib.sh` adds on joining servers.
-    pub fn note_firewall(&mut self) {
-        let note = "ufw or firewalld, if active, will allow Kubernetes ports and pod traffic";
-        self.summary.notes.push(note.to_owned());
+    /// Sets and notes the sources that `assets/steps/firewall-lib.sh` admits.
+    pub fn allow_node_networks(&mut self, context: &PlanContext<'_>) {
+        let Some(pool) = &self.pool else { return };
+        self.policy.node_networks = context.node_networks(pool);
+        self.summary.notes.push(format!(
+            "ufw or firewalld, if active, will allow the API, pod traffic, and other Kubernetes ports from {}",
+            format::list(&self.policy.node_networks, usize::MAX)
+        ));
     }
 
     /// Notes the kubelet reservations of joining servers, grouped by size. With many sizes, only
@@ -285,6 +289,10 @@ fn fingerprint(plan: &Plan) -> PlanId {
             .map(|it| json!([it.server, it.role, it.capacity]));
         each.collect::<Vec<_>>()
     };
+    let policy = RunPolicy {
+        node_networks: Vec::new(),
+        ..plan.policy.clone()
+    };
     let content = json!({
         "request": plan.request,
         "incoming": moves(&summary.incoming),
@@ -296,7 +304,7 @@ fn fingerprint(plan: &Plan) -> PlanId {
         "pods": summary.pods.fingerprint(),
         "typed": summary.confirm != Confirmation::Yes,
         "steps": plan.steps,
-        "policy": plan.policy,
+        "policy": policy,
         "pool": plan.pool,
         "generations": plan.generations,
     });

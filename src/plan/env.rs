@@ -146,14 +146,14 @@ pub(crate) fn smoke_test(pool: &Pool, name: &ServerName) -> Env {
     let mut env = node(pool, name);
     env.insert(
         "POOLDECK_SMOKE_IMAGE".to_owned(),
-        smoke_image(pool).to_owned(),
+        smoke_image(&pool.repos).to_owned(),
     );
     env
 }
 
 /// The default is the image that Kubernetes' own tests use, which avoids Docker Hub's rate limit.
-fn smoke_image(pool: &Pool) -> &str {
-    let image = pool.repos.smoke_image.as_deref();
+pub(super) fn smoke_image(repos: &Repos) -> &str {
+    let image = repos.smoke_image.as_deref();
     image.unwrap_or("registry.k8s.io/e2e-test-images/busybox:1.36.1-1")
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn extra_images(pool: &Pool, awaits_cni: bool) -> Vec<&str> {
     if pool.cni == Cni::Flannel {
         images.extend(flannel::images(&pool.repos));
     }
-    images.extend((!awaits_cni).then(|| smoke_image(pool)));
+    images.extend((!awaits_cni).then(|| smoke_image(&pool.repos)));
     images
 }
 
@@ -217,7 +217,7 @@ pub(crate) fn is_exempt(verify: &Step, name: &ServerName) -> bool {
     exempt.is_some_and(|names| names.split(' ').any(|it| it == name.as_str()))
 }
 
-fn space_separated(all: impl IntoIterator<Item = impl ToString>) -> String {
+pub(super) fn space_separated(all: impl IntoIterator<Item = impl ToString>) -> String {
     let all: Vec<String> = all.into_iter().map(|it| it.to_string()).collect();
     all.join(" ")
 }

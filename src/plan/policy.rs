@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,9 @@ pub struct RunPolicy {
     pub works_without_api: bool,
     /// The pool has no CNI yet, so its nodes can neither become Ready nor be tested.
     pub awaits_cni: bool,
+    /// Sources that host firewalls admit to the kubelet, etcd and VXLAN. Not part of the plan ID,
+    /// because probing an unrelated server can add one.
+    pub node_networks: Vec<Ipv4Net>,
     /// The pool's desired capacity before the run, restored if the run changes no member.
     pub desired_before: Capacity,
 }

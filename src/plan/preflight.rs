@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{
     PlanContext,
     draft::Draft,
-    format,
+    env, flannel, format,
     repos::{ResolvedRepos, parse_version},
 };
 use crate::{
@@ -24,6 +24,12 @@ pub fn script(repos: &Repos) -> Script {
     // Planning reports invalid sources. The other checks do not need them.
     if let Ok(resolved) = version.and_then(|version| ResolvedRepos::of(repos, &version)) {
         script.env.extend(resolved.env());
+        let images = format!(
+            "{} {}",
+            flannel::images(repos).join(" "),
+            env::smoke_image(repos)
+        );
+        script.env.extend(env::env([("EXTRA_IMAGES", images)]));
     }
     script
 }

@@ -121,6 +121,10 @@ impl ResolvedRepos {
         let mut variables = env([
             ("VERSION", format!("v{}", self.version)),
             ("CONTAINERD_MIN", self.min_containerd().to_string()),
+            (
+                "CONTAINERD_SERIES",
+                Release::nearest(&self.version).containerd_series.clone(),
+            ),
             ("IMAGES", self.images.clone()),
             ("MIRRORS", self.mirrors()),
             ("REGISTRY_MIRRORS", mirrors.join("\n")),
@@ -140,6 +144,9 @@ impl ResolvedRepos {
         if !repos.registry_credentials.is_empty() {
             let credentials = json!(repos.registry_credentials).to_string();
             variables.insert(REGISTRY_CREDENTIALS.to_owned(), credentials);
+        }
+        if let Some(path) = repos.kubelet_configuration.0["resolvConf"].as_str() {
+            variables.extend(env([("RESOLV_CONF", path.to_owned())]));
         }
         variables.extend(env::proxy(repos));
         variables

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::{
     Action, Plan, RunsOn, Step,
-    env::{ETCD, env as variables, extra_images, is_exempt, sources},
+    env::{ETCD, env as variables, extra_images, is_exempt, sources, space_separated},
     flannel,
 };
 use crate::model::{Epoch, FleetId, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName};
@@ -138,6 +138,7 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
             script.extend(sources(pool, &step.target).unwrap_or_default());
             variables([
                 ("CNI", pool.cni.to_string()),
+                ("NODE_NETWORKS", space_separated(&plan.policy.node_networks)),
                 (
                     "EXTRA_IMAGES",
                     extra_images(pool, plan.policy.awaits_cni).join(" "),

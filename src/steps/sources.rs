@@ -20,7 +20,8 @@ pub(super) const UPDATE_IMAGES: StepSpec = StepSpec {
     description: "Point kube-proxy, CoreDNS and kubeadm at the pool's registry",
     label: "updating",
     hint: "check `kubectl -n kube-system get daemonsets,deployments -o wide`",
-    timeout_s: 300,
+    // DaemonSets roll out one node at a time.
+    timeout_s: 1800,
     after: &[Action::UpdateSources],
     variables: &["IMAGES"],
     ..StepSpec::new(

@@ -12,7 +12,8 @@ export DEBIAN_FRONTEND=noninteractive POOLDECK_FLEET=5f2a91c2 POOLDECK_EPOCH=1 P
     POOLDECK_VERSION=v$version POOLDECK_PACKAGES=$mirror POOLDECK_PACKAGES_KEY=$mirror/Release.key \
     POOLDECK_CONTAINERD_PACKAGES="$mirror/containerd {codename} stable" POOLDECK_CONTAINERD_PACKAGES_KEY=$mirror/containerd/gpg POOLDECK_CONTAINERD_MIN=2.2.0 \
     POOLDECK_IMAGES=$registry POOLDECK_INSECURE_REGISTRY=1 POOLDECK_EXTRA_IMAGES=$registry/busybox:1 \
-    POOLDECK_ENDPOINT=web.pooldeck.internal POOLDECK_ENDPOINT_IP=$2 POOLDECK_POD_CIDR=10.244.0.0/16
+    POOLDECK_ENDPOINT=web.pooldeck.internal POOLDECK_ENDPOINT_IP=$2 POOLDECK_POD_CIDR=10.244.0.0/16 \
+    POOLDECK_NODE_NETWORKS=198.51.100.0/24 POOLDECK_CONTAINERD_SERIES=2.3
 
 die() { echo "FAILED at line ${BASH_LINENO[*]}: $*" >&2; exit 1; }
 not() { ! "$@" || die "$* succeeded"; }
@@ -121,6 +122,22 @@ keeps() {
     snapshot /etc/containerd ! -name '*.dpkg-dist' | diff before -
     rm -rf /etc/containerd/*
 }
+registry_paths_and_edits() {
+    local header=$'version = 3\n[plugins."io.containerd.cri.v1.images".registry]'
+    printf '%s\n' "$header" 'config_path = "/etc/containerd/certs.d:/etc/docker/certs.d"' >"$config"
+    POOLDECK_REGISTRY_CREDENTIALS=1 credentials=registry=example.com=b3BzOnNlY3JldA== prepare
+    contains "config_path = '/etc/containerd/certs.d'" cat "$config"
+    contains b3BzOnNlY3JldA cat "$config"
+    contains containerd.io apt-mark showhold
+    sed -i 's/max_concurrent_downloads = 3/max_concurrent_downloads = 7/' "$config"
+    expect 0 prepare undo 'saved a copy'
+    contains 'max_concurrent_downloads = 7' cat "$config.edited-1"
+    not grep -r b3BzOnNlY3JldA /etc/containerd
+    [ -z "$(apt-mark showhold)" ]
+    rm "$config.edited-1"
+    printf '%s\n' "$header" 'config_path = "/etc/containerd/a:/etc/containerd/b"' >"$config"
+    keeps 'use_local_image_pull = true'
+}
 case_site_containerd() {
     add_mirror_source
     apt-get -qq --no-install-recommends install containerd runc >/dev/null
@@ -138,10 +155,11 @@ END
     POOLDECK_REPLACE_CONTAINERD=1 expect 1 prepare apply 'would remove site-tool'
     undo
     dpkg -r site-tool >/dev/null
-    POOLDECK_REPLACE_CONTAINERD=1 keeps "^root = '/var/lib/bigdisk" runtimes.nvidia
+    POOLDECK_CONTAINERD_SERIES=2.99 POOLDECK_REPLACE_CONTAINERD=1 keeps "^root = '/var/lib/bigdisk" runtimes.nvidia
 
     # From here on containerd is compatible, so its repository is not needed.
     export POOLDECK_CONTAINERD_PACKAGES=http://127.0.0.1:9
+    registry_paths_and_edits
     sed 's/max_concurrent_downloads = 3/max_concurrent_downloads = 7/' old-default.toml >"$config"
     keeps 'max_concurrent_downloads = 7'
 
@@ -164,7 +182,7 @@ END
     expect 1 prepare apply '::error::.*row 1'
     rm "$config"
     touch "$config"
-    POOLDECK_EXTRA_IMAGES=$registry/missing:1 expect 1 prepare apply '::error::.*missing:1.*not found'
+    POOLDECK_EXTRA_IMAGES=$registry/missing:1 expect 75 prepare apply '::error::.*missing:1.*not found'
     printf '#!/bin/sh\necho containerd github.com/containerd/containerd v1.7.0\n' | install /dev/stdin /usr/local/bin/containerd
     expect 1 prepare apply 'not installed by a package'
     rm /usr/local/bin/containerd
@@ -202,7 +220,7 @@ server.serve_forever()'
     POOLDECK_CA_CERTIFICATES=$(<tls.crt)
     export POOLDECK_CA_CERTIFICATES
     credentials="proxy=ops:proxy-secret registry=$private=$(printf ops:wrong-secret | base64)"
-    POOLDECK_IMAGES=$private expect 1 prepare apply '::error::.*401'
+    POOLDECK_IMAGES=$private expect 75 prepare apply '::error::.*401'
     auth=$(printf ops:registry-secret | base64)
     credentials="proxy=ops:proxy-secret registry=$private=$auth"
     prepare
@@ -245,18 +263,38 @@ is_open() { nsenter --net=/run/netns/peer timeout 2 bash -c ": </dev/tcp/198.51.
 
 case_ufw() {
     add_peer
-    { ufw logging off; ufw allow 22/tcp; ufw allow 8472/udp comment site; ufw --force enable; } >/dev/null
+    { ufw logging off; ufw allow 22/tcp; ufw allow from 198.51.100.0/24 to any port 8472 proto udp comment site; ufw --force enable; } >/dev/null
     ufw status verbose >before
     not is_open 10250
-    POOLDECK_ROLE=control-plane prepare
+    POOLDECK_NODE_NETWORKS='203.0.113.0/24 192.0.2.1/32' POOLDECK_ROLE=control-plane prepare
+    not is_open 10250
+    expect 0 update-sources apply
     is_open 10250
     not is_open 8000
     contains '6443/tcp.*pooldeck' ufw status
     contains 'ALLOW FWD +10.244.0.0/16' ufw status
-    ufw delete allow 10250/tcp
+    ufw delete allow from 198.51.100.0/24 to any port 10250 proto tcp
     expect 1 prepare check 10250
     clean
     ufw status verbose | diff before -
+}
+
+start_firewalld() {
+    # The reverse path filter needs nft_fib_ipv6, which the host's kernel may lack.
+    sed -i 's/^IPv6_rpfilter=.*/IPv6_rpfilter=no/' /etc/firewalld/firewalld.conf
+    systemctl restart firewalld
+    firewall-cmd -q --state
+}
+case_firewalld() {
+    add_peer
+    start_firewalld
+    POOLDECK_NODE_NETWORKS=192.0.2.1/32 prepare
+    not is_open 10250
+    expect 0 update-sources apply
+    is_open 10250
+    clean
+    not is_open 10250
+    not grep -E '10250|8472' /etc/firewalld/zones/*.xml
 }
 
 # make_rpm DIRECTORY NAME VERSION [TAG]: packages the files in tree/NAME, if any, and signs the package.
@@ -287,6 +325,7 @@ imitate_rhel() {
     make_rpm /srv/kubernetes kubectl 1.99.0
     make_rpm /srv/kubernetes kubelet "$version" 'Requires: site-library'
     make_rpm /srv/containerd containerd.io 2.3.0 'Conflicts: runc'
+    make_rpm /srv/containerd containerd.io 2.4.0
     make_rpm /srv/site site-tool 1 'Requires: runc'
     for name in runc=1 site-library=1 example=1 example=2 frozen=1 frozen=2 kubelet=1.99.0; do make_rpm /srv/site "${name%=*}" "${name#*=}"; done
     for name in kubernetes containerd site; do createrepo_c -q /srv/$name; done
@@ -310,9 +349,7 @@ case_rhel() {
     local vendor attacker
     imitate_rhel
     add_peer
-    # The reverse path filter needs nft_fib_ipv6, which the host's kernel may lack.
-    sed -i 's/^IPv6_rpfilter=.*/IPv6_rpfilter=no/' /etc/firewalld/firewalld.conf
-    systemctl restart firewalld
+    start_firewalld
     firewall-cmd -q --add-port=8400-8500/udp
     rhel_state >before
     not is_open 10250
@@ -326,10 +363,10 @@ case_rhel() {
     undo
     POOLDECK_PACKAGES_KEY_FINGERPRINT=$attacker POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT=$attacker expect 75 prepare apply '::error::.*GPG check FAILED'
     prepare
-    contains "kubectl-$version" rpm -q kubectl site-library
+    contains "kubectl-$version" rpm -q kubectl site-library containerd.io-2.3.0
     is_open 10250
     not is_open 8000
-    contains 10250/tcp firewall-cmd --permanent --list-ports
+    contains '198.51.100.0/24.*10250' firewall-cmd --permanent --list-rich-rules
 
     expect 75 update-os apply '::error::.*broken'
     mv /etc/yum.repos.d/broken.repo .

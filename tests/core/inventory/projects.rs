@@ -79,6 +79,11 @@ fn faults_that_may_hide_an_opt_out_are_errors() {
         ("a pooldeck_use=true\nb ansible_host=a", "", true),
         (
             "a pooldeck_use=true\nb ansible_host=a",
+            "pooldeck_use: no\nansible_user: '{{ x }}'",
+            false,
+        ),
+        (
+            "a pooldeck_use=true\nb ansible_host=a",
             "pooldeck_use: no",
             false,
         ),

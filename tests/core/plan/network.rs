@@ -54,3 +54,26 @@ fn adding_a_worker_changes_no_other_server() {
         [Action::VerifyPool]
     );
 }
+
+#[test]
+fn node_networks_cover_spare_servers_without_changing_the_plan_id() {
+    let mut request = create("web", 8, 0);
+    let plan = |request: Request, spare: &'static str| {
+        let fleet = fleet_of([
+            server("s01").size(2, 4).at("192.0.2.1/24"),
+            server("s02").at("192.0.2.2/24"),
+            server("s03").size(64, 256).at(spare),
+        ]);
+        let plan = fleet.plan(&request).unwrap();
+        let script = script_for(&plan, Action::Prepare, "s01", &env());
+        (plan.id, script.env["POOLDECK_NODE_NETWORKS"].clone())
+    };
+    let (id, networks) = plan(request.clone().into(), "198.51.100.3/24");
+    assert_eq!(networks, "192.0.2.0/24 198.51.100.0/24");
+    assert_eq!(plan(request.clone().into(), "192.0.2.3/24").0, id);
+    request.sources = Some(Box::new(Repos {
+        node_networks: vec!["192.0.0.0/16".parse().unwrap()],
+        ..Repos::default()
+    }));
+    assert_eq!(plan(request.into(), "198.51.100.3/24").1, "192.0.0.0/16");
+}

@@ -45,11 +45,23 @@ fn flags_are_rejected_where_they_have_no_effect() {
         "pool list --theme dark",
         "--ascii pool list",
         "pool kubeconfig web -o json",
+        "-o json pool kubeconfig web",
+        "-o json",
         "run cancel 1 --plan-only",
         "inventory enable s01 -o json",
     ] {
         assert!(parse(&format!("pooldeck {line}")).is_err(), "{line}");
     }
+}
+
+#[test]
+fn output_flag_may_precede_the_command() {
+    let is_json = |line: &str| parse(line).unwrap().flags.json;
+    assert!(is_json(
+        "pooldeck --inventory inventory -o json inventory check"
+    ));
+    assert!(!is_json("pooldeck -o json pool list -o table"));
+    assert!(!is_json("pooldeck pool list"));
 }
 
 #[test]
