@@ -87,7 +87,7 @@ pub(super) fn await_observations(
 ) -> Result<(), StoreError> {
     let mut notice = WaitNotice::new();
     client::await_observations(&*opened.store, started, |missing| {
-        notice.print(ctx, missing)
+        notice.print(ctx, missing);
     })
 }
 

@@ -91,7 +91,7 @@ fn literal(text: &str, at: &Position) -> Option<YamlNode> {
             loop {
                 match chars.next()? {
                     '\\' if chars.as_str().starts_with(['\\', '"', '\'']) => {
-                        value.extend(chars.next())
+                        value.extend(chars.next());
                     }
                     c if c == quote => break,
                     c => value.push(c),

@@ -109,7 +109,7 @@ impl<'h> Draft<'h> {
                 Ok(serde_json::Value::String(text))
                     if text.starts_with("__omit_place_holder__") =>
                 {
-                    ()
+                    ();
                 }
                 Ok(value) => self.settings.insert(key, ansible::to_node(value, &at)),
                 Err(error) => {

@@ -325,7 +325,7 @@ fn for_servers(
     if rows.is_empty() {
         return Vec::new();
     }
-    let (subject, list) = (names(servers), Vec::from_iter(servers.iter().cloned()));
+    let (subject, list) = (names(servers), servers.iter().cloned().collect::<Vec<_>>());
     let mut actions = onboarding(ctx, &rows);
     if let Some(pool) = pool {
         if rows.iter().all(|row| row.role == Some(Role::Worker)) {

@@ -285,7 +285,7 @@ pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), Sc
             }
             () if !added.contains(&name.as_str()) => (),
             () if !node.ready && !awaits_cni(call) => {
-                problems.push(format!("node `{name}` is not Ready"))
+                problems.push(format!("node `{name}` is not Ready"));
             }
             () if node.version != version => problems.push(format!(
                 "node `{name}` runs {}, expected {version}",

@@ -92,7 +92,7 @@ fn repositories_match_the_distribution() {
         $POOLDECK_CONTAINERD_PACKAGES $POOLDECK_CONTAINERD_PACKAGES_KEY $POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT;";
     let texts = [Repos::default(), site_settings()].map(|repos| {
         let prepare = script_of(&create_web(&fleet_with(&repos)), Action::Prepare);
-        [DEBIAN, mint, ROCKY].map(|os| expand(&prepare, os, &text))
+        [DEBIAN, mint, ROCKY].map(|os| expand(&prepare, os, text))
     });
     insta::assert_snapshot!(texts.concat().join("\n\n"));
 }

@@ -50,7 +50,7 @@ fn failure_stays_visible_after_its_rollback() {
     driver.record(vec![EventKind::Failed { step, reason }]);
     driver.run_to_end(&[]);
     let (symbols, row) = first_row(&driver);
-    assert_eq!(symbols, "↶↶✕↶·");
+    assert_eq!(symbols, "↶↶✕↶-");
     assert_eq!((row.step, row.error), (Some(step), Some(expected)));
     assert!(RunProgress::new(&driver.run, driver.now).percent < 100);
 }

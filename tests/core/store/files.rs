@@ -108,7 +108,7 @@ fn rejects_older_format_without_modifying_it() {
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("older pooldeck (store format 3, expected 4)")
+            reason.contains("older pooldeck (store format 3, expected 5)")
                 && reason.contains("recover --from-servers"),
             "{reason}"
         );
@@ -127,7 +127,7 @@ fn rejects_newer_format_without_modifying_it() {
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("newer pooldeck (store format 99, expected 4)"),
+            reason.contains("newer pooldeck (store format 99, expected 5)"),
             "{reason}"
         );
     }
@@ -143,7 +143,7 @@ fn stops_writing_after_format_changes() {
     let store = SqliteStore::open(&file).unwrap();
     put(&store, "a", "1").unwrap();
     let newer = Connection::open(&file).unwrap();
-    newer.pragma_update(None, "user_version", 5).unwrap();
+    newer.pragma_update(None, "user_version", 99).unwrap();
     let error = put(&store, "a", "2").unwrap_err().to_string();
     assert!(error.contains("newer pooldeck"), "{error}");
     assert_eq!(store.get("a").unwrap().unwrap().value, "1");

@@ -72,6 +72,7 @@ fn pipe_gets_a_line_per_phase_and_script_output_only_if_verbose() {
             "prepare: started",
             "join: started",
             "ready: started",
+            "test: started",
             "done"
         ],
         "{log}"
