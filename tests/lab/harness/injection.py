@@ -292,7 +292,7 @@ class FaultScenario(Scenario):
             attempts = [event for event in started if event["step"] == step]
             had_work = any(event["changes"] for event in attempts)
             least = int(
-                had_work and run.steps[step]["action"] not in WAIT_STEPS and run.steps[step]["target"] not in late
+                had_work and run.steps[step]["action"] not in WAIT_STEPS
             )
             if not least <= count <= had_work * len(attempts):
                 wrong.append(f"{run.describe([step])} was applied {count} times in {len(attempts)} tries")
