@@ -556,7 +556,7 @@ impl Picker {
     fn render_target(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let [before, after] = self.capacity(&ctx.status);
-        let is_narrow = area.width < 80;
+        let is_narrow = area.width < if self.pool.is_none() { 100 } else { 80 };
         let mut line = Line::default();
         let mut field = |focus, label: &str, input: &TextInput, width, placeholder: String| {
             let focused = self.focus == focus && !self.filter.editing;
@@ -590,11 +590,7 @@ impl Picker {
         );
         field(
             Focus::Memory,
-            if is_narrow || self.pool.is_none() && area.width < 90 {
-                "GiB"
-            } else {
-                "Memory GiB"
-            },
+            if is_narrow { "GiB" } else { "Memory GiB" },
             &self.memory,
             5,
             format::amount(after.memory.0, GIB),
