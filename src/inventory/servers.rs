@@ -107,10 +107,7 @@ impl<'h> Draft<'h> {
             match values.and_then(|values| values.get(index).ok_or(&missing)) {
                 // This is how ansible-core 2.14 represents `omit`.
                 Ok(serde_json::Value::String(text))
-                    if text.starts_with("__omit_place_holder__") =>
-                {
-                    ();
-                }
+                    if text.starts_with("__omit_place_holder__") => {}
                 Ok(value) => self.settings.insert(key, ansible::to_node(value, &at)),
                 Err(error) => {
                     let subject = format!("the template or vault in `{key}`");
