@@ -36,6 +36,8 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
 /// Limit for the first complete list of nodes and pods.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 
+const SSH_CLOSED: &str = "the SSH connection closed";
+
 type WatchResult<T> = Result<T, watcher::Error>;
 
 /// The [`ClusterApi`] for real clusters.
@@ -81,6 +83,12 @@ impl ClusterApi for KubeApi {
                 },
                 Err(error) => error.cause.unwrap_or(error.message),
             }
+        };
+        // The relay's error would hide why the tunnel failed.
+        let reason = if forward.is_alive() {
+            &reason
+        } else {
+            SSH_CLOSED
         };
         format!(
             "API server on {} is unreachable: {reason}",
@@ -178,7 +186,7 @@ async fn stream_snapshots(
             _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
-                    return "the SSH connection closed".to_owned();
+                    return SSH_CLOSED.to_owned();
                 }
                 let is_listed = nodes.items().is_some() && pods.items().is_some();
                 let list_timed_out = !is_listed && started.elapsed() > LIST_TIMEOUT;

@@ -1,6 +1,6 @@
 //! Tests the Kubernetes watch over a tunnel through a real sshd. The lab covers real clusters.
 
-use std::{fs, sync::Arc};
+use std::sync::Arc;
 
 use pooldeck::{
     k8s::{ClusterApi, watch::KubeApi},
@@ -9,7 +9,7 @@ use pooldeck::{
 };
 use secrecy::SecretString;
 
-use crate::ssh::sshd::{TestSshd, wait_until};
+use crate::ssh::sshd::TestSshd;
 
 #[tokio::test]
 async fn watch_reports_closed_ssh_connection() {
@@ -21,6 +21,9 @@ async fn watch_reports_closed_ssh_connection() {
     let kubeconfig = "apiVersion: v1\nkind: Config\nclusters: [{name: c, cluster: {server: 'https://x:1'}}]\n\
                    users: [{name: u, user: {exec: {command: touch, args: [/nowhere/x]}}}]\n\
                    contexts: [{name: x, context: {cluster: c, user: u}}]\ncurrent-context: x\n";
+    // An API server that accepts connections and never responds.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let kubeconfig = kubeconfig.replace("x:1", &listener.local_addr().unwrap().to_string());
     // Connect first, so that the tunnel opens immediately.
     ssh.probe(&server).await.unwrap();
     let api = KubeApi::new(Arc::clone(&ssh));
@@ -41,9 +44,7 @@ async fn watch_reports_closed_ssh_connection() {
     let mut count = |_| snapshots += 1;
     let watch = api.watch(&pool, &server, SecretString::from(kubeconfig), &mut count);
     let disconnect = async {
-        // No API server listens, so sshd logs each forwarded request as a failure.
-        let log = || fs::read_to_string(sshd.path("sshd.log")).unwrap();
-        wait_until("the tunnel is in use", || log().contains("connect_to")).await;
+        let _tunnelled = listener.accept().await.unwrap();
         sshd.kill_connections();
     };
     let (reason, ()) = tokio::join!(watch, disconnect);

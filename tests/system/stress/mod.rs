@@ -230,7 +230,7 @@ fn concurrent_clients_lose_no_commands() {
     // The replacement controller must process commands too.
     let last = client::submit(&sandbox, "server check r1-01");
     assert_eq!(last.code, 0, "{last:?}");
-    dashboard.until("POOL");
+    dashboard.until("Pools");
     drop((dashboard, feed, captain));
 
     results.push(last);
