@@ -50,7 +50,8 @@ containerd_load() { containerd_settings=$(containerd_dump "$(containerd_file)" |
 # containerd_get TABLE KEY: prints a string, or the strings of an array one per line.
 containerd_get() { say "$containerd_settings" | awk -F "'" -v key="$1 $2 = " 'index($0, key) == 1 { $0 = substr($0, length(key)); for (i = 2; i < NF; i += 2) print $i }'; }
 containerd_has() { case $containerd_settings in *"$1"*) ;; *) return 1 ;; esac; }
-# containerd 2.2.0 defaults to a list, which its transfer service takes for one directory (containerd issue 12636).
+# In containerd 2.2.0, the default `config_path` is a colon-separated list that the transfer service reads as one
+# directory. See https://github.com/containerd/containerd/issues/12636.
 registry_config_path() {
     containerd_get "$cri_images.registry" config_path | grep -vxF /etc/containerd/certs.d:/etc/docker/certs.d | grep . || say /etc/containerd/certs.d
 }

@@ -649,7 +649,7 @@ pub struct DemoArgs {
 /// Arguments of `pooldeck usage`.
 #[derive(Debug, Args)]
 pub struct UsageArgs {
-    /// Show a pool's workers instead of the whole fleet
+    /// Show the combined usage of this pool's workers
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub pool: Option<PoolName>,
     /// Show one server instead of the whole fleet

@@ -59,7 +59,7 @@ pub(crate) struct ResolvedRepos {
     repos: Repos,
 }
 
-/// Parses a version such as `v1.37.3` or `1.37`.
+/// Parses a Kubernetes version such as `v1.37.3` or `1.37`. See [`release::parse_version`].
 pub(crate) fn parse_version(text: &str) -> Result<Version, PlanError> {
     Ok(release::parse_version(text)?)
 }

@@ -9,7 +9,8 @@ use crate::model::usage::{HistoryRange, UsageHistory, UsageScope};
 
 const PREFIX: &str = "usage/";
 
-/// Returns the cache keys of a scope's history.
+/// Returns the store keys that hold the usage history of the fleet, a pool or a server: one each
+/// for 1 hour, 24 hours and 30 days.
 pub fn keys(scope: &UsageScope) -> [String; 3] {
     HistoryRange::ALL.map(|range| format!("{PREFIX}{scope}/{}", range.label()))
 }

@@ -818,10 +818,10 @@ fn workers_of(status: &FleetStatus, name: &PoolName) -> BTreeSet<ServerName> {
         .collect()
 }
 
-/// Sets the typed totals, relative to the current capacity that the screen shows.
+/// Copies the cores and memory that the operator typed into the resize request.
 ///
-/// If one total shrinks and the other is blank, both shrink in proportion. Otherwise the pool's
-/// desired size would keep every server in place.
+/// If one is lowered and the other left blank, both are lowered in proportion. Otherwise the planner
+/// would still have to meet the old target for the blank one, and might remove no worker.
 fn set_size(resize: &mut Resize, pool: &Pool, cores: Option<u32>, memory: Option<Bytes>) {
     let current = pool.capacity();
     let scale = |whole: u64, part: u64, total: u64| {
