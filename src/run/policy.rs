@@ -288,8 +288,8 @@ impl Run {
         joining.filter(|name| self.has_joined(name)).collect()
     }
 
-    /// Returns the outcome's label, distinguishing a replacement that completed despite a cancel,
-    /// a shrink that removed nothing and a grow that added nothing.
+    /// Like [`Self::result_label`], but also distinguishes a replacement that completed despite a
+    /// cancel and a shrink that removed nothing.
     pub fn outcome_label(&self) -> Option<&'static str> {
         let outcome = self.outcome.as_ref()?;
         let policy = &self.plan().policy;
@@ -309,24 +309,23 @@ impl Run {
                 .all(|it| self.reverted.contains_key(it))
         {
             "reverted"
-        } else if matches!(outcome, Outcome::SucceededWithout(_))
-            && policy.leaving.is_empty()
-            && !policy.joining.is_empty()
-            && policy
-                .joining
-                .iter()
-                .all(|it| self.skipped.contains_key(it))
-        {
-            "failed"
         } else {
             self.result_label()?
         })
     }
 
-    /// Returns the outcome's label. A successful run that leaves the pool without a CNI says so.
+    /// Returns the outcome's label, distinguishing a pool without a CNI and a grow that added nothing.
     pub fn result_label(&self) -> Option<&'static str> {
+        let policy = &self.plan().policy;
+        let added_nothing = policy.leaving.is_empty()
+            && !policy.joining.is_empty()
+            && policy
+                .joining
+                .iter()
+                .all(|it| self.skipped.contains_key(it));
         Some(match self.outcome.as_ref()? {
-            Outcome::Succeeded if self.plan().policy.awaits_cni => "waiting for a CNI",
+            Outcome::Succeeded if policy.awaits_cni => "waiting for a CNI",
+            Outcome::SucceededWithout(_) if added_nothing => "failed",
             outcome => outcome.label(),
         })
     }
