@@ -4,7 +4,7 @@
 //! is derived from the inventory's path, so that the CLI and the captain agree wherever they start.
 
 use std::{
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -154,15 +154,22 @@ fn project_dir<'p>(base: &'p Path, warnings: &mut Errors) -> &'p Path {
         .filter_map(Path::parent);
     let with_vars = base.ancestors().skip(1).take(2).filter(|dir| has_vars(dir));
     for dir in configured.chain(conventional).chain(with_vars) {
-        if !is_world_writable(dir) {
-            return dir;
-        }
-        if dir.join(CONFIG_FILE).exists() || has_vars(dir) {
-            warnings.push(InventoryError::in_file(
-                dir,
+        // Templates can run commands, so the search trusts only root and the inventory's owner.
+        let (message, hint) = if is_world_writable(dir) {
+            (
                 "ignoring the Ansible configuration in this world-writable directory",
                 "run `chmod o-w` on the directory",
-            ));
+            )
+        } else if owner(dir) != Some(0) && owner(dir) != owner(base) {
+            (
+                "ignoring the Ansible configuration in this directory: another user owns it",
+                "give it the same owner as the inventory, or pass its ansible.cfg as `--inventory`",
+            )
+        } else {
+            return dir;
+        };
+        if dir.join(CONFIG_FILE).exists() || has_vars(dir) {
+            warnings.push(InventoryError::in_file(dir, message, hint));
         }
     }
     base
@@ -187,6 +194,10 @@ fn global_config(env: &Environment) -> Option<PathBuf> {
 
 fn has_vars(dir: &Path) -> bool {
     VARS_DIRS.iter().any(|name| dir.join(name).is_dir())
+}
+
+fn owner(path: &Path) -> Option<u32> {
+    Some(path.metadata().ok()?.uid())
 }
 
 fn is_world_writable(dir: &Path) -> bool {

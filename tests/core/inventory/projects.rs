@@ -56,6 +56,12 @@ fn configuration_follows_ansibles_search_order() {
     check(&[("ANSIBLE_REMOTE_USER", "variable")], "variable", 0);
     check(&[home, ("ANSIBLE_CONFIG", "~/other.cfg")], "explicit", 0);
     check(&[home], "project", 0);
+    // Only root can give a directory away.
+    if rustix::process::geteuid().is_root() {
+        std::os::unix::fs::chown(dir.path().join("site"), Some(65534), None).unwrap();
+        check(&[home], "home", 1);
+        std::os::unix::fs::chown(dir.path().join("site"), Some(0), None).unwrap();
+    }
     fs::set_permissions(dir.path().join("site"), fs::Permissions::from_mode(0o777)).unwrap();
     check(&[home], "home", 1);
     check(&[], "system", 1);
