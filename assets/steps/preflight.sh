@@ -220,9 +220,13 @@ check_kubernetes_files() {
     # Cleanup empties these directories, so they must not contain unrelated files either.
     files=$(
         find /etc/kubernetes ! -type d ! -path '*/manifests/.*' \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5
-        existing /etc/cni/net.d/* /var/lib/kubelet/config.yaml /var/lib/kubelet/pki/kubelet-client-current.pem
+        existing /var/lib/kubelet/config.yaml /var/lib/kubelet/pki/kubelet-client-current.pem
     )
     [ -z "$files" ] || blocker kubernetes-files "found files of another Kubernetes installation: $files" 'if it is no longer needed, run `kubeadm reset` and remove them'
+    files=$(find /var/lib/kubelet/ -type f ! -name .kubelet-keep 2>/dev/null | head -n 5)
+    [ -z "$files" ] || blocker kubelet-directory "/var/lib/kubelet is not empty: $files" 'move the content elsewhere; it would be deleted when the server leaves a pool'
+    ! files=$(existing /etc/cni/net.d/*) ||
+        blocker cni-configuration "containerd would use this network configuration for pods: $files" 'move it out of /etc/cni/net.d; Podman and nerdctl also keep theirs there'
     # kubeadm requires an empty directory, even on a dedicated disk.
     ! files=$(existing /var/lib/etcd/*) || blocker etcd-directory "/var/lib/etcd is not empty: $files" 'move the content elsewhere, including lost+found'
     running=$(cat /proc/[0-9]*/comm 2>/dev/null | grep -E '^(kubelet$|containerd-shim|conmon|lxc-start)' | sort -u)

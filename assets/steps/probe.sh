@@ -168,7 +168,10 @@ installed_state() {
     [ ! -e /etc/kubernetes/admin.conf ] || emit kubernetes admin.conf
     for file in /etc/kubernetes/manifests/*.yaml; do [ ! -e "$file" ] || { emit kubernetes manifests; break; }; done
     [ ! -e /var/lib/etcd/member ] || emit kubernetes etcd-data
-    for file in /etc/cni/net.d/*; do [ ! -e "$file" ] || { emit kubernetes cni-conf; break; }; done
+    for file in /etc/cni/net.d/*; do
+        case $file in *podman* | *nerdctl* | *.lock) continue ;; esac # not Kubernetes; preflight reports them
+        [ ! -e "$file" ] || { emit kubernetes cni-conf; break; }
+    done
     [ ! -e /sys/class/net/cni0 ] || emit kubernetes cni-link
     cluster=$(sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1)
     [ -z "$cluster" ] || emit cluster "$cluster"

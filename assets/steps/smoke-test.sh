@@ -25,6 +25,7 @@ apply() {
         11) test_failed 'the test pod cannot reach a pod on another node' "allow the CNI's traffic between the nodes (Flannel: UDP port 8472) and forwarding from the pod CIDR; for a new subnet, check \`node_networks\` and run \`pooldeck pool set-sources $POOLDECK_POOL\`" ;;
         12) test_failed 'the test pod cannot reach a Service' 'check kube-proxy on that node, and that its firewall forwards traffic from the pod CIDR' ;;
         13) test_failed 'the test pod cannot resolve cluster DNS' "check the CoreDNS logs and the kubelet's clusterDNS setting" ;;
+        14) test_failed 'full-size packets between pods are lost' 'give the nodes, and the network between them, the same MTU' ;;
         *) test_failed 'cannot run commands in the test pod' 'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`' ;;
     esac
     delete_pod && remove_taint && k annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$POOLDECK_RUN" >/dev/null ||
@@ -86,6 +87,11 @@ test_traffic() {
         connects() { timeout 4 nc -w 2 "$1" "$2" </dev/null >/dev/null 2>&1 || { echo "no connection to $1:$2"; false; }; }
         for peer; do connects "$peer" 53 && reached=yes && break; done
         [ -n "$reached" ] || exit 11
+        # Both the padded request and the CoreDNS metrics exceed one packet. A NetworkPolicy may close this port.
+        if connects "$peer" 9153 >/dev/null; then
+            timeout 4 wget -Y off -qO /dev/null --header "Padding: $(printf %010000d 0)" "http://$peer:9153/metrics" 2>/dev/null
+            case $? in 124 | 143) echo "a large request to $peer:9153 timed out"; exit 14 ;; esac
+        fi
         connects "$KUBERNETES_SERVICE_HOST" "$KUBERNETES_SERVICE_PORT" || exit 12
         name=kubernetes.default.$(sed -n "s/^search kube-system\.\([^ ]*\).*/\1/p" /etc/resolv.conf)
         timeout 3 nslookup -type=a "$name" | grep -qwF "$KUBERNETES_SERVICE_HOST" || { echo "no address for $name"; exit 13; }

@@ -91,6 +91,13 @@ FINDINGS = {
         "mkdir -p /var/lib/kubelet; touch /var/lib/kubelet/config.yaml",
         "rm /var/lib/kubelet/config.yaml",
     ),
+    "kubelet-directory": ("error", "/var/lib/kubelet/dump", "touch /var/lib/kubelet/dump", "rm /var/lib/kubelet/dump"),
+    "cni-configuration": (
+        "error",
+        "87-podman.conflist",
+        "mkdir -p /etc/cni/net.d; touch /etc/cni/net.d/87-podman.conflist",
+        "rm /etc/cni/net.d/87-podman.conflist",
+    ),
     "read-only": ("error", "/usr/bin", "mount --bind -o ro /usr/bin /usr/bin", "umount -l /usr/bin"),
     "firewall": (
         "warning",
@@ -232,7 +239,9 @@ class Hosts(Scenario):
         self.apply("s04", "echo KUBELET_EXTRA_ARGS=--no-such-flag >/etc/default/kubelet")
         self.assert_passes("s03")
         self.assertEqual([item["severity"] for item in self.check("s04")["findings"]], ["warning"])
-        output = self.lab.pooldeck("pool", "resize", "web", "--add", "s03", "--add", "s04", "--yes", "--wait", code=1)
+        self.apply("s01", DROP_VXLAN.replace("drop", "meta length gt 1400 drop"))
+        output = self.lab.pooldeck("pool", "resize", "web", "--add", "s01", "s03", "s04", "--yes", "--wait", code=1)
+        self.assertRegex(output, "s01 .*full-size packets")
         self.assertRegex(output, "s03 .*cannot reach a pod on another node")
         self.assertRegex(output, "s04 .*the kubelet keeps exiting")
         self.assertIn("unknown flag: --no-such-flag", output)
