@@ -68,6 +68,7 @@ fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
+        bmc: None,
         repos: Repos::default(),
         location: FileLocation::default(),
     };

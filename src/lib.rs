@@ -7,13 +7,16 @@
 pub mod captain;
 pub mod cli;
 pub mod client;
+mod http;
 pub mod inventory;
 pub mod k8s;
 pub mod model;
 pub mod ops;
 pub mod plan;
+pub mod power;
 pub mod recovery;
 pub mod run;
+mod secret;
 pub mod sim;
 pub mod ssh;
 pub mod status;

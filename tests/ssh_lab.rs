@@ -76,6 +76,7 @@ fn server(name: &str) -> Server {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
+        bmc: None,
         repos: Repos::default(),
         location: FileLocation::default(),
     }

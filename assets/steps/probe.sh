@@ -27,6 +27,8 @@ host_facts() {
     emit hostname "$(first_line /proc/sys/kernel/hostname)"
     emit machine_id "$(first_line /etc/machine-id)"
     emit boot_id "$(first_line /proc/sys/kernel/random/boot_id)"
+    emit product_uuid "$(first_line /sys/class/dmi/id/product_uuid)"
+    emit product_serial "$(first_line /sys/class/dmi/id/product_serial)"
     emit kernel "$(first_line /proc/sys/kernel/osrelease)"
     emit arch "$(uname -m)"
     emit cores "$(cores)"

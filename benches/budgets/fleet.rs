@@ -154,6 +154,7 @@ fn server(name: &ServerName) -> Server {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
+        bmc: None,
         repos: Repos::default(),
         location: FileLocation::default(),
     }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::{
     model::{
         ClusterStatus, PoolName, RunId, ServerName, ServerStatus,
+        power::BmcStatus,
         usage::{UsageHistory, UsageScope},
     },
     plan::StepId,
@@ -33,6 +34,10 @@ impl CacheWriter {
 
     pub fn cluster(&mut self, name: &PoolName, status: &ClusterStatus) {
         self.put(cache_key::pool(name), status);
+    }
+
+    pub fn bmc(&mut self, name: &ServerName, status: &BmcStatus) {
+        self.put(format!("{}{name}", cache_key::BMCS), status);
     }
 
     pub fn usage(&mut self, scope: &UsageScope, history: &UsageHistory) {

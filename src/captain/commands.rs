@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{controller::Controller, metadata, state::ControllerState};
 use crate::{
     k8s::ClusterApi,
-    model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName},
+    model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName, power::PowerAction},
     plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
     ssh::Transport,
@@ -53,7 +53,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let respond = |state: &mut ControllerState, result: CommandResult| {
             complete(state, key, command, result)
         };
-        if is_expired(command, now) && !self.probe_waits.contains_key(key) {
+        if is_expired(command, now)
+            && !self.probe_waits.contains_key(key)
+            && !self.power.has_taken(&self.state.snapshot, key)
+        {
             let result = Diagnostic::new(
                 ErrorKind::Timeout,
                 "command expired: no captain picked it up within 60s",
@@ -99,6 +102,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                     &mut self.state,
                     CommandResult::Done(format!("reconnecting to {server}")),
                 )
+            }
+            CommandKind::Power { .. } => {
+                self.power
+                    .handle_command(&mut self.state, key, command, now)
             }
             CommandKind::Forget(server) => {
                 let (result, mut commit) = self.state.forget(server)?;
@@ -694,7 +701,12 @@ fn audit_entry(command: &Command, result: &CommandResult) -> Option<AuditEntry> 
 fn describe_command(kind: &CommandKind) -> Option<String> {
     let until = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
     Some(match kind {
-        CommandKind::Check(_) => return None,
+        CommandKind::Check(_)
+        | CommandKind::Power {
+            action: PowerAction::Status,
+            ..
+        } => return None,
+        CommandKind::Power { server, action, .. } => format!("power {action} {server}"),
         CommandKind::Confirm { plan, .. } => plan.summary.title.clone(),
         CommandKind::Pause(run) => format!("pause run {run}"),
         CommandKind::Resume(run) => format!("resume run {run}"),

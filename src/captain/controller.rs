@@ -29,6 +29,7 @@ use super::{
     metadata,
     options::{ControllerOptions, InventoryProvider},
     partition::detect_partition,
+    power::PowerControl,
     prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
     state::ControllerState,
@@ -64,6 +65,7 @@ pub struct Controller<T, C> {
     cluster: Arc<C>,
     engine: Engine<T>,
     pub(super) prober: Prober<T>,
+    pub(super) power: PowerControl,
     watches: ClusterWatches,
     fences: JoinSet<()>,
     /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
@@ -103,6 +105,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 sender.clone(),
                 Arc::clone(&options.clock),
             ),
+            power: PowerControl::new(Arc::clone(&options.bmcs)),
             watches: ClusterWatches::new(),
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
@@ -241,6 +244,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         // Drop commands that were withdrawn while waiting for probes.
         let commands = &self.state.snapshot.commands;
         self.probe_waits.retain(|key, _| commands.contains_key(key));
+        self.power.collect(&mut self.state, &mut self.cache, now)?;
         for (key, command) in commands::pending_commands(&self.state) {
             self.handle_command(&key, &command, now)?;
         }
@@ -266,6 +270,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.poll_inventory(now)?;
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
+        self.power.poll_due(&self.state.snapshot, now);
         let can_start =
             self.state.snapshot.inventory.blocking_error().is_none() && !self.is_low_on_disk();
         if can_start && self.partition.is_none() && self.state.snapshot.stop.is_none() {
@@ -481,11 +486,15 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             let is_own =
                 self.options.machine.as_ref() == Some(&machine) || own.as_ref() == Some(server);
             self.state.pin_machine(server, machine)?;
+            self.power.expire(server);
             if is_own {
                 inventory_watch::find_own_host(&mut self.state, &self.options)?;
             }
         }
         if healthy {
+            if self.state.sync_hardware(server)? {
+                self.power.expire(server);
+            }
             if let Some(capacity) = capacity {
                 self.state.sync_capacity(server, capacity)?;
             }

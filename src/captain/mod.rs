@@ -18,6 +18,7 @@ mod manual_upload;
 mod metadata;
 pub mod options;
 mod partition;
+mod power;
 mod prober;
 mod reconcile;
 mod retention;

@@ -6,7 +6,10 @@ use jiff::Timestamp;
 use tokio::sync::watch;
 
 use super::{gateway, gateway::GatewayProbe};
-use crate::model::{MachineId, Server, ServerName};
+use crate::{
+    model::{MachineId, Server, ServerName},
+    power::{BmcConnector, NetworkBmcs},
+};
 
 /// Where the inventory comes from.
 #[derive(Debug, Clone)]
@@ -70,6 +73,7 @@ pub struct ControllerOptions {
     pub retention: Retention,
     pub clock: Clock,
     pub gateway: GatewayProbe,
+    pub bmcs: Arc<dyn BmcConnector>,
 }
 
 impl ControllerOptions {
@@ -99,6 +103,7 @@ impl ControllerOptions {
             retention: Retention::default(),
             clock: Arc::new(Timestamp::now),
             gateway: Arc::new(gateway::probe_default_gateway),
+            bmcs: Arc::new(NetworkBmcs),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::fence::Unfenced;
 use crate::{
     model::{
         Capacity, Diagnostic, Epoch, ErrorKind, MachineId, Maintenance, Note, PendingCleanup, Pool,
-        PoolName, RunId, Script, ServerName,
+        PoolName, RunId, Script, ServerName, hardware_id::HardwareId,
     },
     plan::{IfBlocked, PlanContext, StateChange, script::RunEnv},
     run::{
@@ -155,7 +155,30 @@ impl ControllerState {
             .cloned()
             .unwrap_or_default();
         record.machine = Some(machine);
+        record.hardware = self.probed_hardware(server).cloned().unwrap_or_default();
         self.write_record(server, &record)
+    }
+
+    /// Remembers the DMI identity from a successful probe. Returns whether it has changed.
+    pub(super) fn sync_hardware(&mut self, server: &ServerName) -> Result<bool, StoreError> {
+        match (
+            self.snapshot.records.get(server),
+            self.probed_hardware(server),
+        ) {
+            (Some(record), Some(probed)) if record.hardware != *probed => {
+                let record = ServerRecord {
+                    hardware: probed.clone(),
+                    ..record.clone()
+                };
+                self.write_record(server, &record).map(|()| true)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    fn probed_hardware(&self, server: &ServerName) -> Option<&HardwareId> {
+        let status = self.snapshot.observed.servers.get(server)?;
+        Some(&status.facts.as_ref()?.hardware)
     }
 
     /// Prepares to unpin a name so that another machine can use it. The caller commits the changes

@@ -12,7 +12,7 @@ use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
 use crate::{
     model::{
         Bytes, Cni, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry,
-        usage::HistoryRange,
+        power::PowerAction, usage::HistoryRange,
     },
     plan::IfBlocked,
     status::time_zone,
@@ -376,6 +376,15 @@ pub enum ServerCommand {
     Return {
         /// Server name
         name: ServerName,
+    },
+    /// Read or change a server's power through its BMC (Redfish or IPMI)
+    #[command(args = [flags::plan_only(), flags::yes(), flags::confirm(), flags::output()])]
+    #[command(after_help = example("server power s01 cycle"))]
+    Power {
+        /// Server name
+        name: ServerName,
+        /// Power action
+        action: PowerAction,
     },
     /// Show SSH host keys and add them to your known_hosts file
     #[command(args = [flags::yes(), flags::output()], after_help = example("server trust s01 s02"))]

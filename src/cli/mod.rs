@@ -17,6 +17,7 @@ mod kubeconfig;
 mod manual;
 mod operation;
 mod pool;
+mod power;
 mod preview;
 mod progress;
 mod recover;

@@ -17,7 +17,7 @@ use crate::{
     client::{self, OpenStore},
     model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
     plan::{Clean, Maintain, Request, Return},
-    status::{FleetStatus, ServerRow, format::exact_age, runbook},
+    status::{FleetStatus, ServerRow, format::exact_age, power::describe_bmc, runbook},
     store::{command::CommandKind, metadata::MetadataUpdate},
 };
 
@@ -36,6 +36,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
         }
         ServerCommand::Maintain { name, note } => start_maintenance(ctx, name.clone(), note),
         ServerCommand::Return { name } => end_maintenance(ctx, name.clone()),
+        ServerCommand::Power { name, action } => super::power::power(ctx, name, *action),
         ServerCommand::Trust { names } => host_keys::trust(ctx, names),
         ServerCommand::Forget { name } => forget(ctx, name),
     }
@@ -128,6 +129,7 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
         lines.push(field("Error", error.message()));
         lines.extend(error.hint().map(|hint| field("Hint", hint)));
     }
+    lines.extend(describe_bmc(&status.snapshot, name, now).map(|it| field("BMC", it)));
     lines.extend(node_line(&status, row, now));
     let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
     lines.push(field(

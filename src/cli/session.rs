@@ -280,6 +280,7 @@ pub(super) fn submit(
         CommandKind::Confirm { .. } | CommandKind::Resume(_) => {
             "the captain to check the servers and the Kubernetes API again"
         }
+        CommandKind::Power { .. } => "the BMC",
         _ => "the captain",
     };
     let mut notice = WaitNotice::new();

@@ -83,12 +83,13 @@ where
         thread::sleep(POLL_INTERVAL);
     }
     // The result may have arrived since the last poll.
-    if !Command::withdraw(store, &key)?
-        && let Some(result) = read_result(store, &key)?
-    {
+    let message = if Command::withdraw(store, &key)? {
+        "timed out waiting for the captain; nothing was changed"
+    } else if let Some(result) = read_result(store, &key)? {
         return Ok(result);
-    }
-    let message = "timed out waiting for the captain; nothing was changed";
+    } else {
+        "timed out waiting for the captain; the outcome is unknown"
+    };
     Err(Diagnostic::new(ErrorKind::Timeout, message)
         .with_hint("run `pooldeck doctor`")
         .into())

@@ -192,6 +192,7 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
         server.node_address.map(|address| json!(address)),
     );
     put("pooldeck_kubernetes", repo_vars(server));
+    put("pooldeck_bmc", server.bmc.as_ref().map(|bmc| json!(bmc)));
     vars
 }
 

@@ -4,6 +4,7 @@
 //! are read directly; Ansible is run for everything else. The inventory is never modified.
 
 mod ansible;
+mod bmc;
 mod config;
 mod connection;
 pub mod enable;

@@ -82,7 +82,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
 }
 
 /// A mapping whose valid keys are those that are read from it.
-struct Fields<'a> {
+pub(super) struct Fields<'a> {
     name: &'a str,
     node: &'a YamlNode,
     entries: &'a [(YamlKey, YamlNode)],
@@ -91,7 +91,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn new(name: &'a str, node: &'a YamlNode, errors: &'a mut Errors) -> Option<Self> {
+    pub(super) fn new(name: &'a str, node: &'a YamlNode, errors: &'a mut Errors) -> Option<Self> {
         let entries = unique_entries(name, node, errors)?;
         Some(Self {
             name,
@@ -102,7 +102,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    fn get<T: Default>(
+    pub(super) fn get<T: Default>(
         &mut self,
         key: &'static str,
         read: fn(&str, &YamlNode, &mut Errors) -> T,
@@ -112,7 +112,7 @@ impl<'a> Fields<'a> {
         entry.map_or_else(T::default, |(_, node)| read(key, node, self.errors))
     }
 
-    fn credentials(&mut self, required: bool) -> Option<Credentials> {
+    pub(super) fn credentials(&mut self, required: bool) -> Option<Credentials> {
         let username = self.get("username", text);
         let file = self.get("password_file", path).map(PasswordSource::File);
         let variable = self
@@ -132,7 +132,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn reject_unknown(self) {
+    pub(super) fn reject_unknown(self) {
         for (key, _) in self.entries {
             let name = key.text.as_str();
             if self.known.contains(&name) {
@@ -179,7 +179,12 @@ pub(super) fn items<'n>(key: &str, node: &'n YamlNode, errors: &mut Errors) -> &
     }
 }
 
-fn reject<T>(node: &YamlNode, errors: &mut Errors, message: String, hint: &str) -> Option<T> {
+pub(super) fn reject<T>(
+    node: &YamlNode,
+    errors: &mut Errors,
+    message: String,
+    hint: &str,
+) -> Option<T> {
     errors.push(InventoryError::new(&node.at, message, hint));
     None
 }
@@ -379,7 +384,7 @@ fn variable_name(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Stri
 }
 
 /// Resolves a path relative to the file that contains it.
-fn path(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<PathBuf> {
+pub(super) fn path(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<PathBuf> {
     let path = node
         .at
         .location()

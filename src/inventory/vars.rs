@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, rc::Rc, slice};
 
 use super::{
-    InventoryError, connection, nearest,
+    InventoryError,
+    bmc::parse_bmc,
+    connection, nearest,
     repos::parse_repos,
     value,
     value::{Errors, duplicate_key},
@@ -11,7 +13,7 @@ use super::{
 };
 use crate::model::{ExpectedHardware, FileLocation, Server, ServerName, SshAccess};
 
-const POOLDECK_KEYS: [&str; 8] = [
+const POOLDECK_KEYS: [&str; 9] = [
     "pooldeck_use",
     "pooldeck_zone",
     "pooldeck_labels",
@@ -20,6 +22,7 @@ const POOLDECK_KEYS: [&str; 8] = [
     "pooldeck_address",
     "pooldeck_allowed_services",
     "pooldeck_kubernetes",
+    "pooldeck_bmc",
 ];
 
 /// Unevaluated variables, as layers from lowest to highest precedence. Hosts share group layers.
@@ -171,6 +174,7 @@ impl Settings {
                 .get("pooldeck_allowed_services", errors, value::services)
                 .unwrap_or_default(),
             node_address: self.get("pooldeck_address", errors, value::address),
+            bmc: self.get("pooldeck_bmc", errors, parse_bmc),
             repos: self
                 .get("pooldeck_kubernetes", errors, parse_repos)
                 .unwrap_or_default(),

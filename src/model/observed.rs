@@ -15,10 +15,12 @@ use super::{
     cluster_health::{Certificate, Pressure, PressureKind, WarningEvent},
     cni::Cni,
     connect::ConnectError,
+    hardware_id::HardwareId,
     id::{BootId, MachineId},
     name::{PoolName, ServerName},
     pods::{BudgetStatus, EvictablePods, Resources},
     pool::{Pool, Role},
+    power::BmcStatus,
     preflight::{PreflightFinding, PreflightReport, check_facts},
     usage::CpuTimes,
 };
@@ -43,6 +45,9 @@ pub struct Observed {
     pub servers: BTreeMap<ServerName, ServerStatus>,
     /// A pool is absent until its first watch attempt.
     pub pools: BTreeMap<PoolName, ClusterStatus>,
+    /// Read through [`BmcStatus::of`], which skips the readings of a former address.
+    #[serde(default)]
+    pub bmcs: BTreeMap<ServerName, BmcStatus>,
 }
 
 impl Observed {
@@ -140,6 +145,8 @@ pub struct Facts {
     pub hostname: String,
     pub machine: Option<MachineId>,
     pub boot: Option<BootId>,
+    /// From the DMI table, which only root can read.
+    pub hardware: HardwareId,
     /// Zero cores or memory means unknown.
     pub capacity: Capacity,
     /// Number of CPU sockets.

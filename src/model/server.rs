@@ -5,12 +5,14 @@ use std::{
     fmt,
     net::IpAddr,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Diagnostic, Repos, SshOption, capacity::Bytes, name::ServerName, ssh_option::is_shell_safe,
+    Diagnostic, Repos, SshOption, capacity::Bytes, name::ServerName, power::Bmc,
+    ssh_option::is_shell_safe,
 };
 
 /// A position in a configuration file.
@@ -57,6 +59,9 @@ pub struct Server {
     pub node_address: Option<IpAddr>,
     /// `pooldeck_kubernetes`.
     pub repos: Repos,
+    /// `pooldeck_bmc`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bmc: Option<Arc<Bmc>>,
     /// Where the host is first defined.
     pub location: FileLocation,
 }

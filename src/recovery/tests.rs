@@ -82,6 +82,7 @@ fn server(n: usize) -> Server {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
+        bmc: None,
         repos: Repos::default(),
         location: FileLocation::default(),
     }

@@ -94,6 +94,7 @@ pub struct HostFaults {
     pub scripts: Vec<ScheduledFault>,
     /// The node becomes Ready, but its pods cannot reach other nodes.
     pub drops_pod_traffic: bool,
+    pub bmc_unreachable: bool,
 }
 
 impl HostFaults {

@@ -121,6 +121,7 @@ fn machine(
 
 fn inventory_entry(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
     Server {
+        bmc: Some(super::bmc::settings(&name).into()),
         inventory_name: None,
         access: SshAccess {
             host: address.to_string(),

@@ -42,6 +42,13 @@ pub struct SimHardware {
     pub seed: u64,
 }
 
+impl SimHardware {
+    /// The serial number that both the DMI table and the BMC report.
+    pub fn serial(&self) -> String {
+        format!("{:016X}", self.seed)
+    }
+}
+
 /// Workloads on a host that pooldeck does not manage.
 #[derive(Debug, Clone, Default)]
 pub struct SimWorkloads {

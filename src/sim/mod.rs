@@ -1,6 +1,7 @@
 //! An in-memory simulator of servers, clusters and faults. Used only by the demo and tests.
 
 mod api;
+pub mod bmc;
 pub mod clock;
 pub mod cluster;
 pub mod demo;

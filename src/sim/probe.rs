@@ -54,6 +54,7 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     lines.out("hostname", &hardware.name);
     lines.out("machine_id", &hardware.machine);
     lines.out("boot_id", &machine.boot.id);
+    lines.out("product_serial", hardware.serial());
     lines.out("kernel", "6.1.0-31-amd64");
     lines.out("arch", "x86_64");
     lines.out("cores", hardware.capacity.cores);

@@ -21,6 +21,7 @@ pub(super) fn server(name: &str) -> Server {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
+        bmc: None,
         repos: Repos::default(),
         location: FileLocation::default(),
     }

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use crate::model::{
     BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId, Usage,
-    cluster_health::Certificate, usage::CpuTimes,
+    cluster_health::Certificate, hardware_id::HardwareId, usage::CpuTimes,
 };
 
 const BEGIN: &str = "pooldeck-probe-1";
@@ -54,6 +54,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
             .filter(|id| is_machine_id(id))
             .map(MachineId),
         boot: values.optional("boot_id").map(BootId),
+        hardware: HardwareId::new(values.first("product_uuid"), values.first("product_serial")),
         capacity: Capacity::new(values.number("cores"), memory),
         sockets: values.number("sockets"),
         disk_total: Bytes(values.number("disk_total")),

@@ -3,7 +3,7 @@
 //! The script receives one line of words: `proxy=USER:PASSWORD` with both parts percent-encoded,
 //! and `registry=HOST=BASE64` for each registry. `load_sources` parses it on the server.
 
-use std::{collections::BTreeMap, env, fs};
+use std::collections::BTreeMap;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use secrecy::ExposeSecret;
@@ -69,29 +69,7 @@ fn variable<T: DeserializeOwned>(script: &Script, name: &str) -> Result<Option<T
 }
 
 fn read(source: &PasswordSource, service: &str) -> Result<String, Diagnostic> {
-    let (text, hint) = match source {
-        PasswordSource::File(path) => (
-            fs::read_to_string(path).map_err(|error| error.to_string()),
-            format!(
-                "write it to {} and let the captain's user read that file",
-                path.display()
-            ),
-        ),
-        PasswordSource::Env(name) => (
-            // `VarError` would display a value that is not UTF-8.
-            env::var(name).map_err(|_| format!("{name} is unset or not UTF-8")),
-            format!("restart the captain with {name} in its environment"),
-        ),
-    };
-    let cause = match text.as_deref().map(|it| it.trim_end_matches(['\r', '\n'])) {
-        Ok("") => "it is empty",
-        Ok(password) => return Ok(password.to_owned()),
-        Err(cause) => cause,
-    };
-    let message = format!("cannot read the password for {service}");
-    Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
-        .with_cause(cause)
-        .with_hint(hint))
+    crate::secret::read(source, &format!("the password for {service}"))
 }
 
 /// Encodes everything but letters and digits (RFC 3986, section 2.1).

@@ -11,6 +11,7 @@ mod health;
 mod history;
 pub mod onboarding;
 mod pools;
+pub mod power;
 pub mod progress;
 pub mod review;
 pub mod runbook;

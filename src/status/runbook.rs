@@ -175,6 +175,7 @@ mod tests {
             allowed_services: Vec::new(),
             expected: ExpectedHardware::default(),
             node_address: None,
+            bmc: None,
             repos: Repos::default(),
             location: FileLocation::default(),
         }

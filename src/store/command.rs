@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
 use crate::{
-    model::{Diagnostic, PoolName, RunId, ServerName},
+    model::{Diagnostic, PoolName, RunId, ServerName, power::PowerAction},
     plan::Plan,
     run::AnswerRequest,
 };
@@ -45,7 +45,7 @@ impl Command {
         Ok(key)
     }
 
-    /// Removes a pending command. Returns `false` if the controller has already processed it.
+    /// Removes a pending command. Returns `false` if the controller has already acted on it.
     pub fn withdraw(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
         let Some(stored) = store.get(key)? else {
             return Ok(true);
@@ -57,7 +57,7 @@ impl Command {
             return Ok(false);
         }
         let delete = Commit {
-            reads: BTreeMap::from([(key.to_owned(), stored.revision)]),
+            reads: BTreeMap::from([(key.to_owned(), stored.revision), (key::started(key), 0)]),
             writes: BTreeMap::from([(key.to_owned(), None)]),
             epoch: None,
         };
@@ -108,6 +108,13 @@ pub enum CommandKind {
     Trust(ServerName),
     /// Forget the machine ID recorded for a server that was replaced.
     Forget(ServerName),
+    /// Read or change a server's power through its BMC.
+    Power {
+        server: ServerName,
+        action: PowerAction,
+        /// The server name as typed; required to cut the power of a server that may be running.
+        typed: Option<String>,
+    },
     /// Set whether removing servers from a pool requires typed confirmation.
     Protect {
         pool: PoolName,

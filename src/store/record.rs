@@ -13,6 +13,7 @@ use super::{Commit, StoreError, snapshot::Snapshot};
 use crate::model::{
     MachineId, PendingCleanup, RunId, Server, ServerName,
     error::{Diagnostic, ErrorKind},
+    hardware_id::HardwareId,
 };
 
 /// Keys of durable records.
@@ -50,6 +51,12 @@ pub mod key {
         format!("{RUNS}{:08}/event/{number:06}", id.0)
     }
 
+    /// Key that marks a command whose external effect may have begun. Such a command is never
+    /// withdrawn or repeated.
+    pub fn started(command_key: &str) -> String {
+        format!("started/{command_key}")
+    }
+
     pub fn command(id: &str) -> String {
         format!("{COMMANDS}{id}")
     }
@@ -64,6 +71,7 @@ pub mod cache_key {
 
     pub const SERVERS: &str = "server/";
     pub const POOLS: &str = "pool/";
+    pub const BMCS: &str = "bmc/";
     /// The controller's heartbeat.
     pub const CAPTAIN: &str = "captain";
     /// Prefix of client heartbeats, which keep an automatically started controller running.
@@ -132,6 +140,8 @@ impl InventoryRecord {
 pub struct ServerRecord {
     /// The machine ID first seen under this name.
     pub machine: Option<MachineId>,
+    /// From the latest successful probe. Identifies the BMC while the server is down.
+    pub hardware: HardwareId,
     /// Incremented by every accepted run that involves the server.
     pub generation: u64,
     /// The open run that has reserved the server.

@@ -2,7 +2,7 @@
 //!
 //! A snapshot is never written back; changes go through a [`Commit`](super::Commit).
 
-use std::{collections::BTreeMap, panic::resume_unwind, thread};
+use std::{collections::BTreeMap, panic::resume_unwind, sync::Arc, thread};
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -16,7 +16,10 @@ use super::{
     record::{EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord, cache_key, key},
 };
 use crate::{
-    model::{Fleet, Observed, RunId, ServerName},
+    model::{
+        Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName,
+        power::{Bmc, PowerAction},
+    },
     run::{Event, Run, RunRecord},
 };
 
@@ -205,6 +208,12 @@ impl Snapshot {
                 parse_name(name, pool)?,
                 decode_optional(name, text)?,
             );
+        } else if let Some(server) = name.strip_prefix(cache_key::BMCS) {
+            set(
+                &mut observed.bmcs,
+                parse_name(name, server)?,
+                decode_optional(name, text)?,
+            );
         } else if name == cache_key::CAPTAIN {
             self.captain = decode_optional(name, text)?;
         }
@@ -276,6 +285,45 @@ impl Snapshot {
             servers.get(server).is_some_and(|entry| entry.enabled)
         };
         enabled(&self.inventory.servers) && enabled(&self.fleet.servers)
+    }
+
+    /// Returns the server's BMC, or why `action` is not allowed. Reading it is always allowed.
+    pub fn bmc_for(&self, name: &ServerName, action: PowerAction) -> Result<&Arc<Bmc>, Diagnostic> {
+        let refuse = |reason: &str, hint: &str| {
+            Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("cannot control the power of {name}: {reason}"),
+            )
+            .with_hint(hint))
+        };
+        let Some(server) = self.fleet.servers.get(name) else {
+            return Err(
+                Diagnostic::new(ErrorKind::NotFound, format!("server `{name}` not found"))
+                    .with_hint("list servers with `pooldeck server list`"),
+            );
+        };
+        let Some(bmc) = &server.bmc else {
+            return refuse("it has no BMC", "set `pooldeck_bmc` in the inventory");
+        };
+        if action == PowerAction::Status {
+            Ok(bmc)
+        } else if self.inventory.captain_host.as_ref() == Some(name) {
+            refuse("it runs the captain", "use the BMC's own interface")
+        } else if !self.is_enabled(name) {
+            refuse("it is not enabled", "set `pooldeck_use: true` for it")
+        } else if let Some(primary) = self.fleet.duplicates.get(name) {
+            refuse(
+                &format!("it is the same machine as {primary}"),
+                "list each machine only once",
+            )
+        } else if let Some(stop) = &self.stop {
+            refuse(
+                &format!("changes were stopped by {}", stop.by),
+                "run `pooldeck stop --clear` to allow them again",
+            )
+        } else {
+            self.inventory.blocking_error().map_or(Ok(bmc), Err)
+        }
     }
 
     /// Returns the emergency stop if it also halts open runs.
@@ -388,6 +436,7 @@ impl Snapshot {
 pub(super) fn status_entries(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError> {
     let mut entries = store.read_cache(cache_key::SERVERS)?;
     entries.append(&mut store.read_cache(cache_key::POOLS)?);
+    entries.append(&mut store.read_cache(cache_key::BMCS)?);
     entries.append(&mut store.read_cache(cache_key::CAPTAIN)?);
     Ok(entries)
 }
@@ -467,7 +516,7 @@ impl SnapshotReader {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Duration};
+    use std::time::Duration;
 
     use super::*;
     use crate::{

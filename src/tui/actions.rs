@@ -23,11 +23,14 @@ use crate::{
     model::{
         ConnectErrorKind, Diagnostic, Note, PoolName, Role, RunId, ServerName, ServerState,
         note::{EXPIRY_EXAMPLES, parse_expiry},
+        power::PowerAction,
     },
     ops::{Clean, Destroy, Maintain, Reboot, Return, SetSources},
     run::{AnswerRequest, BlockedDrain, Reply, Run, drain::budgets},
     status::{
-        Alert, AlertTarget, FleetStatus, Readiness, ServerRow, format, onboarding::onboarding_row,
+        Alert, AlertTarget, FleetStatus, Readiness, ServerRow, format,
+        onboarding::onboarding_row,
+        power::{PowerPreview, describe_bmc},
     },
     store::{
         command::CommandKind,
@@ -355,6 +358,13 @@ fn for_servers(
     if let [row] = rows[..] {
         actions.extend(maintenance(row));
         actions.extend(repairs(status, row));
+        let all = [
+            PowerAction::Status,
+            PowerAction::On,
+            PowerAction::Cycle,
+            PowerAction::Off,
+        ];
+        actions.extend(all.into_iter().filter_map(|it| power(ctx, &row.name, it)));
     }
     actions.push(Action::command(
         format!("Probe {subject} now"),
@@ -500,6 +510,29 @@ fn repairs(status: &FleetStatus, row: &ServerRow) -> Vec<Action> {
         _ => (),
     }
     actions
+}
+
+fn power(ctx: &Context, name: &ServerName, action: PowerAction) -> Option<Action> {
+    let preview = PowerPreview::new(&ctx.status, name, action, ctx.now).ok()?;
+    let typed = preview.needs_name.then(|| name.to_string());
+    let command = CommandKind::Power {
+        server: name.clone(),
+        action,
+        typed: typed.clone(),
+    };
+    let name = name.clone();
+    let dialog = Dialog::command(preview.title, "", command).describe(move |ctx| {
+        let warnings = PowerPreview::new(&ctx.status, &name, action, ctx.now)
+            .map_or_else(|error| vec![error.summary()], |it| it.warnings);
+        let bmc = describe_bmc(&ctx.status.snapshot, &name, ctx.now).unwrap_or_default();
+        let mut lines = vec![format!("BMC: {bmc}")];
+        lines.extend(warnings.iter().map(|it| format!("Warning: {it}")));
+        lines.join("\n")
+    });
+    Some(Action::dialog(match typed {
+        Some(name) => dialog.typed_confirmation(name),
+        None => dialog,
+    }))
 }
 
 fn acknowledgement(alert: &Alert) -> Action {

@@ -8,6 +8,7 @@ mod health;
 mod inventory;
 mod plan;
 mod pool;
+mod power;
 mod run;
 mod server;
 mod usage;
@@ -20,6 +21,7 @@ pub use self::{
     inventory::{CandidateListJson, InventoryJson},
     plan::PlanJson,
     pool::{BackupFileJson, PoolDetailJson, PoolListJson},
+    power::PowerJson,
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     usage::UsageReportJson,
@@ -45,6 +47,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<ServerListJson>(),
         generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),
+        generator.subschema_for::<PowerJson>(),
         generator.subschema_for::<UsageReportJson>(),
         generator.subschema_for::<PlanJson>(),
         generator.subschema_for::<OperationJson>(),

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::CapacityJson;
+use super::{CapacityJson, power::BmcJson};
 use crate::{
     model::{
         Claim, ConnectError, ConnectErrorKind, Diagnostic, Facts, NodeStatus, Note, PendingCleanup,
@@ -117,6 +117,7 @@ pub struct ServerDetailJson {
     /// Fingerprint of the SSH host key.
     host_key: Option<String>,
     facts: Option<FactsJson>,
+    bmc: Option<BmcJson>,
     node: Option<NodeJson>,
     pending_cleanup: Option<CleanupJson>,
     /// Suggested operator actions.
@@ -140,6 +141,7 @@ impl ServerDetailJson {
             defined_at: server.map(|server| server.location.to_string()),
             host_key: observed.and_then(|it| it.host_key.clone()),
             facts: facts.map(Into::into),
+            bmc: BmcJson::new(snapshot, name),
             node: cluster
                 .and_then(|it| it.nodes.get(name.as_str()))
                 .map(Into::into),

@@ -74,6 +74,7 @@ pub enum AlertKind {
     MaintenanceExpired,
     HardwareMismatch,
     NodeAddress,
+    Bmc,
     ClaimMismatch,
     DuplicateHost,
     LeftoverConfig,
@@ -112,6 +113,7 @@ impl AlertKind {
             | Self::MaintenanceExpired
             | Self::HardwareMismatch
             | Self::NodeAddress
+            | Self::Bmc
             | Self::ClaimMismatch
             | Self::DuplicateHost
             | Self::LeftoverConfig

@@ -6,7 +6,11 @@ use jiff::Timestamp;
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    model::{ConnectErrorKind, Facts, PoolName, Role, ServerName, ServerState},
+    model::{
+        ConnectErrorKind, ErrorKind, Facts, PoolName, Role, ServerName, ServerState,
+        hardware_id::Ownership,
+        power::{BmcStatus, PowerAction},
+    },
     status::{Health, ServerCondition, ServerRow, format, runbook},
     store::snapshot::Snapshot,
 };
@@ -18,6 +22,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     let alerts = [
         unhealthy(snapshot, row, now),
         changed_address(snapshot, row),
+        unusable_bmc(snapshot, row),
     ];
     alerts.into_iter().flatten().collect()
 }
@@ -149,6 +154,24 @@ fn changed_address(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
     let message = format!("no longer has its node address {address}");
     let hint = format!("assign that address statically{alternative}");
     Some(alert(row, AlertKind::NodeAddress, &message, &hint))
+}
+
+/// Reports a BMC that could not fence its server.
+fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let status = BmcStatus::of(&snapshot.fleet, &snapshot.observed, &row.name)?;
+    let error = status.permit(&row.name, PowerAction::Off).err()?;
+    let is_inconclusive = match &status.reading {
+        // BMCs drop the occasional request.
+        Err(_) => {
+            row.partitioned
+                || status.failures < 2
+                    && matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Timeout)
+        }
+        Ok(reading) => reading.ownership == Ownership::Unverified && row.last_seen.is_none(),
+    };
+    let hint = error.hint.as_deref().unwrap_or_default();
+    (!is_inconclusive && snapshot.is_enabled(&row.name))
+        .then(|| alert(row, AlertKind::Bmc, &error.summary(), hint))
 }
 
 fn lacks_address(facts: &Facts, address: IpAddr) -> bool {

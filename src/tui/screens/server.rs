@@ -10,7 +10,8 @@ use crate::{
         usage::{Resource, UsageScope},
     },
     status::{
-        AlertTarget, Health, ResourceTotals, ServerRow, Total, format, last_failure_on, runbook,
+        AlertTarget, Health, ResourceTotals, ServerRow, Total, format, last_failure_on,
+        power::describe_bmc, runbook,
     },
     tui::{
         Subscription,
@@ -241,6 +242,9 @@ fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
         "SSH",
         &format!("{user}{}{port}, {probed}", server.access.host),
     );
+    if let Some(bmc) = describe_bmc(snapshot, &row.name, ctx.now) {
+        text.field("BMC", &bmc);
+    }
     if row.pool.is_some() {
         let state = ctx.status.node(row, ctx.now).map(|node| {
             let mut parts = vec![if node.ready { "Ready" } else { "NotReady" }];

@@ -69,6 +69,7 @@ prop_compose! {
             allowed_services: Vec::new(),
             expected: ExpectedHardware { cores, memory: memory.map(Bytes) },
             node_address: None,
+bmc: None,
             repos,
             location: FileLocation::default(),
         }

@@ -63,6 +63,7 @@ pub fn server(text: &str) -> TestServer {
             allowed_services: Vec::new(),
             expected: pooldeck::model::ExpectedHardware::default(),
             node_address: None,
+            bmc: None,
             repos: Repos::default(),
             location: FileLocation::default(),
         },

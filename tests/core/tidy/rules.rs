@@ -22,10 +22,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("store", "model steps plan ops run"),
     ("ssh", "model steps"),
     ("k8s", "model ssh"),
+    ("power", "model"),
     ("recovery", "model inventory steps plan ops run store ssh"),
     (
         "captain",
-        "model inventory steps plan ops run store ssh k8s recovery",
+        "model inventory steps plan ops run store ssh k8s power recovery",
     ),
     ("status", "model inventory steps plan ops run store"),
     ("client", "model inventory steps plan ops run store status"),
@@ -40,7 +41,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "sim",
-        "model inventory steps plan ops run store ssh k8s captain",
+        "model inventory steps plan ops run store ssh k8s power captain",
     ),
 ];
 
@@ -165,6 +166,7 @@ pub fn engine_special_cases(files: &Files) -> Vec<String> {
         }
         let code = code(text)
             .replace("Request::from", "")
+            .replace("PowerAction::", "")
             .replace(".summary.title", "")
             .replace(".summary.confirm", "")
             .replace(".summary()", "");

@@ -169,6 +169,7 @@ impl TestSite {
             unreachable_timeout: self.unreachable_timeout,
             retention: self.retention,
             clock: Arc::new(move || clock.now()),
+            bmcs: Arc::new(self.sim.clone()),
             gateway: Arc::new(move || {
                 let address = "10.7.0.1".parse().ok()?;
                 Some((address, !off.load(Ordering::SeqCst)))

@@ -110,6 +110,7 @@ impl TestSshd {
             allowed_services: Vec::new(),
             expected: ExpectedHardware::default(),
             node_address: None,
+            bmc: None,
             repos: Repos::default(),
             location: FileLocation::default(),
         }

@@ -80,6 +80,7 @@ impl CliFleet {
         };
         let options = ControllerOptions {
             machine: None,
+            bmcs: Arc::new(rack.clone()),
             retention,
             ..options
         };
@@ -220,6 +221,7 @@ fn server(name: &ServerName, enabled: bool) -> Server {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
+        bmc: None,
         repos: Repos::default(),
         location: FileLocation::default(),
     }

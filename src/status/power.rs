@@ -1,0 +1,128 @@
+//! BMC status for display, and the preview of a power change.
+
+use jiff::Timestamp;
+
+use super::{FleetStatus, format};
+use crate::{
+    model::{
+        Diagnostic, NodeStatus, Pool, Role, ServerName,
+        hardware_id::Ownership,
+        power::{BmcStatus, Fencing, PowerAction, fencing},
+    },
+    store::snapshot::Snapshot,
+};
+
+/// Describes a server's BMC and its latest reading on one line. `None` if it has no BMC.
+pub fn describe_bmc(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> Option<String> {
+    let address = &snapshot.fleet.servers.get(name)?.bmc.as_ref()?.address;
+    let Some(status) = BmcStatus::of(&snapshot.fleet, &snapshot.observed, name) else {
+        return Some(format!("{address}, not read yet"));
+    };
+    let state = match status.permit(name, PowerAction::Status) {
+        Ok(it) if it.ownership == Ownership::Verified => {
+            format!("{address}, verified, power {}", it.power)
+        }
+        Ok(it) => format!("{address}, not verified, power {}", it.power),
+        Err(error) => error.summary(),
+    };
+    Some(format!(
+        "{state} ({} ago)",
+        format::age(now.duration_since(status.at))
+    ))
+}
+
+/// What a power change would do.
+#[derive(Debug)]
+pub struct PowerPreview {
+    /// For example `Power off s03`.
+    pub title: String,
+    pub warnings: Vec<String>,
+    /// The server may be running, so the operator must type its name.
+    pub needs_name: bool,
+}
+
+impl PowerPreview {
+    /// # Errors
+    /// If the action is not allowed whatever the BMC reports.
+    pub fn new(
+        status: &FleetStatus,
+        name: &ServerName,
+        action: PowerAction,
+        now: Timestamp,
+    ) -> Result<Self, Diagnostic> {
+        let Snapshot {
+            fleet, observed, ..
+        } = &status.snapshot;
+        status.snapshot.bmc_for(name, action)?;
+        let needs_name = action.cuts_power() && fencing(fleet, observed, name, now) != Fencing::Off;
+        let mut warnings = Vec::new();
+        if needs_name {
+            warnings.push(format!(
+                "{name} is not shut down first, so unwritten data is lost"
+            ));
+            warnings.extend(
+                fleet
+                    .busy
+                    .get(name)
+                    .map(|run| format!("run {run} is changing {name} and is interrupted")),
+            );
+            if let Some(pool) = fleet.pool_of(name) {
+                warnings.extend(member_warnings(status, pool, name, now));
+            }
+        } else if matches!(action, PowerAction::On | PowerAction::Cycle)
+            && let Some(cleanup) = fleet.pending_cleanups.get(name)
+        {
+            warnings.push(format!(
+                "its kubelet may register with pool {} again until it is cleaned",
+                cleanup.pool
+            ));
+        }
+        Ok(Self {
+            title: format!("Power {action} {name}"),
+            warnings,
+            needs_name,
+        })
+    }
+}
+
+fn member_warnings(
+    status: &FleetStatus,
+    pool: &Pool,
+    name: &ServerName,
+    now: Timestamp,
+) -> Vec<String> {
+    let cluster = status.cluster(&pool.name, now);
+    let node = |name: &ServerName| cluster?.nodes.get(name.as_str());
+    let pods = node(name).map_or_else(
+        || "its pods".to_owned(),
+        |it| format::count(it.pods as usize, "pod"),
+    );
+    let mut warnings = vec![format!(
+        "{pods} in pool {} will stop without a drain",
+        pool.name
+    )];
+    let voters: Vec<_> = pool
+        .with_role(Role::ControlPlane)
+        .map(|(name, _)| name)
+        .collect();
+    if voters.contains(&name) {
+        // A Node stays Ready for most of a minute after its server has failed.
+        let is_up = |name: &ServerName| {
+            let ssh = status.snapshot.observed.servers.get(name);
+            ssh.is_some_and(|it| it.error.is_none())
+                && node(name).is_some_and(NodeStatus::is_kubelet_up)
+        };
+        let left = voters.iter().filter(|it| **it != name && is_up(it)).count();
+        let (pool, all) = (&pool.name, voters.len());
+        warnings.push(if cluster.is_none() && all > 1 {
+            format!("pool {pool} may lose etcd quorum: the state of its control planes is unknown")
+        } else if left > all / 2 {
+            format!("pool {pool} keeps etcd quorum with {left} of {all} control planes")
+        } else {
+            format!(
+                "pool {pool} loses etcd quorum and its API: {left} of {all} control planes remain"
+            )
+        });
+    }
+    warnings
+}
