@@ -14,12 +14,7 @@ list_findings() {
     set +e
     # The probe reports missing root access, without which these results would be wrong.
     [ "$(id -u)" = 0 ] || return 0
-    # In parallel, so that all connection timeouts fit into the captain's limit of 15 s.
-    for url in ${POOLDECK_MIRRORS:-}; do check_source "$url" & done
-    # Outside a run, it is not known whether the pool will use these images.
-    if [ -n "${POOLDECK_CNI:-}" ]; then severity=blocker; else severity=warning; fi
-    for url in $(extra_registries); do check_source "$url" "$severity" & done
-    { has containerd && containerd_is_compatible; } || check_source "${POOLDECK_CONTAINERD_PACKAGES:-}" &
+    check_sources &
     [ -d /run/systemd/system ] || blocker systemd 'systemd is not running' 'boot the server with systemd'
     check_mounts
     check_swap
@@ -136,9 +131,24 @@ connect() {
     cause=$(say "${cause:-Connection timed out}" | sed 's/.*: //; q')
     return 1
 }
-# Prints the URL of the registry, or of its first mirror, for the images that are not in kubeadm's registry.
+# Checks the sources of whatever is not installed yet. POOLDECK_MIRRORS has the package repository, then the registry.
+check_sources() {
+    [ -n "${POOLDECK_MIRRORS:-}" ] || return 0
+    # Outside a run the pool is not known. It may not use the extra images, and a spare that has other software than the
+    # inventory names may be warm for it.
+    if [ -n "${POOLDECK_POOL:-}" ]; then extra=blocker; else extra=warning; fi
+    if present_images | grep -q /kube-proxy:; then severity=$extra; else severity=blocker; fi
+    # In parallel, so that all connection timeouts fit into the captain's limit of 15 s.
+    { [ -z "$(missing_packages)" ] || check_source "${POOLDECK_MIRRORS%% *}" "$severity"; } &
+    { ! needs_containerd || check_source "${POOLDECK_CONTAINERD_PACKAGES:-}" "$severity"; } &
+    { has_kubeadm_images || check_source "${POOLDECK_MIRRORS##* }" "$severity"; } &
+    for url in $(extra_registries); do check_source "$url" "$extra" & done
+    wait
+}
+has_kubeadm_images() { present_images | grep -q . && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]; }
+# Prints the URL of the registry, or of its first mirror, for the missing images that are not in kubeadm's registry.
 extra_registries() {
-    for image in ${POOLDECK_EXTRA_IMAGES:-}; do
+    for image in $(extra_images | without_present_images); do
         host=${image%%/*}
         [ "$host" != "${POOLDECK_IMAGES%%/*}" ] || continue
         say "${POOLDECK_REGISTRY_MIRRORS:-}" | awk -v host="$host" '$1 == host {print $2}' | grep . || say "https://$host"

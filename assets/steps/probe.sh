@@ -91,11 +91,17 @@ ssh_address() {
 }
 
 software() {
-    packages=$(with_timeout 3 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' containerd containerd.io kubelet)
-    [ -n "$packages" ] || packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}\n' containerd containerd.io kubelet)
+    packages=$(with_timeout 3 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' containerd containerd.io kubelet kubeadm kubectl)
+    [ -n "$packages" ] || packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}\n' containerd containerd.io kubelet kubeadm kubectl)
     emit containerd "$(version containerd "$packages")"
     found=$(version kubelet "$packages")
     emit kubelet "${found:+v$found}"
+    [ -z "$found" ] || [ -e /var/lib/pooldeck/claim ] || [ -e /etc/kubernetes/kubelet.conf ] || spare_images "$found"
+}
+# spare_images VERSION: reports the images of a spare that has a node's other packages too. They show whether it is warm.
+spare_images() {
+    [ "$(version kubeadm "$packages") $(version kubectl "$packages")" = "$1 $1" ] && [ -e /opt/cni/bin/portmap ] && has iptables || return 0
+    with_timeout 3 ctr -n k8s.io images ls -q | grep -v '^sha256:' | while read -r image; do emit image "$image"; done
 }
 # version COMMAND PACKAGES: prints the package version, or asks the binary if no package installed it.
 version() {

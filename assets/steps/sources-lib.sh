@@ -86,7 +86,7 @@ proxy_variables() {
     has_proxy || return 0
     for name in http_proxy https_proxy HTTP_PROXY HTTPS_PROXY; do ! value=$(printenv "$name") || say "$name=$value"; done
     # The server's own proxy settings do not exempt the pool.
-    direct=$(say "$POOLDECK_ENDPOINT $POOLDECK_ENDPOINT_IP $POOLDECK_POD_CIDR ${no_proxy:-${NO_PROXY:-localhost}}" | tr ' ' ,)
+    direct=$(say "${POOLDECK_ENDPOINT:+$POOLDECK_ENDPOINT $POOLDECK_ENDPOINT_IP $POOLDECK_POD_CIDR }${no_proxy:-${NO_PROXY:-localhost}}" | tr ' ' ,)
     printf '%s\n' "no_proxy=$direct" "NO_PROXY=$direct"
 }
 configure_proxy() {
@@ -106,10 +106,17 @@ sandbox_image() { say "$listed" | grep '/pause:'; }
 must_pull_through_cri() {
     containerd_has "${cri_images:?}.registry." || ! containerd_has "$cri_images snapshotter = 'overlayfs'" || registry_config_path | grep -q :
 }
-wanted_images() {
-    if [ "$POOLDECK_ROLE" = worker ]; then say "$listed" | grep -E '/(pause|kube-proxy|coredns):'; else say "$listed"; fi
-    must_pull_through_cri || for image in ${POOLDECK_EXTRA_IMAGES:-}; do say "$image"; done
+kubeadm_images() {
+    if [ "${POOLDECK_ROLE:-worker}" = worker ]; then say "$listed" | grep -E '/(pause|kube-proxy|coredns):'; else say "$listed"; fi
 }
+extra_images() { for image in ${POOLDECK_EXTRA_IMAGES:-}; do say "$image"; done; }
+wanted_images() {
+    kubeadm_images
+    must_pull_through_cri || extra_images
+}
+present_images() { timeout 3 ctr -n k8s.io images ls -q 2>/dev/null </dev/null; }
+# Filters the images on stdin. If containerd does not respond, none counts as present.
+without_present_images() { grep -vxF "$(present_images)" || :; }
 images_missing() {
     present=$(timeout 20 ctr -n k8s.io images ls -q) || return
     wanted_images | grep -vxF "${present:--}" || :

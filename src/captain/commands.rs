@@ -10,7 +10,10 @@ use jiff::{SignedDuration, Timestamp};
 use super::{controller::Controller, metadata, state::ControllerState};
 use crate::{
     k8s::ClusterApi,
-    model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName, power::PowerAction},
+    model::{
+        Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName, RunId, ServerName,
+        power::PowerAction,
+    },
     plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
     ssh::Transport,
@@ -93,6 +96,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                     Err(reason) => respond(&mut self.state, CommandResult::Rejected(reason)),
                 }
             }
+            CommandKind::SetFleet(update) => set_fleet(&mut self.state, key, command, *update),
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);
                 if let Some(server) = self.state.snapshot.fleet.servers.get(server) {
@@ -387,6 +391,24 @@ pub(super) fn put_result(
     Ok(())
 }
 
+fn set_fleet(
+    state: &mut ControllerState,
+    name: &str,
+    command: &Command,
+    update: FleetSettingsUpdate,
+) -> Result<(), StoreError> {
+    let settings = update.applied_to(state.snapshot.fleet.settings);
+    let mut commit = Commit::default();
+    commit.put(
+        &state.snapshot,
+        key::SETTINGS.to_owned(),
+        Some(json(&settings)?),
+    );
+    let result = CommandResult::Done(format!("set {update}"));
+    put_result(state, &mut commit, name, command, result)?;
+    state.commit(commit)
+}
+
 /// Starts a run for a confirmed plan, or rejects it.
 fn confirm_plan(
     state: &mut ControllerState,
@@ -571,7 +593,7 @@ pub fn create_run(
         };
         commit.put(snapshot, key::pool(&pool.name), Some(json(&pool)?));
     }
-    for server in plan.targets() {
+    for server in plan.reserved() {
         let mut record = snapshot.records.get(server).cloned().unwrap_or_default();
         record.generation += 1;
         record.busy = Some(id);
@@ -715,6 +737,7 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
         CommandKind::Decide(decision) => {
             format!("resolve run {} for {}", decision.run, decision.server)
         }
+        CommandKind::SetFleet(update) => format!("set {update}"),
         CommandKind::Trust(server) => format!("trust the host key of {server}"),
         CommandKind::Forget(server) => format!("forget the machine ID of {server}"),
         CommandKind::Protect { pool, on: true, .. } => format!("protect {pool}"),

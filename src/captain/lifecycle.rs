@@ -92,6 +92,9 @@ pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) ->
     if busy || has_commands {
         return false;
     }
+    if snapshot.fleet.settings.warm_spares > 0 {
+        return false;
+    }
     let Ok(readers) = state.store.read_cache(cache_key::READERS) else {
         return false;
     };

@@ -1,22 +1,37 @@
-//! Starts runs that finish pending cleanups once a server is reachable again.
+//! Starts the runs that finish pending cleanups and keep spares warm.
 //!
 //! These go through the normal planner. A server is cleaned automatically only if it is enabled,
 //! its claim matches the pending cleanup, and the plan needs no typed confirmation.
 
-use jiff::Timestamp;
+use std::collections::BTreeSet;
+
+use jiff::{SignedDuration, Timestamp};
 
 use super::{commands, state::ControllerState};
 use crate::{
-    model::{PendingCleanup, ServerName},
-    plan::{Clean, Confirmation, Request, Site, plan},
-    run::Run,
+    model::{PendingCleanup, Role, ServerName},
+    ops::Prewarm,
+    plan::{
+        Clean, Confirmation, Plan, PlanContext, Request, Site, candidates::Survey, placement, plan,
+        select::CapacityWeights, warm,
+    },
+    run::{Outcome, Run},
     store::{Commit, StoreError},
 };
 
 /// After this many unsuccessful runs the problem is left to the operator.
 const MAX_ATTEMPTS: usize = 2;
 
-/// Starts at most one run, for the first cleanup that is possible now.
+/// Recorded as the author of automatic prewarm runs.
+const WARM_SPARES: &str = "captain (warm spares)";
+
+/// How long no spare is prewarmed after a failure, whose cause is usually a shared source.
+const PREWARM_BACKOFF: SignedDuration = SignedDuration::from_mins(10);
+
+/// Minimum time between two automatic prewarm runs on one server.
+const PREWARM_SERVER_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
+
+/// Starts at most one run: the first cleanup that is possible now, or else a prewarm.
 pub fn start_next_run(
     state: &mut ControllerState,
     site: &Site,
@@ -40,15 +55,119 @@ pub fn start_next_run(
         let can_start = !plan.is_empty() && plan.summary.confirm == Confirmation::Yes;
         can_start.then_some(plan)
     };
-    let Some(plan) = cleanups.find_map(planned) else {
+    let cleanup = cleanups
+        .find_map(planned)
+        .map(|plan| (plan, "captain (pending cleanup)"));
+    let context = PlanContext {
+        fleet,
+        observed,
+        now,
+        site,
+    };
+    let Some((plan, by)) = cleanup.or_else(|| Some((next_prewarm(state, &context)?, WARM_SPARES)))
+    else {
         return Ok(());
     };
     let mut commit = Commit::default();
-    commands::create_run(state, &mut commit, plan, "captain (pending cleanup)", now)?;
+    commands::create_run(state, &mut commit, plan, by, now)?;
     match state.commit(commit) {
         Err(StoreError::Conflict(_)) => Ok(()),
         other => other,
     }
+}
+
+/// Plans to prewarm one spare for the pool that has the fewest warm ones, if it has too few.
+fn next_prewarm(state: &ControllerState, context: &PlanContext<'_>) -> Option<Plan> {
+    let PlanContext {
+        fleet,
+        observed,
+        now,
+        site,
+    } = *context;
+    let wanted = fleet.settings.warm_spares as usize;
+    if wanted == 0 {
+        return None;
+    }
+    let mut recently_tried = BTreeSet::new();
+    for run in state
+        .snapshot
+        .runs
+        .values()
+        .filter(|run| run.record.by == WARM_SPARES)
+    {
+        let age = now.duration_since(run.last_event_at).abs();
+        if run.is_open() || run.outcome != Some(Outcome::Succeeded) && age < PREWARM_BACKOFF {
+            return None;
+        }
+        if age < PREWARM_SERVER_BACKOFF {
+            recently_tried.extend(run.plan().targets());
+        }
+    }
+    // A server that has not been probed since the captain started or a run released it may be warm.
+    let is_probed = |name: &ServerName| {
+        let probed = observed.servers.get(name).and_then(|it| it.last_attempt);
+        probed.is_some_and(|at| {
+            state.is_in_epoch(at, now)
+                && fleet
+                    .released_at
+                    .get(name)
+                    .is_none_or(|it| *it < at || now < *it)
+        })
+    };
+    if !fleet.servers.keys().all(is_probed) {
+        return None;
+    }
+
+    let spares = context.survey().candidates;
+    // Without pools, spares are warmed for the inventory's version and sources.
+    let pools = fleet
+        .pools
+        .values()
+        .map(Some)
+        .chain(fleet.pools.is_empty().then_some(None));
+    let requests = pools.filter_map(|pool| {
+        let mut survey = Survey {
+            candidates: spares.clone(),
+            ..Survey::default()
+        };
+        if let Some(pool) = pool {
+            placement::retain_compatible(context, pool, &mut survey);
+        }
+        let (warm, mut cold): (Vec<_>, Vec<_>) =
+            survey.candidates.iter().partition(|it| match pool {
+                Some(pool) => it.is_warm_for(pool),
+                None => warm::pools(fleet, it.name(), it.facts).is_some(),
+            });
+        // Pools with different versions must not take warm spares from each other.
+        cold.retain(|it| {
+            !recently_tried.contains(it.name())
+                && !fleet.pools.values().any(|other| it.is_warm_for(other))
+        });
+        // The most useful spare is the smallest that can replace any worker.
+        let workers = pool
+            .into_iter()
+            .flat_map(|pool| pool.with_role(Role::Worker));
+        let largest = workers
+            .map(|(_, it)| it.capacity)
+            .max_by_key(|it| (it.cores, it.memory))
+            .unwrap_or_default();
+        let weights = CapacityWeights::of(largest);
+        let best = cold.iter().min_by_key(|it| {
+            (
+                !it.capacity.covers(largest),
+                weights.distance(it.capacity, largest),
+            )
+        })?;
+        let request = Prewarm {
+            servers: vec![best.name().clone()],
+            pool: pool.map(|it| it.name.clone()),
+        };
+        (warm.len() < wanted).then_some((warm.len(), request))
+    });
+    let (_, request) = requests.min_by_key(|(warm, _)| *warm)?;
+    plan(fleet, observed, &request.into(), now, site)
+        .ok()
+        .filter(|plan| !plan.is_empty())
 }
 
 fn can_auto_clean(

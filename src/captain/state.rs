@@ -8,13 +8,13 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::fence::Unfenced;
+use super::{commands, fence::Unfenced};
 use crate::{
     model::{
         Capacity, Diagnostic, Epoch, ErrorKind, MachineId, Maintenance, Note, PendingCleanup, Pool,
         PoolName, RunId, Script, ServerName, hardware_id::HardwareId,
     },
-    plan::{IfBlocked, PlanContext, StateChange, script::RunEnv},
+    plan::{IfBlocked, Plan, PlanContext, StateChange, script::RunEnv},
     run::{
         Departure, Event, EventKind, Outcome, Reply, Run,
         StepState::{Undone, Verified},
@@ -348,8 +348,27 @@ impl ControllerState {
             }
             departures.extend(run.departure_after(event));
         }
-        if let Some(outcome) = run.final_outcome() {
+        let mut next_run = Commit::default();
+        if let Some(mut outcome) = run.final_outcome() {
             if run.is_open() {
+                if let (Outcome::Succeeded, Some(next)) = (&outcome, &before.plan().policy.next) {
+                    if let Some(plan) = self.refresh_next_plan(next) {
+                        let next =
+                            commands::create_run(self, &mut next_run, plan, &run.record.by, now)?;
+                        append_event(
+                            &mut run,
+                            EventKind::Continued { run: next },
+                            now,
+                            self.epoch,
+                            &mut commit,
+                        )?;
+                    } else {
+                        outcome = Outcome::SucceededWithout(
+                            next.policy.joining.iter().cloned().collect(),
+                        );
+                    }
+                }
+
                 if let Some(event) = self.suggest_replacement(&run, now) {
                     append_event(&mut run, event, now, self.epoch, &mut commit)?;
                 }
@@ -364,12 +383,33 @@ impl ControllerState {
             departures.extend(run.final_departures());
         }
         self.finalize(&run, &departures, now, &mut commit)?;
+        // Written last, so that reserved servers pass to the next run instead of being released.
+        commit.writes.extend(next_run.writes);
         let changed: Vec<String> = commit.writes.keys().cloned().collect();
         for key in changed {
             let revision = self.snapshot.revisions.get(&key).copied().unwrap_or(0);
             commit.reads.entry(key).or_insert(revision);
         }
         Ok(commit)
+    }
+
+    /// Returns a confirmed next plan with its pool's current settings, or `None` if one of its servers
+    /// has been disabled. The pool's members cannot have changed, because it was reserved.
+    fn refresh_next_plan(&self, next: &Plan) -> Option<Plan> {
+        let planned = next.pool.clone()?;
+        let current = self.snapshot.fleet.pools.get(&planned.name)?.clone();
+        let pool = Pool {
+            desired: planned.desired,
+            version: planned.version,
+            members: planned.members,
+            ..current
+        };
+        next.must_be_enabled()
+            .all(|name| self.snapshot.is_enabled(name))
+            .then(|| Plan {
+                pool: Some(pool),
+                ..next.clone()
+            })
     }
 
     /// Suggests another server to remove after a reverted drain, if the operator asked for one. The
@@ -428,11 +468,15 @@ impl ControllerState {
                 }
             };
             let record = records.entry(name).or_insert_with(|| stored(name));
-            (record.pending_cleanup, record.busy, record.released_at) = (cleanup, None, Some(now));
+            (record.pending_cleanup, record.released_at) = (cleanup, Some(now));
+            let next = run.plan().policy.next.as_ref();
+            if next.is_none_or(|next| !next.reserved().contains(name)) {
+                record.busy = None;
+            }
         }
         let departed: BTreeSet<&ServerName> = records.keys().copied().collect();
         if !run.is_open() {
-            for name in run.plan().targets() {
+            for name in run.plan().reserved() {
                 let record = records.entry(name).or_insert_with(|| stored(name));
                 // A server that was released early may already belong to another run.
                 if record.busy == Some(run.id()) {
@@ -488,7 +532,7 @@ impl ControllerState {
         reason: &str,
         now: Timestamp,
     ) -> Option<PendingCleanup> {
-        let pool = run.plan().pool.as_ref()?.name.clone();
+        let pool = run.claimed_for()?;
         let machine = self.snapshot.fleet.machines.get(server)?.clone();
         Some(PendingCleanup {
             pool,

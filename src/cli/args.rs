@@ -146,6 +146,9 @@ pub enum FleetCommand {
     /// Inspect and maintain servers
     #[command(subcommand)]
     Server(ServerCommand),
+    /// Show and change fleet-wide settings
+    #[command(subcommand)]
+    Fleet(SettingsCommand),
     /// Inspect and control runs (operations in progress or finished)
     #[command(subcommand)]
     Run(RunCommand),
@@ -356,6 +359,18 @@ pub enum ServerCommand {
         #[arg(value_name = "NAME")]
         names: Vec<ServerName>,
     },
+    /// Install packages and images on spares, so that they only have to join
+    #[command(args = flags::operation(), after_help = example("server prewarm s07 s08 --pool web"))]
+    Prewarm(crate::ops::Prewarm),
+    /// Move a worker to another pool
+    #[command(args = flags::operation(), after_help = example("server move s03 --to batch"))]
+    Move {
+        /// Server name
+        name: ServerName,
+        /// Destination pool
+        #[arg(long, value_name = "POOL")]
+        to: PoolName,
+    },
     /// Remove what a former pool left on a server
     #[command(args = flags::operation(), after_help = example("server clean s01"))]
     Clean {
@@ -417,6 +432,27 @@ impl NoteArgs {
         let until = parse_expiry(&self.until, now, &time_zone::local())?;
         Ok((until, Note::new("", now, until, &self.reason)?.reason))
     }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SettingsCommand {
+    /// Show the fleet's settings
+    #[command(arg = flags::output(), after_help = example("fleet show"))]
+    Show,
+    /// Change the fleet's settings
+    #[command(arg = flags::output(), after_help = example("fleet set --warm-spares 2"))]
+    #[command(group = ArgGroup::new("change").required(true).multiple(true))]
+    Set {
+        /// Spares to keep warm for each pool; the captain prewarms them without confirmation
+        #[arg(long, group = "change", value_name = "N")]
+        warm_spares: Option<u32>,
+        /// Spares that autoscaling leaves for healing
+        #[arg(long, group = "change", value_name = "N")]
+        reserve_spares: Option<u32>,
+        /// Servers that auto-heal may act on per hour
+        #[arg(long, group = "change", value_name = "N")]
+        max_repairs_per_hour: Option<u32>,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -76,7 +76,9 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
             format!("{server}  resolved by {by}: {}", reply.describe())
         }
         // Shown by `result_lines`.
-        EventKind::Proposed { .. } | EventKind::Ended { .. } => return None,
+        EventKind::Continued { .. } | EventKind::Proposed { .. } | EventKind::Ended { .. } => {
+            return None;
+        }
     };
     Some(format!("{}  {text}", clock(event.at)))
 }

@@ -62,6 +62,12 @@ pub fn follow(
 ) -> CliResult {
     let interrupted = interrupt_flag()?;
     if let Some(RunUpdate { run, stopped, .. }) = &watch(ctx, opened, id, &interrupted)? {
+        if let Some(next) = run.next {
+            for line in events::result_lines(run) {
+                ctx.note(line)?;
+            }
+            return follow(ctx, opened, next, plan);
+        }
         if run.is_open() {
             ctx.note(format!("run {id} needs operator action"))?;
             ctx.hint(if *stopped {

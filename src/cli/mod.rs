@@ -8,6 +8,7 @@ mod context;
 mod doctor;
 mod events;
 mod flags;
+mod fleet;
 mod follow;
 mod host_keys;
 mod init;
@@ -47,6 +48,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Init { hosts, disabled } => init::init(ctx, hosts, !disabled),
         FleetCommand::Pool(command) => pool::dispatch(ctx, command),
         FleetCommand::Server(command) => server::dispatch(ctx, command),
+        FleetCommand::Fleet(command) => fleet::dispatch(ctx, command),
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
         FleetCommand::Alert(command) => alert::dispatch(ctx, command),

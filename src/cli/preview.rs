@@ -20,11 +20,32 @@ pub fn lines(
     review: &PlanReview,
     style: OutputStyle,
 ) -> Vec<StyledLine> {
-    let summary = &plan.summary;
     let mut lines = vec![vec![
-        (Tone::Bold, summary.title.clone()),
+        (Tone::Bold, plan.summary.title.clone()),
         (Tone::Dim, format!("  plan {}", plan.id.short())),
     ]];
+    lines.extend(body(ctx, plan, review, style));
+    if let (Some(next), Some(review)) = (&plan.policy.next, &review.next) {
+        lines.push(vec![(Tone::Bold, next.summary.title.clone())]);
+        lines.extend(body(ctx, next, review, style));
+    }
+    if !plan.is_empty() && (ctx.flags.plan_only || ctx.flags.verbose) {
+        let command = with_program(&ctx.global.program(), &plan.command_line());
+        lines.push(vec![
+            (Tone::Bold, "To apply: ".to_owned()),
+            (Tone::Plain, command),
+        ]);
+    }
+    lines
+}
+
+fn body(
+    ctx: &CliContext<'_>,
+    plan: &Plan,
+    review: &PlanReview,
+    style: OutputStyle,
+) -> Vec<StyledLine> {
+    let (summary, mut lines) = (&plan.summary, Vec::new());
     let note = |text: &str| item(style, Tone::Dim, "", text);
     for risk in &review.risks {
         let symbol = match risk.health {
@@ -75,13 +96,7 @@ pub fn lines(
             .chain(details)
             .flat_map(|text| note(text)),
     );
-    if ctx.flags.plan_only || ctx.flags.verbose {
-        let command = with_program(&ctx.global.program(), &plan.command_line());
-        lines.push(vec![
-            (Tone::Bold, "To apply: ".to_owned()),
-            (Tone::Plain, command),
-        ]);
-    }
+
     lines
 }
 

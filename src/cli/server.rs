@@ -15,7 +15,11 @@ use super::{
 };
 use crate::{
     client::{self, OpenStore},
-    model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
+    model::{
+        Bytes, ErrorKind, Facts, PoolName, PreflightFinding, Server, ServerName, ServerState,
+        plural::count,
+    },
+    ops::Move,
     plan::{Clean, Maintain, Request, Return},
     status::{FleetStatus, ServerRow, format::exact_age, power::describe_bmc, runbook},
     store::{command::CommandKind, metadata::MetadataUpdate},
@@ -30,6 +34,8 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
         }
         ServerCommand::Show { name } => show(ctx, name),
         ServerCommand::Check { names } => check(ctx, names),
+        ServerCommand::Prewarm(args) => operation::run(ctx, &args.clone().into()),
+        ServerCommand::Move { name, to } => move_to(ctx, name.clone(), to.clone()),
         ServerCommand::Clean { name } => {
             let server = name.clone();
             operation::run(ctx, &Request::Clean(Clean { server }))
@@ -131,6 +137,7 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     }
     lines.extend(describe_bmc(&status.snapshot, name, now).map(|it| field("BMC", it)));
     lines.extend(node_line(&status, row, now));
+    lines.extend(row.describe_warm().map(|it| field("Warm for", it)));
     let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
     lines.push(field(
         "Usage",
@@ -294,6 +301,18 @@ fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     } else {
         CliExit::Success
     })
+}
+
+fn move_to(ctx: &mut CliContext<'_>, server: ServerName, to: PoolName) -> CliResult {
+    let opened = session::open_for_planning(ctx)?;
+    let Some(from) = find(&opened.status()?, &server)?.pool.clone() else {
+        return Err(CliError::failed(
+            ErrorKind::FailedPrecondition,
+            format!("cannot move {server}: it is in no pool"),
+            format!("add it with `pooldeck pool resize {to} --add {server}`"),
+        ));
+    };
+    operation::run(ctx, &Move { server, from, to }.into())
 }
 
 fn forget(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {

@@ -28,6 +28,7 @@ pub mod script;
 pub mod script_output;
 pub mod server;
 pub mod server_state;
+pub mod settings;
 mod ssh_option;
 pub mod usage;
 
@@ -53,6 +54,7 @@ pub use self::{
     script::{Script, ScriptVerb},
     server::{ExpectedHardware, FileLocation, Server, SshAccess},
     server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
+    settings::{FleetSettings, FleetSettingsUpdate},
     ssh_option::SshOption,
 };
 
@@ -68,6 +70,7 @@ const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
     pub id: FleetId,
+    pub settings: FleetSettings,
     /// Includes pool members that have been removed from the inventory.
     pub servers: BTreeMap<ServerName, Server>,
     pub pools: BTreeMap<PoolName, Pool>,
@@ -93,6 +96,7 @@ impl Fleet {
     pub fn empty(id: FleetId) -> Self {
         Self {
             id,
+            settings: FleetSettings::default(),
             servers: BTreeMap::new(),
             pools: BTreeMap::new(),
             pending_cleanups: BTreeMap::new(),

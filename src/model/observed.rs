@@ -179,6 +179,9 @@ pub struct Facts {
     pub containerd: Option<String>,
     /// Installed kubelet version.
     pub kubelet: Option<String>,
+    /// Container images of an unclaimed server that has all the packages of a node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<String>,
     /// Listening sockets other than standard system services: `tcp 389 slapd`.
     pub listeners: Vec<String>,
     /// A workload check that could not run. If set, the server may be in use.
@@ -214,6 +217,19 @@ impl Facts {
                 None => process_name(listener) == entry.get(..15).unwrap_or(entry),
             })
         });
+    }
+
+    /// Removes what cleaning up a member of `pool` removes, to predict the facts of the spare.
+    pub fn forget_membership(&mut self, pool: &Pool) {
+        (self.claim, self.cluster) = (None, None);
+        self.kubernetes.clear();
+        self.ignore_services(&KUBERNETES_PROCESSES.map(str::to_owned));
+        for networks in [&mut self.addresses, &mut self.routes] {
+            networks.retain(|it| {
+                !it.parse::<ipnet::Ipv4Net>()
+                    .is_ok_and(|net| pool.pod_cidr.contains(&net))
+            });
+        }
     }
 
     pub fn runs_kubelet(&self) -> bool {

@@ -7,6 +7,8 @@ pub mod clean;
 pub mod create;
 pub mod destroy;
 pub mod maintain;
+pub mod move_server;
+pub mod prewarm;
 pub mod reboot;
 pub mod resize;
 pub mod set_sources;
@@ -86,6 +88,8 @@ operations! {
     destroy::Destroy,
     reboot::Reboot,
     set_sources::SetSources,
+    move_server::Move,
+    prewarm::Prewarm,
     clean::Clean,
     maintain::Maintain,
     maintain::Return,

@@ -31,7 +31,7 @@ use crate::{
         repos::ResolvedRepos,
         select,
         select::{CapacityWeights, WorkerOption},
-        workers,
+        warm, workers,
         workers::{WorkerQuery, WorkerSelection},
     },
 };
@@ -556,7 +556,7 @@ fn select_workers<'a>(
         movable: &movable,
         accept_less: request.accept_less,
     };
-    workers::choose(&query).map_err(|near_match| {
+    let mut selection = workers::choose(&query).map_err(|near_match| {
         let all = fixed.iter().chain(&movable);
         PlanError::Shortage(Box::new(Shortage {
             desired,
@@ -566,7 +566,15 @@ fn select_workers<'a>(
             new_pool: false,
             near_match: near_match.map(|near_match| near_match.text),
         }))
-    })
+    })?;
+    warm::prefer(
+        &mut selection,
+        pool,
+        &survey.candidates,
+        &request.add,
+        desired,
+    );
+    Ok(selection)
 }
 
 /// A resize as absolute totals. Relative changes count from the current capacity; an omitted

@@ -9,8 +9,8 @@ use jiff::Timestamp;
 
 use super::Site;
 use crate::model::{
-    Capacity, Facts, Fleet, MachineId, Member, Observed, Role, Server, ServerName, ServerState,
-    server_state,
+    Capacity, Facts, Fleet, MachineId, Member, Observed, Pool, Role, Server, ServerName,
+    ServerState, server_state,
 };
 
 /// A spare server that can become a node.
@@ -28,6 +28,11 @@ pub(crate) struct Candidate<'a> {
 impl Candidate<'_> {
     pub fn name(&self) -> &ServerName {
         &self.server.name
+    }
+
+    /// Returns whether the probe found all the packages and images of a worker of `pool`.
+    pub fn is_warm_for(&self, pool: &Pool) -> bool {
+        super::warm::is_warm_for(pool, self.facts)
     }
 
     pub fn to_member(&self, role: Role) -> Member {

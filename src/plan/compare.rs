@@ -35,6 +35,9 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
         new,
         &mut found,
     );
+    if let (Some(old), Some(new)) = (&old.policy.next, &new.policy.next) {
+        found.extend(regressions(old, new));
+    }
     generations(old, new, &mut found);
     identity(old, new, &mut found);
     capacity(old, new, &mut found);

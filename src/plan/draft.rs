@@ -159,7 +159,7 @@ impl Draft {
         for step in self
             .steps
             .iter_mut()
-            .filter(|it| it.action == Action::Prepare)
+            .filter(|it| matches!(it.action, Action::Prepare | Action::Prewarm))
         {
             let status = context.observed.servers.get(&step.target);
             if let Some(installed) =
@@ -291,9 +291,10 @@ fn fingerprint(plan: &Plan) -> PlanId {
     };
     let policy = RunPolicy {
         node_networks: Vec::new(),
+        next: None,
         ..plan.policy.clone()
     };
-    let content = json!({
+    let mut content = json!({
         "request": plan.request,
         "incoming": moves(&summary.incoming),
         "outgoing": moves(&summary.outgoing),
@@ -308,6 +309,9 @@ fn fingerprint(plan: &Plan) -> PlanId {
         "pool": plan.pool,
         "generations": plan.generations,
     });
+    if let Some(next) = &plan.policy.next {
+        content["next"] = json!(next.id);
+    }
     // serde_json sorts object keys, so the text is canonical.
     let hash = Sha256::digest(content.to_string());
     let digits = hash

@@ -25,6 +25,9 @@ pub fn lint(plan: &Plan) -> Vec<String> {
     linter.check_pool_order();
     linter.check_member_changes();
     linter.check_drains();
+    linter
+        .violations
+        .extend(plan.policy.next.iter().flat_map(|next| lint(next)));
     if let Some(pool) = &plan.pool {
         linter.check_members(pool);
         linter.check_confirmation(pool);
@@ -121,9 +124,13 @@ impl<'a> Linter<'a> {
                 (Some(_), AppliesTo::Joining) => self.joining.contains(&step.target),
                 (Some(_), AppliesTo::Leaving) => self.leaving.contains(&step.target),
                 (Some(pool), AppliesTo::AnyMember) => pool.members.contains_key(&step.target),
-                // Outside a pool, a server can only be claimed and cleaned up.
+                // Outside a pool, a server can only be claimed, prewarmed and cleaned up.
                 (None, applies_to) => {
-                    applies_to == AppliesTo::Leaving || step.action == Action::Claim
+                    applies_to == AppliesTo::Leaving
+                        || matches!(
+                            step.action,
+                            Action::Claim | Action::Preflight | Action::Prewarm
+                        )
                 }
             };
             let requested = plan.request.server().is_none_or(|it| *it == step.target);

@@ -29,6 +29,7 @@ pub mod select;
 pub mod site;
 pub mod step;
 pub mod summary;
+pub(crate) mod warm;
 pub mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,6 +130,13 @@ impl Plan {
     /// Returns the servers that the steps change.
     pub fn targets(&self) -> BTreeSet<&ServerName> {
         self.steps.iter().map(|step| &step.target).collect()
+    }
+
+    /// Returns the servers that no other run may use: the targets, and those of the next plan.
+    pub fn reserved(&self) -> BTreeSet<&ServerName> {
+        let mut servers = self.targets();
+        servers.extend(self.policy.next.iter().flat_map(|next| next.reserved()));
+        servers
     }
 
     /// Returns the phases of the steps, in the order in which a server passes through them.

@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{IfBlocked, StepId};
+use super::{IfBlocked, Plan, StepId};
 use crate::model::{Capacity, ServerName};
 
 /// Rules that apply to a whole run.
@@ -30,6 +30,10 @@ pub struct RunPolicy {
     pub if_blocked: IfBlocked,
     /// Whether another server could be removed in place of one that cannot be drained.
     pub has_alternatives: bool,
+    /// A plan for another pool that is previewed and confirmed with this one. Its servers and its
+    /// pool are reserved from the start, and its run is created by the commit in which this one succeeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Box<Plan>>,
     /// Whether the plan can be confirmed before the pool's API has been queried.
     pub works_without_api: bool,
     /// The pool has no CNI yet, so its nodes can neither become Ready nor be tested.

@@ -2,16 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    PlanContext,
-    draft::Draft,
-    env, flannel, format,
-    repos::{ResolvedRepos, parse_version},
-};
+use super::{PlanContext, draft::Draft, format, warm::NodeSoftware};
 use crate::{
     model::{
         PreflightFinding, Repos, Script, ScriptVerb, ServerName, ServerState,
-        preflight::check_facts, release::DEFAULT_VERSION, server_state,
+        preflight::check_facts, server_state,
     },
     steps::Action,
 };
@@ -20,16 +15,10 @@ use crate::{
 pub fn script(repos: &Repos) -> Script {
     let mut script = Script::new(Action::Preflight.script(), ScriptVerb::Check)
         .with("POOLDECK_ALLOW_CGROUP_V1", &u8::from(repos.allow_cgroup_v1));
-    let version = parse_version(repos.version.as_deref().unwrap_or(DEFAULT_VERSION));
+
     // Planning reports invalid sources. The other checks do not need them.
-    if let Ok(resolved) = version.and_then(|version| ResolvedRepos::of(repos, &version)) {
-        script.env.extend(resolved.env());
-        let images = format!(
-            "{} {}",
-            flannel::images(repos).join(" "),
-            env::smoke_image(repos)
-        );
-        script.env.extend(env::env([("EXTRA_IMAGES", images)]));
+    if let Ok(software) = NodeSoftware::of_inventory(repos) {
+        script.env.extend(software.env());
     }
     script
 }

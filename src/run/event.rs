@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BlockedPod, Reply};
 use crate::{
-    model::{Diagnostic, Epoch, ServerName},
+    model::{Diagnostic, Epoch, RunId, ServerName},
     plan::StepId,
 };
 
@@ -118,6 +118,10 @@ pub enum EventKind {
     Proposed {
         /// The servers and the command to run.
         text: Diagnostic,
+    },
+    /// The plan's next plan was started as this run.
+    Continued {
+        run: RunId,
     },
     /// Ends `Waiting` or `AwaitingOperator` for a server.
     WaitEnded {

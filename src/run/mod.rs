@@ -65,6 +65,8 @@ pub struct Run {
     pub answers: Vec<RecordedAnswer>,
     /// A suggested follow-up request for work that could not be done.
     pub proposed: Option<Diagnostic>,
+    /// The run that executes the plan's next plan.
+    pub next: Option<RunId>,
     /// Who paused the run, and the reason.
     pub paused: Option<(String, String)>,
     pub paused_at: Option<Timestamp>,
@@ -268,6 +270,7 @@ impl Run {
             blocked: BTreeMap::new(),
             answers: Vec::new(),
             proposed: None,
+            next: None,
             paused: None,
             paused_at: None,
             rollback: None,
@@ -468,6 +471,7 @@ impl Run {
                     self.repeat_drain(server, at);
                 }
             }
+            EventKind::Continued { run } => self.next = Some(*run),
             EventKind::Proposed { text } => self.proposed = Some(text.clone()),
             EventKind::Ended { outcome } => self.outcome = Some(outcome.clone()),
             other => self.apply_drain_event(other, at),
@@ -819,6 +823,7 @@ impl Event {
                 | EventKind::RollingBack { .. }
                 | EventKind::Answered { .. }
                 | EventKind::Proposed { .. }
+                | EventKind::Continued { .. }
                 | EventKind::Ended { .. }
         )
     }

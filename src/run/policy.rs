@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
-    model::{Capacity, Diagnostic, ErrorKind, Pool, ServerName},
+    model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, ServerName},
     plan::{IfBlocked, OnFailure, StateChange, Step, StepId, StepScope, Undo, UndoRule},
     steps::NodeEffect,
 };
@@ -330,8 +330,17 @@ impl Run {
         })
     }
 
-    /// Returns what the operator still has to do after a successful run.
+    /// Returns what remains to be done after the run.
     pub fn follow_up(&self) -> Option<String> {
+        if let Some(next) = self.next {
+            return Some(format!("continued in run {next}"));
+        }
+        if let Some(next) = &self.plan().policy.next {
+            let has_left = next.policy.joining.iter().any(|it| self.has_left(it));
+            return (has_left && !self.is_open())
+                .then(|| format!("to finish the move, run `{}`", next.request));
+        }
+
         let pool = self.plan().pool.as_ref()?;
         let succeeded = matches!(
             self.outcome,
@@ -553,7 +562,38 @@ impl Run {
             .joining
             .iter()
             .filter_map(|it| self.unfinished_join(it));
-        leaving.chain(joining).collect()
+        leaving
+            .chain(joining)
+            .chain(self.unreleased_spares())
+            .collect()
+    }
+
+    /// Returns the spares that the run claimed without adding them to a pool, and failed to release.
+    fn unreleased_spares(&self) -> impl Iterator<Item = Departure> {
+        self.progress()
+            .filter(|(step, progress)| {
+                step.policy.on_undo.contains(&StateChange::Release)
+                    && !self.is_joining(&step.target)
+                    && progress.attempt > 0
+                    && progress.state != StepState::Undone
+                    && !self.has_recorded(&step.target, &StateChange::Release)
+            })
+            .map(|(step, _)| self.needs_cleanup(&step.target))
+    }
+
+    /// Returns the pool that the claims of the run's servers name.
+    pub fn claimed_for(&self) -> Option<PoolName> {
+        match &self.plan().pool {
+            Some(pool) => Some(pool.name.clone()),
+            None => self
+                .plan()
+                .steps
+                .first()?
+                .env
+                .get("POOLDECK_POOL")?
+                .parse()
+                .ok(),
+        }
     }
 
     fn unfinished_removal(&self, server: &ServerName) -> Option<Departure> {

@@ -78,6 +78,8 @@ pub struct SimDisk {
     pub findings: Vec<PreflightFinding>,
     /// Installed Kubernetes version. Cleanup leaves packages in place.
     pub packages: Option<String>,
+    /// Prewarmed images. Cleanup removes them.
+    pub images: BTreeSet<String>,
     pub prepared: Option<Prepared>,
     pub kubernetes: Option<KubeadmState>,
     /// `/var/lib/etcd/member`.

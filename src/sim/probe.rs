@@ -97,6 +97,9 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let version = disk.packages.as_deref().unwrap_or_default();
     lines.out("containerd", if version.is_empty() { "" } else { "2.3.7" });
     lines.out("kubelet", version);
+    for image in disk.images.iter().filter(|_| disk.claim.is_none()) {
+        lines.out("image", image);
+    }
     for listener in &machine.foreign.listeners {
         lines.out("listener", listener);
     }

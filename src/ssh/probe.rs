@@ -76,6 +76,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         resolves_itself: values.first("dns_self") == "ok",
         containerd: values.optional("containerd"),
         kubelet: values.optional("kubelet"),
+        images: values.list("image"),
         listeners: values.list("listener"),
         failed_check: values.optional("blind"),
         containers: values.number("container"),

@@ -85,6 +85,8 @@ pub struct PlanReview {
     pub rollback: Vec<String>,
     /// Background that is not needed to decide.
     pub details: Vec<String>,
+    /// The review of the plan's next plan.
+    pub next: Option<Box<Self>>,
 }
 
 impl PlanReview {
@@ -102,6 +104,11 @@ impl PlanReview {
             estimate: timings.for_plan(plan),
             rollback: sentences(&summary.rollback),
             details: sentences(&details(plan)),
+            next: plan
+                .policy
+                .next
+                .as_ref()
+                .map(|next| Box::new(Self::new(next, timings))),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
         server_state,
         usage::{MAX_AGE, Utilization},
     },
-    plan::Action,
+    plan::{Action, warm},
     run::{Direction, StepProgress, StepState},
     steps::NodeEffect,
     store::snapshot::Snapshot,
@@ -33,6 +33,8 @@ pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerCondition {
     Ok,
+    /// A spare that has the packages and images of a pool, or those that the inventory names.
+    Warm,
     Disabled,
     /// Disabled, and runs the captain.
     CaptainHost,
@@ -89,6 +91,7 @@ impl ServerCondition {
     fn describe(self) -> (Health, &'static str) {
         match self {
             Self::Ok => (Health::Ok, "ok"),
+            Self::Warm => (Health::Ok, "warm"),
             Self::Disabled => (Health::Disabled, "disabled"),
             Self::CaptainHost => (Health::Disabled, "captain host"),
             Self::Maintenance => (Health::Maintenance, "maintenance"),
@@ -138,6 +141,8 @@ pub struct ServerRow {
     pub since: Option<Timestamp>,
     /// Availability for planning.
     pub state: ServerState,
+    /// The pools that this spare can join without downloading anything.
+    pub warm_for: Vec<PoolName>,
     /// Probed hardware, or else the hardware recorded when the server joined.
     pub capacity: Option<Capacity>,
     /// Unknown while the server is unreachable.
@@ -181,6 +186,9 @@ impl ServerRow {
                 .zip(error)
                 .is_some_and(|(partition, error)| partition.explains(error));
         let connect_failed = error.map(|error| ServerCondition::ConnectFailed(error.kind));
+        let warm_for = facts
+            .filter(|_| state == ServerState::Spare)
+            .and_then(|facts| warm::pools(fleet, name, facts));
         let condition = match &state {
             ServerState::Disabled if snapshot.inventory.captain_host.as_ref() == Some(name) => {
                 ServerCondition::CaptainHost
@@ -202,6 +210,7 @@ impl ServerRow {
             ServerState::Foreign(_) => ServerCondition::Foreign,
             ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
             ServerState::Ineligible(_) => ServerCondition::Ineligible,
+            ServerState::Spare if warm_for.is_some() => ServerCondition::Warm,
             ServerState::Spare => ServerCondition::Ok,
         };
         let condition = if is_planned(snapshot, name, condition, now) {
@@ -228,6 +237,7 @@ impl ServerRow {
             condition,
             since: error.map(|error| error.since).or_else(node_since),
             state,
+            warm_for: warm_for.unwrap_or_default(),
             capacity: facts
                 .map(|facts| facts.capacity)
                 .or(member.map(|member| member.capacity)),
@@ -240,6 +250,18 @@ impl ServerRow {
             maintenance: fleet.maintenance_windows.get(name).cloned(),
             partitioned,
         }
+    }
+
+    /// Names the pools that a warm spare is warm for.
+    pub fn describe_warm(&self) -> Option<String> {
+        let pools: Vec<_> = self.warm_for.iter().map(PoolName::as_str).collect();
+        (self.condition == ServerCondition::Warm).then(|| {
+            if pools.is_empty() {
+                "new pools".to_owned()
+            } else {
+                pools.join(", ")
+            }
+        })
     }
 
     /// Returns whether the server can join a pool now.

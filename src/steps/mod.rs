@@ -54,6 +54,7 @@ registry! {
     Claim => provision::CLAIM,
     Preflight => provision::PREFLIGHT,
     Prepare => provision::PREPARE,
+    Prewarm => provision::PREWARM,
     Init => provision::INIT,
     Join => provision::JOIN,
     Network => node::NETWORK,
@@ -76,7 +77,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 8] = [
+pub const LIBRARIES: [&str; 9] = [
     "lib",
     "packages-lib",
     "apt-lib",
@@ -84,6 +85,7 @@ pub const LIBRARIES: [&str; 8] = [
     "firewall-lib",
     "containerd-lib",
     "sources-lib",
+    "install-lib",
     "cleanup-lib",
 ];
 
@@ -104,6 +106,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("firewall-lib"),
     script!("containerd-lib"),
     script!("sources-lib"),
+    script!("install-lib"),
     script!("probe"),
     script!("token"),
     script!("host-history"),

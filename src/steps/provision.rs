@@ -50,6 +50,14 @@ pub(super) const PREPARE: StepSpec = StepSpec {
     )
 };
 
+pub(super) const PREWARM: StepSpec = StepSpec {
+    description: "Install packages and pull images, then restore the configuration",
+    label: "prewarming",
+    script: script!("prewarm"),
+    variables: &["VERSION", "IMAGES"],
+    ..PREPARE
+};
+
 pub(super) const INIT: StepSpec = StepSpec {
     description: "Create the cluster with kubeadm init",
     label: "init",

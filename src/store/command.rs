@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
 use crate::{
-    model::{Diagnostic, PoolName, RunId, ServerName, power::PowerAction},
+    model::{Diagnostic, FleetSettingsUpdate, PoolName, RunId, ServerName, power::PowerAction},
     plan::Plan,
     run::AnswerRequest,
 };
@@ -102,6 +102,8 @@ pub enum CommandKind {
     Rollback(RunId),
     /// Decide how to proceed with a server that is awaiting the operator.
     Decide(AnswerRequest),
+    /// Change fleet-wide settings.
+    SetFleet(FleetSettingsUpdate),
     /// Probe these servers now, or all servers if empty.
     Check(Vec<ServerName>),
     /// Reconnect to a server whose host key was just accepted.

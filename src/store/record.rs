@@ -24,6 +24,8 @@ pub mod key {
     pub const INVENTORY: &str = "inventory";
     /// Key of [`super::EmergencyStop`].
     pub const STOP: &str = "stop";
+    /// Key of [`crate::model::FleetSettings`].
+    pub const SETTINGS: &str = "settings";
     /// Key of [`super::RecoveryRecord`].
     pub const RECOVERED: &str = "recovered";
     /// The demo's parameters. A real controller refuses a store that has this key.

@@ -124,6 +124,8 @@ impl Snapshot {
             self.inventory = decode_optional(name, value)?.unwrap_or_default();
         } else if name == key::STOP {
             self.stop = decode_optional(name, value)?;
+        } else if name == key::SETTINGS {
+            self.fleet.settings = decode_optional(name, value)?.unwrap_or_default();
         } else if name == key::RECOVERED {
             self.recovered = decode_optional(name, value)?;
         } else if let Some(server) = name.strip_prefix(key::SERVERS) {

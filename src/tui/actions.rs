@@ -21,11 +21,12 @@ use super::{
 };
 use crate::{
     model::{
-        ConnectErrorKind, Diagnostic, Note, PoolName, Role, RunId, ServerName, ServerState,
+        ConnectErrorKind, Diagnostic, FleetSettingsUpdate, Note, PoolName, Role, RunId, ServerName,
+        ServerState,
         note::{EXPIRY_EXAMPLES, parse_expiry},
         power::PowerAction,
     },
-    ops::{Clean, Destroy, Maintain, Reboot, Return, SetSources},
+    ops::{Clean, Destroy, Maintain, Move, Prewarm, Reboot, Return, SetSources},
     run::{AnswerRequest, BlockedDrain, Reply, Run, drain::budgets},
     status::{
         Alert, AlertTarget, FleetStatus, Readiness, ServerRow, format,
@@ -185,6 +186,9 @@ impl Target {
                 actions.push(action);
             }
         }
+        if matches!(self, Self::Fleet | Self::Pool(_, None)) {
+            actions.push(fleet_settings(status));
+        }
         actions
     }
 }
@@ -256,6 +260,37 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         destroy(true),
     ));
     actions
+}
+
+fn fleet_settings(status: &FleetStatus) -> Action {
+    let now = status.snapshot.fleet.settings;
+    let text = format!(
+        "Now: {} warm, {} in reserve for healing, {} repairs per hour.",
+        now.warm_spares, now.reserve_spares, now.max_repairs_per_hour
+    );
+    let dialog = Dialog::new("Fleet settings".to_owned(), &text, |_, values| {
+        let invalid = || Diagnostic::invalid_input("expected a whole number", "type 0 or more");
+        let number = |text: &str| {
+            (!text.is_empty())
+                .then(|| text.parse().map_err(|_| invalid()))
+                .transpose()
+        };
+        let update = FleetSettingsUpdate {
+            warm_spares: number(values[0])?,
+            reserve_spares: number(values[1])?,
+            max_repairs_per_hour: number(values[2])?,
+        };
+        if update == FleetSettingsUpdate::default() {
+            return Err(invalid());
+        }
+        Ok(CommandKind::SetFleet(update).into())
+    });
+    Action::dialog(
+        dialog
+            .field("Warm spares", "unchanged")
+            .field("Reserve spares", "unchanged")
+            .field("Repairs per hour", "unchanged"),
+    )
 }
 
 fn backup(name: &PoolName) -> Action {
@@ -338,6 +373,21 @@ fn for_servers(
             ));
         }
         actions.extend(reboots(pool, &list));
+        if let [row] = rows[..]
+            && row.role == Some(Role::Worker)
+        {
+            actions.extend(status.pools.iter().filter(|to| to.name != *pool).map(|to| {
+                let request = Move {
+                    server: row.name.clone(),
+                    from: pool.clone(),
+                    to: to.name.clone(),
+                };
+                Action::new(
+                    format!("Move {subject} to {}", to.name),
+                    Review::new(request),
+                )
+            }));
+        }
     }
     if rows.iter().all(|row| row.is_spare()) {
         actions.push(
@@ -354,6 +404,20 @@ fn for_servers(
             )
         };
         actions.extend(status.pools.iter().map(|row| add(&row.name)));
+        let pools = status.pools.iter().map(|row| Some(row.name.clone()));
+        actions.extend(pools.chain([None]).map(|pool| {
+            let label = format!(
+                "Prewarm {subject} for {}",
+                pool.as_ref().map_or("a new pool", PoolName::as_str)
+            );
+            Action::new(
+                label,
+                Review::new(Prewarm {
+                    servers: list.clone(),
+                    pool,
+                }),
+            )
+        }));
     }
     if let [row] = rows[..] {
         actions.extend(maintenance(row));

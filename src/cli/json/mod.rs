@@ -28,7 +28,7 @@ pub use self::{
 };
 use super::recover::RecoverOutput;
 use crate::{
-    model::{Capacity, Diagnostic},
+    model::{Capacity, Diagnostic, FleetSettings},
     run::manual::ManualProcedure,
 };
 
@@ -48,6 +48,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),
         generator.subschema_for::<PowerJson>(),
+        generator.subschema_for::<FleetSettings>(),
         generator.subschema_for::<UsageReportJson>(),
         generator.subschema_for::<PlanJson>(),
         generator.subschema_for::<OperationJson>(),

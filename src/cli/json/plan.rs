@@ -45,6 +45,8 @@ pub struct PlanJson {
     near_match: Option<NearMatchJson>,
     confirm: ConfirmationJson,
     steps: Vec<PlannedStepJson>,
+    /// The plan that starts when this one succeeds, such as the second half of a move.
+    next: Option<Box<PlanJson>>,
 }
 
 impl From<&Plan> for PlanJson {
@@ -84,6 +86,11 @@ impl From<&Plan> for PlanJson {
                 Confirmation::TypeName { name, reason } => ConfirmationJson::Name { name, reason },
             },
             steps: plan.steps.iter().map(Into::into).collect(),
+            next: plan
+                .policy
+                .next
+                .as_deref()
+                .map(|next| Box::new(next.into())),
         }
     }
 }

@@ -70,6 +70,8 @@ struct RunJson {
     waiting: BTreeMap<String, Diagnostic>,
     /// An alternative to a reverted removal.
     suggestion: Option<Diagnostic>,
+    /// The run that continues this one, such as the second half of a move.
+    next_run: Option<u64>,
 }
 
 impl From<&Run> for RunJson {
@@ -104,6 +106,7 @@ impl From<&Run> for RunJson {
             reverted: by_server(&run.reverted),
             waiting: by_server(&run.waiting),
             suggestion: run.proposed.clone(),
+            next_run: run.next.map(|id| id.0),
         }
     }
 }

@@ -73,6 +73,8 @@ pub struct ServerJson {
     availability: &'static str,
     /// Why the server is not available.
     reason: Option<String>,
+    /// The pools that this spare can join without downloading anything.
+    warm_for: Vec<String>,
     capacity: Option<CapacityJson>,
     /// CPU utilization between the last two probes.
     cpu_percent: Option<u8>,
@@ -95,6 +97,7 @@ impl From<&ServerRow> for ServerJson {
             state: row.condition.to_string(),
             availability: row.state.label(),
             reason: row.state.reason().map(str::to_owned),
+            warm_for: row.warm_for.iter().map(ToString::to_string).collect(),
             capacity: row.capacity.map(Into::into),
             cpu_percent: row.usage.cpu.map(Ratio::percent),
             memory_used_bytes: row.usage.memory.map(|it| it.used),

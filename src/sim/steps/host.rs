@@ -248,7 +248,9 @@ pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
     let installed = shell
         .machine(|machine| machine.disk.packages.clone())
         .flatten();
-    if installed.as_ref() == Some(&desired.version) {
+    if shell.machine(|machine| is_warm(machine, &shell.call)) == Some(true) {
+        shell.sleep(400).await;
+    } else if installed.as_ref() == Some(&desired.version) {
         shell.print_slowly(1_600, &IMAGES).await;
     } else {
         shell
@@ -274,4 +276,34 @@ pub async fn undo_prepare(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(500).await;
     shell.machine(|machine| machine.disk.prepared = None);
     Ok(())
+}
+
+fn worker_images(call: &ScriptCall) -> Vec<String> {
+    let kube_proxy = format!("kube-proxy:{}", call.env("POOLDECK_VERSION"));
+    let kubeadm = ["pause:3.10", "coredns:v1.14.7", &kube_proxy]
+        .map(|name| format!("{}/{name}", call.env("POOLDECK_IMAGES")));
+    let extra = call.env("POOLDECK_EXTRA_IMAGES").split_whitespace();
+    extra.map(str::to_owned).chain(kubeadm).collect()
+}
+
+fn is_warm(machine: &SimHost, call: &ScriptCall) -> bool {
+    machine.disk.packages.as_deref() == Some(call.env("POOLDECK_VERSION"))
+        && worker_images(call)
+            .iter()
+            .all(|it| machine.disk.images.contains(it))
+}
+
+pub fn is_prewarmed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let restored = machine.disk.prepared.is_none();
+    if call.env("POOLDECK_UNDONE") == "1" {
+        return ScriptExit::require(!restored, "the configuration is restored");
+    }
+    ScriptExit::require(restored, "the configuration is not restored")?;
+    ScriptExit::require(is_warm(machine, call), "packages or images are missing")
+}
+
+pub async fn prewarm(shell: &Shell) -> Result<(), ScriptExit> {
+    prepare(shell).await?;
+    shell.machine(|machine| machine.disk.images.extend(worker_images(&shell.call)));
+    undo_prepare(shell).await
 }

@@ -390,6 +390,7 @@ pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
         let disk = &mut machine.disk;
         (disk.prepared, disk.etcd) = (None, false);
         disk.backed_up = None;
+        disk.images.clear();
         disk.markers.clear();
         disk.manual = ManualFile::Refused;
     })?;

@@ -245,6 +245,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Release => host::is_released(machine),
         Action::Preflight => preflight::check(machine),
         Action::Prepare => host::is_prepared(machine, call),
+        Action::Prewarm => host::is_prewarmed(machine, call),
         Action::Network => network::is_installed(world, call),
         Action::SmokeTest => network::is_tested(world, call),
         Action::Init => {
@@ -293,7 +294,8 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Release, Apply) => host::release(shell).await,
         (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
-        (Action::Prepare, Undo) => host::undo_prepare(shell).await,
+        (Action::Prewarm, Apply) => host::prewarm(shell).await,
+        (Action::Prepare | Action::Prewarm, Undo) => host::undo_prepare(shell).await,
         (Action::Network, Apply) => network::install(shell).await,
         (Action::SmokeTest, Apply) => network::smoke_test(shell).await,
         (Action::Init, Apply) => kubeadm::init(shell).await,

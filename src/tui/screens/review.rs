@@ -207,10 +207,21 @@ impl Screen for Review {
         if let Some((plan, review)) = &self.plan {
             sections.extend(self.sections(ctx, plan, review, &mut text));
         }
+        let mut left_sections = sections.len().saturating_sub(2);
+        if let Some((plan, review)) = &self.plan
+            && let (Some(next), Some(review)) = (&plan.policy.next, &review.next)
+        {
+            // The effects on both pools come before the steps and details of either.
+            let mut effects = Vec::from(self.sections(ctx, next, review, &mut text));
+            sections.extend(effects.split_off(effects.len() - 2));
+            let at = left_sections;
+            left_sections += effects.len();
+            sections.splice(at..at, effects);
+        }
         if is_wide {
             let right;
             [area, right] = columns(area);
-            self.scroll[1].render(theme, sections.split_off(3), right, buf);
+            self.scroll[1].render(theme, sections.split_off(left_sections), right, buf);
         }
         self.scroll[0].render(theme, sections, area, buf);
     }

@@ -37,6 +37,8 @@ pub struct RunPage {
     servers: KeyedTable<ServerName>,
     /// The cursor follows the most relevant server until the user moves it.
     follow: bool,
+    /// Whether the run was open at the last refresh. If so, the page moves on to its next run.
+    was_open: bool,
 }
 
 impl Screen for RunPage {
@@ -82,9 +84,15 @@ impl Screen for RunPage {
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
+        if self.was_open
+            && let Some(next) = ctx.status.run(self.id).and_then(|run| run.next)
+        {
+            self.id = next;
+        }
         let Some(run) = ctx.status.run(self.id) else {
             return;
         };
+        self.was_open = run.is_open();
         let servers = RunProgress::new(run, ctx.now).servers;
         self.servers
             .set_rows(servers.iter().map(|it| it.name.clone()));
@@ -211,6 +219,7 @@ impl RunPage {
             id,
             servers: KeyedTable::default(),
             follow: true,
+            was_open: false,
         }
     }
 

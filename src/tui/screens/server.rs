@@ -223,6 +223,7 @@ fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
             &format!("{} ({})", servers::note(ctx, row), window.note.by),
         );
     }
+    text.field("Warm for", &row.describe_warm().unwrap_or_default());
     let server = &snapshot.fleet.servers[&row.name];
     let user = server
         .access

@@ -242,6 +242,7 @@ fn state_label(row: &ServerRow) -> &'static str {
     match row.condition {
         ServerCondition::Ok if row.pool.is_some() => "Ready",
         ServerCondition::Ok => "Spare",
+        ServerCondition::Warm => "Warm spare",
         condition => condition.label(),
     }
 }

@@ -1,0 +1,92 @@
+# shellcheck shell=sh
+# Installs the packages of a node. The repositories are contacted only if a package is missing.
+node_version=${POOLDECK_VERSION:-v0}
+node_version=${node_version#v}
+
+is_node() { has_marker kubernetes && [ -e /var/lib/kubelet/config.yaml ]; }
+
+# The marker covers an installation that was interrupted after the binary was unpacked.
+needs_containerd() { ! containerd_is_compatible || has_marker containerd-install; }
+missing_packages() {
+    ! needs_containerd || say containerd.io
+    [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
+    # The kubelet only recommends it, but the portmap plugin and cleanup need it.
+    has iptables || say iptables
+    for name in kubelet kubeadm kubectl; do
+        case $(packages_version "$name") in "$node_version-"*) ;; *) say "$name" ;; esac
+    done
+}
+# Sets runtime_specs to the packages needed to pull images, and node_specs to the rest. The versions are chosen before the
+# host's sources are added, which may offer others.
+select_packages() {
+    runtime_specs='' node_specs=''
+    missing=$(missing_packages)
+    [ -n "$missing" ] || return 0
+    packages_begin
+    packages_add_repository packages "$POOLDECK_PACKAGES" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+    for package in $missing; do
+        case $package in
+            containerd.io) select_containerd ;;
+            iptables) selected_spec=iptables ;;
+            kubernetes-cni) packages_select "$package" '' ;;
+            *) packages_select "$package" "$node_version-" ;;
+        esac
+        case $package in
+            containerd.io | kubeadm) runtime_specs="$runtime_specs $selected_spec" ;;
+            *) node_specs="$node_specs $selected_spec" ;;
+        esac
+    done
+}
+select_containerd() {
+    ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-}" = 1 ] ||
+        fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
+    [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages \
+        "$POOLDECK_CONTAINERD_PACKAGES" "${POOLDECK_CONTAINERD_PACKAGES_KEY:-}" "${POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT:-}"
+    series=${POOLDECK_CONTAINERD_SERIES:-2}.
+    packages_offered containerd.io | grep -q "^${series%.}\." || series=2.
+    packages_select containerd.io "$series"
+    containerd_is_compatible "${selected_version:?}" ||
+        fail "Kubernetes $node_version needs containerd $POOLDECK_CONTAINERD_MIN, but the repository has only $selected_version" \
+            'update the mirror, or change `containerd_packages` in `pooldeck_kubernetes`'
+    ! has containerd || say "replacing containerd $(containerd_version) with $selected_version"
+    keep_file "$(containerd_file)"
+    set_marker containerd-install
+    set_marker containerd-restart
+}
+install_runtime() {
+    # shellcheck disable=SC2086 # one word per package
+    [ -z "$runtime_specs" ] || packages install $runtime_specs
+    if has_marker containerd-install; then
+        # The new package may have replaced the site's configuration with its own.
+        config=$(containerd_file)
+        [ ! -e "$config.pooldeck-kept" ] || mv -f "$config.pooldeck-kept" "$config"
+        clear_marker containerd-install
+    fi
+    has runc || has crun || fail 'containerd is installed without runc' 'install runc, or remove containerd'
+}
+install_node() {
+    # The package starts the kubelet, which would crash-loop without a configuration.
+    is_node || [ -z "$node_specs" ] || systemctl -q mask --runtime kubelet 2>/dev/null || :
+    # shellcheck disable=SC2086
+    [ -z "$node_specs" ] || packages install $node_specs
+    packages hold
+    packages_end
+    if is_node; then
+        unmask_kubelet
+    else
+        # `disable` has no effect on a masked unit. It also reloads systemd, so removing the link is enough.
+        rm -f /run/systemd/system/kubelet.service
+        systemctl -q disable --now kubelet
+    fi
+}
+
+# install_containerd WORKDIR: installs and starts everything that is needed to pull images.
+install_containerd() {
+    trust_ca
+    select_packages
+    install_runtime
+    load_image_list || fail "$(command -v kubeadm) cannot list the images of Kubernetes $node_version" 'remove any kubeadm binary that was not installed by a package'
+    configure_proxy
+    containerd_configure "$1" "$(sandbox_image)"
+    containerd_start "$1"
+}
