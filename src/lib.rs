@@ -16,6 +16,7 @@ pub mod plan;
 pub mod power;
 pub mod recovery;
 pub mod run;
+pub mod scheduler;
 mod secret;
 pub mod sim;
 pub mod ssh;

@@ -13,6 +13,7 @@ use pooldeck::{
         Facts, FileLocation, MachineId, Member, NodeStatus, Pool, Repos, Role, Server, ServerName,
         ServerStatus, SshAccess, Usage,
         pods::{EvictablePods, NamedPod},
+        scheduling::{PodTemplate, Workload},
         usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
     },
     store::{
@@ -230,9 +231,8 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
     }
 }
 
-/// Twenty pods, a fifth of them with local data.
+/// Four pods with local data.
 fn node_pods(server: &str) -> EvictablePods {
-    let requests = |n: u64| ((250 * n, Bytes::gib(n)).into(), 5);
     let named = |n| NamedPod {
         name: format!("shop-production/frontend-7d9f8b6c54-{server}{n}"),
         owner: Some("Deployment frontend".to_owned()),
@@ -240,7 +240,6 @@ fn node_pods(server: &str) -> EvictablePods {
         ..NamedPod::default()
     };
     EvictablePods {
-        requests: (1..5).map(requests).collect(),
         named: (0..4).map(named).collect(),
         ..EvictablePods::default()
     }
@@ -257,6 +256,7 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
             requested_millicores: 7000,
             requested_memory: Bytes::gib(20),
             pods: 21,
+            placed: (0..4).map(|id| (id, 5)).collect(),
             evictable: Some(Arc::new(node_pods(server.as_str()))),
             ..NodeStatus::default()
         };
@@ -269,11 +269,20 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
         nodes: nodes.collect(),
         pending: 0,
         pending_since: None,
-        pending_by_size: Vec::new(),
+        templates: Arc::new(
+            (1..5)
+                .map(|n| PodTemplate {
+                    workload: Workload::new("Deployment", &format!("shop-production/app{n}")),
+                    requests: (140 * n, Bytes::gib(1)).into(),
+                    ..PodTemplate::default()
+                })
+                .collect(),
+        ),
         pending_requests: pooldeck::model::pods::Resources::default(),
         warnings: Some(Vec::new()),
         budgets: Some(std::collections::BTreeMap::new()),
         volumes_known: true,
+        ..ClusterStatus::default()
     }
 }
 

@@ -34,6 +34,7 @@ use super::{
     reconcile, retention,
     state::ControllerState,
     usage_recorder::UsageRecorder,
+    workload_outcome,
 };
 use crate::{
     k8s::ClusterApi,
@@ -218,6 +219,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             }
             ControllerInput::Cluster { pool, status } => {
                 self.on_cluster_update(&pool, &status, now)?;
+                workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
             ControllerInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);

@@ -25,6 +25,7 @@ mod retention;
 pub mod state;
 mod step_task;
 mod usage_recorder;
+mod workload_outcome;
 
 use std::{sync::Arc, time::Duration};
 

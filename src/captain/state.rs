@@ -348,6 +348,10 @@ impl ControllerState {
             }
             departures.extend(run.departure_after(event));
         }
+        // The servers of a finished run may already belong to another one.
+        if !before.is_open() {
+            return Ok(commit);
+        }
         let mut next_run = Commit::default();
         if let Some(mut outcome) = run.final_outcome() {
             if run.is_open() {

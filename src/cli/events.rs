@@ -76,7 +76,10 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
             format!("{server}  resolved by {by}: {}", reply.describe())
         }
         // Shown by `result_lines`.
-        EventKind::Continued { .. } | EventKind::Proposed { .. } | EventKind::Ended { .. } => {
+        EventKind::Continued { .. }
+        | EventKind::Proposed { .. }
+        | EventKind::Ended { .. }
+        | EventKind::PodsSettled { .. } => {
             return None;
         }
     };
@@ -184,6 +187,15 @@ pub fn result_lines(run: &Run) -> Vec<String> {
     }
     for (server, reason) in &run.reverted {
         lines.push(format!("{server} stays in its pool: {reason}"));
+    }
+    if run
+        .workload_results()
+        .any(|(it, actual)| it.reason.is_some() && actual.is_none())
+    {
+        lines.push(format!(
+            "hint: once pods have settled, `pooldeck run show {}` compares them with the preview",
+            run.id()
+        ));
     }
     lines.extend(run.follow_up().map(|hint| format!("hint: {hint}")));
     lines.extend(run.proposed.as_ref().map(ToString::to_string));

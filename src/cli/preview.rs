@@ -10,6 +10,7 @@ use crate::{
         Health,
         format::count,
         review::{Change, PlanReview},
+        workloads::WorkloadTable,
     },
 };
 
@@ -71,6 +72,12 @@ fn body(
         }
     }
     lines.extend(figures(review));
+    lines.extend(workloads(&review.workloads, ctx.flags.verbose, style));
+    if let Some(server) = &summary.pods.safer_removal {
+        lines.extend(note(&format!(
+            "Removing {server} instead would harm no pod"
+        )));
+    }
     for pair in review.checks.chunks(2) {
         let texts: Vec<_> = pair.iter().map(|it| format!("✓ {:34}", it.text)).collect();
         lines.push(vec![(
@@ -97,6 +104,29 @@ fn body(
             .flat_map(|text| note(text)),
     );
 
+    lines
+}
+
+/// Renders every workload with a problem and, unless `verbose`, only the first few others.
+pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Vec<StyledLine> {
+    const ROWS: usize = 8;
+    let mut lines = Vec::from_iter(table.heading().map(|it| vec![(Tone::Dim, it)]));
+    for (index, row) in table.rows.iter().enumerate() {
+        if !verbose && index >= ROWS && row.health == Health::Ok {
+            let rest = count(table.rows.len() - index, "more workload");
+            lines.push(vec![(Tone::Dim, format!("✓ {rest} (list them with -v)"))]);
+            break;
+        }
+        let mut prefix = table.prefix(row);
+        let width = prefix.chars().count();
+        for text in style.wrap(&row.result, width) {
+            let prefix = format!("{:width$}", std::mem::take(&mut prefix));
+            lines.push(vec![
+                (Tone::Health(row.health), prefix),
+                (Tone::Plain, text),
+            ]);
+        }
+    }
     lines
 }
 

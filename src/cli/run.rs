@@ -7,7 +7,8 @@ use super::{
     args::{ResolveAction, ResolveArgs, RunCommand},
     confirm, events, follow,
     json::{HistoryJson, LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
-    manual, progress, session,
+    manual, preview, progress, session,
+    style::OutputStyle,
     table::{
         Align::{Left, Right},
         field, or_dash, table,
@@ -21,6 +22,7 @@ use crate::{
         HistoryEntry,
         format::{elapsed, exact_age},
         progress::RunProgress,
+        workloads::WorkloadTable,
     },
     store::{command::CommandKind, snapshot::Snapshot},
 };
@@ -152,6 +154,12 @@ fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     if !run.is_pruned() {
         ctx.print("")?;
         ctx.print_styled(&progress::table(&progress))?;
+        let workloads = WorkloadTable::compared(&run);
+        if !workloads.rows.is_empty() {
+            let style = OutputStyle::detect(&std::io::stdout());
+            ctx.print("")?;
+            ctx.print_styled(&preview::workloads(&workloads, ctx.flags.verbose, style))?;
+        }
         if ctx.flags.verbose {
             ctx.print("")?;
             ctx.print_all(step_table(&run))?;

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::{
-    api::policy::v1::PodDisruptionBudget,
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement},
-};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use super::pods::EvictionInfo;
-use crate::model::pods;
+use super::{
+    constraints,
+    pods::{EvictionInfo, label_pairs},
+};
+use crate::model::{pods, scheduling::Selector};
 
 /// The fields of a PDB that affect eviction.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct CachedPdb {
-    selector: Option<LabelSelector>,
+    selector: Option<Selector>,
     allows_disruption: bool,
     /// `unhealthyPodEvictionPolicy: AlwaysAllow`.
     always_evict_unhealthy: bool,
@@ -27,7 +27,9 @@ pub(super) fn summarize_pdb(pdb: &PodDisruptionBudget) -> CachedPdb {
     };
     let policy = spec.and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
     CachedPdb {
-        selector: spec.and_then(|spec| spec.selector.clone()),
+        selector: spec
+            .and_then(|spec| spec.selector.as_ref())
+            .map(constraints::selector),
         allows_disruption: count(|status| status.disruptions_allowed) > 0,
         always_evict_unhealthy: policy == Some("AlwaysAllow"),
         counts: pods::BudgetStatus {
@@ -55,24 +57,30 @@ pub(super) fn active(
 /// Source: kubernetes/pkg/registry/core/pod/storage/eviction.go.
 pub(super) fn blocking_pdbs(
     pod: &str,
+    labels: &str,
     eviction: &EvictionInfo,
     budgets: &BTreeMap<String, CachedPdb>,
 ) -> Vec<String> {
     let Some((namespace, _)) = pod.split_once('/').filter(|_| !eviction.pending) else {
         return Vec::new();
     };
-    let in_namespace = budgets.range(format!("{namespace}/")..);
-    let in_namespace = in_namespace.take_while(|(name, _)| {
-        let rest = name.strip_prefix(namespace);
-        rest.is_some_and(|rest| rest.starts_with('/'))
-    });
-    let matching = in_namespace.filter(|(_, pdb)| pdb.selects(&eviction.labels));
-    let all: Vec<(&String, &CachedPdb)> = matching.collect();
+    let all: Vec<_> = covering(namespace, labels, budgets).collect();
     match &all[..] {
         [(_, only)] if !only.blocks(eviction.ready) => Vec::new(),
         // The API never evicts a pod that matches more than one PDB.
         _ => all.into_iter().map(|(name, _)| name.clone()).collect(),
     }
+}
+
+/// The PDBs that select a pod.
+pub(super) fn covering<'a>(
+    namespace: &str,
+    labels: &str,
+    budgets: &'a BTreeMap<String, CachedPdb>,
+) -> impl Iterator<Item = (&'a String, &'a CachedPdb)> {
+    // `0` is the character after `/`.
+    let in_namespace = budgets.range(format!("{namespace}/")..format!("{namespace}0"));
+    in_namespace.filter(move |(_, pdb)| pdb.selects(labels))
 }
 
 impl CachedPdb {
@@ -90,35 +98,9 @@ impl CachedPdb {
     /// Matches labels formatted as `app=pg,tier=db,`. An empty selector matches all pods and a
     /// missing one matches none.
     fn selects(&self, labels: &str) -> bool {
-        let Some(selector) = &self.selector else {
-            return false;
-        };
-        let value = |key: &str| {
-            let mut all = labels.split(',').filter_map(|label| label.split_once('='));
-            all.find(|(name, _)| *name == key).map(|(_, value)| value)
-        };
-        let label_matches = |(key, expected): (&String, &String)| value(key) == Some(expected);
-        let expression_matches = |it: &LabelSelectorRequirement| {
-            let found = value(&it.key);
-            let listed = || {
-                let mut values = it.values.iter().flatten();
-                values.any(|value| Some(value.as_str()) == found)
-            };
-            match it.operator.as_str() {
-                "In" => listed(),
-                "NotIn" => !listed(),
-                "Exists" => found.is_some(),
-                "DoesNotExist" => found.is_none(),
-                // Assume that an unknown operator matches.
-                _ => true,
-            }
-        };
-        selector.match_labels.iter().flatten().all(label_matches)
-            && selector
-                .match_expressions
-                .iter()
-                .flatten()
-                .all(expression_matches)
+        self.selector.as_ref().is_some_and(|it| {
+            it.matches_with(|key| Some(label_pairs(labels).find(|(name, _)| *name == key)?.1))
+        })
     }
 }
 
@@ -137,9 +119,8 @@ mod tests {
         summarize_pdb(&serde_json::from_value(all).unwrap())
     }
 
-    fn pod(labels: &str, ready: bool) -> EvictionInfo {
+    fn pod(ready: bool) -> EvictionInfo {
         EvictionInfo {
-            labels: labels.to_owned(),
             ready,
             ..EvictionInfo::default()
         }
@@ -184,31 +165,31 @@ mod tests {
             named.collect::<BTreeMap<_, _>>()
         };
         let blocking = |budgets: &BTreeMap<String, CachedPdb>, pod: &EvictionInfo| {
-            blocking_pdbs("db/pg-1", pod, budgets)
+            blocking_pdbs("db/pg-1", "", pod, budgets)
         };
         let strict = budgets(vec![
             ("db/pg", make_pdb(&all, 0, "")),
             ("db-2/pg", make_pdb(&all, 0, "")),
         ]);
-        assert_eq!(blocking(&strict, &pod("", true)), ["db/pg"]);
+        assert_eq!(blocking(&strict, &pod(true)), ["db/pg"]);
         assert_eq!(
-            blocking(&strict, &pod("", false)),
+            blocking(&strict, &pod(false)),
             ["db/pg"],
             "the PDB is already below its minimum"
         );
         let pending = EvictionInfo {
             pending: true,
-            ..pod("", false)
+            ..pod(false)
         };
         assert!(blocking(&strict, &pending).is_empty());
         let lax = budgets(vec![("db/pg", make_pdb(&all, 0, "AlwaysAllow"))]);
-        assert!(blocking(&lax, &pod("", false)).is_empty());
+        assert!(blocking(&lax, &pod(false)).is_empty());
         let two = budgets(vec![
             ("db/a", make_pdb(&all, 1, "")),
             ("db/b", make_pdb(&all, 1, "")),
         ]);
-        assert_eq!(blocking(&two, &pod("", true)), ["db/a", "db/b"]);
+        assert_eq!(blocking(&two, &pod(true)), ["db/a", "db/b"]);
         let single = budgets(vec![("db/a", make_pdb(&all, 1, ""))]);
-        assert!(blocking(&single, &pod("", true)).is_empty());
+        assert!(blocking(&single, &pod(true)).is_empty());
     }
 }

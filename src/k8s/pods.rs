@@ -2,27 +2,35 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{
+    apps::v1::DaemonSet,
+    core::v1::{Pod, PodSpec},
+};
 
 use super::{
+    constraints,
     pdb::{CachedPdb, blocking_pdbs},
-    requests::ResourceRequests,
     volumes,
     volumes::CachedVolume,
 };
 use crate::model::{
     NodeStatus,
-    pods::{EvictablePods, NamedPod, Resources},
+    pods::{EvictablePods, NamedPod},
+    scheduling::{PodTemplate, Workload},
 };
 
-/// The fields of a pod that planning needs, about 1% of the API object's size.
+/// The fields of a pod that planning needs.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct CachedPod {
     pub node: Option<String>,
     /// The phase is `Succeeded` or `Failed`.
     pub finished: bool,
     pub terminating: bool,
-    pub requests: ResourceRequests,
+    /// The scheduler found no node for it and has not nominated one.
+    pub unschedulable: bool,
+    /// Formatted as `app=pg,tier=db,`. Labels cannot contain either separator.
+    pub labels: String,
+    pub template: Box<PodTemplate>,
     /// `None` if a drain ignores the pod: static, `DaemonSet` and finished pods, and terminating
     /// pods outside a `StatefulSet`.
     pub eviction: Option<Box<EvictionInfo>>,
@@ -37,8 +45,6 @@ pub(super) struct EvictionInfo {
     pub has_local_data: bool,
     /// PVC names, such as `db/data-pg-0`.
     pub claims: Vec<String>,
-    /// Formatted as `app=pg,tier=db,`. Labels cannot contain either separator.
-    pub labels: String,
     pub pending: bool,
     pub ready: bool,
 }
@@ -50,51 +56,120 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
         .and_then(|status| status.phase.as_deref());
     let spec = pod.spec.as_ref();
     let finished = matches!(phase, Some("Succeeded" | "Failed"));
+    let unschedulable = pod.status.as_ref().is_some_and(|status| {
+        let mut conditions = status.conditions.iter().flatten();
+        status
+            .nominated_node_name
+            .as_ref()
+            .is_none_or(String::is_empty)
+            && conditions.any(|it| {
+                it.type_ == "PodScheduled" && it.reason.as_deref() == Some("Unschedulable")
+            })
+    });
+    let labels = pod.metadata.labels.iter().flatten();
     CachedPod {
         node: spec.and_then(|spec| spec.node_name.clone()),
         finished,
         terminating: pod.metadata.deletion_timestamp.is_some(),
-        requests: spec.map(ResourceRequests::for_pod).unwrap_or_default(),
+        unschedulable,
+        labels: labels.fold(String::new(), |all, (key, value)| {
+            all + key + "=" + value + ","
+        }),
+        template: Box::new(constraints::template(
+            workload(pod),
+            &pod.metadata,
+            spec.unwrap_or(&PodSpec::default()),
+        )),
         eviction: eviction_info(pod, phase == Some("Pending")).filter(|_| !finished),
     }
 }
 
+/// Summarizes the pod that a `DaemonSet` would create.
+pub(super) fn summarize_daemon_set(set: &DaemonSet) -> CachedPod {
+    let template = set
+        .spec
+        .as_ref()
+        .map(|it| it.template.clone())
+        .unwrap_or_default();
+    let mut metadata = template.metadata.unwrap_or_default();
+    metadata.namespace.clone_from(&set.metadata.namespace);
+    metadata.name.clone_from(&set.metadata.name);
+    let mut pod = summarize_pod(&Pod {
+        metadata,
+        spec: template.spec,
+        status: None,
+    });
+    "DaemonSet".clone_into(&mut pod.template.workload.kind);
+    pod
+}
+
+/// Splits [`CachedPod::labels`] into keys and values.
+pub(super) fn label_pairs(labels: &str) -> impl Iterator<Item = (&str, &str)> {
+    labels.split(',').filter_map(|label| label.split_once('='))
+}
+
+fn workload(pod: &Pod) -> Workload {
+    let meta = &pod.metadata;
+    let [namespace, name] =
+        [&meta.namespace, &meta.name].map(|it| it.as_deref().unwrap_or_default());
+    let name = format!("{namespace}/{name}");
+    if is_static(pod) {
+        return Workload::new("Node", &name);
+    }
+    NamedPod {
+        name,
+        owner: owner_name(pod),
+        ..NamedPod::default()
+    }
+    .workload()
+}
+
+fn is_static(pod: &Pod) -> bool {
+    pod.metadata
+        .annotations
+        .iter()
+        .any(|all| all.contains_key("kubernetes.io/config.mirror"))
+}
+
+fn owner_name(pod: &Pod) -> Option<String> {
+    let meta = &pod.metadata;
+    let owner = meta
+        .owner_references
+        .iter()
+        .flatten()
+        .find(|it| it.controller == Some(true))?;
+    let hash = meta
+        .labels
+        .as_ref()
+        .and_then(|all| all.get("pod-template-hash"));
+    Some(workload_name(&owner.kind, &owner.name, hash))
+}
+
 fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
     let meta = &pod.metadata;
-    let mut annotations = meta.annotations.iter().flatten();
-    let mirror = annotations.any(|(key, _)| key == "kubernetes.io/config.mirror");
     let mut owners = meta.owner_references.iter().flatten();
     let owner = owners.find(|owner| owner.controller == Some(true));
-    let node_bound = mirror || owner.is_some_and(|owner| owner.kind == "DaemonSet");
+    let node_bound = is_static(pod) || owner.is_some_and(|owner| owner.kind == "DaemonSet");
     // A StatefulSet reuses the pod's name, so the replacement cannot start until this one is gone.
     let is_stateful = owner.is_some_and(|owner| owner.kind == "StatefulSet");
     if node_bound || meta.deletion_timestamp.is_some() && !is_stateful {
         return None;
     }
-    let labels = meta.labels.iter().flatten();
-    let hash = meta
-        .labels
-        .as_ref()
-        .and_then(|all| all.get("pod-template-hash"));
     let conditions = pod
         .status
         .as_ref()
         .and_then(|status| status.conditions.as_ref());
     let mut conditions = conditions.into_iter().flatten();
     Some(Box::new(EvictionInfo {
-        owner: owner.map(|owner| workload_name(&owner.kind, &owner.name, hash)),
+        owner: owner_name(pod),
         has_local_data: pod.spec.as_ref().is_some_and(volumes::has_local_data),
         claims: volumes::claims(pod),
-        labels: labels.fold(String::new(), |all, (key, value)| {
-            all + key + "=" + value + ","
-        }),
         pending,
         ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
     }))
 }
 
-/// The effect of draining each node. Pods that would lose data or are blocked are listed by name;
-/// the rest are only counted.
+/// The effect of draining each node. Pods that would lose data or are blocked are listed by name.
 pub(super) fn drain_impact<'a>(
     pods: &'a BTreeMap<String, CachedPod>,
     budgets: Option<&BTreeMap<String, CachedPdb>>,
@@ -102,7 +177,6 @@ pub(super) fn drain_impact<'a>(
     nodes: &'a BTreeMap<String, NodeStatus>,
 ) -> BTreeMap<&'a str, EvictablePods> {
     let volumes = volumes.map(volumes::by_claim).unwrap_or_default();
-    let mut requests: BTreeMap<&str, BTreeMap<Resources, u32>> = BTreeMap::new();
     let mut impact: BTreeMap<&str, EvictablePods> = BTreeMap::new();
     for (name, pod) in pods {
         let (Some(node), Some(eviction)) = (&pod.node, &pod.eviction) else {
@@ -121,7 +195,9 @@ pub(super) fn drain_impact<'a>(
                 let volume = volumes.get(claim.as_str());
                 volume.is_some_and(|volume| volume.is_local_to(node))
             }),
-            blocked_by: budgets.map_or_else(Vec::new, |all| blocking_pdbs(name, eviction, all)),
+            blocked_by: budgets.map_or_else(Vec::new, |all| {
+                blocking_pdbs(name, &pod.labels, eviction, all)
+            }),
         };
         let owner = eviction.owner.as_deref().unwrap_or_default();
         if !eviction.pending
@@ -133,23 +209,12 @@ pub(super) fn drain_impact<'a>(
                 jobs.insert(format!("{namespace}/{job}"));
             }
         }
-        // A pod that cannot be rescheduled needs no capacity elsewhere.
-        if named.can_move() {
-            *requests
-                .entry(node)
-                .or_default()
-                .entry(pod.requests.need())
-                .or_default() += 1;
-        }
         if named.loses_data() || !named.blocked_by.is_empty() {
             impact.entry(node).or_default().named.push(named);
         }
     }
     for (node, volume) in volumes::unused(pods, &volumes, nodes) {
         impact.entry(node).or_default().named.push(volume);
-    }
-    for (node, requests) in requests {
-        impact.entry(node).or_default().requests = requests.into_iter().collect();
     }
     impact
 }
@@ -190,7 +255,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{k8s::volumes, model::Bytes};
+    use crate::k8s::volumes;
 
     fn impact_of(list: &Value) -> EvictablePods {
         impact_with_volumes(list, None)
@@ -256,16 +321,12 @@ mod tests {
                 "a/Deployment/shop"
             ]
         );
-        let need = Resources {
-            millicores: 250,
-            memory: Bytes(1 << 20),
-        };
-        assert_eq!(all.requests, [(need, 4)]);
+
         assert_eq!(all.jobs, ["a/backup".to_owned()].into());
     }
 
     #[test]
-    fn pod_with_local_volume_is_listed_and_not_rescheduled() {
+    fn pod_with_local_volume_is_listed() {
         let claims =
             |claim: &str| json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
         let pods = json!([
@@ -304,7 +365,6 @@ mod tests {
                 "a/PersistentVolumeClaim/idle/volume"
             ]
         );
-        assert_eq!(all.requests.iter().map(|(_, count)| count).sum::<u32>(), 1);
     }
 
     #[test]

@@ -1,123 +1,105 @@
-//! Computes a pod's CPU and memory requests the way the scheduler does.
+//! Computes a pod's requests the way the scheduler does.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::{
-    api::core::v1::{Container, PodSpec, ResourceRequirements},
+    api::core::v1::{Container, PodSpec},
     apimachinery::pkg::api::resource::Quantity,
 };
 
-use crate::model::quantity::parse_milli;
-use crate::model::{Bytes, pods::Resources};
+use crate::model::{Bytes, pods::Resources, quantity::parse_milli};
 
-/// CPU in millicores and memory in thousandths of a byte.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct ResourceRequests {
-    cpu: u128,
-    memory: u128,
-}
+/// CPU and memory, and the other non-zero resources in whole units.
+type Amounts = (Resources, BTreeMap<String, u64>);
 
-impl ResourceRequests {
-    /// Converts to the planner's units.
-    pub fn need(self) -> Resources {
-        Resources {
-            millicores: self.millicores(),
-            memory: self.bytes(),
-        }
-    }
+/// Thousandths of a unit, by resource name.
+#[derive(Clone, Default)]
+struct MilliAmounts<'a>(BTreeMap<&'a str, u128>);
 
-    pub(super) fn plus(self, other: Self) -> Self {
-        Self {
-            cpu: self.cpu + other.cpu,
-            memory: self.memory + other.memory,
-        }
-    }
-
-    fn max(self, other: Self) -> Self {
-        Self {
-            cpu: self.cpu.max(other.cpu),
-            memory: self.memory.max(other.memory),
-        }
-    }
-
-    /// Reads `cpu` and `memory` from a resource list. Missing values are zero.
-    pub(super) fn from_quantities(quantities: &BTreeMap<String, Quantity>) -> Self {
-        let quantity = |key| {
-            let quantity = quantities.get(key);
-            quantity
-                .and_then(|quantity| parse_milli(&quantity.0))
-                .unwrap_or(0)
-        };
-        Self {
-            cpu: quantity("cpu"),
-            memory: quantity("memory"),
-        }
-    }
-
-    /// The larger of the steady state (containers and sidecars) and the peak during initialization,
-    /// plus overhead. Pod-level requests override the containers'.
-    ///
-    /// Source: `PodRequests` in k8s.io/component-helpers/resource.
-    pub(super) fn for_pod(spec: &PodSpec) -> Self {
-        let mut running = Self::default();
-        let mut starting = Self::default();
-        for container in spec.init_containers.iter().flatten() {
-            let request = requests(container);
-            if container.restart_policy.as_deref() == Some("Always") {
-                running = running.plus(request);
-                starting = starting.max(running);
-            } else {
-                starting = starting.max(running.plus(request));
-            }
-        }
-        for container in &spec.containers {
-            running = running.plus(requests(container));
-        }
-        let mut total = running.max(starting);
-        let pod_level = spec.resources.as_ref();
-        if let Some(pod_level) = pod_level.and_then(|pod_level| pod_level.requests.as_ref()) {
-            let Self { cpu, memory } = Self::from_quantities(pod_level);
-            total.cpu = if pod_level.contains_key("cpu") {
-                cpu
-            } else {
-                total.cpu
-            };
-            total.memory = if pod_level.contains_key("memory") {
-                memory
-            } else {
-                total.memory
-            };
-        }
-        total.plus(
-            spec.overhead
-                .as_ref()
-                .map(Self::from_quantities)
-                .unwrap_or_default(),
+impl<'a> MilliAmounts<'a> {
+    /// A later entry replaces an earlier one.
+    fn parse(quantities: impl Iterator<Item = (&'a String, &'a Quantity)>) -> Self {
+        Self(
+            quantities
+                .filter_map(|(name, it)| Some((name.as_str(), parse_milli(&it.0)?)))
+                .collect(),
         )
     }
 
-    pub(super) fn millicores(self) -> u64 {
-        u64::try_from(self.cpu).unwrap_or(u64::MAX)
+    /// Requests default to limits. The API server applies that to pods, but not to their templates.
+    fn of(container: &'a Container) -> Self {
+        Self::parse(
+            container
+                .resources
+                .iter()
+                .flat_map(|it| it.limits.iter().chain(&it.requests))
+                .flatten(),
+        )
     }
 
-    /// Whole bytes, rounded up.
-    pub(super) fn bytes(self) -> Bytes {
-        Bytes(u64::try_from(self.memory.div_ceil(1000)).unwrap_or(u64::MAX))
+    fn merge(mut self, other: &Self, combine: fn(u128, u128) -> u128) -> Self {
+        for (name, amount) in &other.0 {
+            let own = self.0.entry(name).or_default();
+            *own = combine(*own, *amount);
+        }
+        self
+    }
+
+    fn plus(self, other: &Self) -> Self {
+        self.merge(other, u128::saturating_add)
+    }
+
+    fn round_up(mut self) -> Amounts {
+        let round = |amount: u128, unit| u64::try_from(amount.div_ceil(unit)).unwrap_or(u64::MAX);
+        let mut take = |name: &str, unit| round(self.0.remove(name).unwrap_or(0), unit);
+        let standard = Resources {
+            millicores: take("cpu", 1),
+            memory: Bytes(take("memory", 1000)),
+        };
+        let others = self
+            .0
+            .into_iter()
+            .filter(|(name, amount)| *amount > 0 && *name != "pods");
+        (
+            standard,
+            others
+                .map(|(name, amount)| (name.to_owned(), round(amount, 1000)))
+                .collect(),
+        )
     }
 }
 
-fn requests(container: &Container) -> ResourceRequests {
-    let requests = |resources: &ResourceRequirements| {
-        resources
-            .requests
-            .as_ref()
-            .map(ResourceRequests::from_quantities)
-    };
-    container
-        .resources
-        .as_ref()
-        .and_then(requests)
-        .unwrap_or_default()
+/// Converts a node's allocatable resources, except for its pod count.
+pub(super) fn from_quantities(quantities: &BTreeMap<String, Quantity>) -> Amounts {
+    MilliAmounts::parse(quantities.iter()).round_up()
+}
+
+/// The larger of the steady state (containers and sidecars) and the peak during initialization,
+/// plus overhead. Pod-level requests override the containers'.
+///
+/// Source: `PodRequests` in k8s.io/component-helpers/resource.
+pub(super) fn for_pod(spec: &PodSpec) -> Amounts {
+    let (mut running, mut starting) = (MilliAmounts::default(), MilliAmounts::default());
+    for container in spec.init_containers.iter().flatten() {
+        let current = MilliAmounts::of(container).plus(&running);
+        starting = starting.merge(&current, u128::max);
+        if is_sidecar(container) {
+            running = current;
+        }
+    }
+    for container in &spec.containers {
+        running = running.plus(&MilliAmounts::of(container));
+    }
+    let pod_level = spec.resources.iter().flat_map(|it| &it.requests).flatten();
+    running
+        .merge(&starting, u128::max)
+        .merge(&MilliAmounts::parse(pod_level), |_, pod| pod)
+        .plus(&MilliAmounts::parse(spec.overhead.iter().flatten()))
+        .round_up()
+}
+
+pub(super) fn is_sidecar(init_container: &Container) -> bool {
+    init_container.restart_policy.as_deref() == Some("Always")
 }
 
 #[cfg(test)]
@@ -126,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    const MI: u128 = 1_048_576_000;
+    const MI: u64 = 1 << 20;
 
     fn container(cpu: &str, memory: &str) -> serde_json::Value {
         json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}})
@@ -138,8 +120,8 @@ mod tests {
         sidecar
     }
 
-    fn pod_requests(spec: &serde_json::Value) -> ResourceRequests {
-        ResourceRequests::for_pod(&serde_json::from_value(spec.clone()).unwrap())
+    fn pod_requests(spec: &serde_json::Value) -> Resources {
+        for_pod(&serde_json::from_value(spec.clone()).unwrap()).0
     }
 
     #[test]
@@ -147,24 +129,12 @@ mod tests {
         let both = pod_requests(
             &json!({"containers": [container("100m", "64Mi"), container("1", "1Mi")]}),
         );
-        assert_eq!(
-            both,
-            ResourceRequests {
-                cpu: 1100,
-                memory: 65 * MI
-            }
-        );
+        assert_eq!(both, (1100, Bytes(65 * MI)).into());
         let start = pod_requests(&json!({
             "initContainers": [container("2", "1Mi"), container("50m", "512Mi")],
             "containers": [container("100m", "64Mi")]
         }));
-        assert_eq!(
-            start,
-            ResourceRequests {
-                cpu: 2000,
-                memory: 512 * MI
-            }
-        );
+        assert_eq!(start, (2000, Bytes(512 * MI)).into());
     }
 
     #[test]
@@ -174,25 +144,13 @@ mod tests {
             "containers": [container("500m", "1Mi")],
             "overhead": {"cpu": "10m", "memory": "1Mi"}
         }));
-        assert_eq!(
-            pod,
-            ResourceRequests {
-                cpu: 1210,
-                memory: 12 * MI
-            }
-        );
+        assert_eq!(pod, (1210, Bytes(12 * MI)).into());
     }
 
     #[test]
     fn pod_level_requests_override_containers() {
         let spec =
             json!({"containers": [container("3", "5Mi")], "resources": {"requests": {"cpu": "1"}}});
-        assert_eq!(
-            pod_requests(&spec),
-            ResourceRequests {
-                cpu: 1000,
-                memory: 5 * MI
-            }
-        );
+        assert_eq!(pod_requests(&spec), (1000, Bytes(5 * MI)).into());
     }
 }

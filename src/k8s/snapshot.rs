@@ -1,24 +1,27 @@
 //! Builds a cluster's status from its cached nodes, pods, PDBs and volumes.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use jiff::Timestamp;
-use k8s_openapi::{
-    List,
-    api::core::v1::{Node, NodeCondition, Pod, Taint},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
 use super::{
-    pdb,
+    constraints, pdb,
     pdb::CachedPdb,
-    pods::{CachedPod, drain_impact, summarize_pod},
-    requests::ResourceRequests,
-    volumes::CachedVolume,
+    pods::{CachedPod, drain_impact, summarize_daemon_set, summarize_pod},
+    requests,
+    templates::TemplateTable,
+    volumes::{CachedVolume, summarize_volume},
 };
 use crate::model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster_health::{Pressure, PressureKind, WarningEvent},
-    pods::Resources,
+    scheduling::{self, PodTemplate},
 };
 
 /// Converts a Node. The pod totals are filled in by `build_status`.
@@ -32,8 +35,8 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
         .flatten()
         .find(|condition| condition.type_ == "Ready");
     let allocatable = status.and_then(|status| status.allocatable.as_ref());
-    let max = allocatable
-        .map(ResourceRequests::from_quantities)
+    let (max, extended) = allocatable
+        .map(requests::from_quantities)
         .unwrap_or_default();
     let taints = || {
         spec.and_then(|spec| spec.taints.as_ref())
@@ -47,8 +50,22 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .map(|info| info.kubelet_version.clone())
             .unwrap_or_default(),
         machine: info.map(|info| info.machine_id.clone()).unwrap_or_default(),
-        allocatable_millicores: max.millicores(),
-        allocatable_memory: max.bytes(),
+        allocatable_millicores: max.millicores,
+        allocatable_memory: max.memory,
+        extended,
+        labels: node.metadata.labels.clone().unwrap_or_default(),
+        taints: taints()
+            .filter(|it| it.effect != "PreferNoSchedule")
+            .map(|it| scheduling::Taint {
+                key: it.key.clone(),
+                value: it.value.clone().unwrap_or_default(),
+                effect: it.effect.clone(),
+            })
+            .collect(),
+        scale_down_disabled: constraints::autoscaler_annotation(
+            &node.metadata,
+            "scale-down-disabled",
+        ) == Some("true"),
         max_pods: allocatable
             .and_then(|all| all.get("pods")?.0.parse().ok())
             .unwrap_or(0),
@@ -94,92 +111,114 @@ fn pressure(condition: &NodeCondition) -> Option<Pressure> {
     (condition.status == "True").then_some(Pressure { kind, since })
 }
 
-/// Builds a status from the output of `kubectl get nodes -o json` and `kubectl get pods -A -o
-/// json`.
+/// Summaries of a cluster's objects by `NAMESPACE/NAME`. `None` if a kind could not be listed.
+#[derive(Clone, Copy)]
+pub(super) struct CachedObjects<'a> {
+    pub nodes: &'a BTreeMap<String, NodeStatus>,
+    pub pods: &'a BTreeMap<String, CachedPod>,
+    pub budgets: Option<&'a BTreeMap<String, CachedPdb>>,
+    pub volumes: Option<&'a BTreeMap<String, CachedVolume>>,
+    pub daemon_sets: Option<&'a BTreeMap<String, CachedPod>>,
+}
+
+/// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,ds -A -o json
+/// --show-managed-fields`.
 ///
 /// # Errors
-/// If either list is malformed.
-pub fn from_json(
-    nodes: &str,
-    pods: &str,
+/// If an object is malformed.
+pub fn from_objects(
+    objects: &[Value],
     observed_at: Timestamp,
 ) -> serde_json::Result<ClusterStatus> {
-    let nodes: List<Node> = serde_json::from_str(nodes)?;
-    let pods: List<Pod> = serde_json::from_str(pods)?;
-    let name = |it: Option<String>| it.unwrap_or_default();
-    let nodes = nodes.items.into_iter();
-    let nodes = nodes.map(|it| (name(it.metadata.name.clone()), summarize_node(&it)));
-    let pods = pods.items.into_iter().map(|it| {
-        let (namespace, pod_name) = (it.metadata.namespace.clone(), it.metadata.name.clone());
-        (
-            format!("{}/{}", name(namespace), name(pod_name)),
-            summarize_pod(&it),
-        )
-    });
+    fn cache<K: k8s_openapi::Resource + kube::Resource + DeserializeOwned, T>(
+        objects: &[Value],
+        summarize: fn(&K) -> T,
+    ) -> serde_json::Result<BTreeMap<String, T>> {
+        let objects = objects.iter().filter(|it| it["kind"] == K::KIND);
+        objects
+            .map(|it| K::deserialize(it).map(|it| (super::watch_cache::name(&it), summarize(&it))))
+            .collect()
+    }
     Ok(build_status(
-        &nodes.collect(),
-        &pods.collect(),
-        None,
-        None,
+        CachedObjects {
+            nodes: &cache(objects, summarize_node)?,
+            pods: &cache(objects, summarize_pod)?,
+            budgets: Some(&cache(objects, pdb::summarize_pdb)?),
+            volumes: Some(&cache(objects, summarize_volume)?),
+            daemon_sets: Some(&cache(objects, summarize_daemon_set)?),
+        },
         None,
         observed_at,
     ))
 }
 
-/// `None` for `budgets`, `volumes` or `warnings` means that they could not be listed.
+/// `None` for `warnings` means that they could not be listed.
 pub(super) fn build_status(
-    nodes: &BTreeMap<String, NodeStatus>,
-    pods: &BTreeMap<String, CachedPod>,
-    budgets: Option<&BTreeMap<String, CachedPdb>>,
-    volumes: Option<&BTreeMap<String, CachedVolume>>,
+    objects: CachedObjects<'_>,
     warnings: Option<Vec<WarningEvent>>,
     observed_at: Timestamp,
 ) -> ClusterStatus {
-    let mut sums: BTreeMap<&str, (u32, ResourceRequests)> = BTreeMap::new();
-    let (mut pending, mut waiting) = (0, ResourceRequests::default());
-    let mut queue: BTreeMap<Resources, u32> = BTreeMap::new();
-    for pod in pods.values().filter(|pod| !pod.finished) {
-        // The API lists a pod as running for up to a minute after its node is deleted.
-        match pod.node.as_ref().filter(|node| nodes.contains_key(*node)) {
-            // On a NotReady node a terminating pod stays listed alongside its replacement.
-            Some(node) if pod.terminating && !nodes[node].ready => (),
-            Some(node) => {
-                let (count, sum) = sums.entry(node).or_default();
-                *count += 1;
-                *sum = sum.plus(pod.requests);
-            }
-            None if pod.node.is_some() && (pod.terminating || pod.eviction.is_none()) => (),
-            None => {
-                (pending, waiting) = (pending + 1, waiting.plus(pod.requests));
-                *queue.entry(pod.requests.need()).or_default() += 1;
-            }
-        }
-    }
-    let mut impact = drain_impact(pods, budgets, volumes, nodes);
-    let mut with_pods = |(name, node): (&String, &NodeStatus)| {
-        let (pods, requested) = sums.get(name.as_str()).copied().unwrap_or_default();
-        let node = NodeStatus {
-            pods,
-            requested_millicores: requested.millicores(),
-            requested_memory: requested.bytes(),
-            evictable: Some(Arc::new(impact.remove(name.as_str()).unwrap_or_default())),
-            ..node.clone()
-        };
-        (name.clone(), node)
-    };
-    ClusterStatus {
+    let CachedObjects {
+        nodes,
+        pods,
+        budgets,
+        volumes,
+        ..
+    } = objects;
+    let mut status = ClusterStatus {
         last_seen: Some(observed_at),
-        last_attempt: None,
-        error: None,
-        nodes: nodes.iter().map(&mut with_pods).collect(),
-        pending,
-        pending_since: None,
-        pending_requests: waiting.need(),
-        pending_by_size: queue.into_iter().collect(),
+        nodes: nodes.clone(),
         warnings,
         budgets: budgets.map(pdb::active),
         volumes_known: volumes.is_some(),
+        ..ClusterStatus::default()
+    };
+    let mut table = TemplateTable::new(objects);
+    for pod in pods.values().filter(|pod| !pod.finished) {
+        // The API lists a pod as running for up to a minute after its node is deleted.
+        match pod
+            .node
+            .as_ref()
+            .and_then(|node| status.nodes.get_mut(node))
+        {
+            // On a NotReady node a terminating pod stays listed alongside its replacement. Only a
+            // StatefulSet's pod has yet to be replaced.
+            Some(node) if pod.terminating && !node.ready => {
+                node.place(table.intern(pod, pod.eviction.is_none()));
+            }
+            Some(node) => {
+                node.add_requests(pod.template.requests);
+                node.place(table.intern(pod, pod.terminating));
+            }
+            None if pod.terminating || pod.node.is_some() && pod.eviction.is_none() => (),
+            None => {
+                status.pending += 1;
+                status.pending_requests = status
+                    .pending_requests
+                    .saturating_add(pod.template.requests);
+                let pending = status
+                    .pending_pods
+                    .entry(table.intern(pod, false))
+                    .or_default();
+                pending.count += 1;
+                pending.unschedulable += u32::from(pod.unschedulable);
+            }
+        }
     }
+    status.daemon_sets = table.daemon_sets();
+    status.templates = Arc::new(table.templates);
+    let label_keys: BTreeSet<&str> = status
+        .templates
+        .iter()
+        .flat_map(PodTemplate::node_label_keys)
+        .collect();
+    let mut impact = drain_impact(pods, budgets, volumes, nodes);
+    for (name, node) in &mut status.nodes {
+        node.labels
+            .retain(|key, _| label_keys.contains(key.as_str()));
+        node.evictable = Some(Arc::new(impact.remove(name.as_str()).unwrap_or_default()));
+    }
+    status
 }
 
 #[cfg(test)]
@@ -287,7 +326,14 @@ mod tests {
         let nodes = ["s01", "s02"]
             .map(|name| (name.to_owned(), NodeStatus::default()))
             .into();
-        let status = build_status(&nodes, &pods, None, None, None, Timestamp::UNIX_EPOCH);
+        let objects = CachedObjects {
+            nodes: &nodes,
+            pods: &pods,
+            budgets: None,
+            volumes: None,
+            daemon_sets: None,
+        };
+        let status = build_status(objects, None, Timestamp::UNIX_EPOCH);
         let s01 = &status.nodes["s01"];
         assert_eq!(
             (s01.pods, s01.requested_millicores, s01.requested_memory),

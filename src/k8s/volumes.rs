@@ -14,8 +14,8 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorTerm, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume as OfPod,
 };
 
-use super::pods::CachedPod;
-use crate::model::{NodeStatus, pods::NamedPod};
+use super::{constraints, pods::CachedPod};
+use crate::model::{NodeStatus, pods::NamedPod, scheduling::NodeAffinity};
 
 /// The fields of a `PersistentVolume` that determine where its data is.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -26,6 +26,7 @@ pub(super) struct CachedVolume {
     on_host: bool,
     /// Values of the single-valued `In` expressions in its node affinity.
     affinity_values: Vec<String>,
+    pub affinity: Option<NodeAffinity>,
 }
 
 pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
@@ -39,6 +40,9 @@ pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
         claim: claim.map(|it| format!("{}/{}", name(&it.namespace), name(&it.name))),
         on_host: spec.is_some_and(|spec| spec.host_path.is_some() || spec.local.is_some()),
         affinity_values: spec.map(affinity_values).unwrap_or_default(),
+        affinity: spec
+            .and_then(|it| it.node_affinity.as_ref()?.required.as_ref())
+            .map(constraints::node_affinity),
     }
 }
 
@@ -149,8 +153,12 @@ const SYSTEM_HOST_PATHS: [&str; 7] = [
 /// Whether the pod has a disk-backed emptyDir or a writable hostPath directory. Memory-backed
 /// emptyDirs, read-only mounts, devices and sockets do not count.
 pub(super) fn has_local_data(spec: &PodSpec) -> bool {
-    let mut volumes = spec.volumes.iter().flatten();
-    volumes.any(|volume| {
+    local_data(spec).next().is_some()
+}
+
+/// The names of the volumes that [`has_local_data`] looks for.
+pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    let local = spec.volumes.iter().flatten().filter(|volume| {
         let empty = volume.empty_dir.as_ref();
         let path = volume.host_path.as_ref();
         let kinds = [None, Some(""), Some("Directory"), Some("DirectoryOrCreate")];
@@ -159,7 +167,8 @@ pub(super) fn has_local_data(spec: &PodSpec) -> bool {
                 kinds.contains(&path.type_.as_deref())
                     && !SYSTEM_HOST_PATHS.contains(&path.path.as_str())
             }) && is_mounted_writable(spec, &volume.name)
-    })
+    });
+    local.map(|volume| volume.name.as_str())
 }
 
 fn is_mounted_writable(spec: &PodSpec, volume: &str) -> bool {

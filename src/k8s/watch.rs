@@ -11,6 +11,7 @@ use ::kube::{
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use jiff::Timestamp;
 use k8s_openapi::api::{
+    apps::v1::DaemonSet,
     core::v1::{Event, Node, PersistentVolume, Pod},
     policy::v1::PodDisruptionBudget,
 };
@@ -143,19 +144,21 @@ async fn sanitized_config(
 }
 
 /// Publishes snapshots until the API becomes unreachable, then returns the last error.
-async fn stream_snapshots(
+pub async fn stream_snapshots(
     client: Client,
     is_connected: impl Fn() -> bool,
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> String {
     let (mut nodes, mut pods) = (WatchCache::new(), WatchCache::new());
     let (mut budgets, mut volumes) = (WatchCache::new(), WatchCache::new());
+    let mut daemon_sets = WatchCache::new();
     // Paginate, so that the full pod objects are never all in memory.
     let options = watcher::Config::default().page_size(250);
     let mut node_events = watch_all::<Node>(&client, options.clone());
     let mut pod_events = watch_all::<Pod>(&client, options.clone());
     let mut pdb_events = watch_all::<PodDisruptionBudget>(&client, options.clone());
     let mut volume_events = watch_all::<PersistentVolume>(&client, options.clone());
+    let mut daemon_set_events = watch_all::<DaemonSet>(&client, options.clone());
     // Filter on the server: about 90% of events are not warnings.
     let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
     let mut warnings = WarningCache::default();
@@ -179,6 +182,10 @@ async fn stream_snapshots(
             event = volume_events.try_next() => {
                 changed |= invalidate_on_list_error(&mut volumes, &event);
                 apply_event(&mut volumes, event, volumes::summarize_volume)
+            }
+            event = daemon_set_events.try_next() => {
+                changed |= invalidate_on_list_error(&mut daemon_sets, &event);
+                apply_event(&mut daemon_sets, event, pods::summarize_daemon_set)
             }
             event = warning_events.try_next() => {
                 apply_with(event, |event| warnings.apply(event))
@@ -208,10 +215,13 @@ async fn stream_snapshots(
         // Publish the first snapshot immediately and then at most one per interval.
         if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
             on_update(snapshot::build_status(
-                nodes,
-                pods,
-                budgets.items(),
-                volumes.items(),
+                snapshot::CachedObjects {
+                    nodes,
+                    pods,
+                    budgets: budgets.items(),
+                    volumes: volumes.items(),
+                    daemon_sets: daemon_sets.items(),
+                },
                 warnings.recent(observed_at),
                 observed_at,
             ));

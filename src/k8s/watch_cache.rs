@@ -63,7 +63,8 @@ impl<T: PartialEq> WatchCache<T> {
     }
 }
 
-fn name(object: &impl Resource) -> String {
+/// Returns the cache key of an object.
+pub(super) fn name(object: &impl Resource) -> String {
     match object.namespace() {
         Some(namespace) => format!("{namespace}/{}", object.name_any()),
         None => object.name_any(),

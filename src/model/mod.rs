@@ -24,6 +24,7 @@ pub mod preflight;
 pub mod quantity;
 pub mod release;
 pub mod repos;
+pub mod scheduling;
 pub mod script;
 pub mod script_output;
 pub mod server;

@@ -22,6 +22,7 @@ use super::{
     pool::{Pool, Role},
     power::BmcStatus,
     preflight::{PreflightFinding, PreflightReport, check_facts},
+    scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
     usage::CpuTimes,
 };
 
@@ -310,13 +311,26 @@ pub struct ClusterStatus {
     /// PodDisruptionBudgets that require at least one healthy pod, by `namespace/name`. `None` if
     /// they could not be listed.
     pub budgets: Option<BTreeMap<String, BudgetStatus>>,
-    /// Unscheduled pods grouped by request size, with a count for each.
-    pub pending_by_size: Vec<(Resources, u32)>,
+    /// The distinct scheduling constraints of all pods and `DaemonSet`s.
+    pub templates: Arc<Vec<PodTemplate>>,
+    pub pending_pods: BTreeMap<TemplateId, PendingPods>,
+    /// The pods that a new node receives if it matches their constraints.
+    pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
     pub volumes_known: bool,
 }
 
 impl ClusterStatus {
+    /// Returns the templates of the pods on `node`, with a count for each.
+    pub fn pods_on<'a>(
+        &'a self,
+        node: &'a NodeStatus,
+    ) -> impl Iterator<Item = (&'a PodTemplate, u32)> {
+        node.placed
+            .iter()
+            .map(|(id, count)| (&self.templates[*id], *count))
+    }
+
     /// Returns whether there have been unscheduled pods for a minute, or for an unknown time.
     pub fn has_overdue_pods(&self, now: Timestamp) -> bool {
         self.pending > 0
@@ -348,6 +362,19 @@ pub struct NodeStatus {
     pub pods: u32,
     /// Allocatable pod count, or 0 if not reported.
     pub max_pods: u32,
+    /// Allocatable resources other than CPU, memory and pods, in units or bytes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub extended: BTreeMap<String, u64>,
+    /// Only those that a constraint of some pod refers to.
+    #[serde(skip_serializing_if = "is_default")]
+    pub labels: Labels,
+    #[serde(skip_serializing_if = "is_default")]
+    pub taints: Vec<Taint>,
+    /// The pods on the node, with a count for each template.
+    pub placed: Vec<(TemplateId, u32)>,
+    /// Cluster Autoscaler's `scale-down-disabled` annotation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub scale_down_disabled: bool,
     /// Pods that a drain would evict, or `None` if unknown. Behind an `Arc` because this is the
     /// bulk of the status, which is cloned on every store read.
     pub evictable: Option<Arc<EvictablePods>>,
@@ -364,6 +391,23 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Counts a pod in [`Self::placed`].
+    pub fn place(&mut self, template: TemplateId) {
+        match self.placed.binary_search_by_key(&template, |(id, _)| *id) {
+            Ok(index) => self.placed[index].1 += 1,
+            Err(index) => self.placed.insert(index, (template, 1)),
+        }
+    }
+
+    /// Adds a pod to the pod count and the requested totals.
+    pub const fn add_requests(&mut self, requests: Resources) {
+        self.pods += 1;
+        self.requested_millicores = self
+            .requested_millicores
+            .saturating_add(requests.millicores);
+        self.requested_memory.0 = self.requested_memory.0.saturating_add(requests.memory.0);
+    }
+
     /// Returns whether the node is Ready, or would be if it had a CNI.
     pub const fn is_kubelet_up(&self) -> bool {
         self.ready || self.lacks_cni

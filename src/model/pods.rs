@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::capacity::Bytes;
+use super::{capacity::Bytes, scheduling::Workload};
 
 /// An amount of CPU and memory, requested or allocatable. Serialized as a pair to save space.
 #[derive(
@@ -34,6 +34,13 @@ impl Resources {
         }
     }
 
+    pub const fn times(self, count: u32) -> Self {
+        Self {
+            millicores: self.millicores.saturating_mul(count as u64),
+            memory: Bytes(self.memory.0.saturating_mul(count as u64)),
+        }
+    }
+
     /// Returns whether both CPU and memory are at least `other`.
     pub const fn covers(self, other: Self) -> bool {
         self.millicores >= other.millicores && self.memory.0 >= other.memory.0
@@ -56,8 +63,6 @@ impl From<Resources> for (u64, Bytes) {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EvictablePods {
-    /// Pods that can be rescheduled, grouped by request size, with a count for each.
-    pub requests: Vec<(Resources, u32)>,
     /// Pods that would lose data or are blocked by a PodDisruptionBudget.
     pub named: Vec<NamedPod>,
     /// The first few Jobs with pods on the node (`ci/train-7`). An evicted Job pod restarts and
@@ -118,9 +123,16 @@ impl NamedPod {
         self.local_data || self.local_volume || self.owner.is_none()
     }
 
-    /// Returns whether the pod can be recreated on another node.
-    pub const fn can_move(&self) -> bool {
-        self.owner.is_some() && !self.local_volume
+    pub fn workload(&self) -> Workload {
+        let pod = Workload::new("Pod", &self.name);
+        match self.owner.as_ref().and_then(|it| it.split_once(' ')) {
+            Some((kind, name)) => Workload {
+                kind: kind.to_owned(),
+                name: name.to_owned(),
+                ..pod
+            },
+            None => pod,
+        }
     }
 
     /// Returns the key under which an operator accepts data loss: `cache/StatefulSet/redis` or
@@ -157,13 +169,6 @@ mod tests {
     #[test]
     fn serialized_form_is_compact_and_round_trips() {
         let pods = EvictablePods {
-            requests: vec![(
-                Resources {
-                    millicores: 250,
-                    memory: Bytes(1 << 20),
-                },
-                3,
-            )],
             named: vec![NamedPod {
                 name: "debug/shell".to_owned(),
                 ..NamedPod::default()
@@ -171,10 +176,7 @@ mod tests {
             jobs: BTreeSet::new(),
         };
         let text = serde_json::to_string(&pods).unwrap();
-        assert_eq!(
-            text,
-            r#"{"requests":[[[250,1048576],3]],"named":[{"name":"debug/shell"}]}"#
-        );
+        assert_eq!(text, r#"{"named":[{"name":"debug/shell"}]}"#);
         assert_eq!(serde_json::from_str::<EvictablePods>(&text).unwrap(), pods);
         assert_eq!(pods.named[0].workload_key(), "debug/Pod/shell");
     }

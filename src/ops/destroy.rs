@@ -57,9 +57,7 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     summary.title = format!("destroy {}: {servers}", pool.name);
     summary.before = pool.capacity();
     summary.quorum.before = context.healthy(pool);
-    summary.pods = PodImpact::of(context, pool, &names, &names, &[]);
-    // No node remains, so there is nothing to reschedule.
-    summary.pods.rescheduling = None;
+    summary.pods = PodImpact::losses(context, pool, &names, &names);
     let message = "all workloads, etcd data, local PersistentVolumes and other pod data";
     summary.warn(WarningKind::DataLoss, &pool.name, message);
     summary.cautions.push(describe_contents(context, pool));

@@ -79,10 +79,7 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     let (pool, name) = (context.pool(&request.pool)?, &request.server);
     let capacity = check_drainable(context, pool, name)?;
     let drained = [name.clone()];
-    let pods = PodImpact {
-        temporary: true,
-        ..PodImpact::of(context, pool, &drained, &[], &[])
-    };
+    let pods = PodImpact::temporary(context, pool, &[drained.to_vec()]);
     let mut draft = Draft::for_pool(
         Request::Maintain(request.clone()),
         pool.clone(),

@@ -51,7 +51,7 @@ impl Operation for Reboot {
             .chain(workers.chunks(self.max_unavailable.get()))
             .map(<[_]>::to_vec)
             .collect();
-        let pods = pod_impact(context, pool, &batches);
+        let pods = PodImpact::temporary(context, pool, &batches);
         let steps = builder::rolling(pool, &batches, &pods.accepted_losses(), |name| {
             self.steps_for(pool, name)
         });
@@ -217,32 +217,6 @@ fn parse_batch_size(text: &str) -> Result<NonZeroUsize, &'static str> {
 fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
     pool.with_role(Role::ControlPlane)
         .any(|(member, _)| member == name)
-}
-
-/// Combines the affected pods of all batches with the rescheduling estimate of the worst one.
-fn pod_impact(context: &PlanContext<'_>, pool: &Pool, batches: &[Vec<ServerName>]) -> PodImpact {
-    let impacts: Vec<PodImpact> = batches
-        .iter()
-        .map(|batch| PodImpact::of(context, pool, batch, &[], &[]))
-        .collect();
-    // If one batch is unknown, so is the worst.
-    let estimates: Option<Vec<_>> = impacts.iter().map(|impact| impact.rescheduling).collect();
-    PodImpact {
-        rescheduling: estimates.into_iter().flatten().max_by_key(|estimate| {
-            (
-                estimate.pending,
-                !estimate.after.survives_largest(),
-                estimate.after.percent(),
-                estimate.pods,
-            )
-        }),
-        affected: impacts
-            .into_iter()
-            .flat_map(|impact| impact.affected)
-            .collect(),
-        temporary: true,
-        ..PodImpact::default()
-    }
 }
 
 /// Records that one control plane is down at a time. Fails if another is down already.

@@ -26,7 +26,7 @@ use crate::{
         format, placement,
         placement::worker_option,
         plan,
-        pods::PodImpact,
+        pods::{PodImpact, risk},
         removal, repos,
         repos::ResolvedRepos,
         select,
@@ -206,8 +206,13 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
         .cloned()
         .collect();
     let joining = resolution.workers.iter().filter(|it| !it.member);
-    let joining: Vec<Capacity> = joining.map(|it| it.capacity).collect();
-    let pods = PodImpact::of(context, pool, &resolution.outgoing, &lost, &joining);
+    let joining: Vec<_> = joining.map(|it| (it.name, it.capacity)).collect();
+    let mut pods = PodImpact::of(context, pool, &resolution.outgoing, &lost, &joining);
+    if let ([server], [], None) = (&resolution.outgoing[..], &joining[..], &resolution.totals)
+        && pods.confirmation_reason().is_some()
+    {
+        pods.safer_removal = risk::safer_removal(context, pool, server);
+    }
     let steps = resolution.steps(context, &next, &repos, &lost, &pods);
     let desired = resolution
         .totals
@@ -518,13 +523,13 @@ fn select_workers<'a>(
         let node = nodes.and_then(|cluster| cluster.nodes.get(name.as_str()));
         node.is_some_and(|node| !node.is_schedulable())
     };
-    let disrupted_pods = |name: &ServerName| {
-        let node = nodes.and_then(|cluster| cluster.nodes.get(name.as_str()));
-        let leaving = node.and_then(|node| node.evictable.as_ref());
-        let pods = leaving.into_iter().flat_map(|leaving| &leaving.named);
-        let disrupted_pods = pods.filter(|pod| pod.loses_data() || !pod.blocked_by.is_empty());
-        disrupted_pods.count()
-    };
+    let totals = ResizeTotals::of(pool, request);
+    let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks);
+    let risks = nodes
+        .filter(|_| shrinks)
+        .map(risk::removal_risks)
+        .unwrap_or_default();
+    let disrupted_pods = |name: &ServerName| risks.get(name.as_str()).copied().unwrap_or(0);
     let members = pool
         .with_role(Role::Worker)
         .filter(|(name, _)| !request.remove.contains(*name))
@@ -536,8 +541,6 @@ fn select_workers<'a>(
             unschedulable: unschedulable(name),
             disrupted_pods: disrupted_pods(name),
         });
-    let totals = ResizeTotals::of(pool, request);
-    let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks);
     let all = members.chain(survey.candidates.iter().map(worker_option));
     let is_named = |it: &WorkerOption<'_>| request.add.contains(it.name);
     // A worker in maintenance is removed only by name.
@@ -556,7 +559,11 @@ fn select_workers<'a>(
         movable: &movable,
         accept_less: request.accept_less,
     };
-    let mut selection = workers::choose(&query).map_err(|near_match| {
+    let selection = workers::choose(&query).map(|first| match nodes {
+        Some(cluster) if shrinks => workers::avoid_stranding(cluster, pool, &query, first),
+        _ => first,
+    });
+    let mut selection = selection.map_err(|near_match| {
         let all = fixed.iter().chain(&movable);
         PlanError::Shortage(Box::new(Shortage {
             desired,

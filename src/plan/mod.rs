@@ -123,6 +123,15 @@ impl Plan {
         self.policy.joining.union(&self.policy.must_be_enabled)
     }
 
+    /// Returns the prediction for the evicted pods, if there are any.
+    pub fn rescheduling(&self) -> Option<&pods::Rescheduling> {
+        self.summary
+            .pods
+            .rescheduling
+            .as_ref()
+            .filter(|it| !it.workloads.is_empty())
+    }
+
     pub fn step(&self, id: StepId) -> Option<&Step> {
         self.steps.get(id.0 as usize)
     }

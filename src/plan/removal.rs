@@ -161,7 +161,7 @@ pub(crate) fn blocked_drain_outcome(policy: IfBlocked) -> String {
 /// Requires typed confirmation if pods are at risk. `fallback` applies if there is no other reason.
 pub(crate) fn require_name_if_risky(draft: &mut Draft, pool: &Pool, fallback: Option<String>) {
     let fallback = fallback.filter(|_| draft.summary.confirm == Confirmation::Yes);
-    let reason = draft.summary.pods.confirmation_reason().map(str::to_owned);
+    let reason = draft.summary.pods.confirmation_reason();
     if let Some(reason) = reason.or(fallback) {
         draft.require_name(&pool.name, reason);
     }

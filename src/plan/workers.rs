@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{
-    NearMatch, format, select,
+    NearMatch, format,
+    pods::risk,
+    select,
     select::{CapacityWeights, SelectionGoal, SelectionRank, WorkerOption},
 };
-use crate::model::{Bytes, Capacity, ServerName};
+use crate::model::{Bytes, Capacity, ClusterStatus, Pool, Role, ServerName};
 
 /// Allowed shortfall of a near match. Four "64 GB" servers have 250.8 GiB, not 256.
 const SHORT_PERCENT: u64 = 5;
@@ -60,6 +62,52 @@ pub(crate) fn choose<'a>(
         }),
         (None, short) => Err(short.map(|short| near_match(&short))),
     }
+}
+
+/// Workers that are safe to remove one by one may not be together, such as the only two with a
+/// label. Selects again a few times, each time avoiding one more of them.
+pub(crate) fn avoid_stranding<'a>(
+    cluster: &ClusterStatus,
+    pool: &Pool,
+    query: &WorkerQuery<'_, 'a>,
+    mut best: WorkerSelection<'a>,
+) -> WorkerSelection<'a> {
+    const RETRIES: usize = 2;
+    let assess = |selection: &WorkerSelection<'_>| {
+        let members = pool.with_role(Role::Worker).map(|(name, _)| name);
+        let leaving = members.filter(|name| {
+            selection
+                .workers
+                .binary_search_by_key(name, |it| it.name)
+                .is_err()
+        });
+        risk::stranded_by(
+            cluster,
+            &leaving.map(ServerName::as_str).collect::<Vec<_>>(),
+        )
+    };
+    let (mut fewest, mut hosts) = assess(&best);
+    let mut movable = query.movable.to_vec();
+    for _ in 0..RETRIES {
+        let Some(host) = movable.iter_mut().find(|it| {
+            it.disrupted_pods < risk::OUTAGE_WEIGHT && hosts.contains(&it.name.as_str())
+        }) else {
+            break;
+        };
+        host.disrupted_pods += risk::OUTAGE_WEIGHT;
+        let Ok(other) = choose(&WorkerQuery {
+            movable: &movable,
+            ..*query
+        }) else {
+            break;
+        };
+        let pending;
+        (pending, hosts) = assess(&other);
+        if pending < fewest {
+            (fewest, best) = (pending, other);
+        }
+    }
+    best
 }
 
 fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSelection<'a>> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{BlockedPod, Reply};
 use crate::{
     model::{Diagnostic, Epoch, RunId, ServerName},
-    plan::StepId,
+    plan::{StepId, pods::ActualPods},
 };
 
 /// One journal entry.
@@ -129,6 +129,11 @@ pub enum EventKind {
     },
     Ended {
         outcome: Outcome,
+    },
+    /// What became of the evicted pods. The only event that follows `Ended`.
+    PodsSettled {
+        /// In the order of the plan's workloads.
+        workloads: Vec<ActualPods>,
     },
 }
 

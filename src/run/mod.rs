@@ -29,7 +29,11 @@ pub use self::{
 };
 use crate::{
     model::{Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
-    plan::{Plan, RunsOn, Step, StepId, Undo, script::RunEnv},
+    plan::{
+        Plan, RunsOn, Step, StepId, Undo,
+        pods::{ActualPods, WorkloadImpact},
+        script::RunEnv,
+    },
     steps::NodeEffect,
 };
 
@@ -77,9 +81,11 @@ pub struct Run {
     /// Pauses, resumes, answers and cancellations, oldest first.
     pub interventions: Vec<Intervention>,
     pub outcome: Option<Outcome>,
+    /// What became of each workload of the plan, if that was observed.
+    pub actual_pods: Option<Vec<ActualPods>>,
     /// Number of events applied, which is also the next sequence number.
     pub events: usize,
-    /// Time of the latest event.
+    /// Time of the latest event, or of the end.
     pub last_event_at: Timestamp,
     /// Highest epoch among the events; 0 before the first.
     pub epoch: Epoch,
@@ -277,6 +283,7 @@ impl Run {
             failure: None,
             interventions: Vec::new(),
             outcome: None,
+            actual_pods: None,
             events: 0,
             last_event_at: record.accepted,
             epoch: Epoch::default(),
@@ -298,6 +305,9 @@ impl Run {
 
     /// Applies one event. On error the run is unchanged.
     pub fn apply(&mut self, event: &Event) -> Result<(), IllegalEvent> {
+        if let EventKind::PodsSettled { workloads } = &event.kind {
+            return self.settle_pods(workloads);
+        }
         if let Some(outcome) = &self.outcome {
             return Err(self.illegal(format!("the run has ended: {}", outcome.label())));
         }
@@ -406,6 +416,36 @@ impl Run {
         self.events += 1;
         self.last_event_at = event.at;
         Ok(())
+    }
+
+    fn settle_pods(&mut self, workloads: &[ActualPods]) -> Result<(), IllegalEvent> {
+        if self.is_open() || self.actual_pods.is_some() {
+            return Err(self.illegal("pods settle once, after the run has ended".to_owned()));
+        }
+        self.actual_pods = Some(workloads.to_vec());
+        self.events += 1;
+        Ok(())
+    }
+
+    /// Pairs each prediction with the actual result, if it was observed. Empty unless the run has
+    /// succeeded, because the prediction assumes that the whole plan is applied.
+    pub fn workload_results(&self) -> impl Iterator<Item = (&WorkloadImpact, Option<ActualPods>)> {
+        let predicted = self
+            .plan()
+            .rescheduling()
+            .filter(|_| self.outcome == Some(Outcome::Succeeded));
+        let workloads = predicted
+            .into_iter()
+            .flat_map(|it| &it.workloads)
+            .enumerate();
+        workloads.map(|(index, it)| {
+            (
+                it,
+                self.actual_pods
+                    .as_ref()
+                    .and_then(|all| all.get(index).copied()),
+            )
+        })
     }
 
     fn record_failure(&mut self, step: StepId, reason: &Diagnostic) {

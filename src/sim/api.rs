@@ -12,8 +12,8 @@ use super::{
 use crate::{
     k8s::ClusterApi,
     model::{
-        Bytes, ClusterStatus, NodeStatus, Pool, Server, ServerName, cluster_health::WarningEvent,
-        pods::Resources,
+        ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
+        cluster_health::WarningEvent, pods::Resources, scheduling::Taint,
     },
 };
 
@@ -71,22 +71,38 @@ fn snapshot(
 pub(super) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatus {
     // Round to the ten-second heartbeat, so that time alone does not change the snapshot.
     let heartbeat = jiff::Timestamp::from_second(now.as_second() / 10 * 10).ok();
-    let waiting = || cluster.pods.iter().filter(|pod| pod.node.is_none());
-    ClusterStatus {
+    let mut status = ClusterStatus {
         last_seen: heartbeat,
-        last_attempt: None,
-        error: None,
         nodes: nodes(cluster, now),
-        pending: waiting().map(|_| 1).sum(),
-        pending_by_size: waiting().map(|pod| (requests(pod), 1)).collect(),
-        pending_since: None,
-        pending_requests: waiting()
-            .map(requests)
-            .fold(Resources::default(), Resources::saturating_add),
         warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
         budgets: Some(cluster.all_budgets(now)),
         volumes_known: true,
+        ..ClusterStatus::default()
+    };
+    let mut distinct: Vec<&SimPod> = Vec::new();
+    for pod in &cluster.pods {
+        let id = distinct
+            .iter()
+            .rposition(|it| it.has_same_template(pod))
+            .unwrap_or_else(|| {
+                distinct.push(pod);
+                distinct.len() - 1
+            });
+        if let Some(name) = &pod.node {
+            if let Some(node) = status.nodes.get_mut(name) {
+                node.add_requests(requests(pod));
+                node.place(id);
+            }
+        } else {
+            status.pending += 1;
+            status.pending_requests = status.pending_requests.saturating_add(requests(pod));
+            let pending = status.pending_pods.entry(id).or_default();
+            pending.count += 1;
+            pending.unschedulable += 1;
+        }
     }
+    status.templates = Arc::new(distinct.iter().map(|it| it.template(cluster)).collect());
+    status
 }
 
 fn requests(pod: &SimPod) -> Resources {
@@ -100,8 +116,13 @@ fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
         reason: "FailedScheduling".to_owned(),
         object: format!("pod {}", pod.name),
         message: format!(
-            "0/{} nodes are available: insufficient cpu or memory",
-            cluster.nodes.len()
+            "0/{} nodes are available: {}",
+            cluster.nodes.len(),
+            if pod.node_selector.is_some() {
+                "no node matches the node selector and has room"
+            } else {
+                "insufficient cpu or memory"
+            }
         ),
         count: 1,
         last: now,
@@ -126,13 +147,12 @@ fn nodes(
     cluster: &SimCluster,
     now: jiff::Timestamp,
 ) -> std::collections::BTreeMap<String, NodeStatus> {
-    let (requested, mut leaving) = (cluster.requested(), cluster.evictable(now));
+    let mut leaving = cluster.evictable(now);
     let status = cluster.nodes.iter().map(|(name, node)| {
-        let (req_millicores, req_memory) = requested.get(name).copied().unwrap_or_default();
-        let pods = cluster
-            .pods
-            .iter()
-            .filter(|pod| pod.node.as_ref() == Some(name));
+        let taints = [
+            node.control_plane.then_some(Taint::CONTROL_PLANE),
+            node.startup_taint.then_some(STARTUP_TAINT),
+        ];
         let status = NodeStatus {
             ready: node.ready,
             cordoned: node.cordoned.is_some(),
@@ -142,9 +162,12 @@ fn nodes(
             allocatable_memory: node.allocatable.memory,
             // The simulated scheduler has no pod limit.
             max_pods: 0,
-            requested_millicores: req_millicores,
-            requested_memory: Bytes(req_memory),
-            pods: pods.map(|_| 1).sum(),
+            labels: node.labels.clone(),
+            taints: taints
+                .into_iter()
+                .flatten()
+                .map(Taint::no_schedule)
+                .collect(),
             evictable: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
             not_ready_since: (!node.ready && !cluster.lacks_cni(node, now))
                 .then_some(node.last_heartbeat),
@@ -152,6 +175,7 @@ fn nodes(
             tainted: node.startup_taint,
             startup_taint: node.startup_taint,
             lacks_cni: cluster.lacks_cni(node, now),
+            ..NodeStatus::default()
         };
         (name.clone(), status)
     });

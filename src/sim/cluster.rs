@@ -9,7 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::host::SimHost;
 use crate::model::{
     Bytes, Capacity, ServerName,
-    pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
+    pods::{BudgetStatus, EvictablePods, NamedPod},
+    scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
 };
 
 /// Kubernetes' `node-monitor-grace-period`: a node without heartbeats for this long becomes
@@ -61,6 +62,8 @@ pub struct SimPod {
     pub owner: PodController,
     /// Whether the pod has an emptyDir volume.
     pub local: bool,
+    /// A label that its node must have, as key and value.
+    pub node_selector: Option<(&'static str, &'static str)>,
     /// `None` while pending.
     pub node: Option<String>,
     /// CPU request.
@@ -163,6 +166,7 @@ impl SimCluster {
             workload: workload.to_owned(),
             owner,
             local: false,
+            node_selector: None,
             node: None,
             millicores,
             memory,
@@ -266,6 +270,7 @@ impl SimCluster {
         {
             let next = self.add_pod(&pod.workload, pod.owner, pod.millicores, pod.memory);
             next.local = pod.local;
+            next.node_selector = pod.node_selector;
         }
     }
 
@@ -286,6 +291,9 @@ impl SimCluster {
                     && node.cordoned.is_none()
                     && has_capacity
                     && tolerated
+                    && pod.node_selector.is_none_or(|(key, value)| {
+                        node.labels.get(key).is_some_and(|it| it == value)
+                    })
             };
             let place = self.nodes.iter().filter(fits).min_by_key(|(name, node)| {
                 let (cpu, _) = requested.get(*name).copied().unwrap_or_default();
@@ -350,20 +358,12 @@ impl SimCluster {
         let exhausted =
             exhausted.filter(|(workload, min)| self.ready_count(workload, now).0 <= **min);
         let exhausted: Vec<&String> = exhausted.map(|(workload, _)| workload).collect();
-        let mut requests: BTreeMap<&str, BTreeMap<Resources, u32>> = BTreeMap::new();
         let mut found: BTreeMap<&str, EvictablePods> = BTreeMap::new();
         let moves = |pod: &&SimPod| pod.owner != PodController::Node && pod.terminates_at.is_none();
         for pod in self.pods.iter().filter(moves) {
             let Some(node) = pod.node.as_deref() else {
                 continue;
             };
-            if pod.owner != PodController::None {
-                let need = Resources {
-                    millicores: pod.millicores,
-                    memory: pod.memory,
-                };
-                *requests.entry(node).or_default().entry(need).or_default() += 1;
-            }
             let blocking = exhausted
                 .iter()
                 .filter(|workload| ***workload == pod.workload);
@@ -375,9 +375,6 @@ impl SimCluster {
                 };
                 found.entry(node).or_default().named.push(named);
             }
-        }
-        for (node, requests) in requests {
-            found.entry(node).or_default().requests = requests.into_iter().collect();
         }
         found
     }
@@ -426,6 +423,49 @@ fn allocatable(size: Capacity) -> Capacity {
 const POD_STARTUP: SignedDuration = SignedDuration::from_millis(900);
 
 impl SimPod {
+    /// Returns whether both pods have the same [`Self::template`], without building it.
+    pub(super) fn has_same_template(&self, other: &Self) -> bool {
+        let key = |it: &Self| {
+            (
+                it.millicores,
+                it.memory,
+                it.owner,
+                it.local,
+                it.node_selector,
+                it.terminates_at.is_some(),
+            )
+        };
+        self.workload == other.workload
+            && key(self) == key(other)
+            && self.owner != PodController::None
+    }
+
+    pub(super) fn template(&self, cluster: &SimCluster) -> PodTemplate {
+        let is_system =
+            self.owner != PodController::Node && self.workload.starts_with("kube-system/");
+        let toleration = || Toleration {
+            key: Some(Taint::CONTROL_PLANE.to_owned()),
+            ..Toleration::default()
+        };
+        PodTemplate {
+            workload: match self.owner {
+                PodController::Deployment => Workload::new("Deployment", &self.workload),
+                PodController::Node => Workload::new("Node", &self.workload),
+                PodController::None => Workload::new("Pod", &self.name),
+            },
+            requests: (self.millicores, self.memory).into(),
+            node_selector: Selector::equal(self.node_selector),
+            tolerations: is_system.then(toleration).into_iter().collect(),
+            terminating: self.terminates_at.is_some(),
+            budget: cluster
+                .budgets
+                .contains_key(&self.workload)
+                .then(|| self.workload.clone()),
+            needs_local_data: self.local,
+            ..PodTemplate::default()
+        }
+    }
+
     /// Converts the pod to the form used in previews.
     pub fn named(&self) -> NamedPod {
         let (_, owner) = self

@@ -18,6 +18,7 @@ pub mod runbook;
 mod runs;
 mod servers;
 pub mod time_zone;
+pub mod workloads;
 
 use std::collections::BTreeMap;
 

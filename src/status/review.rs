@@ -2,10 +2,10 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use super::{Health, format};
+use super::{Health, format, workloads::WorkloadTable};
 use crate::{
     model::{Bytes, Role, pods::Resources},
-    plan::{MemberChange, Phase, Plan, Step, WarningKind},
+    plan::{MemberChange, Phase, Plan, Step, WarningKind, pods::WorkloadImpact},
     run::{Estimate, StepTimings},
 };
 
@@ -17,6 +17,8 @@ const NAMED_PODS: usize = 5;
 pub struct Finding {
     pub health: Health,
     pub text: String,
+    /// The workloads concerned and their reasons, for views without the workload table.
+    pub details: Vec<String>,
 }
 
 /// A figure before and after the run, such as `Memory`, `564`, `501 GiB`, `-63`.
@@ -73,6 +75,7 @@ pub struct PlanReview {
     pub risks: Vec<Finding>,
     /// Checks that are known to pass, each of about 34 characters or less.
     pub checks: Vec<Finding>,
+    pub workloads: WorkloadTable,
     pub changes: Vec<Change>,
     /// CPU, then memory: requests in percent of allocatable, as `(before, after)`. A figure is
     /// `None` if no worker is schedulable.
@@ -97,6 +100,7 @@ impl PlanReview {
         Self {
             risks: risks(plan),
             checks: checks(plan),
+            workloads: WorkloadTable::predicted(plan),
             changes: changes(plan, temporary),
             requested: requested(plan),
             temporary,
@@ -139,7 +143,6 @@ fn risks(plan: &Plan) -> Vec<Finding> {
         }
     }
     down.extend(named_losses(plan).iter().map(|it| loses(it)));
-    down.extend(pods.unschedulable());
     degraded.extend(pods.blocked(NAMED_PODS));
     degraded.extend(pods.lost_headroom());
     if let Some(near_match) = &summary.near_match
@@ -148,19 +151,41 @@ fn risks(plan: &Plan) -> Vec<Finding> {
         degraded.push(format!("less than requested: {}", near_match.text));
     }
     degraded.extend_from_slice(&summary.cautions);
-    [
-        (Health::Down, &down),
-        (Health::Degraded, &degraded),
-        (Health::Unknown, &summary.unknown),
-    ]
-    .into_iter()
-    .flat_map(|(health, texts)| {
-        texts.iter().map(move |text| Finding {
-            health,
-            text: sentence(plan, text),
+    let uncertain: u32 = pods.workloads().iter().map(|it| it.uncertain).sum();
+    let uncertain = (uncertain > 0).then(|| {
+        format!(
+            "{} may not reschedule",
+            format::count(uncertain as usize, "pod")
+        )
+    });
+    let finding = |health, text: &String| Finding {
+        health,
+        text: sentence(plan, text),
+        details: Vec::new(),
+    };
+    let with_reasons = |health, text: Option<String>| {
+        let workloads = pods
+            .workloads()
+            .iter()
+            .filter(|it| (it.unschedulable > 0) == (health == Health::Down));
+        let details =
+            workloads.filter_map(|it| Some(format!("{}: {}", it.workload, it.reason.as_ref()?)));
+        text.map(|text| Finding {
+            details: details.collect(),
+            ..finding(health, &text)
         })
-    })
-    .collect()
+    };
+    let mut risks: Vec<_> = down.iter().map(|it| finding(Health::Down, it)).collect();
+    risks.extend(with_reasons(Health::Down, pods.unschedulable()));
+    risks.extend(degraded.iter().map(|it| finding(Health::Degraded, it)));
+    risks.extend(with_reasons(Health::Unknown, uncertain));
+    risks.extend(
+        summary
+            .unknown
+            .iter()
+            .map(|it| finding(Health::Unknown, it)),
+    );
+    risks
 }
 
 fn loses(what: &str) -> String {
@@ -179,18 +204,28 @@ fn named_losses(plan: &Plan) -> Vec<String> {
 fn checks(plan: &Plan) -> Vec<Finding> {
     let (summary, pods) = (&plan.summary, &plan.summary.pods);
     let mut texts = Vec::new();
-    if let Some(rescheduling) = pods.rescheduling {
-        // A pod with a local volume cannot move, whatever its requests are.
-        let fits = rescheduling.pending == 0 && !pods.losing().any(|it| it.pod.local_volume);
-        if fits && rescheduling.pods > 0 {
-            let count = format::count(rescheduling.pods as usize, "pod");
-            texts.push(format!("Requests of {count} fit elsewhere"));
+    if let Some(rescheduling) = &pods.rescheduling {
+        let rescheduled: u32 = pods
+            .workloads()
+            .iter()
+            .map(WorkloadImpact::rescheduled)
+            .sum();
+        let fits = rescheduled == rescheduling.pods;
+        let unblocked = pods
+            .workloads()
+            .iter()
+            .filter(|it| it.blocked_by.is_empty());
+        match unblocked.map(WorkloadImpact::rescheduled).sum::<u32>() {
+            0 => {}
+            1 => texts.push("1 pod reschedules".to_owned()),
+            count => texts.push(format!("{count} pods reschedule")),
         }
         if plan.steps.iter().any(Step::evicts) && summary.unknown.is_empty() {
             if summary.all_lost(0).is_empty() {
                 texts.push("No pod loses local data".to_owned());
             }
-            if pods.protected().next().is_none() {
+            let may_stall = |it: &WorkloadImpact| it.paced_by.is_some() && it.reason.is_some();
+            if pods.protected().next().is_none() && !pods.workloads().iter().any(may_stall) {
                 texts.push("No PodDisruptionBudget blocks".to_owned());
             }
         }
@@ -205,7 +240,11 @@ fn checks(plan: &Plan) -> Vec<Finding> {
     let health = Health::Ok;
     texts
         .into_iter()
-        .map(|text| Finding { health, text })
+        .map(|text| Finding {
+            health,
+            text,
+            details: Vec::new(),
+        })
         .collect()
 }
 
@@ -245,7 +284,7 @@ fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
 }
 
 fn requested(plan: &Plan) -> Option<[(Option<u64>, Option<u64>); 2]> {
-    let rescheduling = plan.summary.pods.rescheduling?;
+    let rescheduling = plan.summary.pods.rescheduling.as_ref()?;
     let [before, after] = [rescheduling.before, rescheduling.after].map(|load| {
         (load.allocatable != Resources::default())
             .then(|| load.percent())

@@ -39,7 +39,21 @@ pub fn cluster_output(data: &[u8]) {
         assert!(description.nodes.len() <= text.lines().count());
     }
     let (nodes, pods) = text.split_once("\n---\n").unwrap_or((&text, "{}"));
-    if let Ok(status) = snapshot::from_json(nodes, pods, now()) {
+    let mut objects = Vec::new();
+    for (kind, list) in [("Node", nodes), ("Pod", pods)] {
+        let list: serde_json::Value = serde_json::from_str(list).unwrap_or_default();
+        for item in list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|it| it.is_object())
+        {
+            let mut item = item.clone();
+            item["kind"] = kind.into();
+            objects.push(item);
+        }
+    }
+    if let Ok(status) = snapshot::from_objects(&objects, now()) {
         let pods: u32 = status.nodes.values().map(|node| node.pods).sum();
         assert!(pods as usize <= text.len() && status.pending as usize <= text.len());
         let printed = serde_json::to_string(&status).unwrap_or_default();

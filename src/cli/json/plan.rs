@@ -8,7 +8,7 @@ use crate::{
     model::{Diagnostic, Role, pods::Resources},
     plan::{
         Action, Confirmation, ExcludedServer, MemberChange, NearMatch, Phase, Plan, Step,
-        pods::{AffectedPod, PoolLoad, Rescheduling},
+        pods::{AffectedPod, PoolLoad, Rescheduling, WorkloadImpact, WorkloadResult},
     },
 };
 
@@ -32,6 +32,10 @@ pub struct PlanJson {
     warnings: Vec<String>,
     affected_pods: Vec<PodJson>,
     rescheduling: Option<ReschedulingJson>,
+    /// Workloads with evicted pods, worst first. Empty if `rescheduling` is `null`.
+    workloads: Vec<WorkloadJson>,
+    /// A worker that could be removed instead, without harming any pod.
+    safer_removal: Option<String>,
     capacity: CapacityChangeJson,
     quorum: QuorumJson,
     incoming: Vec<MemberChangeJson>,
@@ -63,7 +67,9 @@ impl From<&Plan> for PlanJson {
             blocked: summary.all_blocked(usize::MAX),
             warnings: summary.disruptions(),
             affected_pods: summary.pods.affected.iter().map(Into::into).collect(),
-            rescheduling: summary.pods.rescheduling.map(Into::into),
+            rescheduling: summary.pods.rescheduling.as_ref().map(Into::into),
+            workloads: summary.pods.workloads().iter().map(Into::into).collect(),
+            safer_removal: summary.pods.safer_removal.as_ref().map(ToString::to_string),
             capacity: CapacityChangeJson {
                 before: summary.before.into(),
                 after: summary.after.into(),
@@ -210,23 +216,58 @@ impl From<&AffectedPod> for PodJson {
     }
 }
 
+/// The prediction for the evicted pods of one workload.
+#[derive(Serialize, JsonSchema)]
+pub struct WorkloadJson {
+    /// `NAMESPACE/NAME`.
+    name: String,
+    kind: String,
+    result: WorkloadResult,
+    pods: u32,
+    /// Pods that find a node in every placement order.
+    rescheduled: u32,
+    /// Pods that find none in any order.
+    unschedulable: u32,
+    uncertain: u32,
+    /// Why pods are unschedulable or else uncertain.
+    reason: Option<String>,
+    loses_data: bool,
+    /// PodDisruptionBudgets that prevent an eviction.
+    blocked_by: Vec<String>,
+}
+
+impl From<&WorkloadImpact> for WorkloadJson {
+    fn from(impact: &WorkloadImpact) -> Self {
+        Self {
+            name: impact.workload.to_string(),
+            kind: impact.workload.kind.clone(),
+            result: impact.result(),
+            pods: impact.pods,
+            rescheduled: impact.rescheduled(),
+            unschedulable: impact.unschedulable,
+            uncertain: impact.uncertain,
+            reason: impact.reason.clone(),
+            loses_data: impact.loses_data,
+            blocked_by: impact.blocked_by.iter().cloned().collect(),
+        }
+    }
+}
+
 /// Whether the evicted pods fit on the remaining nodes.
 #[derive(Serialize, JsonSchema)]
 struct ReschedulingJson {
     pods: u32,
-    /// Pods that would be unschedulable.
+    /// How many of them would be unschedulable at least.
     pending: u32,
-    largest_free: ResourcesJson,
     before: LoadJson,
     after: LoadJson,
 }
 
-impl From<Rescheduling> for ReschedulingJson {
-    fn from(rescheduling: Rescheduling) -> Self {
+impl From<&Rescheduling> for ReschedulingJson {
+    fn from(rescheduling: &Rescheduling) -> Self {
         Self {
             pods: rescheduling.pods,
             pending: rescheduling.pending,
-            largest_free: rescheduling.free.into(),
             before: rescheduling.before.into(),
             after: rescheduling.after.into(),
         }

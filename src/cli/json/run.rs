@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::plan::{PlanJson, PlannedStepJson};
+use super::plan::{PlanJson, PlannedStepJson, WorkloadJson};
 use crate::{
     cli::events,
     model::{Diagnostic, ServerName},
-    plan::IfBlocked,
+    plan::{IfBlocked, pods::ActualPods},
     run::{BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
     status::{FleetStatus, HistoryEntry},
     store::{record::EmergencyStop, snapshot::Snapshot},
@@ -119,6 +119,17 @@ pub struct RunDetailJson {
     steps: Vec<StepJson>,
     blocked: Vec<BlockedDrainJson>,
     decisions: Vec<DecisionJson>,
+    /// Workloads with evicted pods. Empty unless the run has succeeded.
+    workloads: Vec<WorkloadOutcomeJson>,
+}
+
+/// The predicted and the actual result for one workload.
+#[derive(Serialize, JsonSchema)]
+struct WorkloadOutcomeJson {
+    #[serde(flatten)]
+    predicted: WorkloadJson,
+    /// `null` until the pods have settled, or if that was not observed.
+    actual: Option<ActualPods>,
 }
 
 impl From<&Run> for RunDetailJson {
@@ -142,6 +153,13 @@ impl From<&Run> for RunDetailJson {
             steps: steps.collect(),
             blocked: run.blocked_drains().map(Into::into).collect(),
             decisions: decisions.collect(),
+            workloads: run
+                .workload_results()
+                .map(|(it, actual)| WorkloadOutcomeJson {
+                    predicted: it.into(),
+                    actual,
+                })
+                .collect(),
         }
     }
 }

@@ -2,17 +2,36 @@
 //!
 //! Anything that could not be inspected is reported as unknown, never as safe.
 
-pub mod scheduling;
+mod load;
+mod new_node;
+mod rescheduling;
+pub(crate) mod risk;
+mod scaling;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::scheduling::{PoolLoad, Rescheduling};
-use super::{PlanContext, format::count};
-use crate::model::{
-    Capacity, Pool, ServerName,
-    pods::{EvictablePods, NamedPod, Resources},
+pub use self::{
+    load::PoolLoad,
+    rescheduling::Rescheduling,
+    workload::{ActualPods, WorkloadImpact, WorkloadResult},
+};
+pub(crate) use self::{
+    new_node::allocatable,
+    scaling::{ScaleUp, has_local_volumes, node_utilization, scale_down_blocker, scale_up},
+};
+use super::{
+    PlanContext,
+    format::{count, list},
+};
+use crate::{
+    model::{
+        Capacity, Pool, ServerName,
+        pods::{EvictablePods, NamedPod, Resources},
+    },
+    scheduler::NodeFate,
 };
 
 /// Accepts the loss of any workload. Used when the pool is destroyed.
@@ -31,6 +50,9 @@ pub struct PodImpact {
     pub temporary: bool,
     /// `None` if pod requests are unknown or the pool is destroyed.
     pub rescheduling: Option<Rescheduling>,
+    /// A worker that could be removed instead, without harming any pod.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub safer_removal: Option<ServerName>,
 }
 
 /// A pod on a drained node.
@@ -41,14 +63,67 @@ pub struct AffectedPod {
 }
 
 impl PodImpact {
-    /// Assesses draining `drained`, of which `lost` are force-removed, after workers with the
-    /// `joining` capacities have been added.
+    /// Assesses removing `drained`, of which `lost` are force-removed, after the `joining` workers
+    /// have been added.
     pub(crate) fn of(
         context: &PlanContext<'_>,
         pool: &Pool,
         drained: &[ServerName],
         lost: &[ServerName],
-        joining: &[Capacity],
+        joining: &[(&ServerName, Capacity)],
+    ) -> Self {
+        Self::losses(context, pool, drained, lost).with_rescheduling(
+            context,
+            pool,
+            &[drained.to_vec()],
+            joining,
+        )
+    }
+
+    /// Assesses draining one batch of nodes at a time, which stay in the pool.
+    pub(crate) fn temporary(
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        batches: &[Vec<ServerName>],
+    ) -> Self {
+        let impact = Self {
+            temporary: true,
+            ..Self::losses(context, pool, &batches.concat(), &[])
+        };
+        impact.with_rescheduling(context, pool, batches, &[])
+    }
+
+    fn with_rescheduling(
+        mut self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        batches: &[Vec<ServerName>],
+        joining: &[(&ServerName, Capacity)],
+    ) -> Self {
+        let fate = if self.temporary {
+            NodeFate::Cordoned
+        } else {
+            NodeFate::Deleted
+        };
+        let joining: Vec<_> = joining
+            .iter()
+            .map(|it| new_node::new_node(context, pool, *it))
+            .collect();
+        self.rescheduling = context
+            .observed
+            .pools
+            .get(&pool.name)
+            .and_then(|status| Rescheduling::simulate(status, pool, batches, fate, &joining))
+            .map(|it| it.with_affected(&self.affected, fate));
+        self
+    }
+
+    /// Assesses only data loss and blocked evictions.
+    pub(crate) fn losses(
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        drained: &[ServerName],
+        lost: &[ServerName],
     ) -> Self {
         let nodes = context
             .observed
@@ -74,10 +149,18 @@ impl PodImpact {
         };
         Self {
             affected: drained.iter().flat_map(on).collect(),
-            if_blocked: String::new(),
-            temporary: false,
-            rescheduling: scheduling::simulate(context, pool, drained, joining),
+            ..Self::default()
         }
+    }
+
+    /// Returns the workloads with evicted pods, worst first. Empty if they are unknown.
+    pub fn workloads(&self) -> &[WorkloadImpact] {
+        self.rescheduling.as_ref().map_or(&[], |it| &it.workloads)
+    }
+
+    fn unschedulable_workloads(&self) -> BTreeSet<String> {
+        let workloads = self.workloads().iter().filter(|it| it.unschedulable > 0);
+        workloads.map(|it| it.workload.to_string()).collect()
     }
 
     /// Returns the pods that lose data or will not be recreated.
@@ -108,7 +191,7 @@ impl PodImpact {
         let pending = self
             .rescheduling
             .as_ref()
-            .map(|rescheduling| rescheduling.pending > 0);
+            .map(|it| (it.pending > 0, self.unschedulable_workloads()));
         let loss_kinds = self.by_loss().map(|pods| !pods.is_empty());
         serde_json::json!([self.accepted_losses(), loss_kinds, protected, pending])
     }
@@ -136,7 +219,10 @@ impl PodImpact {
                 .as_ref()
                 .map_or(0, |rescheduling| rescheduling.pending)
         };
-        if pending(self) > pending(old) {
+        let new = &self.unschedulable_workloads() - &old.unschedulable_workloads();
+        if !new.is_empty() {
+            found.push(format!("would be unschedulable: {}", list(&new, 3)));
+        } else if pending(self) > pending(old) {
             let moves = self.unschedulable().unwrap_or_default();
             found.push(format!("would not fit: {moves}"));
         }
@@ -233,13 +319,17 @@ impl PodImpact {
 
     /// Describes the evicted pods that fit on no node, if there are any.
     pub fn unschedulable(&self) -> Option<String> {
-        let found = self.rescheduling.filter(|it| it.pending > 0)?;
+        let found = self.rescheduling.as_ref().filter(|it| it.pending > 0)?;
+        let is_exact = found.workloads.iter().all(|it| it.uncertain == 0);
+        let prefix = if is_exact { "" } else { "at least " };
+        let verb = if found.pending == 1 {
+            "becomes"
+        } else {
+            "become"
+        };
         Some(format!(
-            "{} of {} will be Pending (largest request: {}; most free on a node: {})",
-            found.pending,
-            count(found.pods as usize, "pod"),
-            size(found.largest_pending),
-            size(found.free)
+            "{prefix}{} {verb} unschedulable",
+            count(found.pending as usize, "pod")
         ))
     }
 
@@ -250,7 +340,7 @@ impl PodImpact {
             after,
             pending,
             ..
-        } = self.rescheduling?;
+        } = *self.rescheduling.as_ref()?;
         if pending > 0 || !before.survives_largest() || after.survives_largest() {
             return None;
         }
@@ -263,12 +353,19 @@ impl PodImpact {
     }
 
     /// Returns the most serious reason for typed confirmation. The preview lists every loss.
-    pub(crate) fn confirmation_reason(&self) -> Option<&'static str> {
+    pub(crate) fn confirmation_reason(&self) -> Option<String> {
         let [volumes, data, unmanaged] = self.by_loss().map(|pods| !pods.is_empty());
+        let unschedulable = self.unschedulable_workloads();
         if volumes && !self.temporary || data || unmanaged {
-            Some("the loss of pods or data is permanent")
+            Some("the loss of pods or data is permanent".to_owned())
+        } else if unschedulable.is_empty() {
+            (volumes || self.unschedulable().is_some())
+                .then(|| "some pods will be unavailable".to_owned())
         } else {
-            (volumes || self.unschedulable().is_some()).then_some("some pods will be unavailable")
+            Some(format!(
+                "pods of {} will be unavailable",
+                list(&unschedulable, 2)
+            ))
         }
     }
 }

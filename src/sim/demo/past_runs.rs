@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::operator::OPERATOR;
 use crate::{
     model::{Epoch, Fleet, Observed, Role, RunId},
-    plan::{Action, IfBlocked, Plan, Request, Resize, Site, plan},
+    plan::{Action, IfBlocked, Plan, Request, Resize, Site, plan, pods::ActualPods},
     run::{Event, EventKind, Outcome, RunRecord},
     store::{Commit, StoreError, json, record::key},
 };
@@ -118,6 +118,18 @@ fn journal(record: &RunRecord, percent: i32) -> Vec<Event> {
         end.unwrap_or(record.accepted),
         EventKind::Ended { outcome },
     ));
+    if let (Some(end), Some(predicted)) = (end, record.plan.rescheduling()) {
+        let workloads = predicted.workloads.iter().map(|it| ActualPods {
+            scheduled: it.rescheduled(),
+            pending: it.unschedulable + it.uncertain,
+        });
+        events.push(event(
+            end,
+            EventKind::PodsSettled {
+                workloads: workloads.collect(),
+            },
+        ));
+    }
     events
 }
 

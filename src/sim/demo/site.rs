@@ -162,6 +162,13 @@ fn deploy(cluster: &mut SimCluster, pool: &Pool) {
         cluster
             .add_pod("shop/cache", PodController::Deployment, 500, Bytes::gib(4))
             .local = true;
+        // Only one worker can run the database, so removing it is predicted to cause an outage.
+        if let Some(node) = cluster.nodes.values_mut().rfind(|it| !it.control_plane) {
+            node.labels.insert("disk".to_owned(), "ssd".to_owned());
+        }
+        cluster
+            .add_pod("shop/db", PodController::Deployment, 500, Bytes::gib(2))
+            .node_selector = Some(("disk", "ssd"));
     }
     cluster.recurring_warnings = WARNINGS.to_vec();
 }

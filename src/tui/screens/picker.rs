@@ -23,7 +23,9 @@ use crate::{
         Bytes, Capacity, Cni, Diagnostic, Pool, PoolName, Role, ServerName, SizeChange,
         usage::{Resource, UsageScope},
     },
-    plan::{CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize},
+    plan::{
+        CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize, pods::risk::removal_risks,
+    },
     status::{
         FleetStatus, Health, ServerRow, format,
         review::{Change, PlanReview},
@@ -524,13 +526,18 @@ impl Picker {
     fn best_removal<'a>(&self, ctx: &'a Context) -> Option<&'a ServerName> {
         let removed: BTreeSet<_> = self.removed().collect();
         let staying = self.workers.iter().filter(|name| !removed.contains(name));
+        let cluster = self
+            .pool
+            .as_ref()
+            .and_then(|it| ctx.status.snapshot.observed.pools.get(it));
+        let risks = cluster.map(removal_risks).unwrap_or_default();
         let best = staying
             .filter_map(|name| ctx.status.server(name))
             .min_by_key(|row| {
                 let node = ctx.status.node(row, ctx.now);
                 let at_risk = node
-                    .and_then(|it| it.evictable.as_ref())
-                    .map_or(usize::MAX, |it| it.named.len());
+                    .and(risks.get(row.name.as_str()))
+                    .map_or(usize::MAX, |it| *it);
                 (
                     row.health != Health::Down,
                     at_risk,
@@ -542,10 +549,17 @@ impl Picker {
             .map(|row| &row.name)
     }
 
-    /// Lets the planner choose servers for the picked size, or toggles a slightly smaller match.
+    /// Takes the safer removal, lets the planner choose servers for the picked size, or toggles a
+    /// slightly smaller match.
     fn best_fit(&mut self, status: &FleetStatus) {
         if self.has_target() {
             self.accept_less = !self.accept_less;
+        } else if let Some(safer) = self
+            .planned()
+            .and_then(|it| it.summary.pods.safer_removal.clone())
+        {
+            self.changes.clear();
+            self.toggle_worker(safer);
         } else if !self.changes.is_empty() {
             let [_, after] = self.capacity(status);
             self.cores = TextInput::new(after.cores.to_string());
@@ -758,6 +772,9 @@ impl Picker {
         }
         for risk in review.iter().flat_map(|it| &it.risks) {
             text.finding(risk.health, &risk.text);
+            for detail in risk.details.iter().take(3) {
+                text.hanging("  ".into(), detail, theme.dim);
+            }
         }
         // Passed checks and background are shown only where they fit.
         let checks = review
@@ -801,6 +818,13 @@ impl Picker {
                 Style::new(),
             );
             text.gap();
+        }
+        if let Some(server) = &plan.summary.pods.safer_removal {
+            text.hanging(
+                key(),
+                &format!("remove {server} instead: no risk"),
+                Style::new(),
+            );
         }
         if self.accept_less {
             text.hanging(key(), "Accepting up to 5% less", Style::new());

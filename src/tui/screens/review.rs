@@ -17,6 +17,7 @@ use crate::{
     status::{
         Health, format,
         review::{Change, PlanReview},
+        workloads::WorkloadTable,
     },
     store::command::CommandKind,
     tui::{
@@ -322,7 +323,7 @@ impl Review {
         plan: &Plan,
         review: &PlanReview,
         text: &mut Paragraphs,
-    ) -> [Section; 4] {
+    ) -> [Section; 5] {
         let (theme, summary) = (ctx.theme(), &plan.summary);
         if let Some(reason) = &summary.cannot_shrink {
             text.error(Health::Degraded, reason);
@@ -382,10 +383,18 @@ impl Review {
             );
             text.line(line);
         }
+
+        let changes = text.section(format::sentence(&summary.title));
+
+        workload_table(theme, &review.workloads, text);
         for check in &review.checks {
             text.finding(check.health, &check.text);
         }
-        let changes = text.section(format::sentence(&summary.title));
+        let workloads = text.section(if review.workloads.rows.is_empty() {
+            "Checks"
+        } else {
+            "Workloads"
+        });
 
         let phases: Vec<&str> = review.phases.iter().map(|phase| phase.label()).collect();
         text.plain(&phases.join(" → "));
@@ -404,7 +413,24 @@ impl Review {
         for detail in review.details.iter().take(200) {
             text.hanging(theme.muted("· "), detail, theme.dim);
         }
-        [risks, changes, steps, text.section("Details")]
+        [risks, changes, workloads, steps, text.section("Details")]
+    }
+}
+
+/// Adds the heading and rows of `table`, if it has any.
+pub fn workload_table(theme: &Theme, table: &WorkloadTable, text: &mut Paragraphs) {
+    const MAX_ROWS: usize = 200;
+    text.lines
+        .extend(table.heading().map(|it| Line::from(theme.muted(it))));
+    for row in table.rows.iter().take(MAX_ROWS) {
+        let mut prefix = Span::styled(table.prefix(row), theme.health(row.health));
+        if prefix.width() > usize::from(text.width) * 2 / 3 {
+            text.line(std::mem::replace(&mut prefix, "    ".into()));
+        }
+        text.hanging(prefix, &row.result, Style::new());
+    }
+    if table.rows.len() > MAX_ROWS {
+        text.line(theme.muted(format!("  and {} more", table.rows.len() - MAX_ROWS)));
     }
 }
 

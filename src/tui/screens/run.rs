@@ -7,7 +7,7 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{Hint, Screen, runs, text_page::TextPage};
+use super::{Hint, Screen, review::workload_table, runs, text_page::TextPage};
 use crate::{
     model::{RunId, ServerName},
     run::{BlockedDrain, Outcome, PRUNED, Run},
@@ -15,6 +15,7 @@ use crate::{
         Health, format,
         progress::{PhaseState, RunProgress, ServerProgress},
         run_activity, run_health,
+        workloads::WorkloadTable,
     },
     tui::{
         Subscription,
@@ -202,6 +203,18 @@ impl Screen for RunPage {
             render_panel(block, take_top(&mut area, status_height), buf),
             buf,
         );
+
+        let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
+        workload_table(theme, &WorkloadTable::compared(run), &mut text);
+        if !text.lines.is_empty() && area.height >= 5 {
+            let lines = text.limit(usize::from(area.height - 5).max(3));
+            let top = take_top(&mut area, cells(lines.len()) + 2);
+            render_lines(
+                lines,
+                render_panel(panel(theme, "Workloads"), top, buf),
+                buf,
+            );
+        }
 
         if let Some(server) = selected {
             let inner = render_panel(panel(theme, format!("Log: {}", server.name)), area, buf);

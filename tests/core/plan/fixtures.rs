@@ -10,8 +10,9 @@ use pooldeck::{
     model::{
         Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError, ConnectErrorKind, Facts,
         FileLocation, Fleet, FleetId, MachineId, NodeStatus, Observed, PendingCleanup, PoolName,
-        Repos, RunId, Server, ServerName, ServerStatus, SshAccess,
-        pods::{EvictablePods, Resources},
+        Repos, Role, RunId, Server, ServerName, ServerStatus, SshAccess,
+        pods::Resources,
+        scheduling::{PodTemplate, Taint, Workload},
     },
     plan::{Create, Destroy, IfBlocked, Plan, PlanError, Request, Resize, Site, plan},
 };
@@ -229,10 +230,12 @@ impl TestFleet {
                     requested_millicores: 2500,
                     requested_memory: Bytes::gib(5),
                     pods: 5,
-                    evictable: Some(Arc::new(EvictablePods {
-                        requests: vec![(resources(500, 1), 5)],
-                        ..EvictablePods::default()
-                    })),
+                    evictable: Some(Arc::default()),
+                    placed: vec![(0, 5)],
+                    taints: Vec::from_iter(
+                        (member.role == Role::ControlPlane)
+                            .then(|| Taint::no_schedule(Taint::CONTROL_PLANE)),
+                    ),
                     ..NodeStatus::default()
                 };
                 (name.to_string(), node)
@@ -242,6 +245,7 @@ impl TestFleet {
                 nodes: after.members.iter().map(node).collect(),
                 budgets: Some(BTreeMap::new()),
                 volumes_known: true,
+                templates: Arc::new(vec![deployment("shop/app", resources(500, 1))]),
                 ..ClusterStatus::default()
             };
             self.observed.pools.insert(after.name.clone(), status);
@@ -261,6 +265,14 @@ impl TestFleet {
         request.servers = workers.iter().map(|it| name(it)).collect();
         let plan = only.plan(&Request::Create(request)).unwrap();
         self.apply(&plan)
+    }
+}
+
+pub fn deployment(path: &str, requests: Resources) -> PodTemplate {
+    PodTemplate {
+        workload: Workload::new("Deployment", path),
+        requests,
+        ..PodTemplate::default()
     }
 }
 

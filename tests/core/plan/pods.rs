@@ -6,12 +6,15 @@ use pooldeck::{
     model::{
         cluster_health::{Pressure, PressureKind},
         pods::{EvictablePods, NamedPod, Resources},
+        scheduling::PendingPods,
     },
     plan::{Action, Confirmation, Maintain, Plan, Request, compare::regressions, lint::lint},
 };
 
 use super::{
-    fixtures::{TestFleet, destroy, fleet_of, name, now, pool, resize, resources, server},
+    fixtures::{
+        TestFleet, deployment, destroy, fleet_of, name, now, pool, resize, resources, server,
+    },
     preview,
 };
 
@@ -42,8 +45,16 @@ fn set_pods(
 ) {
     let cluster = fixture.observed.pools.get_mut("web").unwrap();
     let node = cluster.nodes.get_mut(worker).unwrap();
+    let templates = Arc::make_mut(&mut cluster.templates);
+    node.placed.clear();
+    for (requests, count) in requests {
+        node.placed.push((templates.len(), count));
+        templates.push(deployment(
+            &format!("shop/app{}", templates.len()),
+            requests,
+        ));
+    }
     node.evictable = Some(Arc::new(EvictablePods {
-        requests,
         named,
         ..EvictablePods::default()
     }));
@@ -107,24 +118,24 @@ fn unschedulable_pods_require_name() {
         vec![(resources(6000, 1), 2), (resources(5500, 1), 1)],
     );
     let plan = fixture.plan(&remove(&["s09"])).unwrap();
-    let found = plan.summary.pods.rescheduling.unwrap();
+    let found = plan.rescheduling().unwrap();
     assert_eq!((found.pods, found.pending), (3, 2));
-    assert_eq!(found.largest_pending, resources(6000, 1));
+    assert_eq!(
+        found.workloads[0].describe(),
+        "unschedulable: insufficient CPU"
+    );
     let Confirmation::TypeName { reason, .. } = &plan.summary.confirm else {
         panic!("expected typed confirmation")
     };
-    assert_eq!(reason, "some pods will be unavailable");
+    assert_eq!(reason, "pods of shop/app1 will be unavailable");
     let review = preview::review(&plan);
     assert!(
         review.risks[0]
             .text
-            .starts_with("2 of 3 pods will be Pending"),
+            .starts_with("2 pods become unschedulable"),
         "{review:?}"
     );
-    assert!(
-        !review.checks.iter().any(|it| it.text.contains("fit")),
-        "{review:?}"
-    );
+    assert_eq!(review.checks[0].text, "1 pod reschedules");
     // A joining server adds capacity.
     fixture.add(server("s10").size(16, 64));
     let Request::Resize(mut request) = remove(&["s09"]) else {
@@ -191,7 +202,7 @@ fn uninspected_pods_are_unknown_and_protected() {
     assert_eq!(
         (
             accepted_losses(&plan, "s09"),
-            plan.summary.pods.rescheduling
+            plan.summary.pods.rescheduling.as_ref()
         ),
         (None, None)
     );
@@ -350,7 +361,7 @@ fn rescheduling_respects_max_pods() {
     );
     let cluster = fixture.observed.pools.get_mut("web").unwrap();
     for node in cluster.nodes.values_mut() {
-        (node.pods, node.max_pods) = (108, 110);
+        node.max_pods = 7;
     }
     let found = fixture
         .plan(&remove(&["s09"]))
@@ -400,13 +411,14 @@ fn pending_pods_fill_new_node_first() {
         unreachable!()
     };
     request.add = [name("s10")].into();
-    for (queue, pending) in [(Vec::new(), 0), (vec![(resources(2000, 1), 1)], 1)] {
-        fixture
-            .observed
-            .pools
-            .get_mut("web")
-            .unwrap()
-            .pending_by_size = queue;
+    for pending in [0, 1] {
+        let cluster = fixture.observed.pools.get_mut("web").unwrap();
+        let queue = PendingPods {
+            count: pending,
+            unschedulable: pending,
+        };
+        cluster.pending_pods.insert(cluster.templates.len(), queue);
+        Arc::make_mut(&mut cluster.templates).push(deployment("shop/queued", resources(6000, 1)));
         let plan = fixture.plan(&Request::Resize(request.clone())).unwrap();
         assert_eq!(plan.summary.pods.rescheduling.unwrap().pending, pending);
     }

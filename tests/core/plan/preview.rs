@@ -28,6 +28,12 @@ pub fn preview(plan: &Plan) -> String {
     for it in review.risks.into_iter().chain(review.checks) {
         line(&format!("{:?}", it.health), it.text);
     }
+    for it in review.workloads.rows {
+        line(
+            "workload",
+            format!("{} x{}: {}", it.name, it.pods, it.result),
+        );
+    }
     for it in review.changes {
         line(
             it.label,

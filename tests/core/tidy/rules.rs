@@ -16,7 +16,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("model", ""),
     ("inventory", "model"),
     ("steps", "model"),
-    ("plan", "model steps ops"),
+    ("scheduler", "model"),
+    ("plan", "model scheduler steps ops"),
     ("ops", "model steps plan"),
     ("run", "model steps plan"),
     ("store", "model steps plan ops run"),
@@ -132,6 +133,7 @@ pub fn impure(files: &Files) -> Vec<String> {
         let pure = [
             "src/model/",
             "src/inventory/",
+            "src/scheduler/",
             "src/steps/",
             "src/ops/",
             "src/plan/",

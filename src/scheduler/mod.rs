@@ -1,0 +1,22 @@
+//! Predicts what kube-scheduler does with evicted and Pending pods. Performs no I/O.
+//!
+//! The scheduler's choices depend on queue order, scoring and random tie-breaks, so one trial
+//! placement proves nothing about a drain. Instead, each template gets two bounds that hold for
+//! every order: how many of its pods can be placed at most (`upper_bound`), and how many are placed
+//! at least (`lower_bound`). The pods between the bounds are uncertain.
+//!
+//! The filters follow kubernetes/pkg/scheduler/framework/plugins at v1.37. `tests/long scheduler`
+//! compares the predictions with the real scheduler.
+
+mod cluster;
+mod drain;
+mod lower_bound;
+mod reason;
+mod spread;
+mod upper_bound;
+
+pub use self::{
+    cluster::Cluster,
+    drain::{Forecast, NodeFate, Prediction},
+    reason::{Obstacle, Reason},
+};

@@ -1,0 +1,151 @@
+//! The table of workloads in a preview and in a finished run.
+
+use super::{Health, format};
+use crate::{
+    plan::{
+        Plan,
+        pods::{ActualPods, WorkloadImpact, WorkloadResult},
+    },
+    run::Run,
+};
+
+/// One workload with pods on the drained nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkloadRow {
+    pub health: Health,
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    pub pods: u32,
+    /// The prediction. For a finished run, it is padded and followed by the actual result.
+    pub result: String,
+}
+
+/// Workloads, worst first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkloadTable {
+    pub rows: Vec<WorkloadRow>,
+    result_heading: String,
+    name_width: usize,
+}
+
+impl WorkloadTable {
+    /// Longer names shift their row instead of widening the table.
+    const MAX_NAME_WIDTH: usize = 28;
+
+    pub fn predicted(plan: &Plan) -> Self {
+        let row = |it: &WorkloadImpact| {
+            let health = match it.result() {
+                WorkloadResult::Unschedulable | WorkloadResult::Deleted => Health::Down,
+                WorkloadResult::Blocked | WorkloadResult::LosesData => Health::Degraded,
+                WorkloadResult::Uncertain => Health::Unknown,
+                WorkloadResult::Reschedules => Health::Ok,
+            };
+            WorkloadRow::new(it, health, format::sentence(&it.describe()))
+        };
+        Self::new(
+            plan.summary.pods.workloads().iter().map(row).collect(),
+            "RESULT".to_owned(),
+        )
+    }
+
+    /// Compares the prediction with the actual result. Empty unless the run has succeeded.
+    pub fn compared(run: &Run) -> Self {
+        let predicted = |it: &WorkloadImpact| {
+            counts(
+                it,
+                &[
+                    (it.rescheduled(), "scheduled"),
+                    (it.unschedulable, "unschedulable"),
+                    (it.uncertain, "uncertain"),
+                ],
+            )
+        };
+        let width = run
+            .workload_results()
+            .map(|(it, _)| predicted(it).len())
+            .max()
+            .unwrap_or(0);
+        let row = |(it, actual): (&WorkloadImpact, Option<ActualPods>)| {
+            let (health, actual) =
+                actual.map_or((Health::Unknown, "not observed".to_owned()), |actual| {
+                    let health = match actual.scheduled {
+                        all if all == it.pods => Health::Ok,
+                        _ if actual.pending > 0 => Health::Down,
+                        _ => Health::Degraded,
+                    };
+                    (
+                        health,
+                        counts(
+                            it,
+                            &[(actual.scheduled, "scheduled"), (actual.pending, "Pending")],
+                        ),
+                    )
+                });
+            WorkloadRow::new(it, health, format!("{:width$}  {actual}", predicted(it)))
+        };
+        Self::new(
+            run.workload_results().map(row).collect(),
+            format!("{:width$}  ACTUAL", "PREDICTED"),
+        )
+    }
+
+    fn new(mut rows: Vec<WorkloadRow>, result_heading: String) -> Self {
+        rows.sort_by_key(|it| std::cmp::Reverse(it.health));
+        let longest = rows.iter().map(|it| it.name.len()).max().unwrap_or(0);
+        Self {
+            rows,
+            result_heading,
+            name_width: longest.clamp("WORKLOAD".len(), Self::MAX_NAME_WIDTH),
+        }
+    }
+
+    /// Returns `None` for an empty table.
+    pub fn heading(&self) -> Option<String> {
+        let width = self.name_width;
+        (!self.rows.is_empty())
+            .then(|| format!("  {:width$}  PODS  {}", "WORKLOAD", self.result_heading))
+    }
+
+    /// Formats the columns before the result.
+    pub fn prefix(&self, row: &WorkloadRow) -> String {
+        let symbol = if row.health == Health::Ok {
+            "✓"
+        } else {
+            row.health.symbol()
+        };
+        let width = self.name_width;
+        format!("{symbol} {:width$}  {:>4}  ", row.name, row.pods)
+    }
+}
+
+impl WorkloadRow {
+    fn new(impact: &WorkloadImpact, health: Health, result: String) -> Self {
+        Self {
+            health,
+            name: impact.workload.to_string(),
+            pods: impact.pods,
+            result,
+        }
+    }
+}
+
+/// Formats as `2 scheduled, 1 Pending`, accounting for all evicted pods.
+fn counts(impact: &WorkloadImpact, parts: &[(u32, &str)]) -> String {
+    let rest = parts
+        .iter()
+        .fold(impact.pods, |rest, (count, _)| rest.saturating_sub(*count));
+    let label = if impact.workload.is_bare_pod() {
+        "deleted"
+    } else {
+        "not replaced"
+    };
+    let parts = parts
+        .iter()
+        .copied()
+        .chain([(rest, label)])
+        .filter(|(count, _)| *count > 0);
+    parts
+        .map(|(count, label)| format!("{count} {label}"))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
