@@ -11,6 +11,7 @@ mod http;
 pub mod inventory;
 pub mod k8s;
 pub mod model;
+pub mod notifications;
 pub mod ops;
 pub mod plan;
 pub mod power;

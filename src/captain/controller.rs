@@ -42,6 +42,7 @@ use crate::{
         BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
         ScriptVerb, ServerName, ServerStatus,
     },
+    notifications::Notifier,
     plan::Site,
     recovery::backup::StateBackup,
     run::{Direction, EventKind, Run},
@@ -75,6 +76,7 @@ pub struct Controller<T, C> {
     pub(super) probe_waits: BTreeMap<String, ProbeWait>,
     inventory: inventory_watch::InventoryLoader,
     backup: StateBackup,
+    notifier: Option<Notifier>,
     manuals: ManualUploader,
     usage: UsageRecorder,
     pub(super) partition: Option<SuspectedPartition>,
@@ -113,6 +115,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             probe_waits: BTreeMap::new(),
             inventory: inventory_watch::InventoryLoader::default(),
             backup: StateBackup::default(),
+            notifier: None,
             manuals: ManualUploader::default(),
             partition: None,
             gateway: None,
@@ -153,6 +156,17 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let deferred_fences =
             pending_cleanup.filter(|name| !self.state.unfenced.contains_key(*name));
         self.deferred_fences = deferred_fences.cloned().collect();
+        let previous_error = self
+            .state
+            .snapshot
+            .captain
+            .as_ref()
+            .and_then(|it| it.notification_error.clone());
+        self.notifier = Notifier::start(
+            Arc::clone(&self.state.store),
+            self.state.epoch,
+            previous_error,
+        );
         let (mut tick, mut renew, mut housekeeping) = (
             interval(self.options.tick_interval),
             interval(LEASE_RENEW_INTERVAL),
@@ -301,8 +315,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.cache.backups(self.backup.latest());
         self.state.snapshot.captain = Some(heartbeat);
         self.cache.flush(self.state.store.as_ref())?;
-        if !self.options.until_idle
-            || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
+        if !self.exits_when_idle() || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
         {
             self.last_needed = now;
         }
@@ -327,6 +340,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             }
             InventoryProvider::Fixed(_) | InventoryProvider::Dynamic(_) => None,
         }
+    }
+
+    fn exits_when_idle(&self) -> bool {
+        self.options.until_idle && !self.notifier.as_ref().is_some_and(Notifier::is_configured)
     }
 
     fn now(&self) -> Timestamp {
@@ -373,7 +390,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             host: self.options.host.clone(),
             pid: std::process::id(),
             at: now,
-            until_idle: self.options.until_idle,
+            until_idle: self.exits_when_idle(),
             forwarded_agent: self.options.forwarded_agent,
             networks: self.options.networks.clone(),
             machine: self.options.machine.clone(),
@@ -381,6 +398,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             partition: self.partition.clone(),
             gateway: self.gateway,
             backup_error: self.backup.last_error(),
+            notification_error: self.notifier.as_ref().and_then(Notifier::error),
             store_free: self.state.store.free_bytes().map(Bytes),
         }
     }
@@ -445,7 +463,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 return Err(reason);
             }
             let idle = lifecycle::is_idle(&self.state, self.options.idle_after, now);
-            if self.options.until_idle && idle {
+            if self.exits_when_idle() && idle {
                 return Ok(ExitReason::Idle);
             }
         }

@@ -179,7 +179,7 @@ impl PowerControl {
             match &report.stage {
                 Stage::Polled => continue,
                 Stage::Opened(command_key) => {
-                    self.proceed(state, cache, command_key.clone(), report, status)?
+                    self.proceed(state, cache, command_key.clone(), report, status)?;
                 }
                 Stage::Changed(command_key, result) => {
                     let result = result

@@ -158,6 +158,9 @@ pub enum FleetCommand {
     /// List and acknowledge current alerts
     #[command(subcommand)]
     Alert(AlertCommand),
+    /// Check the delivery of alerts to chat, email and ticket systems
+    #[command(subcommand)]
+    Notify(NotifyCommand),
     /// Show current and past CPU, memory and disk usage
     #[command(arg = flags::output(), after_help = example("usage --pool web --range 24h"))]
     Usage(UsageArgs),
@@ -624,6 +627,21 @@ pub enum AlertCommand {
     Unack {
         /// Alert ID, as shown by `pooldeck alert list`
         id: AlertId,
+    },
+}
+
+/// Subcommands of `pooldeck notify`.
+#[derive(Debug, Subcommand)]
+pub enum NotifyCommand {
+    /// Validate notifications.yaml and send a test message
+    ///
+    /// The file is next to the store. Testing a ticket receiver opens a real ticket. Exits with 1 if
+    /// a delivery fails.
+    #[command(args = [flags::plan_only(), flags::output()], after_help = example("notify test chat"))]
+    Test {
+        /// Receiver names [default: all]
+        #[arg(value_name = "RECEIVER")]
+        receivers: Vec<String>,
     },
 }
 

@@ -16,6 +16,7 @@ mod inventory;
 mod json;
 mod kubeconfig;
 mod manual;
+mod notify;
 mod operation;
 mod pool;
 mod power;
@@ -52,6 +53,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
         FleetCommand::Alert(command) => alert::dispatch(ctx, command),
+        FleetCommand::Notify(command) => notify::dispatch(ctx, command),
         FleetCommand::Usage(args) => usage::usage(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
         FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),

@@ -1,4 +1,4 @@
-//! References to registry and proxy passwords. The passwords themselves are never stored.
+//! References to passwords for registries, proxies and BMCs. The passwords themselves are never stored.
 
 use std::path::PathBuf;
 

@@ -7,7 +7,6 @@ use crate::{
     model::{
         Diagnostic, ErrorKind, ServerName,
         credentials::{Credentials, PasswordSource},
-        hardware_id::HardwareId,
         power::{Bmc, PowerState},
     },
     power::{BmcConnector, BmcFuture, BmcSession, PowerSwitch},
@@ -45,7 +44,7 @@ impl BmcConnector for Simulator {
                 .trim_start_matches("https://")
                 .trim_end_matches(DOMAIN)
                 .parse()?;
-            let hardware = self.machine(&server, |it| HardwareId::new("", &it.hardware.serial()));
+            let hardware = self.machine(&server, |it| it.hardware.id());
             let switch = Box::new(SimSwitch {
                 sim: self.clone(),
                 server,

@@ -16,7 +16,7 @@ use super::fault::HostFaults;
 use crate::{
     model::{
         BootId, Bytes, Capacity, Claim, MachineId, PreflightFinding, Role, ServerName,
-        usage::CpuTimes,
+        hardware_id::HardwareId, usage::CpuTimes,
     },
     ssh::UnitName,
 };
@@ -43,6 +43,10 @@ pub struct SimHardware {
 }
 
 impl SimHardware {
+    pub fn id(&self) -> HardwareId {
+        HardwareId::new("", &self.serial())
+    }
+
     /// The serial number that both the DMI table and the BMC report.
     pub fn serial(&self) -> String {
         format!("{:016X}", self.seed)

@@ -283,6 +283,10 @@ fn commit(sim_fleet: &SimFleet, pools: &[Pool]) -> Result<Commit, StoreError> {
             let record = ServerRecord {
                 machine: Some(member.machine.clone()),
                 generation: 1,
+                hardware: sim_fleet
+                    .sim
+                    .machine(name, |it| it.hardware.id())
+                    .unwrap_or_default(),
                 last_inventory_entry: sim_fleet.inventory.get(name).cloned(),
                 ..ServerRecord::default()
             };

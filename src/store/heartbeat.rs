@@ -38,6 +38,8 @@ pub struct ControllerStatus {
     /// Why the latest state backup failed, if it did.
     #[serde(default)]
     pub backup_error: Option<String>,
+    /// Why notifications are failing, if they are.
+    pub notification_error: Option<String>,
     /// Free space on the store's file system.
     pub store_free: Option<Bytes>,
 }

@@ -89,6 +89,11 @@ impl AlertId {
         Self(format!("{}/{}", slug(subject, "."), slug(kind, "")))
     }
 
+    /// Returns the part after the slash.
+    pub fn kind(&self) -> &str {
+        self.0.rsplit('/').next().unwrap_or_default()
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -21,7 +21,7 @@ pub mod snapshot;
 pub mod sqlite;
 pub mod usage;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -91,6 +91,10 @@ pub trait Store: Send + Sync {
     fn fleet(&self) -> FleetId;
     /// Returns the location for display, such as `/var/lib/pooldeck`.
     fn location(&self) -> String;
+    /// Returns where the notification settings belong, or `None` if the backend has no directory.
+    fn notifications_file(&self) -> Option<PathBuf> {
+        None
+    }
     /// Reads one durable record.
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError>;
     /// Reads the durable records whose keys start with `prefix`.

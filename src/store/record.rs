@@ -30,6 +30,8 @@ pub mod key {
     pub const RECOVERED: &str = "recovered";
     /// The demo's parameters. A real controller refuses a store that has this key.
     pub const DEMO: &str = "demo";
+    /// The firing alerts and undelivered messages of each receiver.
+    pub const NOTIFICATIONS: &str = "notifications";
     pub const POOLS: &str = "pool/";
     pub const SERVERS: &str = "server/";
     /// Prefix of runs and their events.

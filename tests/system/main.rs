@@ -1,8 +1,10 @@
-//! Tests that need OpenSSH, tmux or root. Run with `cargo test --test system`.
+//! Tests that need OpenSSH, tmux, Alertmanager, aiosmtpd or root.
+//! Run with `cargo test --test system`.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod k8s_watch;
+mod notifications;
 #[path = "../support/pty.rs"]
 #[expect(dead_code, reason = "shared with the UI tests")]
 mod pty;

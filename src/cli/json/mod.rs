@@ -6,6 +6,7 @@
 
 mod health;
 mod inventory;
+mod notify;
 mod plan;
 mod pool;
 mod power;
@@ -19,6 +20,7 @@ use serde::Serialize;
 pub use self::{
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
+    notify::{NotifyTestJson, ReceiverJson},
     plan::PlanJson,
     pool::{BackupFileJson, PoolDetailJson, PoolListJson},
     power::PowerJson,
@@ -59,6 +61,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<InventoryJson>(),
         generator.subschema_for::<CandidateListJson>(),
         generator.subschema_for::<AlertListJson>(),
+        generator.subschema_for::<NotifyTestJson>(),
         generator.subschema_for::<DoctorJson>(),
         generator.subschema_for::<ManualProcedure>(),
         generator.subschema_for::<RecoverOutput>(),

@@ -44,6 +44,11 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
                 let machine = status.facts.as_ref().and_then(|it| it.machine.clone());
                 let record = ServerRecord {
                     machine,
+                    hardware: status
+                        .facts
+                        .as_ref()
+                        .map(|it| it.hardware.clone())
+                        .unwrap_or_default(),
                     ..ServerRecord::default()
                 };
                 commit

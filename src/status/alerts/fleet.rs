@@ -20,6 +20,11 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
     }
     alerts.extend(invalid_inventory(&snapshot.inventory.errors));
     if let Some(captain) = &snapshot.captain {
+        if let Some(error) = &captain.notification_error {
+            let message = format!("notifications are failing: {error}");
+            let hint = "run `pooldeck notify test`; undelivered messages are retried";
+            alerts.push(Alert::new(Fleet, AlertKind::Notifications, message, hint));
+        }
         if let Some(error) = &captain.backup_error {
             let message = format!("state backup failed: {error}");
             let hint = "fix the cause; the backup is retried automatically";

@@ -10,6 +10,7 @@ mod servers;
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use super::{Health, PoolRow, ServerCondition, ServerRow};
 use crate::{
@@ -21,7 +22,7 @@ use crate::{
 };
 
 /// The object that an alert concerns. `Display` gives its name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
 pub enum AlertTarget {
     #[strum(to_string = "fleet")]
     Fleet,
@@ -31,6 +32,17 @@ pub enum AlertTarget {
     Server(ServerName),
     #[strum(to_string = "run {0}")]
     Run(RunId),
+}
+
+impl AlertTarget {
+    pub const fn type_name(&self) -> &'static str {
+        match self {
+            Self::Fleet => "fleet",
+            Self::Pool(_) => "pool",
+            Self::Server(_) => "server",
+            Self::Run(_) => "run",
+        }
+    }
 }
 
 /// The rule that raised an alert. `Display` gives the second half of the [`AlertId`].
@@ -46,6 +58,7 @@ pub enum AlertKind {
     CaptainClock,
     Stopped,
     Partition,
+    Notifications,
     StateBackup,
     Inventory,
     ProbeOverdue,
@@ -90,7 +103,11 @@ impl AlertKind {
             | Self::StorePermissions
             | Self::StoreFull
             | Self::LargeWal => Area::Store,
-            Self::NoCaptain | Self::CaptainClock | Self::Stopped | Self::Partition => Area::Captain,
+            Self::NoCaptain
+            | Self::CaptainClock
+            | Self::Stopped
+            | Self::Partition
+            | Self::Notifications => Area::Captain,
             Self::StateBackup => Area::Backups,
             Self::Inventory => Area::Inventory,
             Self::ProbeOverdue => Area::Probes,

@@ -32,6 +32,7 @@ pub struct SqliteStore {
     fleet: FleetId,
     location: String,
     dir: PathBuf,
+    notifications: PathBuf,
     clock: Clock,
     durable: Database,
     /// `None` for an exported copy that was opened read-only.
@@ -90,6 +91,7 @@ impl SqliteStore {
         Ok(Self {
             fleet: durable.read(durable::fleet)?,
             location: path.display().to_string(),
+            notifications: sibling_path(path, "notifications.yaml"),
             dir: path.parent().unwrap_or(Path::new("/")).to_owned(),
             clock,
             durable,
@@ -107,6 +109,10 @@ impl Store for SqliteStore {
 
     fn location(&self) -> String {
         self.location.clone()
+    }
+
+    fn notifications_file(&self) -> Option<PathBuf> {
+        Some(self.notifications.clone())
     }
 
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
@@ -270,10 +276,14 @@ pub(super) fn wal_path(file: &Path, suffix: &str) -> PathBuf {
 /// Returns `cache.db` for `pooldeck.db` and `x.cache.db` for `x.db`, so that stores can share a
 /// directory.
 pub(super) fn cache_path(durable: &Path) -> PathBuf {
+    sibling_path(durable, "cache.db")
+}
+
+fn sibling_path(durable: &Path, name: &str) -> PathBuf {
     if durable.file_name() == Some(OsStr::new(FILE_NAME)) {
-        durable.with_file_name("cache.db")
+        durable.with_file_name(name)
     } else {
-        companion_path(durable, "cache.db")
+        companion_path(durable, name)
     }
 }
 

@@ -58,6 +58,7 @@ prop_compose! {
         cores in option::of(1_u32..4096),
         memory in option::of(1_u64..1 << 45),
         repos in repos(),
+        bmc in option::of("[a-z]{1,8}"),
     ) -> Server {
         Server {
             name: "x".parse().unwrap(),
@@ -69,7 +70,7 @@ prop_compose! {
             allowed_services: Vec::new(),
             expected: ExpectedHardware { cores, memory: memory.map(Bytes) },
             node_address: None,
-bmc: None,
+            bmc: bmc.map(|name| pooldeck::sim::bmc::settings(&name.parse().unwrap()).into()),
             repos,
             location: FileLocation::default(),
         }

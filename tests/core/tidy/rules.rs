@@ -24,10 +24,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("ssh", "model steps"),
     ("k8s", "model ssh"),
     ("power", "model"),
+    ("notifications", "model store status client"),
     ("recovery", "model inventory steps plan ops run store ssh"),
     (
         "captain",
-        "model inventory steps plan ops run store ssh k8s power recovery",
+        "model inventory steps plan ops run store ssh k8s power notifications recovery",
     ),
     ("status", "model inventory steps plan ops run store"),
     ("client", "model inventory steps plan ops run store status"),
@@ -38,7 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("wall", "model steps plan run store status client tui"),
     (
         "cli",
-        "model inventory steps plan ops run store status client ssh recovery",
+        "model inventory steps plan ops run store status client ssh notifications recovery",
     ),
     (
         "sim",

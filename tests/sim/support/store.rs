@@ -95,7 +95,12 @@ impl CheckedStore {
         let mut snapshot = self.with(Clone::clone);
         snapshot.lease = self.inner.lease().unwrap();
         snapshot.observed = Observed::default();
-        for place in [cache_key::SERVERS, cache_key::POOLS, cache_key::CAPTAIN] {
+        for place in [
+            cache_key::SERVERS,
+            cache_key::POOLS,
+            cache_key::BMCS,
+            cache_key::CAPTAIN,
+        ] {
             for (name, text) in self.inner.read_cache(place).unwrap() {
                 snapshot.apply_cache_entry(&name, Some(&text)).unwrap();
             }

@@ -10,6 +10,8 @@ mod help;
 mod inventory;
 mod json;
 mod maintenance;
+mod notifications;
+mod power;
 mod progress;
 mod recover;
 mod runs;

@@ -221,7 +221,7 @@ fn server(name: &ServerName, enabled: bool) -> Server {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
-        bmc: None,
+        bmc: Some(pooldeck::sim::bmc::settings(name).into()),
         repos: Repos::default(),
         location: FileLocation::default(),
     }

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pooldeck::{
-    model::{Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, power::PowerAction},
     plan::Request,
     store::{
         command::{CommandKind, CommandResult},
@@ -34,6 +34,28 @@ fn backup_needs_a_destination_and_reports_its_result() {
         .send(Msg::Finished(Ok("Saved".to_owned())))
         .shows("Saved")
         .lacks("/backups");
+}
+
+#[test]
+fn power_off_needs_the_server_name() {
+    let server = name("s05");
+    let status = fixture::changed(|snapshot| {
+        snapshot.fleet.servers.get_mut(&server).unwrap().bmc =
+            Some(pooldeck::sim::bmc::settings(&server).into());
+    });
+    let mut ui = Driver::on(status, ":s05 Enter");
+    ui.choose("Power off s05")
+        .shows("without a drain")
+        .press("Enter")
+        .wrote_nothing();
+    assert_eq!(
+        ui.press("s05 Enter").submitted(),
+        CommandKind::Power {
+            server,
+            action: PowerAction::Off,
+            typed: Some("s05".to_owned())
+        }
+    );
 }
 
 #[test]

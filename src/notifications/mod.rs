@@ -1,0 +1,19 @@
+//! Sends alerts to webhooks, Slack, email, Alertmanager and ticket systems.
+//!
+//! A [`Ledger`] per receiver turns alerts into messages. The [`Notifier`] task commits them to the
+//! store and then delivers them in order, at least once. See `docs/guides/notifications.md`.
+
+mod config;
+mod email;
+mod ledger;
+mod message;
+mod notifier;
+mod template;
+mod webhook;
+
+pub use self::{
+    config::{Config, Receiver, ReceiverKind},
+    ledger::{Evaluation, Ledger},
+    message::{Message, MessageStatus, Notice},
+    notifier::Notifier,
+};

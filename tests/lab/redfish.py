@@ -1,0 +1,48 @@
+"""redfish.py DIR NAME,ADDRESS,UUID...: runs sushy-emulator with a driver for the lab's servers.
+
+Each address lists only its own server, as a real BMC does. DIR has the password and the TLS key pair.
+"""
+
+import pathlib
+import subprocess
+import sys
+
+import bcrypt
+import flask
+from sushy_tools.emulator import main
+from sushy_tools.emulator.resources.systems import fakedriver
+
+STATE = pathlib.Path(sys.argv[1])
+SYSTEMS = [dict(zip(("name", "address", "uuid"), arg.split(",")), nics=[]) for arg in sys.argv[2:]]
+
+
+class LabDriver(fakedriver.FakeDriver):
+    @property
+    def systems(self):
+        return [system["uuid"] for system in SYSTEMS if system["address"] == flask.request.host]
+
+    def chassis(self, identity, *args):
+        lab = pathlib.Path(__file__).with_name("lab")
+        return subprocess.check_output([lab, "chassis", self.name(identity), *args], text=True).strip()
+
+    def get_power_state(self, identity):
+        return {"power:0": "Off", "power:1": "On"}[self.chassis(identity, "get", "power")]
+
+    def set_power_state(self, identity, state):
+        self.chassis(identity, "set", "power", {"ForceOff": "0", "On": "1"}[state])
+
+
+if __name__ == "__main__":
+    fakedriver.FakeDriver = LabDriver
+    digest = bcrypt.hashpw((STATE / "password").read_bytes().strip(), bcrypt.gensalt(4))
+    (STATE / "htpasswd").write_bytes(b"operator:" + digest + b"\n")
+    main.app.configure(
+        extra_config={
+            "SUSHY_EMULATOR_AUTH_FILE": str(STATE / "htpasswd"),
+            "SUSHY_EMULATOR_FAKE_DRIVER": True,
+            "SUSHY_EMULATOR_FAKE_SYSTEMS": SYSTEMS,
+            "SUSHY_EMULATOR_FEATURE_SET": "minimum",
+            "SUSHY_EMULATOR_STATE_DIR": str(STATE / "sushy"),
+        }
+    )
+    main.app.run(host="0.0.0.0", port=443, ssl_context=(str(STATE / "tls.crt"), str(STATE / "tls.key")))

@@ -1,0 +1,176 @@
+//! Power commands, BMC verification and fencing.
+
+use std::time::Duration;
+
+use pooldeck::{
+    model::{
+        ErrorKind, Role, ServerName,
+        power::{Fencing, PowerAction, fencing},
+    },
+    sim::bmc,
+    status::{AlertKind, FleetStatus, power::PowerPreview},
+    store::command::{Command, CommandKind, CommandResult},
+};
+use tokio::time::sleep;
+
+use crate::support::site::TestSite;
+
+fn member(site: &TestSite, role: Role) -> ServerName {
+    site.pool("web")
+        .unwrap()
+        .with_role(role)
+        .next()
+        .unwrap()
+        .0
+        .clone()
+}
+
+fn confirmed(server: &ServerName, action: PowerAction) -> CommandKind {
+    CommandKind::Power {
+        server: server.clone(),
+        action,
+        typed: Some(server.to_string()),
+    }
+}
+
+async fn rejection(site: &TestSite, command: CommandKind) -> Option<ErrorKind> {
+    match site.submit(command).await {
+        CommandResult::Rejected(error) => Some(error.kind),
+        _ => None,
+    }
+}
+
+fn fenced(site: &TestSite, server: &ServerName) -> Fencing {
+    let snapshot = site.snapshot();
+    fencing(
+        &snapshot.fleet,
+        &snapshot.observed,
+        server,
+        site.sim.clock.now(),
+    )
+}
+
+async fn await_alert(site: &TestSite, server: &ServerName) {
+    site.wait_until("BMC alert", |snapshot| {
+        let alerts = FleetStatus::new(snapshot.clone(), site.sim.clock.now()).alerts;
+        alerts
+            .into_iter()
+            .find(|it| it.kind == AlertKind::Bmc && it.subject == server.as_str())
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn fencing_needs_a_fresh_reading_and_no_ssh() {
+    let site = TestSite::new(12, 3);
+    let (worker, captain) = (member(&site, Role::Worker), site.captain());
+    let unconfirmed = CommandKind::Power {
+        server: worker.clone(),
+        action: PowerAction::Off,
+        typed: None,
+    };
+    assert_eq!(
+        rejection(&site, unconfirmed).await,
+        Some(ErrorKind::FailedPrecondition)
+    );
+    assert_eq!(fenced(&site, &worker), Fencing::On);
+    assert_eq!(
+        rejection(&site, confirmed(&worker, PowerAction::Off)).await,
+        None
+    );
+    sleep(Duration::from_mins(2)).await;
+    assert_eq!(fenced(&site, &worker), Fencing::Off);
+
+    let mut snapshot = site.snapshot();
+    assert!(
+        snapshot
+            .audit_log
+            .values()
+            .any(|it| it.action == format!("power off {worker}") && it.rejection.is_none())
+    );
+    snapshot.observed.servers.get_mut(&worker).unwrap().error = None;
+    assert_ne!(
+        fencing(
+            &snapshot.fleet,
+            &snapshot.observed,
+            &worker,
+            site.sim.clock.now()
+        ),
+        Fencing::Off
+    );
+
+    captain.abort();
+    sleep(Duration::from_secs(31)).await;
+    assert!(matches!(fenced(&site, &worker), Fencing::Unavailable(_)));
+    site.captain();
+    site.wait_until("fenced again", |_| {
+        (fenced(&site, &worker) == Fencing::Off).then_some(())
+    })
+    .await;
+    site.sim
+        .machine(&worker, |it| it.faults.bmc_unreachable = true);
+    await_alert(&site, &worker).await;
+    assert!(matches!(fenced(&site, &worker), Fencing::Unavailable(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn bmc_of_another_server_is_reported_and_never_used() {
+    let mut site = TestSite::new(12, 3);
+    let (worker, other) = (
+        member(&site, Role::Worker),
+        member(&site, Role::ControlPlane),
+    );
+    site.fleet.inventory.get_mut(&worker).unwrap().bmc = Some(bmc::settings(&other).into());
+    site.captain();
+    await_alert(&site, &worker).await;
+    assert_eq!(
+        rejection(&site, confirmed(&worker, PowerAction::Off)).await,
+        Some(ErrorKind::Conflict)
+    );
+    assert!(!site.sim.powered_off().contains(&other));
+    assert!(matches!(fenced(&site, &worker), Fencing::Unavailable(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn started_cycle_is_neither_withdrawn_nor_repeated() {
+    let site = TestSite::new(12, 3);
+    let (worker, captain) = (member(&site, Role::Worker), site.captain());
+    let command = Command {
+        by: "ops1".to_owned(),
+        at: site.sim.clock.now(),
+        kind: confirmed(&worker, PowerAction::Cycle),
+        result: None,
+    };
+    let key = command.submit(&*site.store).unwrap();
+    while !site.sim.powered_off().contains(&worker) {
+        assert_eq!(site.snapshot().commands[&key].result, None);
+        sleep(Duration::from_millis(50)).await;
+    }
+    captain.abort();
+    assert!(!Command::withdraw(&*site.store, &key).unwrap());
+    site.captain();
+    let result = site
+        .wait_until("result", |it| it.commands[&key].result.clone())
+        .await;
+    assert!(matches!(result, CommandResult::Rejected(it) if it.kind == ErrorKind::Unavailable));
+    assert!(site.sim.powered_off().contains(&worker));
+}
+
+#[tokio::test(start_paused = true)]
+async fn preview_reports_quorum_loss_and_protects_the_captain() {
+    let site = TestSite::new(12, 3);
+    let name = member(&site, Role::ControlPlane);
+    site.captain();
+    site.wait_until("watched", |it| it.observed.pools.get("web")?.last_seen)
+        .await;
+    let now = site.sim.clock.now();
+    let mut status = FleetStatus::new(site.snapshot(), now);
+    status.snapshot.observed.servers.retain(|it, _| *it == name);
+    let preview = PowerPreview::new(&status, &name, PowerAction::Cycle, now).unwrap();
+    assert!(
+        preview.needs_name && preview.warnings.concat().contains("loses etcd quorum"),
+        "{preview:?}"
+    );
+    status.snapshot.inventory.captain_host = Some(name.clone());
+    assert!(PowerPreview::new(&status, &name, PowerAction::Cycle, now).is_err());
+}
